@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -44,7 +45,7 @@ func CompactDir(dir string) (DirCompaction, error) {
 		return r, fmt.Errorf("raftfsm: compact: %w", err)
 	}
 	began := time.Now()
-	r.State.Before = fileSize(path)
+	r.State.Before = fileops.Size(path)
 	// Its lock keeps the member from being started until the log is done too.
 	db, err := storage.Open(path, storage.Options{FlushEvery: -1, OnFatal: func(error) {}})
 	if err != nil {
@@ -54,7 +55,7 @@ func CompactDir(dir string) (DirCompaction, error) {
 	if err := db.Compact(context.Background()); err != nil {
 		return r, fmt.Errorf("raftfsm: compact: %w", err)
 	}
-	r.State.After, r.State.Took = fileSize(path), time.Since(began)
+	r.State.After, r.State.Took = fileops.Size(path), time.Since(began)
 	r.Log, err = compactLog(group)
 	return r, err
 }
@@ -64,14 +65,14 @@ func CompactDir(dir string) (DirCompaction, error) {
 func compactLog(group string) (c Compaction, err error) {
 	began := time.Now()
 	path := filepath.Join(group, logFile)
-	if c.Before = fileSize(path); c.Before == 0 {
+	if c.Before = fileops.Size(path); c.Before == 0 {
 		return c, nil
 	}
 	temporary := path + ".compact"
 	if err := os.Remove(temporary); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return c, fmt.Errorf("raftfsm: compact log: %w", err)
 	}
-	err = faultless(func() error {
+	err = fileops.Guard(func() error {
 		from, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
 		if err != nil {
 			return err
@@ -80,29 +81,20 @@ func compactLog(group string) (c Compaction, err error) {
 		if err != nil {
 			return errors.Join(err, from.Close())
 		}
-		err = faultless(func() error { return bbolt.Compact(into, from, 16<<20) })
+		err = fileops.Guard(func() error { return bbolt.Compact(into, from, 16<<20) })
 		return errors.Join(err, into.Sync(), into.Close(), from.Close())
 	})
 	if err == nil {
 		err = os.Rename(temporary, path)
 	}
 	if err == nil {
-		err = syncDir(group)
+		err = fileops.SyncDir(group)
 	}
 	if err != nil {
 		return c, fmt.Errorf("raftfsm: compact log: %w", err)
 	}
-	c.After, c.Took = fileSize(path), time.Since(began)
+	c.After, c.Took = fileops.Size(path), time.Since(began)
 	return c, nil
-}
-
-// fileSize is 0 for a file that is not there.
-func fileSize(path string) int64 {
-	info, err := os.Stat(path)
-	if err != nil {
-		return 0
-	}
-	return info.Size()
 }
 
 // Compact rewrites the state file of this member without the space that holds

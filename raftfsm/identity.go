@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 const (
@@ -126,48 +128,15 @@ func (m memberFile) save(dir string) error {
 	if err != nil {
 		return fmt.Errorf("raftfsm: identity: %w", err)
 	}
-	if err := writeFileSync(dir, identityFile, append(data, '\n')); err != nil {
+	err = fileops.Replace(filepath.Join(dir, identityFile), 0o600, func(f *os.File) error {
+		_, err := f.Write(append(data, '\n'))
+		return err
+	})
+	if err == nil {
+		err = fileops.SyncDir(dir)
+	}
+	if err != nil {
 		return fmt.Errorf("raftfsm: write identity: %w", err)
 	}
 	return nil
-}
-
-// writeFileSync replaces dir/name: a reader sees the old bytes or the new ones.
-func writeFileSync(dir, name string, data []byte) (err error) {
-	f, err := os.CreateTemp(dir, name+".*.tmp")
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			_ = f.Close()           // the first error is the one to report
-			_ = os.Remove(f.Name()) // a leftover is harmless
-		}
-	}()
-	if _, err = f.Write(data); err != nil {
-		return err
-	}
-	if err = f.Sync(); err != nil {
-		return err
-	}
-	if err = f.Close(); err != nil {
-		return err
-	}
-	if err = os.Rename(f.Name(), filepath.Join(dir, name)); err != nil {
-		return err
-	}
-	return syncDir(dir)
-}
-
-// syncDir makes a rename in dir durable.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	if err := d.Sync(); err != nil {
-		_ = d.Close() // the sync error is the one to report
-		return err
-	}
-	return d.Close()
 }

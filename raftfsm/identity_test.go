@@ -21,7 +21,7 @@ func TestIdentity_IsKept(t *testing.T) {
 	if _, err := loadIdentity(dir, "other"); err == nil || !strings.Contains(err.Error(), first.ID) {
 		t.Errorf("loadIdentity under another id = %v, want a refusal that names %s", err, first.ID)
 	}
-	if names, _ := filepath.Glob(filepath.Join(dir, "*.tmp")); len(names) != 0 {
+	if names, _ := filepath.Glob(filepath.Join(dir, identityFile+".*")); len(names) != 0 {
 		t.Errorf("left behind: %v", names)
 	}
 }

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 // journal holds the last entries of the log until they are in raft.db. An append is
@@ -74,7 +76,7 @@ func openJournal(path string) (*journal, error) {
 		return nil, err
 	}
 	j := &journal{file: file}
-	if size := fileSize(path); size < journalSize {
+	if size := fileops.Size(path); size < journalSize {
 		// Written, not only allocated: else an fdatasync waits for the file system too.
 		if _, err = file.WriteAt(make([]byte, journalSize-size), size); err == nil {
 			err = file.Sync()
@@ -94,7 +96,7 @@ func (j *journal) clear(magic string) error {
 	if _, err := j.file.WriteAt(b, 0); err != nil {
 		return err
 	}
-	if err := datasync(j.file); err != nil {
+	if err := fileops.Datasync(j.file); err != nil {
 		return err
 	}
 	j.life, j.frames, j.end = life, 0, journalPage
@@ -130,7 +132,7 @@ func (j *journal) append(entries []*raft.Log, committed uint64) error {
 	if _, err := j.file.WriteAt(b, j.end); err != nil {
 		return err
 	}
-	if err := datasync(j.file); err != nil {
+	if err := fileops.Datasync(j.file); err != nil {
 		return err
 	}
 	j.frames++

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -30,7 +31,7 @@ func (n *Node) withCure(err error) error {
 	switch {
 	case errors.Is(err, syscall.ENOSPC):
 		return fmt.Errorf("%w; nothing that was acknowledged is lost: make room for %s, then start this member again", err, n.o.Dir)
-	case errors.Is(err, errJournal), errors.Is(err, ErrIncomplete), errors.As(err, new(*storage.DamagedError)), errors.As(err, new(*pageFault)):
+	case errors.Is(err, errJournal), errors.Is(err, ErrIncomplete), errors.As(err, new(*storage.DamagedError)), errors.Is(err, fileops.ErrPages):
 		return fmt.Errorf("%w; this member cannot go on with it: \"dmt remove %s\", delete its directory, and start it again with --join, "+
 			"to get everything from the others; without others, \"dmt restore %s --dir NEW\" begins a cluster with what its state file holds",
 			err, cmp.Or(n.ident.ID, n.o.ID, "ID"), filepath.Join(n.dir, "state.db"))

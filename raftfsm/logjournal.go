@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -41,7 +42,7 @@ func small(entries []*raft.Log) bool {
 // openJournaled opens a log and moves what its journals hold to raft.db. Of a damaged
 // journal, errJournal, it takes what can be read if told to salvage.
 func openJournaled(o raftboltdb.Options, salvage bool) (*journaledStore, error) {
-	if fileSize(o.Path) > 0 {
+	if fileops.Size(o.Path) > 0 {
 		if err := storage.CheckPages(o.Path); err != nil {
 			return nil, err
 		}
@@ -84,7 +85,7 @@ func (s *journaledStore) open(dir string, salvage bool) error {
 			return err
 		}
 	}
-	if err := syncDir(dir); err != nil {
+	if err := fileops.SyncDir(dir); err != nil {
 		return err
 	}
 	return s.markJournal() // from here on a journal that is not there is a loss
@@ -117,7 +118,7 @@ func (s *journaledStore) write(change func() error) error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	if s.broken == nil {
-		s.broken = faultless(change)
+		s.broken = fileops.Guard(change)
 	}
 	return s.broken
 }
@@ -170,7 +171,7 @@ func (s *journaledStore) turn() error {
 	done := make(chan error, 1)
 	s.moving = done
 	go func() { // moved waits for it
-		done <- faultless(func() error { return s.move(full, held, held[len(held)-1].Index) })
+		done <- fileops.Guard(func() error { return s.move(full, held, held[len(held)-1].Index) })
 	}()
 	return nil
 }
@@ -249,7 +250,7 @@ func (s *journaledStore) GetLog(index uint64, entry *raft.Log) error {
 	if s.recent.get(index, entry) {
 		return nil
 	}
-	return faultless(func() error { return s.pagedStore.GetLog(index, entry) })
+	return fileops.Guard(func() error { return s.pagedStore.GetLog(index, entry) })
 }
 
 // FirstIndex returns the first index of the log, 0 for an empty one.

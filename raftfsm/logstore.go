@@ -13,6 +13,8 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 // logStore is Raft's log and its vote, in group-0/raft.db. It adds three things
@@ -179,14 +181,14 @@ func (l *logStore) DeleteRange(lo, hi uint64) error {
 
 // Set and SetUint64 keep the term and the vote.
 func (l *logStore) Set(key, value []byte) error {
-	if err := faultless(func() error { return l.journaledStore.Set(key, value) }); err != nil {
+	if err := fileops.Guard(func() error { return l.journaledStore.Set(key, value) }); err != nil {
 		return l.halt("store "+string(key), err)
 	}
 	return nil
 }
 
 func (l *logStore) SetUint64(key []byte, value uint64) error {
-	if err := faultless(func() error { return l.journaledStore.SetUint64(key, value) }); err != nil {
+	if err := fileops.Guard(func() error { return l.journaledStore.SetUint64(key, value) }); err != nil {
 		return l.halt("store "+string(key), err)
 	}
 	return nil

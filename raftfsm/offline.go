@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime/debug"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -15,6 +14,7 @@ import (
 	"go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -78,8 +78,7 @@ func checkLogFile(ctx context.Context, path string, r *DirReport, progress func(
 		r.entryDamaged(&EntryError{Index: max(r.LogLast, r.File.State.Index) + 1, Reason: damage.Error()})
 		return nil
 	})
-	var broken *pageFault
-	if errors.As(err, &broken) {
+	if errors.Is(err, fileops.ErrPages) {
 		r.entryDamaged(&EntryError{Reason: err.Error()})
 		return nil
 	}
@@ -91,12 +90,12 @@ func checkLogFile(ctx context.Context, path string, r *DirReport, progress func(
 
 // viewLog opens the log of a member that does not run, raft.db and the journals behind
 // it, and changes nothing. damage is what is wrong with the journals. A damaged page
-// ends in a *pageFault.
+// ends in fileops.ErrPages.
 func viewLog(path string, fn func(log *journaledStore, damage error) error) error {
 	if _, err := os.Stat(path); err != nil {
 		return err
 	}
-	return faultless(func() error {
+	return fileops.Guard(func() error {
 		store, err := raftboltdb.New(raftboltdb.Options{
 			Path: path, MsgpackUseNewTimeFormat: true, BoltOptions: &bbolt.Options{ReadOnly: true, Timeout: time.Second},
 		})
@@ -106,7 +105,7 @@ func viewLog(path string, fn func(log *journaledStore, damage error) error) erro
 		if err != nil {
 			return err
 		}
-		return errors.Join(faultless(func() error {
+		return errors.Join(fileops.Guard(func() error {
 			log := &journaledStore{pagedStore: &pagedStore{BoltStore: store}}
 			if err := log.readStride(); err != nil {
 				return err
@@ -147,7 +146,7 @@ func checkEntries(ctx context.Context, store *journaledStore, r *DirReport, prog
 			r.entryDamaged(&EntryError{Index: index, Reason: err.Error()})
 			continue
 		case entry.Type == raft.LogConfiguration && len(r.LogDamaged) == 0:
-			if err := faultless(func() error { raft.DecodeConfiguration(entry.Data); return nil }); err != nil {
+			if err := fileops.Guard(func() error { raft.DecodeConfiguration(entry.Data); return nil }); err != nil {
 				r.entryDamaged(&EntryError{Index: index, Reason: "a configuration that cannot be read"})
 				continue
 			}
@@ -180,20 +179,4 @@ func (r *DirReport) entryDamaged(e *EntryError) {
 		return
 	}
 	r.LogDamaged = append(r.LogDamaged, *e)
-}
-
-// pageFault is a panic of bbolt on a damaged page.
-type pageFault struct{ cause any }
-
-func (e *pageFault) Error() string { return fmt.Sprintf("page structure: %v", e.cause) }
-
-// faultless runs fn and turns a panic, or a fault in a mapped page, into an error.
-func faultless(fn func() error) (err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	defer func() {
-		if r := recover(); r != nil {
-			err = &pageFault{r}
-		}
-	}()
-	return fn()
 }

@@ -39,6 +39,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -172,7 +173,7 @@ func (n *Node) open() error {
 	}
 	// The directory of the group is a new name in it, the first time. openLog has
 	// synced the names within.
-	if err := syncDir(n.o.Dir); err != nil {
+	if err := fileops.SyncDir(n.o.Dir); err != nil {
 		return err
 	}
 	n.logs.writing = n.o.writing

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -154,7 +155,7 @@ func (r *restore) begin(context.Context) error {
 		r.made = d
 	}
 	lock := filepath.Join(r.beside(), restoreLock)
-	err := errors.Join(os.MkdirAll(r.beside(), 0o700), syncDir(r.dir), syncDir(filepath.Dir(r.dir)), os.WriteFile(lock, nil, 0o600))
+	err := errors.Join(os.MkdirAll(r.beside(), 0o700), fileops.SyncDir(r.dir), fileops.SyncDir(filepath.Dir(r.dir)), os.WriteFile(lock, nil, 0o600))
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	}
@@ -231,7 +232,7 @@ func (r *restore) writeGroup(ident Identity) error {
 	if err := appendConfiguration(r.beside(), &Recovery{LogLast: r.State.Index, LogTerm: r.State.Term}, alone); err != nil {
 		return err
 	}
-	if err := errors.Join(os.Remove(filepath.Join(r.beside(), restoreLock)), syncDir(r.beside())); err != nil {
+	if err := errors.Join(os.Remove(filepath.Join(r.beside(), restoreLock)), fileops.SyncDir(r.beside())); err != nil {
 		return err
 	}
 	return ident.save(r.beside())
@@ -310,14 +311,14 @@ func settleRestore(dir string) error {
 	if !exists(filepath.Join(group, identityFile)) {
 		return nil
 	}
-	err := errors.Join(syncDir(dir), os.RemoveAll(filepath.Join(dir, replaced)))
+	err := errors.Join(fileops.SyncDir(dir), os.RemoveAll(filepath.Join(dir, replaced)))
 	if err == nil {
 		err = os.Rename(filepath.Join(group, identityFile), filepath.Join(dir, identityFile))
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("raftfsm: end of a restore: %w", err)
 	}
-	return errors.Join(syncDir(group), syncDir(dir))
+	return errors.Join(fileops.SyncDir(group), fileops.SyncDir(dir))
 }
 
 func exists(path string) bool {

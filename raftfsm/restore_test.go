@@ -257,7 +257,7 @@ func testInterruptedRestores(t *testing.T) {
 	steps := len((&restore{}).steps())
 	f("begun", false, 1, nil, 0)
 	f("checked", false, 2, nil, 0)
-	f("half written", false, 3, move("restoring/member.json", "restoring/member.json.1.tmp"), 0)
+	f("half written", false, 3, move("restoring/member.json", "restoring/member.json.1.partial"), 0)
 	f("written", false, 3, nil, 5)
 	f("ready to move", false, steps-1, nil, 5)
 	f("half moved", false, steps-1, move("restoring", "group-0"), 5)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -259,7 +260,7 @@ func (s *Salvage) entries(ctx context.Context, fn func(*storage.Entry) error, da
 		}
 		for index := first; index <= end && end > 0; index++ {
 			var l raft.Log
-			if err := faultless(func() error { return log.GetLog(index, &l) }); err != nil {
+			if err := fileops.Guard(func() error { return log.GetLog(index, &l) }); err != nil {
 				damaged(index, err)
 			} else if err := one(&l); err != nil {
 				return err

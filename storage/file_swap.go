@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"time"
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 )
 
@@ -104,7 +106,7 @@ func (db *DB) Replace(path string) error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("replace %s: %w", db.path, err), gen.Close())
 	}
-	if err := boltfile.SyncDir(db.path); err != nil {
+	if err := fileops.SyncDir(filepath.Dir(db.path)); err != nil {
 		// Which file a restart would find is not known.
 		return errors.Join(db.fail(err), gen.Close())
 	}

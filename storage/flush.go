@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -35,7 +36,7 @@ func (db *DB) Flush(ctx context.Context) error {
 	}
 	began := time.Now()
 	f := newFlusher(db, h)
-	if err := boltfile.Guard(func() error { return f.run(gen) }); err != nil {
+	if err := fileops.Guard(func() error { return f.run(gen) }); err != nil {
 		return db.fail(err)
 	}
 	db.mu.Lock()
@@ -44,7 +45,7 @@ func (db *DB) Flush(ctx context.Context) error {
 	db.mu.Unlock()
 	f.report()
 	info := FlushInfo{Took: time.Since(began), Bytes: h.bytes, RowsWritten: f.rows, RowsRolledUp: f.rolledUp, RowsDropped: f.gone}
-	if err := boltfile.Guard(func() error { return db.tidy(gen, f, &info) }); err != nil {
+	if err := fileops.Guard(func() error { return db.tidy(gen, f, &info) }); err != nil {
 		return db.fail(err)
 	}
 	db.releaseMapped(gen)

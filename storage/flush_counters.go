@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
@@ -134,7 +134,7 @@ func (db *DB) FlushedState() (FlushedState, bool) {
 	}
 	defer gen.Release()
 	var f FlushedState
-	err := boltfile.Guard(func() error {
+	err := fileops.Guard(func() error {
 		tx, err := gen.Begin(false)
 		if err != nil {
 			return err

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -69,7 +69,7 @@ func (db *DB) listMetrics(ctx context.Context, match func(window.Metric) bool) (
 	defer v.close()
 	var infos []MetricInfo
 	visible := visible(ctx)
-	err = boltfile.Guard(func() error {
+	err = fileops.Guard(func() error {
 		for _, m := range v.metrics {
 			if err := v.alive(ctx); err != nil {
 				return err
@@ -151,7 +151,7 @@ func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64
 	defer v.close()
 	m := v.chosen.metrics[0]
 	var infos []NodeInfo
-	err = boltfile.Guard(func() error {
+	err = fileops.Guard(func() error {
 		series, err := v.series(ctx, m)
 		if err == nil && len(series) == 0 {
 			err = fmt.Errorf("%q: %w", name, window.ErrUnknownMetric) // all of it was deleted

@@ -14,7 +14,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
@@ -234,7 +234,7 @@ func (db *DB) tryMarks(keys []MarkKey) ([][]byte, error) {
 	if len(stored) == 0 {
 		return values, nil
 	}
-	return values, boltfile.Guard(func() error {
+	return values, fileops.Guard(func() error {
 		return gen.View(func(tx *bbolt.Tx) error {
 			for i, hash := range stored {
 				payload, err := get(tx, rows.TableMarks, keys[i][:])

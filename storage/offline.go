@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
@@ -35,7 +36,7 @@ func SetClusterID(path, id string) error {
 	if err != nil {
 		return err
 	}
-	err = boltfile.Guard(func() error {
+	err = fileops.Guard(func() error {
 		return g.Update(func(tx *bbolt.Tx) error {
 			b, err := get(tx, rows.TableMeta, []byte(metaCluster))
 			if err != nil {

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -98,7 +98,7 @@ func (db *DB) query(ctx context.Context, q window.Query, c *selection, nodes win
 	defer v.close()
 	held.reset(v.cluster.Precision)
 	s := &search{view: v, ctx: ctx, query: q, fleet: fleet, matcher: nodes, held: held, supply: to, coarse: v.shown.coarse.of(sel.Name())}
-	if err := boltfile.Guard(s.run); err != nil {
+	if err := fileops.Guard(s.run); err != nil {
 		return window.Answer{}, err
 	}
 	return s.answer(), nil

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -348,10 +348,10 @@ func (m *merger) each(n, rows int, fn func(t *worker, i int) error) error {
 	var wg sync.WaitGroup
 	errs := make([]error, workers)
 	for w := 1; w < workers; w++ {
-		wg.Go(func() { errs[w] = boltfile.Guard(func() error { return work(&m.workers[w]) }) })
+		wg.Go(func() { errs[w] = fileops.Guard(func() error { return work(&m.workers[w]) }) })
 	}
 	// A panic of this one must not leave the others behind.
-	errs[0] = boltfile.Guard(func() error { return work(&m.workers[0]) })
+	errs[0] = fileops.Guard(func() error { return work(&m.workers[0]) })
 	wg.Wait()
 	for _, err := range errs {
 		if err != nil {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -72,7 +72,7 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, take func([]Row) err
 				to:     to, acc: db.accumulator(v.cluster.Precision), handed: time.Now(),
 			}
 			defer db.accumulators.Put(e.acc)
-			return boltfile.Guard(e.run)
+			return fileops.Guard(e.run)
 		}
 	})
 	return index, err

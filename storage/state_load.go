@@ -6,6 +6,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
@@ -24,7 +25,7 @@ type loaded struct {
 // loadFile reads a file, after it has made an empty one into one of ours.
 func loadFile(g *boltfile.File) (*loaded, error) {
 	l := new(loaded)
-	err := boltfile.Guard(func() error {
+	err := fileops.Guard(func() error {
 		empty := false
 		if err := g.View(func(tx *bbolt.Tx) error {
 			name, _ := tx.Cursor().First()

@@ -23,9 +23,11 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -197,7 +199,7 @@ func openWith(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
 	}
 	l, err := loadFile(gen)
 	if err == nil {
-		err = boltfile.SyncDir(path)
+		err = fileops.SyncDir(filepath.Dir(path))
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), gen.Close())

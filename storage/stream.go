@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 )
 
@@ -55,7 +56,7 @@ func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int6
 	}
 	var f FlushedState
 	s.mu.Lock()
-	err = boltfile.Guard(func() error {
+	err = fileops.Guard(func() error {
 		if s.err != nil {
 			return s.err // cut already
 		}

@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -83,7 +84,7 @@ func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report,
 	defer gen.Release()
 	v := verifier{ctx: ctx, db: db, progress: progress}
 	check := func(tx *bbolt.Tx) error { return v.check(tx, gen.Disk) }
-	if err := boltfile.Guard(func() error { return gen.View(check) }); err != nil {
+	if err := fileops.Guard(func() error { return gen.View(check) }); err != nil {
 		return Report{}, err
 	}
 	return v.Report, nil
@@ -159,7 +160,7 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 		return v.stop
 	}
 	v.tx = tx
-	err := boltfile.Guard(func() error { return v.read(tx) })
+	err := fileops.Guard(func() error { return v.read(tx) })
 	if err != nil && !errors.As(err, new(*DamagedError)) && !errors.Is(err, boltfile.ErrPages) {
 		return err // not a file of ours, or of another version
 	}
@@ -188,7 +189,7 @@ func (v *verifier) agree(check func() error) {
 	if v.fault != nil || v.stop != nil {
 		return
 	}
-	if err := boltfile.Guard(check); err != nil && !errors.As(err, &v.fault) {
+	if err := fileops.Guard(check); err != nil && !errors.As(err, &v.fault) {
 		v.fault = damagedAt("all", "records", err)
 	}
 }
@@ -230,7 +231,7 @@ func (v *verifier) tables() {
 // tablesAlone checks each record of a file by itself.
 func (v *verifier) tablesAlone() {
 	var tables []string
-	if err := boltfile.Guard(func() error {
+	if err := fileops.Guard(func() error {
 		return v.tx.ForEach(func(name []byte, _ *bbolt.Bucket) error {
 			tables = append(tables, string(name))
 			return nil
@@ -335,7 +336,7 @@ func (v *verifier) each(table string, fn func(table string, key, value []byte) e
 	}
 	var b rows.Block
 	var before []byte // the key of the record before
-	err := boltfile.Guard(func() error {
+	err := fileops.Guard(func() error {
 		t := v.tx.Bucket([]byte(table))
 		switch {
 		case t == nil:

@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -124,7 +125,7 @@ func (db *DB) beginWithProducers(ctx context.Context) (*view, error) {
 
 // finish begins the transaction and drops the heads that it holds.
 func (v *view) finish() error {
-	if err := boltfile.Guard(v.open); err != nil {
+	if err := fileops.Guard(v.open); err != nil {
 		v.close()
 		return err
 	}

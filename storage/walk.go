@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -33,8 +33,8 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 	acc := v.db.accumulator(v.cluster.Precision)
 	defer v.db.accumulators.Put(acc)
 	w := &walker{search: search{view: v, ctx: ctx, fleet: true}, acc: acc}
-	w.fn = func(r Row) error { return boltfile.Calling(func() error { return fn(r) }) }
-	return boltfile.Guard(func() error {
+	w.fn = func(r Row) error { return fileops.Unguarded(func() error { return fn(r) }) }
+	return fileops.Guard(func() error {
 		for _, m := range v.metrics {
 			if err := w.look(m); err != nil {
 				return err

@@ -12,6 +12,7 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 const (
@@ -81,7 +82,7 @@ func (f *file) preserve() error {
 
 // Commit implements record.Store.
 func (f *file) Commit(put []record.Record, remove [][]byte) error {
-	err := guarded(func() error {
+	err := fileops.Guard(func() error {
 		return f.db.Update(func(tx *bolt.Tx) error {
 			t := tx.Bucket(table)
 			for _, k := range remove {
@@ -123,9 +124,9 @@ func (f *file) Rewrite(all []record.Record) (swapped bool, err error) {
 	if old != nil {
 		// Nothing was written to it that matters any more. It may be what is
 		// broken, too.
-		_ = guarded(old.Close)
+		_ = fileops.Guard(old.Close)
 	}
-	if err := syncDir(f.dir); err != nil {
+	if err := fileops.SyncDir(f.dir); err != nil {
 		return true, fmt.Errorf("spool: %s: %w", f.dir, err)
 	}
 	return true, nil
@@ -140,14 +141,14 @@ func (f *file) write(all []record.Record) (*bolt.DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = guarded(func() error {
+	err = fileops.Guard(func() error {
 		if err := fill(db, all); err != nil {
 			return err
 		}
 		return db.Sync()
 	})
 	if err != nil {
-		_ = guarded(db.Close) // the file is given up
+		_ = fileops.Guard(db.Close) // the file is given up
 		return nil, err
 	}
 	db.NoSync = false
@@ -182,18 +183,9 @@ func (f *file) Close() error {
 	if f.db == nil {
 		return nil
 	}
-	err := guarded(f.db.Close)
+	err := fileops.Guard(f.db.Close)
 	f.db = nil
 	return err
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	err = d.Sync()
-	return errors.Join(err, d.Close())
 }
 
 // locked tells whether an error of bolt.Open means that somebody else has the

@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"hash/fnv"
 	"os"
-	"runtime/debug"
 
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 // held is the file that was found: locked, and open as far as that was possible.
@@ -25,7 +25,7 @@ type held struct {
 // out to be one that somebody has replaced meanwhile.
 func (f *file) lock() (*held, error) {
 	h := &held{}
-	err := guarded(func() (err error) {
+	err := fileops.Guard(func() (err error) {
 		h.db, err = bolt.Open(f.path(FileName), 0o600, &bolt.Options{
 			Timeout: lockWait,
 			OpenFile: func(name string, flag int, mode os.FileMode) (*os.File, error) {
@@ -72,7 +72,7 @@ func (h *held) read(path string) (found record.Found) {
 		damaged(h.damage)
 		return found
 	}
-	err := guarded(func() error {
+	err := fileops.Guard(func() error {
 		return h.db.View(func(tx *bolt.Tx) error {
 			if err := h.whole(tx); err != nil {
 				damaged(err) // and read what there is
@@ -147,20 +147,8 @@ func (h *held) checkMeta(at int64) error {
 // close lets go of the file, unless Rewrite has. What is wrong with it is known.
 func (h *held) close() {
 	if h.db != nil {
-		_ = guarded(h.db.Close)
+		_ = fileops.Guard(h.db.Close)
 	} else if h.raw != nil {
 		_ = h.raw.Close()
 	}
-}
-
-// guarded runs fn and turns a panic into an error. bbolt panics on some damaged
-// pages, and a page behind the end of the file is a fault when it is read.
-func guarded(fn func() error) (err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	defer func() {
-		if r := recover(); r != nil {
-			err = fmt.Errorf("page structure: %v", r)
-		}
-	}()
-	return fn()
 }

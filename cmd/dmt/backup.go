@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -104,27 +105,19 @@ func receiveBackup(ctx context.Context, s cli.Streams, c *client.Client, f *os.F
 	return b, nil
 }
 
-// writeWhole writes a file that appears under its name when write has succeeded and
-// all is on the disk.
-func writeWhole(name string, write func(*os.File) error) (err error) {
-	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.partial")
-	if err != nil {
+// writeWhole creates a file atomically and durably. An error from write keeps its own
+// exit code; any other is a cli.Failure.
+func writeWhole(name string, write func(*os.File) error) error {
+	var writeErr error
+	err := fileops.Replace(name, 0o600, func(f *os.File) error {
+		writeErr = write(f)
+		return writeErr
+	})
+	if err == nil {
+		err = fileops.SyncDir(filepath.Dir(name))
+	}
+	if err != nil && writeErr == nil {
 		return cli.Failure{Err: err}
 	}
-	defer func() {
-		if err != nil {
-			_ = os.Remove(f.Name()) // the first error is the one to report
-		}
-	}()
-	if err := errors.Join(write(f), f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), name); err != nil {
-		return cli.Failure{Err: err}
-	}
-	dir, err := os.Open(filepath.Dir(name))
-	if err != nil {
-		return cli.Failure{Err: err}
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return err
 }

@@ -15,6 +15,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 // What a directory of certificates holds beside those of members and clients.
@@ -104,9 +106,7 @@ func write(dir, name string, template *x509.Certificate, ca *tls.Certificate) er
 
 // replace puts a file in place whole.
 func replace(path, kind string, der []byte, mode os.FileMode) error {
-	part := path + ".new"
-	if err := os.WriteFile(part, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), mode); err != nil {
-		return err
-	}
-	return os.Rename(part, path)
+	return fileops.Replace(path, mode, func(f *os.File) error {
+		return pem.Encode(f, &pem.Block{Type: kind, Bytes: der})
+	})
 }

@@ -17,6 +17,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 // prefix lets people and scanners of source code tell what a secret is for.
@@ -87,15 +89,13 @@ func AskReset(dir, name, secret string) error {
 	if err != nil {
 		return err
 	}
-	fresh := resetPath(dir) + ".new"
-	if err := os.WriteFile(fresh, append(text, '\n'), 0o600); err != nil {
-		return err
-	}
-	// The member may run as another user than who asks. The hash tells nobody anything.
-	if err := os.Chmod(fresh, 0o644); err != nil {
-		return err
-	}
-	return os.Rename(fresh, resetPath(dir))
+	return fileops.Replace(resetPath(dir), 0o600, func(f *os.File) error {
+		if _, err := f.Write(append(text, '\n')); err != nil {
+			return err
+		}
+		// The member may run as another user, so override the umask. The hash is no secret.
+		return f.Chmod(0o644)
+	})
 }
 
 // PendingReset returns what is asked for in a directory, nil for nothing.

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"runtime"
 	"strconv"
 	"sync"
@@ -18,6 +17,8 @@ import (
 
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 const (
@@ -62,7 +63,7 @@ func Open(path string, open OpenFunc) (*File, error) {
 		if size > 0 && (strconv.IntSize < 64 || runtime.GOOS == "windows") { // there the file would grow to it
 			continue
 		}
-		err = Guard(func() error {
+		err = fileops.Guard(func() error {
 			var err error
 			f.DB, err = bbolt.Open(path, 0o600, &bbolt.Options{
 				Timeout:         lockWait,
@@ -171,13 +172,4 @@ func (f *File) Retire() {
 func (f *File) closeRetired() {
 	f.CloseErr = f.Close()
 	close(f.Closed)
-}
-
-// SyncDir makes the name of a new or renamed file last.
-func SyncDir(path string) error {
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }

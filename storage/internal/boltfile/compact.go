@@ -4,8 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 const (
@@ -61,7 +64,7 @@ func (f *File) Compacted(path string, open OpenFunc) (*File, error) {
 		return nil, err
 	}
 	into.NoSync = true // until all is written
-	err = Guard(func() error { return bbolt.Compact(into.DB, f.DB, compactTx) })
+	err = fileops.Guard(func() error { return bbolt.Compact(into.DB, f.DB, compactTx) })
 	if err == nil {
 		into.NoSync = false
 		err = into.Sync()
@@ -73,7 +76,7 @@ func (f *File) Compacted(path string, open OpenFunc) (*File, error) {
 		err = fmt.Errorf("compact %s: %w", path, err)
 		return nil, errors.Join(err, into.Close(), os.Remove(temporary))
 	}
-	if err := SyncDir(path); err != nil {
+	if err := fileops.SyncDir(filepath.Dir(path)); err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: %w", ErrUnknownFile, err), into.Close())
 	}
 	return into, nil

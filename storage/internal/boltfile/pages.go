@@ -9,6 +9,8 @@ import (
 	"io"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 // bbolt trusts its pages. One flipped bit in the length of a page makes its own
@@ -372,3 +374,6 @@ func (w *frontWriter) Write(p []byte) (int, error) {
 	w.b = append(w.b, p...)
 	return len(p), nil
 }
+
+// ErrPages reports damaged pages, whether a check or fileops.Guard found them.
+var ErrPages = fileops.ErrPages

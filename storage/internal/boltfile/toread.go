@@ -7,6 +7,8 @@ import (
 
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 // OpenToRead opens a file that nobody writes, and says ErrLocked where a process does.
@@ -20,7 +22,7 @@ func OpenToRead(path string) (*File, error) {
 		return nil, errors.New("not a file with content")
 	}
 	f := &File{Closed: make(chan struct{})}
-	err = Guard(func() error {
+	err = fileops.Guard(func() error {
 		var err error
 		f.DB, err = bbolt.Open(path, 0o600, &bbolt.Options{
 			ReadOnly: true, Timeout: lockWait,
@@ -48,7 +50,7 @@ func View(path string, fn func(*bbolt.Tx, *os.File) error) error {
 	if err != nil {
 		return err
 	}
-	err = Guard(func() error { // so that a panic, too, is followed by Close
+	err = fileops.Guard(func() error { // so that a panic, too, is followed by Close
 		return f.View(func(tx *bbolt.Tx) error {
 			info, err := f.Disk.Stat()
 			if err != nil {

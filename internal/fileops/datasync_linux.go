@@ -1,4 +1,4 @@
-package raftfsm
+package fileops
 
 import (
 	"errors"
@@ -7,9 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// datasync returns once the data of a file is on the disk. Its times may not be,
-// for which Sync would wait.
-func datasync(f *os.File) error {
+// Datasync makes the data of f durable. Unlike f.Sync, it does not wait for the
+// timestamps to be written.
+func Datasync(f *os.File) error {
 	for {
 		err := unix.Fdatasync(int(f.Fd()))
 		if err == nil {

@@ -1,0 +1,51 @@
+// Package fileops provides the file operations that crash-safe stores share: syncing,
+// atomic replacement, and recovery from faults in memory-mapped files.
+package fileops
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+)
+
+// SyncDir makes the creation, removal and renaming of files in dir durable.
+func SyncDir(dir string) error {
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.Sync(), d.Close())
+}
+
+// Size returns the size of a file in bytes, or 0 if it is missing or inaccessible.
+func Size(path string) int64 {
+	info, err := os.Stat(path)
+	if err != nil {
+		return 0
+	}
+	return info.Size()
+}
+
+// Replace atomically creates or replaces the file at path. It passes write a
+// temporary file with the permissions perm (before the umask), which it then syncs,
+// closes and renames. After an error the old file is unchanged.
+//
+// A crash leaves either the old or the new content, and possibly a file named
+// path.*.partial. Call SyncDir afterwards if the new content must survive.
+func Replace(path string, perm fs.FileMode, write func(*os.File) error) error {
+	// os.CreateTemp does not take permissions.
+	temp := fmt.Sprintf("%s.%d.partial", path, rand.Uint32())
+	f, err := os.OpenFile(temp, os.O_RDWR|os.O_CREATE|os.O_EXCL, perm)
+	if err != nil {
+		return err
+	}
+	if err = errors.Join(write(f), f.Sync(), f.Close()); err == nil {
+		err = os.Rename(temp, path)
+	}
+	if err != nil {
+		_ = os.Remove(temp) // a leftover is harmless, and the first error matters
+	}
+	return err
+}

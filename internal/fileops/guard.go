@@ -1,0 +1,42 @@
+package fileops
+
+import (
+	"errors"
+	"fmt"
+	"runtime/debug"
+)
+
+// Guard runs fn and converts a panic or a memory fault into an error that wraps
+// ErrPages. bbolt panics on some corrupt pages, and reading a mapped page faults if
+// the disk fails or the file was truncated. Both should be reported as damage instead
+// of crashing the process.
+func Guard(fn func() error) (err error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		switch r := recover().(type) {
+		case nil:
+		case callerPanic:
+			panic(r.value)
+		default:
+			err = fmt.Errorf("%w: %v", ErrPages, r)
+		}
+	}()
+	return fn()
+}
+
+// ErrPages reports damage to the page structure of a file, as opposed to a record.
+var ErrPages = errors.New("page structure")
+
+// callerPanic wraps a panic that Guard must propagate.
+type callerPanic struct{ value any }
+
+// Unguarded runs a callback inside Guard and exempts it: a panic in the callback is a
+// bug rather than damage, so Guard propagates it.
+func Unguarded(fn func() error) error {
+	defer func() {
+		if r := recover(); r != nil {
+			panic(callerPanic{r})
+		}
+	}()
+	return fn()
+}
