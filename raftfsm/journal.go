@@ -16,6 +16,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
@@ -240,21 +241,19 @@ func wholeFrame(b, life []byte, number uint32) []byte {
 }
 
 func (c *journalContent) readFrame(b []byte, committed bool) error {
-	r := reader{b: b}
+	r := binread.Reader{Rest: b, AllowOverlong: true}
 	if committed {
-		c.committed = max(c.committed, r.uvarint("committed", 1<<63))
+		c.committed = max(c.committed, r.Number("committed", 1<<63))
 	}
-	for len(r.b) > 0 && r.err == nil {
-		e := &raft.Log{Index: r.uvarint("index", 1<<63), Term: r.uvarint("term", 1<<63)}
-		if kind := r.bytes("type", 1); r.err == nil {
-			e.Type = raft.LogType(kind[0])
-		}
-		if at := r.varint("appended at"); at != 0 {
+	for len(r.Rest) > 0 {
+		e := &raft.Log{Index: r.Number("index", 1<<63), Term: r.Number("term", 1<<63)}
+		e.Type = raft.LogType(r.Byte("type"))
+		if at := r.Varint("appended at"); at != 0 {
 			e.AppendedAt = time.Unix(0, at).UTC()
 		}
-		e.Extensions = r.bytes("extensions", r.uvarint("extensions", journalSize))
-		e.Data = r.bytes("data", r.uvarint("data", journalSize))
+		e.Extensions = r.Bytes("extensions", journalSize)
+		e.Data = r.Bytes("data", journalSize)
 		c.entries = append(c.entries, e)
 	}
-	return r.err
+	return r.Err
 }

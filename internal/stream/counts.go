@@ -200,7 +200,7 @@ func appendBins(b []byte, bins []sketch.ExponentialBin) []byte {
 
 // counts reads what append wrote.
 func (r *reader) counts() counts {
-	first := r.byte()
+	first := r.Byte("scale and flags")
 	c := counts{scale: int(first&scaleBits) + minScale, least: math.NaN(), greatest: math.NaN()}
 	r.check(c.scale <= sketch.MaxPrecision && first < 1<<7)
 	if first&leastKnown != 0 {
@@ -218,30 +218,30 @@ func (r *reader) counts() counts {
 
 // count reads a number of values, of which so many are left.
 func (r *reader) count(left *uint64) uint64 {
-	n := r.uvarint()
+	n := r.Uvarint("count")
 	r.check(n <= *left)
 	*left -= min(n, *left)
 	return n
 }
 
 func (r *reader) bins(left *uint64) []sketch.ExponentialBin {
-	n := r.uvarint()
-	if r.check(n <= uint64(len(r.rest))); r.failed || n == 0 { // a bin takes a byte at least
+	n := r.Uvarint("count")
+	if r.check(n <= uint64(len(r.Rest))); r.Err != nil || n == 0 { // a bin takes a byte at least
 		return nil
 	}
 	bins := make([]sketch.ExponentialBin, 0, n)
-	u := r.uvarint()
+	u := r.Uvarint("index")
 	index := int64(u>>1) ^ -int64(u&1)
 	for range n {
 		count := r.count(left)
 		if count == 0 && len(bins) > 0 {
-			skipped := r.uvarint()
+			skipped := r.Uvarint("skipped")
 			r.check(skipped < math.MaxUint32)
 			index += int64(skipped) + 1
 			count = r.count(left)
 		}
 		r.check(count > 0 && index == int64(int32(index)))
-		if r.failed {
+		if r.Err != nil {
 			return nil
 		}
 		bins = append(bins, sketch.ExponentialBin{Index: int32(index), Count: count})

@@ -151,16 +151,16 @@ func decodeRuns(b []byte) ([]run, error) {
 	if len(b) == 0 {
 		return nil, nil
 	}
-	r := reader{rest: b}
-	if r.byte() != cumulativeVersion {
+	r := newReader(b)
+	if r.Byte("version") != cumulativeVersion {
 		return nil, ErrCorrupt
 	}
 	var runs []run
 	start := int64(0)
-	for len(r.rest) > 0 && !r.failed {
+	for len(r.Rest) > 0 {
 		next := run{start: r.time(start)}
 		next.at = r.time(next.start)
-		if since := r.uvarint(); since > 0 {
+		if since := r.Uvarint("since"); since > 0 {
 			r.check(since-1 <= uint64(next.at-next.start))
 			next.since = next.start + int64(since-1)
 			r.check(next.since > 0)
@@ -170,7 +170,7 @@ func decodeRuns(b []byte) ([]run, error) {
 		runs = append(runs, next)
 		start = next.start
 	}
-	if r.failed || len(runs) == 0 {
+	if r.Err != nil || len(runs) == 0 {
 		return nil, ErrCorrupt
 	}
 	return runs, nil

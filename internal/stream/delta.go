@@ -103,20 +103,20 @@ func decodeIntervals(b []byte) ([]interval, error) {
 	if len(b) == 0 {
 		return nil, nil
 	}
-	r := reader{rest: b}
-	if r.byte() != deltaVersion {
+	r := newReader(b)
+	if r.Byte("version") != deltaVersion {
 		return nil, ErrCorrupt
 	}
 	var covered []interval
 	end := int64(0)
-	for len(r.rest) > 0 && !r.failed {
+	for len(r.Rest) > 0 {
 		c := interval{start: r.time(end)}
 		c.end = r.time(c.start)
 		r.check(c.start < c.end && (end == 0 || end < c.start) && len(covered) < maxIntervals)
 		covered = append(covered, c)
 		end = c.end
 	}
-	if r.failed || len(covered) == 0 {
+	if r.Err != nil || len(covered) == 0 {
 		return nil, ErrCorrupt
 	}
 	return covered, nil

@@ -101,21 +101,21 @@ func decodeScrape(b []byte) (s scrape, known bool, err error) {
 	if len(b) == 0 {
 		return scrape{}, false, nil
 	}
-	r := reader{rest: b}
-	if r.byte() != scrapedVersion {
+	r := newReader(b)
+	if r.Byte("version") != scrapedVersion {
 		return scrape{}, false, ErrCorrupt
 	}
 	s.at = r.time(0)
-	after := r.uvarint()
+	after := r.Uvarint("after")
 	r.check(after < uint64(s.at))
 	s.since = s.at - int64(after)
-	s.replica = r.uint64()
-	if doubt := r.uvarint(); doubt > 0 {
+	s.replica = r.Uint64("replica")
+	if doubt := r.Uvarint("doubt"); doubt > 0 {
 		r.check(doubt <= uint64(s.at))
 		s.doubt = s.at - int64(doubt-1)
 	}
 	s.counts = r.counts()
-	if r.failed || len(r.rest) > 0 || s.at == 0 || s.replica == 0 {
+	if r.Err != nil || len(r.Rest) > 0 || s.at == 0 || s.replica == 0 {
 		return scrape{}, false, ErrCorrupt
 	}
 	return s, true, nil

@@ -15,6 +15,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -186,14 +187,14 @@ func Decode(key, value []byte) (Record, error) {
 	if n < 1 || sum(key, value[:n]) != binary.LittleEndian.Uint32(value[n:]) {
 		return nil, fmt.Errorf("%w: checksum", ErrDamaged)
 	}
-	r := &reader{rest: value[:n]}
-	if r.version = r.byte(); r.version != version1 && r.version != version2 {
+	r := &reader{Reader: binread.Reader{Rest: value[:n]}}
+	if r.version = r.Byte("version"); r.version != version1 && r.version != version2 {
 		return nil, fmt.Errorf("%w: version %d, this program reads up to %d", ErrDamaged, r.version, version2)
 	}
 	var out Record
 	switch {
 	case len(key) == 9 && key[0] == deltaKind:
-		d := &Delta{ID: binary.BigEndian.Uint64(key[1:]), Created: r.varint()}
+		d := &Delta{ID: binary.BigEndian.Uint64(key[1:]), Created: r.Varint("created")}
 		d.Entry = r.entry()
 		out = d
 	case len(key) == 25 && key[0] == batchKind:
@@ -203,85 +204,32 @@ func Decode(key, value []byte) (Record, error) {
 	default:
 		return nil, fmt.Errorf("%w: key %x", ErrDamaged, key)
 	}
-	if r.err == nil && len(r.rest) > 0 {
-		r.fail("%d bytes behind the end", len(r.rest))
-	}
 	if r.version == version2 && !r.wide {
-		r.fail("version 2 without a width")
+		r.Fail("version 2 without a width")
 	}
-	if r.err != nil {
-		return nil, r.err
+	if err := r.Done(); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
 	return out, nil
 }
 
-// reader takes values off the front of bytes. After the first error it returns
-// zeros.
+// reader decodes the value of a record.
 type reader struct {
-	rest    []byte
+	binread.Reader
 	version byte
 	wide    bool // some entry has a width
-	err     error
-}
-
-func (r *reader) fail(format string, args ...any) {
-	if r.err == nil {
-		r.err = fmt.Errorf("%w: %s", ErrDamaged, fmt.Sprintf(format, args...))
-	}
-	r.rest = nil
-}
-
-func (r *reader) byte() byte {
-	if len(r.rest) == 0 {
-		r.fail("ends early")
-		return 0
-	}
-	b := r.rest[0]
-	r.rest = r.rest[1:]
-	return b
-}
-
-func (r *reader) varint() int64 {
-	v, n := binary.Varint(r.rest)
-	if n <= 0 || n > 1 && r.rest[n-1] == 0 { // the longer of two spellings
-		r.fail("bad number")
-		return 0
-	}
-	r.rest = r.rest[n:]
-	return v
-}
-
-func (r *reader) uvarint() uint64 {
-	v, n := binary.Uvarint(r.rest)
-	if n <= 0 || n > 1 && r.rest[n-1] == 0 {
-		r.fail("bad number")
-		return 0
-	}
-	r.rest = r.rest[n:]
-	return v
-}
-
-func (r *reader) bytes(most int) []byte {
-	n := r.uvarint()
-	if n > uint64(most) || n > uint64(len(r.rest)) {
-		r.fail("length %d", n)
-		return nil
-	}
-	b := r.rest[:n]
-	r.rest = r.rest[n:]
-	return b
 }
 
 func (r *reader) batch(x *Batch) {
-	flags := r.byte()
+	flags := r.Byte("flags")
 	x.Void = flags == 1
-	x.Created, x.SeenMs = r.varint(), r.varint()
-	x.ClusterID = string(r.bytes(maxCluster))
-	n := r.uvarint()
+	x.Created, x.SeenMs = r.Varint("created"), r.Varint("seen")
+	x.ClusterID = string(r.Bytes("cluster id", maxCluster))
+	n := r.Uvarint("entries")
 	if flags > 1 || x.Seq == 0 || n > MaxEntries {
-		r.fail("flags %d, number %d, %d entries", flags, x.Seq, n)
+		r.Fail("flags %d, number %d, %d entries", flags, x.Seq, n)
 	}
-	for r.err == nil && n > 0 { // grown as it is read: n may lie
+	for r.Err == nil && n > 0 { // grown as it is read: n may lie
 		x.Entries = append(x.Entries, r.entry())
 		n--
 	}
@@ -289,33 +237,33 @@ func (r *reader) batch(x *Batch) {
 
 func (r *reader) entry() Entry {
 	e := Entry{
-		Start:  r.varint(),
-		Metric: string(r.bytes(math.MaxUint16)),
-		Node:   string(r.bytes(math.MaxUint16)),
+		Start:  r.Varint("start"),
+		Metric: string(r.Bytes("metric", math.MaxUint16)),
+		Node:   string(r.Bytes("node", math.MaxUint16)),
 	}
-	data := r.bytes(sketch.MaxEncodedSize)
+	data := r.Bytes("sketch", sketch.MaxEncodedSize)
 	if r.version == version2 {
-		w := r.uvarint()
+		w := r.Uvarint("width")
 		if w > uint64(window.Day) {
-			r.fail("width %d", w)
+			r.Fail("width %d", w)
 		}
 		e.Width, r.wide = int64(w), r.wide || w > 0
 	}
-	if r.err != nil {
+	if r.Err != nil {
 		return e
 	}
 	if m, err := window.ParseMetric(e.Metric); err != nil || string(m) != e.Metric {
-		r.fail("metric %q", e.Metric)
+		r.Fail("metric %q", e.Metric)
 	}
 	if err := window.CheckNode(e.Node); err != nil {
-		r.fail("node %q", e.Node)
+		r.Fail("node %q", e.Node)
 	}
 	if e.Start < window.MinTime || e.Start >= window.MaxTime {
-		r.fail("start %d", e.Start)
+		r.Fail("start %d", e.Start)
 	}
 	header, err := sketch.Check(data)
 	if err != nil || header.Count == 0 || header.Count > sketch.MaxCount {
-		r.fail("sketch of %d values: %v", header.Count, err)
+		r.Fail("sketch of %d values: %v", header.Count, err)
 	}
 	e.Sketch = append([]byte(nil), data...)
 	e.Count, e.Precision = header.Count, header.Precision

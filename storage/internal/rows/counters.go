@@ -52,7 +52,7 @@ func (c *Counters) Append(b []byte) []byte {
 	return binary.AppendUvarint(b, uint64(c.Last-c.First))
 }
 
-func (r *Reader) counters() Counters {
+func readCounters(r *Reader) Counters {
 	c := Counters{
 		Count:   r.Number("count", MaxTotal),
 		Buckets: r.Number("buckets", MaxTotal),
@@ -72,7 +72,7 @@ func (r *Reader) counters() Counters {
 // ParseCounters reads the counters of a series.
 func ParseCounters(b []byte) (Counters, error) {
 	r := Reader{Rest: b}
-	c := r.counters()
+	c := readCounters(&r)
 	if r.Err == nil && c.Count == 0 {
 		r.Fail("no values")
 	}

@@ -101,7 +101,7 @@ func appendCoarsened(b []byte, spans []Coarsened) []byte {
 	return b
 }
 
-func (r *Reader) coarsened() (spans []Coarsened) {
+func readCoarsened(r *Reader) (spans []Coarsened) {
 	if len(r.Rest) == 0 {
 		return nil
 	}
@@ -121,7 +121,7 @@ func (r *Reader) coarsened() (spans []Coarsened) {
 	return spans
 }
 
-func (r *Reader) chains() (chains []Chain) {
+func readChains(r *Reader) (chains []Chain) {
 	if len(r.Rest) == 0 {
 		return nil
 	}
@@ -144,9 +144,9 @@ func (r *Reader) chains() (chains []Chain) {
 func ParseMetricRow(b []byte) (MetricRow, error) {
 	r := Reader{Rest: b}
 	m := MetricRow{Name: string(r.Bytes("name", len(ShadowMark)+window.MaxMetricBytes)), Nodes: uint32(r.Number("nodes", math.MaxUint32))}
-	m.Counters = r.counters()
-	m.Chains = r.chains()
-	m.Coarsened = r.coarsened()
+	m.Counters = readCounters(&r)
+	m.Chains = readChains(&r)
+	m.Coarsened = readCoarsened(&r)
 	if r.Err == nil && m.Count == 0 && m.Nodes > 0 {
 		r.Fail("%d nodes without values", m.Nodes)
 	}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
 // Every stored value ends in, or holds, a CRC-32C. That of a sketch is its own;
@@ -57,76 +59,8 @@ func Unseal(table string, key, value []byte) ([]byte, error) {
 	return payload, nil
 }
 
-// Reader decodes a payload from the front. After the first error it returns
-// zeros. It accepts only what the append functions write, the shortest form.
-type Reader struct {
-	Rest []byte // what is not decoded yet
-	Err  error  // the first
-}
-
-// Fail sets the error, unless there is one.
-func (r *Reader) Fail(format string, args ...any) {
-	if r.Err == nil {
-		r.Err = fmt.Errorf(format, args...)
-	}
-	r.Rest = nil
-}
-
-// Uvarint reads a uvarint. what names it in an error, as for all of these.
-func (r *Reader) Uvarint(what string) uint64 {
-	v, n := binary.Uvarint(r.Rest)
-	switch {
-	case n <= 0:
-		r.Fail("%s: cut off or too large", what)
-		return 0
-	case n > 1 && r.Rest[n-1] == 0:
-		r.Fail("%s: not in its shortest form", what)
-		return 0
-	}
-	r.Rest = r.Rest[n:]
-	return v
-}
-
-// Varint reads a number in zigzag form.
-func (r *Reader) Varint(what string) int64 {
-	v := r.Uvarint(what)
-	return int64(v>>1) ^ -int64(v&1)
-}
-
-// Number reads a uvarint that is at most limit.
-func (r *Reader) Number(what string, limit uint64) uint64 {
-	v := r.Uvarint(what)
-	if v > limit {
-		r.Fail("%s: %d is over the limit of %d", what, v, limit)
-		return 0
-	}
-	return v
-}
-
-// Bytes reads a length and as many bytes, at most limit. They are not copied.
-func (r *Reader) Bytes(what string, limit int) []byte {
-	n := int(r.Number(what, uint64(limit)))
-	return r.Next(what, n)
-}
-
-// Next reads n bytes. They are not copied.
-func (r *Reader) Next(what string, n int) []byte {
-	if n > len(r.Rest) {
-		r.Fail("%s: cut off", what)
-		return nil
-	}
-	b := r.Rest[:n:n]
-	r.Rest = r.Rest[n:]
-	return b
-}
-
-// Done returns the first error, or one when bytes are left.
-func (r *Reader) Done() error {
-	if r.Err == nil && len(r.Rest) > 0 {
-		r.Fail("%d bytes too many", len(r.Rest))
-	}
-	return r.Err
-}
+// Reader decodes the payload of a record.
+type Reader = binread.Reader
 
 // AppendBytes appends the length of s and s, for Reader.Bytes.
 func AppendBytes[B ~string | ~[]byte](b []byte, s B) []byte {
