@@ -12,18 +12,49 @@
 // reaches a client in another process as well. All
 // methods fail the test when what they are meant to bring about does not come
 // about in time; they are to be called from the goroutine of the test.
+//
+// # Real time
+//
+// By default the election timeout is 2 s instead of the 300 ms of production,
+// so that a pause of a busy machine does not change the leader. Start and Stop
+// do not wait for this timeout, but recovery from Kill or Partition of the
+// leader does. Options.Raft.TimeoutScale overrides it.
+//
+// # Fake time
+//
+// With Options.Synctest the cluster runs in a [testing/synctest] bubble, on an
+// in-memory network and with the timeouts of production. Waiting then costs no
+// real time, and the load of the machine cannot cause a timeout.
+//
+//	synctest.Test(t, func(t *testing.T) {
+//		c := clustertest.Start(t, 3, clustertest.Options{Synctest: true})
+//		c.Partition(c.Leader())
+//		time.Sleep(time.Minute)
+//		c.Heal()
+//		c.WaitEqual()
+//	})
+//
+// Only [Cluster.Client] and [Cluster.DialContext] reach such a cluster. The clock
+// of a bubble starts in the year 2000, so values with later timestamps are
+// rejected unless the test sleeps before Start. The clock stands still while
+// any goroutine runs or waits for a sync.Mutex: sleep in polling loops, and do
+// not hold a contended mutex during a request.
 package clustertest
 
 import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
+	"net/http"
 	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -32,6 +63,10 @@ import (
 // patience is how long a method waits for what it wants. It is much more than
 // anything takes on an idle machine, because tests run on busy ones.
 const patience = 60 * time.Second
+
+// realTimeScale is the default raftfsm.Options.TimeoutScale in real time. A
+// larger value tolerates longer pauses, a smaller one fails over sooner.
+const realTimeScale = 2
 
 // Options tune a cluster. The zero value is right for most tests.
 type Options struct {
@@ -43,12 +78,18 @@ type Options struct {
 
 	// Client is what Client is made with.
 	Client client.Options
+
+	// Synctest runs the cluster on an in-memory network. Set it if and only if
+	// Start is called in a testing/synctest bubble.
+	Synctest bool
 }
 
 // Cluster is a running cluster whose members are numbered from 0.
 type Cluster struct {
 	t       testing.TB
 	options Options
+	network network
+	dir     string
 	members []*member
 	client  *client.Client
 }
@@ -69,7 +110,7 @@ type member struct {
 // leader. At most one Options is used.
 func Start(t testing.TB, n int, options ...Options) *Cluster {
 	t.Helper()
-	c := &Cluster{t: t}
+	c := &Cluster{t: t, network: loopback{}, dir: t.TempDir()}
 	if len(options) > 0 {
 		c.options = options[0]
 	}
@@ -78,6 +119,10 @@ func Start(t testing.TB, n int, options ...Options) *Cluster {
 	}
 	if c.options.Raft.MinFreeDisk == 0 {
 		c.options.Raft.MinFreeDisk = -1
+	}
+	if c.options.Synctest {
+		synctest.Wait() // panics outside a bubble
+		c.network = inMemory{&memnet.Shared}
 	}
 	t.Cleanup(c.close)
 	for range n {
@@ -88,22 +133,49 @@ func Start(t testing.TB, n int, options ...Options) *Cluster {
 			m.join, m.want = c.Addrs(), n
 		}
 	}
-	for i := range c.members {
+	c.bootstrap()
+	return c
+}
+
+// bootstrap starts all members and waits until they are ready.
+//
+// Member 0 creates the cluster and elects itself after one election timeout.
+// To avoid waiting for the long timeout it starts with the short one, then
+// transfers leadership and restarts with the long one.
+func (c *Cluster) bootstrap() {
+	c.t.Helper()
+	for i := 1; i < len(c.members); i++ {
 		c.Restart(i)
 	}
+	if len(c.members) > 0 {
+		c.start(0, c.options.Raft.TimeoutScale)
+	}
 	c.WaitReady()
-	return c
+	if c.timeoutScale() != c.options.Raft.TimeoutScale {
+		c.Stop(0)
+		c.Restart(0)
+		c.WaitReady()
+	}
+}
+
+// timeoutScale returns the TimeoutScale of a member that starts now. A lone
+// member cannot lose leadership, so it needs no long timeout.
+func (c *Cluster) timeoutScale() float64 {
+	if c.options.Raft.TimeoutScale == 0 && !c.options.Synctest && len(c.members) > 1 {
+		return realTimeScale
+	}
+	return c.options.Raft.TimeoutScale
 }
 
 // place makes room for another member.
 func (c *Cluster) place() *member {
 	c.t.Helper()
-	l, err := newLink()
+	l, err := newLink(c.network)
 	if err != nil {
 		c.t.Fatalf("clustertest: listen: %v", err)
 	}
 	id := fmt.Sprintf("m%d", len(c.members)+1)
-	m := &member{id: id, dir: filepath.Join(c.t.TempDir(), id), link: l, log: &lastLines{}}
+	m := &member{id: id, dir: filepath.Join(c.dir, id), link: l, log: &lastLines{}}
 	c.members = append(c.members, m)
 	return m
 }
@@ -134,16 +206,30 @@ func (c *Cluster) Server(i int) *server.Server { return c.members[i].srv }
 func (c *Cluster) Client() *client.Client {
 	c.t.Helper()
 	if c.client == nil {
+		options := c.options.Client
+		if c.options.Synctest && options.HTTPClient == nil {
+			options.HTTPClient = &http.Client{Transport: &http.Transport{DialContext: c.DialContext}}
+		}
 		var err error
-		if c.client, err = client.New(c.Addrs(), c.options.Client); err != nil {
+		if c.client, err = client.New(c.Addrs(), options); err != nil {
 			c.t.Fatalf("clustertest: client: %v", err)
 		}
 	}
 	return c.client
 }
 
+// DialContext connects to the address of a member, also on the in-memory
+// network. Any goroutine may call it. Use it for further clients:
+//
+//	transport := &http.Transport{DialContext: c.DialContext}
+//	client.New(c.Addrs(), client.Options{HTTPClient: &http.Client{Transport: transport}})
+func (c *Cluster) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	return c.network.DialContext(ctx, network, address)
+}
+
 // Add starts another member, which joins the others, and returns its number
-// when it has.
+// when it has. A member that was started alone keeps the election timeout of
+// production until it is restarted.
 func (c *Cluster) Add() int {
 	c.t.Helper()
 	join := c.Addrs()
@@ -189,11 +275,17 @@ func (c *Cluster) running(i int) *server.Server {
 // become ready: without the others it may never be.
 func (c *Cluster) Restart(i int) {
 	c.t.Helper()
+	c.start(i, c.timeoutScale())
+}
+
+func (c *Cluster) start(i int, timeoutScale float64) {
+	c.t.Helper()
 	m := c.members[i]
 	if m.srv != nil {
 		c.t.Fatalf("clustertest: %s is running", m.id)
 	}
 	raft := c.options.Raft
+	raft.TimeoutScale = timeoutScale
 	raft.Dir, raft.ID, raft.Join, raft.BootstrapExpect = m.dir, m.id, m.join, m.want
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -245,6 +337,11 @@ func (c *Cluster) close() {
 		})
 	}
 	wg.Wait()
+	if c.options.Synctest {
+		// Fake time stops when the test ends. Goroutines of net/http and Raft
+		// that still wait for a timer would be reported as a deadlock.
+		time.Sleep(patience)
+	}
 	if c.t.Failed() {
 		for _, m := range c.members {
 			c.t.Logf("last lines of the log of %s (%s):\n%s", m.id, m.link.address(), m.log)

@@ -10,60 +10,86 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 func TestCluster_CountsThroughFaults(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3, Options{Synctest: true})
+		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		defer cancel()
+		rec := c.Client().Recorder("node-1", client.RecorderOptions{})
+		want := uint64(0)
+		add := func(after string) {
+			t.Helper()
+			rec.AddInt("m", int64(want))
+			want++
+			if err := rec.Flush(ctx); err != nil {
+				t.Fatalf("flush after %s: %v", after, err)
+			}
+			answer, err := c.Client().Query(ctx, window.Query{Metric: "m"})
+			if err != nil || answer.Count() != want {
+				t.Fatalf("query after %s: count %d, %v; want %d", after, answer.Count(), err, want)
+			}
+		}
+		add("start")
+		leader := c.Leader()
+		c.Kill(leader)
+		add("kill of the leader")
+		c.Restart(leader)
+		c.WaitReady()
+		c.WaitEqual()
+		leader = c.Leader()
+		c.Partition(leader)
+		add("partition of the leader")
+		c.Heal()
+		c.WaitEqual()
+		c.Stop(c.Leader())
+		add("stop of the leader")
+		for i := range c.Len() {
+			if c.Server(i) == nil {
+				c.Restart(i)
+			}
+		}
+		c.Add()
+		add("a fourth member")
+		c.WaitEqual()
+	})
+}
+
+// On real sockets the leader outlasts a silence of twice the election timeout
+// of production. This includes member 0, which starts with that timeout.
+func TestStart_LeaderOutlastsAPause(t *testing.T) {
 	c := Start(t, 3)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	rec := c.Client().Recorder("node-1", client.RecorderOptions{})
-	want := uint64(0)
-	add := func(after string) {
-		t.Helper()
-		rec.AddInt("m", int64(want))
-		want++
-		if err := rec.Flush(ctx); err != nil {
-			t.Fatalf("flush after %s: %v", after, err)
-		}
-		answer, err := c.Client().Query(ctx, window.Query{Metric: "m"})
-		if err != nil || answer.Count() != want {
-			t.Fatalf("query after %s: count %d, %v; want %d", after, answer.Count(), err, want)
+	if leader := c.Leader(); leader != 0 {
+		if err := c.Server(leader).Node().Transfer(t.Context(), "m1"); err != nil {
+			t.Fatal(err)
 		}
 	}
-	add("start")
 	leader := c.Leader()
-	c.Kill(leader)
-	add("kill of the leader")
-	c.Restart(leader)
-	c.WaitReady()
-	c.WaitEqual()
-	leader = c.Leader()
+	term := c.Server(leader).Node().Status().Term
 	c.Partition(leader)
-	add("partition of the leader")
+	time.Sleep(600 * time.Millisecond)
 	c.Heal()
-	c.WaitEqual()
-	c.Stop(c.Leader())
-	add("stop of the leader")
-	for i := range c.Len() {
-		if c.Server(i) == nil {
-			c.Restart(i)
-		}
+	if _, err := c.Client().AddValues(t.Context(), "m", "n", []int64{1}, nil, ""); err != nil {
+		t.Fatal(err)
 	}
-	c.Add()
-	add("a fourth member")
-	c.WaitEqual()
+	if got := c.Server(c.Leader()).Node().Status().Term; got != term {
+		t.Errorf("term %d after the pause, want %d", got, term)
+	}
 }
 
 // knock asks a member over a connection of its own how it is, and waits so long
 // for an answer.
-func knock(address string, patience time.Duration) error {
-	conn, err := net.Dial("tcp", address)
+func knock(c *Cluster, i int, patience time.Duration) error {
+	conn, err := c.DialContext(context.Background(), "tcp", c.Addr(i))
 	if err != nil {
 		return err
 	}
@@ -83,57 +109,59 @@ func ask(conn net.Conn, patience time.Duration) error {
 }
 
 func TestPartition_SwallowsBothDirections(t *testing.T) {
-	c := Start(t, 3)
-	cut, leader := c.Follower(), c.Leader()
-	old, err := net.Dial("tcp", c.Addr(cut))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer old.Close()
-	if err := ask(old, patience); err != nil {
-		t.Errorf("before the partition: %v", err)
-	}
-	c.Partition(cut)
-	const soon = 200 * time.Millisecond
-	// Nobody hears a reset, an end or a refusal.
-	if err := ask(old, soon); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("a client that was connected hears %v, want nothing", err)
-	}
-	if err := knock(c.Addr(cut), soon); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("a client that dials hears %v, want nothing", err)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), soon)
-	defer cancel()
-	if _, err := c.members[cut].link.dial(ctx, c.Addr(leader)); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("the member that is cut off dials: %v, want its time-out", err)
-	}
-	if err := knock(c.Addr(leader), patience); err != nil {
-		t.Errorf("a client does not reach the leader: %v", err)
-	}
-	c.await("the member to notice", func() string {
-		if id, _ := c.Server(cut).Node().Leader(); id != "" {
-			return "it still knows a leader: " + id
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3, Options{Synctest: true})
+		cut, leader := c.Follower(), c.Leader()
+		old, err := c.DialContext(t.Context(), "tcp", c.Addr(cut))
+		if err != nil {
+			t.Fatal(err)
 		}
-		return ""
+		defer old.Close()
+		if err := ask(old, patience); err != nil {
+			t.Errorf("before the partition: %v", err)
+		}
+		c.Partition(cut)
+		const soon = 200 * time.Millisecond
+		// Nobody hears a reset, an end or a refusal.
+		if err := ask(old, soon); !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("a client that was connected hears %v, want nothing", err)
+		}
+		if err := knock(c, cut, soon); !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("a client that dials hears %v, want nothing", err)
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), soon)
+		defer cancel()
+		if _, err := c.members[cut].link.dial(ctx, c.Addr(leader)); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("the member that is cut off dials: %v, want its time-out", err)
+		}
+		if err := knock(c, leader, patience); err != nil {
+			t.Errorf("a client does not reach the leader: %v", err)
+		}
+		c.await("the member to notice", func() string {
+			if id, _ := c.Server(cut).Node().Leader(); id != "" {
+				return "it still knows a leader: " + id
+			}
+			return ""
+		})
+		c.Heal()
+		if err := knock(c, cut, patience); err != nil {
+			t.Errorf("after the partition: %v", err)
+		}
+		// The request that went nowhere was on its way only.
+		if err := old.SetReadDeadline(time.Now().Add(patience)); err != nil {
+			t.Fatal(err)
+		}
+		if n, err := old.Read(make([]byte, 4096)); n == 0 || err != nil {
+			t.Errorf("the request of the partition is answered after it with %d bytes, %v", n, err)
+		}
+		c.WaitEqual()
 	})
-	c.Heal()
-	if err := knock(c.Addr(cut), patience); err != nil {
-		t.Errorf("after the partition: %v", err)
-	}
-	// The request that went nowhere was on its way only.
-	if err := old.SetReadDeadline(time.Now().Add(patience)); err != nil {
-		t.Fatal(err)
-	}
-	if n, err := old.Read(make([]byte, 4096)); n == 0 || err != nil {
-		t.Errorf("the request of the partition is answered after it with %d bytes, %v", n, err)
-	}
-	c.WaitEqual()
 }
 
 // TestPartition_ForgetsWhoGaveUp: a connection that was made and given up during
 // a cut is one that the member never hears of; one that still waits it serves.
 func TestPartition_ForgetsWhoGaveUp(t *testing.T) {
-	l, err := newLink()
+	l, err := newLink(loopback{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,7 +169,7 @@ func TestPartition_ForgetsWhoGaveUp(t *testing.T) {
 	door := l.listen()
 	l.cut()
 	knows := func(want int) {
-		for n := -1; n != want; runtime.Gosched() {
+		for n := -1; n != want; time.Sleep(time.Millisecond) {
 			l.mu.Lock()
 			n = len(l.conns)
 			l.mu.Unlock()
@@ -177,77 +205,79 @@ func TestPartition_ForgetsWhoGaveUp(t *testing.T) {
 // TestConn_HoldsWhatItsReaderWasTooLateFor: a deadline that passes during a cut
 // costs no bytes.
 func TestConn_HoldsWhatItsReaderWasTooLateFor(t *testing.T) {
-	l, err := newLink()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.close()
-	door := l.listen()
-	far, err := net.Dial("tcp", l.address())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer far.Close()
-	near, err := door.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.cut()
-	if _, err := far.Write([]byte("late")); err != nil {
-		t.Fatal(err)
-	}
-	short := func() error { return near.SetDeadline(time.Now().Add(20 * time.Millisecond)) }
-	for range 2 {
-		if err := short(); err != nil {
+	synctest.Test(t, func(t *testing.T) {
+		l, err := newLink(inMemory{new(memnet.Network)})
+		if err != nil {
 			t.Fatal(err)
 		}
-		if n, err := near.Read(make([]byte, 9)); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("Read during the cut = %d, %v", n, err)
-		}
-		if n, err := near.Write([]byte("x")); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("Write during the cut = %d, %v", n, err)
-		}
-	}
-	l.heal()
-	if err := near.SetDeadline(time.Time{}); err != nil {
-		t.Fatal(err)
-	}
-	got := make([]byte, 4)
-	for i := range 2 { // in pieces
-		if _, err := io.ReadFull(near, got[2*i:2*i+2]); err != nil {
+		defer l.close()
+		door := l.listen()
+		far, err := l.network.DialContext(t.Context(), "tcp", l.address())
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	if string(got) != "late" {
-		t.Errorf("read %q after the cut", got)
-	}
+		defer far.Close()
+		near, err := door.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.cut()
+		if _, err := far.Write([]byte("late")); err != nil {
+			t.Fatal(err)
+		}
+		short := func() error { return near.SetDeadline(time.Now().Add(20 * time.Millisecond)) }
+		for range 2 {
+			if err := short(); err != nil {
+				t.Fatal(err)
+			}
+			if n, err := near.Read(make([]byte, 9)); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
+				t.Errorf("Read during the cut = %d, %v", n, err)
+			}
+			if n, err := near.Write([]byte("x")); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
+				t.Errorf("Write during the cut = %d, %v", n, err)
+			}
+		}
+		l.heal()
+		if err := near.SetDeadline(time.Time{}); err != nil {
+			t.Fatal(err)
+		}
+		got := make([]byte, 4)
+		for i := range 2 { // in pieces
+			if _, err := io.ReadFull(near, got[2*i:2*i+2]); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if string(got) != "late" {
+			t.Errorf("read %q after the cut", got)
+		}
 
-	// Who waits is woken by Close, which the other side does not hear of.
-	l.cut()
-	woken := make(chan error, 2)
-	go func() { _, err := near.Read(make([]byte, 1)); woken <- err }()
-	go func() { _, err := near.Write([]byte("x")); woken <- err }()
-	if err := near.Close(); err != nil {
-		t.Error(err)
-	}
-	for range 2 {
-		if err := <-woken; err == nil {
-			t.Error("read or wrote over a closed connection")
+		// Who waits is woken by Close, which the other side does not hear of.
+		l.cut()
+		woken := make(chan error, 2)
+		go func() { _, err := near.Read(make([]byte, 1)); woken <- err }()
+		go func() { _, err := near.Write([]byte("x")); woken <- err }()
+		if err := near.Close(); err != nil {
+			t.Error(err)
 		}
-	}
-	if err := far.SetReadDeadline(time.Now().Add(50 * time.Millisecond)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := far.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("the other side hears %v during the cut, want nothing", err)
-	}
-	l.heal()
-	if err := far.SetReadDeadline(time.Now().Add(patience)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := far.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("the other side hears %v after the cut, want the end", err)
-	}
+		for range 2 {
+			if err := <-woken; err == nil {
+				t.Error("read or wrote over a closed connection")
+			}
+		}
+		if err := far.SetReadDeadline(time.Now().Add(50 * time.Millisecond)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := far.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("the other side hears %v during the cut, want nothing", err)
+		}
+		l.heal()
+		if err := far.SetReadDeadline(time.Now().Add(patience)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := far.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("the other side hears %v after the cut, want the end", err)
+		}
+	})
 }
 
 // failing records what a test would have died of.
@@ -264,41 +294,43 @@ func (f failing) Fatalf(format string, args ...any) {
 }
 
 func TestWaitEqual_FailsWhenMembersDiffer(t *testing.T) {
-	c := Start(t, 3)
-	c.WaitEqual()
-	s := sketch.New(sketch.DefaultPrecision)
-	s.AddInt(1)
-	b, err := s.AppendBinary(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	// Nobody moves on, so that the indices can meet.
-	follower := c.Follower()
-	db := c.Server(follower).Node().Store()
-	leader := c.Server(c.Leader()).Node().Store()
-	for i := range c.Len() {
-		c.Partition(i)
-	}
-	index, term := leader.Applied()
-	if mine, _ := db.Applied(); mine > index {
-		index = mine
-	}
-	outcomes, err := db.Apply(&storage.Entry{Index: index + 1, Term: term, ClockMs: time.Now().UnixMilli(), Kind: storage.KindBatches, Batches: []storage.Batch{{
-		Producer: storage.ProducerID{1}, Seq: 1, SeenMs: time.Now().UnixMilli(),
-		Deltas: []storage.Delta{{Metric: "m", Node: "a", Start: 0, Sketch: b, Count: 1}},
-	}}})
-	if err != nil || outcomes[0].Status != storage.Applied {
-		t.Fatalf("apply: %v, %v", outcomes, err)
-	}
-	if _, err := leader.Apply(&storage.Entry{Index: index + 1, Term: term, ClockMs: time.Now().UnixMilli(), Kind: storage.KindTick}); err != nil {
-		t.Fatal(err)
-	}
-	f := failing{t, make(chan string, 1)}
-	pair := &Cluster{t: f, members: []*member{c.members[c.indexOf(leader)], c.members[follower]}}
-	go pair.waitEqual(0)
-	if said := <-f.said; !strings.Contains(said, "differ at index") || !strings.Contains(said, "rows") {
-		t.Errorf("waitEqual said %q", said)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := Start(t, 3, Options{Synctest: true})
+		c.WaitEqual()
+		s := sketch.New(sketch.DefaultPrecision)
+		s.AddInt(1)
+		b, err := s.AppendBinary(nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		// Nobody moves on, so that the indices can meet.
+		follower := c.Follower()
+		db := c.Server(follower).Node().Store()
+		leader := c.Server(c.Leader()).Node().Store()
+		for i := range c.Len() {
+			c.Partition(i)
+		}
+		index, term := leader.Applied()
+		if mine, _ := db.Applied(); mine > index {
+			index = mine
+		}
+		outcomes, err := db.Apply(&storage.Entry{Index: index + 1, Term: term, ClockMs: time.Now().UnixMilli(), Kind: storage.KindBatches, Batches: []storage.Batch{{
+			Producer: storage.ProducerID{1}, Seq: 1, SeenMs: time.Now().UnixMilli(),
+			Deltas: []storage.Delta{{Metric: "m", Node: "a", Start: 0, Sketch: b, Count: 1}},
+		}}})
+		if err != nil || outcomes[0].Status != storage.Applied {
+			t.Fatalf("apply: %v, %v", outcomes, err)
+		}
+		if _, err := leader.Apply(&storage.Entry{Index: index + 1, Term: term, ClockMs: time.Now().UnixMilli(), Kind: storage.KindTick}); err != nil {
+			t.Fatal(err)
+		}
+		f := failing{t, make(chan string, 1)}
+		pair := &Cluster{t: f, members: []*member{c.members[c.indexOf(leader)], c.members[follower]}}
+		go pair.waitEqual(0)
+		if said := <-f.said; !strings.Contains(said, "differ at index") || !strings.Contains(said, "rows") {
+			t.Errorf("waitEqual said %q", said)
+		}
+	})
 }
 
 // indexOf returns the member that a state belongs to.

@@ -96,6 +96,7 @@ func (c *conn) waits() bool {
 
 // Write writes once the link is up.
 func (c *conn) Write(p []byte) (int, error) {
+	c.link.network.delay()
 	if err := c.passable(func() time.Time { return c.write }); err != nil {
 		return 0, err
 	}
@@ -192,7 +193,7 @@ func (c *conn) closeLater() {
 // end, as it would of a host that has restarted.
 func (c *conn) reset() {
 	c.link.drop(c)
-	if tcp, ok := c.Conn.(*net.TCPConn); ok {
+	if tcp, ok := c.Conn.(interface{ SetLinger(int) error }); ok {
 		_ = tcp.SetLinger(0) // without it the close is merely gentler
 	}
 	_ = c.Conn.Close() // it is over either way

@@ -20,6 +20,7 @@ const dialTimeout = 2 * time.Second
 // that TCP would repeat, and arrive when the link is healed: also the requests
 // that their senders have long given up.
 type link struct {
+	network  network
 	listener net.Listener
 	work     sync.WaitGroup // who accepts, and who hands connections over
 
@@ -31,13 +32,13 @@ type link struct {
 	conns map[*conn]struct{}
 }
 
-// newLink takes a free port on loopback.
-func newLink() (*link, error) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+// newLink takes a free port of n.
+func newLink(n network) (*link, error) {
+	listener, err := n.Listen("127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	l := &link{listener: listener, up: make(chan struct{}), over: make(chan struct{}), conns: make(map[*conn]struct{})}
+	l := &link{network: n, listener: listener, up: make(chan struct{}), over: make(chan struct{}), conns: make(map[*conn]struct{})}
 	close(l.up)
 	l.work.Go(l.run)
 	return l, nil
@@ -69,6 +70,7 @@ func (l *link) handOver(c *conn) {
 	door := l.door
 	l.mu.Unlock()
 	if door == nil {
+		l.network.delay()
 		c.reset()
 		return
 	}
@@ -110,8 +112,7 @@ func (l *link) dial(ctx context.Context, address string) (net.Conn, error) {
 	case <-ctx.Done():
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: context.Cause(ctx)}
 	}
-	var d net.Dialer
-	nc, err := d.DialContext(ctx, "tcp", address)
+	nc, err := l.network.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}

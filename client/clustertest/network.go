@@ -1,0 +1,42 @@
+package clustertest
+
+import (
+	"context"
+	"math/rand/v2"
+	"net"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
+)
+
+// network carries the connections of a cluster.
+type network interface {
+	Listen(address string) (net.Listener, error)
+	DialContext(ctx context.Context, network, address string) (net.Conn, error)
+
+	// delay is called before a member writes to or resets a connection.
+	delay()
+}
+
+// loopback is the network of the machine.
+type loopback struct{}
+
+func (loopback) Listen(address string) (net.Listener, error) { return net.Listen("tcp", address) }
+
+func (loopback) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, network, address)
+}
+
+func (loopback) delay() {}
+
+// maxLatency bounds the delay of a message in fake time. A smaller value lets a
+// loop of requests do more work per fake second, a larger one approaches the
+// timeouts of Raft.
+const maxLatency = 2 * time.Millisecond
+
+// inMemory is the network of a synctest bubble.
+type inMemory struct{ *memnet.Network }
+
+// delay makes every request take some fake time. Otherwise a loop of requests
+// would stop the clock, and no fault would ever hit a request in flight.
+func (inMemory) delay() { time.Sleep(rand.N(maxLatency)) }
