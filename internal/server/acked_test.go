@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
@@ -14,71 +13,73 @@ import (
 // cluster knows of, as after members came back from an old copy of their disks.
 func TestIngest_MissingBatchesRaiseAnAlarm(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 3)
-	send := func(producer byte, seq, acked uint64, before *dmtv1.Acknowledged) string {
-		t.Helper()
-		b := batchOf(producer, seq, entry(t, "m", "a", 1))
-		b.Acked, b.Before = acked, before
-		_, err := dial(t, cluster.Addr(int(seq)%3)).tracker().Ingest(t.Context(), ingest(b)) // through followers too
-		return refusalOf(err).String()
-	}
-	f := func(when string, want ...string) {
-		t.Helper()
-		text := ""
-		// Another member shows its own alarms until it has found a new leader.
-		for _, a := range cluster.Server(cluster.Leader()).Node().Status().AlarmDetails {
-			if a.Name == "acknowledged_missing" {
-				text += a.Text
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		send := func(producer byte, seq, acked uint64, before *dmtv1.Acknowledged) string {
+			t.Helper()
+			b := batchOf(producer, seq, entry(t, "m", "a", 1))
+			b.Acked, b.Before = acked, before
+			_, err := dial(t, cluster.Addr(int(seq)%3)).tracker().Ingest(t.Context(), ingest(b)) // through followers too
+			return refusalOf(err).String()
+		}
+		f := func(when string, want ...string) {
+			t.Helper()
+			text := ""
+			// Another member shows its own alarms until it has found a new leader.
+			for _, a := range cluster.Server(cluster.Leader()).Node().Status().AlarmDetails {
+				if a.Name == "acknowledged_missing" {
+					text += a.Text
+				}
+			}
+			for _, w := range want {
+				if !strings.Contains(text, w) {
+					t.Errorf("%s: the alarm says %q, want %q in it", when, text, w)
+				}
+			}
+			if len(want) == 0 && text != "" {
+				t.Errorf("%s: alarm %q", when, text)
 			}
 		}
-		for _, w := range want {
-			if !strings.Contains(text, w) {
-				t.Errorf("%s: the alarm says %q, want %q in it", when, text, w)
+		ok := refusalOf(nil).String()
+		expect := func(got, want string) {
+			t.Helper()
+			if got != want {
+				t.Errorf("Ingest = %s, want %s", got, want)
 			}
 		}
-		if len(want) == 0 && text != "" {
-			t.Errorf("%s: alarm %q", when, text)
-		}
-	}
-	ok := refusalOf(nil).String()
-	expect := func(got, want string) {
-		t.Helper()
-		if got != want {
-			t.Errorf("Ingest = %s, want %s", got, want)
-		}
-	}
-	expect(send(1, 1, 0, nil), ok)
-	expect(send(1, 3, 1, nil), ok)
-	expect(send(1, 2, 1, nil), ok)
-	expect(send(1, 4, 3, nil), ok)
-	f("nothing is missing")
-	forgotten := batchOf(5, 8, entry(t, "m", "a", 1))
-	forgotten.Acked, forgotten.SeenMs = 7, time.Now().Add(-8*24*time.Hour).UnixMilli()
-	_, err := dial(t, cluster.Addr(0)).tracker().Ingest(t.Context(), ingest(forgotten))
-	expect(refusalOf(err).String(), "failed_precondition too_old_to_deduplicate batches[0]")
-	f("a producer is forgotten for its age")
-	expect(send(1, 9, 8, nil), ok)
-	f("four are missing", fmt.Sprintf("4 acknowledged batches of producer %x", batchOf(1, 1).Producer), "dmt salvage")
-	expect(send(2, 101, 100, nil), "failed_precondition window batches[0]")
-	f("beyond the window", fmt.Sprintf("100 acknowledged batches of producer %x", batchOf(2, 1).Producer), "4 of another one")
+		expect(send(1, 1, 0, nil), ok)
+		expect(send(1, 3, 1, nil), ok)
+		expect(send(1, 2, 1, nil), ok)
+		expect(send(1, 4, 3, nil), ok)
+		f("nothing is missing")
+		forgotten := batchOf(5, 8, entry(t, "m", "a", 1))
+		forgotten.Acked, forgotten.SeenMs = 7, time.Now().Add(-8*24*time.Hour).UnixMilli()
+		_, err := dial(t, cluster.Addr(0)).tracker().Ingest(t.Context(), ingest(forgotten))
+		expect(refusalOf(err).String(), "failed_precondition too_old_to_deduplicate batches[0]")
+		f("a producer is forgotten for its age")
+		expect(send(1, 9, 8, nil), ok)
+		f("four are missing", fmt.Sprintf("4 acknowledged batches of producer %x", batchOf(1, 1).Producer), "dmt salvage")
+		expect(send(2, 101, 100, nil), "failed_precondition window batches[0]")
+		f("beyond the window", fmt.Sprintf("100 acknowledged batches of producer %x", batchOf(2, 1).Producer), "4 of another one")
 
-	// A new leader hears of it from the same producers, and from the next life of one.
-	leader := cluster.Leader()
-	cluster.Stop(leader)
-	cluster.WaitReady()
-	cluster.Restart(leader)
-	cluster.WaitReady()
-	expect(send(1, 10, 9, nil), ok)
-	expect(send(3, 1, 0, &dmtv1.Acknowledged{Producer: batchOf(2, 1).Producer, UpTo: 100}), ok)
-	f("under a new leader", "100 acknowledged batches", "4 of another one")
+		// A new leader hears of it from the same producers, and from the next life of one.
+		leader := cluster.Leader()
+		cluster.Stop(leader)
+		cluster.WaitReady()
+		cluster.Restart(leader)
+		cluster.WaitReady()
+		expect(send(1, 10, 9, nil), ok)
+		expect(send(3, 1, 0, &dmtv1.Acknowledged{Producer: batchOf(2, 1).Producer, UpTo: 100}), ok)
+		f("under a new leader", "100 acknowledged batches", "4 of another one")
 
-	// It ends when they are there.
-	for seq := range uint64(100) {
-		if seq+1 > 4 && seq+1 < 9 {
-			expect(send(1, seq+1, 0, nil), ok)
+		// It ends when they are there.
+		for seq := range uint64(100) {
+			if seq+1 > 4 && seq+1 < 9 {
+				expect(send(1, seq+1, 0, nil), ok)
+			}
+			expect(send(2, seq+1, 0, nil), ok)
 		}
-		expect(send(2, seq+1, 0, nil), ok)
-	}
-	f("all are there")
-	expect(send(4, 1, 0, &dmtv1.Acknowledged{UpTo: 100}), "invalid_argument range batches[0].before.producer")
+		f("all are there")
+		expect(send(4, 1, 0, &dmtv1.Acknowledged{UpTo: 100}), "invalid_argument range batches[0].before.producer")
+	})
 }

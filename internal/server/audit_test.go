@@ -45,92 +45,94 @@ func (l *lockedBuffer) String() string {
 // Secrets that went through the server are in none of its files, logs and figures.
 func TestAudit_ToldWithoutSecrets(t *testing.T) {
 	t.Parallel()
-	log, dir := &lockedBuffer{}, t.TempDir()
-	srv, err := server.Start(t.Context(), server.Options{
-		Listen: "127.0.0.1:0", Raft: raftfsm.Options{Dir: dir, MinFreeDisk: -1}, Logger: slog.New(slog.NewJSONHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug})),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := srv.WaitReady(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	all := newAsker(t, srv.Addr(), nil)
-	secrets := []string{all.makeToken(t, &dmtv1.Token{Name: "boss", Role: "admin"})}
-	admin := all.as(secrets[0])
-	secrets = append(secrets, admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read"}), tokens.New())
-	if _, err := admin.tracker().Remove(t.Context(), connect.NewRequest(&dmtv1.RemoveRequest{Id: "nobody"})); connect.CodeOf(err) != connect.CodeNotFound {
-		t.Errorf("remove: %v", err)
-	}
-	said := ""
-	for _, secret := range secrets[1:] {
-		_, err := all.as(secret).tracker().Backup(t.Context(), connect.NewRequest(&dmtv1.BackupRequest{}))
-		said += fmt.Sprint(err)
-		if res, err := all.http.PostForm(all.base+"/login", url.Values{"token": {secret}}); err != nil {
-			t.Error(err)
-		} else {
-			res.Body.Close()
-		}
-	}
-	figures, err := http.NewRequestWithContext(t.Context(), http.MethodGet, all.base+"/metrics", http.NoBody)
-	if err != nil {
-		t.Fatal(err)
-	}
-	res, err := admin.RoundTrip(figures)
-	if err != nil {
-		t.Fatal(err)
-	}
-	text, err := io.ReadAll(res.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	res.Body.Close()
-	if err := srv.Shutdown(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	places := map[string]string{"log": log.String(), "errors": said, "/metrics": string(text)}
-	err = filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
-		if err == nil && d.Type().IsRegular() {
-			var b []byte
-			b, err = os.ReadFile(path)
-			places[path] = string(b)
-		}
-		return err
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for place, text := range places {
-		for i, secret := range secrets {
-			hash := tokens.Hash(secret)
-			if strings.Contains(text, secret[len("dmt_"):]) || place == "log" && strings.Contains(text, base64.StdEncoding.EncodeToString(hash[:])) {
-				t.Errorf("%s has secret %d", place, i)
-			}
-		}
-	}
-	type line struct {
-		Msg, Who, What, Outcome, Reason string
-		Request                         json.RawMessage
-	}
-	var lines []line
-	for text := range strings.Lines(log.String()) {
-		var l line
-		if err := json.Unmarshal([]byte(text), &l); err != nil {
+	inBubble(t, func(t *testing.T) {
+		log, dir := &lockedBuffer{}, t.TempDir()
+		srv, err := startServer(t, server.Options{
+			Listen: "127.0.0.1:0", Raft: raftfsm.Options{Dir: dir, MinFreeDisk: -1}, Logger: slog.New(slog.NewJSONHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug})),
+		})
+		if err != nil {
 			t.Fatal(err)
 		}
-		if l.Msg == "action" || l.Msg == "refused" {
-			lines = append(lines, l)
+		if err := srv.WaitReady(t.Context()); err != nil {
+			t.Fatal(err)
 		}
-	}
-	for _, want := range []line{
-		{"action", "boss", "/dmt.v1.Tracker/SetToken", "ok", "", []byte(`{"name":"reader","role":"read"}`)},
-		{"action", "boss", "/dmt.v1.Tracker/Remove", "not_found", "", []byte(`{"id":"nobody"}`)},
-		{"refused", "reader", "POST /dmt.v1.Tracker/Backup", "permission_denied", "role", nil},
-		{"refused", "", "POST /dmt.v1.Tracker/Backup", "unauthenticated", "bad_token", nil},
-		{"refused", "", "POST /login", "unauthenticated", "bad_token", nil},
-	} {
-		if !slices.ContainsFunc(lines, func(l line) bool { return fmt.Sprint(l) == fmt.Sprint(want) }) {
-			t.Errorf("no line %+v in\n%+v", want, lines)
+		all := newAsker(t, srv.Addr(), nil)
+		secrets := []string{all.makeToken(t, &dmtv1.Token{Name: "boss", Role: "admin"})}
+		admin := all.as(secrets[0])
+		secrets = append(secrets, admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read"}), tokens.New())
+		if _, err := admin.tracker().Remove(t.Context(), connect.NewRequest(&dmtv1.RemoveRequest{Id: "nobody"})); connect.CodeOf(err) != connect.CodeNotFound {
+			t.Errorf("remove: %v", err)
 		}
-	}
+		said := ""
+		for _, secret := range secrets[1:] {
+			_, err := all.as(secret).tracker().Backup(t.Context(), connect.NewRequest(&dmtv1.BackupRequest{}))
+			said += fmt.Sprint(err)
+			if res, err := all.http.PostForm(all.base+"/login", url.Values{"token": {secret}}); err != nil {
+				t.Error(err)
+			} else {
+				res.Body.Close()
+			}
+		}
+		figures, err := http.NewRequestWithContext(t.Context(), http.MethodGet, all.base+"/metrics", http.NoBody)
+		if err != nil {
+			t.Fatal(err)
+		}
+		res, err := admin.RoundTrip(figures)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, err := io.ReadAll(res.Body)
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		if err := srv.Shutdown(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		places := map[string]string{"log": log.String(), "errors": said, "/metrics": string(text)}
+		err = filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
+			if err == nil && d.Type().IsRegular() {
+				var b []byte
+				b, err = os.ReadFile(path)
+				places[path] = string(b)
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for place, text := range places {
+			for i, secret := range secrets {
+				hash := tokens.Hash(secret)
+				if strings.Contains(text, secret[len("dmt_"):]) || place == "log" && strings.Contains(text, base64.StdEncoding.EncodeToString(hash[:])) {
+					t.Errorf("%s has secret %d", place, i)
+				}
+			}
+		}
+		type line struct {
+			Msg, Who, What, Outcome, Reason string
+			Request                         json.RawMessage
+		}
+		var lines []line
+		for text := range strings.Lines(log.String()) {
+			var l line
+			if err := json.Unmarshal([]byte(text), &l); err != nil {
+				t.Fatal(err)
+			}
+			if l.Msg == "action" || l.Msg == "refused" {
+				lines = append(lines, l)
+			}
+		}
+		for _, want := range []line{
+			{"action", "boss", "/dmt.v1.Tracker/SetToken", "ok", "", []byte(`{"name":"reader","role":"read"}`)},
+			{"action", "boss", "/dmt.v1.Tracker/Remove", "not_found", "", []byte(`{"id":"nobody"}`)},
+			{"refused", "reader", "POST /dmt.v1.Tracker/Backup", "permission_denied", "role", nil},
+			{"refused", "", "POST /dmt.v1.Tracker/Backup", "unauthenticated", "bad_token", nil},
+			{"refused", "", "POST /login", "unauthenticated", "bad_token", nil},
+		} {
+			if !slices.ContainsFunc(lines, func(l line) bool { return fmt.Sprint(l) == fmt.Sprint(want) }) {
+				t.Errorf("no line %+v in\n%+v", want, lines)
+			}
+		}
+	})
 }

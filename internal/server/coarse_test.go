@@ -6,7 +6,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -15,55 +14,57 @@ import (
 // gets an answer about ten minutes of it, on any member, also after a restart.
 func TestIngest_CoarseValuesWidenWindows(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 3)
-	hour := time.Now().Truncate(time.Hour).Add(-5 * time.Hour)
-	at := func(metric string, start time.Time, width uint32) *dmtv1.Entry {
-		e := entry(t, metric, "a", 1, 2, 3)
-		e.Start, e.WidthS = start.Unix(), width
-		return e
-	}
-	tracker := dial(t, cluster.Addr(cluster.Follower())).tracker()
-	if _, err := tracker.Ingest(t.Context(), ingest(batchOf(1, 1, at(`m{l="1"}`, hour, 3600), at(`m{l="1"}`, hour.Add(time.Hour), 10), at("other", hour, 0)))); err != nil {
-		t.Fatal(err)
-	}
-	cluster.WaitEqual()
-	ask := func(i int, metric string, from, to time.Duration) (window.Span, uint64) {
-		t.Helper()
-		res, err := dial(t, cluster.Addr(i)).tracker().Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{
-			Metric: metric, From: window.FormatTime(hour.Add(from).Unix()), To: window.FormatTime(hour.Add(to).Unix()),
-		}))
-		if err != nil {
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		hour := time.Now().Truncate(time.Hour).Add(-5 * time.Hour)
+		at := func(metric string, start time.Time, width uint32) *dmtv1.Entry {
+			e := entry(t, metric, "a", 1, 2, 3)
+			e.Start, e.WidthS = start.Unix(), width
+			return e
+		}
+		tracker := dial(t, cluster.Addr(cluster.Follower())).tracker()
+		if _, err := tracker.Ingest(t.Context(), ingest(batchOf(1, 1, at(`m{l="1"}`, hour, 3600), at(`m{l="1"}`, hour.Add(time.Hour), 10), at("other", hour, 0)))); err != nil {
 			t.Fatal(err)
 		}
-		var n uint64
-		for _, r := range res.Msg.Results {
-			n += r.Count
+		cluster.WaitEqual()
+		ask := func(i int, metric string, from, to time.Duration) (window.Span, uint64) {
+			t.Helper()
+			res, err := dial(t, cluster.Addr(i)).tracker().Query(t.Context(), connect.NewRequest(&dmtv1.QueryRequest{
+				Metric: metric, From: window.FormatTime(hour.Add(from).Unix()), To: window.FormatTime(hour.Add(to).Unix()),
+			}))
+			if err != nil {
+				t.Fatal(err)
+			}
+			var n uint64
+			for _, r := range res.Msg.Results {
+				n += r.Count
+			}
+			return window.Between(res.Msg.From.AsTime(), res.Msg.To.AsTime()), n
 		}
-		return window.Between(res.Msg.From.AsTime(), res.Msg.To.AsTime()), n
-	}
-	f := func(i int) {
-		t.Helper()
-		whole := window.Between(hour, hour.Add(time.Hour))
-		if span, n := ask(i, "m{*}", 20*time.Minute, 30*time.Minute); span != whole || n != 3 {
-			t.Errorf("member %d answers with %d values of %v, want 3 of the hour %v", i, n, span, whole)
+		f := func(i int) {
+			t.Helper()
+			whole := window.Between(hour, hour.Add(time.Hour))
+			if span, n := ask(i, "m{*}", 20*time.Minute, 30*time.Minute); span != whole || n != 3 {
+				t.Errorf("member %d answers with %d values of %v, want 3 of the hour %v", i, n, span, whole)
+			}
+			if span, n := ask(i, "m{*}", time.Hour, time.Hour+10*time.Second); span.Seconds() != 10 || n != 3 {
+				t.Errorf("member %d answers with %d values of %v, want 3 of ten seconds behind the hour", i, n, span)
+			}
+			if span, n := ask(i, "other", 0, 10*time.Second); span.Seconds() != 10 || n != 3 {
+				t.Errorf("member %d answers for another metric with %d values of %v, want 3 of ten seconds", i, n, span)
+			}
 		}
-		if span, n := ask(i, "m{*}", time.Hour, time.Hour+10*time.Second); span.Seconds() != 10 || n != 3 {
-			t.Errorf("member %d answers with %d values of %v, want 3 of ten seconds behind the hour", i, n, span)
+		for i := range cluster.Len() {
+			f(i)
 		}
-		if span, n := ask(i, "other", 0, 10*time.Second); span.Seconds() != 10 || n != 3 {
-			t.Errorf("member %d answers for another metric with %d values of %v, want 3 of ten seconds", i, n, span)
-		}
-	}
-	for i := range cluster.Len() {
-		f(i)
-	}
-	cluster.Kill(0)
-	cluster.Restart(0)
-	cluster.WaitEqual()
-	f(0)
+		cluster.Kill(0)
+		cluster.Restart(0)
+		cluster.WaitEqual()
+		f(0)
 
-	_, err := tracker.Ingest(t.Context(), ingest(batchOf(1, 2, at("m", hour, 86401))))
-	if got := refusalOf(err).String(); got != "invalid_argument range batches[0].entries[0].width_s" {
-		t.Errorf("a width of more than a day: %v", got)
-	}
+		_, err := tracker.Ingest(t.Context(), ingest(batchOf(1, 2, at("m", hour, 86401))))
+		if got := refusalOf(err).String(); got != "invalid_argument range batches[0].entries[0].width_s" {
+			t.Errorf("a width of more than a day: %v", got)
+		}
+	})
 }

@@ -2,7 +2,6 @@ package server_test
 
 import (
 	"fmt"
-	"net/http"
 	"slices"
 	"sync"
 	"testing"
@@ -10,7 +9,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
@@ -20,84 +18,91 @@ import (
 // wrong with others.
 func TestIngest_CompanyDoesNotMatter(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 3)
-	const rounds, clients = 20, 48
-	var all sync.WaitGroup
-	for i := range clients {
-		all.Go(func() {
-			member := cluster.Leader()
-			if i%3 == 0 {
-				member = cluster.Follower()
-			}
-			c := dial(t, cluster.Addr(member)).tracker()
-			for seq := uint64(1); seq <= rounds; seq++ {
-				good := entry(t, "m", fmt.Sprint("n", i), int64(seq))
-				future := entry(t, "m", "ahead", 1)
-				future.Start = time.Now().Add(48*time.Hour).Unix() / 10 * 10
-				res, err := c.Ingest(t.Context(), ingest(batchOf(byte(i), seq, good, future)))
-				if err != nil {
-					t.Errorf("client %d, batch %d: %v", i, seq, err)
-					return
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		const rounds, clients = 20, 48
+		var all sync.WaitGroup
+		for i := range clients {
+			all.Go(func() {
+				member := cluster.Leader()
+				if i%3 == 0 {
+					member = cluster.Follower()
 				}
-				r := res.Msg.GetResults()[0]
-				// A member sends a batch again when the leader changes, and is then told of
-				// refused entries how many there are.
-				repeated := r.GetStatus() == dmtv1.BatchResult_DUPLICATE && r.GetRefusedCount() == 1
-				if r.GetAccepted() != 1 || !repeated && (len(r.GetRefused()) != 1 || r.GetRefused()[0].GetReason() != api.ReasonTooNew) {
-					t.Errorf("client %d, batch %d: %v", i, seq, r)
+				c := dial(t, cluster.Addr(member)).tracker()
+				for seq := uint64(1); seq <= rounds; seq++ {
+					good := entry(t, "m", fmt.Sprint("n", i), int64(seq))
+					future := entry(t, "m", "ahead", 1)
+					future.Start = time.Now().Add(48*time.Hour).Unix() / 10 * 10
+					res, err := c.Ingest(t.Context(), ingest(batchOf(byte(i), seq, good, future)))
+					if err != nil {
+						t.Errorf("client %d, batch %d: %v", i, seq, err)
+						return
+					}
+					r := res.Msg.GetResults()[0]
+					// A member sends a batch again when the leader changes, and is then told of
+					// refused entries how many there are.
+					repeated := r.GetStatus() == dmtv1.BatchResult_DUPLICATE && r.GetRefusedCount() == 1
+					if r.GetAccepted() != 1 || !repeated && (len(r.GetRefused()) != 1 || r.GetRefused()[0].GetReason() != api.ReasonTooNew) {
+						t.Errorf("client %d, batch %d: %v", i, seq, r)
+					}
+					if i%4 != 0 {
+						continue
+					}
+					_, err = c.Ingest(t.Context(), ingest(batchOf(byte(i), seq, entry(t, "m", "other", 7))))
+					if got := refusalOf(err); got.code != connect.CodeAlreadyExists.String() || got.field != "batches[0]" {
+						t.Errorf("client %d, other content as batch %d: %v", i, seq, got)
+					}
+					bad := entry(t, "m", "bad", 7)
+					bad.Sketch = bad.Sketch[:len(bad.Sketch)-1]
+					_, err = c.Ingest(t.Context(), ingest(batchOf(byte(i), seq+1, bad)))
+					if got := refusalOf(err); got.reason != api.ReasonCorruptSketch || got.field != "batches[0].entries[0].sketch" {
+						t.Errorf("client %d, a damaged sketch: %v", i, got)
+					}
 				}
-				if i%4 != 0 {
-					continue
-				}
-				_, err = c.Ingest(t.Context(), ingest(batchOf(byte(i), seq, entry(t, "m", "other", 7))))
-				if got := refusalOf(err); got.code != connect.CodeAlreadyExists.String() || got.field != "batches[0]" {
-					t.Errorf("client %d, other content as batch %d: %v", i, seq, got)
-				}
-				bad := entry(t, "m", "bad", 7)
-				bad.Sketch = bad.Sketch[:len(bad.Sketch)-1]
-				_, err = c.Ingest(t.Context(), ingest(batchOf(byte(i), seq+1, bad)))
-				if got := refusalOf(err); got.reason != api.ReasonCorruptSketch || got.field != "batches[0].entries[0].sketch" {
-					t.Errorf("client %d, a damaged sketch: %v", i, got)
-				}
-			}
-		})
-	}
-	all.Wait()
-	cluster.WaitEqual()
-	if n := counted(t, cluster.Server(0)); n != rounds*clients {
-		t.Errorf("%d values are counted, want %d", n, rounds*clients)
-	}
+			})
+		}
+		all.Wait()
+		cluster.WaitEqual()
+		if n := counted(t, cluster.Server(0)); n != rounds*clients {
+			t.Errorf("%d values are counted, want %d", n, rounds*clients)
+		}
+	})
 }
 
 // Anybody can say to be a follower that passes requests on.
 func TestPeerIngest_ChecksWhatItGets(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 3)
-	f := func(member int, want string, reqs ...*dmtv1.IngestRequest) []*dmtv1.PeerIngestAnswer {
-		t.Helper()
-		peer := dmtv1connect.NewPeerClient(http.DefaultClient, "http://"+cluster.Addr(member))
-		res, err := peer.Ingest(t.Context(), connect.NewRequest(&dmtv1.PeerIngestRequest{Requests: reqs}))
-		if got := refusalOf(err).String(); got != want {
-			t.Errorf("%d requests: %s, want %s", len(reqs), got, want)
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		f := func(member int, want string, reqs ...*dmtv1.IngestRequest) []*dmtv1.PeerIngestAnswer {
+			t.Helper()
+			peer := dmtv1connect.NewPeerClient(httpClient(t), "http://"+cluster.Addr(member))
+			res, err := peer.Ingest(t.Context(), connect.NewRequest(&dmtv1.PeerIngestRequest{Requests: reqs}))
+			if got := refusalOf(err).String(); got != want {
+				t.Errorf("%d requests: %s, want %s", len(reqs), got, want)
+			}
+			if err != nil {
+				return nil
+			}
+			return res.Msg.GetAnswers()
 		}
-		if err != nil {
-			return nil
+		good := ingest(batchOf(1, 1, entry(t, "m", "a", 1))).Msg
+		leader := cluster.Leader()
+		f(leader, "ok  ")
+		f(leader, "invalid_argument empty batches", good, &dmtv1.IngestRequest{})
+		f(leader, "invalid_argument too_many_entries requests", slices.Repeat([]*dmtv1.IngestRequest{good}, 513)...)
+		f(cluster.Follower(), "unavailable no_leader ", good)
+		damaged := entry(t, "m", "a", 1)
+		damaged.Sketch = damaged.Sketch[1:]
+		answers := f(leader, "ok  ", good, ingest(batchOf(2, 1, damaged)).Msg)
+		if len(answers) != 2 || len(answers[0].GetResponse().GetResults()) != 1 {
+			t.Fatalf("answers %v, want two, the first with one result", answers)
 		}
-		return res.Msg.GetAnswers()
-	}
-	good := ingest(batchOf(1, 1, entry(t, "m", "a", 1))).Msg
-	leader := cluster.Leader()
-	f(leader, "ok  ")
-	f(leader, "invalid_argument empty batches", good, &dmtv1.IngestRequest{})
-	f(leader, "invalid_argument too_many_entries requests", slices.Repeat([]*dmtv1.IngestRequest{good}, 513)...)
-	f(cluster.Follower(), "unavailable no_leader ", good)
-	damaged := entry(t, "m", "a", 1)
-	damaged.Sketch = damaged.Sketch[1:]
-	answers := f(leader, "ok  ", good, ingest(batchOf(2, 1, damaged)).Msg)
-	if len(answers) != 2 || answers[0].GetResponse().GetResults()[0].GetAccepted() != 1 || answers[1].GetDetail().GetReason() != api.ReasonCorruptSketch {
-		t.Errorf("answers %v", answers)
-	}
-	if n := counted(t, cluster.Server(leader)); n != 1 {
-		t.Errorf("%d values are counted, want 1", n)
-	}
+		if answers[0].GetResponse().GetResults()[0].GetAccepted() != 1 || answers[1].GetDetail().GetReason() != api.ReasonCorruptSketch {
+			t.Errorf("answers %v", answers)
+		}
+		if n := counted(t, cluster.Server(leader)); n != 1 {
+			t.Errorf("%d values are counted, want 1", n)
+		}
+	})
 }

@@ -3,11 +3,9 @@ package server_test
 import (
 	"context"
 	"fmt"
-	"net"
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -17,81 +15,85 @@ import (
 // may be open: writers go on, with connections of their own and with new ones.
 func TestConnections_CrowdDoesNotStopWriters(t *testing.T) {
 	t.Parallel()
-	const most = 50
-	srv, err := server.Start(t.Context(), server.Options{Listen: "127.0.0.1:0", MaxConnections: most, MaxConnectionsPerAddress: -1, Raft: raftfsm.Options{
-		Dir: t.TempDir(), MinFreeDisk: -1, Tiers: window.ForeverTiers(),
-	}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := srv.Shutdown(context.Background()); err != nil {
-			t.Error(err)
+	inBubble(t, func(t *testing.T) {
+		const most = 50
+		srv, err := startServer(t, server.Options{Listen: "127.0.0.1:0", MaxConnections: most, MaxConnectionsPerAddress: -1, Raft: raftfsm.Options{
+			Dir: t.TempDir(), MinFreeDisk: -1, Tiers: window.ForeverTiers(),
+		}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() {
+			if err := srv.Shutdown(context.Background()); err != nil {
+				t.Error(err)
+			}
+		})
+		if err := srv.WaitReady(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		old := dial(t, srv.Addr()).tracker()
+		send := func(producer byte, seq int) {
+			t.Helper()
+			tracker := old
+			if producer == 2 {
+				tracker = dial(t, srv.Addr()).tracker()
+			}
+			began := time.Now()
+			req := ingest(batchOf(producer, uint64(seq), entry(t, "m", fmt.Sprint("n", producer), int64(seq))))
+			var err error
+			for range 3 { // an idle connection may be cut; a batch has a name
+				if _, err = tracker.Ingest(t.Context(), req); err == nil {
+					break
+				}
+			}
+			if err != nil || time.Since(began) > 5*time.Second {
+				t.Fatalf("batch %d of producer %d after %v: %v", seq, producer, time.Since(began), err)
+			}
+		}
+		for i := range 1000 {
+			c, err := networkOf(t).DialContext(t.Context(), "tcp", srv.Addr())
+			if err != nil {
+				t.Fatalf("connection %d: %v", i, err)
+			}
+			t.Cleanup(func() { _ = c.Close() })
+			if i%2 == 0 {
+				if _, err := c.Write([]byte("POST /dmt.v1.Tracker/Ingest HTTP/1.1\r\nHo")); err != nil {
+					t.Logf("connection %d: %v", i, err) // it may be cut already
+				}
+			}
+			if i%50 == 0 {
+				send(1, i/50+1)
+				send(2, i/50+1)
+			}
+		}
+		if n := counted(t, srv); n != 40 {
+			t.Errorf("%d values are counted, want 40", n)
+		}
+		if got := figure(t, srv, "dmt_connections", "of", "clients"); got > most+64 {
+			t.Errorf("%v connections are open, want at most %d and the spare ones", got, most)
+		}
+		if got := figure(t, srv, "dmt_connections_cut_total"); got < 900 {
+			t.Errorf("%v connections were cut, want most of a thousand", got)
 		}
 	})
-	if err := srv.WaitReady(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	old := dial(t, srv.Addr()).tracker()
-	send := func(producer byte, seq int) {
-		t.Helper()
-		tracker := old
-		if producer == 2 {
-			tracker = dial(t, srv.Addr()).tracker()
-		}
-		began := time.Now()
-		req := ingest(batchOf(producer, uint64(seq), entry(t, "m", fmt.Sprint("n", producer), int64(seq))))
-		var err error
-		for range 3 { // an idle connection may be cut; a batch has a name
-			if _, err = tracker.Ingest(t.Context(), req); err == nil {
-				break
-			}
-		}
-		if err != nil || time.Since(began) > 5*time.Second {
-			t.Fatalf("batch %d of producer %d after %v: %v", seq, producer, time.Since(began), err)
-		}
-	}
-	for i := range 1000 {
-		c, err := net.Dial("tcp", srv.Addr())
-		if err != nil {
-			t.Fatalf("connection %d: %v", i, err)
-		}
-		t.Cleanup(func() { _ = c.Close() })
-		if i%2 == 0 {
-			if _, err := c.Write([]byte("POST /dmt.v1.Tracker/Ingest HTTP/1.1\r\nHo")); err != nil {
-				t.Logf("connection %d: %v", i, err) // it may be cut already
-			}
-		}
-		if i%50 == 0 {
-			send(1, i/50+1)
-			send(2, i/50+1)
-		}
-	}
-	if n := counted(t, srv); n != 40 {
-		t.Errorf("%d values are counted, want 40", n)
-	}
-	if got := figure(t, srv, "dmt_connections", "of", "clients"); got > most+64 {
-		t.Errorf("%v connections are open, want at most %d and the spare ones", got, most)
-	}
-	if got := figure(t, srv, "dmt_connections_cut_total"); got < 900 {
-		t.Errorf("%v connections were cut, want most of a thousand", got)
-	}
 }
 
 // Connections of members are outside the limits, so that any crowd leaves them alone.
 func TestConnections_OfMembersAreNotCounted(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 3)
-	leader, follower := cluster.Leader(), (cluster.Leader()+1)%3
-	c := dial(t, cluster.Addr(follower)).tracker()
-	if _, err := c.Ingest(t.Context(), ingest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
-		t.Fatal(err)
-	}
-	// Raft, heartbeats, and what was passed on.
-	if got := figure(t, cluster.Server(leader), "dmt_connections", "of", "members"); got < 2 {
-		t.Errorf("%v connections of members on the leader, want some", got)
-	}
-	if got := figure(t, cluster.Server(follower), "dmt_connections", "of", "clients"); got < 1 {
-		t.Errorf("%v connections of clients on the follower, want mine", got)
-	}
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		leader, follower := cluster.Leader(), (cluster.Leader()+1)%3
+		c := dial(t, cluster.Addr(follower)).tracker()
+		if _, err := c.Ingest(t.Context(), ingest(batchOf(1, 1, entry(t, "m", "a", 1)))); err != nil {
+			t.Fatal(err)
+		}
+		// Raft, heartbeats, and what was passed on.
+		if got := figure(t, cluster.Server(leader), "dmt_connections", "of", "members"); got < 2 {
+			t.Errorf("%v connections of members on the leader, want some", got)
+		}
+		if got := figure(t, cluster.Server(follower), "dmt_connections", "of", "clients"); got < 1 {
+			t.Errorf("%v connections of clients on the follower, want mine", got)
+		}
+	})
 }

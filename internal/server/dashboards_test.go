@@ -11,8 +11,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 )
 
 // board is what a test needs of a dashboard.
@@ -45,88 +43,92 @@ func readBoard(t *testing.T, name string) board {
 // Every expression of the dashboard for a fleet, as Grafana sends it, is answered with data.
 func TestDashboards_Fleet(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, 1)
-	now := time.Now().Unix() / 10 * 10
-	for i := range int64(12) {
-		for _, node := range []string{"web-1", "web-2"} {
-			addAt(t, c, `lat{route="/cart"}`, node, now-10-10*i, 10+i, 20, 500)
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		now := time.Now().Unix() / 10 * 10
+		for i := range int64(12) {
+			for _, node := range []string{"web-1", "web-2"} {
+				addAt(t, c, `lat{route="/cart"}`, node, now-10-10*i, 10+i, 20, 500)
+			}
 		}
-	}
-	g := grafana{t, "http://" + c.Addr(0), http.DefaultClient}
-	b := readBoard(t, "fleet.json")
-	for _, node := range []string{".*", "(web-1|web-2)", "web-1"} {
-		variables := strings.NewReplacer("$metric", "lat", "$node", node, "$__rate_interval", "1m0s", "$__range", "3600s")
-		for _, p := range b.Panels {
-			for _, target := range p.Targets {
-				form := url.Values{"query": {variables.Replace(target.Expr)}}
-				path := "query"
-				if !target.Instant {
-					path = "query_range"
-					form["start"], form["end"], form["step"] = []string{fmt.Sprint(now - 60)}, []string{fmt.Sprint(now)}, []string{"10"}
-				}
-				status, answer := g.ask(http.MethodPost, path, form.Encode())
-				if status != 200 || !strings.Contains(answer, `{"metric":{`) || strings.Contains(answer, `"NaN"`) {
-					t.Errorf("%s: %s: %d %s", p.Title, form["query"], status, answer)
+		g := grafana{t, "http://" + c.Addr(0), httpClient(t)}
+		b := readBoard(t, "fleet.json")
+		for _, node := range []string{".*", "(web-1|web-2)", "web-1"} {
+			variables := strings.NewReplacer("$metric", "lat", "$node", node, "$__rate_interval", "1m0s", "$__range", "3600s")
+			for _, p := range b.Panels {
+				for _, target := range p.Targets {
+					form := url.Values{"query": {variables.Replace(target.Expr)}}
+					path := "query"
+					if !target.Instant {
+						path = "query_range"
+						form["start"], form["end"], form["step"] = []string{fmt.Sprint(now - 60)}, []string{fmt.Sprint(now)}, []string{"10"}
+					}
+					status, answer := g.ask(http.MethodPost, path, form.Encode())
+					if status != 200 || !strings.Contains(answer, `{"metric":{`) || strings.Contains(answer, `"NaN"`) {
+						t.Errorf("%s: %s: %d %s", p.Title, form["query"], status, answer)
+					}
 				}
 			}
 		}
-	}
-	for _, v := range b.Templating.List {
-		path, form := "label/__name__/values", url.Values{"match[]": {`{__name__=~".*"}`}} // metrics(.*)
-		if inside, ok := strings.CutPrefix(v.Definition, "label_values($metric, "); ok {
-			path, form = "label/"+strings.TrimSuffix(inside, ")")+"/values", url.Values{"match[]": {"lat"}}
+		for _, v := range b.Templating.List {
+			path, form := "label/__name__/values", url.Values{"match[]": {`{__name__=~".*"}`}} // metrics(.*)
+			if inside, ok := strings.CutPrefix(v.Definition, "label_values($metric, "); ok {
+				path, form = "label/"+strings.TrimSuffix(inside, ")")+"/values", url.Values{"match[]": {"lat"}}
+			}
+			if status, answer := g.ask(http.MethodGet, path, form.Encode()); status != 200 || strings.Contains(answer, `"data":[]`) {
+				t.Errorf("variable %s: %d %s", v.Name, status, answer)
+			}
 		}
-		if status, answer := g.ask(http.MethodGet, path, form.Encode()); status != 200 || strings.Contains(answer, `"data":[]`) {
-			t.Errorf("variable %s: %d %s", v.Name, status, answer)
-		}
-	}
+	})
 }
 
 // Every metric and label that the dashboard of a cluster and its alerts ask Prometheus for is
 // one that the members have.
 func TestDashboards_Cluster(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, 1)
-	addAt(t, c, "lat", "web-1", past, 1)
-	dial(t, c.Addr(0)).post("Query", `{"metric":"none"}`)
-	dial(t, c.Addr(0)).post("Query", `{"metric":"lat"}`)
-	_, metrics := dial(t, c.Addr(0)).get("/metrics")
-	var expressions []string
-	for _, p := range readBoard(t, "cluster.json").Panels {
-		for _, target := range p.Targets {
-			expressions = append(expressions, target.Expr)
-		}
-	}
-	alerts, err := os.ReadFile("../../docs/grafana/alerts.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range regexp.MustCompile(`(?m)^ +expr: (.*)$`).FindAllStringSubmatch(string(alerts), -1) {
-		expressions = append(expressions, m[1])
-	}
-	if len(expressions) < 25 {
-		t.Fatalf("only %d expressions: %q", len(expressions), expressions)
-	}
-	ofPrometheus := []string{"instance", "job", "le"}
-	for _, e := range expressions {
-		labels := regexp.MustCompile(`by \(([^)]*)\)`).FindAllStringSubmatch(e, -1)
-		for _, name := range regexp.MustCompile(`dmt_[a-z_]+`).FindAllString(e, -1) {
-			line := regexp.MustCompile(`(?m)^` + name + `(\{.*\})? .*$`).FindString(metrics)
-			if line == "" {
-				t.Errorf("%s: members have no %s", e, name)
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		addAt(t, c, "lat", "web-1", past, 1)
+		dial(t, c.Addr(0)).post("Query", `{"metric":"none"}`)
+		dial(t, c.Addr(0)).post("Query", `{"metric":"lat"}`)
+		_, metrics := dial(t, c.Addr(0)).get("/metrics")
+		var expressions []string
+		for _, p := range readBoard(t, "cluster.json").Panels {
+			for _, target := range p.Targets {
+				expressions = append(expressions, target.Expr)
 			}
-			for _, by := range labels {
-				for label := range strings.SplitSeq(by[1], ", ") {
-					if !slices.Contains(ofPrometheus, label) && !strings.Contains(line, label+`="`) {
-						t.Errorf("%s: %q has no label %s", e, line, label)
+		}
+		alerts, err := os.ReadFile("../../docs/grafana/alerts.yaml")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range regexp.MustCompile(`(?m)^ +expr: (.*)$`).FindAllStringSubmatch(string(alerts), -1) {
+			expressions = append(expressions, m[1])
+		}
+		if len(expressions) < 25 {
+			t.Fatalf("only %d expressions: %q", len(expressions), expressions)
+		}
+		ofPrometheus := []string{"instance", "job", "le"}
+		for _, e := range expressions {
+			labels := regexp.MustCompile(`by \(([^)]*)\)`).FindAllStringSubmatch(e, -1)
+			for _, name := range regexp.MustCompile(`dmt_[a-z_]+`).FindAllString(e, -1) {
+				line := regexp.MustCompile(`(?m)^` + name + `(\{.*\})? .*$`).FindString(metrics)
+				if line == "" {
+					t.Errorf("%s: members have no %s", e, name)
+				}
+				for _, by := range labels {
+					for label := range strings.SplitSeq(by[1], ", ") {
+						if !slices.Contains(ofPrometheus, label) && !strings.Contains(line, label+`="`) {
+							t.Errorf("%s: %q has no label %s", e, line, label)
+						}
 					}
 				}
 			}
-		}
-		for _, limit := range regexp.MustCompile(`limit="[a-z]+"`).FindAllString(e, -1) {
-			if !strings.Contains(metrics, "dmt_limit{"+limit+"}") {
-				t.Errorf("%s: members have no %s", e, limit)
+			for _, limit := range regexp.MustCompile(`limit="[a-z]+"`).FindAllString(e, -1) {
+				if !strings.Contains(metrics, "dmt_limit{"+limit+"}") {
+					t.Errorf("%s: members have no %s", e, limit)
+				}
 			}
 		}
-	}
+	})
 }

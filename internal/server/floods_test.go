@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 )
 
 // Who sends without an end is stopped long before the end of this test's patience, which
@@ -61,15 +60,7 @@ func TestFloods_FramesOfHTTP2(t *testing.T) {
 		open := func(i int, flags byte) string {
 			return frame(headersFrame, endHeaders|flags, uint32(2*i+1), p.request("/dmt.v1.Tracker/AddValues", "application/json"))
 		}
-		connect := func() net.Conn {
-			conn := p.dial(t, p.client, "h2")
-			if raceDetector { // so many frames take it more than 20 s on a busy machine
-				if err := conn.SetDeadline(time.Now().Add(200 * time.Second)); err != nil {
-					t.Fatal(err)
-				}
-			}
-			return conn
-		}
+		connect := func() net.Conn { return p.dial(t, p.client, "h2") }
 		// f sends frames and a ping, and reads until that is answered or the connection ends.
 		f := func(what, text string) (refused int) {
 			t.Helper()

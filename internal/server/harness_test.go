@@ -26,6 +26,9 @@ import (
 // hour it runs at.
 var past = time.Date(2020, 1, 2, 3, 4, 0, 0, time.UTC).Unix()
 
+// longestTimeout is the longest of the HTTP timeouts of a server, that of idle connections.
+const longestTimeout = 2 * time.Minute
+
 // caller is one client connection, and counts how often the server has closed it.
 type caller struct {
 	t       testing.TB
@@ -68,12 +71,12 @@ func dial(t testing.TB, address string) *caller {
 	transport := &http.Transport{
 		MaxConnsPerHost: 1,
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-			conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
+			conn, err := networkOf(t).DialContext(ctx, network, address)
 			return watchedConn{conn, c.closed}, err
 		},
 		DisableCompression: true,
 	}
-	c.http = &http.Client{Transport: watchedTransport{transport, c.closed}, Timeout: 30 * time.Second}
+	c.http = &http.Client{Transport: watchedTransport{transport, c.closed}, Timeout: hangTimeout}
 	t.Cleanup(transport.CloseIdleConnections)
 	return c
 }

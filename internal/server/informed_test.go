@@ -11,7 +11,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -62,6 +61,7 @@ func asksWithoutToken(t *testing.T, srv *server.Server, requests map[string]stri
 				t.Errorf("%s without a token: %s, %v", path, res.Status, res.Header)
 				return
 			}
+			time.Sleep(10 * time.Millisecond)
 		}
 	}
 	var asking sync.WaitGroup
@@ -74,91 +74,99 @@ func asksWithoutToken(t *testing.T, srv *server.Server, requests map[string]stri
 // A member that does not know yet that the cluster has tokens lets nobody in without one.
 func TestToken_NotKnownYet(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, 3)
-	first := newAsker(t, c.Addr(c.Leader()), nil)
-	if _, err := first.tracker().AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}})); err != nil {
-		t.Fatal(err)
-	}
-	down := c.Follower()
-	c.Stop(down)
-	first.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		first := newAsker(t, c.Addr(c.Leader()), nil)
+		if _, err := first.tracker().AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}})); err != nil {
+			t.Fatal(err)
+		}
+		down := c.Follower()
+		c.Stop(down)
+		first.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 
-	reach := make(chan struct{})
-	joining, err := server.Start(t.Context(), server.Options{
-		Listen: "127.0.0.1:0", Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1, Join: []string{c.Addr(c.Leader())}},
-		Dial: func(ctx context.Context, address string) (net.Conn, error) {
-			select {
-			case <-reach:
-				return new(net.Dialer).DialContext(ctx, "tcp", address)
-			case <-ctx.Done():
-				return nil, ctx.Err()
-			}
-		},
+		reach := make(chan struct{})
+		joining, err := startServer(t, server.Options{
+			Listen: "127.0.0.1:0", Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1, Join: []string{c.Addr(c.Leader())}},
+			Dial: func(ctx context.Context, address string) (net.Conn, error) {
+				select {
+				case <-reach:
+					return networkOf(t).DialContext(ctx, "tcp", address)
+				case <-ctx.Done():
+					return nil, ctx.Err()
+				}
+			},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer joining.Kill()
+		var asking sync.WaitGroup
+		asking.Go(func() { asksWithoutToken(t, joining, askedWithoutToken) })
+		if _, err := newAsker(t, joining.Addr(), nil).tracker().Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{})); err != nil {
+			t.Errorf("status of a member that waits for others: %v", err)
+		}
+		close(reach)
+		asking.Wait()
+
+		c.Restart(down)
+		asksWithoutToken(t, c.Server(down), askedWithoutToken)
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer joining.Kill()
-	var asking sync.WaitGroup
-	asking.Go(func() { asksWithoutToken(t, joining, askedWithoutToken) })
-	if _, err := newAsker(t, joining.Addr(), nil).tracker().Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{})); err != nil {
-		t.Errorf("status of a member that waits for others: %v", err)
-	}
-	close(reach)
-	asking.Wait()
-
-	c.Restart(down)
-	asksWithoutToken(t, c.Server(down), askedWithoutToken)
 }
 
 // The first token may be in the log of a member, and not in its state.
 func TestToken_NotAppliedYet(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, 1)
-	all := newAsker(t, c.Addr(0), nil)
-	admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
-	c.Kill(0)
-	c.Restart(0)
-	asksWithoutToken(t, c.Server(0), askedWithoutToken)
-	c.Stop(0)
-	c.Restart(0)
-	if _, err := admin.tracker().Tokens(t.Context(), connect.NewRequest(&dmtv1.TokensRequest{})); err != nil {
-		t.Errorf("with a token, right after the start: %v", err)
-	}
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		all := newAsker(t, c.Addr(0), nil)
+		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		c.Kill(0)
+		c.Restart(0)
+		asksWithoutToken(t, c.Server(0), askedWithoutToken)
+		c.Stop(0)
+		c.Restart(0)
+		if _, err := admin.tracker().Tokens(t.Context(), connect.NewRequest(&dmtv1.TokensRequest{})); err != nil {
+			t.Errorf("with a token, right after the start: %v", err)
+		}
+	})
 }
 
 // A member that was cut off goes on to show what it holds, but nothing that came later.
 func TestToken_MadeWhileCutOff(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, 3)
-	off := c.Follower()
-	c.Partition(off)
-	newAsker(t, c.Addr(c.Leader()), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
-	c.Heal()
-	asksWithoutToken(t, c.Server(off), map[string]string{
-		"/api/v1/labels":            "",
-		"/dmt.v1.Tracker/AddValues": `{"metric":"m","node":"n","values":[1]}`,
-		"/dmt.v1.Tracker/Metrics":   `{}`,
-		"/dmt.v1.Tracker/Tokens":    `{}`,
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		off := c.Follower()
+		c.Partition(off)
+		newAsker(t, c.Addr(c.Leader()), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		c.Heal()
+		asksWithoutToken(t, c.Server(off), map[string]string{
+			"/api/v1/labels":            "",
+			"/dmt.v1.Tracker/AddValues": `{"metric":"m","node":"n","values":[1]}`,
+			"/dmt.v1.Tracker/Metrics":   `{}`,
+			"/dmt.v1.Tracker/Tokens":    `{}`,
+		})
 	})
 }
 
 // A cluster without tokens is read without a majority, also on a member that was started since.
 func TestToken_NoneAndNoLeader(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, 3)
-	if _, err := newAsker(t, c.Addr(0), nil).tracker().AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}})); err != nil {
-		t.Fatal(err)
-	}
-	c.WaitEqual()
-	for i := range c.Len() {
-		c.Stop(i)
-	}
-	c.Restart(0)
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
-	until(ctx, t, "an answer from before", func() bool {
-		res, err := newAsker(t, c.Addr(0), nil).tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "m", Read: "stale"}))
-		return err == nil && res.Msg.GetResults()[0].GetCount() == 1
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		if _, err := newAsker(t, c.Addr(0), nil).tracker().AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}})); err != nil {
+			t.Fatal(err)
+		}
+		c.WaitEqual()
+		for i := range c.Len() {
+			c.Stop(i)
+		}
+		c.Restart(0)
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		until(ctx, t, "an answer from before", func() bool {
+			res, err := newAsker(t, c.Addr(0), nil).tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "m", Read: "stale"}))
+			return err == nil && res.Msg.GetResults()[0].GetCount() == 1
+		})
 	})
 }

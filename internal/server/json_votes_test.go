@@ -3,30 +3,30 @@ package server_test
 import (
 	"strings"
 	"testing"
-
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 )
 
 // What curl asks with one vote for each node, and what it is refused.
 func TestJSON_Votes(t *testing.T) {
 	t.Parallel()
-	c := dial(t, clustertest.Start(t, 1).Addr(0))
-	for _, add := range []string{`"node":"busy","values":[9,9,9,9,9,9]`, `"node":"a","values":[1]`} {
-		if status, answer := c.post("AddValues", `{"metric":"m",`+add+`}`); status != 200 {
-			t.Fatalf("AddValues: %d %s", status, answer)
+	inBubble(t, func(t *testing.T) {
+		c := dial(t, startCluster(t, 1).Addr(0))
+		for _, add := range []string{`"node":"busy","values":[9,9,9,9,9,9]`, `"node":"a","values":[1]`} {
+			if status, answer := c.post("AddValues", `{"metric":"m",`+add+`}`); status != 200 {
+				t.Fatalf("AddValues: %d %s", status, answer)
+			}
 		}
-	}
-	f := func(fields string, status int, want string) {
-		t.Helper()
-		if got, answer := c.post("Query", `{"metric":"m",`+fields+`}`); got != status || !strings.Contains(answer, want) {
-			t.Errorf("%s: %d %s\nwant %d with %s", fields, got, answer, status, want)
+		f := func(fields string, status int, want string) {
+			t.Helper()
+			if got, answer := c.post("Query", `{"metric":"m",`+fields+`}`); got != status || !strings.Contains(answer, want) {
+				t.Errorf("%s: %d %s\nwant %d with %s", fields, got, answer, status, want)
+			}
 		}
-	}
-	f(`"vote":"value"`, 200, `"estimates":[{"q":0.5,"value":9,`)
-	f(`"vote":"node"`, 200, `"estimates":[{"q":0.5,"value":5,"lower":5,"upper":5,"max_relative_error":0,"exact":true}],"votes":{"node":"busy",`)
-	f(`"max_share":"50%"`, 200, `"vote_share":0.5,"capped":1,"pooled":[{"q":0.5,"value":9,`)
-	f(`"vote":"node"`, 200, `"vote":"node"}`)
-	f(`"max_share":true`, 400, "max_share: true or false where a string is needed")
-	f(`"max_share":"0.5","by":"node"`, 400, "max_share: it weighs nodes")
-	f(`"vote":"node","bins":10`, 400, "vote: it is for quantiles")
+		f(`"vote":"value"`, 200, `"estimates":[{"q":0.5,"value":9,`)
+		f(`"vote":"node"`, 200, `"estimates":[{"q":0.5,"value":5,"lower":5,"upper":5,"max_relative_error":0,"exact":true}],"votes":{"node":"busy",`)
+		f(`"max_share":"50%"`, 200, `"vote_share":0.5,"capped":1,"pooled":[{"q":0.5,"value":9,`)
+		f(`"vote":"node"`, 200, `"vote":"node"}`)
+		f(`"max_share":true`, 400, "max_share: true or false where a string is needed")
+		f(`"max_share":"0.5","by":"node"`, 400, "max_share: it weighs nodes")
+		f(`"vote":"node","bins":10`, 400, "vote: it is for quantiles")
+	})
 }

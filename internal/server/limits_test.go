@@ -18,7 +18,7 @@ import (
 // limited is a cluster of one with limits.
 func limited(t *testing.T, l server.Limits) *server.Server {
 	t.Helper()
-	srv, err := server.Start(context.Background(), server.Options{Listen: "127.0.0.1:0", Limits: l, Raft: raftfsm.Options{
+	srv, err := startServer(t, server.Options{Listen: "127.0.0.1:0", Limits: l, Raft: raftfsm.Options{
 		Dir: t.TempDir(), MinFreeDisk: -1, Tiers: window.ForeverTiers(),
 	}})
 	if err != nil {
@@ -37,126 +37,134 @@ func limited(t *testing.T, l server.Limits) *server.Server {
 
 func TestLimits_PlainCallsAreAnsweredByName(t *testing.T) {
 	t.Parallel()
-	srv := limited(t, server.Limits{Metrics: 1})
-	c := dial(t, srv.Addr())
-	f := func(body string, want refusal) {
-		t.Helper()
-		status, answer := c.post("AddValues", body)
-		if got := parseRefusal(t, status, answer); got != want {
-			t.Errorf("AddValues %s = %v, want %v", body, got, want)
+	inBubble(t, func(t *testing.T) {
+		srv := limited(t, server.Limits{Metrics: 1})
+		c := dial(t, srv.Addr())
+		f := func(body string, want refusal) {
+			t.Helper()
+			status, answer := c.post("AddValues", body)
+			if got := parseRefusal(t, status, answer); got != want {
+				t.Errorf("AddValues %s = %v, want %v", body, got, want)
+			}
+			if want.code != "ok" && !strings.Contains(answer, "max_metrics: 1") {
+				t.Errorf("AddValues %s says %s", body, answer)
+			}
 		}
-		if want.code != "ok" && !strings.Contains(answer, "max_metrics: 1") {
-			t.Errorf("AddValues %s says %s", body, answer)
+		over := refusal{code: "resource_exhausted", reason: "max_metrics"}
+		f(`{"metric":"a","node":"n","values":[1]}`, refusal{code: "ok"})
+		f(`{"metric":"b","node":"n","values":[1]}`, over)
+		f(`{"metric":"b","node":"n","values":[1],"request_id":"x"}`, over)
+		f(`{"metric":"a","node":"m","values":[1],"request_id":"y"}`, refusal{code: "ok"})
+		if n := counted(t, srv); n != 2 {
+			t.Errorf("%d values are counted, want 2", n)
 		}
-	}
-	over := refusal{code: "resource_exhausted", reason: "max_metrics"}
-	f(`{"metric":"a","node":"n","values":[1]}`, refusal{code: "ok"})
-	f(`{"metric":"b","node":"n","values":[1]}`, over)
-	f(`{"metric":"b","node":"n","values":[1],"request_id":"x"}`, over)
-	f(`{"metric":"a","node":"m","values":[1],"request_id":"y"}`, refusal{code: "ok"})
-	if n := counted(t, srv); n != 2 {
-		t.Errorf("%d values are counted, want 2", n)
-	}
+	})
 }
 
 func TestLimits_ProducersThatAreKnownGoOn(t *testing.T) {
 	t.Parallel()
-	srv := limited(t, server.Limits{Producers: 2})
-	c := dial(t, srv.Addr()).tracker()
-	send := func(producer byte, seq uint64, want refusal) {
-		t.Helper()
-		_, err := c.Ingest(t.Context(), ingest(batchOf(producer, seq, entry(t, "m", "n", int64(seq)))))
-		if got := refusalOf(err); got != want {
-			t.Errorf("batch %d of producer %d = %v, want %v", seq, producer, got, want)
+	inBubble(t, func(t *testing.T) {
+		srv := limited(t, server.Limits{Producers: 2})
+		c := dial(t, srv.Addr()).tracker()
+		send := func(producer byte, seq uint64, want refusal) {
+			t.Helper()
+			_, err := c.Ingest(t.Context(), ingest(batchOf(producer, seq, entry(t, "m", "n", int64(seq)))))
+			if got := refusalOf(err); got != want {
+				t.Errorf("batch %d of producer %d = %v, want %v", seq, producer, got, want)
+			}
 		}
-	}
-	ok := refusal{code: "ok"}
-	send(1, 1, ok)
-	send(2, 1, ok)
-	send(3, 1, refusal{"resource_exhausted", "max_producers", "batches[0].producer"})
-	send(1, 2, ok)
-	send(2, 1, ok) // a retry
-	if n := counted(t, srv); n != 3 {
-		t.Errorf("%d values are counted, want 3", n)
-	}
+		ok := refusal{code: "ok"}
+		send(1, 1, ok)
+		send(2, 1, ok)
+		send(3, 1, refusal{"resource_exhausted", "max_producers", "batches[0].producer"})
+		send(1, 2, ok)
+		send(2, 1, ok) // a retry
+		if n := counted(t, srv); n != 3 {
+			t.Errorf("%d values are counted, want 3", n)
+		}
+	})
 }
 
 // Many clients with new names at once: not one more than the limit gets in, and
 // as many as the limit do.
 func TestLimits_ExactUnderLoad(t *testing.T) {
 	t.Parallel()
-	const limit = 100
-	srv := limited(t, server.Limits{Series: limit})
-	var clients sync.WaitGroup
-	for k := range 8 {
-		clients.Go(func() {
-			c := dial(t, srv.Addr()).tracker()
-			for seq := range 20 {
-				var entries []*dmtv1.Entry
-				for i := range 3 {
-					entries = append(entries, entry(t, "m", fmt.Sprintf("n-%d-%d-%d", k, seq, i), 1))
+	inBubble(t, func(t *testing.T) {
+		const limit = 100
+		srv := limited(t, server.Limits{Series: limit})
+		var clients sync.WaitGroup
+		for k := range 8 {
+			clients.Go(func() {
+				c := dial(t, srv.Addr()).tracker()
+				for seq := range 20 {
+					var entries []*dmtv1.Entry
+					for i := range 3 {
+						entries = append(entries, entry(t, "m", fmt.Sprintf("n-%d-%d-%d", k, seq, i), 1))
+					}
+					if _, err := c.Ingest(context.Background(), ingest(batchOf(byte(k+1), uint64(seq+1), entries...))); err != nil {
+						t.Errorf("Ingest: %v", err)
+					}
 				}
-				if _, err := c.Ingest(context.Background(), ingest(batchOf(byte(k+1), uint64(seq+1), entries...))); err != nil {
-					t.Errorf("Ingest: %v", err)
-				}
-			}
-		})
-	}
-	clients.Wait()
-	if c := srv.Node().Store().Census(); c.Series != limit || c.Nodes != limit {
-		t.Errorf("%d series and %d nodes, want %d", c.Series, c.Nodes, limit)
-	}
-	if n := counted(t, srv); n != limit {
-		t.Errorf("%d values are counted, want %d", n, limit)
-	}
+			})
+		}
+		clients.Wait()
+		if c := srv.Node().Store().Census(); c.Series != limit || c.Nodes != limit {
+			t.Errorf("%d series and %d nodes, want %d", c.Series, c.Nodes, limit)
+		}
+		if n := counted(t, srv); n != limit {
+			t.Errorf("%d values are counted, want %d", n, limit)
+		}
+	})
 }
 
 // One service has raw paths as labels. The others go on to get new metrics, the alarm
 // names it, and its metrics make room when they are deleted.
 func TestLimits_LabelsOfOneNameLeaveRoom(t *testing.T) {
 	t.Parallel()
-	srv := limited(t, server.Limits{Metrics: 100})
-	tracker := dial(t, srv.Addr()).tracker()
-	var seq uint64
-	add := func(names int, format string) uint64 {
-		t.Helper()
-		seq++
-		b := batchOf(1, seq)
-		for i := range names {
-			b.Entries = append(b.Entries, entry(t, fmt.Sprintf(format, i), "a", 1))
+	inBubble(t, func(t *testing.T) {
+		srv := limited(t, server.Limits{Metrics: 100})
+		tracker := dial(t, srv.Addr()).tracker()
+		var seq uint64
+		add := func(names int, format string) uint64 {
+			t.Helper()
+			seq++
+			b := batchOf(1, seq)
+			for i := range names {
+				b.Entries = append(b.Entries, entry(t, fmt.Sprintf(format, i), "a", 1))
+			}
+			res, err := tracker.Ingest(t.Context(), ingest(b))
+			if err != nil {
+				t.Fatal(err)
+			}
+			return res.Msg.Results[0].Accepted
 		}
-		res, err := tracker.Ingest(t.Context(), ingest(b))
-		if err != nil {
-			t.Fatal(err)
+		if n := add(150, `paths_us{path="/%d"}`); n != 80 {
+			t.Errorf("%d metrics of one name are accepted, want 80 of 100", n)
 		}
-		return res.Msg.Results[0].Accepted
-	}
-	if n := add(150, `paths_us{path="/%d"}`); n != 80 {
-		t.Errorf("%d metrics of one name are accepted, want 80 of 100", n)
-	}
-	if n := add(30, "other_%d"); n != 20 {
-		t.Errorf("%d metrics of other names are accepted, want the 20 that are left", n)
-	}
-	status := func() string {
-		t.Helper()
-		res, err := tracker.Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{}))
-		if err != nil {
-			t.Fatal(err)
+		if n := add(30, "other_%d"); n != 20 {
+			t.Errorf("%d metrics of other names are accepted, want the 20 that are left", n)
 		}
-		return fmt.Sprint(res.Msg.AlarmDetails)
-	}
-	if got := status(); !strings.Contains(got, "80 of them are paths_us") {
-		t.Errorf("alarms are %s, want one that names paths_us", got)
-	}
-	for i := range 80 {
-		if _, err := tracker.Delete(t.Context(), connect.NewRequest(&dmtv1.DeleteRequest{Metric: fmt.Sprintf(`paths_us{path="/%d"}`, i), WholeMetric: true})); err != nil {
-			t.Fatal(err)
+		status := func() string {
+			t.Helper()
+			res, err := tracker.Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{}))
+			if err != nil {
+				t.Fatal(err)
+			}
+			return fmt.Sprint(res.Msg.AlarmDetails)
 		}
-	}
-	if got := status(); strings.Contains(got, "paths_us") {
-		t.Errorf("alarms after the delete are %s", got)
-	}
-	if n := add(80, "new_%d"); n != 80 {
-		t.Errorf("%d metrics are accepted where 80 were deleted", n)
-	}
+		if got := status(); !strings.Contains(got, "80 of them are paths_us") {
+			t.Errorf("alarms are %s, want one that names paths_us", got)
+		}
+		for i := range 80 {
+			if _, err := tracker.Delete(t.Context(), connect.NewRequest(&dmtv1.DeleteRequest{Metric: fmt.Sprintf(`paths_us{path="/%d"}`, i), WholeMetric: true})); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := status(); strings.Contains(got, "paths_us") {
+			t.Errorf("alarms after the delete are %s", got)
+		}
+		if n := add(80, "new_%d"); n != 80 {
+			t.Errorf("%d metrics are accepted where 80 were deleted", n)
+		}
+	})
 }

@@ -28,7 +28,7 @@ const metersFile = "../../docs/metrics.md"
 // duplicate, refusals, questions.
 func busy(t *testing.T) (*clustertest.Cluster, *server.Server) {
 	t.Helper()
-	cluster := clustertest.Start(t, 3)
+	cluster := startCluster(t, 3)
 	leader := cluster.Server(cluster.Leader())
 	c := dial(t, leader.Addr()).tracker()
 	batch := batchOf(1, 1, entry(t, "m", "a", 1, 2, 3), entry(t, "m", "b", 4))
@@ -57,39 +57,41 @@ func busy(t *testing.T) (*clustertest.Cluster, *server.Server) {
 // docs/metrics.md is the list of what there is, and what dashboards may rely on.
 func TestMeters_AreThoseThatAreListed(t *testing.T) {
 	t.Parallel()
-	_, leader := busy(t)
-	families, err := server.Meters(leader).Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
-	var table strings.Builder
-	table.WriteString("| name | type | labels | what |\n| --- | --- | --- | --- |\n")
-	for _, f := range families {
-		if !strings.HasPrefix(f.GetName(), "dmt_") {
-			continue // of the Go runtime and the process
-		}
-		kind := strings.ToLower(f.GetType().String())
-		fmt.Fprintf(&table, "| `%s` | %s | %s | %s |\n", f.GetName(), kind, strings.Join(labels(f), ", "), f.GetHelp())
-	}
-	b, err := os.ReadFile(metersFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	const begin, end = "<!-- table -->\n", "<!-- end -->\n"
-	before, rest, ok := strings.Cut(string(b), begin)
-	listed, after, ok2 := strings.Cut(rest, end)
-	if !ok || !ok2 {
-		t.Fatalf("%s has no table", metersFile)
-	}
-	if *update {
-		if err := os.WriteFile(metersFile, []byte(before+begin+table.String()+end+after), 0o644); err != nil {
+	inBubble(t, func(t *testing.T) {
+		_, leader := busy(t)
+		families, err := server.Meters(leader).Gather()
+		if err != nil {
 			t.Fatal(err)
 		}
-		return
-	}
-	if listed != table.String() {
-		t.Errorf("%s lists\n%s\nthere are\n%s\nrun go test ./internal/server -run Meters -update", metersFile, listed, table.String())
-	}
+		var table strings.Builder
+		table.WriteString("| name | type | labels | what |\n| --- | --- | --- | --- |\n")
+		for _, f := range families {
+			if !strings.HasPrefix(f.GetName(), "dmt_") {
+				continue // of the Go runtime and the process
+			}
+			kind := strings.ToLower(f.GetType().String())
+			fmt.Fprintf(&table, "| `%s` | %s | %s | %s |\n", f.GetName(), kind, strings.Join(labels(f), ", "), f.GetHelp())
+		}
+		b, err := os.ReadFile(metersFile)
+		if err != nil {
+			t.Fatal(err)
+		}
+		const begin, end = "<!-- table -->\n", "<!-- end -->\n"
+		before, rest, ok := strings.Cut(string(b), begin)
+		listed, after, ok2 := strings.Cut(rest, end)
+		if !ok || !ok2 {
+			t.Fatalf("%s has no table", metersFile)
+		}
+		if *update {
+			if err := os.WriteFile(metersFile, []byte(before+begin+table.String()+end+after), 0o644); err != nil {
+				t.Fatal(err)
+			}
+			return
+		}
+		if listed != table.String() {
+			t.Errorf("%s lists\n%s\nthere are\n%s\nrun go test ./internal/server -run Meters -update", metersFile, listed, table.String())
+		}
+	})
 }
 
 func labels(f *dto.MetricFamily) []string {
@@ -107,90 +109,96 @@ func labels(f *dto.MetricFamily) []string {
 
 func TestMeters_FollowTheConventions(t *testing.T) {
 	t.Parallel()
-	_, leader := busy(t)
-	problems, err := testutil.GatherAndLint(server.Meters(leader))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, p := range problems {
-		t.Errorf("%s: %s", p.Metric, p.Text)
-	}
+	inBubble(t, func(t *testing.T) {
+		_, leader := busy(t)
+		problems, err := testutil.GatherAndLint(server.Meters(leader))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, p := range problems {
+			t.Errorf("%s: %s", p.Metric, p.Text)
+		}
+	})
 }
 
 // Names of metrics, nodes and producers come from outside without end: none of
 // them may be a label.
 func TestMeters_NoLabelComesFromOutside(t *testing.T) {
 	t.Parallel()
-	cluster, leader := busy(t)
-	count := func() int {
-		n, err := testutil.GatherAndCount(server.Meters(leader))
-		if err != nil {
-			t.Fatal(err)
+	inBubble(t, func(t *testing.T) {
+		cluster, leader := busy(t)
+		count := func() int {
+			n, err := testutil.GatherAndCount(server.Meters(leader))
+			if err != nil {
+				t.Fatal(err)
+			}
+			return n
 		}
-		return n
-	}
-	before := count()
-	c := dial(t, leader.Addr()).tracker()
-	for i := range 50 {
-		name := fmt.Sprintf("outside_%d", i)
-		if _, err := c.Ingest(context.Background(), ingest(batchOf(byte(10+i), 1, entry(t, name, name, 1)))); err != nil {
-			t.Fatal(err)
+		before := count()
+		c := dial(t, leader.Addr()).tracker()
+		for i := range 50 {
+			name := fmt.Sprintf("outside_%d", i)
+			if _, err := c.Ingest(context.Background(), ingest(batchOf(byte(10+i), 1, entry(t, name, name, 1)))); err != nil {
+				t.Fatal(err)
+			}
+			_, _ = c.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: name, Read: "stale"})) // counted either way
 		}
-		_, _ = c.Query(context.Background(), connect.NewRequest(&dmtv1.QueryRequest{Metric: name, Read: "stale"})) // counted either way
-	}
-	// Members ask each other meanwhile, maybe something for the first time.
-	if after := count(); after > before+10 {
-		t.Errorf("%d series after 50 metrics, nodes and producers more, %d before", after, before)
-	}
-	_, text := dial(t, cluster.Addr(0)).get("/metrics")
-	if strings.Contains(text, "outside") {
-		t.Error("/metrics shows the name of a metric or a node")
-	}
+		// Members ask each other meanwhile, maybe something for the first time.
+		if after := count(); after > before+10 {
+			t.Errorf("%d series after 50 metrics, nodes and producers more, %d before", after, before)
+		}
+		_, text := dial(t, cluster.Addr(0)).get("/metrics")
+		if strings.Contains(text, "outside") {
+			t.Error("/metrics shows the name of a metric or a node")
+		}
+	})
 }
 
 func TestMeters_CountWhatHappens(t *testing.T) {
 	t.Parallel()
-	cluster, leader := busy(t)
-	f := func(want float64, name string, labels ...string) {
-		t.Helper()
-		if got := figure(t, leader, name, labels...); got != want {
-			t.Errorf("%s%v = %v, want %v", name, labels, got, want)
+	inBubble(t, func(t *testing.T) {
+		cluster, leader := busy(t)
+		f := func(want float64, name string, labels ...string) {
+			t.Helper()
+			if got := figure(t, leader, name, labels...); got != want {
+				t.Errorf("%s%v = %v, want %v", name, labels, got, want)
+			}
 		}
-	}
-	f(2, "dmt_ingest_batches_total", "outcome", "applied")
-	f(1, "dmt_ingest_batches_total", "outcome", "duplicate")
-	f(1, "dmt_ingest_batches_total", "outcome", "refused")
-	f(3, "dmt_ingest_sketches_total")
-	f(5, "dmt_ingest_values_total")
-	f(1, "dmt_ingest_refused_sketches_total", "reason", "too_new")
-	f(1, "dmt_refusals_total", "reason", "conflict")
-	f(1, "dmt_refusals_total", "reason", "unknown_metric")
-	f(3, "dmt_requests_total", "method", "Ingest", "code", "ok")
-	f(1, "dmt_requests_total", "method", "Query", "code", "not_found")
-	f(5, "dmt_store_values_total")
-	f(3, "dmt_store_nodes")
-	f(1, "dmt_store_metrics")
-	f(1, "dmt_store_producers")
-	f(1, "dmt_raft_leader")
-	f(3, "dmt_raft_voters")
-	f(0, "dmt_alarm", "alarm", "disk_full")
-	// Somebody without the lead forwards, counts no batch, and knows the age of its contact.
-	follower := cluster.Server((cluster.Leader() + 1) % 3)
-	if _, err := dial(t, follower.Addr()).tracker().Ingest(context.Background(), ingest(batchOf(2, 1, entry(t, "m", "a", 1)))); err != nil {
-		t.Fatal(err)
-	}
-	if got := figure(t, follower, "dmt_forwarded_requests_total"); got < 1 {
-		t.Errorf("forwarded %v requests, want at least 1", got)
-	}
-	if got := figure(t, follower, "dmt_ingest_sketches_total"); got != 0 {
-		t.Errorf("a follower counts %v sketches, want none", got)
-	}
-	if got := figure(t, follower, "dmt_ingest_ack_seconds"); got != 1 {
-		t.Errorf("a follower acknowledged %v requests, want 1", got)
-	}
-	if got := figure(t, follower, "dmt_raft_last_contact_seconds"); got < 0 || got > 60 {
-		t.Errorf("last contact of a follower %v s ago", got)
-	}
+		f(2, "dmt_ingest_batches_total", "outcome", "applied")
+		f(1, "dmt_ingest_batches_total", "outcome", "duplicate")
+		f(1, "dmt_ingest_batches_total", "outcome", "refused")
+		f(3, "dmt_ingest_sketches_total")
+		f(5, "dmt_ingest_values_total")
+		f(1, "dmt_ingest_refused_sketches_total", "reason", "too_new")
+		f(1, "dmt_refusals_total", "reason", "conflict")
+		f(1, "dmt_refusals_total", "reason", "unknown_metric")
+		f(3, "dmt_requests_total", "method", "Ingest", "code", "ok")
+		f(1, "dmt_requests_total", "method", "Query", "code", "not_found")
+		f(5, "dmt_store_values_total")
+		f(3, "dmt_store_nodes")
+		f(1, "dmt_store_metrics")
+		f(1, "dmt_store_producers")
+		f(1, "dmt_raft_leader")
+		f(3, "dmt_raft_voters")
+		f(0, "dmt_alarm", "alarm", "disk_full")
+		// Somebody without the lead forwards, counts no batch, and knows the age of its contact.
+		follower := cluster.Server((cluster.Leader() + 1) % 3)
+		if _, err := dial(t, follower.Addr()).tracker().Ingest(context.Background(), ingest(batchOf(2, 1, entry(t, "m", "a", 1)))); err != nil {
+			t.Fatal(err)
+		}
+		if got := figure(t, follower, "dmt_forwarded_requests_total"); got < 1 {
+			t.Errorf("forwarded %v requests, want at least 1", got)
+		}
+		if got := figure(t, follower, "dmt_ingest_sketches_total"); got != 0 {
+			t.Errorf("a follower counts %v sketches, want none", got)
+		}
+		if got := figure(t, follower, "dmt_ingest_ack_seconds"); got != 1 {
+			t.Errorf("a follower acknowledged %v requests, want 1", got)
+		}
+		if got := figure(t, follower, "dmt_raft_last_contact_seconds"); got < 0 || got > 60 {
+			t.Errorf("last contact of a follower %v s ago", got)
+		}
+	})
 }
 
 // figure is the value of one series, of a histogram its count.
@@ -224,16 +232,18 @@ func figure(t *testing.T, s *server.Server, name string, labels ...string) float
 
 func TestMeters_AreServed(t *testing.T) {
 	t.Parallel()
-	cluster, _ := busy(t)
-	for i := range 3 {
-		status, text := dial(t, cluster.Addr(i)).get("/metrics")
-		if status != http.StatusOK {
-			t.Errorf("GET /metrics of member %d = %d", i, status)
-		}
-		for _, want := range []string{"dmt_build_info{", "dmt_raft_term ", "go_goroutines ", "dmt_ingest_ack_seconds_bucket{"} {
-			if !strings.Contains(text, want) {
-				t.Errorf("/metrics of member %d has no %s", i, want)
+	inBubble(t, func(t *testing.T) {
+		cluster, _ := busy(t)
+		for i := range 3 {
+			status, text := dial(t, cluster.Addr(i)).get("/metrics")
+			if status != http.StatusOK {
+				t.Errorf("GET /metrics of member %d = %d", i, status)
+			}
+			for _, want := range []string{"dmt_build_info{", "dmt_raft_term ", "go_goroutines ", "dmt_ingest_ack_seconds_bucket{"} {
+				if !strings.Contains(text, want) {
+					t.Errorf("/metrics of member %d has no %s", i, want)
+				}
 			}
 		}
-	}
+	})
 }

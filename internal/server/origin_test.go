@@ -5,52 +5,53 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
 // What a page of another site makes a browser send changes and tells nothing.
 func TestOrigin_OtherSites(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, 1)
-	f := func(host, path string, want int, headers ...string) {
-		t.Helper()
-		method := http.MethodGet
-		if strings.HasPrefix(path, "/dmt") {
-			method = http.MethodPost
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		f := func(host, path string, want int, headers ...string) {
+			t.Helper()
+			method := http.MethodGet
+			if strings.HasPrefix(path, "/dmt") {
+				method = http.MethodPost
+			}
+			req, err := http.NewRequestWithContext(t.Context(), method, "http://"+c.Addr(0)+path, strings.NewReader("{}"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			req.Header.Set("Content-Type", "application/json")
+			if host != "" {
+				req.Host = host
+			}
+			for i := 0; i < len(headers); i += 2 {
+				req.Header.Set(headers[i], headers[i+1])
+			}
+			res, err := httpClient(t).Do(req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer res.Body.Close()
+			if res.StatusCode != want {
+				t.Errorf("%s%s %v: %s, want %d", host, path, headers, res.Status, want)
+			}
 		}
-		req, err := http.NewRequestWithContext(t.Context(), method, "http://"+c.Addr(0)+path, strings.NewReader("{}"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		req.Header.Set("Content-Type", "application/json")
-		if host != "" {
-			req.Host = host
-		}
-		for i := 0; i < len(headers); i += 2 {
-			req.Header.Set(headers[i], headers[i+1])
-		}
-		res, err := http.DefaultClient.Do(req)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer res.Body.Close()
-		if res.StatusCode != want {
-			t.Errorf("%s%s %v: %s, want %d", host, path, headers, res.Status, want)
-		}
-	}
-	const status = "/dmt.v1.Tracker/Status"
-	f("", status, 200)
-	f("localhost:7171", status, 200)
-	f("db1:7171", "/", 200) // a name of this network
-	f("rebound.example.org", "/", 403)
-	f("rebound.example.org:7171", status, 403)
-	f("", status, 403, "Origin", "https://example.org")
-	f("", status, 403, "Sec-Fetch-Site", "cross-site")
-	f("", status, 200, "Origin", "http://"+c.Addr(0))
+		const status = "/dmt.v1.Tracker/Status"
+		f("", status, 200)
+		f("localhost:7171", status, 200)
+		f("db1:7171", "/", 200) // a name of this network
+		f("rebound.example.org", "/", 403)
+		f("rebound.example.org:7171", status, 403)
+		f("", status, 403, "Origin", "https://example.org")
+		f("", status, 403, "Sec-Fetch-Site", "cross-site")
+		f("", status, 200, "Origin", "http://"+c.Addr(0))
 
-	// With tokens nobody is let in without one but members, and a page cannot say to be one.
-	newAsker(t, c.Addr(0), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
-	f("rebound.example.org", status, 401)
-	f("rebound.example.org", status, 403, "Dmt-Forwarded", "m1")
+		// With tokens nobody is let in without one but members, and a page cannot say to be one.
+		newAsker(t, c.Addr(0), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		f("rebound.example.org", status, 401)
+		f("rebound.example.org", status, 403, "Dmt-Forwarded", "m1")
+	})
 }

@@ -21,7 +21,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -60,7 +59,7 @@ func postExport(t testing.TB, addr, contentType, encoding string, body []byte) (
 	if encoding != "" {
 		req.Header.Set("Content-Encoding", encoding)
 	}
-	res, err := http.DefaultClient.Do(req)
+	res, err := httpClient(t).Do(req)
 	if err != nil {
 		return 0, err.Error() // as of a member that is killed
 	}
@@ -74,170 +73,176 @@ func postExport(t testing.TB, addr, contentType, encoding string, body []byte) (
 
 func TestOTLP_Forms(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, 3)
-	follower := c.Addr((c.Leader() + 1) % 3)
-	now := time.Now()
-	const delta = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA
-	one := func(n int) *metrics.MetricsData { // each of another time
-		return exportOf("web-1", "lat", delta, now.Add(time.Duration(-n-1)*time.Second), now.Add(time.Duration(-n)*time.Second), 1, 2)
-	}
-	binary, err := proto.Marshal(one(1))
-	if err != nil {
-		t.Fatal(err)
-	}
-	text, err := protojson.Marshal(one(2))
-	if err != nil {
-		t.Fatal(err)
-	}
-	var small bytes.Buffer
-	z := gzip.NewWriter(&small)
-	if b, err := proto.Marshal(one(3)); err != nil {
-		t.Fatal(err)
-	} else if _, err := z.Write(b); err != nil {
-		t.Fatal(err)
-	}
-	if err := z.Close(); err != nil {
-		t.Fatal(err)
-	}
-	f := func(contentType, encoding string, body []byte, status int, want string) {
-		t.Helper()
-		if got, answer := postExport(t, follower, contentType, encoding, body); got != status || want == "" && answer != "" || !strings.Contains(answer, want) {
-			t.Errorf("%s %s: %d %q, want %d %q", contentType, encoding, got, answer, status, want)
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		follower := c.Addr((c.Leader() + 1) % 3)
+		now := time.Now()
+		const delta = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA
+		one := func(n int) *metrics.MetricsData { // each of another time
+			return exportOf("web-1", "lat", delta, now.Add(time.Duration(-n-1)*time.Second), now.Add(time.Duration(-n)*time.Second), 1, 2)
 		}
-	}
-	const protobuf = "application/x-protobuf"
-	f(protobuf, "", binary, 200, "")
-	f(protobuf, "", binary, 200, "") // again: counted once
-	f("application/json", "", text, 200, "{}")
-	f(protobuf, "gzip", small.Bytes(), 200, "")
-	f(protobuf, "", nil, 200, "")
-	f(protobuf, "", []byte("nonsense"), 400, "export request")
-	f(protobuf, "br", binary, 415, "gzip")
-	f("text/plain", "", binary, 415, "application/json")
-	f(protobuf, "gzip", []byte(gzipped(t, 9<<20)), 413, "smaller batches")
-	f(protobuf, "", make([]byte, 9<<20), 413, "at most 8388608")
+		binary, err := proto.Marshal(one(1))
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, err := protojson.Marshal(one(2))
+		if err != nil {
+			t.Fatal(err)
+		}
+		var small bytes.Buffer
+		z := gzip.NewWriter(&small)
+		if b, err := proto.Marshal(one(3)); err != nil {
+			t.Fatal(err)
+		} else if _, err := z.Write(b); err != nil {
+			t.Fatal(err)
+		}
+		if err := z.Close(); err != nil {
+			t.Fatal(err)
+		}
+		f := func(contentType, encoding string, body []byte, status int, want string) {
+			t.Helper()
+			if got, answer := postExport(t, follower, contentType, encoding, body); got != status || want == "" && answer != "" || !strings.Contains(answer, want) {
+				t.Errorf("%s %s: %d %q, want %d %q", contentType, encoding, got, answer, status, want)
+			}
+		}
+		const protobuf = "application/x-protobuf"
+		f(protobuf, "", binary, 200, "")
+		f(protobuf, "", binary, 200, "") // again: counted once
+		f("application/json", "", text, 200, "{}")
+		f(protobuf, "gzip", small.Bytes(), 200, "")
+		f(protobuf, "", nil, 200, "")
+		f(protobuf, "", []byte("nonsense"), 400, "export request")
+		f(protobuf, "br", binary, 415, "gzip")
+		f("text/plain", "", binary, 415, "application/json")
+		f(protobuf, "gzip", []byte(gzipped(t, 9<<20)), 413, "smaller batches")
+		f(protobuf, "", make([]byte, 9<<20), 413, "at most 8388608")
 
-	grpc := connect.NewClient[emptypb.Empty, emptypb.Empty](h2(t), "http://"+follower+"/opentelemetry.proto.collector.metrics.v1.MetricsService/Export", connect.WithGRPC())
-	b, err := proto.Marshal(one(4))
-	if err != nil {
-		t.Fatal(err)
-	}
-	raw := &emptypb.Empty{}
-	if err := proto.Unmarshal(b, raw); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := grpc.CallUnary(t.Context(), connect.NewRequest(raw)); err != nil {
-		t.Error(err)
-	}
+		grpc := connect.NewClient[emptypb.Empty, emptypb.Empty](h2(t), "http://"+follower+"/opentelemetry.proto.collector.metrics.v1.MetricsService/Export", connect.WithGRPC())
+		b, err := proto.Marshal(one(4))
+		if err != nil {
+			t.Fatal(err)
+		}
+		raw := &emptypb.Empty{}
+		if err := proto.Unmarshal(b, raw); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := grpc.CallUnary(t.Context(), connect.NewRequest(raw)); err != nil {
+			t.Error(err)
+		}
 
-	explicit := one(5)
-	explicit.ResourceMetrics[0].ScopeMetrics[0].Metrics[0].Data = &metrics.Metric_Histogram{Histogram: &metrics.Histogram{DataPoints: []*metrics.HistogramDataPoint{{Count: 1, BucketCounts: []uint64{1}}}}}
-	refused, err := proto.Marshal(explicit)
-	if err != nil {
-		t.Fatal(err)
-	}
-	f(protobuf, "", refused, 200, "base2_exponential_bucket_histogram")
+		explicit := one(5)
+		explicit.ResourceMetrics[0].ScopeMetrics[0].Metrics[0].Data = &metrics.Metric_Histogram{Histogram: &metrics.Histogram{DataPoints: []*metrics.HistogramDataPoint{{Count: 1, BucketCounts: []uint64{1}}}}}
+		refused, err := proto.Marshal(explicit)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f(protobuf, "", refused, 200, "base2_exponential_bucket_histogram")
 
-	a, err := c.Client().Query(t.Context(), window.Query{Metric: `lat{route="/cart"}`})
-	if err != nil || a.Count() != 4*3 {
-		t.Errorf("%d values, %v, want 12", a.Count(), err)
-	}
-	if e := a.Results[0].Estimates[0]; e.Lower.Float64() < 2 || e.Lower.Float64() > 2.01 || e.Upper.Float64() != 4 {
-		t.Errorf("the median is between %v and %v, want the bin that was sent", e.Lower, e.Upper)
-	}
+		a, err := c.Client().Query(t.Context(), window.Query{Metric: `lat{route="/cart"}`})
+		if err != nil || a.Count() != 4*3 {
+			t.Errorf("%d values, %v, want 12", a.Count(), err)
+		}
+		if e := a.Results[0].Estimates[0]; e.Lower.Float64() < 2 || e.Lower.Float64() > 2.01 || e.Upper.Float64() != 4 {
+			t.Errorf("the median is between %v and %v, want the bin that was sent", e.Lower, e.Upper)
+		}
+	})
 }
 
 // Streams of both kinds are counted once, while answers are lost, points come late, processes
 // start again and the leader is killed.
 func TestOTLP_CountsOnceThroughFailover(t *testing.T) {
 	t.Parallel()
-	const senders, exports = 8, 30
-	c := clustertest.Start(t, 3)
-	var sending sync.WaitGroup
-	var counted [senders]uint64
-	begin := time.Now().Add(-time.Minute)
-	for i := range senders {
-		sending.Go(func() {
-			random := rand.New(rand.NewPCG(7, uint64(i)))
-			kind, start := metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA, begin
-			if i%2 == 0 {
-				kind = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE
-			}
-			sums := make([]uint64, 4)
-			last := start
-			for n := range exports {
-				at := begin.Add(time.Duration(n+1) * time.Second)
-				if kind == metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA {
-					start = last
-					clear(sums)
-				} else if n == exports/2 {
-					start = last // the process starts again
-					clear(sums)
+	inBubble(t, func(t *testing.T) {
+		const senders, exports = 8, 30
+		c := startCluster(t, 3)
+		var sending sync.WaitGroup
+		var counted [senders]uint64
+		begin := time.Now().Add(-time.Minute)
+		for i := range senders {
+			sending.Go(func() {
+				random := rand.New(rand.NewPCG(7, uint64(i)))
+				kind, start := metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA, begin
+				if i%2 == 0 {
+					kind = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE
 				}
-				added := 1 + random.Uint64N(5)
-				sums[random.IntN(len(sums))] += added
-				counted[i] += added
-				body, err := proto.Marshal(exportOf(fmt.Sprint("n", i), "lat", kind, start, at, sums...))
-				if err != nil {
-					t.Error(err)
-					return
-				}
-				for try := 0; ; try++ {
-					status, answer := postExport(t, c.Addr(random.IntN(3)), "application/x-protobuf", "", body)
-					if status == http.StatusOK && answer != "" || status >= 400 && status < 500 || status == http.StatusInternalServerError || try == 200 {
-						t.Errorf("sender %d: %d %q", i, status, answer)
+				sums := make([]uint64, 4)
+				last := start
+				for n := range exports {
+					at := begin.Add(time.Duration(n+1) * time.Second)
+					if kind == metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA {
+						start = last
+						clear(sums)
+					} else if n == exports/2 {
+						start = last // the process starts again
+						clear(sums)
+					}
+					added := 1 + random.Uint64N(5)
+					sums[random.IntN(len(sums))] += added
+					counted[i] += added
+					body, err := proto.Marshal(exportOf(fmt.Sprint("n", i), "lat", kind, start, at, sums...))
+					if err != nil {
+						t.Error(err)
 						return
 					}
-					if status == http.StatusOK && random.IntN(4) > 0 { // else the answer is lost
-						break
+					for try := 0; ; try++ {
+						status, answer := postExport(t, c.Addr(random.IntN(3)), "application/x-protobuf", "", body)
+						if status == http.StatusOK && answer != "" || status >= 400 && status < 500 || status == http.StatusInternalServerError || try == 200 {
+							t.Errorf("sender %d: %d %q", i, status, answer)
+							return
+						}
+						if status == http.StatusOK && random.IntN(4) > 0 { // else the answer is lost
+							break
+						}
+						time.Sleep(20 * time.Millisecond)
 					}
-					time.Sleep(20 * time.Millisecond)
+					last = at
 				}
-				last = at
-			}
-		})
-	}
-	checkThroughFailover(t, c, &sending, counted[:])
+			})
+		}
+		checkThroughFailover(t, c, &sending, counted[:])
+	})
 }
 
 // What is wrong with one stream is nothing to the others of the request, and streams need no
 // room among the producers.
 func TestOTLP_OneStreamIsTooLarge(t *testing.T) {
 	t.Parallel()
-	srv, err := server.Start(t.Context(), server.Options{Listen: "127.0.0.1:0", Limits: server.Limits{Producers: 1}, Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer srv.Kill()
-	if err := srv.WaitReady(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	now := time.Now()
-	only := entry(t, "m", "n", 1)
-	only.Start = now.Unix() / 3600 * 3600
-	if _, err := dial(t, srv.Addr()).tracker().Ingest(t.Context(), ingest(batchOf(1, 1, only))); err != nil {
-		t.Fatal(err)
-	}
-	const cumulative = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE
-	export := exportOf("web-1", "wide", cumulative, now.Add(-time.Second), now, slices.Repeat([]uint64{1}, 70_000)...)
-	export.ResourceMetrics[0].ScopeMetrics[0].Metrics[0].GetExponentialHistogram().DataPoints[0].Scale = 8
-	export.ResourceMetrics = append(export.ResourceMetrics, exportOf("web-2", "lat", cumulative, now.Add(-time.Second), now, 1, 2).ResourceMetrics...)
-	body, err := proto.Marshal(export)
-	if err != nil {
-		t.Fatal(err)
-	}
-	status, answer := postExport(t, srv.Addr(), "application/x-protobuf", "", body)
-	if status != http.StatusOK || !strings.Contains(answer, "refused 1 point of \"wide\"") {
-		t.Errorf("%d %q, want one point to be refused", status, answer)
-	}
-	if n := counted(t, srv); n != 1+3 {
-		t.Errorf("%d values are counted, want 4", n)
-	}
+	inBubble(t, func(t *testing.T) {
+		srv, err := startServer(t, server.Options{Listen: "127.0.0.1:0", Limits: server.Limits{Producers: 1}, Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer srv.Kill()
+		if err := srv.WaitReady(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		now := time.Now()
+		only := entry(t, "m", "n", 1)
+		only.Start = now.Unix() / 3600 * 3600
+		if _, err := dial(t, srv.Addr()).tracker().Ingest(t.Context(), ingest(batchOf(1, 1, only))); err != nil {
+			t.Fatal(err)
+		}
+		const cumulative = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE
+		export := exportOf("web-1", "wide", cumulative, now.Add(-time.Second), now, slices.Repeat([]uint64{1}, 70_000)...)
+		export.ResourceMetrics[0].ScopeMetrics[0].Metrics[0].GetExponentialHistogram().DataPoints[0].Scale = 8
+		export.ResourceMetrics = append(export.ResourceMetrics, exportOf("web-2", "lat", cumulative, now.Add(-time.Second), now, 1, 2).ResourceMetrics...)
+		body, err := proto.Marshal(export)
+		if err != nil {
+			t.Fatal(err)
+		}
+		status, answer := postExport(t, srv.Addr(), "application/x-protobuf", "", body)
+		if status != http.StatusOK || !strings.Contains(answer, "refused 1 point of \"wide\"") {
+			t.Errorf("%d %q, want one point to be refused", status, answer)
+		}
+		if n := counted(t, srv); n != 1+3 {
+			t.Errorf("%d values are counted, want 4", n)
+		}
+	})
 }
 
 // h2 returns a client for gRPC without TLS.
 func h2(t testing.TB) *http.Client {
-	transport := &http.Transport{Protocols: new(http.Protocols)}
+	transport := &http.Transport{DialContext: networkOf(t).DialContext, Protocols: new(http.Protocols)}
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	t.Cleanup(transport.CloseIdleConnections)
 	return &http.Client{Transport: transport}

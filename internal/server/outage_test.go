@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"context"
+	"math/rand/v2"
 	"sync"
 	"testing"
 	"time"
@@ -16,20 +17,23 @@ import (
 // when they come back. Clients go on sending what is measured now: none of it
 // may be refused as coming from the future.
 func TestIngest_AfterAnOutageNothingIsTooNew(t *testing.T) {
-	clock := newClock()
-	cluster := clustertest.Start(t, 3, clock.options())
-	for i := range 3 {
-		cluster.Kill(i)
-	}
-	clock.advance(time.Hour)
-	for i := range 3 {
-		cluster.Restart(i)
-	}
-	var wg sync.WaitGroup
-	for p := byte(1); p <= 20; p++ {
-		wg.Go(func() { sendPresent(t, cluster, clock, p) })
-	}
-	wg.Wait()
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		clock := newClock()
+		cluster := startCluster(t, 3, clock.options())
+		for i := range 3 {
+			cluster.Kill(i)
+		}
+		clock.advance(time.Hour)
+		for i := range 3 {
+			cluster.Restart(i)
+		}
+		var wg sync.WaitGroup
+		for p := byte(1); p <= 20; p++ {
+			wg.Go(func() { sendPresent(t, cluster, clock, p) })
+		}
+		wg.Wait()
+	})
 }
 
 // sendPresent sends a batch of the present, to one member after the other until
@@ -43,6 +47,7 @@ func sendPresent(t *testing.T, cluster *clustertest.Cluster, clock *clock, p byt
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		res, err := callers[try%3].tracker().Ingest(ctx, connect.NewRequest(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{b}}))
 		cancel()
+		time.Sleep(rand.N(100 * time.Millisecond))
 		if err != nil {
 			continue
 		}

@@ -7,73 +7,74 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 )
 
 func TestPage_ComparesNodes(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 1)
-	c, now := cluster.Client(), time.Now()
-	add := func(metric, node string, at time.Time, values ...int64) {
-		rec := c.Recorder(node, client.RecorderOptions{})
-		for _, v := range values {
-			rec.AddIntAt(metric, at, v)
-		}
-	}
-	for n := range 25 {
-		node := fmt.Sprintf("web-%02d", n)
-		add("m", node, now.Add(-time.Minute), make([]int64, 30-n)...)
-		add("m", node, now.Add(-90*time.Minute), 1)
-	}
-	for i := range int64(500) {
-		add("m", "<b>slow</b>", now.Add(-time.Minute), 1000+i)
-	}
-	add("m", "<i>gone</i>", now.Add(-90*time.Minute), 1)
-	add("alone", "a", now, 7)
-	const many = 2001
-	for n := range many {
-		add("crowd", fmt.Sprintf("node-%04d", n), now, int64(n))
-	}
-	if err := c.Flush(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	browser := dial(t, cluster.Addr(0))
-	// f returns what follows the last text wanted; they come in this order.
-	f := func(path string, want ...string) string {
-		t.Helper()
-		status, body := browser.get(path)
-		if status != 200 {
-			t.Fatalf("GET %s: %d %s", path, status, body)
-		}
-		for _, w := range want {
-			_, after, ok := strings.Cut(body, w)
-			if !ok {
-				t.Errorf("GET %s: no %q in what is left:\n%s", path, w, body)
-				continue
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		c, now := cluster.Client(), time.Now()
+		add := func(metric, node string, at time.Time, values ...int64) {
+			rec := c.Recorder(node, client.RecorderOptions{})
+			for _, v := range values {
+				rec.AddIntAt(metric, at, v)
 			}
-			body = after
 		}
-		return body
-	}
-	f("/metric?metric=m",
-		"Missing nodes", "1 of 26 nodes", "<td>&lt;i&gt;gone&lt;/i&gt;</td>",
-		"<h2>Nodes</h2>", "Moves the median by\u00a0↓", `>&lt;b&gt;slow&lt;/b&gt;</a></td><td class="n">500</td>`, "6 more")
-	f("/metric?metric=m&sort=values", "Values\u00a0↓", ">&lt;b&gt;slow&lt;/b&gt;</a>", `>web-00</a></td><td class="n">30</td>`, `>web-18</a></td><td class="n">12</td>`, "6 more")
-	f("/metric?metric=m&sort=-values", "sort=values\" aria-current=\"true\">Values\u00a0↑", `>web-24</a></td><td class="n">6</td>`, `>web-23</a></td><td class="n">7</td>`)
-	f("/metric?metric=m&node=web-1*", "None: all 10 nodes seen", ">web-10</a>")
-	if rest := f("/metric?metric=alone&last=all", "<h2>Nodes</h2>", ">a</a>", `<td class="n">-</td>`); strings.Contains(rest, "more;") {
-		t.Errorf("more nodes than one in\n%s", rest)
-	}
+		for n := range 25 {
+			node := fmt.Sprintf("web-%02d", n)
+			add("m", node, now.Add(-time.Minute), make([]int64, 30-n)...)
+			add("m", node, now.Add(-90*time.Minute), 1)
+		}
+		for i := range int64(500) {
+			add("m", "<b>slow</b>", now.Add(-time.Minute), 1000+i)
+		}
+		add("m", "<i>gone</i>", now.Add(-90*time.Minute), 1)
+		add("alone", "a", now, 7)
+		const many = 2001
+		for n := range many {
+			add("crowd", fmt.Sprintf("node-%04d", n), now, int64(n))
+		}
+		if err := c.Flush(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		browser := dial(t, cluster.Addr(0))
+		// f returns what follows the last text wanted; they come in this order.
+		f := func(path string, want ...string) string {
+			t.Helper()
+			status, body := browser.get(path)
+			if status != 200 {
+				t.Fatalf("GET %s: %d %s", path, status, body)
+			}
+			for _, w := range want {
+				_, after, ok := strings.Cut(body, w)
+				if !ok {
+					t.Errorf("GET %s: no %q in what is left:\n%s", path, w, body)
+					continue
+				}
+				body = after
+			}
+			return body
+		}
+		f("/metric?metric=m",
+			"Missing nodes", "1 of 26 nodes", "<td>&lt;i&gt;gone&lt;/i&gt;</td>",
+			"<h2>Nodes</h2>", "Moves the median by\u00a0↓", `>&lt;b&gt;slow&lt;/b&gt;</a></td><td class="n">500</td>`, "6 more")
+		f("/metric?metric=m&sort=values", "Values\u00a0↓", ">&lt;b&gt;slow&lt;/b&gt;</a>", `>web-00</a></td><td class="n">30</td>`, `>web-18</a></td><td class="n">12</td>`, "6 more")
+		f("/metric?metric=m&sort=-values", "sort=values\" aria-current=\"true\">Values\u00a0↑", `>web-24</a></td><td class="n">6</td>`, `>web-23</a></td><td class="n">7</td>`)
+		f("/metric?metric=m&node=web-1*", "None: all 10 nodes seen", ">web-10</a>")
+		if rest := f("/metric?metric=alone&last=all", "<h2>Nodes</h2>", ">a</a>", `<td class="n">-</td>`); strings.Contains(rest, "more;") {
+			t.Errorf("more nodes than one in\n%s", rest)
+		}
 
-	// So many that they are compared once, when somebody wants it.
-	page := f("/metric?metric=crowd", `http-equiv="refresh"`, `<a href="/metric?compare&amp;`)
-	link, _, _ := strings.Cut(page, `"`)
-	link = "/metric?compare&" + strings.ReplaceAll(link, "&amp;", "&")
-	if rest := f(link, "<h2>Nodes</h2>", `<a href="/metric?compare=on&amp;last=1h&amp;metric=crowd&amp;sort=values">`, "</tbody>", "1981 more"); strings.Contains(rest, "Compare all") {
-		t.Errorf("the link leads to itself in\n%s", rest)
-	}
-	f("/metric?compare=on&last=1h&metric=crowd&sort=values", "Values\u00a0↓", "1981 more")
-	if _, body := browser.get(link); strings.Contains(body, `http-equiv="refresh"`) {
-		t.Error("the page that compares all nodes comes anew by itself")
-	}
+		// So many that they are compared once, when somebody wants it.
+		page := f("/metric?metric=crowd", `http-equiv="refresh"`, `<a href="/metric?compare&amp;`)
+		link, _, _ := strings.Cut(page, `"`)
+		link = "/metric?compare&" + strings.ReplaceAll(link, "&amp;", "&")
+		if rest := f(link, "<h2>Nodes</h2>", `<a href="/metric?compare=on&amp;last=1h&amp;metric=crowd&amp;sort=values">`, "</tbody>", "1981 more"); strings.Contains(rest, "Compare all") {
+			t.Errorf("the link leads to itself in\n%s", rest)
+		}
+		f("/metric?compare=on&last=1h&metric=crowd&sort=values", "Values\u00a0↓", "1981 more")
+		if _, body := browser.get(link); strings.Contains(body, `http-equiv="refresh"`) {
+			t.Error("the page that compares all nodes comes anew by itself")
+		}
+	})
 }

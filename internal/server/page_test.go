@@ -9,160 +9,163 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 )
 
 func TestPage_ShowsWhatIsMeasured(t *testing.T) {
 	t.Parallel()
-	c := dial(t, clustertest.Start(t, 1).Addr(0))
-	f := func(path string, status int, want ...string) string {
-		t.Helper()
-		got, body := c.get(path)
-		if got != status {
-			t.Errorf("GET %s: %d, want %d: %s", path, got, status, body)
+	inBubble(t, func(t *testing.T) {
+		c := dial(t, startCluster(t, 1).Addr(0))
+		f := func(path string, status int, want ...string) string {
+			t.Helper()
+			got, body := c.get(path)
+			if got != status {
+				t.Errorf("GET %s: %d, want %d: %s", path, got, status, body)
+			}
+			for _, w := range want {
+				if !strings.Contains(body, w) {
+					t.Errorf("GET %s: no %q in\n%s", path, w, body)
+				}
+			}
+			return body
 		}
-		for _, w := range want {
-			if !strings.Contains(body, w) {
-				t.Errorf("GET %s: no %q in\n%s", path, w, body)
+		f("/", 200, "Nothing was counted yet", "leader")
+
+		// The present, so that the last hour has it; names that would be markup.
+		for _, body := range []string{
+			`{"metric":"latency_us{route=\"</td><script>alert(1)</script>\"}","node":"<b>web</b>","values":[12,15,900]}`,
+			`{"metric":"rtt","node":"a","values":[1]}`,
+			`{"metric":"rtt{to=\"b\"}","node":"a","values":[1]}`,
+			`{"metric":"old","node":"a","values":[1],"at":"2020-01-02T03:04:05Z"}`,
+			`{"metric":"midnight","node":"a","values":[1],"at":"2020-01-02T14:59:00Z"}`,
+			`{"metric":"midnight","node":"a","values":[1],"at":"2020-01-02T15:01:00Z"}`,
+		} {
+			if status, answer := c.post("AddValues", body); status != 200 {
+				t.Fatalf("AddValues: %d %s", status, answer)
 			}
 		}
-		return body
-	}
-	f("/", 200, "Nothing was counted yet", "leader")
-
-	// The present, so that the last hour has it; names that would be markup.
-	for _, body := range []string{
-		`{"metric":"latency_us{route=\"</td><script>alert(1)</script>\"}","node":"<b>web</b>","values":[12,15,900]}`,
-		`{"metric":"rtt","node":"a","values":[1]}`,
-		`{"metric":"rtt{to=\"b\"}","node":"a","values":[1]}`,
-		`{"metric":"old","node":"a","values":[1],"at":"2020-01-02T03:04:05Z"}`,
-		`{"metric":"midnight","node":"a","values":[1],"at":"2020-01-02T14:59:00Z"}`,
-		`{"metric":"midnight","node":"a","values":[1],"at":"2020-01-02T15:01:00Z"}`,
-	} {
-		if status, answer := c.post("AddValues", body); status != 200 {
-			t.Fatalf("AddValues: %d %s", status, answer)
+		overview := f("/", 200, "/metric?metric=rtt", "&lt;script&gt;", `<td class="n">3</td><td class="n">1</td>`)
+		link := "/metric?" + url.Values{"metric": {`latency_us{route="</td><script>alert(1)</script>"}`}}.Encode()
+		view := f(link, 200, "3 values of 1 node", "between 12 and 900", "<td>median</td><td class=\"n\">15</td>", "<svg", "/plot.svg?", `aria-current="true">hour</a>`)
+		for _, body := range []string{overview, view} {
+			if strings.Contains(body, "<script>") || strings.Contains(body, "<b>") {
+				t.Errorf("a name is markup in\n%s", body)
+			}
 		}
-	}
-	overview := f("/", 200, "/metric?metric=rtt", "&lt;script&gt;", `<td class="n">3</td><td class="n">1</td>`)
-	link := "/metric?" + url.Values{"metric": {`latency_us{route="</td><script>alert(1)</script>"}`}}.Encode()
-	view := f(link, 200, "3 values of 1 node", "between 12 and 900", "<td>median</td><td class=\"n\">15</td>", "<svg", "/plot.svg?", `aria-current="true">hour</a>`)
-	for _, body := range []string{overview, view} {
-		if strings.Contains(body, "<script>") || strings.Contains(body, "<b>") {
-			t.Errorf("a name is markup in\n%s", body)
+		f("/?q=rtt", 200, `<a href="/metric?metric=rtt%7B%2A%7D">rtt{*}</a>`)
+		f("/metric?metric=rtt%7Bto=%22b%22%7D&tz=UTC", 200, `<a href="/metric?last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">rtt{*}</a>`)
+		f("/metric?metric=rtt%7B*%7D&tz=UTC", 200, "Group by", `<a href="/metric?by=to&amp;last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">to</a>`)
+		if body := f("/metric?metric=rtt", 200, "Show p99", "p99=off"); strings.Contains(body, ">p99</text>") {
+			t.Error("p99 is in the picture before somebody asks for it")
 		}
-	}
-	f("/?q=rtt", 200, `<a href="/metric?metric=rtt%7B%2A%7D">rtt{*}</a>`)
-	f("/metric?metric=rtt%7Bto=%22b%22%7D&tz=UTC", 200, `<a href="/metric?last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">rtt{*}</a>`)
-	f("/metric?metric=rtt%7B*%7D&tz=UTC", 200, "Group by", `<a href="/metric?by=to&amp;last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">to</a>`)
-	if body := f("/metric?metric=rtt", 200, "Show p99", "p99=off"); strings.Contains(body, ">p99</text>") {
-		t.Error("p99 is in the picture before somebody asks for it")
-	}
-	f("/metric?metric=rtt&p99=on", 200, "Hide p99", ">p99</text>", `name="p99" value="on"`)
-	f("/metric?metric=rtt&node=b*", 200, "No data in this window", `value="b*"`)
-	f("/metric?metric=old", 200, "No data in this window", "from 2020-01-02 03:04:00 to 2020-01-02 03:04:10", "from=2020-01-02T03%3A04%3A00Z")
-	f("/metric?metric=never", 200, "Nothing was counted here yet")
-	f("/metric?metric=old&from=2020-01-02T03:00Z&to=2020-01-02T04:00Z&at=2020-01-02T03:04Z/2020-01-02T03:05Z", 200, "1 value of 1 node", "In the marked part",
-		"/metric?at=2020-01-02T03%3A04Z%2F2020-01-02T03%3A05Z&amp;from=2020-01-02T03%3A00Z&amp;metric=old&amp;sort=median&amp;to=2020-01-02T04%3A00Z",
-		"from=2020-01-02T02%3A00%3A00Z&amp;metric=old&amp;to=2020-01-02T03%3A00%3A00Z")
-	f("/metric?metric=latency_us%7B*%7D&by=route&sort=-median", 200, "Heatmap of", "<h2>By route</h2>", "&lt;script&gt;alert(1)&lt;/script&gt;", "Its median\u00a0↑")
-	f("/metric?metric=latency_us%7B*%7D&by=1", 400, "group_by")
-	f("/?q=T+r", 200, ">rtt<", `value="T r"`)
-	f("/?q=latency_us{*}&sort=values", 200, "latency_us", `name="sort" value="values"`)
-	f("/?q=%3Cb%3E", 200, "No metric has this in its name", "&lt;b&gt;")
-	f("/?q=latency_us{", 200, "latency_us{")
-	if body := f("/?q=rtt", 200); strings.Contains(body, "midnight") {
-		t.Errorf("a search for rtt finds midnight in\n%s", body)
-	}
-	f("/metric?metric=old&last=all", 200, "1 value of 1 node", ">1 value a cell<")
-	picture := f("/plot.svg?metric=rtt&last=1h", 200, "<svg")
-	d := xml.NewDecoder(strings.NewReader(picture))
-	for {
-		if _, err := d.Token(); errors.Is(err, io.EOF) {
-			break
-		} else if err != nil {
-			t.Fatalf("/plot.svg is no XML: %v", err)
+		f("/metric?metric=rtt&p99=on", 200, "Hide p99", ">p99</text>", `name="p99" value="on"`)
+		f("/metric?metric=rtt&node=b*", 200, "No data in this window", `value="b*"`)
+		f("/metric?metric=old", 200, "No data in this window", "from 2020-01-02 03:04:00 to 2020-01-02 03:04:10", "from=2020-01-02T03%3A04%3A00Z")
+		f("/metric?metric=never", 200, "Nothing was counted here yet")
+		f("/metric?metric=old&from=2020-01-02T03:00Z&to=2020-01-02T04:00Z&at=2020-01-02T03:04Z/2020-01-02T03:05Z", 200, "1 value of 1 node", "In the marked part",
+			"/metric?at=2020-01-02T03%3A04Z%2F2020-01-02T03%3A05Z&amp;from=2020-01-02T03%3A00Z&amp;metric=old&amp;sort=median&amp;to=2020-01-02T04%3A00Z",
+			"from=2020-01-02T02%3A00%3A00Z&amp;metric=old&amp;to=2020-01-02T03%3A00%3A00Z")
+		f("/metric?metric=latency_us%7B*%7D&by=route&sort=-median", 200, "Heatmap of", "<h2>By route</h2>", "&lt;script&gt;alert(1)&lt;/script&gt;", "Its median\u00a0↑")
+		f("/metric?metric=latency_us%7B*%7D&by=1", 400, "group_by")
+		f("/?q=T+r", 200, ">rtt<", `value="T r"`)
+		f("/?q=latency_us{*}&sort=values", 200, "latency_us", `name="sort" value="values"`)
+		f("/?q=%3Cb%3E", 200, "No metric has this in its name", "&lt;b&gt;")
+		f("/?q=latency_us{", 200, "latency_us{")
+		if body := f("/?q=rtt", 200); strings.Contains(body, "midnight") {
+			t.Errorf("a search for rtt finds midnight in\n%s", body)
 		}
-	}
-	f("/plot.svg?metric=rtt&last=1d&step=1h", 200, "<svg")
+		f("/metric?metric=old&last=all", 200, "1 value of 1 node", ">1 value a cell<")
+		picture := f("/plot.svg?metric=rtt&last=1h", 200, "<svg")
+		d := xml.NewDecoder(strings.NewReader(picture))
+		for {
+			if _, err := d.Token(); errors.Is(err, io.EOF) {
+				break
+			} else if err != nil {
+				t.Fatalf("/plot.svg is no XML: %v", err)
+			}
+		}
+		f("/plot.svg?metric=rtt&last=1d&step=1h", 200, "<svg")
 
-	f("/metric?metric=old&last=all&tz=Asia/Tokyo", 200, "2020-01-02 12:04:00", `value="Asia/Tokyo"`, "those of Asia/Tokyo.", "tz=Asia%2FTokyo")
-	f("/metric?metric=old&from=2020-01-02T03:00Z&to=now&tz=Asia/Tokyo", 200, `value="2020-01-02 12:00:00&#43;09:00"`, `value="now"`)
-	f("/plot.svg?metric=midnight&step=1d&tz=Asia/Tokyo", 200, "+0900, 2 of 2 steps of 1d")
-	f("/plot.svg?metric=midnight&step=1d", 200, "1 of 1 steps of 1d")
-	f("/plot.svg?metric=rtt&tz=Tokyo", 400, "tz")
+		f("/metric?metric=old&last=all&tz=Asia/Tokyo", 200, "2020-01-02 12:04:00", `value="Asia/Tokyo"`, "those of Asia/Tokyo.", "tz=Asia%2FTokyo")
+		f("/metric?metric=old&from=2020-01-02T03:00Z&to=now&tz=Asia/Tokyo", 200, `value="2020-01-02 12:00:00&#43;09:00"`, `value="now"`)
+		f("/plot.svg?metric=midnight&step=1d&tz=Asia/Tokyo", 200, "+0900, 2 of 2 steps of 1d")
+		f("/plot.svg?metric=midnight&step=1d", 200, "1 of 1 steps of 1d")
+		f("/plot.svg?metric=rtt&tz=Tokyo", 400, "tz")
 
-	f("/metric", 400, "a metric needs a name")
-	f("/metric?metric=rtt&last=soon", 400, "last")
-	f("/plot.svg?metric=unknown", 404, "unknown metric")
-	f("/plot.svg?metric=rtt&last=1h&step=7s", 400, "step")
-	f("/plot.svg?metric=rtt&from=2020-01-01&to=2020-01-02", 404, "no data")
-	f("/favicon.ico", 404)
+		f("/metric", 400, "a metric needs a name")
+		f("/metric?metric=rtt&last=soon", 400, "last")
+		f("/plot.svg?metric=unknown", 404, "unknown metric")
+		f("/plot.svg?metric=rtt&last=1h&step=7s", 400, "step")
+		f("/plot.svg?metric=rtt&from=2020-01-01&to=2020-01-02", 404, "no data")
+		f("/favicon.ico", 404)
+	})
 }
 
 func TestPage_IsBoundToItself(t *testing.T) {
 	t.Parallel()
-	res, err := http.Get("http://" + clustertest.Start(t, 1).Addr(0) + "/")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer res.Body.Close()
-	defer http.DefaultTransport.(*http.Transport).CloseIdleConnections()
-	policy := res.Header.Get("Content-Security-Policy")
-	for _, want := range []string{"default-src 'none'", "frame-ancestors 'none'", "form-action 'self'"} {
-		if !strings.Contains(policy, want) {
-			t.Errorf("policy %q has no %s", policy, want)
+	inBubble(t, func(t *testing.T) {
+		res, err := httpClient(t).Get("http://" + startCluster(t, 1).Addr(0) + "/")
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	if !strings.Contains(policy, "script-src 'self';") || res.Header.Get("X-Content-Type-Options") != "nosniff" {
-		t.Errorf("headers %v", res.Header)
-	}
+		defer res.Body.Close()
+		policy := res.Header.Get("Content-Security-Policy")
+		for _, want := range []string{"default-src 'none'", "frame-ancestors 'none'", "form-action 'self'"} {
+			if !strings.Contains(policy, want) {
+				t.Errorf("policy %q has no %s", policy, want)
+			}
+		}
+		if !strings.Contains(policy, "script-src 'self';") || res.Header.Get("X-Content-Type-Options") != "nosniff" {
+			t.Errorf("headers %v", res.Header)
+		}
+	})
 }
 
 // Pages and panels wait for an election. If there is none to wait for, they show what the
 // member has, and say so.
 func TestPage_WithoutALeader(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 3)
-	last := cluster.Follower()
-	c := dial(t, cluster.Addr(last))
-	if status, answer := c.post("AddValues", `{"metric":"rtt","node":"a","values":[7]}`); status != 200 {
-		t.Fatalf("AddValues: %d %s", status, answer)
-	}
-	const notice = "may be out of date: no leader since "
-	f := func(path string, status int, want ...string) {
-		t.Helper()
-		began := time.Now()
-		got, body := c.get(path)
-		if took := time.Since(began); got != status || took > 5*time.Second {
-			t.Errorf("GET %s: %d after %v, want %d: %s", path, got, took, status, body)
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		last := cluster.Follower()
+		c := dial(t, cluster.Addr(last))
+		if status, answer := c.post("AddValues", `{"metric":"rtt","node":"a","values":[7]}`); status != 200 {
+			t.Fatalf("AddValues: %d %s", status, answer)
 		}
-		for _, w := range want {
-			if !strings.Contains(body, w) {
-				t.Errorf("GET %s: no %q in\n%s", path, w, body)
+		const notice = "may be out of date: no leader since "
+		f := func(path string, status int, want ...string) {
+			t.Helper()
+			began := time.Now()
+			got, body := c.get(path)
+			if took := time.Since(began); got != status || took > 5*time.Second {
+				t.Errorf("GET %s: %d after %v, want %d: %s", path, got, took, status, body)
+			}
+			for _, w := range want {
+				if !strings.Contains(body, w) {
+					t.Errorf("GET %s: no %q in\n%s", path, w, body)
+				}
+			}
+			if len(want) > 0 && want[0] != notice && strings.Contains(body, notice) {
+				t.Errorf("GET %s says %q in\n%s", path, notice, body)
 			}
 		}
-		if len(want) > 0 && want[0] != notice && strings.Contains(body, notice) {
-			t.Errorf("GET %s says %q in\n%s", path, notice, body)
-		}
-	}
-	const panel = "/api/v1/query?query=histogram_count(sum(increase(rtt[1h])))"
+		const panel = "/api/v1/query?query=histogram_count(sum(increase(rtt[1h])))"
 
-	cluster.Kill(cluster.Leader())
-	cluster.Leader() // a page waits for it too, but for no longer than people do
-	f("/metric?metric=rtt", http.StatusOK, "1 value of 1 node")
-	f(panel, http.StatusOK, `"status":"success"`)
+		cluster.Kill(cluster.Leader())
+		cluster.Leader() // a page waits for it too, but for no longer than people do
+		f("/metric?metric=rtt", http.StatusOK, "1 value of 1 node")
+		f(panel, http.StatusOK, `"status":"success"`)
 
-	for i := range cluster.Len() {
-		if i != last && cluster.Server(i) != nil {
-			cluster.Kill(i)
+		for i := range cluster.Len() {
+			if i != last && cluster.Server(i) != nil {
+				cluster.Kill(i)
+			}
 		}
-	}
-	f("/metric?metric=rtt", http.StatusOK, notice, "1 value of 1 node", "Alarm: no_leader", "p99=off&amp;read=stale")
-	f(panel, http.StatusOK, notice, `"warnings"`)
-	f("/api/v1/label/node/values", http.StatusOK, notice, `["a"]`)
-	f("/plot.svg?metric=rtt&last=1h", http.StatusServiceUnavailable, notice, "&read=stale")
-	f("/plot.svg?metric=rtt&last=1h&read=stale", http.StatusOK, "<svg")
-	f("/metric?metric=rtt&read=linearizable", http.StatusServiceUnavailable, "no leader")
-	f(panel+"&read=linearizable", http.StatusServiceUnavailable, `{"status":"error","errorType":"unavailable","error":"dmt: `)
+		f("/metric?metric=rtt", http.StatusOK, notice, "1 value of 1 node", "Alarm: no_leader", "p99=off&amp;read=stale")
+		f(panel, http.StatusOK, notice, `"warnings"`)
+		f("/api/v1/label/node/values", http.StatusOK, notice, `["a"]`)
+		f("/plot.svg?metric=rtt&last=1h", http.StatusServiceUnavailable, notice, "&read=stale")
+		f("/plot.svg?metric=rtt&last=1h&read=stale", http.StatusOK, "<svg")
+		f("/metric?metric=rtt&read=linearizable", http.StatusServiceUnavailable, "no leader")
+		f(panel+"&read=linearizable", http.StatusServiceUnavailable, `{"status":"error","errorType":"unavailable","error":"dmt: `)
+	})
 }

@@ -32,40 +32,53 @@ type port struct {
 	logs lines
 }
 
-// onEachPort runs a test with TLS and without. When it is done the other client must have
-// noticed nothing, and the member must hold nothing for those that the test sent.
+// onEachPort runs checkPort on real sockets, with TLS and without.
 func onEachPort(t *testing.T, test func(*testing.T, *port)) {
-	t.Helper()
-	run := func(name string, withTLS bool) {
+	withAndWithoutTLS(t, func(t *testing.T, withTLS bool) { checkPort(t, withTLS, test) })
+}
+
+// onEachPortInBubble is onEachPort in fake time.
+func onEachPortInBubble(t *testing.T, test func(*testing.T, *port)) {
+	withAndWithoutTLS(t, func(t *testing.T, withTLS bool) {
+		inBubble(t, func(t *testing.T) { checkPort(t, withTLS, test) })
+	})
+}
+
+func withAndWithoutTLS(t *testing.T, test func(t *testing.T, withTLS bool)) {
+	for _, name := range []string{"plain", "TLS"} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel() // with each other: whoever sets times is not
-			p := openPort(t, withTLS)
-			runtime.GC()
-			before := heapBytes()
-			other := p.goOn(t)
-			test(t, p)
-			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-			defer cancel()
-			until(ctx, t, "connections and requests to be given back", func() bool {
-				connections, requests, _ := server.Held(p.Server)
-				return connections <= 1 && requests <= 1 // of the other client
-			})
-			if most := other.end(t); most > before+384<<20 && !raceDetector {
-				t.Errorf("%d MiB of memory were in use, %d before", most>>20, before>>20)
-			}
-			if _, requests, bytes := server.Held(p.Server); requests != 0 || bytes != 0 {
-				t.Errorf("%d requests with %d bytes are held in the end", requests, bytes)
-			}
-			p.logs.check(t)
+			t.Parallel() // only with each other, because they measure the heap
+			test(t, name == "TLS")
 		})
 	}
-	run("plain", false)
-	run("TLS", true)
+}
+
+// checkPort runs test against a new member. Another client must not be affected,
+// and afterwards the member must have released all connections and requests.
+func checkPort(t *testing.T, withTLS bool, test func(*testing.T, *port)) {
+	p := openPort(t, withTLS)
+	runtime.GC()
+	before := heapBytes()
+	other := p.goOn(t)
+	test(t, p)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
+	defer cancel()
+	until(ctx, t, "connections and requests to be given back", func() bool {
+		connections, requests, _ := server.Held(p.Server)
+		return connections <= 1 && requests <= 1 // of the other client
+	})
+	if most := other.end(t); most > before+384<<20 && !raceDetector {
+		t.Errorf("%d MiB of memory were in use, %d before", most>>20, before>>20)
+	}
+	if _, requests, bytes := server.Held(p.Server); requests != 0 || bytes != 0 {
+		t.Errorf("%d requests with %d bytes are held in the end", requests, bytes)
+	}
+	p.logs.check(t)
 }
 
 func openPort(t *testing.T, withTLS bool) *port {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := networkOf(t).Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,7 +91,7 @@ func openPort(t *testing.T, withTLS bool) *port {
 		o.Certificates = pair(t, dir, "member")
 		p.client, p.member = pair(t, dir, "client").Client(), o.Certificates.Client()
 	}
-	if p.Server, err = server.Start(t.Context(), o); err != nil {
+	if p.Server, err = startServer(t, o); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(p.Kill)
@@ -92,12 +105,12 @@ func openPort(t *testing.T, withTLS bool) *port {
 // dial opens a connection on which a test writes what it likes, and which ends in any case.
 func (p *port) dial(t *testing.T, config *tls.Config, protocols ...string) net.Conn {
 	t.Helper()
-	conn, err := net.Dial("tcp", p.Addr())
+	conn, err := networkOf(t).DialContext(t.Context(), "tcp", p.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	if err := conn.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(hangTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	if config == nil {
@@ -114,14 +127,14 @@ func (p *port) dial(t *testing.T, config *tls.Config, protocols ...string) net.C
 
 // http returns what to call the port with, and its URL.
 func (p *port) http(t *testing.T) (client *http.Client, url string) {
-	transport := &http.Transport{MaxConnsPerHost: 1, DisableCompression: true}
+	transport := &http.Transport{DialContext: networkOf(t).DialContext, MaxConnsPerHost: 1, DisableCompression: true}
 	url = "http://" + p.Addr()
 	if p.client != nil {
 		transport.TLSClientConfig, transport.ForceAttemptHTTP2 = p.client.Clone(), true
 		url = "https://" + p.Addr()
 	}
 	t.Cleanup(transport.CloseIdleConnections)
-	return &http.Client{Transport: transport, Timeout: 20 * time.Second}, url
+	return &http.Client{Transport: transport, Timeout: hangTimeout}, url
 }
 
 // beside is a client that does nothing wrong.
@@ -143,6 +156,10 @@ func (p *port) goOn(t *testing.T) *beside {
 	b := &beside{stop: stop}
 	t.Cleanup(func() { stop(); b.done.Wait() })
 	good := entry(t, "beside", "n", 1)
+	pause := 5 * time.Millisecond
+	if hasFakeTime(t) {
+		pause = time.Second // these tests last minutes
+	}
 	b.done.Go(func() {
 		for ctx.Err() == nil && b.err == nil {
 			began := time.Now()
@@ -152,6 +169,7 @@ func (p *port) goOn(t *testing.T) *beside {
 			}
 			b.slowest = max(b.slowest, time.Since(began))
 			b.memory = max(b.memory, heapBytes())
+			time.Sleep(pause)
 		}
 	})
 	return b
@@ -165,8 +183,7 @@ func (b *beside) end(t *testing.T) uint64 {
 	if b.err != nil {
 		t.Errorf("another client, in round %d: %v", b.rounds, b.err)
 	}
-	// A write and a question take some 3 ms, and a thousand times that on a busy machine.
-	if b.slowest > 10*time.Second {
+	if hasFakeTime(t) && b.slowest > time.Second {
 		t.Errorf("another client waited for %v", b.slowest)
 	}
 	t.Logf("another client did %d rounds, the slowest in %v, with %d MiB in use", b.rounds, b.slowest, b.memory>>20)

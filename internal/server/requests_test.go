@@ -12,7 +12,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -21,89 +20,95 @@ import (
 // Ids once were a producer each, for a week, and locked out everybody new.
 func TestAddValues_RequestIDsLeaveRoomForCallersAndClients(t *testing.T) {
 	t.Parallel()
-	srv := limited(t, server.Limits{Producers: 3})
-	c := dial(t, srv.Addr())
-	f := func(body, want string) {
-		t.Helper()
-		status, answer := c.post("AddValues", `{"metric":"m","node":"n","values":[1],`+body+`}`)
-		if status != http.StatusOK {
-			answer = parseRefusal(t, status, answer).String()
+	inBubble(t, func(t *testing.T) {
+		srv := limited(t, server.Limits{Producers: 3})
+		c := dial(t, srv.Addr())
+		f := func(body, want string) {
+			t.Helper()
+			status, answer := c.post("AddValues", `{"metric":"m","node":"n","values":[1],`+body+`}`)
+			if status != http.StatusOK {
+				answer = parseRefusal(t, status, answer).String()
+			}
+			if answer != want {
+				t.Errorf("AddValues %s = %s, want %s", body, answer, want)
+			}
 		}
-		if answer != want {
-			t.Errorf("AddValues %s = %s, want %s", body, answer, want)
+		const counted1, again = `{"count":"1","duplicate":false}`, `{"count":"1","duplicate":true}`
+		for _, want := range []string{counted1, again} {
+			for i := range 50 {
+				f(fmt.Sprintf(`"request_id":"%d"`, i), want)
+			}
 		}
-	}
-	const counted1, again = `{"count":"1","duplicate":false}`, `{"count":"1","duplicate":true}`
-	for _, want := range []string{counted1, again} {
-		for i := range 50 {
-			f(fmt.Sprintf(`"request_id":"%d"`, i), want)
+		f(`"caller":"a","number":1`, counted1)
+		f(`"caller":"b","number":1`, counted1)
+		if _, err := c.tracker().Ingest(t.Context(), ingest(batchOf(1, 1, entry(t, "m", "n", 1)))); err != nil {
+			t.Errorf("a new client = %v", err)
 		}
-	}
-	f(`"caller":"a","number":1`, counted1)
-	f(`"caller":"b","number":1`, counted1)
-	if _, err := c.tracker().Ingest(t.Context(), ingest(batchOf(1, 1, entry(t, "m", "n", 1)))); err != nil {
-		t.Errorf("a new client = %v", err)
-	}
-	f(`"caller":"c","number":1`, "resource_exhausted max_producers caller")
-	if _, answer := c.post("Status", "{}"); !strings.Contains(answer, `"alarms":["limit"]`) {
-		t.Errorf("at the limit, Status = %s, want the alarm limit", answer)
-	}
-	if _, page := c.get("/metric?metric=m"); !strings.Contains(page, `href="/">Alarm: limit</a>`) {
-		t.Errorf("at the limit, the page of a metric has no alarm:\n%s", page)
-	}
-	f(`"caller":"a","number":2`, counted1)
-	f(`"request_id":"new"`, counted1)
-	f(`"request_id":""`, counted1)
-	if got := counted(t, srv); got != 56 {
-		t.Errorf("%d values are counted, want 56", got)
-	}
+		f(`"caller":"c","number":1`, "resource_exhausted max_producers caller")
+		if _, answer := c.post("Status", "{}"); !strings.Contains(answer, `"alarms":["limit"]`) {
+			t.Errorf("at the limit, Status = %s, want the alarm limit", answer)
+		}
+		if _, page := c.get("/metric?metric=m"); !strings.Contains(page, `href="/">Alarm: limit</a>`) {
+			t.Errorf("at the limit, the page of a metric has no alarm:\n%s", page)
+		}
+		f(`"caller":"a","number":2`, counted1)
+		f(`"request_id":"new"`, counted1)
+		f(`"request_id":""`, counted1)
+		if got := counted(t, srv); got != 56 {
+			t.Errorf("%d values are counted, want 56", got)
+		}
+	})
 }
 
 func TestAddValues_NumberedCallsOfACallerCountOnce(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 3)
-	f := func(member int, body, want string) {
-		t.Helper()
-		status, answer := dial(t, cluster.Addr(member)).post("AddValues", `{"node":"n",`+body+`}`)
-		if status != http.StatusOK {
-			answer = parseRefusal(t, status, answer).String()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		f := func(member int, body, want string) {
+			t.Helper()
+			status, answer := dial(t, cluster.Addr(member)).post("AddValues", `{"node":"n",`+body+`}`)
+			if status != http.StatusOK {
+				answer = parseRefusal(t, status, answer).String()
+			}
+			if !strings.HasPrefix(answer, want) {
+				t.Errorf("AddValues %s = %s, want %s", body, answer, want)
+			}
 		}
-		if !strings.HasPrefix(answer, want) {
-			t.Errorf("AddValues %s = %s, want %s", body, answer, want)
+		// The first call is a duplicate too, if an election made a member repeat it.
+		const first, again = `{"count":"1","duplicate":`, `{"count":"1","duplicate":true}`
+		f(0, `"metric":"m","values":[1],"caller":"a","number":1`, first)
+		f(0, `"metric":"m","values":[1],"request_id":"r"`, first)
+		leader := cluster.Leader()
+		cluster.Stop(leader)
+		f((leader+1)%3, `"metric":"m","values":[1],"request_id":"r"`, again) // at another leader
+		cluster.Restart(leader)
+		for i := range cluster.Len() {
+			f(i, `"metric":"m","values":[1],"caller":"a","number":1`, again)
+			f(i, `"metric":"m","values":[1],"request_id":"r"`, again)
+			f(i, `"metric":"other","values":[1],"caller":"a","number":1`, "already_exists conflict number")
+			f(i, `"metric":"m","values":[1],"caller":"a","number":66`, "failed_precondition window number")
+			f(i, `"metric":"m","values":[1],"caller":"a"`, "invalid_argument range number")
+			f(i, `"metric":"m","values":[1],"number":1`, "invalid_argument empty caller")
+			f(i, `"metric":"m","values":[1],"caller":"a","number":1,"request_id":"r"`, "invalid_argument range request_id")
 		}
-	}
-	// The first call is a duplicate too, if an election made a member repeat it.
-	const first, again = `{"count":"1","duplicate":`, `{"count":"1","duplicate":true}`
-	f(0, `"metric":"m","values":[1],"caller":"a","number":1`, first)
-	f(0, `"metric":"m","values":[1],"request_id":"r"`, first)
-	leader := cluster.Leader()
-	cluster.Stop(leader)
-	f((leader+1)%3, `"metric":"m","values":[1],"request_id":"r"`, again) // at another leader
-	cluster.Restart(leader)
-	for i := range cluster.Len() {
-		f(i, `"metric":"m","values":[1],"caller":"a","number":1`, again)
-		f(i, `"metric":"m","values":[1],"request_id":"r"`, again)
-		f(i, `"metric":"other","values":[1],"caller":"a","number":1`, "already_exists conflict number")
-		f(i, `"metric":"m","values":[1],"caller":"a","number":66`, "failed_precondition window number")
-		f(i, `"metric":"m","values":[1],"caller":"a"`, "invalid_argument range number")
-		f(i, `"metric":"m","values":[1],"number":1`, "invalid_argument empty caller")
-		f(i, `"metric":"m","values":[1],"caller":"a","number":1,"request_id":"r"`, "invalid_argument range request_id")
-	}
-	cluster.WaitEqual()
-	if got := counted(t, cluster.Server(0)); got != 2 {
-		t.Errorf("%d values are counted, want 2", got)
-	}
+		cluster.WaitEqual()
+		if got := counted(t, cluster.Server(0)); got != 2 {
+			t.Errorf("%d values are counted, want 2", got)
+		}
+	})
 }
 
 // Many requests at once, each sent twice: some take the same place, and one has to go on.
 func TestAddValues_CrowdOfRequestIDsCountsOnce(t *testing.T) {
 	t.Parallel()
-	srv := limited(t, server.Limits{})
-	const callers, calls = 64, 40
-	addWithIDs(t, srv, callers, calls, 2)
-	if got := counted(t, srv); got != callers*calls {
-		t.Errorf("%d values are counted, want %d", got, callers*calls)
-	}
+	inBubble(t, func(t *testing.T) {
+		srv := limited(t, server.Limits{})
+		const callers, calls = 64, 40
+		addWithIDs(t, srv, callers, calls, 2)
+		if got := counted(t, srv); got != callers*calls {
+			t.Errorf("%d values are counted, want %d", got, callers*calls)
+		}
+	})
 }
 
 // addWithIDs calls AddValues from many callers at once, with an id for each call, which

@@ -62,103 +62,105 @@ func (l *shortOfFiles) Accept() (c net.Conn, err error) {
 // Who may do what is decided by certificates, before anything else is read.
 func TestTLS_WhoMaySpeak(t *testing.T) {
 	t.Parallel()
-	dir := authority(t)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	srv, err := server.Start(t.Context(), server.Options{Listener: &shortOfFiles{Listener: l}, Certificates: pair(t, dir, "member"), Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer srv.Kill()
-	if err := srv.WaitReady(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	f := func(scheme string, config *tls.Config, path, want string, headers ...string) {
-		t.Helper()
-		transport := &http.Transport{TLSClientConfig: config.Clone(), // it adds protocols
-			ForceAttemptHTTP2: strings.HasSuffix(path, "Status"), TLSHandshakeTimeout: 10 * time.Second}
-		defer transport.CloseIdleConnections()
-		req, err := http.NewRequest(http.MethodPost, scheme+"://"+srv.Addr()+path, strings.NewReader("{}"))
+	inBubble(t, func(t *testing.T) {
+		dir := authority(t)
+		l, err := networkOf(t).Listen("127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
-		req.Header.Set("Content-Type", "application/json")
-		for _, h := range headers {
-			req.Header.Set(h, "m")
+		srv, err := startServer(t, server.Options{Listener: &shortOfFiles{Listener: l}, Certificates: pair(t, dir, "member"), Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
+		if err != nil {
+			t.Fatal(err)
 		}
-		got := ""
-		if res, err := transport.RoundTrip(req); err != nil {
-			got = err.Error()
-		} else {
-			body, err := io.ReadAll(res.Body)
-			got = res.Proto + " " + res.Status + " " + string(body)
+		defer srv.Kill()
+		if err := srv.WaitReady(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		f := func(scheme string, config *tls.Config, path, want string, headers ...string) {
+			t.Helper()
+			transport := &http.Transport{DialContext: networkOf(t).DialContext, TLSClientConfig: config.Clone(), // it adds protocols
+				ForceAttemptHTTP2: strings.HasSuffix(path, "Status"), TLSHandshakeTimeout: 10 * time.Second}
+			defer transport.CloseIdleConnections()
+			req, err := http.NewRequest(http.MethodPost, scheme+"://"+srv.Addr()+path, strings.NewReader("{}"))
 			if err != nil {
-				t.Errorf("%s: %v", path, err)
+				t.Fatal(err)
 			}
-			res.Body.Close()
+			req.Header.Set("Content-Type", "application/json")
+			for _, h := range headers {
+				req.Header.Set(h, "m")
+			}
+			got := ""
+			if res, err := transport.RoundTrip(req); err != nil {
+				got = err.Error()
+			} else {
+				body, err := io.ReadAll(res.Body)
+				got = res.Proto + " " + res.Status + " " + string(body)
+				if err != nil {
+					t.Errorf("%s: %v", path, err)
+				}
+				res.Body.Close()
+			}
+			if !strings.Contains(got, want) {
+				t.Errorf("%s %s%s: %.300s, want %s", scheme, path, headers, got, want)
+			}
 		}
-		if !strings.Contains(got, want) {
-			t.Errorf("%s %s%s: %.300s, want %s", scheme, path, headers, got, want)
+		const status, hello = "/dmt.v1.Tracker/Status", "/dmt.v1.Peer/Hello"
+		member, client := pair(t, dir, "member").Client(), pair(t, dir, "client").Client()
+		nobody := client.Clone()
+		nobody.GetClientCertificate = nil
+		stranger := pair(t, authority(t), "client").Client()
+		stranger.RootCAs = client.RootCAs
+
+		f("https", client, status, "HTTP/2.0 200 OK")
+		f("https", client, hello, "not_member")
+		f("https", client, "/raft", "not_member")
+		f("https", client, status, "not_member", "Dmt-Forwarded")
+		f("https", member, hello, "200 OK")
+		f("https", member, "/raft", "raft streams are opened by GET")
+		f("https", nobody, status, "needs_credentials")
+		f("https", nobody, "/raft", "not_member")
+		conn, err := dialTLS(t, srv.Addr(), stranger)
+		if err == nil { // the answer to the client's certificate comes after its handshake
+			_, err = conn.Read(make([]byte, 1))
+			conn.Close()
 		}
-	}
-	const status, hello = "/dmt.v1.Tracker/Status", "/dmt.v1.Peer/Hello"
-	member, client := pair(t, dir, "member").Client(), pair(t, dir, "client").Client()
-	nobody := client.Clone()
-	nobody.GetClientCertificate = nil
-	stranger := pair(t, authority(t), "client").Client()
-	stranger.RootCAs = client.RootCAs
+		if err == nil || !strings.Contains(err.Error(), "unknown certificate authority") {
+			t.Errorf("a connection with a certificate of another authority: %v", err)
+		}
+		f("http", nil, status, "needs_tls")
+		f("http", nil, "/raft", "needs_tls")
 
-	f("https", client, status, "HTTP/2.0 200 OK")
-	f("https", client, hello, "not_member")
-	f("https", client, "/raft", "not_member")
-	f("https", client, status, "not_member", "Dmt-Forwarded")
-	f("https", member, hello, "200 OK")
-	f("https", member, "/raft", "raft streams are opened by GET")
-	f("https", nobody, status, "needs_credentials")
-	f("https", nobody, "/raft", "not_member")
-	conn, err := tls.Dial("tcp", srv.Addr(), stranger)
-	if err == nil { // the answer to the client's certificate comes after its handshake
-		_, err = conn.Read(make([]byte, 1))
-		conn.Close()
-	}
-	if err == nil || !strings.Contains(err.Error(), "unknown certificate authority") {
-		t.Errorf("a connection with a certificate of another authority: %v", err)
-	}
-	f("http", nil, status, "needs_tls")
-	f("http", nil, "/raft", "needs_tls")
-
-	// A new certificate is used at once, and cuts no connection.
-	held, err := tls.Dial("tcp", srv.Addr(), client)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer held.Close()
-	if err := certs.MakeMember(dir, "member", []string{"127.0.0.1"}, 2*time.Hour); err != nil {
-		t.Fatal(err)
-	}
-	first := held.ConnectionState().PeerCertificates[0]
-	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(50 * time.Millisecond) {
-		next, err := tls.Dial("tcp", srv.Addr(), client)
+		// A new certificate is used at once, and cuts no connection.
+		held, err := dialTLS(t, srv.Addr(), client)
 		if err != nil {
 			t.Fatal(err)
 		}
-		renewed := !next.ConnectionState().PeerCertificates[0].Equal(first)
-		next.Close()
-		if renewed {
-			break
+		defer held.Close()
+		if err := certs.MakeMember(dir, "member", []string{"127.0.0.1"}, 2*time.Hour); err != nil {
+			t.Fatal(err)
 		}
-		if time.Now().After(deadline) {
-			t.Fatal("the new certificate is not used")
+		first := held.ConnectionState().PeerCertificates[0]
+		for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(50 * time.Millisecond) {
+			next, err := dialTLS(t, srv.Addr(), client)
+			if err != nil {
+				t.Fatal(err)
+			}
+			renewed := !next.ConnectionState().PeerCertificates[0].Equal(first)
+			next.Close()
+			if renewed {
+				break
+			}
+			if time.Now().After(deadline) {
+				t.Fatal("the new certificate is not used")
+			}
 		}
-	}
-	if _, err := io.WriteString(held, "GET /healthz HTTP/1.0\r\n\r\n"); err != nil {
-		t.Error(err)
-	}
-	if answer, err := io.ReadAll(held); err != nil || !strings.Contains(string(answer), "200 OK") {
-		t.Errorf("a connection from before the renewal: %q, %v", answer, err)
-	}
+		if _, err := io.WriteString(held, "GET /healthz HTTP/1.0\r\n\r\n"); err != nil {
+			t.Error(err)
+		}
+		if answer, err := io.ReadAll(held); err != nil || !strings.Contains(string(answer), "200 OK") {
+			t.Errorf("a connection from before the renewal: %q, %v", answer, err)
+		}
+	})
 }
 
 // movable is a member that is started again and again, each time with other settings.
@@ -176,7 +178,7 @@ func (m *movable) restart(t testing.TB, certificates *certs.Pair, plain server.P
 	}
 	m.options.Certificates, m.options.PlainText = certificates, plain
 	var err error
-	if m.srv, err = server.Start(t.Context(), m.options); err != nil {
+	if m.srv, err = startServer(t, m.options); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -186,7 +188,7 @@ func place(t testing.TB) (members []*movable) {
 	t.Helper()
 	var addrs []string
 	for _, host := range []string{"127.0.0.21", "127.0.0.22", "127.0.0.23"} {
-		l, err := net.Listen("tcp", host+":0")
+		l, err := networkOf(t).Listen(host + ":0")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -199,11 +201,15 @@ func place(t testing.TB) (members []*movable) {
 	return members
 }
 
+func clientOptions(t testing.TB, config *tls.Config) client.Options {
+	return client.Options{TLS: config, HTTPClient: httpsClient(t, config)}
+}
+
 // waitAlarms waits until each member tells of so many members that take plain text.
 func waitAlarms(t *testing.T, members []*movable, want int) {
 	t.Helper()
 	for _, m := range members {
-		c, err := client.New([]string{m.options.Listen}, client.Options{TLS: m.options.Certificates.Client()})
+		c, err := client.New([]string{m.options.Listen}, clientOptions(t, m.options.Certificates.Client()))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -230,73 +236,75 @@ func waitAlarms(t *testing.T, members []*movable, want int) {
 // A running cluster is moved to TLS by three rounds of restarts, while clients go on.
 func TestTLS_ClusterMovesUnderLoad(t *testing.T) {
 	t.Parallel()
-	dir := authority(t)
-	members := place(t)
-	round := func(certificates *certs.Pair, plain server.PlainText) {
-		t.Helper()
-		for _, m := range members {
-			m.restart(t, certificates, plain)
-			if members[2].srv == nil {
-				continue // the cluster is yet to form
-			}
-			if err := m.srv.WaitReady(t.Context()); err != nil {
-				t.Fatal(err)
+	inBubble(t, func(t *testing.T) {
+		dir := authority(t)
+		members := place(t)
+		round := func(certificates *certs.Pair, plain server.PlainText) {
+			t.Helper()
+			for _, m := range members {
+				m.restart(t, certificates, plain)
+				if members[2].srv == nil {
+					continue // the cluster is yet to form
+				}
+				if err := m.srv.WaitReady(t.Context()); err != nil {
+					t.Fatal(err)
+				}
 			}
 		}
-	}
-	round(nil, "")
-	defer func() {
-		for _, m := range members {
-			m.srv.Kill()
-		}
-	}()
+		round(nil, "")
+		defer func() {
+			for _, m := range members {
+				m.srv.Kill()
+			}
+		}()
 
-	ctx, stop := context.WithCancel(t.Context())
-	var counting sync.WaitGroup
-	sent := uint64(0)
-	var addrs []string
-	for _, m := range members {
-		addrs = append(addrs, m.options.Listen)
-	}
-	count := func(config *tls.Config) {
-		c, err := client.New(addrs, client.Options{TLS: config})
+		ctx, stop := context.WithCancel(t.Context())
+		var counting sync.WaitGroup
+		sent := uint64(0)
+		var addrs []string
+		for _, m := range members {
+			addrs = append(addrs, m.options.Listen)
+		}
+		count := func(config *tls.Config) {
+			c, err := client.New(addrs, clientOptions(t, config))
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			for ctx.Err() == nil {
+				c.Recorder("n", client.RecorderOptions{}).AddInts("m", []int64{1, 2, 3})
+				sent += 3
+				if err := c.Flush(t.Context()); err != nil {
+					t.Errorf("flush: %v", err)
+				}
+				time.Sleep(10 * time.Millisecond)
+			}
+			if err := c.Close(t.Context()); err != nil {
+				t.Errorf("close: %v", err)
+			}
+		}
+		certificates := pair(t, dir, "member")
+		counting.Go(func() { count(nil) })
+		round(certificates, server.PlainDialed)
+		round(certificates, server.PlainAccepted)
+		waitAlarms(t, members, len(members))
+		stop()
+		counting.Wait()
+		ctx, stop = context.WithCancel(t.Context())
+		secure := pair(t, dir, "client").Client()
+		counting.Go(func() { count(secure) })
+		round(certificates, server.PlainRefused)
+		waitAlarms(t, members, 0)
+		stop()
+		counting.Wait()
+
+		c, err := client.New(addrs, clientOptions(t, secure))
 		if err != nil {
-			t.Error(err)
-			return
+			t.Fatal(err)
 		}
-		for ctx.Err() == nil {
-			c.Recorder("n", client.RecorderOptions{}).AddInts("m", []int64{1, 2, 3})
-			sent += 3
-			if err := c.Flush(t.Context()); err != nil {
-				t.Errorf("flush: %v", err)
-			}
-			time.Sleep(10 * time.Millisecond)
+		defer c.Close(t.Context())
+		if a, err := c.Query(t.Context(), window.Query{Metric: "m"}); err != nil || a.Count() != sent {
+			t.Errorf("%d values counted, %v, want %d", a.Count(), err, sent)
 		}
-		if err := c.Close(t.Context()); err != nil {
-			t.Errorf("close: %v", err)
-		}
-	}
-	certificates := pair(t, dir, "member")
-	counting.Go(func() { count(nil) })
-	round(certificates, server.PlainDialed)
-	round(certificates, server.PlainAccepted)
-	waitAlarms(t, members, len(members))
-	stop()
-	counting.Wait()
-	ctx, stop = context.WithCancel(t.Context())
-	secure := pair(t, dir, "client").Client()
-	counting.Go(func() { count(secure) })
-	round(certificates, server.PlainRefused)
-	waitAlarms(t, members, 0)
-	stop()
-	counting.Wait()
-
-	c, err := client.New(addrs, client.Options{TLS: secure})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close(t.Context())
-	if a, err := c.Query(t.Context(), window.Query{Metric: "m"}); err != nil || a.Count() != sent {
-		t.Errorf("%d values counted, %v, want %d", a.Count(), err, sent)
-	}
+	})
 }

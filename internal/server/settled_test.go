@@ -17,68 +17,72 @@ import (
 
 func TestSettled_SaysWhichBatchesAreCounted(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 1)
-	tracker := dial(t, cluster.Addr(0)).tracker()
-	for _, seq := range []uint64{1, 2, 5} {
-		if _, err := tracker.Ingest(t.Context(), ingest(batchOf(1, seq, entry(t, "m", "a", 1)))); err != nil {
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		tracker := dial(t, cluster.Addr(0)).tracker()
+		for _, seq := range []uint64{1, 2, 5} {
+			if _, err := tracker.Ingest(t.Context(), ingest(batchOf(1, seq, entry(t, "m", "a", 1)))); err != nil {
+				t.Fatal(err)
+			}
+		}
+		known, unknown := batchOf(1, 1).Producer, batchOf(2, 1).Producer
+		res, err := tracker.Settled(t.Context(), connect.NewRequest(&dmtv1.SettledRequest{Producers: [][]byte{unknown, known}}))
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	known, unknown := batchOf(1, 1).Producer, batchOf(2, 1).Producer
-	res, err := tracker.Settled(t.Context(), connect.NewRequest(&dmtv1.SettledRequest{Producers: [][]byte{unknown, known}}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	got := ""
-	for _, p := range res.Msg.Producers {
-		got += fmt.Sprint(p.Producer[0], p.Low, p.Ahead)
-	}
-	if want := fmt.Sprint(known[0], 2, []int{5}); got != want || res.Msg.AppliedIndex == 0 || res.Msg.ClusterId == "" {
-		t.Errorf("Settled = %q at %d of %q, want %q", got, res.Msg.AppliedIndex, res.Msg.ClusterId, want)
-	}
-	_, err = tracker.Settled(t.Context(), connect.NewRequest(&dmtv1.SettledRequest{Producers: [][]byte{known, {1}}}))
-	if got := refusalOf(err).String(); got != "invalid_argument range producers[1]" {
-		t.Errorf("Settled of a short producer: %v", got)
-	}
+		got := ""
+		for _, p := range res.Msg.Producers {
+			got += fmt.Sprint(p.Producer[0], p.Low, p.Ahead)
+		}
+		if want := fmt.Sprint(known[0], 2, []int{5}); got != want || res.Msg.AppliedIndex == 0 || res.Msg.ClusterId == "" {
+			t.Errorf("Settled = %q at %d of %q, want %q", got, res.Msg.AppliedIndex, res.Msg.ClusterId, want)
+		}
+		_, err = tracker.Settled(t.Context(), connect.NewRequest(&dmtv1.SettledRequest{Producers: [][]byte{known, {1}}}))
+		if got := refusalOf(err).String(); got != "invalid_argument range producers[1]" {
+			t.Errorf("Settled of a short producer: %v", got)
+		}
+	})
 }
 
 // TestIngest_SalvagedBatchKeepsItsHash hands in what a log has of a batch, and then
 // the batch itself, as its producer may after all.
 func TestIngest_SalvagedBatchKeepsItsHash(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 1, clustertest.Options{Raft: raftfsm.Options{Tiers: window.StandardTiers()}})
-	tracker := dial(t, cluster.Addr(0)).tracker()
-	send := func(b *dmtv1.Batch) string {
-		res, err := tracker.Ingest(t.Context(), ingest(b))
-		if err != nil {
-			return refusalOf(err).String()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{Tiers: window.StandardTiers()}})
+		tracker := dial(t, cluster.Addr(0)).tracker()
+		send := func(b *dmtv1.Batch) string {
+			res, err := tracker.Ingest(t.Context(), ingest(b))
+			if err != nil {
+				return refusalOf(err).String()
+			}
+			r := res.Msg.Results[0]
+			return fmt.Sprint(r.Status, " accepted ", r.Accepted, " refused ", r.RefusedCount, " listed ", len(r.Refused))
 		}
-		r := res.Msg.Results[0]
-		return fmt.Sprint(r.Status, " accepted ", r.Accepted, " refused ", r.RefusedCount, " listed ", len(r.Refused))
-	}
-	old := entry(t, "m", "a", 1)
-	old.Start = 0
-	now := []*dmtv1.Entry{entry(t, "m", "b", 2), entry(t, "m", "c", 3)}
-	for _, e := range now {
-		e.Start = time.Now().Unix() / 10 * 10
-	}
-	f := func(what string, b *dmtv1.Batch, want string) {
-		t.Helper()
-		if got := send(b); got != want {
-			t.Errorf("%s: %s, want %s", what, got, want)
+		old := entry(t, "m", "a", 1)
+		old.Start = 0
+		now := []*dmtv1.Entry{entry(t, "m", "b", 2), entry(t, "m", "c", 3)}
+		for _, e := range now {
+			e.Start = time.Now().Unix() / 10 * 10
 		}
-	}
-	whole := batchOf(1, 1, old, now[0], now[1])
-	salvaged := batchOf(1, 1, now...)
-	salvaged.Salvaged = &dmtv1.Salvaged{Hash: server.HashEntries(whole.Entries), Refused: 1}
-	f("salvaged", salvaged, "APPLIED accepted 2 refused 1 listed 0")
-	f("salvaged again", salvaged, "DUPLICATE accepted 2 refused 1 listed 0")
-	f("the producer", whole, "DUPLICATE accepted 2 refused 1 listed 0")
-	f("another batch", batchOf(1, 1, now[0]), "already_exists conflict batches[0]")
+		f := func(what string, b *dmtv1.Batch, want string) {
+			t.Helper()
+			if got := send(b); got != want {
+				t.Errorf("%s: %s, want %s", what, got, want)
+			}
+		}
+		whole := batchOf(1, 1, old, now[0], now[1])
+		salvaged := batchOf(1, 1, now...)
+		salvaged.Salvaged = &dmtv1.Salvaged{Hash: server.HashEntries(whole.Entries), Refused: 1}
+		f("salvaged", salvaged, "APPLIED accepted 2 refused 1 listed 0")
+		f("salvaged again", salvaged, "DUPLICATE accepted 2 refused 1 listed 0")
+		f("the producer", whole, "DUPLICATE accepted 2 refused 1 listed 0")
+		f("another batch", batchOf(1, 1, now[0]), "already_exists conflict batches[0]")
 
-	late := batchOf(1, 2, old, now[0]) // which was in time when it was counted first
-	late.Salvaged = &dmtv1.Salvaged{Hash: 7, Refused: 3}
-	f("late", late, "APPLIED accepted 1 refused 4 listed 1")
-	late.Salvaged.Refused = api.MaxBatchEntries
-	f("too many", late, "invalid_argument too_many_entries batches[0].salvaged.refused")
+		late := batchOf(1, 2, old, now[0]) // which was in time when it was counted first
+		late.Salvaged = &dmtv1.Salvaged{Hash: 7, Refused: 3}
+		f("late", late, "APPLIED accepted 1 refused 4 listed 1")
+		late.Salvaged.Refused = api.MaxBatchEntries
+		f("too many", late, "invalid_argument too_many_entries batches[0].salvaged.refused")
+	})
 }

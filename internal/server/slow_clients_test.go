@@ -9,14 +9,11 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/distributed-median-tracker/dmt/internal/server"
 )
 
 // Slow clients, all at once: each is cut off in its time, and nobody else notices.
 func TestSlowClients_AreCutOffAlone(t *testing.T) {
-	server.SetTimes(t, time.Second, 1500*time.Millisecond, 2*time.Second, 1500*time.Millisecond)
-	onEachPort(t, func(t *testing.T, p *port) {
+	onEachPortInBubble(t, func(t *testing.T, p *port) {
 		var all sync.WaitGroup
 		defer all.Wait()
 		// f sends a text, and then nothing, or a byte now and then.
@@ -63,7 +60,7 @@ func TestSlowClients_AreCutOffAlone(t *testing.T) {
 			all.Go(func() {
 				select {
 				case <-p.ends.of(conn.LocalAddr()):
-				case <-time.After(15 * time.Second):
+				case <-time.After(2 * longestTimeout): // HTTP/2 restarts the write timeout after a partial write
 					t.Errorf("%s that nobody reads: still connected", what)
 				}
 			})
@@ -84,6 +81,6 @@ func trickle(conn net.Conn) {
 		if _, err := conn.Write([]byte(" ")); err != nil {
 			return
 		}
-		time.Sleep(50 * time.Millisecond) // it is slow on purpose
+		time.Sleep(hangTimeout / 400) // it is slow on purpose
 	}
 }

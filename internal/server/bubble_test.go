@@ -1,0 +1,118 @@
+package server_test
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+	"net/http"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/server"
+)
+
+// hangTimeout ends a wait that would otherwise hang. It is no measure of speed.
+const hangTimeout = 5 * time.Minute
+
+// bubbles maps each test that inBubble runs to its default *http.Client.
+var bubbles sync.Map
+
+// inBubble runs test in fake time. Helpers that receive its t use the in-memory
+// network; in other tests and in benchmarks they use loopback.
+func inBubble(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		bubbles.Store(t, &http.Client{Transport: &http.Transport{DialContext: memnet.Shared.DialContext}})
+		t.Cleanup(func() {
+			time.Sleep(time.Minute) // lets the timers of closed connections expire
+			bubbles.Delete(t)
+		})
+		// The clock starts in 2000, before the timestamps that the tests use.
+		time.Sleep(time.Until(time.Date(2026, 3, 4, 12, 34, 56, 0, time.UTC)))
+		test(t)
+	})
+}
+
+func hasFakeTime(t testing.TB) bool {
+	_, ok := bubbles.Load(t)
+	return ok
+}
+
+type network interface {
+	Listen(address string) (net.Listener, error)
+	DialContext(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+type loopback struct{ net.Dialer }
+
+func (*loopback) Listen(address string) (net.Listener, error) { return net.Listen("tcp", address) }
+
+func networkOf(t testing.TB) network {
+	if hasFakeTime(t) {
+		return &memnet.Shared
+	}
+	return &loopback{}
+}
+
+// startCluster is clustertest.Start on the network of t.
+func startCluster(t testing.TB, n int, options ...clustertest.Options) *clustertest.Cluster {
+	t.Helper()
+	var o clustertest.Options
+	if len(options) > 0 {
+		o = options[0]
+	}
+	o.Synctest = hasFakeTime(t)
+	return clustertest.Start(t, n, o)
+}
+
+// startServer is server.Start on the network of t.
+func startServer(t testing.TB, o server.Options) (_ *server.Server, err error) {
+	if !hasFakeTime(t) {
+		o.Raft.TimeoutScale = 0.05 // a lone member only waits to elect itself
+		if len(o.Raft.Join) > 0 {
+			o.Raft.TimeoutScale = 2 // outlasts the pauses of a busy machine
+		}
+		return server.Start(t.Context(), o)
+	}
+	if o.Dial == nil {
+		o.Dial = memnet.Shared.Dial
+	}
+	if o.Listener == nil {
+		if o.Listener, err = memnet.Shared.Listen(o.Listen); err != nil {
+			return nil, err
+		}
+	}
+	return server.Start(t.Context(), o)
+}
+
+// httpClient is http.DefaultClient on the network of t.
+func httpClient(t testing.TB) *http.Client {
+	if c, ok := bubbles.Load(t); ok {
+		return c.(*http.Client)
+	}
+	return http.DefaultClient
+}
+
+// httpsClient returns a new client on the network of t.
+func httpsClient(t testing.TB, config *tls.Config) *http.Client {
+	transport := &http.Transport{DialContext: networkOf(t).DialContext, TLSClientConfig: config}
+	t.Cleanup(transport.CloseIdleConnections)
+	return &http.Client{Transport: transport}
+}
+
+// dialTLS is tls.Dial on the network of t.
+func dialTLS(t testing.TB, address string, config *tls.Config) (*tls.Conn, error) {
+	conn, err := networkOf(t).DialContext(t.Context(), "tcp", address)
+	if err != nil {
+		return nil, err
+	}
+	t.Cleanup(func() { conn.Close() })
+	config = config.Clone()
+	config.ServerName = "127.0.0.1"
+	secure := tls.Client(conn, config)
+	return secure, secure.Handshake()
+}
