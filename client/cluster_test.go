@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
@@ -24,55 +25,58 @@ import (
 // values, one median is estimated, and only summaries travel. Midway the leader
 // is killed.
 func TestMedianTracker_RealClusterLosesItsLeader(t *testing.T) {
-	cluster := clustertest.Start(t, 3, clustertest.Options{Client: client.Options{FlushEvery: time.Second}})
-	c := cluster.Client()
-	tr := c.MedianTracker("values")
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := startCluster(t, 3, clustertest.Options{Client: client.Options{FlushEvery: time.Second}})
+		c := cluster.Client()
+		tr := c.MedianTracker("values")
 
-	const nodes, total = 3000, 400_000
-	rng := rand.New(rand.NewPCG(7, 7))
-	values := make([]int64, 0, total)
-	next := skewedNode(rng, nodes)
-	for i := range total {
-		node, v := next()
-		tr.AddValue(node, v)
-		values = append(values, v)
-		if i%(total/8) == 0 && i > 0 {
-			if got := tr.EstimateMedian(); math.IsNaN(got) {
-				t.Errorf("after %d values: no estimate: %v", i, tr.Err())
+		const nodes, total = 3000, 400_000
+		rng := rand.New(rand.NewPCG(7, 7))
+		values := make([]int64, 0, total)
+		next := skewedNode(rng, nodes)
+		for i := range total {
+			node, v := next()
+			tr.AddValue(node, v)
+			values = append(values, v)
+			if i%(total/8) == 0 && i > 0 {
+				if got := tr.EstimateMedian(); math.IsNaN(got) {
+					t.Errorf("after %d values: no estimate: %v", i, tr.Err())
+				}
+			}
+			if i == total/2 {
+				go c.Flush(context.Background()) // so that batches are on their way
+				cluster.Kill(cluster.Leader())
 			}
 		}
-		if i == total/2 {
-			go c.Flush(context.Background()) // so that batches are on their way
-			cluster.Kill(cluster.Leader())
-		}
-	}
-	slices.Sort(values)
-	want := (float64(values[(total-1)/2]) + float64(values[total/2])) / 2
+		slices.Sort(values)
+		want := (float64(values[(total-1)/2]) + float64(values[total/2])) / 2
 
-	if got := tr.EstimateMedian(); !(math.Abs(got-want) <= 0.005*math.Abs(want)) {
-		t.Errorf("EstimateMedian() = %v, exact %v: off by more than 0.5 %%", got, want)
-	}
-	ans, err := tr.Median(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	m, _ := ans.Median()
-	if m.Lower.Float64() > want || m.Upper.Float64() < want {
-		t.Errorf("exact median %v outside [%v, %v]", want, m.Lower, m.Upper)
-	}
-	r := ans.Results[0]
-	if r.Count != total || r.Min != sketch.Int(values[0]) || r.Max != sketch.Int(values[total-1]) {
-		t.Errorf("%d values in [%v, %v], want %d in [%d, %d]: lost or doubled", r.Count, r.Min, r.Max, total, values[0], values[total-1])
-	}
-	s := c.Stats()
-	t.Logf("%d values of %d nodes: median %v in [%v, %v], exact %v; %d bytes sent in %d sketches, raw %d bytes; %d retries",
-		total, r.Nodes, m.Value, m.Lower, m.Upper, want, s.BytesSent, s.Sketches, s.RawBytes, s.Retries)
-	if s.BytesSent > s.RawBytes/2 {
-		t.Errorf("%d bytes sent for %d raw ones", s.BytesSent, s.RawBytes)
-	}
-	if err := tr.Close(); err != nil {
-		t.Error(err)
-	}
+		if got := tr.EstimateMedian(); !(math.Abs(got-want) <= 0.005*math.Abs(want)) {
+			t.Errorf("EstimateMedian() = %v, exact %v: off by more than 0.5 %%", got, want)
+		}
+		ans, err := tr.Median(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		m, _ := ans.Median()
+		if m.Lower.Float64() > want || m.Upper.Float64() < want {
+			t.Errorf("exact median %v outside [%v, %v]", want, m.Lower, m.Upper)
+		}
+		r := ans.Results[0]
+		if r.Count != total || r.Min != sketch.Int(values[0]) || r.Max != sketch.Int(values[total-1]) {
+			t.Errorf("%d values in [%v, %v], want %d in [%d, %d]: lost or doubled", r.Count, r.Min, r.Max, total, values[0], values[total-1])
+		}
+		s := c.Stats()
+		t.Logf("%d values of %d nodes: median %v in [%v, %v], exact %v; %d bytes sent in %d sketches, raw %d bytes; %d retries",
+			total, r.Nodes, m.Value, m.Lower, m.Upper, want, s.BytesSent, s.Sketches, s.RawBytes, s.Retries)
+		if s.BytesSent > s.RawBytes/2 {
+			t.Errorf("%d bytes sent for %d raw ones", s.BytesSent, s.RawBytes)
+		}
+		if err := tr.Close(); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // skewedNode returns a source of values: node i is heard of in proportion to
@@ -96,90 +100,94 @@ func skewedNode(rng *rand.Rand, nodes int) func() (string, int64) {
 }
 
 func TestClient_ExactlyOnceOverKillsAndPartitions(t *testing.T) {
-	cluster := clustertest.Start(t, 3)
-	var clients []*client.Client
-	for range 3 {
-		c, err := client.New(cluster.Addrs(), client.Options{FlushEvery: 200 * time.Millisecond, Timeout: time.Second})
-		if err != nil {
-			t.Fatal(err)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		var clients []*client.Client
+		for range 3 {
+			c, err := client.New(cluster.Addrs(), client.Options{FlushEvery: 200 * time.Millisecond, Timeout: time.Second, HTTPClient: inMemoryHTTP()})
+			if err != nil {
+				t.Fatal(err)
+			}
+			clients = append(clients, c)
 		}
-		clients = append(clients, c)
-	}
-	stop := make(chan struct{})
-	added := make([]uint64, len(clients))
-	var wg sync.WaitGroup
-	for i, c := range clients {
-		wg.Go(func() {
-			tick := time.NewTicker(time.Millisecond)
+		stop := make(chan struct{})
+		added := make([]uint64, len(clients))
+		var wg sync.WaitGroup
+		for i, c := range clients {
+			wg.Go(func() {
+				tick := time.NewTicker(time.Millisecond)
+				defer tick.Stop()
+				h := c.Recorder(fmt.Sprint("n", i), client.RecorderOptions{}).Metric("m")
+				for {
+					select {
+					case <-stop:
+						return
+					case <-tick.C:
+						h.AddInts([]int64{1, 2, 3})
+						added[i] += 3
+					}
+				}
+			})
+		}
+		acked := func() (n uint64) {
+			for _, c := range clients {
+				n += c.Stats().AckedValues
+			}
+			return n
+		}
+		progress := func(what string) { // until more is acknowledged than now
+			t.Helper()
+			before := acked()
+			tick := time.NewTicker(5 * time.Millisecond)
 			defer tick.Stop()
-			h := c.Recorder(fmt.Sprint("n", i), client.RecorderOptions{}).Metric("m")
-			for {
-				select {
-				case <-stop:
-					return
-				case <-tick.C:
-					h.AddInts([]int64{1, 2, 3})
-					added[i] += 3
+			for until := time.Now().Add(time.Minute); acked() <= before+300; <-tick.C {
+				if time.Now().After(until) {
+					t.Fatalf("nothing acknowledged in a minute after %s", what)
 				}
 			}
-		})
-	}
-	acked := func() (n uint64) {
-		for _, c := range clients {
-			n += c.Stats().AckedValues
 		}
-		return n
-	}
-	progress := func(what string) { // until more is acknowledged than now
-		t.Helper()
-		before := acked()
-		tick := time.NewTicker(5 * time.Millisecond)
-		defer tick.Stop()
-		for until := time.Now().Add(time.Minute); acked() <= before+300; <-tick.C {
-			if time.Now().After(until) {
-				t.Fatalf("nothing acknowledged in a minute after %s", what)
+		progress("start")
+		for range 2 {
+			k := cluster.Leader()
+			cluster.Kill(k)
+			progress("kill of the leader")
+			cluster.Restart(k)
+			cluster.WaitReady()
+			p := cluster.Leader()
+			cluster.Partition(p)
+			progress("partition of the leader")
+			cluster.Heal()
+			progress("heal")
+		}
+		close(stop)
+		wg.Wait()
+		var want uint64
+		for i, c := range clients {
+			want += added[i]
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			if err := c.Close(ctx); err != nil {
+				t.Error(err)
+			}
+			cancel()
+			if s := c.Stats(); s.AckedValues != added[i] || s.PendingBytes != 0 {
+				t.Errorf("client %d: %d of %d values acknowledged, %d bytes pending", i, s.AckedValues, added[i], s.PendingBytes)
 			}
 		}
-	}
-	progress("start")
-	for range 2 {
-		k := cluster.Leader()
-		cluster.Kill(k)
-		progress("kill of the leader")
-		cluster.Restart(k)
-		cluster.WaitReady()
-		p := cluster.Leader()
-		cluster.Partition(p)
-		progress("partition of the leader")
-		cluster.Heal()
-		progress("heal")
-	}
-	close(stop)
-	wg.Wait()
-	var want uint64
-	for i, c := range clients {
-		want += added[i]
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		if err := c.Close(ctx); err != nil {
-			t.Error(err)
+		ans, err := cluster.Client().Query(t.Context(), window.Query{Metric: "m", ByNode: true})
+		if err != nil || ans.Count() != want {
+			t.Errorf("the cluster counts %d values, %v; want %d", ans.Count(), err, want)
 		}
-		cancel()
-		if s := c.Stats(); s.AckedValues != added[i] || s.PendingBytes != 0 {
-			t.Errorf("client %d: %d of %d values acknowledged, %d bytes pending", i, s.AckedValues, added[i], s.PendingBytes)
+		for i, r := range ans.Results {
+			if r.Count != added[i] {
+				t.Errorf("%s: %d values, want %d", r.Node, r.Count, added[i])
+			}
 		}
-	}
-	ans, err := cluster.Client().Query(t.Context(), window.Query{Metric: "m", ByNode: true})
-	if err != nil || ans.Count() != want {
-		t.Errorf("the cluster counts %d values, %v; want %d", ans.Count(), err, want)
-	}
-	for i, r := range ans.Results {
-		if r.Count != added[i] {
-			t.Errorf("%s: %d values, want %d", r.Node, r.Count, added[i])
-		}
-	}
+	})
 }
 
 func TestClient_AgainstARealServer(t *testing.T) {
+	t.Parallel()
 	cluster := clustertest.Start(t, 1)
 	c, ctx := cluster.Client(), t.Context()
 	if _, err := c.Query(ctx, window.Query{Metric: "m"}); !errors.Is(err, client.ErrUnknownMetric) || strings.Count(err.Error(), "unknown metric") != 1 {
@@ -236,25 +244,28 @@ func TestClient_AgainstARealServer(t *testing.T) {
 }
 
 func TestClient_CoarseClusterAgreesByteForByte(t *testing.T) {
-	// Base buckets of a minute at precision 5: the client learns both.
-	options := clustertest.Options{}
-	options.Raft.Precision = 5
-	options.Raft.Tiers = window.Tiers{{Width: window.Width(60)}}
-	cluster := clustertest.Start(t, 1, options)
-	c := cluster.Client()
-	tr := c.MedianTracker("m")
-	want := sketch.New(5)
-	for i := range int64(10_000) {
-		tr.AddValue("n", i*i)
-		want.AddInt(i * i)
-	}
-	ans, err := tr.Median(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if m, _ := ans.Median(); m != want.Median() {
-		t.Errorf("Median = %+v, want %+v", m, want.Median())
-	}
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		// Base buckets of a minute at precision 5: the client learns both.
+		options := clustertest.Options{}
+		options.Raft.Precision = 5
+		options.Raft.Tiers = window.Tiers{{Width: window.Width(60)}}
+		cluster := startCluster(t, 1, options)
+		c := cluster.Client()
+		tr := c.MedianTracker("m")
+		want := sketch.New(5)
+		for i := range int64(10_000) {
+			tr.AddValue("n", i*i)
+			want.AddInt(i * i)
+		}
+		ans, err := tr.Median(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if m, _ := ans.Median(); m != want.Median() {
+			t.Errorf("Median = %+v, want %+v", m, want.Median())
+		}
+	})
 }
 
 func TestClient_LeavesNoGoroutines(t *testing.T) {

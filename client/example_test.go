@@ -25,7 +25,8 @@ func member() (addr string, stop func()) {
 		log.Fatal(err)
 	}
 	ctx := context.Background()
-	s, err := server.Start(ctx, server.Options{Listen: "127.0.0.1:0", Raft: raftfsm.Options{Dir: dir, MinFreeDisk: -1}})
+	raft := raftfsm.Options{Dir: dir, MinFreeDisk: -1, TimeoutScale: 0.05} // a lone member need not wait long to elect itself
+	s, err := server.Start(ctx, server.Options{Listen: "127.0.0.1:0", Raft: raft})
 	if err != nil {
 		log.Fatal(err)
 	}

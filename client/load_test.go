@@ -6,10 +6,10 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -51,68 +51,74 @@ func loadSome(ctx context.Context, c *client.Client, id byte, seed uint64, value
 }
 
 func TestLoad_CountsOnceHoweverOftenItBreaksOff(t *testing.T) {
-	cluster := clustertest.Start(t, 3)
-	c := cluster.Client()
-	seed := rand.Uint64()
-	rng := rand.New(rand.NewPCG(seed, 1))
-	for try := range 6 {
-		if try == 3 {
-			cluster.Kill(cluster.Leader())
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		c := cluster.Client()
+		seed := rand.Uint64()
+		rng := rand.New(rand.NewPCG(seed, 1))
+		for try := range 6 {
+			if try == 3 {
+				cluster.Kill(cluster.Leader())
+			}
+			values := rng.IntN(loadValues/loadPart)*loadPart + 1 + rng.IntN(loadPart-1)
+			if st, err := loadSome(t.Context(), c, 1, seed, values); err == nil {
+				t.Fatalf("seed %d: broken off after %d values: %+v without an error", seed, values, st)
+			}
 		}
-		values := rng.IntN(loadValues/loadPart)*loadPart + 1 + rng.IntN(loadPart-1)
-		if st, err := loadSome(t.Context(), c, 1, seed, values); err == nil {
-			t.Fatalf("seed %d: broken off after %d values: %+v without an error", seed, values, st)
+		if st, err := loadSome(t.Context(), c, 1, seed, 2*loadPart); err != nil {
+			t.Fatalf("seed %d: two parts: %+v, %v", seed, st, err)
 		}
-	}
-	if st, err := loadSome(t.Context(), c, 1, seed, 2*loadPart); err != nil {
-		t.Fatalf("seed %d: two parts: %+v, %v", seed, st, err)
-	}
-	last, err := loadSome(t.Context(), c, 1, seed, loadValues)
-	if err != nil || last.Counted+last.Known != loadValues || last.Known < 2*loadPart {
-		t.Fatalf("seed %d: %+v, %v, want %d values in all, at least %d of them known", seed, last, err, loadValues, 2*loadPart)
-	}
-	again, err := loadSome(t.Context(), c, 1, seed, loadValues)
-	if err != nil || again.Known != loadValues || again.Batches != 0 {
-		t.Errorf("seed %d: repeated: %+v, %v, want all known and nothing sent", seed, again, err)
-	}
-	if other, err := loadSome(t.Context(), c, 2, seed, loadValues); err != nil || other.Counted != loadValues {
-		t.Errorf("seed %d: under another id: %+v, %v, want all counted", seed, other, err)
-	}
-	now := time.Now()
-	answer, err := c.Query(t.Context(), window.Query{Metric: "loaded", Span: window.Span{From: now.Add(-72 * time.Hour).Unix(), To: now.Unix()}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if n := answer.Results[0].Count; n != 2*loadValues {
-		t.Errorf("seed %d: %d values counted, want %d twice", seed, n, loadValues)
-	}
+		last, err := loadSome(t.Context(), c, 1, seed, loadValues)
+		if err != nil || last.Counted+last.Known != loadValues || last.Known < 2*loadPart {
+			t.Fatalf("seed %d: %+v, %v, want %d values in all, at least %d of them known", seed, last, err, loadValues, 2*loadPart)
+		}
+		again, err := loadSome(t.Context(), c, 1, seed, loadValues)
+		if err != nil || again.Known != loadValues || again.Batches != 0 {
+			t.Errorf("seed %d: repeated: %+v, %v, want all known and nothing sent", seed, again, err)
+		}
+		if other, err := loadSome(t.Context(), c, 2, seed, loadValues); err != nil || other.Counted != loadValues {
+			t.Errorf("seed %d: under another id: %+v, %v, want all counted", seed, other, err)
+		}
+		now := time.Now()
+		answer, err := c.Query(t.Context(), window.Query{Metric: "loaded", Span: window.Span{From: now.Add(-72 * time.Hour).Unix(), To: now.Unix()}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if n := answer.Results[0].Count; n != 2*loadValues {
+			t.Errorf("seed %d: %d values counted, want %d twice", seed, n, loadValues)
+		}
+	})
 }
 
 func TestLoad_NamesWhatIsRefused(t *testing.T) {
-	c := clustertest.Start(t, 1).Client()
-	refused := make(map[string][]uint64)
-	l, err := c.Load(t.Context(), [16]byte{1}, client.LoadOptions{OnRefused: func(reason string, positions []uint64) {
-		refused[reason] = append(refused[reason], positions...)
-	}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	now := time.Now()
-	for i, at := range []time.Time{now, now.Add(time.Hour), now, now.Add(time.Hour)} {
-		if err := l.AddInt(t.Context(), "m", "n", at, int64(i)); err != nil {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 1).Client()
+		refused := make(map[string][]uint64)
+		l, err := c.Load(t.Context(), [16]byte{1}, client.LoadOptions{OnRefused: func(reason string, positions []uint64) {
+			refused[reason] = append(refused[reason], positions...)
+		}})
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	if err := l.AddInt(t.Context(), "m", "", now, 1); err == nil {
-		t.Error("a value of a node without a name is accepted")
-	}
-	if err := l.Finish(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if !slices.Equal(refused["too_new"], []uint64{1, 3}) {
-		t.Errorf("refused %v, want 1 and 3 as too new", refused)
-	}
-	if st := l.Stats(); st.Counted != 2 || st.Refused["too_new"] != 2 {
-		t.Errorf("%+v, want 2 counted", st)
-	}
+		now := time.Now()
+		for i, at := range []time.Time{now, now.Add(time.Hour), now, now.Add(time.Hour)} {
+			if err := l.AddInt(t.Context(), "m", "n", at, int64(i)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := l.AddInt(t.Context(), "m", "", now, 1); err == nil {
+			t.Error("a value of a node without a name is accepted")
+		}
+		if err := l.Finish(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if !slices.Equal(refused["too_new"], []uint64{1, 3}) {
+			t.Errorf("refused %v, want 1 and 3 as too new", refused)
+		}
+		if st := l.Stats(); st.Counted != 2 || st.Refused["too_new"] != 2 {
+			t.Errorf("%+v, want 2 counted", st)
+		}
+	})
 }

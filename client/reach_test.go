@@ -3,14 +3,15 @@ package client_test
 import (
 	"context"
 	"errors"
-	"net"
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -19,7 +20,7 @@ func clientOf(t *testing.T, c *clustertest.Cluster, first int) *client.Client {
 	t.Helper()
 	addrs := c.Addrs()
 	addrs[0], addrs[first] = addrs[first], addrs[0]
-	cl, err := client.New(addrs, client.Options{})
+	cl, err := client.New(addrs, client.Options{HTTPClient: inMemoryHTTP()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,73 +36,79 @@ func clientOf(t *testing.T, c *clustertest.Cluster, first int) *client.Client {
 // The member that is asked first knows no leader, or says nothing: those that know
 // one are believed.
 func TestStatus_BelievesMembersThatSeeALeader(t *testing.T) {
-	cluster := clustertest.Start(t, 3)
-	f := func(what string, first int) {
-		t.Helper()
-		cl := clientOf(t, cluster, first)
-		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-		defer cancel()
-		began := time.Now()
-		st, err := cl.Status(ctx)
-		if err != nil || st.LeaderID == "" || st.Address == cluster.Addr(first) {
-			t.Errorf("%s: Status = %+v, %v; want one with a leader", what, st, err)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		f := func(what string, first int) {
+			t.Helper()
+			cl := clientOf(t, cluster, first)
+			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+			defer cancel()
+			began := time.Now()
+			st, err := cl.Status(ctx)
+			if err != nil || st.LeaderID == "" || st.Address == cluster.Addr(first) {
+				t.Errorf("%s: Status = %+v, %v; want one with a leader", what, st, err)
+			}
+			if took := time.Since(began); took > 4*time.Second {
+				t.Errorf("%s: Status took %v", what, took)
+			}
+			// What is asked next begins there.
+			began = time.Now()
+			if _, err := cl.Metrics(ctx, window.Linearizable); err != nil || time.Since(began) > 4*time.Second {
+				t.Errorf("%s: Metrics after %v: %v", what, time.Since(began), err)
+			}
 		}
-		if took := time.Since(began); took > 4*time.Second {
-			t.Errorf("%s: Status took %v", what, took)
-		}
-		// What is asked next begins there.
-		began = time.Now()
-		if _, err := cl.Metrics(ctx, window.Linearizable); err != nil || time.Since(began) > 4*time.Second {
-			t.Errorf("%s: Metrics after %v: %v", what, time.Since(began), err)
-		}
-	}
-	cut := cluster.Follower()
-	cluster.Partition(cut)
-	f("cut off from everybody", cut)
-	cluster.Heal()
+		cut := cluster.Follower()
+		cluster.Partition(cut)
+		f("cut off from everybody", cut)
+		cluster.Heal()
 
-	// One that lost its quorum answers, and knows no leader.
-	lonely := clustertest.Start(t, 2)
-	lonely.Kill(1)
-	alone := at(t, lonely.Addr(0))
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for until := time.Now().Add(time.Minute); ; <-tick.C {
-		st, err := alone.Status(t.Context())
-		if err == nil && st.LeaderID == "" && st.FailuresTolerated == -1 {
-			break
+		// One that lost its quorum answers, and knows no leader.
+		lonely := startCluster(t, 2)
+		lonely.Kill(1)
+		alone := at(t, lonely.Addr(0))
+		tick := time.NewTicker(20 * time.Millisecond)
+		defer tick.Stop()
+		for until := time.Now().Add(time.Minute); ; <-tick.C {
+			st, err := alone.Status(t.Context())
+			if err == nil && st.LeaderID == "" && st.FailuresTolerated == -1 {
+				break
+			}
+			if time.Now().After(until) {
+				t.Fatalf("Status of a member without a quorum = %+v, %v", st, err)
+			}
 		}
-		if time.Now().After(until) {
-			t.Fatalf("Status of a member without a quorum = %+v, %v", st, err)
+		both, err := client.New([]string{lonely.Addr(0), cluster.Addr(0)}, client.Options{HTTPClient: inMemoryHTTP()})
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	both, err := client.New([]string{lonely.Addr(0), cluster.Addr(0)}, client.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer both.Close(t.Context())
-	client.BeginWith(both, lonely.Addr(0))
-	if st, err := both.Status(t.Context()); err != nil || st.Address != cluster.Addr(0) {
-		t.Errorf("Status = %+v, %v; want that of the member with a leader", st, err)
-	}
+		defer both.Close(t.Context())
+		client.BeginWith(both, lonely.Addr(0))
+		if st, err := both.Status(t.Context()); err != nil || st.Address != cluster.Addr(0) {
+			t.Errorf("Status = %+v, %v; want that of the member with a leader", st, err)
+		}
+	})
 }
 
 func TestReach_SaysSoonThatNobodyListens(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	address := l.Addr().String()
-	if err := l.Close(); err != nil {
-		t.Fatal(err)
-	}
-	cl := at(t, address)
-	began := time.Now()
-	err = cl.Reach(t.Context())
-	if !errors.Is(err, client.ErrUnavailable) || !errors.Is(err, syscall.ECONNREFUSED) || !strings.Contains(err.Error(), "nobody listens") {
-		t.Errorf("Reach = %v, want ErrUnavailable and that the connection was refused", err)
-	}
-	if took := time.Since(began); took > 5*time.Second {
-		t.Errorf("Reach took %v", took)
-	}
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, err := memnet.Shared.Listen("127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		address := l.Addr().String()
+		if err := l.Close(); err != nil {
+			t.Fatal(err)
+		}
+		cl := at(t, address)
+		began := time.Now()
+		err = cl.Reach(t.Context())
+		if !errors.Is(err, client.ErrUnavailable) || !errors.Is(err, syscall.ECONNREFUSED) || !strings.Contains(err.Error(), "nobody listens") {
+			t.Errorf("Reach = %v, want ErrUnavailable and that the connection was refused", err)
+		}
+		if took := time.Since(began); took > 5*time.Second {
+			t.Errorf("Reach took %v", took)
+		}
+	})
 }

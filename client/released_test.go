@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -17,9 +16,11 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -29,56 +30,65 @@ import (
 // testdata/released/make.sh.
 func TestReleased_OpensWhole(t *testing.T) {
 	t.Parallel()
-	dir := unpack(t, "f6bf85f.tar.gz")
-	text, err := os.ReadFile(filepath.Join(dir, "time"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	written, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+	synctest.Test(t, func(t *testing.T) {
+		dir := unpack(t, "f6bf85f.tar.gz")
+		text, err := os.ReadFile(filepath.Join(dir, "time"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		written, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Until(time.Unix(written, 0)))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
 
-	// It was killed at work. What was acknowledged last is in its log only.
-	addr := serveAt(t, filepath.Join(dir, "member"), time.Unix(written, 0))
-	sameAnswers(t, addr, filepath.Join(dir, "member.answers"))
+		// It was killed at work. What was acknowledged last is in its log only.
+		addr := serveAt(t, filepath.Join(dir, "member"), time.Unix(written, 0))
+		sameAnswers(t, addr, filepath.Join(dir, "member.answers"))
 
-	spooled, err := client.New([]string{addr}, client.Options{Spool: filepath.Join(dir, "spool")})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := spooled.Close(ctx); err != nil {
-		t.Errorf("ship what is in the spool: %v", err)
-	}
-	c := at(t, addr)
-	if a, err := c.Query(ctx, window.Query{Metric: "spooled"}); err != nil || a.Count() != 3 {
-		t.Errorf("of the spool %+v, %v is counted, want 3 values", a, err)
-	}
+		spooled, err := client.New([]string{addr}, client.Options{Spool: filepath.Join(dir, "spool"), HTTPClient: inMemoryHTTP()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := spooled.Close(ctx); err != nil {
+			t.Errorf("ship what is in the spool: %v", err)
+		}
+		c := at(t, addr)
+		if a, err := c.Query(ctx, window.Query{Metric: "spooled"}); err != nil || a.Count() != 3 {
+			t.Errorf("of the spool %+v, %v is counted, want 3 values", a, err)
+		}
 
-	restored := filepath.Join(dir, "restored")
-	if _, err := raftfsm.Restore(ctx, filepath.Join(dir, "backup.db"), restored, raftfsm.RestoreOptions{}); err != nil {
-		t.Fatal(err)
-	}
-	sameAnswers(t, serveAt(t, restored, time.Unix(written, 0)), filepath.Join(dir, "backup.answers"))
+		restored := filepath.Join(dir, "restored")
+		if _, err := raftfsm.Restore(ctx, filepath.Join(dir, "backup.db"), restored, raftfsm.RestoreOptions{}); err != nil {
+			t.Fatal(err)
+		}
+		sameAnswers(t, serveAt(t, restored, time.Unix(written, 0)), filepath.Join(dir, "backup.answers"))
+	})
 }
 
 // The member was stopped when it had a configuration, and its cluster no name yet.
 func TestReleased_UnformedMemberStarts(t *testing.T) {
 	t.Parallel()
-	addr := serveAt(t, filepath.Join(unpack(t, "f6bf85f-unformed.tar.gz"), "member"), time.Now())
-	c := at(t, addr)
-	if n, err := c.AddValues(t.Context(), "m", "n", []int64{1, 2}, nil, ""); err != nil || n != 2 {
-		t.Errorf("AddValues = %d, %v", n, err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		addr := serveAt(t, filepath.Join(unpack(t, "f6bf85f-unformed.tar.gz"), "member"), time.Now())
+		c := at(t, addr)
+		if n, err := c.AddValues(t.Context(), "m", "n", []int64{1, 2}, nil, ""); err != nil || n != 2 {
+			t.Errorf("AddValues = %d, %v", n, err)
+		}
+	})
 }
 
 // serveAt runs the member of a directory, by a clock that begins at now.
 func serveAt(t *testing.T, dir string, now time.Time) (addr string) {
 	t.Helper()
 	began := time.Now()
-	s, err := server.Start(t.Context(), server.Options{Listen: "127.0.0.1:0", Raft: raftfsm.Options{
+	l, err := memnet.Shared.Listen("127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := server.Start(t.Context(), server.Options{Listener: l, Dial: memnet.Shared.Dial, Raft: raftfsm.Options{
 		Dir: dir, MinFreeDisk: -1, Now: func() time.Time { return now.Add(time.Since(began)) },
 	}})
 	if err != nil {
@@ -115,7 +125,7 @@ func sameAnswers(t *testing.T, addr, file string) {
 		t.Fatalf("%d questions and %d answers", len(asked), len(wanted))
 	}
 	for i, question := range asked {
-		res, err := http.Post("http://"+addr+"/dmt.v1.Tracker/Query", "application/json", strings.NewReader(question))
+		res, err := inMemoryHTTP().Post("http://"+addr+"/dmt.v1.Tracker/Query", "application/json", strings.NewReader(question))
 		if err != nil {
 			t.Fatal(err)
 		}

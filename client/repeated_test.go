@@ -6,17 +6,17 @@ import (
 	"io"
 	"net/http"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 )
 
 // losing loses the next answer when lose is set, and calls it then.
 type losing struct{ lose func() }
 
 func (l *losing) Do(r *http.Request) (*http.Response, error) {
-	res, err := http.DefaultClient.Do(r)
+	res, err := inMemoryHTTP().Do(r)
 	if l.lose == nil || err != nil {
 		return res, err
 	}
@@ -29,97 +29,98 @@ func (l *losing) Do(r *http.Request) (*http.Response, error) {
 // An order whose answer is lost is given again, and its second answer says what the
 // first did, also when the leader that did it is gone.
 func TestClient_SecondAnswerTellsOfTheFirstTry(t *testing.T) {
-	cluster := clustertest.Start(t, 3)
-	wire := &losing{}
-	c, err := client.New(cluster.Addrs(), client.Options{HTTPClient: wire})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
-	defer cancel()
-	defer func() {
-		if err := c.Close(ctx); err != nil {
-			t.Error(err)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		wire := &losing{}
+		c, err := client.New(cluster.Addrs(), client.Options{HTTPClient: wire})
+		if err != nil {
+			t.Fatal(err)
 		}
-	}()
-	if _, err := c.AddValues(ctx, "m", "bad", []int64{1, 2, 3}, nil, ""); err != nil {
-		t.Fatal(err)
-	}
-	// Orders are held back until every member has said that it reads them.
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for i := range cluster.Len() {
-		for len(cluster.Server(i).Node().Status().HeldBack) > 0 {
-			select {
-			case <-tick.C:
-			case <-ctx.Done():
-				t.Fatalf("member %d holds back %v", i, cluster.Server(i).Node().Status().HeldBack)
+		ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
+		defer cancel()
+		defer func() {
+			if err := c.Close(ctx); err != nil {
+				t.Error(err)
+			}
+		}()
+		if _, err := c.AddValues(ctx, "m", "bad", []int64{1, 2, 3}, nil, ""); err != nil {
+			t.Fatal(err)
+		}
+		// Orders are held back until every member has said that it reads them.
+		tick := time.NewTicker(10 * time.Millisecond)
+		defer tick.Stop()
+		for i := range cluster.Len() {
+			for len(cluster.Server(i).Node().Status().HeldBack) > 0 {
+				select {
+				case <-tick.C:
+				case <-ctx.Done():
+					t.Fatalf("member %d holds back %v", i, cluster.Server(i).Node().Status().HeldBack)
+				}
 			}
 		}
-	}
-	order := client.Quarantine{Deletion: client.Deletion{Metric: "m", Nodes: []string{"bad"}}, By: "eve"}
-	f := func(what string, do func(context.Context, client.Quarantine) (*client.Quarantined, error), lose func(), values uint64, unchanged bool) {
-		t.Helper()
-		wire.lose = lose
-		done, err := do(ctx, order)
-		if err != nil || done.Values != values || done.Unchanged != unchanged || done.Uncounted {
-			t.Errorf("%s = %+v, %v, want %d values, unchanged: %v", what, done, err, values, unchanged)
+		order := client.Quarantine{Deletion: client.Deletion{Metric: "m", Nodes: []string{"bad"}}, By: "eve"}
+		f := func(what string, do func(context.Context, client.Quarantine) (*client.Quarantined, error), lose func(), values uint64, unchanged bool) {
+			t.Helper()
+			wire.lose = lose
+			done, err := do(ctx, order)
+			if err != nil || done.Values != values || done.Unchanged != unchanged || done.Uncounted {
+				t.Errorf("%s = %+v, %v, want %d values, unchanged: %v", what, done, err, values, unchanged)
+			}
 		}
-	}
-	f("Quarantine", c.Quarantine, func() {}, 3, false)
-	f("Quarantine of what is quarantined", c.Quarantine, nil, 0, true)
-	f("Release", c.Release, func() {}, 3, false)
+		f("Quarantine", c.Quarantine, func() {}, 3, false)
+		f("Quarantine of what is quarantined", c.Quarantine, nil, 0, true)
+		f("Release", c.Release, func() {}, 3, false)
 
-	killed := cluster.Leader()
-	wire.lose = func() { cluster.Kill(killed) }
-	if done, err := c.Delete(ctx, order.Deletion); err != nil || done.Values != 3 || done.Rows != 1 || done.Nodes != 1 {
-		t.Errorf("Delete = %+v, %v, want 3 values of 1 node", done, err)
-	}
-	cluster.Restart(killed)
-	cluster.WaitReady()
+		killed := cluster.Leader()
+		wire.lose = func() { cluster.Kill(killed) }
+		if done, err := c.Delete(ctx, order.Deletion); err != nil || done.Values != 3 || done.Rows != 1 || done.Nodes != 1 {
+			t.Errorf("Delete = %+v, %v, want 3 values of 1 node", done, err)
+		}
+		cluster.Restart(killed)
+		cluster.WaitReady()
 
-	for tries := 3; ; tries-- { // an election of the members' own may come between
 		term := cluster.Server(cluster.Leader()).Node().Status().Term
 		wire.lose = func() {}
 		id, err := c.Transfer(ctx, "")
 		after := cluster.Server(cluster.Leader()).Node()
-		if err == nil && id == after.ID() && after.Status().Term == term+1 {
-			break
-		}
-		if tries == 0 {
+		if err != nil || id != after.ID() || after.Status().Term != term+1 {
 			t.Fatalf("Transfer = %q, %v; %q leads in term %d, want one new leader after term %d", id, err, after.ID(), after.Status().Term, term)
 		}
-	}
 
-	gone := cluster.Server(cluster.Leader()).Node().ID()
-	wire.lose = func() {}
-	if err := c.Remove(ctx, gone); err != nil {
-		t.Errorf("Remove = %v", err)
-	}
-	var refused *client.RefusedError
-	wire.lose = func() {}
-	if err := c.Remove(ctx, "nobody"); !errors.As(err, &refused) || refused.Reason != "unknown_member" {
-		t.Errorf("Remove of nobody = %v, want unknown_member", err)
-	}
+		gone := cluster.Server(cluster.Leader()).Node().ID()
+		wire.lose = func() {}
+		if err := c.Remove(ctx, gone); err != nil {
+			t.Errorf("Remove = %v", err)
+		}
+		var refused *client.RefusedError
+		wire.lose = func() {}
+		if err := c.Remove(ctx, "nobody"); !errors.As(err, &refused) || refused.Reason != "unknown_member" {
+			t.Errorf("Remove of nobody = %v, want unknown_member", err)
+		}
+	})
 }
 
 // Once the first token is made nobody may ask without one, also not for the lost answer.
 func TestCreateToken_FirstAnswerIsLost(t *testing.T) {
-	cluster := clustertest.Start(t, 1)
-	wire := &losing{lose: func() {}}
-	c, err := client.New(cluster.Addrs(), client.Options{HTTPClient: wire})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		if err := c.Close(t.Context()); err != nil {
-			t.Error(err)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		wire := &losing{lose: func() {}}
+		c, err := client.New(cluster.Addrs(), client.Options{HTTPClient: wire})
+		if err != nil {
+			t.Fatal(err)
 		}
-	}()
-	if secret, err := c.CreateToken(t.Context(), client.Token{Name: "admin", Role: client.RoleAdmin}); err != nil || secret == "" {
-		t.Errorf("CreateToken = %q, %v, want the secret", secret, err)
-	}
-	if secret, err := c.CreateToken(t.Context(), client.Token{Name: "eve", Role: client.RoleAdmin}); err == nil || secret != "" {
-		t.Errorf("CreateToken without a token = %q, %v, want an error", secret, err)
-	}
+		defer func() {
+			if err := c.Close(t.Context()); err != nil {
+				t.Error(err)
+			}
+		}()
+		if secret, err := c.CreateToken(t.Context(), client.Token{Name: "admin", Role: client.RoleAdmin}); err != nil || secret == "" {
+			t.Errorf("CreateToken = %q, %v, want the secret", secret, err)
+		}
+		if secret, err := c.CreateToken(t.Context(), client.Token{Name: "eve", Role: client.RoleAdmin}); err == nil || secret != "" {
+			t.Errorf("CreateToken without a token = %q, %v, want an error", secret, err)
+		}
+	})
 }

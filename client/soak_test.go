@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
@@ -66,7 +67,8 @@ func (f *fleet) producer(i int) {
 	rng := rand.New(rand.NewPCG(uint64(i), 7))
 	node, spools := fmt.Sprintf("node-%03d", i), i%5 < 2
 	for ended := false; !ended; {
-		o := client.Options{FlushEvery: time.Second, MaxInFlight: 1 + i%8}
+		httpClient := inMemoryHTTP()
+		o := client.Options{FlushEvery: time.Second, MaxInFlight: 1 + i%8, HTTPClient: httpClient}
 		if spools {
 			o.Spool = filepath.Join(f.dir, node)
 		}
@@ -79,6 +81,7 @@ func (f *fleet) producer(i int) {
 		f.lives++
 		f.mu.Unlock()
 		ended = f.life(c, rng, node, spools)
+		httpClient.CloseIdleConnections()
 	}
 }
 
@@ -150,50 +153,49 @@ func soakTime(t *testing.T) (all, fault time.Duration) {
 //
 //	DMT_SOAK=10m go test -run Soak -timeout 30m ./client
 func TestSoak_EveryBucketOnEveryMember(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes half a minute")
-	}
-	all, cut := soakTime(t)
-	seed := uint64(time.Now().UnixNano())
-	t.Logf("seed %d, %v", seed, all)
-	rng := rand.New(rand.NewPCG(seed, 1))
-	// Elections that a busy machine does not start for nothing.
-	options := clustertest.Options{}
-	options.Raft.TimeoutScale = 1
-	f := &fleet{cluster: clustertest.Start(t, 3, options), dir: t.TempDir(), stop: make(chan struct{}),
-		want: make(map[cell]*sketch.Sketch), faults: make(map[string]int)}
-	goroutines, memory := runtime.NumGoroutine(), heapInUse()
+	synctest.Test(t, func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("too slow under the race detector")
+		}
+		all, cut := soakTime(t)
+		seed := rand.Uint64()
+		t.Logf("seed %d, %v", seed, all)
+		rng := rand.New(rand.NewPCG(seed, 1))
+		f := &fleet{cluster: startCluster(t, 3), dir: t.TempDir(), stop: make(chan struct{}),
+			want: make(map[cell]*sketch.Sketch), faults: make(map[string]int)}
+		goroutines, memory := runtime.NumGoroutine(), heapInUse()
 
-	const producers = 200
-	for i := range producers {
-		f.work.Go(func() { f.producer(i) })
-	}
-	began := time.Now()
-	for i := 0; time.Since(began) < all; i++ {
-		f.fault(rng, i, cut)
-	}
-	f.cluster.Heal()
-	f.cluster.WaitReady()
-	close(f.stop)
-	f.work.Wait()
-	for _, err := range f.errs {
-		t.Error(err)
-	}
-	f.cluster.WaitEqual()
-	var values uint64
-	for i := range f.cluster.Len() {
-		values = f.check(t, i)
-	}
-	t.Logf("%v: %d values of %d producers in %d lives; faults %v, cuts of %v",
-		time.Since(began).Round(time.Second), values, producers, f.lives, f.faults, cut)
-	f.want = nil
-	// Members keep connections among themselves warm for a minute.
-	for i := range f.cluster.Len() {
-		f.cluster.Stop(i)
-		f.cluster.Restart(i)
-	}
-	f.cluster.WaitReady()
-	settles(t, goroutines, memory)
+		const producers = 200
+		for i := range producers {
+			f.work.Go(func() { f.producer(i) })
+		}
+		began := time.Now()
+		for i := 0; i < 4 || time.Since(began) < all; i++ {
+			f.fault(rng, i, cut)
+		}
+		f.cluster.Heal()
+		f.cluster.WaitReady()
+		close(f.stop)
+		f.work.Wait()
+		for _, err := range f.errs {
+			t.Error(err)
+		}
+		f.cluster.WaitEqual()
+		var values uint64
+		for i := range f.cluster.Len() {
+			values = f.check(t, i)
+		}
+		t.Logf("%v: %d values of %d producers in %d lives; faults %v, cuts of %v",
+			time.Since(began).Round(time.Second), values, producers, f.lives, f.faults, cut)
+		f.want = nil
+		// Members keep connections among themselves warm for a minute.
+		for i := range f.cluster.Len() {
+			f.cluster.Stop(i)
+			f.cluster.Restart(i)
+		}
+		f.cluster.WaitReady()
+		settles(t, goroutines, memory)
+	})
 }
 
 // fault does one thing to the cluster, and undoes it: one kind after the other,

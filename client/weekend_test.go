@@ -8,10 +8,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -30,7 +32,7 @@ type muteProxy struct {
 
 func newMuteProxy(t *testing.T, target string) *muteProxy {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := memnet.Shared.Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,7 +52,7 @@ func (p *muteProxy) run() {
 		if err != nil {
 			return
 		}
-		out, err := net.Dial("tcp", p.target)
+		out, err := memnet.Shared.Dial(context.Background(), p.target)
 		if err != nil {
 			_ = in.Close() // as if nobody listened
 			continue
@@ -91,6 +93,7 @@ func (m muted) Write(b []byte) (int, error) {
 // is told that the weekend is over in one jump, held or accepted, or was years
 // ahead in between and put back.
 func TestSpool_WeekendIsCountedOnce(t *testing.T) {
+	t.Parallel()
 	const weekend = 64 * time.Hour
 	monday := map[string]func(t *testing.T, n *raftfsm.Node, ahead *atomic.Int64){
 		"held": func(*testing.T, *raftfsm.Node, *atomic.Int64) {},
@@ -110,72 +113,74 @@ func TestSpool_WeekendIsCountedOnce(t *testing.T) {
 	}
 	for name, arrive := range monday {
 		t.Run(name, func(t *testing.T) {
-			var ahead atomic.Int64
-			cluster := clustertest.Start(t, 1, clustertest.Options{Raft: raftfsm.Options{
-				Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) },
-			}})
-			proxy, dir := newMuteProxy(t, cluster.Addr(0)), t.TempDir()
-			start := func() (*client.Client, *client.Recorder) {
-				c, err := client.New([]string{proxy.listener.Addr().String()}, client.Options{Spool: dir, FlushEvery: time.Hour})
-				if err != nil {
+			synctest.Test(t, func(t *testing.T) {
+				var ahead atomic.Int64
+				cluster := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{
+					Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) },
+				}})
+				proxy, dir := newMuteProxy(t, cluster.Addr(0)), t.TempDir()
+				start := func() (*client.Client, *client.Recorder) {
+					c, err := client.New([]string{proxy.listener.Addr().String()}, client.Options{Spool: dir, FlushEvery: time.Hour, HTTPClient: inMemoryHTTP()})
+					if err != nil {
+						t.Fatal(err)
+					}
+					return c, c.Recorder("n", client.RecorderOptions{})
+				}
+				total := func() uint64 {
+					infos, _, err := cluster.Server(0).Node().Store().Metrics(t.Context())
+					if err != nil {
+						t.Fatal(err)
+					}
+					var n uint64
+					for _, i := range infos {
+						n += i.Count
+					}
+					return n
+				}
+				c, rec := start()
+				rec.AddInts("m", []int64{1, 2, 3})
+				if err := rec.Flush(t.Context()); err != nil {
 					t.Fatal(err)
 				}
-				return c, c.Recorder("n", client.RecorderOptions{})
-			}
-			total := func() uint64 {
-				infos, _, err := cluster.Server(0).Node().Store().Metrics(t.Context())
-				if err != nil {
-					t.Fatal(err)
+				proxy.mute.Store(true)
+				rec.AddInts("m", []int64{4, 5, 6, 7})
+				brief, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+				defer cancel()
+				if err := rec.Flush(brief); err == nil {
+					t.Fatal("a batch without an answer is acknowledged")
 				}
-				var n uint64
-				for _, i := range infos {
-					n += i.Count
+				waitFor(t, func() bool { return total() == 7 })
+				rec.AddInts("m", []int64{8, 9})
+				closing, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+				defer cancel()
+				var unsent *client.UnsentError
+				if err := c.Close(closing); !errors.As(err, &unsent) || unsent.Spooled != 6 {
+					t.Fatalf("Close without an answer: %v, want 6 values in the spool", err)
 				}
-				return n
-			}
-			c, rec := start()
-			rec.AddInts("m", []int64{1, 2, 3})
-			if err := rec.Flush(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			proxy.mute.Store(true)
-			rec.AddInts("m", []int64{4, 5, 6, 7})
-			brief, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-			defer cancel()
-			if err := rec.Flush(brief); err == nil {
-				t.Fatal("a batch without an answer is acknowledged")
-			}
-			waitFor(t, func() bool { return total() == 7 })
-			rec.AddInts("m", []int64{8, 9})
-			closing, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-			defer cancel()
-			var unsent *client.UnsentError
-			if err := c.Close(closing); !errors.As(err, &unsent) || unsent.Spooled != 6 {
-				t.Fatalf("Close without an answer: %v, want 6 values in the spool", err)
-			}
-			cluster.Stop(0)
-			proxy.hangUp()
-			ahead.Store(int64(weekend))
-			cluster.Restart(0)
-			cluster.WaitReady()
-			arrive(t, cluster.Server(0).Node(), &ahead)
+				cluster.Stop(0)
+				proxy.hangUp()
+				ahead.Store(int64(weekend))
+				cluster.Restart(0)
+				cluster.WaitReady()
+				arrive(t, cluster.Server(0).Node(), &ahead)
 
-			proxy.mute.Store(false)
-			c, rec = start()
-			rec.AddInts("m", []int64{10})
-			if err := rec.Flush(t.Context()); err != nil {
-				t.Fatalf("Flush on Monday: %v", err)
-			}
-			if err := c.Close(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			if n := total(); n != 10 {
-				t.Errorf("%d values are counted, want 10", n)
-			}
-			ans, err := cluster.Client().Query(t.Context(), window.Query{Metric: "m"})
-			if err != nil || ans.Count() != 10 {
-				t.Errorf("Query = %v, %v, want 10 values", ans.Count(), err)
-			}
+				proxy.mute.Store(false)
+				c, rec = start()
+				rec.AddInts("m", []int64{10})
+				if err := rec.Flush(t.Context()); err != nil {
+					t.Fatalf("Flush on Monday: %v", err)
+				}
+				if err := c.Close(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				if n := total(); n != 10 {
+					t.Errorf("%d values are counted, want 10", n)
+				}
+				ans, err := cluster.Client().Query(t.Context(), window.Query{Metric: "m"})
+				if err != nil || ans.Count() != 10 {
+					t.Errorf("Query = %v, %v, want 10 values", ans.Count(), err)
+				}
+			})
 		})
 	}
 }
