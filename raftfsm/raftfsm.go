@@ -40,6 +40,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -263,7 +264,7 @@ func (n *Node) newTransport() (raft.Transport, error) {
 func networkTransport(stream raft.StreamLayer, log *slog.Logger) *raft.NetworkTransport {
 	trans := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: stream, MaxPool: 5, Timeout: 5 * time.Second,
-		Logger: newHclog(log, "raft-net"), MsgpackUseNewTimeFormat: true,
+		Logger: hclogslog.New(log, "raft-net"), MsgpackUseNewTimeFormat: true,
 	})
 	trans.TimeoutScale = math.MaxInt // streamConn gives snapshots their time
 	return trans
@@ -272,7 +273,7 @@ func networkTransport(stream raft.StreamLayer, log *slog.Logger) *raft.NetworkTr
 func (n *Node) raftConfig() *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = n.server
-	c.Logger = newHclog(n.log, "raft")
+	c.Logger = hclogslog.New(n.log, "raft")
 	scale := func(d time.Duration) time.Duration { return time.Duration(float64(d) * n.o.TimeoutScale) }
 	c.HeartbeatTimeout = scale(c.HeartbeatTimeout)
 	c.ElectionTimeout = scale(c.ElectionTimeout)

@@ -1,4 +1,9 @@
-package raftfsm
+// Package hclogslog adapts a slog.Logger to the hclog interface of hashicorp/raft.
+//
+// Levels are lowered. Raft's errors become warnings and are rate-limited, because one
+// unreachable member causes several a second. Everything else becomes debug output:
+// package raftfsm logs elections and membership changes itself.
+package hclogslog
 
 import (
 	"context"
@@ -44,7 +49,8 @@ func (l *logLimit) allow(msg string) bool {
 	return true
 }
 
-func newHclog(l *slog.Logger, name string) hclog.Logger {
+// New returns a logger that writes to l and adds the attribute from=name.
+func New(l *slog.Logger, name string) hclog.Logger {
 	return &hclogBridge{log: l.With("from", name), name: name, limit: &logLimit{last: make(map[string]time.Time)}}
 }
 

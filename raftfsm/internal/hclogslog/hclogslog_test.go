@@ -1,4 +1,4 @@
-package raftfsm
+package hclogslog
 
 import (
 	"bytes"
@@ -17,7 +17,7 @@ func TestHclog_SpeaksSlog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		level := new(slog.LevelVar)
-		l := newHclog(slog.New(slog.NewJSONHandler(&out, &slog.HandlerOptions{Level: level})), "raft")
+		l := New(slog.New(slog.NewJSONHandler(&out, &slog.HandlerOptions{Level: level})), "raft")
 		lines := func() (all []map[string]any) {
 			t.Helper()
 			for d := json.NewDecoder(&out); d.More(); {
