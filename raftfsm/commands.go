@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -24,14 +25,14 @@ func (n *Node) SetRetention(ctx context.Context, tiers window.Tiers) error {
 	if _, _, _, err := n.db.Retention(tiers); err != nil && n.isInitialised() {
 		return err
 	}
-	return n.command(ctx, kindRetention, func(clockMs int64) []byte { return encodeRetention(clockMs, tiers) })
+	return n.command(ctx, codec.KindRetention, func(clockMs int64) []byte { return codec.EncodeRetention(clockMs, tiers) })
 }
 
 // AcceptClock says that a jump of the log clock by more than an hour was right:
 // what has expired by it, rows and producers, may go. Without a jump it changes
 // nothing. Errors are those of SetRetention.
 func (n *Node) AcceptClock(ctx context.Context) error {
-	return n.command(ctx, kindAcceptClock, encodeAcceptClock)
+	return n.command(ctx, codec.KindAcceptClock, codec.EncodeAcceptClock)
 }
 
 // Clock is what the leader knows of time.
@@ -83,8 +84,8 @@ func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 		}
 		return clockErrorf("the log clock is at %s and cannot be put back to %s: %v", at(c.LogMs), at(toMs), err)
 	}
-	if _, err := n.submitCommand(ctx, kindSetClock, &request{
-		command: func(clockMs int64) []byte { return encodeSetClock(clockMs, toMs) },
+	if _, err := n.submitCommand(ctx, codec.KindSetClock, &request{
+		command: func(clockMs int64) []byte { return codec.EncodeSetClock(clockMs, toMs) },
 		settled: func() { n.clock.begin(n.db.ClockMs()) },
 	}); err != nil {
 		return err
@@ -103,7 +104,7 @@ func (n *Node) Coarsen(ctx context.Context, list []storage.Coarse) error {
 	if list = n.db.News(list); len(list) == 0 {
 		return nil
 	}
-	return n.command(ctx, kindCoarse, func(clockMs int64) []byte { return encodeCoarse(clockMs, list) })
+	return n.command(ctx, codec.KindCoarse, func(clockMs int64) []byte { return codec.EncodeCoarse(clockMs, list) })
 }
 
 // command commits an entry of its own, if every member reads its kind; a
@@ -157,5 +158,5 @@ func (n *Node) SetToken(ctx context.Context, t *storage.Token) error {
 	if err := t.Check(); err != nil {
 		return err
 	}
-	return n.command(ctx, kindToken, func(clockMs int64) []byte { return encodeToken(clockMs, t) })
+	return n.command(ctx, codec.KindToken, func(clockMs int64) []byte { return codec.EncodeToken(clockMs, t) })
 }

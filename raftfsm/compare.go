@@ -32,10 +32,12 @@ type EntryMark struct {
 	Sum         uint32 // CRC-32C of the data
 }
 
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
 func markOf(e *raft.Log) EntryMark {
 	m := EntryMark{Index: e.Index, Term: e.Term}
 	if n := len(e.Data) - crc32.Size; e.Type == raft.LogCommand && n >= 0 {
-		m.Sum = binary.BigEndian.Uint32(e.Data[n:]) // that of all before it, see entry.go
+		m.Sum = binary.BigEndian.Uint32(e.Data[n:]) // that of all before it, see package codec
 	} else {
 		m.Sum = crc32.Checksum(e.Data, castagnoli)
 	}

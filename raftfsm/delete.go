@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -59,8 +60,8 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 		return Deleted{}, err
 	}
 	order := takeOut{
-		kind: kindDelete, done: "deleted", align: d.Align, whole: deletion.Whole(), what: deleteOrder(deletion),
-		encode: func(clockMs int64) []byte { return encodeDelete(clockMs, deletion) },
+		kind: codec.KindDelete, done: "deleted", align: d.Align, whole: deletion.Whole(), what: deleteOrder(deletion),
+		encode: func(clockMs int64) []byte { return codec.EncodeDelete(clockMs, deletion) },
 	}
 	return n.takeOut(ctx, deletion, order)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -32,9 +33,9 @@ type gatedKind struct {
 // gatedKinds has a row for each kind that came after the first release. The
 // others are read by every member that there can be.
 var gatedKinds = map[byte]gatedKind{
-	kindCoarse: {"coarse", 1, func(db *storage.DB) bool { return len(db.Coarse()) > 0 }},
-	kindToken:  {"token", 1, func(db *storage.DB) bool { return len(db.Tokens()) > 0 }},
-	kindMarked: {"marked", 1, func(db *storage.DB) bool { return db.MarkCount() > 0 }},
+	codec.KindCoarse: {"coarse", 1, func(db *storage.DB) bool { return len(db.Coarse()) > 0 }},
+	codec.KindToken:  {"token", 1, func(db *storage.DB) bool { return len(db.Tokens()) > 0 }},
+	codec.KindMarked: {"marked", 1, func(db *storage.DB) bool { return db.MarkCount() > 0 }},
 }
 
 // firstFormats are what members of the first release want to hear of the others before

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -16,16 +17,16 @@ import (
 // A kind without a row would be written for members that stop at it.
 func TestGate_HasEveryKindSinceTheFirstRelease(t *testing.T) {
 	for kind := range 256 {
-		_, err := decodeEntry(sealEntry(append(appendHeader(nil, byte(kind), 1), make([]byte, 64)...)))
+		_, err := decodeEntry(rawEntry(byte(kind), make([]byte, 64)))
 		known := err == nil || !strings.Contains(err.Error(), "is unknown")
-		if _, gated := gatedKinds[byte(kind)]; gated != (known && kind > kindSums) {
+		if _, gated := gatedKinds[byte(kind)]; gated != (known && kind > codec.KindSums) {
 			t.Errorf("kind %d: known %v, gated %v", kind, known, gated)
 		}
 	}
 }
 
 func coarseEntry(clockMs int64) []byte {
-	return encodeCoarse(clockMs, []storage.Coarse{{Width: 60, Span: window.Span{From: 0, To: 60}}})
+	return codec.EncodeCoarse(clockMs, []storage.Coarse{{Width: 60, Span: window.Span{From: 0, To: 60}}})
 }
 
 func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
@@ -45,7 +46,7 @@ func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 	var format *FormatError
 	eventually(t, 10*time.Second, func() string {
 		before := leader.Status().LastIndex
-		err := leader.command(t.Context(), kindCoarse, coarseEntry)
+		err := leader.command(t.Context(), codec.KindCoarse, coarseEntry)
 		if !errors.As(err, &format) {
 			t.Fatalf("an entry that %q does not read: %v, want a FormatError", old.id, err)
 		}
@@ -77,7 +78,7 @@ func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 	old.stop()
 	old.start()
 	eventually(t, 10*time.Second, func() string {
-		if err := c.leader().running().command(t.Context(), kindCoarse, coarseEntry); err != nil {
+		if err := c.leader().running().command(t.Context(), codec.KindCoarse, coarseEntry); err != nil {
 			return err.Error()
 		}
 		return ""
@@ -150,7 +151,7 @@ func TestGate_MembersThatAreDown(t *testing.T) {
 			return fmt.Sprintf("with a member down that was never heard: %v", err)
 		}
 		leader := c.leader().running()
-		if err := leader.command(t.Context(), kindCoarse, coarseEntry); !errors.As(err, &format) || !format.Silent {
+		if err := leader.command(t.Context(), codec.KindCoarse, coarseEntry); !errors.As(err, &format) || !format.Silent {
 			return fmt.Sprintf("what was never written, with a member down that was never heard: %v, want a FormatError", err)
 		}
 		if held := leader.Status().HeldBack; slices.ContainsFunc(held, func(h HeldBack) bool { return h.Entry == "marked" }) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -61,10 +62,8 @@ type proposer struct {
 
 // request is one call to Ingest or IngestMarked, or one command.
 type request struct {
-	kind  byte // of the entry: kindBatches or kindMarked
-	body  []byte
-	sums  []batchSum
-	count int
+	payload codec.Payload // empty for a command
+	count   int           // number of outcomes expected
 
 	// command, when it is set, encodes an entry of its own instead.
 	command func(clockMs int64) []byte
@@ -91,42 +90,25 @@ func newProposer(r *raft.Raft, log *slog.Logger, clock func() int64, initial fun
 
 // submit waits for the outcomes of batches.
 func (p *proposer) submit(ctx context.Context, done <-chan struct{}, batches []storage.Batch) ([]storage.Outcome, error) {
-	r := &request{kind: kindBatches, count: len(batches), done: make(chan response, 1)}
-	r.body = make([]byte, 0, batchesSize(batches))
-	for i := range batches {
-		var err error
-		if r.body, err = appendBatch(r.body, &batches[i]); err != nil {
-			return nil, fmt.Errorf("raftfsm: batches[%d]: %w", i, err)
-		}
-		r.sums = appendSums(r.sums, i, &batches[i])
-		if len(r.body) > MaxEntryBytes-entryOverhead {
-			return nil, ErrTooLarge
-		}
+	payload, err := codec.BatchPayload(batches)
+	if err != nil {
+		return nil, payloadError(err)
 	}
-	return p.ask(ctx, done, r)
+	return p.ask(ctx, done, &request{payload: payload, count: len(batches), done: make(chan response, 1)})
 }
 
 // submitMarked waits for the outcomes of values with marks.
 func (p *proposer) submitMarked(ctx context.Context, done <-chan struct{}, list []storage.Marked) ([]storage.Outcome, error) {
-	if len(list) > maxBatches {
-		return nil, ErrTooLarge
+	payload, err := codec.MarkedPayload(list)
+	if err != nil {
+		return nil, payloadError(err)
 	}
-	r := &request{kind: kindMarked, count: len(list), done: make(chan response, 1)}
-	for i := range list {
-		var err error
-		if r.body, err = appendMarked(r.body, &list[i]); err != nil {
-			return nil, fmt.Errorf("raftfsm: marked[%d]: %w", i, err)
-		}
-		if len(r.body) > MaxEntryBytes-entryOverhead {
-			return nil, ErrTooLarge
-		}
-	}
-	return p.ask(ctx, done, r)
+	return p.ask(ctx, done, &request{payload: payload, count: len(list), done: make(chan response, 1)})
 }
 
 // ask hands a request to run and waits for its answer.
 func (p *proposer) ask(ctx context.Context, done <-chan struct{}, r *request) ([]storage.Outcome, error) {
-	size := int64(len(r.body))
+	size := int64(r.payload.Size())
 	if p.queued.Add(size) > maxQueued && size > 0 {
 		p.queued.Add(-size)
 		return nil, ErrOverloaded
@@ -181,12 +163,12 @@ func (p *proposer) run(ctx context.Context) {
 				continue
 			case <-p.ticks:
 				if p.open(ctx) {
-					p.propose(ctx, encodeTick(p.clock()), nil)
+					p.propose(ctx, codec.EncodeTick(p.clock()), nil)
 				}
 				continue
 			case <-idle.C:
 				if p.open(ctx) && time.Since(p.last) >= tickEvery {
-					p.propose(ctx, encodeTick(p.clock()), nil)
+					p.propose(ctx, codec.EncodeTick(p.clock()), nil)
 				}
 				continue
 			case first = <-p.queue:
@@ -232,9 +214,9 @@ func (p *proposer) open(ctx context.Context) bool {
 	p.term = term
 	p.unopened.Store(false)
 	if c := p.initial(); c != nil {
-		p.propose(ctx, encodeInit(p.clock(), *c), nil)
+		p.propose(ctx, codec.EncodeInit(p.clock(), *c), nil)
 	}
-	p.propose(ctx, encodeTick(p.clock()), nil)
+	p.propose(ctx, codec.EncodeTick(p.clock()), nil)
 	return true
 }
 
@@ -242,7 +224,7 @@ func (p *proposer) open(ctx context.Context) bool {
 // carried into the next entry.
 func (p *proposer) gather(first *request) (group []*request, carry *request) {
 	group = []*request{first}
-	size, count := len(first.body), first.count
+	size, count := first.payload.Size(), first.count
 	for size < p.shareBytes {
 		var r *request
 		select {
@@ -250,11 +232,11 @@ func (p *proposer) gather(first *request) (group []*request, carry *request) {
 		default:
 			return group, nil
 		}
-		if r.command != nil || r.kind != first.kind || size+len(r.body) > p.shareBytes || count+r.count > maxBatches {
+		if r.command != nil || r.payload.Kind() != first.payload.Kind() || size+r.payload.Size() > p.shareBytes || count+r.count > codec.MaxBatches {
 			return group, r
 		}
 		group = append(group, r)
-		size, count = size+len(r.body), count+r.count
+		size, count = size+r.payload.Size(), count+r.count
 	}
 	return group, nil
 }
@@ -262,21 +244,11 @@ func (p *proposer) gather(first *request) (group []*request, carry *request) {
 // send proposes one entry for a group of requests.
 func (p *proposer) send(ctx context.Context, group []*request) {
 	p.open(ctx)
-	bodies := make([][]byte, len(group))
-	var sums []batchSum
-	count := 0
+	payloads := make([]*codec.Payload, len(group))
 	for i, r := range group {
-		bodies[i] = r.body
-		for _, s := range r.sums {
-			sums = append(sums, batchSum{count + s.batch, s.body})
-		}
-		count += r.count
+		payloads[i] = &r.payload
 	}
-	if len(sums) > 0 {
-		p.propose(ctx, encodeSums(p.clock(), count, bodies, sums), group)
-		return
-	}
-	p.propose(ctx, sealEntry(appendBatches(group[0].kind, p.clock(), count, bodies)), group)
+	p.propose(ctx, codec.EncodePayloads(p.clock(), payloads...), group)
 }
 
 // propose gives one entry to Raft and answers its requests when it is applied.

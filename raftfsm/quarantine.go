@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -42,8 +43,8 @@ func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
 		done = "released"
 	}
 	return n.takeOut(ctx, &order.Deletion, takeOut{
-		kind: kindQuarantine, done: done, align: q.Align, older: q.Release, what: quarantineOrder(order),
-		encode: func(clockMs int64) []byte { return encodeQuarantine(clockMs, order) },
+		kind: codec.KindQuarantine, done: done, align: q.Align, older: q.Release, what: quarantineOrder(order),
+		encode: func(clockMs int64) []byte { return codec.EncodeQuarantine(clockMs, order) },
 	})
 }
 

@@ -40,6 +40,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -356,7 +357,7 @@ func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]stora
 	if err := n.Admits(); err != nil || len(list) == 0 {
 		return nil, err
 	}
-	if err := n.checkKind(kindMarked); err != nil {
+	if err := n.checkKind(codec.KindMarked); err != nil {
 		return nil, err
 	}
 	return n.prop.submitMarked(ctx, n.ctx.Done(), list)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -141,7 +142,7 @@ func TestFSM_UnknownEntryStopsTheProcess(t *testing.T) {
 	c := startCluster(t, 1, func(o *Options) { o.OnFatal = func(err error) { fatal <- err } })
 	n := c.members[0].running()
 	c.ingest(testBatch(t, 1, 1, "n", 1))
-	n.raft.Apply(sealed("01 63 00 00"), 0)
+	n.raft.Apply(rawEntry(99, nil), 0)
 	future := n.raft.Apply(encodeAll(t, 1, []storage.Batch{testBatch(t, 1, 2, "n", 1)}), 0)
 	select {
 	case err := <-fatal:
@@ -168,7 +169,7 @@ func TestFSM_SecondInitChangesNothing(t *testing.T) {
 	c := startCluster(t, 1, nil)
 	n := c.members[0].running()
 	before, _ := n.Store().Cluster()
-	if err := n.raft.Apply(encodeInit(1, sampleCluster()), 0).Error(); err != nil {
+	if err := n.raft.Apply(codec.EncodeInit(1, storage.Cluster{ID: "c1", Precision: 7, Tiers: window.Tiers{{Width: 10, KeepNode: 21600}}}), 0).Error(); err != nil {
 		t.Fatal(err)
 	}
 	if after, _ := n.Store().Cluster(); after.ID != before.ID || len(after.Tiers) != len(before.Tiers) {

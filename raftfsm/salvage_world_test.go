@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -40,13 +41,13 @@ func (h *history) apply(t testing.TB, e storage.Entry) []storage.Outcome {
 	var data []byte
 	switch e.Kind {
 	case storage.KindInit:
-		data = encodeInit(e.ClockMs, *e.Cluster)
+		data = codec.EncodeInit(e.ClockMs, *e.Cluster)
 	case storage.KindBatches:
 		data = encodeAll(t, e.ClockMs, e.Batches)
 	case storage.KindMarked:
 		data = encodeMarked(t, e.ClockMs, e.Marked)
 	case storage.KindDelete:
-		data = encodeDelete(e.ClockMs, e.Deletion)
+		data = codec.EncodeDelete(e.ClockMs, e.Deletion)
 	}
 	if h.logs != nil {
 		h.late = append(h.late, &raft.Log{Index: e.Index, Term: 1, Type: raft.LogCommand, Data: data})

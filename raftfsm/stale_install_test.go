@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -68,7 +69,7 @@ func TestSnapshot_InstallAtTheIndexOfAnUncommittedEntry(t *testing.T) {
 		old := c.leader()
 		c.partition(old)
 		for range 30 { // on the disk of the old leader only
-			old.running().raft.Apply(encodeTick(1), 0)
+			old.running().raft.Apply(codec.EncodeTick(1), 0)
 		}
 		synctest.Wait()
 		last := old.running().raft.LastIndex()

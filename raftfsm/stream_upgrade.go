@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 )
 
 // ServeHTTP answers GET /raft. Everything is checked before the connection is
@@ -88,7 +90,7 @@ func (l *streamLayer) checkUpgrade(r *http.Request) (int, string) {
 	case ours == "":
 		return http.StatusServiceUnavailable, "this member has not joined a cluster yet"
 	case theirs != ours:
-		return http.StatusConflict, fmt.Sprintf("cluster id %.*q, this cluster is %q", maxClusterID, theirs, ours)
+		return http.StatusConflict, fmt.Sprintf("cluster id %.*q, this cluster is %q", codec.MaxClusterID, theirs, ours)
 	case r.Header.Get(headerGroup) != "0":
 		return http.StatusNotFound, "unknown raft group"
 	case !validServerID(r.Header.Get(headerMember)):

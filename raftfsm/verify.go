@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -133,7 +134,7 @@ func (n *Node) Verify(ctx context.Context) (VerificationID, uint64, error) {
 	}
 	var id VerificationID
 	_, _ = rand.Read(id[:]) // never fails: it ends the process instead
-	err := n.command(ctx, kindVerify, func(clockMs int64) []byte { return encodeVerify(clockMs, id) })
+	err := n.command(ctx, codec.KindVerify, func(clockMs int64) []byte { return codec.EncodeVerify(clockMs, id) })
 	if err != nil {
 		return id, 0, err
 	}

@@ -1,4 +1,4 @@
-package raftfsm
+package codec
 
 import (
 	"encoding/binary"
@@ -12,13 +12,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// decodeEntry parses one log entry. Sketches and names in the result alias data, which
+// Decode parses one log entry. Sketches and names in the result alias data, which
 // must not change while they are in use. Allocation is proportional to len(data).
-func decodeEntry(data []byte) (storage.Entry, error) {
+func Decode(data []byte) (storage.Entry, error) {
 	var e storage.Entry
 	r := reader{binread.Reader{Rest: data, AllowOverlong: true}}
 	if err := r.entry(&e); err != nil {
-		return storage.Entry{}, &EntryError{Reason: err.Error()}
+		return storage.Entry{}, err
 	}
 	return e, nil
 }
@@ -46,37 +46,37 @@ func (r *reader) entry(e *storage.Entry) error {
 	r.Number("group", 0)
 	e.ClockMs = r.Varint("clock")
 	switch kind {
-	case kindTick:
+	case KindTick:
 		e.Kind = storage.KindTick
-	case kindInit:
+	case KindInit:
 		e.Kind, e.Cluster = storage.KindInit, r.cluster()
-	case kindBatches:
+	case KindBatches:
 		e.Kind, e.Batches = storage.KindBatches, r.batches()
-	case kindSums:
+	case KindSums:
 		e.Kind, e.Batches = storage.KindBatches, r.batches()
 		r.sums(e.Batches)
-	case kindRetention:
+	case KindRetention:
 		e.Kind, e.Tiers = storage.KindRetention, r.tiers()
-	case kindAcceptClock:
+	case KindAcceptClock:
 		e.Kind = storage.KindAcceptClock
-	case kindCoarse:
+	case KindCoarse:
 		e.Kind, e.Coarse = storage.KindCoarse, r.coarse()
-	case kindToken:
+	case KindToken:
 		t, err := storage.ParseToken(r.Next("token", len(r.Rest)))
 		if err != nil {
 			r.Fail("%v", err)
 		}
 		e.Kind, e.Token = storage.KindToken, &t
-	case kindMarked:
+	case KindMarked:
 		e.Kind, e.Marked = storage.KindMarked, r.marked()
-	case kindVerify:
+	case KindVerify:
 		e.Kind = storage.KindVerify
 		copy(e.Verification[:], r.Next("verification", len(e.Verification)))
-	case kindDelete:
+	case KindDelete:
 		e.Kind, e.Deletion = storage.KindDelete, r.deletion()
-	case kindQuarantine:
+	case KindQuarantine:
 		e.Kind, e.Quarantine = storage.KindQuarantine, r.quarantine()
-	case kindSetClock:
+	case KindSetClock:
 		e.Kind, e.SetMs = storage.KindSetClock, r.Varint("time")
 	default:
 		r.Fail("kind %d is unknown: a newer program wrote it, update this member", kind)
@@ -85,7 +85,7 @@ func (r *reader) entry(e *storage.Entry) error {
 }
 
 func (r *reader) cluster() *storage.Cluster {
-	c := &storage.Cluster{ID: string(r.Bytes("cluster id", maxClusterID))}
+	c := &storage.Cluster{ID: string(r.Bytes("cluster id", MaxClusterID))}
 	c.Precision = int(r.Number("precision", 255))
 	c.Tiers = r.tiers()
 	if r.Err == nil && c.ID == "" {
@@ -146,7 +146,7 @@ func (r *reader) text(field string, limit int) string {
 }
 
 func (r *reader) batches() []storage.Batch {
-	n := r.Number("batches", min(maxBatches, uint64(len(r.Rest)/minBatch)))
+	n := r.Number("batches", min(MaxBatches, uint64(len(r.Rest)/minBatch)))
 	if r.Err != nil {
 		return nil
 	}
@@ -195,7 +195,7 @@ func (r *reader) deltas() []storage.Delta {
 }
 
 func (r *reader) marked() []storage.Marked {
-	list := make([]storage.Marked, r.Number("marked", min(maxBatches, uint64(len(r.Rest)/2))))
+	list := make([]storage.Marked, r.Number("marked", min(MaxBatches, uint64(len(r.Rest)/2))))
 	for i := range list {
 		m := &list[i]
 		m.Marks = make([]storage.Mark, r.Number("marks", uint64(len(r.Rest)/minMark)))

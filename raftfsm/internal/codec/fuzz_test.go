@@ -1,4 +1,4 @@
-package raftfsm
+package codec
 
 import (
 	"encoding/binary"
@@ -15,27 +15,27 @@ import (
 // round trip.
 func FuzzEntry(f *testing.F) {
 	strip := func(b []byte) []byte { return b[:len(b)-crc32.Size] }
-	f.Add(strip(encodeTick(1)))
-	f.Add(strip(encodeInit(1, sampleCluster())))
+	f.Add(strip(EncodeTick(1)))
+	f.Add(strip(EncodeInit(1, sampleCluster())))
 	f.Add(strip(encodeAll(f, 2, sampleBatches())))
 	f.Add(strip(encodeAll(f, 2, summedBatches())))
-	f.Add(strip(encodeRetention(1, sampleCluster().Tiers)))
-	f.Add(strip(encodeAcceptClock(1)))
-	f.Add(strip(encodeVerify(1, [16]byte{1})))
-	f.Add(strip(encodeDelete(1, sampleDeletion())))
-	f.Add(strip(encodeDelete(1, &storage.Deletion{Metric: "m", Span: window.Span{From: window.MinTime, To: window.MaxTime}})))
-	f.Add(strip(encodeQuarantine(1, sampleQuarantine())))
-	f.Add(strip(encodeSetClock(1, -2)))
-	f.Add(strip(encodeCoarse(1, sampleCoarse())))
-	f.Add(strip(encodeToken(1, sampleToken())))
+	f.Add(strip(EncodeRetention(1, sampleCluster().Tiers)))
+	f.Add(strip(EncodeAcceptClock(1)))
+	f.Add(strip(EncodeVerify(1, [16]byte{1})))
+	f.Add(strip(EncodeDelete(1, sampleDeletion())))
+	f.Add(strip(EncodeDelete(1, &storage.Deletion{Metric: "m", Span: window.Span{From: window.MinTime, To: window.MaxTime}})))
+	f.Add(strip(EncodeQuarantine(1, sampleQuarantine())))
+	f.Add(strip(EncodeSetClock(1, -2)))
+	f.Add(strip(EncodeCoarse(1, sampleCoarse())))
+	f.Add(strip(EncodeToken(1, sampleToken())))
 	f.Add(strip(encodeMarked(f, 1, sampleMarked())))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		data := binary.BigEndian.AppendUint32(body, crc32.Checksum(body, castagnoli))
-		e, err := decodeEntry(data)
+		e, err := Decode(data)
 		if err != nil {
 			return
 		}
-		again, err := decodeEntry(encodeAgain(t, e))
+		again, err := Decode(encodeAgain(t, e))
 		if err != nil || !reflect.DeepEqual(e, again) {
 			t.Errorf("decoded %+v, then %+v, %v", e, again, err)
 		}
@@ -45,27 +45,27 @@ func FuzzEntry(f *testing.F) {
 func encodeAgain(t *testing.T, e storage.Entry) []byte {
 	switch e.Kind {
 	case storage.KindTick:
-		return encodeTick(e.ClockMs)
+		return EncodeTick(e.ClockMs)
 	case storage.KindInit:
-		return encodeInit(e.ClockMs, *e.Cluster)
+		return EncodeInit(e.ClockMs, *e.Cluster)
 	case storage.KindRetention:
-		return encodeRetention(e.ClockMs, e.Tiers)
+		return EncodeRetention(e.ClockMs, e.Tiers)
 	case storage.KindAcceptClock:
-		return encodeAcceptClock(e.ClockMs)
+		return EncodeAcceptClock(e.ClockMs)
 	case storage.KindSetClock:
-		return encodeSetClock(e.ClockMs, e.SetMs)
+		return EncodeSetClock(e.ClockMs, e.SetMs)
 	case storage.KindCoarse:
-		return encodeCoarse(e.ClockMs, e.Coarse)
+		return EncodeCoarse(e.ClockMs, e.Coarse)
 	case storage.KindToken:
-		return encodeToken(e.ClockMs, e.Token)
+		return EncodeToken(e.ClockMs, e.Token)
 	case storage.KindMarked:
 		return encodeMarked(t, e.ClockMs, e.Marked)
 	case storage.KindVerify:
-		return encodeVerify(e.ClockMs, e.Verification)
+		return EncodeVerify(e.ClockMs, e.Verification)
 	case storage.KindDelete:
-		return encodeDelete(e.ClockMs, e.Deletion)
+		return EncodeDelete(e.ClockMs, e.Deletion)
 	case storage.KindQuarantine:
-		return encodeQuarantine(e.ClockMs, e.Quarantine)
+		return EncodeQuarantine(e.ClockMs, e.Quarantine)
 	default:
 		return encodeAll(t, e.ClockMs, e.Batches)
 	}
@@ -73,10 +73,10 @@ func encodeAgain(t *testing.T, e storage.Entry) []byte {
 
 // FuzzEntryRaw gives the decoder bytes as they come.
 func FuzzEntryRaw(f *testing.F) {
-	f.Add(encodeTick(1))
+	f.Add(EncodeTick(1))
 	f.Add(encodeAll(f, 2, sampleBatches()))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if _, err := decodeEntry(data); err == nil && len(data) < 8 {
+		if _, err := Decode(data); err == nil && len(data) < 8 {
 			t.Errorf("%d bytes were read as an entry", len(data))
 		}
 	})

@@ -1,4 +1,4 @@
-package raftfsm
+package codec
 
 // Entries in hex, field by field as entry.go draws them.
 const (

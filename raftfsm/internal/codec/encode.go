@@ -1,0 +1,273 @@
+// Package codec encodes and decodes the commands in the Raft log.
+//
+// Every Encode function takes the log clock in Unix milliseconds and returns a
+// complete, checksummed entry. Decode turns one into the storage.Entry that the state
+// machine applies. The byte layout is drawn in encode.go.
+package codec
+
+import (
+	"encoding/binary"
+	"hash/crc32"
+
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// A log entry is what the leader gives to Raft and every member applies. Its
+// bytes are frozen: a log written by this version must be read by every later
+// one. A new meaning gets a new kind, a new layout a new version, and a member
+// that meets one it does not know stops (it never skips).
+//
+//	0         1        2
+//	+---------+--------+-----------+--------------+-----------------+-----------+
+//	| version | kind   | group     | clock        | body            | CRC-32C   |
+//	| u8 = 1  | u8     | uvarint   | zigzag, ms   | by kind         | u32 BE    |
+//	+---------+--------+-----------+--------------+-----------------+-----------+
+//
+// uvarint and zigzag are the variable-length integers of encoding/binary. The
+// checksum covers every byte before it. The group is 0: there is one Raft group.
+//
+// kind 1, Tick: no body. It moves the log clock and opens a term.
+//
+// kind 2, Init: what is fixed for ever.
+//
+//	+-----------------+-----------+-------------+-------------------------------------+
+//	| cluster id      | precision | tiers       | per tier, finest first:             |
+//	| uvarint, bytes  | uvarint   | uvarint     |  width, keep node, keep fleet, s    |
+//	|                 |           |             |  each uvarint                       |
+//	+-----------------+-----------+-------------+-------------------------------------+
+//
+// kind 3, Batches: uvarint n, then n batches:
+//
+//	0                16
+//	+----------------+---------+-----------+---------+------------------+-------------+
+//	| producer       | seq     | seen      | hash    | refused          | deltas      |
+//	| 16 bytes       | uvarint | zigzag ms | u64 BE  | see below        | see below   |
+//	+----------------+---------+-----------+---------+------------------+-------------+
+//
+//	refused   uvarint count; uvarint k, the number of indices that follow, 0 or
+//	          count; k uvarints: the first index, then each minus the one before
+//	deltas    uvarint count, then per delta:
+//
+//	+------------------+------------------+-----------------+---------+----------------+
+//	| metric           | node             | start           | values  | sketch         |
+//	| uvarint, bytes   | uvarint, bytes   | zigzag s, minus | uvarint | uvarint, bytes |
+//	| 0: as before     | 0: as before     | the one before  |         |                |
+//	+------------------+------------------+-----------------+---------+----------------+
+//
+// kind 4, Retention: how long tiers are kept from here on.
+//
+//	+-------------+-------------------------------------+
+//	| tiers       | per tier, finest first:             |
+//	| uvarint     |  width, keep node, keep fleet, s    |
+//	|             |  each uvarint                       |
+//	+-------------+-------------------------------------+
+//
+// kind 5, AcceptClock: no body. A jump of the log clock was right; what expires by
+// it may go.
+//
+// kind 6, Verify: 16 bytes, the name of a verification. The state does not change;
+// every member hashes and checks what it holds at this index.
+//
+// kind 7, Delete: what was counted for some nodes of a metric in a span, by entries
+// before it, is not counted any more.
+//
+//	+----------------+----------+-------------+-------------+------------------+
+//	| metric         | from     | to - from   | patterns    | per pattern      |
+//	| uvarint, bytes | zigzag s | uvarint, s  | uvarint     | uvarint, bytes   |
+//	+----------------+----------+-------------+-------------+------------------+
+//
+// No pattern is every node; years 1 to 9999 are all time.
+//
+// kind 8, Quarantine: what is counted for some nodes of a metric in a span, by any
+// entry, is set aside, or is counted again.
+//
+//	+--------------------+-----------------+----------------+----------------+
+//	| as in a Delete     | release         | reason         | by             |
+//	|                    | uvarint, 0 or 1 | uvarint, bytes | uvarint, bytes |
+//	+--------------------+-----------------+----------------+----------------+
+//
+// kind 9, SetClock: to which time the log clock goes back.
+//
+//	+-----------------+
+//	| time            |
+//	| zigzag, ms      |
+//	+-----------------+
+//
+// kind 10, Sums: Batches, as kind 3 has them, then what the leader has merged of their
+// deltas when it checked them: uvarint n, then n times
+//
+//	+---------+------------------+-----------------+----------------+
+//	| batch   | first delta of a | deltas of these | sketch         |
+//	| uvarint | metric and start | in the batch    | uvarint, bytes |
+//	|         | uvarint          | uvarint         |                |
+//	+---------+------------------+-----------------+----------------+
+//
+// kind 11, Coarse: of which values in entries behind it less is known of their time:
+// uvarint n, then n times
+//
+//	+-----------------+------------+----------+-------------+
+//	| name of metrics | width      | from     | to - from   |
+//	| uvarint, bytes  | uvarint, s | zigzag s | uvarint, s  |
+//	+-----------------+------------+----------+-------------+
+//
+// kind 12, Token: one token as it is from here on, see storage.Token.AppendBinary.
+//
+// kind 13, Marked: values that are counted if every mark is as it was: uvarint n, then n
+// times
+//
+//	+---------+---------------------------------------+-------------------+
+//	| marks   | per mark: key, 16 bytes . hash of the | deltas, as kind 3 |
+//	| uvarint | value before, u64 BE . value,         | has them          |
+//	|         | uvarint, bytes                        |                   |
+//	+---------+---------------------------------------+-------------------+
+//
+// "As before" is within the batch; the first start counts from zero. A producer's
+// batch has few metrics, or few nodes, and one or two starts: the fields of a
+// delta beside its sketch take about 5 bytes and the name that changes.
+const entryVersion = 1
+
+// Kinds of entries. Numbers are never reused.
+const (
+	KindTick    = 1
+	KindInit    = 2
+	KindBatches = 3
+
+	KindRetention   = 4
+	KindAcceptClock = 5
+
+	// Kinds from here on have a row in gatedKinds.
+
+	KindVerify     = 6
+	KindDelete     = 7
+	KindQuarantine = 8
+	KindSetClock   = 9
+	KindSums       = 10
+	KindCoarse     = 11
+	KindToken      = 12
+	KindMarked     = 13
+)
+
+const (
+	// MaxEntryBytes bounds one log entry, and so what one call to Ingest may
+	// carry. The limits of a request lie well below.
+	MaxEntryBytes = 16 << 20
+
+	// MaxBatches limits the number of batches in one entry.
+	MaxBatches = 1 << 16
+
+	// MaxClusterID limits the length of a cluster ID in bytes.
+	MaxClusterID = 64
+
+	entryOverhead = 2 + 2*binary.MaxVarintLen64 + binary.MaxVarintLen32 + crc32.Size // header, count, checksum
+
+	maxTiers   = 16
+	maxDeltas  = 1 << 20 // in one batch
+	minBatch   = 16 + 1 + 1 + 8 + 2 + 1
+	minDelta   = 5
+	minMark    = 16 + 8 + 1
+	maxNameLen = 1 << 12 // far above the limits of metric and node
+)
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// appendHeader starts an entry; sealEntry ends it.
+func appendHeader(b []byte, kind byte, clockMs int64) []byte {
+	b = append(b, entryVersion, kind)
+	b = binary.AppendUvarint(b, 0) // group
+	return binary.AppendVarint(b, clockMs)
+}
+
+func sealEntry(b []byte) []byte {
+	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
+}
+
+// EncodeTick returns an entry that only advances the log clock.
+func EncodeTick(clockMs int64) []byte {
+	return sealEntry(appendHeader(nil, KindTick, clockMs))
+}
+
+// EncodeInit returns an entry that initialises the cluster.
+func EncodeInit(clockMs int64, c storage.Cluster) []byte {
+	b := appendHeader(nil, KindInit, clockMs)
+	b = binary.AppendUvarint(b, uint64(len(c.ID)))
+	b = append(b, c.ID...)
+	b = binary.AppendUvarint(b, uint64(c.Precision))
+	return sealEntry(appendTiers(b, c.Tiers))
+}
+
+func appendTiers(b []byte, tiers window.Tiers) []byte {
+	b = binary.AppendUvarint(b, uint64(len(tiers)))
+	for _, t := range tiers {
+		b = binary.AppendUvarint(b, uint64(t.Width))
+		b = binary.AppendUvarint(b, uint64(t.KeepNode))
+		b = binary.AppendUvarint(b, uint64(t.KeepFleet))
+	}
+	return b
+}
+
+// EncodeRetention returns an entry that changes the retention of the tiers.
+func EncodeRetention(clockMs int64, tiers window.Tiers) []byte {
+	return sealEntry(appendTiers(appendHeader(nil, KindRetention, clockMs), tiers))
+}
+
+// EncodeAcceptClock returns an entry that confirms a jump of the log clock.
+func EncodeAcceptClock(clockMs int64) []byte {
+	return sealEntry(appendHeader(nil, KindAcceptClock, clockMs))
+}
+
+// EncodeSetClock returns an entry that sets the log clock back to toMs.
+func EncodeSetClock(clockMs, toMs int64) []byte {
+	return sealEntry(binary.AppendVarint(appendHeader(nil, KindSetClock, clockMs), toMs))
+}
+
+// EncodeCoarse returns an entry that declares spans of reduced time resolution.
+func EncodeCoarse(clockMs int64, list []storage.Coarse) []byte {
+	b := binary.AppendUvarint(appendHeader(nil, KindCoarse, clockMs), uint64(len(list)))
+	for _, c := range list {
+		b = binary.AppendUvarint(appendText(b, c.Name), uint64(c.Width))
+		b = binary.AppendVarint(b, c.Span.From)
+		b = binary.AppendUvarint(b, uint64(c.Span.Seconds()))
+	}
+	return sealEntry(b)
+}
+
+// EncodeToken returns an entry that creates or replaces a token.
+func EncodeToken(clockMs int64, t *storage.Token) []byte {
+	return sealEntry(t.AppendBinary(appendHeader(nil, KindToken, clockMs)))
+}
+
+// EncodeVerify returns an entry that starts the verification id.
+func EncodeVerify(clockMs int64, id [16]byte) []byte {
+	return sealEntry(append(appendHeader(nil, KindVerify, clockMs), id[:]...))
+}
+
+// EncodeDelete returns an entry that deletes values.
+func EncodeDelete(clockMs int64, d *storage.Deletion) []byte {
+	return sealEntry(appendDeletion(appendHeader(nil, KindDelete, clockMs), d))
+}
+
+// EncodeQuarantine returns an entry that quarantines or releases values.
+func EncodeQuarantine(clockMs int64, q *storage.Quarantine) []byte {
+	b := appendDeletion(appendHeader(nil, KindQuarantine, clockMs), &q.Deletion)
+	release := byte(0)
+	if q.Release {
+		release = 1
+	}
+	return sealEntry(appendText(appendText(append(b, release), q.Reason), q.By))
+}
+
+func appendDeletion(b []byte, d *storage.Deletion) []byte {
+	b = appendText(b, d.Metric)
+	b = binary.AppendVarint(b, d.Span.From)
+	b = binary.AppendUvarint(b, uint64(d.Span.To-d.Span.From))
+	b = binary.AppendUvarint(b, uint64(len(d.Nodes)))
+	for _, p := range d.Nodes {
+		b = appendText(b, p)
+	}
+	return b
+}
+
+func appendText[T string | []byte](b []byte, s T) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
+}

@@ -1,0 +1,217 @@
+package codec
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// ErrTooLarge reports a payload that does not fit in one entry.
+var ErrTooLarge = errors.New("payload exceeds the size of a log entry")
+
+// Payload is the encoded content of one write. Writers encode their payloads
+// concurrently, which leaves only copying to the goroutine that builds the entry.
+type Payload struct {
+	kind  byte
+	count int
+	body  []byte
+	sums  []batchSum
+}
+
+// Kind returns KindBatches or KindMarked.
+func (p *Payload) Kind() byte { return p.kind }
+
+// Size returns the encoded size in bytes, excluding sums.
+func (p *Payload) Size() int { return len(p.body) }
+
+// BatchPayload encodes batches. The error is ErrTooLarge or names an invalid batch.
+func BatchPayload(batches []storage.Batch) (Payload, error) {
+	p := Payload{kind: KindBatches, count: len(batches), body: make([]byte, 0, batchesSize(batches))}
+	for i := range batches {
+		var err error
+		if p.body, err = appendBatch(p.body, &batches[i]); err != nil {
+			return Payload{}, fmt.Errorf("batches[%d]: %w", i, err)
+		}
+		p.sums = appendSums(p.sums, i, &batches[i])
+		if len(p.body) > MaxEntryBytes-entryOverhead {
+			return Payload{}, ErrTooLarge
+		}
+	}
+	return p, nil
+}
+
+// MarkedPayload encodes values together with their stream checkpoints. The error is
+// ErrTooLarge or names an invalid element.
+func MarkedPayload(list []storage.Marked) (Payload, error) {
+	if len(list) > MaxBatches {
+		return Payload{}, ErrTooLarge
+	}
+	p := Payload{kind: KindMarked, count: len(list)}
+	for i := range list {
+		var err error
+		if p.body, err = appendMarked(p.body, &list[i]); err != nil {
+			return Payload{}, fmt.Errorf("marked[%d]: %w", i, err)
+		}
+		if len(p.body) > MaxEntryBytes-entryOverhead {
+			return Payload{}, ErrTooLarge
+		}
+	}
+	return p, nil
+}
+
+// EncodePayloads joins one or more payloads of the same kind into an entry, which has
+// KindSums if any batch has sums. The caller must keep the total within MaxBatches
+// and MaxEntryBytes.
+func EncodePayloads(clockMs int64, payloads ...*Payload) []byte {
+	kind, size, count, sums := payloads[0].kind, entryOverhead, 0, 0
+	for _, p := range payloads {
+		size += len(p.body) + p.sumsSize()
+		count += p.count
+		sums += len(p.sums)
+	}
+	if sums > 0 {
+		kind = KindSums
+	}
+	b := appendHeader(make([]byte, 0, size), kind, clockMs)
+	b = binary.AppendUvarint(b, uint64(count))
+	for _, p := range payloads {
+		b = append(b, p.body...)
+	}
+	if sums > 0 {
+		b = binary.AppendUvarint(b, uint64(sums))
+		firstBatch := 0
+		for _, p := range payloads {
+			for _, s := range p.sums {
+				b = append(binary.AppendUvarint(b, uint64(firstBatch+s.batch)), s.body...)
+			}
+			firstBatch += p.count
+		}
+	}
+	return sealEntry(b)
+}
+
+// sumsSize returns an upper bound on the bytes that the sums add to an entry.
+func (p *Payload) sumsSize() (size int) {
+	for _, s := range p.sums {
+		size += binary.MaxVarintLen32 + len(s.body)
+	}
+	return size
+}
+
+// batchSum is a sum, encoded but for the number of its batch.
+type batchSum struct {
+	batch int
+	body  []byte
+}
+
+// appendSums encodes the sums of a batch, which is the n-th of its call.
+func appendSums(sums []batchSum, n int, batch *storage.Batch) []batchSum {
+	for i := range batch.Sums {
+		s := &batch.Sums[i]
+		first := slices.IndexFunc(batch.Deltas, func(d storage.Delta) bool { return d.Metric == s.Metric && d.Start == s.Start })
+		if first < 0 {
+			continue // of nothing
+		}
+		b := binary.AppendUvarint(nil, uint64(first))
+		b = binary.AppendUvarint(b, uint64(s.Deltas))
+		sums = append(sums, batchSum{n, appendText(b, s.Sketch)})
+	}
+	return sums
+}
+
+// batchesSize is about what appendBatch appends for all of them, rather more.
+func batchesSize(batches []storage.Batch) (size int) {
+	for i := range batches {
+		size += minBatch + 6*binary.MaxVarintLen64
+		for k := range batches[i].Deltas {
+			d := &batches[i].Deltas[k]
+			size += len(d.Sketch) + len(d.Node) + 12
+			if k == 0 || d.Metric != batches[i].Deltas[k-1].Metric {
+				size += len(d.Metric)
+			}
+		}
+	}
+	return min(size, MaxEntryBytes)
+}
+
+// appendBatch encodes one batch, or says what of it cannot be encoded.
+func appendBatch(b []byte, batch *storage.Batch) ([]byte, error) {
+	if batch.Seq == 0 {
+		return nil, fmt.Errorf("seq: 0, numbers start at 1")
+	}
+	b = append(b, batch.Producer[:]...)
+	b = binary.AppendUvarint(b, batch.Seq)
+	b = binary.AppendVarint(b, batch.SeenMs)
+	b = binary.BigEndian.AppendUint64(b, batch.Hash)
+	b, err := appendRefused(b, batch)
+	if err != nil {
+		return nil, err
+	}
+	return appendDeltas(b, batch.Deltas)
+}
+
+func appendDeltas(b []byte, deltas []storage.Delta) ([]byte, error) {
+	if len(deltas) > maxDeltas {
+		return nil, fmt.Errorf("deltas: %d, at most %d", len(deltas), maxDeltas)
+	}
+	b = binary.AppendUvarint(b, uint64(len(deltas)))
+	var metric, node string
+	var start int64
+	for i := range deltas {
+		d := &deltas[i]
+		if d.Metric == "" || d.Node == "" || len(d.Metric) > maxNameLen || len(d.Node) > maxNameLen {
+			return nil, fmt.Errorf("deltas[%d]: metric or node is empty or too long", i)
+		}
+		b = appendName(b, d.Metric, metric)
+		b = appendName(b, d.Node, node)
+		b = binary.AppendVarint(b, d.Start-start)
+		b = binary.AppendUvarint(b, d.Count)
+		b = binary.AppendUvarint(b, uint64(len(d.Sketch)))
+		b = append(b, d.Sketch...)
+		metric, node, start = d.Metric, d.Node, d.Start
+	}
+	return b, nil
+}
+
+// appendMarked encodes one Marked, or says what of it cannot be encoded.
+func appendMarked(b []byte, m *storage.Marked) ([]byte, error) {
+	b = binary.AppendUvarint(b, uint64(len(m.Marks)))
+	for i := range m.Marks {
+		k := &m.Marks[i]
+		if len(k.Value) > storage.MaxMarkBytes {
+			return nil, fmt.Errorf("marks[%d]: %d bytes, at most %d", i, len(k.Value), storage.MaxMarkBytes)
+		}
+		b = binary.BigEndian.AppendUint64(append(b, k.Key[:]...), k.Before)
+		b = appendText(b, k.Value)
+	}
+	return appendDeltas(b, m.Deltas)
+}
+
+func appendName(b []byte, name, before string) []byte {
+	if name == before {
+		return append(b, 0)
+	}
+	b = binary.AppendUvarint(b, uint64(len(name)))
+	return append(b, name...)
+}
+
+func appendRefused(b []byte, batch *storage.Batch) ([]byte, error) {
+	b = binary.AppendUvarint(b, uint64(batch.Refused))
+	list := batch.RefusedEntries
+	if len(list) != 0 && uint64(len(list)) != uint64(batch.Refused) {
+		return nil, fmt.Errorf("refused: %d, but %d are listed", batch.Refused, len(list))
+	}
+	b = binary.AppendUvarint(b, uint64(len(list)))
+	var before uint32
+	for i, index := range list {
+		if i > 0 && index <= before {
+			return nil, fmt.Errorf("refused entries: %d after %d", index, before)
+		}
+		b = binary.AppendUvarint(b, uint64(index-before))
+		before = index
+	}
+	return b, nil
+}
