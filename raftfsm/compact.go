@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -60,37 +58,14 @@ func CompactDir(dir string) (DirCompaction, error) {
 	return r, err
 }
 
-// compactLog copies the log into a new file, which takes its place once it is on
-// the disk.
+// compactLog compacts the log, if there is one, and measures the effect.
 func compactLog(group string) (c Compaction, err error) {
 	began := time.Now()
-	path := filepath.Join(group, logFile)
+	path := filepath.Join(group, raftlog.FileName)
 	if c.Before = fileops.Size(path); c.Before == 0 {
 		return c, nil
 	}
-	temporary := path + ".compact"
-	if err := os.Remove(temporary); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return c, fmt.Errorf("raftfsm: compact log: %w", err)
-	}
-	err = fileops.Guard(func() error {
-		from, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
-		if err != nil {
-			return err
-		}
-		into, err := bbolt.Open(temporary, 0o600, &bbolt.Options{PageSize: from.Info().PageSize, NoFreelistSync: true})
-		if err != nil {
-			return errors.Join(err, from.Close())
-		}
-		err = fileops.Guard(func() error { return bbolt.Compact(into, from, 16<<20) })
-		return errors.Join(err, into.Sync(), into.Close(), from.Close())
-	})
-	if err == nil {
-		err = os.Rename(temporary, path)
-	}
-	if err == nil {
-		err = fileops.SyncDir(group)
-	}
-	if err != nil {
+	if err := raftlog.Compact(group); err != nil {
 		return c, fmt.Errorf("raftfsm: compact log: %w", err)
 	}
 	c.After, c.Took = fileops.Size(path), time.Since(began)

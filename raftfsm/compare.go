@@ -50,7 +50,7 @@ func (n *Node) markAt(index uint64) EntryMark {
 	swaps := n.logs.swaps.Load() // while a snapshot is swapped in, the log holds what it replaces
 	applied, _ := n.db.Applied()
 	var e raft.Log
-	if n.logs.journaledStore.GetLog(min(index, applied), &e) != nil || swaps%2 == 1 || swaps != n.logs.swaps.Load() {
+	if n.logs.Store.GetLog(min(index, applied), &e) != nil || swaps%2 == 1 || swaps != n.logs.swaps.Load() {
 		return EntryMark{}
 	}
 	return markOf(&e)
@@ -67,7 +67,7 @@ func (n *Node) tail() (marks []EntryMark) {
 	applied, _ := n.db.Applied()
 	for i := applied + 1; len(marks) < maxTail; i++ {
 		var e raft.Log
-		if n.logs.journaledStore.GetLog(i, &e) != nil {
+		if n.logs.Store.GetLog(i, &e) != nil {
 			break
 		}
 		marks = append(marks, markOf(&e))
@@ -97,7 +97,7 @@ func (n *Node) differs(server raft.ServerID, theirs EntryMark) bool {
 func (n *Node) tailDiffers(server raft.ServerID, tail []EntryMark) bool {
 	for _, theirs := range tail {
 		var e raft.Log
-		if n.logs.journaledStore.GetLog(theirs.Index, &e) != nil || n.logs.swaps.Load()%2 == 1 {
+		if n.logs.Store.GetLog(theirs.Index, &e) != nil || n.logs.swaps.Load()%2 == 1 {
 			break
 		}
 		if ours := markOf(&e); ours.Term == theirs.Term && ours != theirs {

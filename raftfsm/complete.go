@@ -7,9 +7,9 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -38,7 +38,7 @@ func incompletef(format string, args ...any) error {
 // identity is written before the log is made.
 func checkIdentity(dir string, state storage.FlushedState) error {
 	_, err := os.Stat(filepath.Join(dir, identityFile))
-	_, logErr := os.Stat(filepath.Join(dir, "group-0", logFile))
+	_, logErr := os.Stat(filepath.Join(dir, "group-0", raftlog.FileName))
 	if errors.Is(err, os.ErrNotExist) && (logErr == nil || state.Index > 0) {
 		return incompletef("%s is missing in %s; if there is a copy, put it back", identityFile, dir)
 	}
@@ -64,7 +64,7 @@ func (n *Node) checkLog(state storage.FlushedState) error {
 	known, installed := n.logEnds != nil, slices.Contains(n.logEnds, state.Index)
 	switch {
 	case term < state.Term && (term == 0 || known && !installed):
-		return incompletef("%s is missing or old: it knows term %d, the state file holds term %d", logFile, term, state.Term)
+		return incompletef("%s is missing or old: it knows term %d, the state file holds term %d", raftlog.FileName, term, state.Term)
 	case first > state.Index+1:
 		return incompletef("the state file is missing or old: it ends at entry %d, the log begins at %d", state.Index, first)
 	case known && (last == 0 || last < state.Index) && !installed:
@@ -85,7 +85,7 @@ func (n *Node) checkLog(state storage.FlushedState) error {
 }
 
 // logBounds returns the first and the last index of a log, 0 for an empty one.
-func logBounds(log raft.LogStore) (first, last uint64, err error) {
+func logBounds(log raftlog.Reader) (first, last uint64, err error) {
 	if first, err = log.FirstIndex(); err == nil {
 		last, err = log.LastIndex()
 	}
@@ -140,7 +140,7 @@ func (n *Node) mayCut(lo, hi uint64) error {
 	}
 	state, _ := n.db.FlushedState()
 	switch {
-	case lo <= n.logs.committed.Load() && (lo > first || hi > state.Index):
+	case lo <= n.logs.Committed() && (lo > first || hi > state.Index):
 		return n.contradicted(lo)
 	case lo <= first && hi >= last:
 		return n.logMayEnd(state.Index)

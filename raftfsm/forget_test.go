@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -181,9 +182,9 @@ func TestForget_MissingPartsAreNoticed(t *testing.T) {
 				return err
 			}
 		}
-		f("no raft.db", remove(logFile))
-		f("empty raft.db", cut(logFile, 0))
-		f("no log at all", remove(logFile, journalFiles[0], journalFiles[1]))
+		f("no raft.db", remove(raftlog.FileName))
+		f("empty raft.db", cut(raftlog.FileName, 0))
+		f("no log at all", remove(raftlog.FileName, journalFiles[0], journalFiles[1]))
 		f("no group", remove("."))
 		f("a journal gone", remove(journalFiles[0]))
 		f("a journal cut between frames", cut(journalFiles[0], 2*journalPage))
@@ -191,7 +192,7 @@ func TestForget_MissingPartsAreNoticed(t *testing.T) {
 		f("no identity", remove("../"+identityFile))
 		f("no state", remove("state.db"))
 		f("an older state", older("state.db"))
-		f("an older log", older(logFile, journalFiles[0], journalFiles[1]))
+		f("an older log", older(raftlog.FileName, journalFiles[0], journalFiles[1]))
 		if err := os.RemoveAll(m.dir); err != nil {
 			t.Fatal(err)
 		}

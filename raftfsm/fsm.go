@@ -74,7 +74,7 @@ func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 		}
 	}
 	if f.broken == nil && len(entries) > 0 {
-		f.logs.committed.Store(max(f.logs.committed.Load(), entries[len(entries)-1].Index))
+		f.logs.AdvanceCommitted(entries[len(entries)-1].Index)
 	}
 	f.unlock()
 	f.moved(configuration)

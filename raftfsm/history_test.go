@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -163,7 +164,7 @@ func TestOpen_DamagedLog(t *testing.T) {
 	m := c.members[0]
 	m.stop()
 	whole := m.copyDir()
-	path := filepath.Join(m.dir, "group-0", logFile)
+	path := filepath.Join(m.dir, "group-0", raftlog.FileName)
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -211,7 +212,7 @@ func TestLogStore_AFailedTermEndsQuietly(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, nil)
 	n := c.members[0].running()
-	if err := n.logs.BoltStore.Close(); err != nil {
+	if err := n.logs.Abandon(); err != nil {
 		t.Fatal(err)
 	}
 	returned := make(chan bool, 1)

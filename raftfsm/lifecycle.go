@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -31,7 +32,7 @@ func (n *Node) withCure(err error) error {
 	switch {
 	case errors.Is(err, syscall.ENOSPC):
 		return fmt.Errorf("%w; nothing that was acknowledged is lost: make room for %s, then start this member again", err, n.o.Dir)
-	case errors.Is(err, errJournal), errors.Is(err, ErrIncomplete), errors.As(err, new(*storage.DamagedError)), errors.Is(err, fileops.ErrPages):
+	case errors.Is(err, raftlog.ErrDamagedJournal), errors.Is(err, ErrIncomplete), errors.As(err, new(*storage.DamagedError)), errors.Is(err, fileops.ErrPages):
 		return fmt.Errorf("%w; this member cannot go on with it: \"dmt remove %s\", delete its directory, and start it again with --join, "+
 			"to get everything from the others; without others, \"dmt restore %s --dir NEW\" begins a cluster with what its state file holds",
 			err, cmp.Or(n.ident.ID, n.o.ID, "ID"), filepath.Join(n.dir, "state.db"))
@@ -93,7 +94,7 @@ func (n *Node) closeFiles(kill bool) error {
 	switch {
 	case n.logs == nil:
 	case kill:
-		errs = append(errs, n.logs.abandon())
+		errs = append(errs, n.logs.Abandon())
 	default:
 		errs = append(errs, n.logs.Close())
 	}

@@ -10,18 +10,16 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	"go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 )
 
 // logStore is Raft's log and its vote, in group-0/raft.db. It adds three things
-// to raft-boltdb: it knows how many bytes each entry has, it ends the process
+// to raftlog.Store: it knows how many bytes each entry has, it ends the process
 // when a write fails, and it answers for the last entry of an installed snapshot.
 type logStore struct {
-	*journaledStore
+	*raftlog.Store
 	fatal func(error)
 	grown chan struct{} // one token when entries were appended
 
@@ -45,28 +43,13 @@ type logStore struct {
 	base  raft.Log   // index and term up to which the state file reaches
 }
 
-// logFile is the log in the directory of the group.
-const logFile = "raft.db"
-
 func openLog(dir string, fatal func(error)) (*logStore, error) {
-	path := filepath.Join(dir, logFile)
-	store, err := openJournaled(raftboltdb.Options{
-		Path: path,
-		BoltOptions: &bbolt.Options{
-			// The log commits often and is small: writing the free list each
-			// time costs more than scanning the file once, when it is opened.
-			NoFreelistSync: true,
-			FreelistType:   bbolt.FreelistMapType,
-			PageSize:       4096,
-			// The lock on the state file, taken first, keeps a second process out.
-			Timeout: time.Second,
-		},
-		MsgpackUseNewTimeFormat: true,
-	}, false)
+	path := filepath.Join(dir, raftlog.FileName)
+	store, err := raftlog.Open(dir, raftlog.Options{})
 	if err != nil {
 		return nil, fmt.Errorf("raftfsm: open log %s: %w", path, err)
 	}
-	l := &logStore{journaledStore: store, fatal: fatal, grown: make(chan struct{}, 1), opened: time.Now()}
+	l := &logStore{Store: store, fatal: fatal, grown: make(chan struct{}, 1), opened: time.Now()}
 	if err := l.measure(); err != nil {
 		return nil, errors.Join(fmt.Errorf("raftfsm: read log %s: %w", path, err), store.Close())
 	}
@@ -82,7 +65,7 @@ func (l *logStore) measure() error {
 	}
 	for i := first; i <= last; i++ {
 		var entry raft.Log
-		err := l.journaledStore.GetLog(i, &entry)
+		err := l.Store.GetLog(i, &entry)
 		if errors.Is(err, raft.ErrLogNotFound) {
 			continue // a gap: an install went past the end of the log
 		}
@@ -138,7 +121,7 @@ func (l *logStore) StoreLogs(entries []*raft.Log) error {
 	if l.writing != nil {
 		l.writing()
 	}
-	if err := l.journaledStore.StoreLogs(entries); err != nil {
+	if err := l.Store.StoreLogs(entries); err != nil {
 		return l.failed("append to log", err)
 	}
 	if l.member != nil && l.mayEnd.Load() {
@@ -170,7 +153,7 @@ func (l *logStore) DeleteRange(lo, hi uint64) error {
 			return err
 		}
 	}
-	if err := l.journaledStore.DeleteRange(lo, hi); err != nil {
+	if err := l.Store.DeleteRange(lo, hi); err != nil {
 		return l.failed("cut log", err)
 	}
 	l.mu.Lock()
@@ -181,14 +164,14 @@ func (l *logStore) DeleteRange(lo, hi uint64) error {
 
 // Set and SetUint64 keep the term and the vote.
 func (l *logStore) Set(key, value []byte) error {
-	if err := fileops.Guard(func() error { return l.journaledStore.Set(key, value) }); err != nil {
+	if err := l.Store.Set(key, value); err != nil {
 		return l.halt("store "+string(key), err)
 	}
 	return nil
 }
 
 func (l *logStore) SetUint64(key []byte, value uint64) error {
-	if err := fileops.Guard(func() error { return l.journaledStore.SetUint64(key, value) }); err != nil {
+	if err := l.Store.SetUint64(key, value); err != nil {
 		return l.halt("store "+string(key), err)
 	}
 	return nil
@@ -219,7 +202,7 @@ func (l *logStore) failed(doing string, err error) error {
 // Without this a member with uncommitted entries of an old leader would have
 // the same snapshot installed again and again (hashicorp/raft#697).
 func (l *logStore) GetLog(index uint64, entry *raft.Log) error {
-	err := l.journaledStore.GetLog(index, entry)
+	err := l.Store.GetLog(index, entry)
 	if err == nil {
 		return nil
 	}
@@ -240,7 +223,7 @@ func (l *logStore) GetLog(index uint64, entry *raft.Log) error {
 // up to there if they are not the ones that were committed.
 func (l *logStore) installed(index, term uint64) error {
 	var entry raft.Log
-	err := l.journaledStore.GetLog(index, &entry)
+	err := l.Store.GetLog(index, &entry)
 	if err != nil && !errors.Is(err, raft.ErrLogNotFound) {
 		return err
 	}

@@ -2,9 +2,16 @@ package raftfsm
 
 import (
 	"errors"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 )
 
 func testLog(t *testing.T, dir string) *logStore {
@@ -78,7 +85,7 @@ func TestLogStore_AfterAnInstall(t *testing.T) {
 		var left []uint64
 		for i := uint64(1); i < 100; i++ {
 			var entry raft.Log
-			if err := l.journaledStore.GetLog(i, &entry); err == nil {
+			if err := l.Store.GetLog(i, &entry); err == nil {
 				left = append(left, i)
 			} else if !errors.Is(err, raft.ErrLogNotFound) {
 				t.Fatal(err)
@@ -97,4 +104,119 @@ func TestLogStore_AfterAnInstall(t *testing.T) {
 	f("same entries", map[uint64]uint64{3: 1, 4: 1, 5: 2, 6: 2}, 5, 2, 3, 4, 5, 6)
 	f("other entries", map[uint64]uint64{3: 1, 4: 1, 5: 1, 6: 1, 7: 1}, 5, 2, 6, 7)
 	f("log begins later", map[uint64]uint64{6: 2, 7: 2}, 5, 2, 6, 7)
+}
+
+// The journals as they appear on disk, for tests that damage them.
+const journalSize, journalPage = 4 << 20, 4 << 10
+
+var journalFiles = [2]string{"raft.journal-0", "raft.journal-1"}
+
+// openWithFiles opens a log and returns its files by name. Closing one makes every
+// write to it fail.
+func openWithFiles(t *testing.T, fatal func(error)) (*logStore, map[string]*os.File) {
+	t.Helper()
+	files := make(map[string]*os.File)
+	store, err := raftlog.Open(t.TempDir(), raftlog.Options{
+		OpenFile: func(name string, flag int, perm os.FileMode) (*os.File, error) {
+			f, err := os.OpenFile(name, flag, perm)
+			files[filepath.Base(name)] = f
+			return f, err
+		},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &logStore{Store: store, fatal: fatal, grown: make(chan struct{}, 1), opened: time.Now()}, files
+}
+
+func TestLogStore_SizeFollowsRandomAppendsAndTruncations(t *testing.T) {
+	dir := t.TempDir()
+	l := testLog(t, dir)
+	defer func() { l.Close() }()
+	random := rand.New(rand.NewPCG(3, 4))
+	first, next := uint64(1), uint64(1)
+	for step := range 200 {
+		var err error
+		switch k, n := random.IntN(20), min(1+random.Uint64N(6), next-first); {
+		case k < 11 || n == 0:
+			appendLogs(t, l, 1, next, next+1)
+			next += 2
+		case k < 15:
+			err = l.DeleteRange(first, first+n-1)
+			first += n
+		case k < 19:
+			err = l.DeleteRange(next-n, next-1)
+			next -= n
+		default:
+			err = l.Abandon()
+			l = testLog(t, dir)
+		}
+		if entries, _ := l.size(); err != nil || entries != next-first {
+			t.Fatalf("step %d: %d entries, %v, want %d", step, entries, err, next-first)
+		}
+	}
+}
+
+// The first append that fails ends the member: what the log holds is not known then.
+func TestLogStore_AFailedWriteIsFatal(t *testing.T) {
+	var fatal []error
+	l, files := openWithFiles(t, func(err error) { fatal = append(fatal, err) })
+	file := files[raftlog.FileName]
+	appendLogs(t, l, 1, 1)
+	if err := errors.Join(file.Close(), files[journalFiles[0]].Close()); err != nil { // from here on every write fails
+		t.Fatal(err)
+	}
+	for what, f := range map[string]func() error{
+		"append": func() error { return l.StoreLog(&raft.Log{Index: 2, Term: 1}) },
+		"cut":    func() error { return l.DeleteRange(1, 1) },
+		"vote":   func() error { return l.SetUint64([]byte("CurrentTerm"), 2) },
+	} {
+		fatal = nil
+		if err := f(); err == nil || len(fatal) != 1 || !errors.Is(fatal[0], os.ErrClosed) {
+			t.Errorf("%s: %v, told of %v", what, err, fatal)
+		}
+	}
+	_ = l.Close() // the file is closed
+}
+
+// Entries that raft.db does not take, on a full disk, stay in the journals when the
+// member stops in good order.
+func TestLogStore_CloseKeepsWhatItCannotMove(t *testing.T) {
+	l, files := openWithFiles(t, func(error) {})
+	file := files[raftlog.FileName]
+	dir := filepath.Dir(file.Name())
+	appendLogs(t, l, 1, 1, 2, 3)
+	if err := file.Close(); err != nil { // from here on every write to raft.db fails
+		t.Fatal(err)
+	}
+	if err := l.Close(); err == nil {
+		t.Error("Close moved the entries without a file")
+	}
+	held, _, err := raftlog.ReadJournals(dir)
+	if err != nil || len(held) != 3 {
+		t.Errorf("the journals hold %d entries, %v, want 3", len(held), err)
+	}
+}
+
+// Nobody waits for a move. Where one has failed, nothing is written any more.
+func TestLogStore_AFailedCheckpointIsFatal(t *testing.T) {
+	var fatal []error
+	l, files := openWithFiles(t, func(err error) { fatal = append(fatal, err) })
+	file := files[raftlog.FileName]
+	if err := file.Close(); err != nil { // the journals still take entries
+		t.Fatal(err)
+	}
+	var err error
+	index := uint64(0)
+	for err == nil && index < 3*journalSize/100_000 {
+		index++
+		err = l.StoreLog(&raft.Log{Index: index, Data: make([]byte, 100_000)})
+	}
+	if index < journalSize/100_000 || len(fatal) != 1 || !strings.Contains(fatal[0].Error(), "file already closed") {
+		t.Errorf("entry %d: %v, told of %v", index, err, fatal)
+	}
+	if again := l.StoreLog(&raft.Log{Index: index, Data: make([]byte, 10)}); again == nil || again.Error() != err.Error() {
+		t.Errorf("the next append: %v, want %v", again, err)
+	}
+	_ = l.Abandon() // the file is closed
 }

@@ -7,14 +7,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	"go.etcd.io/bbolt"
-	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -56,7 +53,7 @@ func CheckDir(ctx context.Context, dir string, progress func(uint64)) (DirReport
 	if r.File, err = storage.CheckFile(ctx, filepath.Join(group, "state.db"), progress); err != nil {
 		return r, fmt.Errorf("raftfsm: %w", err)
 	}
-	err = checkLogFile(ctx, filepath.Join(group, logFile), &r, progress)
+	err = checkLogFile(ctx, filepath.Join(group, raftlog.FileName), &r, progress)
 	return r, err
 }
 
@@ -71,7 +68,7 @@ func readIdentity(dir string) (Identity, error) {
 // checkLogFile reads every entry of a log. What it can tell is whether each is whole and
 // of a kind that this program reads.
 func checkLogFile(ctx context.Context, path string, r *DirReport, progress func(uint64)) error {
-	err := viewLog(path, func(log *journaledStore, damage error) error {
+	err := raftlog.View(filepath.Dir(path), func(log raftlog.Reader, damage error) error {
 		if err := checkEntries(ctx, log, r, progress); err != nil || damage == nil {
 			return err
 		}
@@ -88,39 +85,7 @@ func checkLogFile(ctx context.Context, path string, r *DirReport, progress func(
 	return nil
 }
 
-// viewLog opens the log of a member that does not run, raft.db and the journals behind
-// it, and changes nothing. damage is what is wrong with the journals. A damaged page
-// ends in fileops.ErrPages.
-func viewLog(path string, fn func(log *journaledStore, damage error) error) error {
-	if _, err := os.Stat(path); err != nil {
-		return err
-	}
-	return fileops.Guard(func() error {
-		store, err := raftboltdb.New(raftboltdb.Options{
-			Path: path, MsgpackUseNewTimeFormat: true, BoltOptions: &bbolt.Options{ReadOnly: true, Timeout: time.Second},
-		})
-		if errors.Is(err, bolterrors.ErrTimeout) {
-			return storage.ErrLocked
-		}
-		if err != nil {
-			return err
-		}
-		return errors.Join(fileops.Guard(func() error {
-			log := &journaledStore{pagedStore: &pagedStore{BoltStore: store}}
-			if err := log.readStride(); err != nil {
-				return err
-			}
-			held, damage := log.behind(filepath.Dir(path))
-			if damage != nil && !errors.Is(damage, errJournal) {
-				return damage
-			}
-			log.recent.stored(held, true)
-			return fn(log, damage)
-		}), store.Close())
-	})
-}
-
-func checkEntries(ctx context.Context, store *journaledStore, r *DirReport, progress func(uint64)) (err error) {
+func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progress func(uint64)) (err error) {
 	if r.LogFirst, r.LogLast, err = logBounds(store); err != nil {
 		return err
 	}

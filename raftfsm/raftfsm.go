@@ -187,7 +187,7 @@ func (n *Node) open() error {
 			return fmt.Errorf("raftfsm: %w", err)
 		}
 	}
-	n.logs.committed.Store(max(n.logs.committed.Load(), state.Index))
+	n.logs.AdvanceCommitted(state.Index)
 	n.logs.member = n
 	n.logs.mayEnd.Store(len(n.logEnds) > 0)
 	if n.snaps, err = newSnapshotStore(n.dir, n.db); err != nil {
@@ -235,7 +235,7 @@ func (n *Node) openRaft() error {
 // has to know before it talks to anybody, to tell whether they have forgotten it.
 func (n *Node) replay(machine raft.FSM) error {
 	applied, _ := n.db.Applied()
-	for i := applied + 1; i <= n.logs.committed.Load(); i++ {
+	for i := applied + 1; i <= n.logs.Committed(); i++ {
 		var entry raft.Log
 		if err := n.logs.GetLog(i, &entry); err != nil {
 			return fmt.Errorf("raftfsm: replay entry %d: %w", i, err)

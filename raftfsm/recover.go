@@ -7,12 +7,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -179,10 +178,7 @@ func appendConfiguration(group string, r *Recovery, conf raft.Configuration) err
 	if err != nil {
 		return fmt.Errorf("raftfsm: recover: %w", err)
 	}
-	store, err := openJournaled(raftboltdb.Options{
-		Path: filepath.Join(group, logFile), MsgpackUseNewTimeFormat: true,
-		BoltOptions: &bbolt.Options{NoFreelistSync: true, FreelistType: bbolt.FreelistMapType, Timeout: time.Second},
-	}, true) // damage was accepted, if there is any
+	store, err := raftlog.Open(group, raftlog.Options{AcceptDamage: true}) // damage was accepted, if there is any
 	if err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: recover: %w", err), db.Close())
 	}

@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -11,9 +12,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -241,19 +241,22 @@ func TestRecover_CutsADamagedLog(t *testing.T) {
 // flipEntry damages an entry in the log of a member that is stopped.
 func flipEntry(t *testing.T, m *testMember, index uint64) {
 	t.Helper()
-	store, err := openJournaled(raftboltdb.Options{
-		Path: filepath.Join(m.dir, "group-0", logFile), MsgpackUseNewTimeFormat: true, BoltOptions: &bbolt.Options{Timeout: time.Second},
-	}, false)
+	store, err := raftlog.Open(filepath.Join(m.dir, "group-0"), raftlog.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer store.Close()
-	var entry raft.Log
-	if err := store.GetLog(index, &entry); err != nil {
+	last, err := store.LastIndex()
+	var suffix []*raft.Log
+	for i := index; i <= last; i++ {
+		entry := new(raft.Log)
+		err = errors.Join(err, store.GetLog(i, entry))
+		suffix = append(suffix, entry)
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
-	entry.Data[len(entry.Data)/2] ^= 1
-	if err := store.BoltStore.StoreLogs([]*raft.Log{{Index: index * store.stride, Term: entry.Term, Type: entry.Type, Data: entry.Data}}); err != nil {
+	suffix[0].Data[len(suffix[0].Data)/2] ^= 1
+	if err := errors.Join(store.DeleteRange(index, last), store.StoreLogs(suffix), store.Close()); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -266,12 +269,12 @@ func flipJournal(t *testing.T, m *testMember, index uint64) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := readJournal(b)
+	entries, _, err := raftlog.ReadJournals(filepath.Dir(path))
 	if err != nil {
 		t.Fatal(err)
 	}
-	data := c.entries[index-c.entries[0].Index].Data // within b
-	data[len(data)/2] ^= 1
+	data := entries[index-entries[0].Index].Data
+	b[bytes.Index(b, data)+len(data)/2] ^= 1
 	if err := os.WriteFile(path, b, 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -249,7 +249,7 @@ func (s *Salvage) entries(ctx context.Context, fn func(*storage.Entry) error, da
 		}
 		return ended
 	}
-	err := viewLog(filepath.Join(s.group, logFile), func(log *journaledStore, damage error) error {
+	err := raftlog.View(s.group, func(log raftlog.Reader, damage error) error {
 		first, end, err := logBounds(log)
 		if err != nil {
 			return err
@@ -260,7 +260,7 @@ func (s *Salvage) entries(ctx context.Context, fn func(*storage.Entry) error, da
 		}
 		for index := first; index <= end && end > 0; index++ {
 			var l raft.Log
-			if err := fileops.Guard(func() error { return log.GetLog(index, &l) }); err != nil {
+			if err := log.GetLog(index, &l); err != nil {
 				damaged(index, err)
 			} else if err := one(&l); err != nil {
 				return err
@@ -274,8 +274,8 @@ func (s *Salvage) entries(ctx context.Context, fn func(*storage.Entry) error, da
 	if ended != nil || err == nil || errors.Is(err, storage.ErrLocked) {
 		return cmp.Or(ended, err)
 	}
-	damaged(last+1, fmt.Errorf("%s: %w", logFile, err))
-	held, _, err := readJournals(s.group)
+	damaged(last+1, fmt.Errorf("%s: %w", raftlog.FileName, err))
+	held, _, err := raftlog.ReadJournals(s.group)
 	for _, l := range held {
 		if l.Index > last {
 			if err := one(l); err != nil {

@@ -98,7 +98,7 @@ func TestSalvage_ReadsWhatCanBeRead(t *testing.T) {
 				w.old.logs = testLog(t, group)
 			}
 		}
-		if err := errors.Join(w.old.db.Flush(t.Context()), w.old.db.Kill(), w.old.logs.abandon()); err != nil {
+		if err := errors.Join(w.old.db.Flush(t.Context()), w.old.db.Kill(), w.old.logs.Abandon()); err != nil {
 			t.Fatal(err)
 		}
 		w.old.db, w.quiet = nil, true

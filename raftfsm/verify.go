@@ -251,7 +251,7 @@ func (t *verifications) last() (id VerificationID, found MemberVerification, ok 
 func (n *Node) HandleVerification(id VerificationID) MemberVerification {
 	// A member past the entry without a verification counts as skipped. So the index is read
 	// first, and is not that of the state, which moves before the verification begins.
-	index := n.logs.committed.Load()
+	index := n.logs.Committed()
 	last, found, ok := n.verify.last()
 	if !ok || last != id {
 		found = MemberVerification{Phase: PhaseWaiting, Index: index}

@@ -1,4 +1,4 @@
-package raftfsm
+package raftlog
 
 import (
 	"bytes"
@@ -19,7 +19,7 @@ import (
 
 func testJournal(t rapid.TB, dir string) *journal {
 	t.Helper()
-	j, err := openJournal(filepath.Join(dir, journalFiles[0]))
+	j, err := openJournal(filepath.Join(dir, journalFiles[0]), Options{OpenFile: os.OpenFile})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,8 +158,8 @@ func TestJournal_DamageIsFound(t *testing.T) {
 		if err := os.WriteFile(j.file.Name(), b, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		held, _, err := readJournals(dir)
-		if !errors.Is(err, errJournal) || !strings.Contains(err.Error(), want) || len(held) != entries {
+		held, _, err := ReadJournals(dir)
+		if !errors.Is(err, ErrDamagedJournal) || !strings.Contains(err.Error(), want) || len(held) != entries {
 			t.Errorf("byte %d: %d entries, %v, want %d and %q", at, len(held), err, entries, want)
 		}
 	}

@@ -1,4 +1,4 @@
-package raftfsm
+package raftlog
 
 import (
 	"encoding/binary"
@@ -25,7 +25,7 @@ func entryOf(index uint64, size int) *raft.Log {
 func TestPagedStore_AppendWritesNoOtherEntry(t *testing.T) {
 	f := func(size, count int, most float64) {
 		t.Helper()
-		l, err := newPagedStore(raftboltdb.Options{Path: filepath.Join(t.TempDir(), logFile), BoltOptions: &bbolt.Options{PageSize: 4096}})
+		l, err := newPagedStore(raftboltdb.Options{Path: filepath.Join(t.TempDir(), FileName), BoltOptions: &bbolt.Options{PageSize: 4096}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -99,7 +99,7 @@ func TestPagedStore_OtherFiles(t *testing.T) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if l, err := openLog(dir, func(error) {}); err == nil {
+	if l, err := Open(dir, Options{}); err == nil {
 		t.Error("a log of an unknown stride is opened")
 		l.Close()
 	} else if want := fmt.Sprintf("spaced by %016x", 16); !strings.Contains(err.Error(), want) {

@@ -1,4 +1,4 @@
-package raftfsm
+package raftlog
 
 import (
 	"bytes"
@@ -65,14 +65,16 @@ const (
 	entryFraming = 5*binary.MaxVarintLen64 + 1
 )
 
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
 var journalFiles = [2]string{"raft.journal-0", "raft.journal-1"}
 
-// errJournal says that a journal is not what was written.
-var errJournal = errors.New("damaged journal")
+// ErrDamagedJournal says that a journal is not what was written.
+var ErrDamagedJournal = errors.New("damaged journal")
 
 // openJournal makes an empty journal, of what is there or anew.
-func openJournal(path string) (*journal, error) {
-	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+func openJournal(path string, o Options) (*journal, error) {
+	file, err := o.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -158,10 +160,10 @@ func appendLogEntry(b []byte, e *raft.Log) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(e.Data))), e.Data...)
 }
 
-// readJournals returns the entries that the journals of a directory hold, in order,
-// and up to which index the log was known to be committed. With an error, errJournal,
+// ReadJournals returns the entries that the journals of a directory hold, in order,
+// and up to which index the log was known to be committed. With an error, ErrDamagedJournal,
 // they are those that can be read.
-func readJournals(dir string) (held []*raft.Log, committed uint64, err error) {
+func ReadJournals(dir string) (held []*raft.Log, committed uint64, err error) {
 	for _, name := range journalFiles {
 		b, rerr := os.ReadFile(filepath.Join(dir, name))
 		if rerr != nil && !errors.Is(rerr, fs.ErrNotExist) {
@@ -175,14 +177,14 @@ func readJournals(dir string) (held []*raft.Log, committed uint64, err error) {
 			rerr = fmt.Errorf("%d bytes of %d", len(b), journalSize)
 		}
 		if rerr != nil {
-			err = errors.Join(err, fmt.Errorf("%w %s: %w", errJournal, name, rerr))
+			err = errors.Join(err, fmt.Errorf("%w %s: %w", ErrDamagedJournal, name, rerr))
 		}
 		held, committed = append(held, some.entries...), max(committed, some.committed)
 	}
 	slices.SortFunc(held, func(a, b *raft.Log) int { return cmp.Compare(a.Index, b.Index) })
 	for i := 1; i < len(held); i++ {
 		if before := held[i-1].Index; held[i].Index != before+1 {
-			return held[:i], committed, errors.Join(err, fmt.Errorf("%w: entry %d follows entry %d", errJournal, held[i].Index, before))
+			return held[:i], committed, errors.Join(err, fmt.Errorf("%w: entry %d follows entry %d", ErrDamagedJournal, held[i].Index, before))
 		}
 	}
 	return held, committed, err

@@ -1,4 +1,4 @@
-package raftfsm
+package raftlog
 
 import (
 	"bytes"
@@ -12,8 +12,27 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+func testLog(t *testing.T, dir string) *Store {
+	t.Helper()
+	l, err := Open(dir, Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// appendEntries stores each entry in an append of its own.
+func appendEntries(t *testing.T, l *Store, entries ...*raft.Log) {
+	t.Helper()
+	for _, e := range entries {
+		if err := l.StoreLog(e); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 // checkLog compares a log with the entries that it should have.
-func checkLog(t *testing.T, l *logStore, want []*raft.Log) {
+func checkLog(t *testing.T, l *Store, want []*raft.Log) {
 	t.Helper()
 	first, last := uint64(0), uint64(0)
 	if len(want) > 0 {
@@ -23,9 +42,6 @@ func checkLog(t *testing.T, l *logStore, want []*raft.Log) {
 	gotLast, lastErr := l.LastIndex()
 	if err != nil || lastErr != nil || gotFirst != first || gotLast != last {
 		t.Fatalf("log from %d to %d, %v, %v, want %d to %d", gotFirst, gotLast, err, lastErr, first, last)
-	}
-	if entries, _ := l.size(); entries != uint64(len(want)) {
-		t.Fatalf("size %d entries, want %d", entries, len(want))
 	}
 	for _, e := range want {
 		var got raft.Log
@@ -85,7 +101,7 @@ func TestJournaledStore_EqualsAPlainLog(t *testing.T) {
 		case k >= 18:
 			end := l.Close
 			if k == 19 {
-				end = l.abandon
+				end = l.Abandon
 			}
 			if err := end(); err != nil {
 				t.Fatal(err)
@@ -135,7 +151,7 @@ func TestJournaledStore_ACrashWithinAMove(t *testing.T) {
 	full, held := l.swap()
 	store(10)
 	crash()
-	if err := l.pagedStore.StoreLogs(held); err != nil {
+	if err := l.db.StoreLogs(held); err != nil {
 		t.Fatal(err)
 	}
 	crash()
@@ -149,28 +165,6 @@ func TestJournaledStore_ACrashWithinAMove(t *testing.T) {
 	checkLog(t, l, want)
 }
 
-// Nobody waits for a move. Where one has failed, nothing is written any more.
-func TestJournaledStore_AFailedMoveIsFatal(t *testing.T) {
-	var fatal []error
-	l, file := openWithFile(t, func(err error) { fatal = append(fatal, err) })
-	if err := file.Close(); err != nil { // the journals still take entries
-		t.Fatal(err)
-	}
-	var err error
-	index := uint64(0)
-	for err == nil && index < 3*journalSize/100_000 {
-		index++
-		err = l.StoreLog(entryOf(index, 100_000))
-	}
-	if index < journalSize/100_000 || len(fatal) != 1 || !strings.Contains(fatal[0].Error(), "file already closed") {
-		t.Errorf("entry %d: %v, told of %v", index, err, fatal)
-	}
-	if again := l.StoreLog(entryOf(index, 10)); again == nil || again.Error() != err.Error() {
-		t.Errorf("the next append: %v, want %v", again, err)
-	}
-	_ = l.abandon() // the file is closed
-}
-
 // A journal that is gone was not empty.
 func TestJournaledStore_AMissingJournal(t *testing.T) {
 	for what, f := range map[string]func(path string) error{
@@ -180,18 +174,69 @@ func TestJournaledStore_AMissingJournal(t *testing.T) {
 	} {
 		dir := t.TempDir()
 		l := testLog(t, dir)
-		appendLogs(t, l, 1, 1, 2)
-		if err := l.abandon(); err != nil {
+		appendEntries(t, l, entryOf(1, 100), entryOf(2, 100))
+		if err := l.Abandon(); err != nil {
 			t.Fatal(err)
 		}
 		if err := f(filepath.Join(dir, journalFiles[0])); err != nil {
 			t.Fatal(err)
 		}
-		if l, err := openLog(dir, func(error) {}); err == nil {
+		if l, err := Open(dir, Options{}); err == nil {
 			t.Errorf("a log with a journal that is %s is opened", what)
 			l.Close()
-		} else if !errors.Is(err, errJournal) || !strings.Contains(err.Error(), journalFiles[0]) {
+		} else if !errors.Is(err, ErrDamagedJournal) || !strings.Contains(err.Error(), journalFiles[0]) {
 			t.Errorf("%s: %v, want it to name the journal", what, err)
 		}
+	}
+}
+
+func TestStore_CommitIndexTermAndVoteSurviveACrash(t *testing.T) {
+	for _, size := range []int{100, largeEntry} {
+		dir := t.TempDir()
+		l := testLog(t, dir)
+		appendEntries(t, l, entryOf(1, size), entryOf(2, size))
+		l.AdvanceCommitted(2)
+		l.AdvanceCommitted(1)
+		appendEntries(t, l, entryOf(3, size))
+		if err := errors.Join(l.SetUint64([]byte("term"), 7), l.Set([]byte("vote"), []byte("b"))); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 { // Open resets the journals and must write the index again
+			l.Abandon()
+			l = testLog(t, dir)
+			term, _ := l.GetUint64([]byte("term"))
+			vote, _ := l.Get([]byte("vote"))
+			if got := l.Committed(); got != 2 || term != 7 || string(vote) != "b" {
+				t.Errorf("entries of %d bytes: committed %d, term %d, vote %q, want 2, 7, b", size, got, term, vote)
+			}
+		}
+		l.Close()
+	}
+}
+
+// Installing a snapshot makes the log continue at a later index.
+func TestStore_AppendAfterAGap(t *testing.T) {
+	dir := t.TempDir()
+	l := testLog(t, dir)
+	appendEntries(t, l, entryOf(1, 100), entryOf(9, 100))
+	l.Abandon()
+	l = testLog(t, dir)
+	defer l.Close()
+	for index, want := range map[uint64]error{1: nil, 2: raft.ErrLogNotFound, 9: nil} {
+		if err := l.GetLog(index, new(raft.Log)); !errors.Is(err, want) {
+			t.Errorf("GetLog(%d) = %v, want %v", index, err, want)
+		}
+	}
+}
+
+func TestOpen_RejectsJournalsWithoutTheirDatabase(t *testing.T) {
+	dir := t.TempDir()
+	l := testLog(t, dir)
+	appendEntries(t, l, entryOf(1, 100))
+	if err := errors.Join(l.Abandon(), os.Remove(filepath.Join(dir, FileName))); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Open(dir, Options{}); !errors.Is(err, ErrDamagedJournal) {
+		t.Errorf("Open = %v, want ErrDamagedJournal", err)
 	}
 }

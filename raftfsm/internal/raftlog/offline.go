@@ -1,0 +1,88 @@
+package raftlog
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"go.etcd.io/bbolt"
+	bolterrors "go.etcd.io/bbolt/errors"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// Reader is a read-only view of a log. Its methods behave like those of Store.
+type Reader interface {
+	FirstIndex() (uint64, error)
+	LastIndex() (uint64, error)
+	GetLog(index uint64, entry *raft.Log) error
+}
+
+// View opens the log in dir read-only for the duration of fn. If a journal is damaged,
+// the log ends with the last readable entry and fn receives the cause as damage.
+//
+// View returns storage.ErrLocked if the log is open for writing, and fileops.ErrPages
+// if reading hits a corrupt page.
+func View(dir string, fn func(log Reader, damage error) error) error {
+	path := filepath.Join(dir, FileName)
+	if _, err := os.Stat(path); err != nil {
+		return err
+	}
+	return fileops.Guard(func() error {
+		store, err := raftboltdb.New(raftboltdb.Options{
+			Path: path, MsgpackUseNewTimeFormat: true, BoltOptions: &bbolt.Options{ReadOnly: true, Timeout: time.Second},
+		})
+		if errors.Is(err, bolterrors.ErrTimeout) {
+			return storage.ErrLocked
+		}
+		if err != nil {
+			return err
+		}
+		return errors.Join(fileops.Guard(func() error {
+			s := &Store{db: &pagedStore{BoltStore: store}}
+			if err := s.db.readStride(); err != nil {
+				return err
+			}
+			held, damage := s.db.behind(dir)
+			if damage != nil && !errors.Is(damage, ErrDamagedJournal) {
+				return damage
+			}
+			s.recent.stored(held, true)
+			return fn(s, damage)
+		}), store.Close())
+	})
+}
+
+// Compact atomically replaces raft.db in dir with a copy that has no free pages. The
+// log must not be open.
+func Compact(dir string) error {
+	path := filepath.Join(dir, FileName)
+	temporary := path + ".compact"
+	if err := os.Remove(temporary); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	err := fileops.Guard(func() error {
+		from, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
+		if err != nil {
+			return err
+		}
+		into, err := bbolt.Open(temporary, 0o600, &bbolt.Options{PageSize: from.Info().PageSize, NoFreelistSync: true})
+		if err != nil {
+			return errors.Join(err, from.Close())
+		}
+		err = fileops.Guard(func() error { return bbolt.Compact(into, from, 16<<20) })
+		return errors.Join(err, into.Sync(), into.Close(), from.Close())
+	})
+	if err != nil {
+		return err
+	}
+	if err := os.Rename(temporary, path); err != nil {
+		return err
+	}
+	return fileops.SyncDir(dir)
+}
