@@ -2,7 +2,6 @@ package raftfsm
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -12,8 +11,7 @@ import (
 // off, heal, crash, and an idle hour. Every goroutine must have ended when the
 // bubble does, or the test fails.
 func TestBubble_AnHourOfThreeMembers(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := newInmemCluster(t, 3, func(o *Options) { o.TimeoutScale = 1; o.TrailingLogs = 1 })
 		began := time.Now()
 		c.startAll()

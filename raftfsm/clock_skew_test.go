@@ -83,8 +83,7 @@ func TestSkew_LeaderHandsOver(t *testing.T) {
 }
 
 func TestSkew_RefusesValues(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) { // or the leader looks at its clock again, and finds it right
+	bubble(t, func(t *testing.T) { // or the leader looks at its clock again, and finds it right
 		c := startInmemCluster(t, 1, nil)
 		n := c.members[0].running()
 		synctest.Wait()

@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,17 +19,20 @@ import (
 	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
 
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// testCluster is members with real files on loopback, which reach each other
-// through the real upgrade transport (or raft's in-memory one) and ask each
-// other in memory.
+// testCluster is a set of members with real files in one process. Peers calls go
+// directly to the other Node; Raft messages travel as its wiring says.
 type testCluster struct {
 	t       testing.TB
-	inmem   bool
+	root    string // removed only after all members have stopped
+	wiring  wiring
+	network memnet.Network
+	links   links
 	tune    func(*Options)
 	members []*testMember // grows under mu, which others than the test hold to read it
 
@@ -42,6 +46,7 @@ type testMember struct {
 	id       string
 	dir      string
 	addr     string
+	upgrade  http.Handler // replaces UpgradeHandler, for a test with its own transport
 	listener net.Listener // held between runs, so that nobody takes the port
 
 	mu   sync.Mutex // guards the three below
@@ -50,14 +55,77 @@ type testMember struct {
 	mem  *raft.InmemTransport
 }
 
-// newCluster prepares n members, "a", "b" …, and starts none.
-func newCluster(t testing.TB, n int, tune func(*Options)) *testCluster {
-	return makeCluster(t, n, false, tune)
+// wiring selects how the members of a testCluster exchange Raft messages.
+type wiring int
+
+const (
+	memoryNetwork wiring = iota // the real transport on a memnet.Network
+	raftInmem                   // raft.InmemTransport, which is cheaper and easy to wrap
+	loopbackTCP                 // the real transport on sockets, in real time
+)
+
+// bubble runs a test in fake time, in parallel with other tests. However busy the
+// machine is, no timeout fires while a member still has work to do.
+func bubble(t *testing.T, test func(*testing.T)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		// Raft does not wait for a leadership transfer when it shuts down.
+		t.Cleanup(func() { time.Sleep(time.Minute) })
+		test(t)
+	})
 }
 
-// newInmemCluster is one without a socket, which also runs in a synctest bubble.
+// inBubble runs a test on startInmemCluster in a bubble.
+func inBubble(t *testing.T, n int, tune func(*Options), test func(*testing.T, *testCluster)) {
+	bubble(t, func(t *testing.T) { test(t, startInmemCluster(t, n, tune)) })
+}
+
+// newCluster prepares n members named "a", "b" and so on, and starts none. It must be
+// called in a bubble.
+func newCluster(t testing.TB, n int, tune func(*Options)) *testCluster {
+	return makeCluster(t, n, memoryNetwork, tune)
+}
+
+// newInmemCluster is newCluster on raft.InmemTransport.
 func newInmemCluster(t testing.TB, n int, tune func(*Options)) *testCluster {
-	return makeCluster(t, n, true, tune)
+	return makeCluster(t, n, raftInmem, tune)
+}
+
+// startTCPCluster starts a cluster on real sockets. In tests its election timeout
+// outlasts the pauses of a busy machine; benchmarks measure the default.
+func startTCPCluster(t testing.TB, n int, tune func(*Options)) *testCluster {
+	t.Helper()
+	c := makeCluster(t, n, loopbackTCP, func(o *Options) {
+		o.Dial = nil
+		if !isBenchmark(t) {
+			o.TimeoutScale = 2
+		}
+		if tune != nil {
+			tune(o)
+		}
+	})
+	c.startAll()
+	return c
+}
+
+func isBenchmark(t testing.TB) bool {
+	_, ok := t.(*testing.B)
+	return ok
+}
+
+// tempDir is t.TempDir, but in memory if there is room. A simulated crash does not
+// lose the page cache, so no test depends on fsync. Benchmarks use the disk.
+func tempDir(t testing.TB) string {
+	const shm = "/dev/shm"
+	if isBenchmark(t) || freeDisk(shm) < 2<<30 {
+		return t.TempDir()
+	}
+	dir, err := os.MkdirTemp(shm, "dmt-raftfsm-*")
+	if err != nil {
+		return t.TempDir()
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return dir
 }
 
 // startCluster is newCluster with all members started and ready.
@@ -76,14 +144,11 @@ func startInmemCluster(t testing.TB, n int, tune func(*Options)) *testCluster {
 	return c
 }
 
-// inBubble runs a test of such a cluster in a synctest bubble, beside other tests.
-func inBubble(t *testing.T, n int, tune func(*Options), test func(*testing.T, *testCluster)) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) { test(t, startInmemCluster(t, n, tune)) })
-}
-
-func makeCluster(t testing.TB, n int, inmem bool, tune func(*Options)) *testCluster {
-	c := &testCluster{t: t, inmem: inmem, tune: tune, byAddr: make(map[string]*testMember), cut: make(map[string]bool)}
+func makeCluster(t testing.TB, n int, w wiring, tune func(*Options)) *testCluster {
+	if w != loopbackTCP {
+		synctest.Wait() // panics outside a bubble
+	}
+	c := &testCluster{t: t, root: tempDir(t), wiring: w, tune: tune, byAddr: make(map[string]*testMember), cut: make(map[string]bool)}
 	for i := range n {
 		c.add(string(rune('a' + i)))
 	}
@@ -98,12 +163,21 @@ func makeCluster(t testing.TB, n int, inmem bool, tune func(*Options)) *testClus
 	return c
 }
 
+// newDir returns an empty data directory.
+func (c *testCluster) newDir() string {
+	dir, err := os.MkdirTemp(c.root, "")
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return dir
+}
+
 func (c *testCluster) add(id string) *testMember {
-	m := &testMember{c: c, id: id, dir: c.t.TempDir()}
-	if c.inmem {
+	m := &testMember{c: c, id: id, dir: c.newDir()}
+	if c.wiring == raftInmem {
 		m.addr = id + ":1"
 	} else {
-		m.listen(ownHost() + ":0")
+		m.listen(c.freeAddr())
 		m.addr = m.listener.Addr().String()
 	}
 	c.mu.Lock()
@@ -113,25 +187,31 @@ func (c *testCluster) add(id string) *testMember {
 	return m
 }
 
-// ownHost returns an address of this machine that nobody else uses, where the system has
-// more than one. A port of 127.0.0.1 may go to any connection while a member is down.
-func ownHost() string {
-	host := fmt.Sprintf("127.%d.%d.%d", 1+rand.N(254), rand.N(256), 1+rand.N(254))
-	l, err := net.Listen("tcp", host+":0")
-	if err != nil {
-		return "127.0.0.1"
+// freeAddr returns an address for a new member. On sockets each member gets its own
+// loopback IP if the system allows, because any connection could take its port on
+// 127.0.0.1 while it is down.
+func (c *testCluster) freeAddr() string {
+	if c.wiring == loopbackTCP {
+		addr := fmt.Sprintf("127.%d.%d.%d:0", 1+rand.N(254), rand.N(256), 1+rand.N(254))
+		if l, err := net.Listen("tcp", addr); err == nil {
+			l.Close()
+			return addr
+		}
 	}
-	l.Close()
-	return host
+	return "127.0.0.1:0"
 }
 
 func (m *testMember) listen(addr string) {
 	m.c.t.Helper()
-	ln, err := net.Listen("tcp", addr)
+	var err error
+	if m.c.wiring == loopbackTCP {
+		m.listener, err = net.Listen("tcp", addr)
+	} else {
+		m.listener, err = m.c.network.Listen(addr)
+	}
 	if err != nil {
 		m.c.t.Fatal(err)
 	}
-	m.listener = ln
 }
 
 func (c *testCluster) addrs() []string {
@@ -155,7 +235,7 @@ func (m *testMember) options() Options {
 		},
 		Storage: storage.Options{FlushEvery: -1},
 	}
-	if m.c.inmem {
+	if m.c.wiring == raftInmem {
 		o.Transport = m.inmemTransport
 	}
 	if len(m.c.members) == 1 {
@@ -187,15 +267,15 @@ func (m *testMember) start(tune ...func(*Options)) *Node {
 	m.mu.Lock()
 	m.node = n
 	m.mu.Unlock()
-	if m.c.inmem {
+	if m.c.wiring == raftInmem {
 		return n
 	}
 	if m.listener == nil {
 		m.listen(m.addr)
 	}
 	mux := http.NewServeMux()
-	mux.Handle("GET /raft", n.UpgradeHandler())
-	server := &http.Server{Handler: mux, ReadHeaderTimeout: time.Second}
+	mux.Handle("GET /raft", cmp.Or(m.upgrade, n.UpgradeHandler()))
+	server := &http.Server{Handler: mux}
 	m.mu.Lock()
 	m.http = server
 	m.mu.Unlock()
@@ -220,6 +300,7 @@ func (m *testMember) end(f func(*Node)) {
 	f(n)
 	if server != nil {
 		server.Close()
+		m.listener.Close() // Serve may not have started yet
 	}
 	m.listener = nil
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -45,20 +46,21 @@ func crashRound(c *testCluster, l *load, rnd *rand.Rand) {
 // flushes are overtaken by later entries. What was not acknowledged was sent again
 // under its name, so that it is counted once too.
 func TestCrash_AllMembersUnderLoad(t *testing.T) {
-	t.Parallel()
-	seed := uint64(time.Now().UnixNano())
-	t.Logf("seed %d", seed)
-	rnd := rand.New(rand.NewPCG(seed, 1))
-	c := startCluster(t, 3, func(o *Options) {
-		o.TrailingLogs = 1
-		o.Storage.FlushEvery = 30 * time.Millisecond
-		o.opened = func(db *storage.DB) { *onFrozen(db) = func() { overtake(db) } }
+	bubble(t, func(t *testing.T) {
+		seed := rand.Uint64()
+		t.Logf("seed %d", seed)
+		rnd := rand.New(rand.NewPCG(seed, 1))
+		c := startCluster(t, 3, func(o *Options) {
+			o.TrailingLogs = 1
+			o.Storage.FlushEvery = 30 * time.Millisecond
+			o.opened = func(db *storage.DB) { *onFrozen(db) = func() { overtake(db) } }
+		})
+		l := &load{c: c, buckets: 60}
+		for range testenv.Rounds(3, 10) {
+			crashRound(c, l, rnd)
+			c.equal(l.acked)
+		}
 	})
-	l := &load{c: c, buckets: 60}
-	for range 10 {
-		crashRound(c, l, rnd)
-		c.equal(l.acked)
-	}
 }
 
 // overtake lets a flush wait until entries were applied behind it, if any come.

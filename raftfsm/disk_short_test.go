@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -51,8 +50,7 @@ func disksShort(c *testCluster) (texts []string) {
 // Any voter of three may be short of disk: it gets no entries, does not lead, and counts
 // as failed, until it has room. Writes go on.
 func TestDisk_ShortVoterStepsAside(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var disks testDisks
 		c := startInmemCluster(t, 3, disks.tune)
 		for i, m := range append(c.followers(), c.leader()) {
@@ -85,8 +83,7 @@ func TestDisk_ShortVoterStepsAside(t *testing.T) {
 // With fewer voters than a quorum that have room, values are refused, and the error names
 // the others. What an operator does to make room goes on.
 func TestDisk_ValuesAreRefusedWithoutAQuorum(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var disks testDisks
 		c := startInmemCluster(t, 3, disks.tune)
 		short := c.followers()
@@ -110,8 +107,7 @@ func TestDisk_ValuesAreRefusedWithoutAQuorum(t *testing.T) {
 
 // A voter that needs a snapshot comes back when that fits beside its state.
 func TestDisk_ReturnsWhenASnapshotFits(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var disks testDisks
 		c := startInmemCluster(t, 3, func(o *Options) {
 			disks.tune(o)

@@ -3,15 +3,13 @@ package raftfsm
 import (
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 )
 
 // A leader whose disk is slow hands over where a quorum of the others has a fast one, and
 // leads on where not.
 func TestPace_LeadershipLeavesASlowDisk(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var takes sync.Map // how long appends of a member take, by id
 		c := startInmemCluster(t, 3, func(o *Options) {
 			id := o.ID

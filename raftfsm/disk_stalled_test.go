@@ -7,7 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -48,8 +47,7 @@ func (d *stuckDisk) stick(id string) (release func()) {
 // A leader whose disk hangs goes on with heartbeats as far as Raft is
 // concerned. The others must get a leader that can write all the same.
 func TestStall_LeaderLosesLeadership(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var disk stuckDisk
 		c := startInmemCluster(t, 3, func(o *Options) {
 			id := o.ID
@@ -106,8 +104,7 @@ func TestTransport_SendsNoEntriesOfALaterTerm(t *testing.T) {
 
 // A disk that is merely slow is not stalled.
 func TestStall_SlowDiskKeepsLeadership(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var slow atomic.Bool
 		c := startInmemCluster(t, 1, func(o *Options) {
 			o.writing = func() {

@@ -18,7 +18,7 @@ import (
 // copyDir copies the directory of a member that does not run.
 func (m *testMember) copyDir() (copied string) {
 	m.c.t.Helper()
-	copied = filepath.Join(m.c.t.TempDir(), "copy")
+	copied = filepath.Join(tempDir(m.c.t), "copy")
 	if err := os.CopyFS(copied, os.DirFS(m.dir)); err != nil {
 		m.c.t.Fatal(err)
 	}
@@ -62,59 +62,60 @@ func TestForget_TheMemberThatDiffersStops(t *testing.T) {
 	t.Parallel()
 	for what, after := range map[string]func(*testCluster, *testMember){
 		"soon":                        func(*testCluster, *testMember) {},
-		"when the state was flushed":  func(c *testCluster, knows *testMember) { snapshot(t, knows) },
+		"when the state was flushed":  func(c *testCluster, knows *testMember) { snapshot(c.t, knows) },
 		"behind the begin of the log": func(*testCluster, *testMember) {},
 	} {
 		t.Run(what, func(t *testing.T) {
-			t.Parallel()
-			f := fatals{err: make(map[string]error)}
-			c := startCluster(t, 3, func(o *Options) { f.note(o); oneTrailing(o) })
-			old, copied, missed, knows := c.forgetful()
-			after(c, knows)
-			knows.kill()
-			old.kill()
-			old.rollBack(copied)
+			bubble(t, func(t *testing.T) {
+				f := fatals{err: make(map[string]error)}
+				c := startCluster(t, 3, func(o *Options) { f.note(o); oneTrailing(o) })
+				old, copied, missed, knows := c.forgetful()
+				after(c, knows)
+				knows.kill()
+				old.kill()
+				old.rollBack(copied)
 
-			old.start()
-			missed.start()
-			c.ready()
-			c.ingestMany(2, 1, 3, "new", 1)
-			if strings.HasPrefix(what, "behind") {
+				old.start()
+				missed.start()
+				c.ready()
+				c.ingestMany(2, 1, 3, "new", 1)
+				if strings.HasPrefix(what, "behind") {
+					for _, m := range []*testMember{old, missed} {
+						snapshot(t, m)
+					}
+					c.ingest(testBatch(t, 2, 4, "new", 1))
+				}
+				knows.start()
+				eventually(t, 20*time.Second, func() string {
+					if err := f.of(knows.id); !errors.Is(err, ErrForgotten) {
+						return fmt.Sprintf("the member that knows more stops with %v", err)
+					}
+					return ""
+				})
+				// Nothing behind the last entry says that it was committed; it is in the log.
+				if got := content(t, knows.running().Store())["forgotten"]; got < 19 {
+					t.Errorf("it holds %d of 20 values that the others have forgotten", got)
+				}
+				if !strings.Contains(f.of(knows.id).Error(), "dmt salvage "+knows.dir) {
+					t.Errorf("%v: does not say what to do", f.of(knows.id))
+				}
+				for _, m := range c.members {
+					if a := m.running().Status(); m.running().IsLeader() && !slices.Contains(a.Alarms, alarmDiffer) {
+						t.Errorf("alarms of %s, which leads: %v", m.id, a.Alarms)
+					}
+					if err := f.of(m.id); m != knows && err != nil {
+						t.Errorf("%s stops too: %v", m.id, err)
+					}
+				}
+				knows.kill()
+				c.ingest(testBatch(t, 2, 5, "new", 1))
 				for _, m := range []*testMember{old, missed} {
-					snapshot(t, m)
+					a, err := m.running().Query(t.Context(), window.Query{Metric: "m", Quantiles: []float64{0.5}})
+					if err != nil || len(a.Results) != 1 || a.Results[0].Count < 9 || a.Results[0].Count > 10 {
+						t.Errorf("answer of %s: %+v, %v", m.id, a.Results, err)
+					}
 				}
-				c.ingest(testBatch(t, 2, 4, "new", 1))
-			}
-			knows.start()
-			eventually(t, 20*time.Second, func() string {
-				if err := f.of(knows.id); !errors.Is(err, ErrForgotten) {
-					return fmt.Sprintf("the member that knows more stops with %v", err)
-				}
-				return ""
 			})
-			// Nothing behind the last entry says that it was committed; it is in the log.
-			if got := content(t, knows.running().Store())["forgotten"]; got < 19 {
-				t.Errorf("it holds %d of 20 values that the others have forgotten", got)
-			}
-			if !strings.Contains(f.of(knows.id).Error(), "dmt salvage "+knows.dir) {
-				t.Errorf("%v: does not say what to do", f.of(knows.id))
-			}
-			for _, m := range c.members {
-				if a := m.running().Status(); m.running().IsLeader() && !slices.Contains(a.Alarms, alarmDiffer) {
-					t.Errorf("alarms of %s, which leads: %v", m.id, a.Alarms)
-				}
-				if err := f.of(m.id); m != knows && err != nil {
-					t.Errorf("%s stops too: %v", m.id, err)
-				}
-			}
-			knows.kill()
-			c.ingest(testBatch(t, 2, 5, "new", 1))
-			for _, m := range []*testMember{old, missed} {
-				a, err := m.running().Query(t.Context(), window.Query{Metric: "m", Quantiles: []float64{0.5}})
-				if err != nil || len(a.Results) != 1 || a.Results[0].Count < 9 || a.Results[0].Count > 10 {
-					t.Errorf("answer of %s: %+v, %v", m.id, a.Results, err)
-				}
-			}
 		})
 	}
 }
@@ -122,124 +123,126 @@ func TestForget_TheMemberThatDiffersStops(t *testing.T) {
 // A part of a directory that is missing, cut off or older than the rest keeps the member
 // from starting, and the error says what to do. It does so again at the next start.
 func TestForget_MissingPartsAreNoticed(t *testing.T) {
-	t.Parallel()
-	for _, clean := range []bool{false, true} {
-		c := newCluster(t, 1, oneTrailing)
-		m := c.members[0]
-		m.start()
-		c.ready()
-		c.ingestMany(1, 1, 10, "n", 1)
-		m.kill()
-		before := m.copyDir()
-		m.start()
-		c.ready()
-		c.ingestMany(1, 11, 20, "n", 1)
-		snapshot(t, m)
-		c.ingest(testBatch(t, 1, 21, "n", 1))
-		end := m.kill
-		if clean {
-			end = m.stop
-		}
-		end()
-		whole := m.copyDir()
-		f := func(what string, damage func(group string) error) {
-			t.Helper()
-			again := filepath.Join(t.TempDir(), "again")
-			if err := os.CopyFS(again, os.DirFS(whole)); err != nil {
+	bubble(t, func(t *testing.T) {
+		for _, clean := range []bool{false, true} {
+			c := newCluster(t, 1, oneTrailing)
+			m := c.members[0]
+			m.start()
+			c.ready()
+			c.ingestMany(1, 1, 10, "n", 1)
+			m.kill()
+			before := m.copyDir()
+			m.start()
+			c.ready()
+			c.ingestMany(1, 11, 20, "n", 1)
+			snapshot(t, m)
+			c.ingest(testBatch(t, 1, 21, "n", 1))
+			end := m.kill
+			if clean {
+				end = m.stop
+			}
+			end()
+			whole := m.copyDir()
+			f := func(what string, damage func(group string) error) {
+				t.Helper()
+				again := filepath.Join(tempDir(t), "again")
+				if err := os.CopyFS(again, os.DirFS(whole)); err != nil {
+					t.Fatal(err)
+				}
+				m.rollBack(again)
+				if err := damage(filepath.Join(m.dir, "group-0")); err != nil {
+					t.Fatal(err)
+				}
+				for range 2 {
+					n, err := Open(m.options())
+					if err == nil {
+						n.Kill()
+						t.Errorf("%s, stopped cleanly: %v: the member starts", what, clean)
+					} else if !strings.Contains(err.Error(), "dmt remove a") || !strings.Contains(err.Error(), "dmt restore") {
+						t.Errorf("%s: %v: does not say what to do", what, err)
+					}
+				}
+			}
+			remove := func(names ...string) func(string) error {
+				return func(group string) (err error) {
+					for _, name := range names {
+						err = errors.Join(err, os.RemoveAll(filepath.Join(group, name)))
+					}
+					return err
+				}
+			}
+			cut := func(name string, size int64) func(string) error {
+				return func(group string) error { return os.Truncate(filepath.Join(group, name), size) }
+			}
+			older := func(names ...string) func(string) error {
+				return func(group string) (err error) {
+					for _, name := range names {
+						b, rerr := os.ReadFile(filepath.Join(before, "group-0", name))
+						err = errors.Join(err, rerr, os.WriteFile(filepath.Join(group, name), b, 0o600))
+					}
+					return err
+				}
+			}
+			f("no raft.db", remove(raftlog.FileName))
+			f("empty raft.db", cut(raftlog.FileName, 0))
+			f("no log at all", remove(raftlog.FileName, journalFiles[0], journalFiles[1]))
+			f("no group", remove("."))
+			f("a journal gone", remove(journalFiles[0]))
+			f("a journal cut between frames", cut(journalFiles[0], 2*journalPage))
+			f("the other journal cut", cut(journalFiles[1], journalSize-journalPage))
+			f("no identity", remove("../"+identityFile))
+			f("no state", remove("state.db"))
+			f("an older state", older("state.db"))
+			f("an older log", older(raftlog.FileName, journalFiles[0], journalFiles[1]))
+			if err := os.RemoveAll(m.dir); err != nil {
 				t.Fatal(err)
 			}
-			m.rollBack(again)
-			if err := damage(filepath.Join(m.dir, "group-0")); err != nil {
-				t.Fatal(err)
-			}
-			for range 2 {
-				n, err := Open(m.options())
-				if err == nil {
-					n.Kill()
-					t.Errorf("%s, stopped cleanly: %v: the member starts", what, clean)
-				} else if !strings.Contains(err.Error(), "dmt remove a") || !strings.Contains(err.Error(), "dmt restore") {
-					t.Errorf("%s: %v: does not say what to do", what, err)
-				}
-			}
+			m.rollBack(whole)
+			m.start()
+			c.ready()
+			c.equal(map[string]uint64{"n": 21})
 		}
-		remove := func(names ...string) func(string) error {
-			return func(group string) (err error) {
-				for _, name := range names {
-					err = errors.Join(err, os.RemoveAll(filepath.Join(group, name)))
-				}
-				return err
-			}
-		}
-		cut := func(name string, size int64) func(string) error {
-			return func(group string) error { return os.Truncate(filepath.Join(group, name), size) }
-		}
-		older := func(names ...string) func(string) error {
-			return func(group string) (err error) {
-				for _, name := range names {
-					b, rerr := os.ReadFile(filepath.Join(before, "group-0", name))
-					err = errors.Join(err, rerr, os.WriteFile(filepath.Join(group, name), b, 0o600))
-				}
-				return err
-			}
-		}
-		f("no raft.db", remove(raftlog.FileName))
-		f("empty raft.db", cut(raftlog.FileName, 0))
-		f("no log at all", remove(raftlog.FileName, journalFiles[0], journalFiles[1]))
-		f("no group", remove("."))
-		f("a journal gone", remove(journalFiles[0]))
-		f("a journal cut between frames", cut(journalFiles[0], 2*journalPage))
-		f("the other journal cut", cut(journalFiles[1], journalSize-journalPage))
-		f("no identity", remove("../"+identityFile))
-		f("no state", remove("state.db"))
-		f("an older state", older("state.db"))
-		f("an older log", older(raftlog.FileName, journalFiles[0], journalFiles[1]))
-		if err := os.RemoveAll(m.dir); err != nil {
-			t.Fatal(err)
-		}
-		m.rollBack(whole)
-		m.start()
-		c.ready()
-		c.equal(map[string]uint64{"n": 21})
-	}
+	})
 }
 
 // The states in which a log may end before the state file, or hold nothing: each is
 // written down, and forgotten by those from before that.
 func TestForget_HealthyMembersStart(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, oneTrailing)
-	want := map[string]uint64{}
-	add := func() {
-		c.ingest(testBatch(t, 1, want["n"]+1, "n", 1))
-		want["n"]++
-	}
-	for range 10 {
-		add()
-	}
-	away := c.followers()[0]
-	away.kill()
-	for range 10 {
-		add()
-	}
-	for _, m := range c.members {
-		if m.running() != nil {
-			snapshot(t, m)
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, oneTrailing)
+		want := map[string]uint64{}
+		add := func() {
+			c.ingest(testBatch(t, 1, want["n"]+1, "n", 1))
+			want["n"]++
 		}
-	}
-	installed := func() string {
-		if away.running().Stats().Installs == 0 {
-			return "no snapshot was installed"
+		for range 10 {
+			add()
 		}
-		return ""
-	}
-	away.start()
-	eventually(t, 20*time.Second, installed)
-	for range 3 {
-		away.kill() // the log may be empty, or hold the next entry
+		away := c.followers()[0]
+		away.kill()
+		for range 10 {
+			add()
+		}
+		for _, m := range c.members {
+			if m.running() != nil {
+				snapshot(t, m)
+			}
+		}
+		installed := func() string {
+			if away.running().Stats().Installs == 0 {
+				return "no snapshot was installed"
+			}
+			return ""
+		}
 		away.start()
-	}
-	c.ready()
-	c.equal(maps.Clone(want))
+		eventually(t, 20*time.Second, installed)
+		for range 3 {
+			away.kill() // the log may be empty, or hold the next entry
+			away.start()
+		}
+		c.ready()
+		c.equal(maps.Clone(want))
+	})
 }
 
 // The member that knows is there already when one of those that forgot is elected, and was
@@ -253,32 +256,33 @@ func TestForget_NothingIsCutInSilence(t *testing.T) {
 		"killed twice":          func(m *testMember) { m.kill(); m.start(); m.kill() },
 	} {
 		t.Run(how, func(t *testing.T) {
-			t.Parallel()
-			f := fatals{err: make(map[string]error)}
-			c := startCluster(t, 3, f.note)
-			old, copied, missed, knows := c.forgetful()
-			old.kill()
-			stop(knows)
-			old.rollBack(copied)
+			bubble(t, func(t *testing.T) {
+				f := fatals{err: make(map[string]error)}
+				c := startCluster(t, 3, f.note)
+				old, copied, missed, knows := c.forgetful()
+				old.kill()
+				stop(knows)
+				old.rollBack(copied)
 
-			knows.start(func(o *Options) { o.TimeoutScale = 10 }) // so that another one is elected
-			old.start()
-			missed.start()
-			c.leader()
-			c.ingestMany(2, 1, 60, "new", 1)
-			eventually(t, 20*time.Second, func() string {
-				switch err := f.of(knows.id); {
-				case errors.Is(err, ErrForgotten):
-					return ""
-				case c.differs(map[string]uint64{"n": 5, "forgotten": 20, "new": 60}) == "":
-					return "" // it was elected after all, and they have it back
-				default:
-					return fmt.Sprintf("the member that knows more stops with %v", err)
+				knows.start(func(o *Options) { o.TimeoutScale = 10 }) // so that another one is elected
+				old.start()
+				missed.start()
+				c.leader()
+				c.ingestMany(2, 1, 60, "new", 1)
+				eventually(t, 20*time.Second, func() string {
+					switch err := f.of(knows.id); {
+					case errors.Is(err, ErrForgotten):
+						return ""
+					case c.differs(map[string]uint64{"n": 5, "forgotten": 20, "new": 60}) == "":
+						return "" // it was elected after all, and they have it back
+					default:
+						return fmt.Sprintf("the member that knows more stops with %v", err)
+					}
+				})
+				if got := content(t, knows.running().Store())["forgotten"]; got < 19 {
+					t.Errorf("it holds %d of 20 values that the others have forgotten", got)
 				}
 			})
-			if got := content(t, knows.running().Store())["forgotten"]; got < 19 {
-				t.Errorf("it holds %d of 20 values that the others have forgotten", got)
-			}
 		})
 	}
 }
@@ -286,21 +290,22 @@ func TestForget_NothingIsCutInSilence(t *testing.T) {
 // A snapshot came whose entries were here already, so that the log stayed. Then all of the
 // log is cut, as nothing has to stay, and the member is killed.
 func TestForget_AWholeLogIsCutAfterAnInstall(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1, nil)
-	c.ingestMany(1, 1, 10, "n", 5)
-	m := c.members[0]
-	n := m.running()
-	if err := errors.Join(n.logMayEnd(5), n.db.Flush(t.Context())); err != nil {
-		t.Fatal(err)
-	}
-	first, _ := n.logs.FirstIndex()
-	last, _ := n.logs.LastIndex()
-	if err := n.logs.DeleteRange(first, last); err != nil {
-		t.Fatal(err)
-	}
-	m.kill()
-	m.start()
-	c.ready()
-	c.equal(map[string]uint64{"n": 50})
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, nil)
+		c.ingestMany(1, 1, 10, "n", 5)
+		m := c.members[0]
+		n := m.running()
+		if err := errors.Join(n.logMayEnd(5), n.db.Flush(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+		first, _ := n.logs.FirstIndex()
+		last, _ := n.logs.LastIndex()
+		if err := n.logs.DeleteRange(first, last); err != nil {
+			t.Fatal(err)
+		}
+		m.kill()
+		m.start()
+		c.ready()
+		c.equal(map[string]uint64{"n": 50})
+	})
 }

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -15,8 +14,7 @@ import (
 // A follower whose disk hangs takes no leadership from anybody, and everybody who
 // asks the leader hears of it.
 func TestStall_OfAFollowerIsAnAlarm(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var disk stuckDisk
 		c := startInmemCluster(t, 3, func(o *Options) {
 			id := o.ID
@@ -40,13 +38,14 @@ func TestStall_OfAFollowerIsAnAlarm(t *testing.T) {
 
 // A member that cannot write its state for a damaged record says what to do.
 func TestFatal_ADamagedRecordNamesTheCure(t *testing.T) {
-	t.Parallel()
-	var told atomic.Value
-	c := startInmemCluster(t, 1, func(o *Options) { o.OnFatal = func(err error) { told.Store(err) } })
-	n := c.members[0].running()
-	n.stopProcess(&storage.DamagedError{Table: "nodes/10s", Key: "x", Err: errors.New("checksum")})
-	err, _ := told.Load().(error)
-	if err == nil || !errors.As(err, new(*storage.DamagedError)) || !strings.Contains(err.Error(), `"dmt remove a"`) {
-		t.Errorf("OnFatal hears %v", err)
-	}
+	bubble(t, func(t *testing.T) {
+		var told atomic.Value
+		c := startInmemCluster(t, 1, func(o *Options) { o.OnFatal = func(err error) { told.Store(err) } })
+		n := c.members[0].running()
+		n.stopProcess(&storage.DamagedError{Table: "nodes/10s", Key: "x", Err: errors.New("checksum")})
+		err, _ := told.Load().(error)
+		if err == nil || !errors.As(err, new(*storage.DamagedError)) || !strings.Contains(err.Error(), `"dmt remove a"`) {
+			t.Errorf("OnFatal hears %v", err)
+		}
+	})
 }

@@ -3,7 +3,6 @@ package raftfsm
 import (
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -23,8 +22,7 @@ func (c counting) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *ra
 // Followers of an idle leader are left in peace, and have a new entry as soon as those of a
 // busy one.
 func TestQuiet_FewRequestsAndNoLateEntries(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var requests atomic.Int64
 		c := startInmemCluster(t, 3, func(o *Options) {
 			transport := o.Transport

@@ -16,7 +16,7 @@ import (
 // move gives a member that does not run another address.
 func (m *testMember) move() {
 	m.c.t.Helper()
-	m.listen(ownHost() + ":0")
+	m.listen(m.c.freeAddr())
 	m.c.mu.Lock()
 	defer m.c.mu.Unlock()
 	delete(m.c.byAddr, m.addr)
@@ -38,42 +38,43 @@ func TestHistory_AnOldMemberIsKeptOut(t *testing.T) {
 			"and somebody joins it here": joinOld,
 		} {
 			t.Run(begin+", "+how, func(t *testing.T) {
-				t.Parallel()
-				f := fatals{err: make(map[string]error)}
-				c := startCluster(t, 3, f.note)
-				c.ingest(testBatch(t, 1, 1, "n", 5))
-				c.equal(map[string]uint64{"n": 5})
-				alone := c.followers()[0]
-				path, _ := alone.backup(window.Linearizable)
-				alone.kill()
-				c.ingestMany(1, 2, 26, "lost", 1)
-				old := c.followers()[0]
-				for _, m := range c.members {
-					m.kill()
-				}
-				if begin == "recover" {
-					mustRecover(t, alone.dir, RecoverOptions{})
-				} else if _, err := Restore(t.Context(), path, alone.dir, RestoreOptions{ID: alone.id, Force: true}); err != nil {
-					t.Fatal(err)
-				}
-				alone.start(func(o *Options) { o.Join, o.BootstrapExpect = nil, 0 })
-				c.ingest(testBatch(t, 5, 1, "after", 1))
-				comeBack(c, old, alone)
-				if strings.HasPrefix(how, "with") || strings.HasPrefix(how, "where") || strings.HasPrefix(how, "and") || begin == "recover" {
-					eventually(t, 20*time.Second, func() string {
-						var later *HistoryError
-						if err := f.of(old.id); !errors.As(err, &later) || !strings.Contains(err.Error(), "delete its directory") {
-							return fmt.Sprintf("the old member stops with %v", err)
-						}
-						return ""
-					})
-				}
-				if st := alone.running().Status(); len(st.Members) != 1 || st.History == "" {
-					t.Errorf("history %q, members %+v", st.History, st.Members)
-				}
-				old.kill()
-				c.equal(map[string]uint64{"n": 5, "after": 1})
-				c.regrow(alone, map[string]uint64{"n": 5, "after": 1})
+				bubble(t, func(t *testing.T) {
+					f := fatals{err: make(map[string]error)}
+					c := startCluster(t, 3, f.note)
+					c.ingest(testBatch(t, 1, 1, "n", 5))
+					c.equal(map[string]uint64{"n": 5})
+					alone := c.followers()[0]
+					path, _ := alone.backup(window.Linearizable)
+					alone.kill()
+					c.ingestMany(1, 2, 26, "lost", 1)
+					old := c.followers()[0]
+					for _, m := range c.members {
+						m.kill()
+					}
+					if begin == "recover" {
+						mustRecover(t, alone.dir, RecoverOptions{})
+					} else if _, err := Restore(t.Context(), path, alone.dir, RestoreOptions{ID: alone.id, Force: true}); err != nil {
+						t.Fatal(err)
+					}
+					alone.start(func(o *Options) { o.Join, o.BootstrapExpect = nil, 0 })
+					c.ingest(testBatch(t, 5, 1, "after", 1))
+					comeBack(c, old, alone)
+					if strings.HasPrefix(how, "with") || strings.HasPrefix(how, "where") || strings.HasPrefix(how, "and") || begin == "recover" {
+						eventually(t, 20*time.Second, func() string {
+							var later *HistoryError
+							if err := f.of(old.id); !errors.As(err, &later) || !strings.Contains(err.Error(), "delete its directory") {
+								return fmt.Sprintf("the old member stops with %v", err)
+							}
+							return ""
+						})
+					}
+					if st := alone.running().Status(); len(st.Members) != 1 || st.History == "" {
+						t.Errorf("history %q, members %+v", st.History, st.Members)
+					}
+					old.kill()
+					c.equal(map[string]uint64{"n": 5, "after": 1})
+					c.regrow(alone, map[string]uint64{"n": 5, "after": 1})
+				})
 			})
 		}
 	}
@@ -97,132 +98,136 @@ func joinOld(c *testCluster, old, alone *testMember) {
 // A copy of a member's directory is started beside it, at another address or at one that
 // is not its own. The copy stops, and the member goes on.
 func TestTwin_TheCopyStops(t *testing.T) {
-	t.Parallel()
-	for _, moved := range []bool{true, false} {
-		f := fatals{err: make(map[string]error)}
-		c := startCluster(t, 3, f.note)
-		c.ingest(testBatch(t, 1, 1, "n", 5))
-		m := c.followers()[0]
-		m.kill()
-		copied := m.copyDir()
-		m.start()
-		c.ready()
+	bubble(t, func(t *testing.T) {
+		for _, moved := range []bool{true, false} {
+			f := fatals{err: make(map[string]error)}
+			c := startCluster(t, 3, f.note)
+			c.ingest(testBatch(t, 1, 1, "n", 5))
+			m := c.followers()[0]
+			m.kill()
+			copied := m.copyDir()
+			m.start()
+			c.ready()
 
-		o := m.options()
-		o.Dir = copied
-		if moved {
-			o.Address = "127.0.0.1:1"
-		}
-		stopped := make(chan error, 1)
-		o.OnFatal = func(err error) { stopped <- err }
-		twin, err := Open(o)
-		if err != nil {
-			t.Fatal(err)
-		}
-		var running *RunningError
-		select {
-		case err := <-stopped:
-			if !errors.As(err, &running) || running.Address != m.addr {
-				t.Errorf("moved %v: the copy stops with %v", moved, err)
+			o := m.options()
+			o.Dir = copied
+			if moved {
+				o.Address = "127.0.0.1:1"
 			}
-		case <-time.After(20 * time.Second):
-			t.Errorf("moved %v: the copy runs on", moved)
+			stopped := make(chan error, 1)
+			o.OnFatal = func(err error) { stopped <- err }
+			twin, err := Open(o)
+			if err != nil {
+				t.Fatal(err)
+			}
+			var running *RunningError
+			select {
+			case err := <-stopped:
+				if !errors.As(err, &running) || running.Address != m.addr {
+					t.Errorf("moved %v: the copy stops with %v", moved, err)
+				}
+			case <-time.After(20 * time.Second):
+				t.Errorf("moved %v: the copy runs on", moved)
+			}
+			twin.Kill()
+			c.ingest(testBatch(t, 1, 2, "n", 5))
+			c.equal(map[string]uint64{"n": 10})
+			if err := f.of(m.id); err != nil {
+				t.Errorf("the member itself stops: %v", err)
+			}
 		}
-		twin.Kill()
-		c.ingest(testBatch(t, 1, 2, "n", 5))
-		c.equal(map[string]uint64{"n": 10})
-		if err := f.of(m.id); err != nil {
-			t.Errorf("the member itself stops: %v", err)
-		}
-	}
+	})
 }
 
 // Raft founds a cluster with two writes. A founder that was killed between them founds it
 // when it is started again.
 func TestForm_FounderKilledBetweenTwoWrites(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	c.members[0].start()
-	c.members[0].kill()
-	l, err := openLog(filepath.Join(c.members[0].dir, "group-0"), func(err error) { t.Error(err) })
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(l.SetUint64(currentTerm, 1), l.Close()); err != nil {
-		t.Fatal(err)
-	}
-	c.startAll()
-	c.ingest(testBatch(t, 1, 1, "n", 5))
-	c.equal(map[string]uint64{"n": 5})
+	bubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		c.members[0].start()
+		c.members[0].kill()
+		l, err := openLog(filepath.Join(c.members[0].dir, "group-0"), func(err error) { t.Error(err) })
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(l.SetUint64(currentTerm, 1), l.Close()); err != nil {
+			t.Fatal(err)
+		}
+		c.startAll()
+		c.ingest(testBatch(t, 1, 1, "n", 5))
+		c.equal(map[string]uint64{"n": 5})
+	})
 }
 
 // A damaged page of raft.db is an error that says what to do, at the start and later on.
 func TestOpen_DamagedLog(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1, nil)
-	c.ingestMany(1, 1, 20, "n", 5)
-	m := c.members[0]
-	m.stop()
-	whole := m.copyDir()
-	path := filepath.Join(m.dir, "group-0", raftlog.FileName)
-	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	refused := 0
-	for page := 2; page*4096 < len(b); page++ {
-		for what, damage := range map[string]func([]byte){
-			"kind":  func(p []byte) { p[8], p[9] = 0x77, 0x77 },
-			"zeros": func(p []byte) { clear(p) },
-			"count": func(p []byte) { p[10], p[11] = 0xff, 0xff },
-		} {
-			again := filepath.Join(t.TempDir(), "again")
-			if err := os.CopyFS(again, os.DirFS(whole)); err != nil {
-				t.Fatal(err)
-			}
-			m.rollBack(again)
-			f, err := os.OpenFile(path, os.O_RDWR, 0)
-			if err != nil {
-				t.Fatal(err)
-			}
-			p := append([]byte{}, b[page*4096:(page+1)*4096]...)
-			damage(p)
-			if _, err := f.WriteAt(p, int64(page)*4096); err != nil {
-				t.Fatal(err)
-			}
-			f.Close()
-			n, err := Open(m.options())
-			if err == nil { // a page that nobody uses, or needs
-				n.Kill()
-				continue
-			}
-			if refused++; !strings.Contains(err.Error(), "dmt remove a") {
-				t.Errorf("page %d, %s: %v", page, what, err)
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, nil)
+		c.ingestMany(1, 1, 20, "n", 5)
+		m := c.members[0]
+		m.stop()
+		whole := m.copyDir()
+		path := filepath.Join(m.dir, "group-0", raftlog.FileName)
+		b, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		refused := 0
+		for page := 2; page*4096 < len(b); page++ {
+			for what, damage := range map[string]func([]byte){
+				"kind":  func(p []byte) { p[8], p[9] = 0x77, 0x77 },
+				"zeros": func(p []byte) { clear(p) },
+				"count": func(p []byte) { p[10], p[11] = 0xff, 0xff },
+			} {
+				again := filepath.Join(tempDir(t), "again")
+				if err := os.CopyFS(again, os.DirFS(whole)); err != nil {
+					t.Fatal(err)
+				}
+				m.rollBack(again)
+				f, err := os.OpenFile(path, os.O_RDWR, 0)
+				if err != nil {
+					t.Fatal(err)
+				}
+				p := append([]byte{}, b[page*4096:(page+1)*4096]...)
+				damage(p)
+				if _, err := f.WriteAt(p, int64(page)*4096); err != nil {
+					t.Fatal(err)
+				}
+				f.Close()
+				n, err := Open(m.options())
+				if err == nil { // a page that nobody uses, or needs
+					n.Kill()
+					continue
+				}
+				if refused++; !strings.Contains(err.Error(), "dmt remove a") {
+					t.Errorf("page %d, %s: %v", page, what, err)
+				}
 			}
 		}
-	}
-	if refused == 0 {
-		t.Error("no page of the log matters")
-	}
+		if refused == 0 {
+			t.Error("no page of the log matters")
+		}
+	})
 }
 
 // Raft panics when it cannot store a term. It does not get that far, so that the reason
 // is the last that a member says.
 func TestLogStore_AFailedTermEndsQuietly(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1, nil)
-	n := c.members[0].running()
-	if err := n.logs.Abandon(); err != nil {
-		t.Fatal(err)
-	}
-	returned := make(chan bool, 1)
-	go func() {
-		defer close(returned)
-		_ = n.logs.SetUint64(currentTerm, 99) // Raft panics when this fails
-		returned <- true
-	}()
-	if <-returned {
-		t.Error("who stores a term goes on without it")
-	}
-	c.members[0].kill()
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, nil)
+		n := c.members[0].running()
+		if err := n.logs.Abandon(); err != nil {
+			t.Fatal(err)
+		}
+		returned := make(chan bool, 1)
+		go func() {
+			defer close(returned)
+			_ = n.logs.SetUint64(currentTerm, 99) // Raft panics when this fails
+			returned <- true
+		}()
+		if <-returned {
+			t.Error("who stores a term goes on without it")
+		}
+		c.members[0].kill()
+	})
 }

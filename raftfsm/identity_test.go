@@ -8,7 +8,7 @@ import (
 )
 
 func TestIdentity_IsKept(t *testing.T) {
-	dir := t.TempDir()
+	dir := tempDir(t)
 	first, err := loadIdentity(dir, "")
 	if err != nil || !validID(first.ID) || !validUUID(first.UUID) {
 		t.Fatalf("loadIdentity = %+v, %v", first, err)
@@ -28,7 +28,7 @@ func TestIdentity_IsKept(t *testing.T) {
 
 func TestIdentity_DamagedIsRefused(t *testing.T) {
 	for _, text := range []string{"", "{", `{"id":"","uuid":"00"}`, `{"id":"a b","uuid":"000102030405060708090a0b0c0d0e0f"}`, `{"id":"a"}`} {
-		dir := t.TempDir()
+		dir := tempDir(t)
 		if err := os.WriteFile(filepath.Join(dir, identityFile), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -60,7 +60,7 @@ func BenchmarkIngestAlone(b *testing.B) {
 // BenchmarkFailover is the time from the death of the leader to the next
 // acknowledged write, at the default timeouts.
 func BenchmarkFailover(b *testing.B) {
-	c := startCluster(b, 3, nil)
+	c := startTCPCluster(b, 3, nil)
 	var worst time.Duration
 	var sum time.Duration
 	for i := range b.N {
@@ -82,7 +82,7 @@ func BenchmarkFailover(b *testing.B) {
 }
 
 func benchIngest(b *testing.B, members, size, callers, share int) {
-	c := startCluster(b, members, func(o *Options) { o.Storage.FlushEvery = 0 })
+	c := startTCPCluster(b, members, func(o *Options) { o.Storage.FlushEvery = 0 })
 	n := c.leader().running()
 	n.prop.shareBytes = share
 	data := benchSketch(b)

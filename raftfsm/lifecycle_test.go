@@ -11,21 +11,23 @@ import (
 // Leaders are killed or shut down while they replicate, again and again. A member
 // that is asked to stop does so, whatever its followers have answered it.
 func TestShutdown_EndsUnderLoad(t *testing.T) {
-	c := startCluster(t, 3, nil)
-	l := load{c: c}
-	l.start(8)
-	for round := range 12 {
-		l.more(50)
-		m := c.leader()
-		if round%3 == 0 {
-			m.kill()
-		} else {
-			m.stopWithin(10 * time.Second)
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		l := load{c: c}
+		l.start(8)
+		for round := range 12 {
+			l.more(50)
+			m := c.leader()
+			if round%3 == 0 {
+				m.kill()
+			} else {
+				m.stopWithin(10 * time.Second)
+			}
+			m.start()
 		}
-		m.start()
-	}
-	l.end()
-	c.equal(l.acked)
+		l.end()
+		c.equal(l.acked)
+	})
 }
 
 // stopWithin shuts a member down, which must not take longer.

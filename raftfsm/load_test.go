@@ -20,6 +20,8 @@ type load struct {
 }
 
 func (l *load) start(producers int) {
+	// Jitter varies the interleaving, and limits the work per second of fake time.
+	l.c.links.setJitter(40 * time.Millisecond)
 	l.stop = make(chan struct{})
 	for p := range producers {
 		l.wg.Go(func() { l.produce(p) })

@@ -33,7 +33,7 @@ func appendLogs(t *testing.T, l *logStore, term uint64, indexes ...uint64) {
 }
 
 func TestLogStore_KnowsItsSize(t *testing.T) {
-	dir := t.TempDir()
+	dir := tempDir(t)
 	l := testLog(t, dir)
 	f := func(entries uint64) {
 		t.Helper()
@@ -72,7 +72,7 @@ func TestLogStore_KnowsItsSize(t *testing.T) {
 func TestLogStore_AfterAnInstall(t *testing.T) {
 	f := func(what string, terms map[uint64]uint64, index, term uint64, want ...uint64) {
 		t.Helper()
-		l := testLog(t, t.TempDir())
+		l := testLog(t, tempDir(t))
 		defer l.Close()
 		for i := uint64(1); i < 100; i++ {
 			if terms[i] != 0 {
@@ -116,7 +116,7 @@ var journalFiles = [2]string{"raft.journal-0", "raft.journal-1"}
 func openWithFiles(t *testing.T, fatal func(error)) (*logStore, map[string]*os.File) {
 	t.Helper()
 	files := make(map[string]*os.File)
-	store, err := raftlog.Open(t.TempDir(), raftlog.Options{
+	store, err := raftlog.Open(tempDir(t), raftlog.Options{
 		OpenFile: func(name string, flag int, perm os.FileMode) (*os.File, error) {
 			f, err := os.OpenFile(name, flag, perm)
 			files[filepath.Base(name)] = f
@@ -130,7 +130,7 @@ func openWithFiles(t *testing.T, fatal func(error)) (*logStore, map[string]*os.F
 }
 
 func TestLogStore_SizeFollowsRandomAppendsAndTruncations(t *testing.T) {
-	dir := t.TempDir()
+	dir := tempDir(t)
 	l := testLog(t, dir)
 	defer func() { l.Close() }()
 	random := rand.New(rand.NewPCG(3, 4))

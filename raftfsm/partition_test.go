@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -21,27 +23,70 @@ func (m *testMember) dial(ctx context.Context, addr string) (net.Conn, error) {
 	if m.c.separated(m.addr, addr) {
 		return nil, errors.New("partitioned")
 	}
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, "tcp", addr)
+	conn, err := m.c.network.Dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
-	return &cutConn{Conn: conn, m: m, to: addr}, nil
+	return &linkConn{Conn: conn, m: m, to: addr}, nil
 }
 
-// cutConn drops what crosses a partition: the connection stays, as it does
-// when packets are lost.
-type cutConn struct {
+// linkConn delays writes, and fails them across a partition without closing.
+type linkConn struct {
 	net.Conn
 	m  *testMember
 	to string
 }
 
-func (c *cutConn) Write(p []byte) (int, error) {
+func (c *linkConn) Write(p []byte) (int, error) {
 	if c.m.c.separated(c.m.addr, c.to) {
 		return 0, errors.New("partitioned")
 	}
+	time.Sleep(c.m.c.links.latency() + c.m.c.links.delay(c.to, len(p)))
 	return c.Conn.Write(p)
+}
+
+// links describes the speed of a cluster's in-memory network.
+type links struct {
+	mu        sync.Mutex     // guards the fields below
+	rate      map[string]int // bytes a second by destination; unlimited if absent
+	roundTrip time.Duration
+	jitter    time.Duration
+}
+
+func (l *links) setRate(addr string, rate int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.rate = map[string]int{addr: rate}
+}
+
+func (l *links) setRoundTrip(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.roundTrip = d
+}
+
+func (l *links) setJitter(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.jitter = d
+}
+
+// latency is the cost of every write. It is never zero, so that fake time advances
+// under continuous load and faults hit messages in flight.
+func (l *links) latency() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return time.Millisecond + rand.N(l.jitter+1)
+}
+
+// delay is the time that distance and bandwidth add to a request of size bytes.
+func (l *links) delay(addr string, size int) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.rate[addr] == 0 {
+		return l.roundTrip
+	}
+	return l.roundTrip + time.Duration(size)*time.Second/time.Duration(l.rate[addr])
 }
 
 // partition puts members on the far side; heal brings them back.

@@ -19,8 +19,7 @@ import (
 // Here its timers run a three-hundredth as fast as those of the others, and the
 // network holds what it sends and what is sent to it.
 func TestRead_PausedLeaderDoesNotAnswer(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		net := newSimNet(1)
 		net.setWeather(simWeather{})
 		net.rpc = time.Minute // a process that is stopped gives nothing up

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -73,8 +72,7 @@ func TestQuarantine_ReachesEveryMember(t *testing.T) {
 }
 
 func TestQuarantine_Refusals(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 1, func(o *Options) {
 			o.Tiers = window.Tiers{{Width: 10, KeepNode: 3600}, {Width: 60, KeepNode: 7200, KeepFleet: 0}}
 		})

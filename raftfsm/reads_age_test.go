@@ -29,32 +29,34 @@ func (s starved) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.
 }
 
 func TestCheckAge_HeartbeatsAloneDoNotMakeFresh(t *testing.T) {
-	var member atomic.Pointer[raft.ServerAddress]
-	c := startInmemCluster(t, 3, func(o *Options) {
-		inner := o.Transport
-		o.Transport = func(i Identity) (raft.Transport, error) {
-			tr, err := inner(i)
-			if err != nil {
-				return nil, err
+	bubble(t, func(t *testing.T) {
+		var member atomic.Pointer[raft.ServerAddress]
+		c := startInmemCluster(t, 3, func(o *Options) {
+			inner := o.Transport
+			o.Transport = func(i Identity) (raft.Transport, error) {
+				tr, err := inner(i)
+				if err != nil {
+					return nil, err
+				}
+				return starved{tr.(*raft.InmemTransport), &member}, nil
 			}
-			return starved{tr.(*raft.InmemTransport), &member}, nil
-		}
-	})
-	c.ingest(testBatch(t, 1, 1, "n", 7))
-	f := c.followers()[0]
-	eventually(t, 10*time.Second, func() string {
-		if err := f.running().CheckAge(time.Second); err != nil {
-			return err.Error()
-		}
-		return ""
-	})
-	addr := raft.ServerAddress(f.addr)
-	member.Store(&addr)
-	c.ingest(testBatch(t, 1, 2, "n", 5))
-	eventually(t, 15*time.Second, func() string {
-		if err := f.running().CheckAge(time.Second); err == nil {
-			return "seconds behind an acknowledged write it says that it is fresh"
-		}
-		return ""
+		})
+		c.ingest(testBatch(t, 1, 1, "n", 7))
+		f := c.followers()[0]
+		eventually(t, 10*time.Second, func() string {
+			if err := f.running().CheckAge(time.Second); err != nil {
+				return err.Error()
+			}
+			return ""
+		})
+		addr := raft.ServerAddress(f.addr)
+		member.Store(&addr)
+		c.ingest(testBatch(t, 1, 2, "n", 5))
+		eventually(t, 15*time.Second, func() string {
+			if err := f.running().CheckAge(time.Second); err == nil {
+				return "seconds behind an acknowledged write it says that it is fresh"
+			}
+			return ""
+		})
 	})
 }

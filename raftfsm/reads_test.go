@@ -29,67 +29,69 @@ func askCount(t testing.TB, n *Node, read window.Read, within time.Duration) (ui
 // Every member answers a linearizable read right after an election, on a
 // cluster where nobody writes: the term's own entry makes the index readable.
 func TestRead_LinearizableAfterElectionOnIdleCluster(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, nil)
-	c.ingest(testBatch(t, 1, 1, "n", 7))
-	for range 3 {
-		dead := c.leader()
-		dead.kill()
-		for _, m := range c.members {
-			if n := m.running(); n != nil {
-				if got, err := askCount(t, n, window.Linearizable, 10*time.Second); err != nil || got != 7 {
-					t.Errorf("member %s answers %d, %v, want 7", m.id, got, err)
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		c.ingest(testBatch(t, 1, 1, "n", 7))
+		for range 3 {
+			dead := c.leader()
+			dead.kill()
+			for _, m := range c.members {
+				if n := m.running(); n != nil {
+					if got, err := askCount(t, n, window.Linearizable, 10*time.Second); err != nil || got != 7 {
+						t.Errorf("member %s answers %d, %v, want 7", m.id, got, err)
+					}
 				}
 			}
+			dead.start()
+			c.ready()
 		}
-		dead.start()
-		c.ready()
-	}
+	})
 }
 
 // What was acknowledged before a read began is in its answer, at any member.
 func TestRead_SeesEveryAcknowledgedWrite(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, nil)
-	var acked, invoked atomic.Uint64
-	var load sync.WaitGroup
-	stop := make(chan struct{})
-	load.Go(func() {
-		for seq := uint64(1); ; seq++ {
-			select {
-			case <-stop:
-				return
-			default:
-			}
-			invoked.Add(2)
-			if _, err := c.send(testBatch(t, 1, seq, "n", 2)); err != nil {
-				t.Error(err)
-				return
-			}
-			acked.Add(2)
-		}
-	})
-	eventually(t, 10*time.Second, func() string {
-		if acked.Load() == 0 {
-			return "nothing is acknowledged"
-		}
-		return ""
-	})
-	var readers sync.WaitGroup
-	for _, m := range c.members {
-		readers.Go(func() {
-			for range 60 {
-				least := acked.Load()
-				got, err := askCount(t, m.running(), window.Linearizable, 10*time.Second)
-				if most := invoked.Load(); err != nil || got < least || got > most {
-					t.Errorf("member %s answers %d, %v, want %d to %d", m.id, got, err, least, most)
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		var acked, invoked atomic.Uint64
+		var load sync.WaitGroup
+		stop := make(chan struct{})
+		load.Go(func() {
+			for seq := uint64(1); ; seq++ {
+				select {
+				case <-stop:
+					return
+				default:
 				}
+				invoked.Add(2)
+				if _, err := c.send(testBatch(t, 1, seq, "n", 2)); err != nil {
+					t.Error(err)
+					return
+				}
+				acked.Add(2)
 			}
 		})
-	}
-	readers.Wait()
-	close(stop)
-	load.Wait()
+		eventually(t, 10*time.Second, func() string {
+			if acked.Load() == 0 {
+				return "nothing is acknowledged"
+			}
+			return ""
+		})
+		var readers sync.WaitGroup
+		for _, m := range c.members {
+			readers.Go(func() {
+				for range 60 {
+					least := acked.Load()
+					got, err := askCount(t, m.running(), window.Linearizable, 10*time.Second)
+					if most := invoked.Load(); err != nil || got < least || got > most {
+						t.Errorf("member %s answers %d, %v, want %d to %d", m.id, got, err, least, most)
+					}
+				}
+			})
+		}
+		readers.Wait()
+		close(stop)
+		load.Wait()
+	})
 }
 
 // A leader that is cut off must not answer: the others may have gone on.

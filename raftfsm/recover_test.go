@@ -32,51 +32,52 @@ func TestRecover_LostQuorum(t *testing.T) {
 	t.Parallel()
 	for _, flush := range []bool{true, false} {
 		t.Run(fmt.Sprint("flushed=", flush), func(t *testing.T) {
-			t.Parallel()
-			c := startInmemCluster(t, 3, nil)
-			want := make(map[string]uint64)
-			for seq := range uint64(30) {
-				node := fmt.Sprint("node-", seq%7)
-				c.ingest(testBatch(t, 1, seq+1, node, 5))
-				want[node] += 5
-			}
-			last := c.followers()[0]
-			eventually(t, 10*time.Second, func() string {
-				if got := content(t, last.running().Store()); got["node-1"] != want["node-1"] {
-					return fmt.Sprintf("%s holds %v", last.id, got)
+			bubble(t, func(t *testing.T) {
+				c := startInmemCluster(t, 3, nil)
+				want := make(map[string]uint64)
+				for seq := range uint64(30) {
+					node := fmt.Sprint("node-", seq%7)
+					c.ingest(testBatch(t, 1, seq+1, node, 5))
+					want[node] += 5
 				}
-				return ""
+				last := c.followers()[0]
+				eventually(t, 10*time.Second, func() string {
+					if got := content(t, last.running().Store()); got["node-1"] != want["node-1"] {
+						return fmt.Sprintf("%s holds %v", last.id, got)
+					}
+					return ""
+				})
+				if flush {
+					if err := last.running().Snapshot(t.Context()); err != nil {
+						t.Fatal(err)
+					}
+				}
+				for _, m := range c.members {
+					m.kill()
+				}
+				found := mustRecover(t, last.dir, RecoverOptions{DryRun: true})
+				r := mustRecover(t, last.dir, RecoverOptions{})
+				if r.ID != last.id || r.Address != last.addr || !r.Voter || r.Alone || len(r.Others) != 2 || r.ClusterID == "" {
+					t.Errorf("Recover = %+v", r)
+				}
+				if fmt.Sprint(r) != fmt.Sprint(found) {
+					t.Errorf("a dry run finds %+v, the recovery %+v", found, r)
+				}
+				if again := mustRecover(t, last.dir, RecoverOptions{}); !again.Alone || again.LogLast != r.LogLast+1 {
+					t.Errorf("a second recovery = %+v, want nothing to do", again)
+				}
+				last.start()
+				c.leader()
+				c.equal(want)
+				if st := last.running().Status(); st.State != "leader" || len(st.Members) != 1 || st.ClusterID != r.ClusterID {
+					t.Errorf("status after the recovery: %+v", st)
+				}
+				// A retry of a batch from before is a duplicate still.
+				if out := c.ingest(testBatch(t, 1, 30, fmt.Sprint("node-", 29%7), 5)); out.Status != storage.Duplicate {
+					t.Errorf("a retry is %v, want a duplicate", out.Status)
+				}
+				c.regrow(last, want)
 			})
-			if flush {
-				if err := last.running().Snapshot(t.Context()); err != nil {
-					t.Fatal(err)
-				}
-			}
-			for _, m := range c.members {
-				m.kill()
-			}
-			found := mustRecover(t, last.dir, RecoverOptions{DryRun: true})
-			r := mustRecover(t, last.dir, RecoverOptions{})
-			if r.ID != last.id || r.Address != last.addr || !r.Voter || r.Alone || len(r.Others) != 2 || r.ClusterID == "" {
-				t.Errorf("Recover = %+v", r)
-			}
-			if fmt.Sprint(r) != fmt.Sprint(found) {
-				t.Errorf("a dry run finds %+v, the recovery %+v", found, r)
-			}
-			if again := mustRecover(t, last.dir, RecoverOptions{}); !again.Alone || again.LogLast != r.LogLast+1 {
-				t.Errorf("a second recovery = %+v, want nothing to do", again)
-			}
-			last.start()
-			c.leader()
-			c.equal(want)
-			if st := last.running().Status(); st.State != "leader" || len(st.Members) != 1 || st.ClusterID != r.ClusterID {
-				t.Errorf("status after the recovery: %+v", st)
-			}
-			// A retry of a batch from before is a duplicate still.
-			if out := c.ingest(testBatch(t, 1, 30, fmt.Sprint("node-", 29%7), 5)); out.Status != storage.Duplicate {
-				t.Errorf("a retry is %v, want a duplicate", out.Status)
-			}
-			c.regrow(last, want)
 		})
 	}
 }
@@ -87,7 +88,7 @@ func (c *testCluster) regrow(alone *testMember, want map[string]uint64) {
 	c.t.Helper()
 	for _, m := range c.members {
 		if m != alone {
-			m.dir = c.t.TempDir()
+			m.dir = c.newDir()
 			m.start(func(o *Options) { o.BootstrapExpect = 0 })
 		}
 	}
@@ -105,137 +106,141 @@ func (c *testCluster) regrow(alone *testMember, want map[string]uint64) {
 
 // What the log holds is kept, known to be committed or not.
 func TestRecover_KeepsUncommittedEntries(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 3, nil)
-	c.ingest(testBatch(t, 1, 1, "n", 5))
-	leader := c.leader()
-	for _, m := range c.followers() {
-		m.kill()
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	if _, err := leader.running().Ingest(ctx, []storage.Batch{testBatch(t, 1, 2, "n", 7)}); err == nil {
-		t.Fatal("acknowledged without a quorum")
-	}
-	leader.kill()
-	if r := mustRecover(t, leader.dir, RecoverOptions{}); r.Kept == 0 {
-		t.Errorf("Recover = %+v, want entries behind the state", r)
-	}
-	leader.start()
-	c.leader()
-	c.equal(map[string]uint64{"n": 12})
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 3, nil)
+		c.ingest(testBatch(t, 1, 1, "n", 5))
+		leader := c.leader()
+		for _, m := range c.followers() {
+			m.kill()
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		if _, err := leader.running().Ingest(ctx, []storage.Batch{testBatch(t, 1, 2, "n", 7)}); err == nil {
+			t.Fatal("acknowledged without a quorum")
+		}
+		leader.kill()
+		if r := mustRecover(t, leader.dir, RecoverOptions{}); r.Kept == 0 {
+			t.Errorf("Recover = %+v, want entries behind the state", r)
+		}
+		leader.start()
+		c.leader()
+		c.equal(map[string]uint64{"n": 12})
+	})
 }
 
 // Members of before that are started after all form a quorum of their own, and do
 // not get at the one that was recovered.
 func TestRecover_OldMembersDoNotReachIt(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil) // the real transport, which knows who is meant
-	c.startAll()
-	c.ingest(testBatch(t, 1, 1, "n", 5))
-	c.equal(map[string]uint64{"n": 5})
-	last := c.followers()[0]
-	for _, m := range c.members {
-		m.kill()
-	}
-	mustRecover(t, last.dir, RecoverOptions{})
-	last.start()
-	eventually(t, 10*time.Second, func() string {
-		if !last.running().IsLeader() {
-			return "the recovered member does not lead"
-		}
-		return ""
-	})
-	term := last.running().Status().Term
-	for _, m := range c.members {
-		if m != last {
-			m.start()
-		}
-	}
-	eventually(t, 10*time.Second, func() string {
+	bubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil) // the real transport, which knows who is meant
+		c.startAll()
+		c.ingest(testBatch(t, 1, 1, "n", 5))
+		c.equal(map[string]uint64{"n": 5})
+		last := c.followers()[0]
 		for _, m := range c.members {
-			if m != last && m.running().IsLeader() {
-				return ""
+			m.kill()
+		}
+		mustRecover(t, last.dir, RecoverOptions{})
+		last.start()
+		eventually(t, 10*time.Second, func() string {
+			if !last.running().IsLeader() {
+				return "the recovered member does not lead"
+			}
+			return ""
+		})
+		term := last.running().Status().Term
+		for _, m := range c.members {
+			if m != last {
+				m.start()
 			}
 		}
-		return "the old ones have no leader: the test shows nothing"
+		eventually(t, 10*time.Second, func() string {
+			for _, m := range c.members {
+				if m != last && m.running().IsLeader() {
+					return ""
+				}
+			}
+			return "the old ones have no leader: the test shows nothing"
+		})
+		outs, err := last.running().Ingest(t.Context(), []storage.Batch{testBatch(t, 2, 1, "recovered", 3)})
+		if err != nil || outs[0].Status != storage.Applied {
+			t.Errorf("Ingest at the recovered member = %v, %v", outs, err)
+		}
+		if st := last.running().Status(); st.State != "leader" || st.Term != term || len(st.Members) != 1 {
+			t.Errorf("the recovered member is %s in term %d with %d members, was the leader in term %d", st.State, st.Term, len(st.Members), term)
+		}
 	})
-	outs, err := last.running().Ingest(t.Context(), []storage.Batch{testBatch(t, 2, 1, "recovered", 3)})
-	if err != nil || outs[0].Status != storage.Applied {
-		t.Errorf("Ingest at the recovered member = %v, %v", outs, err)
-	}
-	if st := last.running().Status(); st.State != "leader" || st.Term != term || len(st.Members) != 1 {
-		t.Errorf("the recovered member is %s in term %d with %d members, was the leader in term %d", st.State, st.Term, len(st.Members), term)
-	}
 }
 
 func TestRecover_Refuses(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 3, nil)
-	for seq := range uint64(10) {
-		c.ingest(testBatch(t, 1, seq+1, fmt.Sprint("node-", seq), 5))
-	}
-	want := content(t, c.leader().running().Store())
-	delete(want, "*")
-	gone := c.followers()[0]
-	if _, err := Recover(t.Context(), gone.dir, RecoverOptions{}); !errors.Is(err, storage.ErrLocked) {
-		t.Errorf("Recover of a member that runs = %v, want ErrLocked", err)
-	}
-	if _, err := Recover(t.Context(), t.TempDir(), RecoverOptions{}); err == nil {
-		t.Error("an empty directory was recovered")
-	}
-	last := c.leader()
-	for _, m := range c.members {
-		m.stop()
-	}
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 3, nil)
+		for seq := range uint64(10) {
+			c.ingest(testBatch(t, 1, seq+1, fmt.Sprint("node-", seq), 5))
+		}
+		want := content(t, c.leader().running().Store())
+		delete(want, "*")
+		gone := c.followers()[0]
+		if _, err := Recover(t.Context(), gone.dir, RecoverOptions{}); !errors.Is(err, storage.ErrLocked) {
+			t.Errorf("Recover of a member that runs = %v, want ErrLocked", err)
+		}
+		if _, err := Recover(t.Context(), tempDir(t), RecoverOptions{}); err == nil {
+			t.Error("an empty directory was recovered")
+		}
+		last := c.leader()
+		for _, m := range c.members {
+			m.stop()
+		}
 
-	flipRows(t, last, 2)
-	if _, err := Recover(t.Context(), last.dir, RecoverOptions{}); !errors.Is(err, ErrDamaged) {
-		t.Errorf("Recover of a damaged directory = %v, want ErrDamaged", err)
-	}
-	r := mustRecover(t, last.dir, RecoverOptions{AcceptDamage: true})
-	if len(r.Damaged) != 1 || r.Kept != 0 && r.Dropped != 0 {
-		t.Errorf("Recover = %+v, want one damaged record", r)
-	}
-	flipRows(t, last, 2) // back, to compare
-	last.start()
-	c.leader()
-	c.equal(want)
+		flipRows(t, last, 2)
+		if _, err := Recover(t.Context(), last.dir, RecoverOptions{}); !errors.Is(err, ErrDamaged) {
+			t.Errorf("Recover of a damaged directory = %v, want ErrDamaged", err)
+		}
+		r := mustRecover(t, last.dir, RecoverOptions{AcceptDamage: true})
+		if len(r.Damaged) != 1 || r.Kept != 0 && r.Dropped != 0 {
+			t.Errorf("Recover = %+v, want one damaged record", r)
+		}
+		flipRows(t, last, 2) // back, to compare
+		last.start()
+		c.leader()
+		c.equal(want)
+	})
 }
 
 // A log that is damaged behind the state is cut there, if that is accepted.
 func TestRecover_CutsADamagedLog(t *testing.T) {
-	t.Parallel()
-	for name, flip := range map[string]func(*testing.T, *testMember, uint64){"raft.db": flipEntry, "journal": flipJournal} {
-		c := startInmemCluster(t, 1, nil)
-		m, want, damaged := c.members[0], make(map[string]uint64), uint64(0)
-		for seq := range uint64(10) {
-			node := fmt.Sprint("node-", seq)
-			out := c.ingest(testBatch(t, 1, seq+1, node, 5))
-			if seq == 6 {
-				if err := m.running().Store().Flush(t.Context()); err != nil {
-					t.Fatal(err)
+	bubble(t, func(t *testing.T) {
+		for name, flip := range map[string]func(*testing.T, *testMember, uint64){"raft.db": flipEntry, "journal": flipJournal} {
+			c := startInmemCluster(t, 1, nil)
+			m, want, damaged := c.members[0], make(map[string]uint64), uint64(0)
+			for seq := range uint64(10) {
+				node := fmt.Sprint("node-", seq)
+				out := c.ingest(testBatch(t, 1, seq+1, node, 5))
+				if seq == 6 {
+					if err := m.running().Store().Flush(t.Context()); err != nil {
+						t.Fatal(err)
+					}
+				}
+				if seq < 8 {
+					want[node] = 5
+				} else if seq == 8 {
+					damaged = out.Index
 				}
 			}
-			if seq < 8 {
-				want[node] = 5
-			} else if seq == 8 {
-				damaged = out.Index
+			m.kill()
+			flip(t, m, damaged)
+			if _, err := Recover(t.Context(), m.dir, RecoverOptions{}); !errors.Is(err, ErrDamaged) {
+				t.Errorf("%s: Recover of a damaged log = %v, want ErrDamaged", name, err)
 			}
+			if r := mustRecover(t, m.dir, RecoverOptions{AcceptDamage: true}); r.LogLast != damaged-1 {
+				t.Errorf("%s: Recover = %+v, want the log to end at %d", name, r, damaged-1)
+			}
+			m.start()
+			c.leader()
+			c.equal(want)
+			m.stop()
 		}
-		m.kill()
-		flip(t, m, damaged)
-		if _, err := Recover(t.Context(), m.dir, RecoverOptions{}); !errors.Is(err, ErrDamaged) {
-			t.Errorf("%s: Recover of a damaged log = %v, want ErrDamaged", name, err)
-		}
-		if r := mustRecover(t, m.dir, RecoverOptions{AcceptDamage: true}); r.LogLast != damaged-1 {
-			t.Errorf("%s: Recover = %+v, want the log to end at %d", name, r, damaged-1)
-		}
-		m.start()
-		c.leader()
-		c.equal(want)
-		m.stop()
-	}
+	})
 }
 
 // flipEntry damages an entry in the log of a member that is stopped.
@@ -288,25 +293,26 @@ func flipJournal(t *testing.T, m *testMember, index uint64) {
 
 // A recovery that was interrupted between its two steps is done again.
 func TestRecover_Interrupted(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 3, nil)
-	c.ingest(testBatch(t, 1, 1, "n", 5))
-	last := c.leader()
-	for _, m := range c.members {
-		m.kill()
-	}
-	ident, err := readIdentity(last.dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	mustRecover(t, last.dir, RecoverOptions{})
-	if err := ident.save(last.dir); err != nil { // the second step did not happen
-		t.Fatal(err)
-	}
-	if r := mustRecover(t, last.dir, RecoverOptions{}); r.Alone {
-		t.Errorf("Recover after an interrupted one = %+v, want it to be done again", r)
-	}
-	last.start()
-	c.leader()
-	c.equal(map[string]uint64{"n": 5})
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 3, nil)
+		c.ingest(testBatch(t, 1, 1, "n", 5))
+		last := c.leader()
+		for _, m := range c.members {
+			m.kill()
+		}
+		ident, err := readIdentity(last.dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		mustRecover(t, last.dir, RecoverOptions{})
+		if err := ident.save(last.dir); err != nil { // the second step did not happen
+			t.Fatal(err)
+		}
+		if r := mustRecover(t, last.dir, RecoverOptions{}); r.Alone {
+			t.Errorf("Recover after an interrupted one = %+v, want it to be done again", r)
+		}
+		last.start()
+		c.leader()
+		c.equal(map[string]uint64{"n": 5})
+	})
 }

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -19,7 +18,7 @@ import (
 func (m *testMember) backup(read window.Read) (path string, state storage.FlushedState) {
 	t := m.c.t
 	t.Helper()
-	path = filepath.Join(t.TempDir(), "backup.db")
+	path = filepath.Join(tempDir(t), "backup.db")
 	r, state, size, err := m.running().Backup(t.Context(), read)
 	if err != nil {
 		t.Fatalf("Backup: %v", err)
@@ -38,148 +37,151 @@ func (m *testMember) backup(read window.Read) (path string, state storage.Flushe
 // A backup from a follower holds all that was acknowledged. The cluster that it
 // becomes counts a retry of that once, takes members in, and goes on.
 func TestRestore_ABackupBecomesACluster(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 3, nil)
-	want := map[string]uint64{"a": 5, "b": 2}
-	c.ingest(testBatch(t, 1, 1, "a", 5))
-	c.ingest(testBatch(t, 1, 2, "b", 2))
-	path, state := c.followers()[0].backup(window.Linearizable)
-	c.ingest(testBatch(t, 1, 3, "late", 9)) // is not in it
-	id := c.leader().running().ClusterID()
-	for _, m := range c.members {
-		m.kill()
-		m.dir = t.TempDir()
-	}
-	first := c.members[1]
-	r, err := Restore(t.Context(), path, first.dir, RestoreOptions{ID: first.id})
-	if err != nil || r.ID != first.id || r.State.Index != state.Index || r.State.Cluster.ID != id {
-		t.Fatalf("Restore = %+v, %v; want cluster %s at %d", r, err, id, state.Index)
-	}
-	first.start()
-	c.leader()
-	c.equal(want)
-	if out := c.ingest(testBatch(t, 1, 2, "b", 2)); out.Status != storage.Duplicate {
-		t.Errorf("a retry is %v, want a duplicate", out.Status)
-	}
-	c.regrow(first, want)
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 3, nil)
+		want := map[string]uint64{"a": 5, "b": 2}
+		c.ingest(testBatch(t, 1, 1, "a", 5))
+		c.ingest(testBatch(t, 1, 2, "b", 2))
+		path, state := c.followers()[0].backup(window.Linearizable)
+		c.ingest(testBatch(t, 1, 3, "late", 9)) // is not in it
+		id := c.leader().running().ClusterID()
+		for _, m := range c.members {
+			m.kill()
+			m.dir = c.newDir()
+		}
+		first := c.members[1]
+		r, err := Restore(t.Context(), path, first.dir, RestoreOptions{ID: first.id})
+		if err != nil || r.ID != first.id || r.State.Index != state.Index || r.State.Cluster.ID != id {
+			t.Fatalf("Restore = %+v, %v; want cluster %s at %d", r, err, id, state.Index)
+		}
+		first.start()
+		c.leader()
+		c.equal(want)
+		if out := c.ingest(testBatch(t, 1, 2, "b", 2)); out.Status != storage.Duplicate {
+			t.Errorf("a retry is %v, want a duplicate", out.Status)
+		}
+		c.regrow(first, want)
+	})
 }
 
 // Without a quorum a member still gives what it knows, to who asks for that.
 func TestBackup_WithoutAQuorum(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 3, nil)
-	c.ingest(testBatch(t, 1, 1, "a", 5))
-	c.equal(map[string]uint64{"a": 5})
-	last := c.followers()[0]
-	for _, m := range c.members {
-		if m != last {
-			m.kill()
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 3, nil)
+		c.ingest(testBatch(t, 1, 1, "a", 5))
+		c.equal(map[string]uint64{"a": 5})
+		last := c.followers()[0]
+		for _, m := range c.members {
+			if m != last {
+				m.kill()
+			}
 		}
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	if _, _, _, err := last.running().Backup(ctx, window.Linearizable); !errors.Is(err, ErrNoLeader) {
-		t.Errorf("a backup without a quorum: %v, want ErrNoLeader", err)
-	}
-	path, _ := last.backup(window.Stale)
-	if f, err := storage.VerifyFile(path); err != nil || f.Cluster.ID == "" {
-		t.Errorf("a stale backup: %+v, %v", f, err)
-	}
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		if _, _, _, err := last.running().Backup(ctx, window.Linearizable); !errors.Is(err, ErrNoLeader) {
+			t.Errorf("a backup without a quorum: %v, want ErrNoLeader", err)
+		}
+		path, _ := last.backup(window.Stale)
+		if f, err := storage.VerifyFile(path); err != nil || f.Cluster.ID == "" {
+			t.Errorf("a stale backup: %+v, %v", f, err)
+		}
+	})
 }
 
 // What cannot be restored changes nothing, and a member is not overwritten by
 // accident.
 func TestRestore_Refuses(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 1, nil)
-	c.ingest(testBatch(t, 1, 1, "a", 5))
-	m := c.members[0]
-	path, state := m.backup(window.Linearizable)
-	whole, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	dir := t.TempDir()
-	f := func(what string, data []byte) {
-		t.Helper()
-		bad := filepath.Join(t.TempDir(), "bad.db")
-		if err := os.WriteFile(bad, data, 0o600); err != nil {
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 1, nil)
+		c.ingest(testBatch(t, 1, 1, "a", 5))
+		m := c.members[0]
+		path, state := m.backup(window.Linearizable)
+		whole, err := os.ReadFile(path)
+		if err != nil {
 			t.Fatal(err)
 		}
-		_, err := Restore(t.Context(), bad, dir, RestoreOptions{})
-		if left, readErr := os.ReadDir(dir); err == nil || readErr != nil || len(left) > 0 {
-			t.Errorf("%s: %v, leaves %v, %v", what, err, left, readErr)
+		dir := tempDir(t)
+		f := func(what string, data []byte) {
+			t.Helper()
+			bad := filepath.Join(tempDir(t), "bad.db")
+			if err := os.WriteFile(bad, data, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			_, err := Restore(t.Context(), bad, dir, RestoreOptions{})
+			if left, readErr := os.ReadDir(dir); err == nil || readErr != nil || len(left) > 0 {
+				t.Errorf("%s: %v, leaves %v, %v", what, err, left, readErr)
+			}
 		}
-	}
-	f("nothing", nil)
-	f("no database", []byte("timestamp,node,value\n"))
-	f("half of it", whole[:len(whole)/2])
-	damaged := append([]byte(nil), whole...)
-	for i := range damaged[len(damaged)/8 : len(damaged)/2] {
-		damaged[len(damaged)/8+i] ^= 1
-	}
-	f("a damaged one", damaged)
+		f("nothing", nil)
+		f("no database", []byte("timestamp,node,value\n"))
+		f("half of it", whole[:len(whole)/2])
+		damaged := append([]byte(nil), whole...)
+		for i := range damaged[len(damaged)/8 : len(damaged)/2] {
+			damaged[len(damaged)/8+i] ^= 1
+		}
+		f("a damaged one", damaged)
 
-	restore := func(force bool) error {
-		_, err := Restore(t.Context(), path, m.dir, RestoreOptions{ID: m.id, Force: force, NewCluster: true})
-		return err
-	}
-	if err := restore(false); !errors.Is(err, ErrNotEmpty) {
-		t.Errorf("over a member: %v, want ErrNotEmpty", err)
-	}
-	if err := restore(true); !errors.Is(err, storage.ErrLocked) {
-		t.Errorf("over a member that runs: %v, want ErrLocked", err)
-	}
-	c.ingest(testBatch(t, 1, 2, "b", 1))
-	m.stop()
-	if _, err := Restore(t.Context(), filepath.Join(m.dir, "group-0", "state.db"), m.dir, RestoreOptions{Force: true}); err == nil || !strings.Contains(err.Error(), "move it out first") {
-		t.Errorf("from what is replaced: %v", err)
-	}
-	if err := restore(true); err != nil {
-		t.Fatalf("by force: %v", err)
-	}
-	m.start()
-	if term := c.leader().running().raft.CurrentTerm(); term <= state.Term {
-		t.Errorf("it leads in term %d, the backup is of term %d", term, state.Term)
-	}
-	c.equal(map[string]uint64{"a": 5})
-	eventually(t, 5*time.Second, func() string {
-		if got := m.running().ClusterID(); got == state.Cluster.ID || got == "" {
-			return "cluster " + got + ", want a new id"
+		restore := func(force bool) error {
+			_, err := Restore(t.Context(), path, m.dir, RestoreOptions{ID: m.id, Force: force, NewCluster: true})
+			return err
 		}
-		return ""
+		if err := restore(false); !errors.Is(err, ErrNotEmpty) {
+			t.Errorf("over a member: %v, want ErrNotEmpty", err)
+		}
+		if err := restore(true); !errors.Is(err, storage.ErrLocked) {
+			t.Errorf("over a member that runs: %v, want ErrLocked", err)
+		}
+		c.ingest(testBatch(t, 1, 2, "b", 1))
+		m.stop()
+		if _, err := Restore(t.Context(), filepath.Join(m.dir, "group-0", "state.db"), m.dir, RestoreOptions{Force: true}); err == nil || !strings.Contains(err.Error(), "move it out first") {
+			t.Errorf("from what is replaced: %v", err)
+		}
+		if err := restore(true); err != nil {
+			t.Fatalf("by force: %v", err)
+		}
+		m.start()
+		if term := c.leader().running().raft.CurrentTerm(); term <= state.Term {
+			t.Errorf("it leads in term %d, the backup is of term %d", term, state.Term)
+		}
+		c.equal(map[string]uint64{"a": 5})
+		eventually(t, 5*time.Second, func() string {
+			if got := m.running().ClusterID(); got == state.Cluster.ID || got == "" {
+				return "cluster " + got + ", want a new id"
+			}
+			return ""
+		})
 	})
 }
 
 // A member that is started where a restore begins keeps its directory.
 func TestRestore_LeavesAMemberThatWasStartedMeanwhile(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 1, nil)
-	c.ingest(testBatch(t, 1, 1, "a", 5))
-	m := c.members[0]
-	path, _ := m.backup(window.Linearizable)
-	c.ingest(testBatch(t, 1, 2, "a", 1))
-	r := &restore{file: path, dir: m.dir, o: RestoreOptions{ID: "other"}} // which has found no member
-	var err error
-	for _, step := range r.steps() {
-		if err = step(t.Context()); err != nil {
-			break
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 1, nil)
+		c.ingest(testBatch(t, 1, 1, "a", 5))
+		m := c.members[0]
+		path, _ := m.backup(window.Linearizable)
+		c.ingest(testBatch(t, 1, 2, "a", 1))
+		r := &restore{file: path, dir: m.dir, o: RestoreOptions{ID: "other"}} // which has found no member
+		var err error
+		for _, step := range r.steps() {
+			if err = step(t.Context()); err != nil {
+				break
+			}
 		}
-	}
-	if undone := errors.Join(r.undo(), r.unlock()); err == nil || undone != nil {
-		t.Errorf("the directory of a member was taken: %v, %v", err, undone)
-	}
-	m.kill()
-	m.start()
-	c.leader()
-	c.equal(map[string]uint64{"a": 6})
+		if undone := errors.Join(r.undo(), r.unlock()); err == nil || undone != nil {
+			t.Errorf("the directory of a member was taken: %v, %v", err, undone)
+		}
+		m.kill()
+		m.start()
+		c.leader()
+		c.equal(map[string]uint64{"a": 6})
+	})
 }
 
 // A restore may be killed at any moment. Then no empty cluster begins in its directory,
 // and it can be done again.
 func TestRestore_Interrupted(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, testInterruptedRestores)
+	bubble(t, testInterruptedRestores)
 }
 
 func testInterruptedRestores(t *testing.T) {
@@ -235,7 +237,7 @@ func testInterruptedRestores(t *testing.T) {
 	f := func(what string, over bool, steps int, within func(*restore) error, values uint64) {
 		t.Helper()
 		for _, again := range []bool{false, true} {
-			dir := filepath.Join(t.TempDir(), "data")
+			dir := filepath.Join(tempDir(t), "data")
 			if over {
 				if err := os.CopyFS(dir, os.DirFS(source.members[0].dir)); err != nil {
 					t.Fatal(err)
@@ -268,7 +270,7 @@ func testInterruptedRestores(t *testing.T) {
 	f("over a member, half moved", true, steps-1, move("restoring", "group-0"), 5)
 
 	// Two at a time do not write into each other's files.
-	first := &restore{file: path, dir: filepath.Join(t.TempDir(), "data"), o: RestoreOptions{ID: "a"}}
+	first := &restore{file: path, dir: filepath.Join(tempDir(t), "data"), o: RestoreOptions{ID: "a"}}
 	if err := first.begin(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -286,7 +288,7 @@ func testInterruptedRestores(t *testing.T) {
 	holds("the first of two", first.dir, 5)
 
 	// One that cannot be done again changes nothing.
-	dir := filepath.Join(t.TempDir(), "data")
+	dir := filepath.Join(tempDir(t), "data")
 	killed(dir, false, 3, nil)
 	if _, err := Restore(t.Context(), path+".gone", dir, RestoreOptions{}); err == nil {
 		t.Error("a backup that is gone was restored")

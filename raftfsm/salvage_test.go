@@ -157,35 +157,36 @@ func TestSalvage_ReadsWhatCanBeRead(t *testing.T) {
 // What is handed in still says of which values less is known of their time, be that in
 // the state or in the log alone.
 func TestSalvage_KnowsWidths(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1, nil)
-	n := c.leader().running()
-	hour := window.Hour.Floor(testStart)
-	coarsen := func(name string) {
-		t.Helper()
-		if err := n.Coarsen(t.Context(), []storage.Coarse{{Name: name, Width: window.Hour, Span: window.Hour.Bucket(hour).Span()}}); err != nil {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, nil)
+		n := c.leader().running()
+		hour := window.Hour.Floor(testStart)
+		coarsen := func(name string) {
+			t.Helper()
+			if err := n.Coarsen(t.Context(), []storage.Coarse{{Name: name, Width: window.Hour, Span: window.Hour.Bucket(hour).Span()}}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		coarsen("stored")
+		if err := n.Store().Flush(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-	}
-	coarsen("stored")
-	if err := n.Store().Flush(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	coarsen("logged")
-	c.members[0].kill()
-	s, err := OpenSalvage(t.Context(), c.members[0].dir, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.Close()
-	f := func(metric string, start int64, want window.Width) {
-		t.Helper()
-		if got := s.Width(metric, start); got != want {
-			t.Errorf("Width(%s, %d) = %v, want %v", metric, start, got, want)
+		coarsen("logged")
+		c.members[0].kill()
+		s, err := OpenSalvage(t.Context(), c.members[0].dir, nil)
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	f(`stored{a="1"}`, hour, window.Hour)
-	f("logged", hour, window.Hour)
-	f("logged", hour+10, 0)
-	f("other", hour, 0)
+		defer s.Close()
+		f := func(metric string, start int64, want window.Width) {
+			t.Helper()
+			if got := s.Width(metric, start); got != want {
+				t.Errorf("Width(%s, %d) = %v, want %v", metric, start, got, want)
+			}
+		}
+		f(`stored{a="1"}`, hour, window.Hour)
+		f("logged", hour, window.Hour)
+		f("logged", hour+10, 0)
+		f("other", hour, 0)
+	})
 }

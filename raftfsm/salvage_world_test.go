@@ -96,7 +96,7 @@ type salvageSent struct {
 }
 
 func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
-	w := &salvageWorld{t: t, r: rand.New(rand.NewPCG(seed, 1)), dir: t.TempDir()}
+	w := &salvageWorld{t: t, r: rand.New(rand.NewPCG(seed, 1)), dir: tempDir(t)}
 	open := func(path string) *storage.DB {
 		db, err := storage.Open(path, storage.Options{FlushEvery: -1})
 		if err != nil {
@@ -112,7 +112,7 @@ func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
 		t.Fatal(err)
 	}
 	w.old = history{db: open(filepath.Join(group, "state.db")), logs: testLog(t, group)}
-	w.now = history{db: open(filepath.Join(t.TempDir(), "state.db"))}
+	w.now = history{db: open(filepath.Join(tempDir(t), "state.db"))}
 	t.Cleanup(func() { _ = w.now.db.Kill() }) // only its memory was of interest
 	cluster := storage.Cluster{ID: "c1", Precision: 7, Tiers: window.ForeverTiers()}
 	for _, h := range []*history{&w.old, &w.now} {

@@ -26,45 +26,47 @@ func (c silence) Write(p []byte) (int, error) {
 // A follower falls silent, and reads at the leader go on with the other: the
 // silent one holds a handful of connections, however many reads there are.
 func TestReadIndex_BesideASilentFollower(t *testing.T) {
-	silent := make(map[string]*atomic.Bool) // by address
-	var mu sync.Mutex
-	of := func(addr string) *atomic.Bool {
-		mu.Lock()
-		defer mu.Unlock()
-		if silent[addr] == nil {
-			silent[addr] = new(atomic.Bool)
-		}
-		return silent[addr]
-	}
-	var dials atomic.Int64
-	c := startCluster(t, 3, func(o *Options) {
-		dial := o.Dial
-		o.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
-			if of(addr).Load() {
-				dials.Add(1)
-				<-ctx.Done()
-				return nil, ctx.Err()
+	bubble(t, func(t *testing.T) {
+		silent := make(map[string]*atomic.Bool) // by address
+		var mu sync.Mutex
+		of := func(addr string) *atomic.Bool {
+			mu.Lock()
+			defer mu.Unlock()
+			if silent[addr] == nil {
+				silent[addr] = new(atomic.Bool)
 			}
-			conn, err := dial(ctx, addr)
-			return silence{conn, of(addr)}, err
+			return silent[addr]
 		}
-	})
-	c.ingest(testBatch(t, 1, 1, "n", 1))
-	leader := c.leader()
-	of(c.followers()[0].addr).Store(true)
-	var reads atomic.Int64
-	var wg sync.WaitGroup
-	for range 4 {
-		wg.Go(func() {
-			for began := time.Now(); time.Since(began) < 2*time.Second; {
-				if _, err := leader.running().ReadIndex(t.Context()); err == nil {
-					reads.Add(1)
+		var dials atomic.Int64
+		c := startCluster(t, 3, func(o *Options) {
+			dial := o.Dial
+			o.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+				if of(addr).Load() {
+					dials.Add(1)
+					<-ctx.Done()
+					return nil, ctx.Err()
 				}
+				conn, err := dial(ctx, addr)
+				return silence{conn, of(addr)}, err
 			}
 		})
-	}
-	wg.Wait()
-	if r, d := reads.Load(), dials.Load(); r < 100 || d > 50 {
-		t.Errorf("%d reads dialled the silent member %d times, want many and a few", r, d)
-	}
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		leader := c.leader()
+		of(c.followers()[0].addr).Store(true)
+		var reads atomic.Int64
+		var wg sync.WaitGroup
+		for range 4 {
+			wg.Go(func() {
+				for began := time.Now(); time.Since(began) < 2*time.Second; {
+					if _, err := leader.running().ReadIndex(t.Context()); err == nil {
+						reads.Add(1)
+					}
+				}
+			})
+		}
+		wg.Wait()
+		if r, d := reads.Load(), dials.Load(); r < 100 || d > 50 {
+			t.Errorf("%d reads dialled the silent member %d times, want many and a few", r, d)
+		}
+	})
 }

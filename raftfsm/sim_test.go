@@ -5,7 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"os"
 	"path/filepath"
 	"reflect"
 	"sync"
@@ -16,12 +15,13 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 var (
 	simSeed  = flag.Uint64("dmt.seed", 0, "simulate this seed only, and print its plan")
-	simSeeds = flag.Int("dmt.seeds", 0, "simulate this many seeds; 0 is 30, or 6 with -short")
+	simSeeds = flag.Int("dmt.seeds", 0, "simulate this many seeds; 0 is 6, or 30 with DMT_TEST_FULL=1 and without -short")
 	simFrom  = flag.Uint64("dmt.from", 1, "the first of these seeds")
 )
 
@@ -32,7 +32,7 @@ func simSeedList() []uint64 {
 	}
 	n := *simSeeds
 	if n == 0 {
-		n = 30
+		n = testenv.Rounds(6, 30)
 		if testing.Short() {
 			n = 6
 		}
@@ -101,7 +101,7 @@ type simResult struct {
 // runSim simulates one seed.
 func runSim(t *testing.T, seed uint64) (r simResult) {
 	t.Helper()
-	dir := simDir(t)
+	dir := tempDir(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := &sim{plan: newSimPlan(seed), net: newSimNet(seed), dir: dir, book: newSimBook()}
 		for _, id := range []string{"a", "b", "c"} {
@@ -113,21 +113,6 @@ func runSim(t *testing.T, seed uint64) (r simResult) {
 		r = s.result()
 	})
 	return r
-}
-
-// simDir is in memory where that is possible: a simulated crash ends a process,
-// not a machine, so that nothing depends on what an fsync did.
-func simDir(t *testing.T) string {
-	t.Helper()
-	if info, err := os.Stat("/dev/shm"); err != nil || !info.IsDir() {
-		return t.TempDir()
-	}
-	dir, err := os.MkdirTemp("/dev/shm", "dmt-sim-*")
-	if err != nil {
-		return t.TempDir()
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	return dir
 }
 
 func (s *sim) run() {

@@ -70,117 +70,121 @@ func TestSnapshot_IdleElectionsThenRestartThenInstall(t *testing.T) {
 // Barriers are entries that the state machine never sees; Raft's snapshot is
 // taken behind them and the log is cut there.
 func TestSnapshot_BehindBarriers(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1, oneTrailing)
-	m := c.members[0]
-	c.ingest(testBatch(t, 1, 1, "n", 4))
-	for range 3 {
-		if err := m.running().raft.Barrier(0).Error(); err != nil {
-			t.Fatal(err)
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, oneTrailing)
+		m := c.members[0]
+		c.ingest(testBatch(t, 1, 1, "n", 4))
+		for range 3 {
+			if err := m.running().raft.Barrier(0).Error(); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	index := m.running().raft.LastIndex()
-	snapshot(t, m)
-	if state, _ := m.running().Store().FlushedState(); state.Index < index {
-		t.Errorf("the state file is at %d, raft cut the log at %d", state.Index, index)
-	}
-	first, err := m.running().logs.FirstIndex()
-	if err != nil || first < index {
-		t.Errorf("the log begins at %d, %v, want %d", first, err, index)
-	}
-	m.kill()
-	c.startAll()
-	c.ingest(testBatch(t, 1, 2, "n", 1))
-	c.equal(map[string]uint64{"n": 5})
+		index := m.running().raft.LastIndex()
+		snapshot(t, m)
+		if state, _ := m.running().Store().FlushedState(); state.Index < index {
+			t.Errorf("the state file is at %d, raft cut the log at %d", state.Index, index)
+		}
+		first, err := m.running().logs.FirstIndex()
+		if err != nil || first < index {
+			t.Errorf("the log begins at %d, %v, want %d", first, err, index)
+		}
+		m.kill()
+		c.startAll()
+		c.ingest(testBatch(t, 1, 2, "n", 1))
+		c.equal(map[string]uint64{"n": 5})
+	})
 }
 
 // Acknowledged data must survive a snapshot that is followed by a crash at
 // once, when the log is gone.
 func TestSnapshot_ThenCrash(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1, oneTrailing)
-	m := c.members[0]
-	for seq := uint64(1); seq <= 20; seq++ {
-		c.ingest(testBatch(t, 1, seq, "n", 2))
-		if seq%5 == 0 {
-			snapshot(t, m)
-			m.kill()
-			c.startAll()
-			c.equal(map[string]uint64{"n": 2 * seq})
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, oneTrailing)
+		m := c.members[0]
+		for seq := uint64(1); seq <= 20; seq++ {
+			c.ingest(testBatch(t, 1, seq, "n", 2))
+			if seq%5 == 0 {
+				snapshot(t, m)
+				m.kill()
+				c.startAll()
+				c.equal(map[string]uint64{"n": 2 * seq})
+			}
 		}
-	}
+	})
 }
 
 func TestSnapshot_InstallOnMemberThatWasAway(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, oneTrailing)
-	away := c.followers()[0]
-	c.ingest(testBatch(t, 1, 1, "n", 1))
-	away.kill()
-	c.ingestMany(1, 2, 40, "n", 1)
-	snapshot(t, c.leader())
-	away.start()
-	for seq := uint64(41); seq <= 60; seq++ { // writes go on
-		c.ingest(testBatch(t, 1, seq, "n", 1))
-	}
-	c.ready()
-	c.equal(map[string]uint64{"n": 60})
-	if names, _ := filepath.Glob(filepath.Join(away.dir, "group-0", installPrefix+"*")); len(names) != 0 {
-		t.Errorf("left behind: %v", names)
-	}
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, oneTrailing)
+		away := c.followers()[0]
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		away.kill()
+		c.ingestMany(1, 2, 40, "n", 1)
+		snapshot(t, c.leader())
+		away.start()
+		for seq := uint64(41); seq <= 60; seq++ { // writes go on
+			c.ingest(testBatch(t, 1, seq, "n", 1))
+		}
+		c.ready()
+		c.equal(map[string]uint64{"n": 60})
+		if names, _ := filepath.Glob(filepath.Join(away.dir, "group-0", installPrefix+"*")); len(names) != 0 {
+			t.Errorf("left behind: %v", names)
+		}
+	})
 }
 
 // A new member gets a snapshot while values come in all the time. It has no vote until
 // it has caught up: an empty one would weigh as much as one that holds everything.
 func TestSnapshot_InstallOnAnEmptyMemberUnderLoad(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 2, oneTrailing)
-	l := &load{c: c}
-	l.start(4)
-	defer func() {
-		l.end()
-		c.equal(l.acked)
-	}()
-	eventually(t, 20*time.Second, func() string {
-		if l.total() < 200 {
-			return "few values so far"
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 2, oneTrailing)
+		l := &load{c: c}
+		l.start(4)
+		defer func() {
+			l.end()
+			c.equal(l.acked)
+		}()
+		eventually(t, 20*time.Second, func() string {
+			if l.total() < 200 {
+				return "few values so far"
+			}
+			return ""
+		})
+		snapshot(t, c.leader())
+		empty := c.add("z")
+		var held atomic.Bool // it applies nothing
+		held.Store(true)
+		empty.start(func(o *Options) {
+			o.BootstrapExpect = 0
+			o.machine = func(f raft.FSM) raft.FSM { return heldMachine{f.(raft.BatchingFSM), &held} }
+		})
+		voter := func() (known, votes bool) {
+			for _, m := range c.leader().running().Members() {
+				if m.ID == "z" {
+					return true, m.Voter
+				}
+			}
+			return false, false
 		}
-		return ""
-	})
-	snapshot(t, c.leader())
-	empty := c.add("z")
-	var held atomic.Bool // it applies nothing
-	held.Store(true)
-	empty.start(func(o *Options) {
-		o.BootstrapExpect = 0
-		o.machine = func(f raft.FSM) raft.FSM { return heldMachine{f.(raft.BatchingFSM), &held} }
-	})
-	voter := func() (known, votes bool) {
-		for _, m := range c.leader().running().Members() {
-			if m.ID == "z" {
-				return true, m.Voter
+		eventually(t, 10*time.Second, func() string {
+			if known, _ := voter(); !known {
+				return "the new member is not known"
+			}
+			return ""
+		})
+		for range 10 {
+			time.Sleep(catchUpEvery)
+			if _, votes := voter(); votes {
+				t.Fatal("a member that holds nothing votes")
 			}
 		}
-		return false, false
-	}
-	eventually(t, 10*time.Second, func() string {
-		if known, _ := voter(); !known {
-			return "the new member is not known"
-		}
-		return ""
-	})
-	for range 10 {
-		time.Sleep(catchUpEvery)
-		if _, votes := voter(); votes {
-			t.Fatal("a member that holds nothing votes")
-		}
-	}
-	held.Store(false)
-	eventually(t, 20*time.Second, func() string {
-		if _, votes := voter(); !votes {
-			return "a member that has caught up has no vote"
-		}
-		return ""
+		held.Store(false)
+		eventually(t, 20*time.Second, func() string {
+			if _, votes := voter(); !votes {
+				return "a member that has caught up has no vote"
+			}
+			return ""
+		})
 	})
 }
 
@@ -241,84 +245,86 @@ func TestSnapshot_InstallOverUncommittedEntries(t *testing.T) {
 }
 
 func TestSnapshot_DamagedInstallIsRefused(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1, nil)
-	m := c.members[0]
-	c.ingest(testBatch(t, 1, 1, "n", 4))
-	snapshot(t, m)
-	store := m.running().snaps
-	list, err := store.List()
-	if err != nil || len(list) != 1 {
-		t.Fatalf("List = %v, %v", list, err)
-	}
-	meta, rc, err := store.Open(list[0].ID)
-	if err != nil {
-		t.Fatal(err)
-	}
-	data, err := io.ReadAll(rc)
-	if err := errors.Join(err, rc.Close()); err != nil {
-		t.Fatal(err)
-	}
-	if int64(len(data)) != meta.Size {
-		t.Errorf("the stream has %d bytes, its meta says %d", len(data), meta.Size)
-	}
-	install := func(index uint64, data []byte) error {
-		sink, err := store.Create(1, index, meta.Term, meta.Configuration, meta.ConfigurationIndex, nil)
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, nil)
+		m := c.members[0]
+		c.ingest(testBatch(t, 1, 1, "n", 4))
+		snapshot(t, m)
+		store := m.running().snaps
+		list, err := store.List()
+		if err != nil || len(list) != 1 {
+			t.Fatalf("List = %v, %v", list, err)
+		}
+		meta, rc, err := store.Open(list[0].ID)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := sink.Write(data); err != nil {
+		data, err := io.ReadAll(rc)
+		if err := errors.Join(err, rc.Close()); err != nil {
 			t.Fatal(err)
 		}
-		return sink.Close()
-	}
-	if err := install(meta.Index, data); err != nil {
-		t.Errorf("a whole snapshot = %v", err)
-	}
-	if err := install(meta.Index+1, data); err == nil || !strings.Contains(err.Error(), "holds index") {
-		t.Errorf("a snapshot under another index = %v, want a refusal", err)
-	}
-	if err := install(meta.Index, data[:len(data)/2]); err == nil {
-		t.Error("half of a snapshot was accepted")
-	}
-	// One bit of a stored sketch, which lies in the file as it was sent.
-	row := testBatch(t, 1, 1, "n", 4).Deltas[0].Sketch
-	at := bytes.Index(data, row)
-	if at < 0 {
-		t.Fatal("the sketch is not in the snapshot")
-	}
-	data[at+len(row)/2] ^= 1
-	if err := install(meta.Index, data); err == nil {
-		t.Error("a snapshot with a damaged sketch was accepted")
-	}
-	sink, err := store.Create(1, 9, 1, meta.Configuration, 1, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := sink.Close(); err == nil {
-		t.Error("an empty snapshot was accepted")
-	}
-	c.equal(map[string]uint64{"n": 4})
+		if int64(len(data)) != meta.Size {
+			t.Errorf("the stream has %d bytes, its meta says %d", len(data), meta.Size)
+		}
+		install := func(index uint64, data []byte) error {
+			sink, err := store.Create(1, index, meta.Term, meta.Configuration, meta.ConfigurationIndex, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _, err := sink.Write(data); err != nil {
+				t.Fatal(err)
+			}
+			return sink.Close()
+		}
+		if err := install(meta.Index, data); err != nil {
+			t.Errorf("a whole snapshot = %v", err)
+		}
+		if err := install(meta.Index+1, data); err == nil || !strings.Contains(err.Error(), "holds index") {
+			t.Errorf("a snapshot under another index = %v, want a refusal", err)
+		}
+		if err := install(meta.Index, data[:len(data)/2]); err == nil {
+			t.Error("half of a snapshot was accepted")
+		}
+		// One bit of a stored sketch, which lies in the file as it was sent.
+		row := testBatch(t, 1, 1, "n", 4).Deltas[0].Sketch
+		at := bytes.Index(data, row)
+		if at < 0 {
+			t.Fatal("the sketch is not in the snapshot")
+		}
+		data[at+len(row)/2] ^= 1
+		if err := install(meta.Index, data); err == nil {
+			t.Error("a snapshot with a damaged sketch was accepted")
+		}
+		sink, err := store.Create(1, 9, 1, meta.Configuration, 1, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := sink.Close(); err == nil {
+			t.Error("an empty snapshot was accepted")
+		}
+		c.equal(map[string]uint64{"n": 4})
+	})
 }
 
 func TestTruncate_BoundsTheLog(t *testing.T) {
-	t.Parallel()
-	f := func(what string, tune func(*Options), within func(entries uint64, bytes int64) bool) {
-		t.Helper()
-		c := startCluster(t, 1, func(o *Options) { o.SnapshotInterval = 20 * time.Millisecond; tune(o) })
-		c.ingestMany(1, 1, 60, "n", 500)
-		eventually(t, 10*time.Second, func() string {
-			if entries, bytes := c.members[0].running().logs.size(); !within(entries, bytes) {
-				return what + ": the log is not cut"
-			}
-			return ""
-		})
-		c.members[0].kill()
-		c.startAll()
-		c.equal(map[string]uint64{"n": 60 * 500})
-	}
-	f("entries", func(o *Options) { o.SnapshotEntries, o.TrailingLogs = 20, 5 }, func(n uint64, _ int64) bool { return n <= 25 })
-	f("bytes", func(o *Options) { o.SnapshotBytes = 8 << 10 }, func(_ uint64, b int64) bool { return b <= 8<<10 })
+	bubble(t, func(t *testing.T) {
+		f := func(what string, tune func(*Options), within func(entries uint64, bytes int64) bool) {
+			t.Helper()
+			c := startCluster(t, 1, func(o *Options) { o.SnapshotInterval = 20 * time.Millisecond; tune(o) })
+			c.ingestMany(1, 1, 60, "n", 500)
+			eventually(t, 10*time.Second, func() string {
+				if entries, bytes := c.members[0].running().logs.size(); !within(entries, bytes) {
+					return what + ": the log is not cut"
+				}
+				return ""
+			})
+			c.members[0].kill()
+			c.startAll()
+			c.equal(map[string]uint64{"n": 60 * 500})
+		}
+		f("entries", func(o *Options) { o.SnapshotEntries, o.TrailingLogs = 20, 5 }, func(n uint64, _ int64) bool { return n <= 25 })
+		f("bytes", func(o *Options) { o.SnapshotBytes = 8 << 10 }, func(_ uint64, b int64) bool { return b <= 8<<10 })
+	})
 }
 
 var _ raft.SnapshotStore = (*snapshotStore)(nil)

@@ -58,8 +58,7 @@ func TestSnapshot_StaleInstallIsRefused(t *testing.T) {
 // snapshot goes on comparing that entry. The leader must not send the same
 // snapshot for ever, on an idle cluster too.
 func TestSnapshot_InstallAtTheIndexOfAnUncommittedEntry(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		var installs atomic.Int64
 		c := startInmemCluster(t, 3, func(o *Options) {
 			o.TrailingLogs = 1

@@ -100,8 +100,7 @@ func TestRemoved_MemberStops(t *testing.T) {
 
 // A member that joins sees the entry that adds it in its log before Raft goes by it.
 func TestRemoved_NotWhileItJoins(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 1, nil)
 		n := c.add("d").start(func(o *Options) { o.Join, o.BootstrapExpect = []string{"nobody:1"}, 0 })
 		leader := raft.Server{ID: serverID("a", n.ident.UUID), Address: "a:1"}
@@ -148,8 +147,7 @@ func TestRemoved_WhileItWasDown(t *testing.T) {
 
 // Without a quorum nobody can know, so that the member goes on.
 func TestRemoved_NotWithoutAQuorum(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		f := fatals{err: make(map[string]error)}
 		c := startInmemCluster(t, 3, f.note)
 		gone := c.followers()[0]

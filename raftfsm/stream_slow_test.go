@@ -3,7 +3,6 @@ package raftfsm
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -11,8 +10,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -38,15 +35,10 @@ func wideBatch(t testing.TB, seq uint64, size int) storage.Batch {
 	return b
 }
 
-// newLinkedCluster is one in memory whose members talk over links that can be slow.
-func newLinkedCluster(t testing.TB, network *pipes, tune func(*Options)) *testCluster {
-	t.Cleanup(func() { time.Sleep(time.Minute) }) // Raft does not wait for a transfer of leadership when it stops
-	return newInmemCluster(t, 3, func(o *Options) {
-		addr := o.Address
-		o.Transport = func(Identity) (raft.Transport, error) {
-			return networkTransport(network.listen(addr), slog.New(slog.DiscardHandler)), nil
-		}
-		o.Peers = farPeers{o.Peers, network}
+// newLinkedCluster is a cluster of three whose links also delay Peers calls.
+func newLinkedCluster(t testing.TB, tune func(*Options)) (c *testCluster) {
+	return newCluster(t, 3, func(o *Options) {
+		o.Peers = farPeers{o.Peers, &c.links}
 		if tune != nil {
 			tune(o)
 		}
@@ -56,7 +48,7 @@ func newLinkedCluster(t testing.TB, network *pipes, tune func(*Options)) *testCl
 // farPeers asks over the same links.
 type farPeers struct {
 	Peers
-	network *pipes
+	links *links
 }
 
 func (p farPeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, error) {
@@ -69,7 +61,7 @@ func (p farPeers) ReadIndex(ctx context.Context, addr string) (ReadIndex, error)
 
 func far[T any](ctx context.Context, p farPeers, addr string, ask func(context.Context, string) (T, error)) (T, error) {
 	select {
-	case <-time.After(p.network.takes(addr, 0)):
+	case <-time.After(p.links.delay(addr, 0)):
 	case <-ctx.Done():
 	}
 	return ask(ctx, addr)
@@ -90,17 +82,15 @@ func reach(t testing.TB, c *testCluster, n *Node) time.Duration {
 
 // What a follower lacks takes longer on its way than Raft allows a request.
 func TestLink_LogOverASlowLink(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		network := newPipes()
-		c := newLinkedCluster(t, network, nil)
+	bubble(t, func(t *testing.T) {
+		c := newLinkedCluster(t, nil)
 		c.startAll()
 		f := c.followers()[0]
 		f.stop()
 		for i, size := range []int{500 << 10, 500 << 10, 3 << 20} {
 			c.ingest(wideBatch(t, uint64(i+1), size))
 		}
-		network.limit(f.addr, 400<<10)
+		c.links.setRate(f.addr, 400<<10)
 		if took := reach(t, c, f.start()); took > 15*time.Second {
 			t.Errorf("4 MiB at 400 KiB/s took %v, want 10 s and a little", took)
 		}
@@ -110,13 +100,11 @@ func TestLink_LogOverASlowLink(t *testing.T) {
 // The log is cut while a member is away, and kept while that member gets a snapshot,
 // which may take minutes. One is enough.
 func TestLink_SnapshotOverASlowLink(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		const most = 10
-		network := newPipes()
 		var free atomic.Int64
 		free.Store(1 << 40)
-		c := newLinkedCluster(t, network, func(o *Options) {
+		c := newLinkedCluster(t, func(o *Options) {
 			o.SnapshotEntries, o.TrailingLogs = most, 5
 			o.freeDisk = func(string) int64 { return free.Load() }
 		})
@@ -137,7 +125,7 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 				t.Fatalf("the log has %d entries, and nobody gets them", entries)
 			}
 		}
-		network.limit(f.addr, 20<<10)
+		c.links.setRate(f.addr, 20<<10)
 		n := f.start()
 		for range 2 * most {
 			load()
@@ -166,12 +154,10 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 
 // Members that were started for the way between them keep their leader, and answer.
 func TestLink_MembersOnThreeContinents(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		const trip = 400 * time.Millisecond
-		network := newPipes()
-		network.stretch(trip)
-		c := newLinkedCluster(t, network, func(o *Options) { o.TimeoutScale = float64(trip+trip/10) / float64(RoundTrip) })
+		c := newLinkedCluster(t, func(o *Options) { o.TimeoutScale = float64(trip+trip/10) / float64(RoundTrip) })
+		c.links.setRoundTrip(trip)
 		c.startAll()
 		leader := c.leader().running()
 		term := leader.raft.CurrentTerm()
@@ -199,12 +185,10 @@ func TestLink_MembersOnThreeContinents(t *testing.T) {
 
 // Members that were not say with what to start them.
 func TestLink_LongRoundTripIsAnAlarm(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		network := newPipes()
-		c := newLinkedCluster(t, network, nil)
+	bubble(t, func(t *testing.T) {
+		c := newLinkedCluster(t, nil)
 		c.startAll()
-		network.stretch(200 * time.Millisecond)
+		c.links.setRoundTrip(200 * time.Millisecond)
 		eventually(t, time.Minute, func() string {
 			for _, m := range c.members {
 				if slices.ContainsFunc(m.running().Status().AlarmDetails, func(a Alarm) bool {

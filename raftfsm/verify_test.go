@@ -23,7 +23,7 @@ func (c *testCluster) verified() Verification {
 	eventually(c.t, 15*time.Second, func() string {
 		v = c.verdict(id)
 		if slices.ContainsFunc(v.Members, func(m MemberVerification) bool { return m.Phase == PhaseSilent }) {
-			return fmt.Sprintf("a member is silent, on a busy machine: %+v", v)
+			return fmt.Sprintf("a member is silent: %+v", v)
 		}
 		return ""
 	})
@@ -62,89 +62,92 @@ func (c *testCluster) verdict(id VerificationID) (v Verification) {
 }
 
 func TestVerify_MembersUnderLoadHoldTheSame(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 3, func(o *Options) { o.Storage.FlushEvery, o.Storage.HeadLimit = 20*time.Millisecond, 4096 })
-	c.ingest(testBatch(t, 9, 1, "first", 5))
-	stop := make(chan struct{})
-	var load sync.WaitGroup
-	defer load.Wait()
-	defer close(stop)
-	for lane := range byte(3) {
-		load.Go(func() {
-			for seq := uint64(1); ; seq++ {
-				select {
-				case <-stop:
-					return
-				default:
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, func(o *Options) { o.Storage.FlushEvery, o.Storage.HeadLimit = 20*time.Millisecond, 4096 })
+		c.ingest(testBatch(t, 9, 1, "first", 5))
+		stop := make(chan struct{})
+		var load sync.WaitGroup
+		defer load.Wait()
+		defer close(stop)
+		for lane := range byte(3) {
+			load.Go(func() {
+				for seq := uint64(1); ; seq++ {
+					select {
+					case <-stop:
+						return
+					default:
+					}
+					if _, err := c.send(testBatch(t, lane+1, seq, fmt.Sprint("node-", seq%50), 20)); err != nil {
+						t.Error(err)
+						return
+					}
 				}
-				if _, err := c.send(testBatch(t, lane+1, seq, fmt.Sprint("node-", seq%50), 20)); err != nil {
-					t.Error(err)
-					return
+			})
+		}
+		for range 5 {
+			time.Sleep(25 * time.Millisecond) // the load and the flushes go on
+			v := c.verified()
+			if v.Verdict != VerdictVerified || len(v.Members) != 3 {
+				t.Fatalf("verdict %s: %+v", v.Verdict, v.Members)
+			}
+			for _, m := range v.Members {
+				if m.Hash == "" || m.Hash != v.Members[0].Hash || m.Index != v.Index || m.Rows == 0 || m.Records == 0 {
+					t.Errorf("member %+v, want the hash of the first at %d", m, v.Index)
 				}
 			}
-		})
-	}
-	for range 5 {
-		v := c.verified()
-		if v.Verdict != VerdictVerified || len(v.Members) != 3 {
-			t.Fatalf("verdict %s: %+v", v.Verdict, v.Members)
 		}
-		for _, m := range v.Members {
-			if m.Hash == "" || m.Hash != v.Members[0].Hash || m.Index != v.Index || m.Rows == 0 || m.Records == 0 {
-				t.Errorf("member %+v, want the hash of the first at %d", m, v.Index)
-			}
-		}
-	}
+	})
 }
 
 func TestVerify_NamesWhoDoesNotAnswer(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 3, nil)
-	c.verified() // so that everybody is known to read the entry
-	away := c.followers()[0]
-	away.stop()
-	c.ingest(testBatch(t, 1, 1, "n", 5))
-	id, _ := c.verify()
-	v := c.verdict(id)
-	if v.Verdict != VerdictIncomplete {
-		t.Errorf("verdict %s, want incomplete", v.Verdict)
-	}
-	for _, m := range v.Members {
-		if (m.ID == away.id) != (m.Phase == PhaseSilent) || (m.ID != away.id) != (m.Phase == PhaseDone) {
-			t.Errorf("member %s is %s", m.ID, m.Phase)
-		}
-	}
-	// Back, it applies the entry like any other, and is verified too.
-	away.start()
-	eventually(t, 15*time.Second, func() string {
-		v, err := c.leader().running().Verification(t.Context(), id)
-		if err != nil || v.Verdict != VerdictVerified {
-			return fmt.Sprintf("%+v, %v", v, err)
-		}
-		return ""
-	})
-	// Who was started again behind the entry knows no result.
-	away.stop()
-	away.start()
-	eventually(t, 15*time.Second, func() string {
-		v, err := c.leader().running().Verification(t.Context(), id)
-		if err != nil {
-			return err.Error()
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 3, nil)
+		c.verified() // so that everybody is known to read the entry
+		away := c.followers()[0]
+		away.stop()
+		c.ingest(testBatch(t, 1, 1, "n", 5))
+		id, _ := c.verify()
+		v := c.verdict(id)
+		if v.Verdict != VerdictIncomplete {
+			t.Errorf("verdict %s, want incomplete", v.Verdict)
 		}
 		for _, m := range v.Members {
-			if m.ID == away.id && m.Phase == PhaseSkipped && v.Verdict == VerdictIncomplete {
-				return ""
+			if (m.ID == away.id) != (m.Phase == PhaseSilent) || (m.ID != away.id) != (m.Phase == PhaseDone) {
+				t.Errorf("member %s is %s", m.ID, m.Phase)
 			}
 		}
-		return fmt.Sprintf("%+v", v)
+		// Back, it applies the entry like any other, and is verified too.
+		away.start()
+		eventually(t, 15*time.Second, func() string {
+			v, err := c.leader().running().Verification(t.Context(), id)
+			if err != nil || v.Verdict != VerdictVerified {
+				return fmt.Sprintf("%+v, %v", v, err)
+			}
+			return ""
+		})
+		// Who was started again behind the entry knows no result.
+		away.stop()
+		away.start()
+		eventually(t, 15*time.Second, func() string {
+			v, err := c.leader().running().Verification(t.Context(), id)
+			if err != nil {
+				return err.Error()
+			}
+			for _, m := range v.Members {
+				if m.ID == away.id && m.Phase == PhaseSkipped && v.Verdict == VerdictIncomplete {
+					return ""
+				}
+			}
+			return fmt.Sprintf("%+v", v)
+		})
+		if _, err := c.leader().running().Verification(t.Context(), VerificationID{9}); !errors.Is(err, ErrUnknownVerification) {
+			t.Errorf("an unknown verification = %v", err)
+		}
+		var notLeader NotLeaderError
+		if _, _, err := c.followers()[0].running().Verify(t.Context()); !errors.As(err, &notLeader) {
+			t.Errorf("Verify on a follower = %v, want a NotLeaderError", err)
+		}
 	})
-	if _, err := c.leader().running().Verification(t.Context(), VerificationID{9}); !errors.Is(err, ErrUnknownVerification) {
-		t.Errorf("an unknown verification = %v", err)
-	}
-	var notLeader NotLeaderError
-	if _, _, err := c.followers()[0].running().Verify(t.Context()); !errors.As(err, &notLeader) {
-		t.Errorf("Verify on a follower = %v, want a NotLeaderError", err)
-	}
 }
 
 // flipRows damages node rows of batches of 5 in the file of a member that is stopped.
@@ -172,90 +175,92 @@ func flipRows(t *testing.T, m *testMember, fromBehind ...int) {
 }
 
 func TestVerify_DamageIsNamedAndRaisesAnAlarm(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 3, nil)
-	for seq := range uint64(10) {
-		c.ingest(testBatch(t, 1, seq+1, fmt.Sprint("node-", seq), 5))
-	}
-	bad := c.followers()[0]
-	eventually(t, 10*time.Second, func() string {
-		if got := content(t, bad.running().Store()); got["node-9"] != 5 {
-			return fmt.Sprintf("%s holds %v", bad.id, got)
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 3, nil)
+		for seq := range uint64(10) {
+			c.ingest(testBatch(t, 1, seq+1, fmt.Sprint("node-", seq), 5))
 		}
-		return ""
-	})
-	bad.stop()
-	flipRows(t, bad, 2, 6)
-	bad.start()
-	c.ready()
-	v := c.verified()
-	if v.Verdict != VerdictDamaged {
-		t.Errorf("verdict %s, want damaged", v.Verdict)
-	}
-	for _, m := range v.Members {
-		switch {
-		case m.ID != bad.id && (len(m.Damaged) > 0 || m.Differs):
-			t.Errorf("member %+v has nothing wrong", m)
-		case m.ID == bad.id && (len(m.Damaged) != 2 || m.Damaged[0].Table != "nodes/10s" || m.Hash != ""):
-			t.Errorf("member %+v, want two damaged rows in nodes/10s", m)
-		}
-	}
-	alarm := func(want bool) {
-		t.Helper()
-		eventually(t, 15*time.Second, func() string {
-			if alarms := c.leader().running().Status().Alarms; slices.Contains(alarms, alarmDamaged) != want {
-				return fmt.Sprintf("alarms %v, want %s among them: %v", alarms, alarmDamaged, want)
+		bad := c.followers()[0]
+		eventually(t, 10*time.Second, func() string {
+			if got := content(t, bad.running().Store()); got["node-9"] != 5 {
+				return fmt.Sprintf("%s holds %v", bad.id, got)
 			}
 			return ""
 		})
-	}
-	alarm(true)
-	// The way out: an empty directory, and everything from the others.
-	if err := c.leader().running().Remove(t.Context(), bad.id); err != nil {
-		t.Fatal(err)
-	}
-	bad.stop()
-	bad.dir = t.TempDir()
-	bad.start(func(o *Options) { o.BootstrapExpect = 0 })
-	c.ready()
-	if v := c.verified(); v.Verdict != VerdictVerified {
-		t.Errorf("verdict %s after the member came back empty: %+v", v.Verdict, v.Members)
-	}
-	alarm(false)
+		bad.stop()
+		flipRows(t, bad, 2, 6)
+		bad.start()
+		c.ready()
+		v := c.verified()
+		if v.Verdict != VerdictDamaged {
+			t.Errorf("verdict %s, want damaged", v.Verdict)
+		}
+		for _, m := range v.Members {
+			switch {
+			case m.ID != bad.id && (len(m.Damaged) > 0 || m.Differs):
+				t.Errorf("member %+v has nothing wrong", m)
+			case m.ID == bad.id && (len(m.Damaged) != 2 || m.Damaged[0].Table != "nodes/10s" || m.Hash != ""):
+				t.Errorf("member %+v, want two damaged rows in nodes/10s", m)
+			}
+		}
+		alarm := func(want bool) {
+			t.Helper()
+			eventually(t, 15*time.Second, func() string {
+				if alarms := c.leader().running().Status().Alarms; slices.Contains(alarms, alarmDamaged) != want {
+					return fmt.Sprintf("alarms %v, want %s among them: %v", alarms, alarmDamaged, want)
+				}
+				return ""
+			})
+		}
+		alarm(true)
+		// The way out: an empty directory, and everything from the others.
+		if err := c.leader().running().Remove(t.Context(), bad.id); err != nil {
+			t.Fatal(err)
+		}
+		bad.stop()
+		bad.dir = c.newDir()
+		bad.start(func(o *Options) { o.BootstrapExpect = 0 })
+		c.ready()
+		if v := c.verified(); v.Verdict != VerdictVerified {
+			t.Errorf("verdict %s after the member came back empty: %+v", v.Verdict, v.Members)
+		}
+		alarm(false)
+	})
 }
 
 // Members that applied the same entries and hold something else: who differs from
 // the others is named.
 func TestVerify_NamesWhoDiffers(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 3, nil)
-	c.ingest(testBatch(t, 1, 1, "n", 5))
-	bad := c.followers()[0]
-	// The bug: an entry that only this member sees.
-	db := bad.running().Store()
-	bad.running().fsm.lock()
-	index, term := db.Applied()
-	b := testBatch(t, 9, 1, "n", 7)
-	_, err := db.Apply(&storage.Entry{Index: index + 1, Term: term, ClockMs: db.ClockMs(), Kind: storage.KindBatches, Batches: []storage.Batch{b}})
-	bad.running().fsm.unlock()
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.ingest(testBatch(t, 1, 2, "n", 5)) // under the index that it has used already
-	v := c.verified()
-	if v.Verdict != VerdictDiffer {
-		t.Errorf("verdict %s, want differ", v.Verdict)
-	}
-	for _, m := range v.Members {
-		if m.Differs != (m.ID == bad.id) {
-			t.Errorf("member %+v: differs = %v", m, m.Differs)
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 3, nil)
+		c.ingest(testBatch(t, 1, 1, "n", 5))
+		bad := c.followers()[0]
+		// The bug: an entry that only this member sees.
+		db := bad.running().Store()
+		bad.running().fsm.lock()
+		index, term := db.Applied()
+		b := testBatch(t, 9, 1, "n", 7)
+		_, err := db.Apply(&storage.Entry{Index: index + 1, Term: term, ClockMs: db.ClockMs(), Kind: storage.KindBatches, Batches: []storage.Batch{b}})
+		bad.running().fsm.unlock()
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
-	eventually(t, 15*time.Second, func() string {
-		if alarms := c.leader().running().Status().Alarms; !slices.Contains(alarms, alarmDiffer) {
-			return fmt.Sprintf("alarms %v, want %s", alarms, alarmDiffer)
+		c.ingest(testBatch(t, 1, 2, "n", 5)) // under the index that it has used already
+		v := c.verified()
+		if v.Verdict != VerdictDiffer {
+			t.Errorf("verdict %s, want differ", v.Verdict)
 		}
-		return ""
+		for _, m := range v.Members {
+			if m.Differs != (m.ID == bad.id) {
+				t.Errorf("member %+v: differs = %v", m, m.Differs)
+			}
+		}
+		eventually(t, 15*time.Second, func() string {
+			if alarms := c.leader().running().Status().Alarms; !slices.Contains(alarms, alarmDiffer) {
+				return fmt.Sprintf("alarms %v, want %s", alarms, alarmDiffer)
+			}
+			return ""
+		})
 	})
 }
 
@@ -309,27 +314,28 @@ func TestVerifications_AlarmsStand(t *testing.T) {
 
 // Two who ask at once get one verification; members that stop meanwhile end it.
 func TestVerify_OneAtATimeAndEndsWithTheMember(t *testing.T) {
-	t.Parallel()
-	c := startInmemCluster(t, 1, nil)
-	n := c.leader().running()
-	for seq := range uint64(200) {
-		c.ingest(testBatch(t, 1, seq+1, fmt.Sprint("node-", seq), 50))
-	}
-	var wg sync.WaitGroup
-	for range 8 {
-		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-			defer cancel()
-			if _, _, err := n.Verify(ctx); err != nil {
-				t.Errorf("Verify = %v", err)
-			}
-		})
-	}
-	wg.Wait()
-	if _, _, err := n.Verify(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	c.members[0].kill() // goleak looks for what is left
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 1, nil)
+		n := c.leader().running()
+		for seq := range uint64(200) {
+			c.ingest(testBatch(t, 1, seq+1, fmt.Sprint("node-", seq), 50))
+		}
+		var wg sync.WaitGroup
+		for range 8 {
+			wg.Go(func() {
+				ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+				defer cancel()
+				if _, _, err := n.Verify(ctx); err != nil {
+					t.Errorf("Verify = %v", err)
+				}
+			})
+		}
+		wg.Wait()
+		if _, _, err := n.Verify(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		c.members[0].kill() // goleak looks for what is left
+	})
 }
 
 // A member has applied the entry a moment before it begins the verification.

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -80,49 +79,50 @@ func TestVoters_OneIsDown(t *testing.T) {
 // A member that lost its disk answers under its old id, and is of no use before it
 // was removed.
 func TestVoters_OneLostItsDisk(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, nil)
-	c.ingest(testBatch(t, 1, 1, "n", 1))
-	lost := c.followers()[0]
-	lost.kill()
-	if err := os.RemoveAll(lost.dir); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Mkdir(lost.dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	lost.start()
-	c.awaitVoter(lost, "wrong_directory "+lost.id, 0, false)
-	eventually(t, 10*time.Second, func() string {
-		for _, a := range lost.running().Status().AlarmDetails {
-			if a.Name == "no_leader" && strings.Contains(a.Text, "remove it first") {
-				return ""
-			}
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		lost := c.followers()[0]
+		lost.kill()
+		if err := os.RemoveAll(lost.dir); err != nil {
+			t.Fatal(err)
 		}
-		return fmt.Sprintf("alarms of the empty member itself: %+v", lost.running().Status().AlarmDetails)
-	})
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	defer cancel()
-	id, _, err := c.leader().running().Verify(ctx)
-	switch unheard := new(FormatError); {
-	case errors.As(err, &unheard) && unheard.Member == lost.id:
-		// A leader that was elected since, on a busy machine, never heard the lost one.
-	case err != nil:
-		t.Fatal(err)
-	default:
+		if err := os.Mkdir(lost.dir, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		lost.start()
+		c.awaitVoter(lost, "wrong_directory "+lost.id, 0, false)
 		eventually(t, 10*time.Second, func() string {
-			v, err := c.leader().running().Verification(ctx, id)
-			if err != nil || v.Verdict != VerdictIncomplete {
-				return fmt.Sprintf("a verification beside it: %+v, %v; want incomplete", v, err)
+			for _, a := range lost.running().Status().AlarmDetails {
+				if a.Name == "no_leader" && strings.Contains(a.Text, "remove it first") {
+					return ""
+				}
 			}
-			return ""
+			return fmt.Sprintf("alarms of the empty member itself: %+v", lost.running().Status().AlarmDetails)
 		})
-	}
-	if err := c.leader().running().Remove(ctx, lost.id); err != nil {
-		t.Fatal(err)
-	}
-	c.awaitVoter(lost, "", 1, true)
-	c.equal(map[string]uint64{"n": 1})
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		id, _, err := c.leader().running().Verify(ctx)
+		switch unheard := new(FormatError); {
+		case errors.As(err, &unheard) && unheard.Member == lost.id:
+			// A leader that was elected since, on a busy machine, never heard the lost one.
+		case err != nil:
+			t.Fatal(err)
+		default:
+			eventually(t, 10*time.Second, func() string {
+				v, err := c.leader().running().Verification(ctx, id)
+				if err != nil || v.Verdict != VerdictIncomplete {
+					return fmt.Sprintf("a verification beside it: %+v, %v; want incomplete", v, err)
+				}
+				return ""
+			})
+		}
+		if err := c.leader().running().Remove(ctx, lost.id); err != nil {
+			t.Fatal(err)
+		}
+		c.awaitVoter(lost, "", 1, true)
+		c.equal(map[string]uint64{"n": 1})
+	})
 }
 
 // A member that answers and gets no entries is behind; one under load is not, however
@@ -160,8 +160,7 @@ func TestVoters_BehindByAge(t *testing.T) {
 // Clocks are compared with each other: an idle cluster shows no skew, and a member
 // that was cut off raises no alarm for the log clock that stood still.
 func TestClockSkew_OfAnIdleAndOfACutOffMember(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, func(o *Options) {
 			if o.ID == "b" {
 				o.Now = func() time.Time { return time.Now().Add(3 * time.Second) }
