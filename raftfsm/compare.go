@@ -10,6 +10,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
 // Raft takes it for granted that a member never forgets, so that entries with one
@@ -31,6 +33,9 @@ type EntryMark struct {
 	Index, Term uint64
 	Sum         uint32 // CRC-32C of the data
 }
+
+// String formats the mark as it appears in the headers of a Raft connection.
+func (m EntryMark) String() string { return transport.Fingerprint(m).String() }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -56,21 +61,17 @@ func (n *Node) markAt(index uint64) EntryMark {
 	return markOf(&e)
 }
 
-// maxTail bounds the entries that a greeting marks beside the last committed one. More
-// are never under way at once.
-const maxTail = 64
-
 // tail returns the marks of the first entries behind the last one that is known to be
 // committed.
-func (n *Node) tail() (marks []EntryMark) {
+func (n *Node) tail() (marks []transport.Fingerprint) {
 	swaps := n.logs.swaps.Load()
 	applied, _ := n.db.Applied()
-	for i := applied + 1; len(marks) < maxTail; i++ {
+	for i := applied + 1; len(marks) < transport.MaxTail; i++ {
 		var e raft.Log
 		if n.logs.Store.GetLog(i, &e) != nil {
 			break
 		}
-		marks = append(marks, markOf(&e))
+		marks = append(marks, transport.Fingerprint(markOf(&e)))
 	}
 	if swaps%2 == 1 || swaps != n.logs.swaps.Load() {
 		return nil
@@ -94,13 +95,13 @@ func (n *Node) differs(server raft.ServerID, theirs EntryMark) bool {
 // tailDiffers compares entries that another member does not know to be committed. They
 // may have other terms than those here, and give way then. Those of one term are the same,
 // unless the term came twice.
-func (n *Node) tailDiffers(server raft.ServerID, tail []EntryMark) bool {
+func (n *Node) tailDiffers(server raft.ServerID, tail []transport.Fingerprint) bool {
 	for _, theirs := range tail {
 		var e raft.Log
 		if n.logs.Store.GetLog(theirs.Index, &e) != nil || n.logs.swaps.Load()%2 == 1 {
 			break
 		}
-		if ours := markOf(&e); ours.Term == theirs.Term && ours != theirs {
+		if ours := markOf(&e); ours.Term == theirs.Term && ours != EntryMark(theirs) {
 			id, _ := splitServerID(server)
 			n.differ(server, fmt.Sprintf("%s and %s hold different log entries at %d, of one term (%d): one of them came back with an old copy of its directory; "+
 				"the one that stops keeps what the others lack, for \"dmt salvage\"", id, n.ident.ID, ours.Index, ours.Term))
@@ -116,7 +117,7 @@ func (n *Node) differ(server raft.ServerID, text string) {
 		n.log.Error("members differ", "text", text)
 	}
 	if n.stream != nil {
-		n.stream.cut(server)
+		n.stream.Disconnect(server)
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
 // stallAfter is how long an append to the log may take. Longer, and a leader
@@ -61,7 +63,7 @@ func (t silentTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, 
 	if k := len(req.Entries); k > 0 && req.Entries[k-1].Term > req.Term {
 		return errDeposed
 	}
-	fit(req)
+	transport.LimitRequest(req)
 	return t.Transport.AppendEntries(id, to, req, resp)
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -258,7 +259,7 @@ func TestJoin_OtherClusterIsRefused(t *testing.T) {
 		})
 		// And its raft stream is refused before a byte of it is decoded.
 		target := one.members[0].running()
-		dialed := newStreamLayer("127.0.0.1:1", fixedNames{cluster: "other", id: serverID("s", uuidA), targets: map[string]string{target.Address(): string(target.server)}}, one.network.Dial)
+		dialed := transport.NewLayer("127.0.0.1:1", transportMember{two.members[0].running()}, one.network.Dial)
 		defer dialed.Close()
 		var refused *RefusedError
 		if _, err := dialed.Dial(raft.ServerAddress(target.Address()), time.Second); !errors.As(err, &refused) || refused.Status != 409 {

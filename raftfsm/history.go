@@ -2,11 +2,7 @@ package raftfsm
 
 import (
 	"fmt"
-	"net/http"
-	"strings"
 	"time"
-
-	"github.com/hashicorp/raft"
 )
 
 // A cluster keeps its id, by which clients and spools know it, when Recover or Restore
@@ -44,67 +40,4 @@ func historyName(h string) string {
 		return "the first history"
 	}
 	return "history " + h
-}
-
-// greeting is what members say to each other before any byte of Raft.
-type greeting struct {
-	history   string
-	committed EntryMark
-	tail      []EntryMark // of entries behind that one
-}
-
-// meeting is both sides of it, for the connections of streamLayer.
-type meeting interface {
-	// greeting is that of this member, for one whose log is committed up to an index.
-	greeting(upTo uint64) greeting
-	// meet judges that of another member. An error keeps the two apart.
-	meet(server raft.ServerID, g greeting) error
-}
-
-func (n *Node) greeting(upTo uint64) greeting {
-	return greeting{n.Identity().History, n.markAt(upTo), n.tail()}
-}
-
-func (n *Node) meet(server raft.ServerID, g greeting) error {
-	if ours := n.Identity().History; g.history != ours {
-		return &HistoryError{Ours: ours, Theirs: g.history}
-	}
-	if n.differs(server, g.committed) || n.tailDiffers(server, g.tail) {
-		return fmt.Errorf("%w: see the alarms of both", ErrForgotten)
-	}
-	return nil
-}
-
-// headers are how a greeting travels. Members of the first version send none.
-func (g greeting) headers() [][2]string {
-	tail := make([]string, len(g.tail))
-	for i, m := range g.tail {
-		tail[i] = m.String()
-	}
-	return [][2]string{{headerHistory, g.history}, {headerCommitted, g.committed.String()}, {headerTail, strings.Join(tail, ",")}}
-}
-
-func greetingOf(h http.Header) (g greeting, err error) {
-	g.history = h.Get(headerHistory)
-	if text := h.Get(headerCommitted); text != "" {
-		g.committed, err = parseMark(text)
-	}
-	if text := h.Get(headerTail); text != "" && err == nil {
-		for part := range strings.SplitSeq(text, ",") {
-			m, perr := parseMark(part)
-			if err = perr; err != nil || len(g.tail) == maxTail {
-				break
-			}
-			g.tail = append(g.tail, m)
-		}
-	}
-	return g, err
-}
-
-// String writes a mark as it stands in headers.
-func (m EntryMark) String() string { return fmt.Sprintf("%d %d %08x", m.Index, m.Term, m.Sum) }
-
-func parseMark(text string) (m EntryMark, err error) {
-	_, err = fmt.Sscanf(text, "%d %d %x", &m.Index, &m.Term, &m.Sum)
-	return m, err
 }

@@ -5,7 +5,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/hashicorp/raft"
 )
+
+const uuidA = "000102030405060708090a0b0c0d0e0f"
 
 func TestIdentity_IsKept(t *testing.T) {
 	dir := tempDir(t)
@@ -46,6 +50,14 @@ func TestServerID_Splits(t *testing.T) {
 	for _, bad := range []string{"", "a b", "a@b", strings.Repeat("a", maxIDLen+1), "é"} {
 		if validID(bad) {
 			t.Errorf("validID(%q)", bad)
+		}
+	}
+}
+
+func TestTransportMember_ValidID(t *testing.T) {
+	for id, want := range map[raft.ServerID]bool{"a@" + uuidA: true, "a": false, "a@00": false, "@" + uuidA: false} {
+		if got := (transportMember{}).ValidID(id); got != want {
+			t.Errorf("ValidID(%q) = %v, want %v", id, got, want)
 		}
 	}
 }

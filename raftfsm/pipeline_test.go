@@ -6,7 +6,19 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
+
+// anyMember is a transport.Member that accepts every other anyMember.
+type anyMember struct{}
+
+func (anyMember) ClusterID() string                                       { return "any" }
+func (anyMember) LocalID() raft.ServerID                                  { return "any" }
+func (anyMember) PeerID(string) raft.ServerID                             { return "any" }
+func (anyMember) ValidID(raft.ServerID) bool                              { return true }
+func (anyMember) Handshake(uint64) transport.Handshake                    { return transport.Handshake{} }
+func (anyMember) CheckHandshake(raft.ServerID, transport.Handshake) error { return nil }
 
 // refusing rejects some appends, as a follower with a different log does.
 type refusing struct {
@@ -44,9 +56,8 @@ func TestReplication_GoesOnAfterRefusals(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		refusals := make(map[string]*atomic.Int32)
 		for _, m := range c.members {
-			id := serverID("any", uuidA)
-			layer := newStreamLayer(m.addr, fixedNames{cluster: "c", id: id, targets: map[string]string{c.members[0].addr: string(id), c.members[1].addr: string(id), c.members[2].addr: string(id)}}, m.dial)
-			r := &refusing{networkTransport(layer, slog.New(slog.DiscardHandler)), new(atomic.Int32), make(chan raft.RPC)}
+			layer := transport.NewLayer(m.addr, anyMember{}, m.dial)
+			r := &refusing{transport.NewRaftTransport(layer, slog.New(slog.DiscardHandler)), new(atomic.Int32), make(chan raft.RPC)}
 			refusals[m.addr], m.upgrade = r.some, layer
 			go r.run(t.Context().Done())
 			m.start(func(o *Options) { o.Transport = func(Identity) (raft.Transport, error) { return r, nil } })

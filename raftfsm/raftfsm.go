@@ -29,8 +29,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"log/slog"
-	"math"
-	"net/http"
 	"os"
 	"path/filepath"
 	"sync"
@@ -42,6 +40,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -56,7 +55,7 @@ type Node struct {
 	snaps  *snapshotStore
 	fsm    *fsm
 	trans  silentTransport
-	stream *streamLayer // nil under Options.Transport
+	stream *transport.Layer // nil under Options.Transport
 	raft   *raft.Raft
 	clock  *quorumClock
 	prop   *proposer
@@ -250,27 +249,6 @@ func (n *Node) replay(machine raft.FSM) error {
 	return nil
 }
 
-func (n *Node) newTransport() (raft.Transport, error) {
-	if n.o.Transport != nil {
-		trans, err := n.o.Transport(n.Identity())
-		if err != nil {
-			return nil, fmt.Errorf("raftfsm: transport: %w", err)
-		}
-		return trans, nil
-	}
-	n.stream = newStreamLayer(n.o.Address, (*streamNames)(n), n.o.Dial)
-	return networkTransport(n.stream, n.log), nil
-}
-
-func networkTransport(stream raft.StreamLayer, log *slog.Logger) *raft.NetworkTransport {
-	trans := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: stream, MaxPool: 5, Timeout: 5 * time.Second,
-		Logger: hclogslog.New(log, "raft-net"), MsgpackUseNewTimeFormat: true,
-	})
-	trans.TimeoutScale = math.MaxInt // streamConn gives snapshots their time
-	return trans
-}
-
 func (n *Node) raftConfig() *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = n.server
@@ -308,16 +286,6 @@ func (n *Node) start() {
 	n.loops.Go(n.form)
 	n.loops.Go(n.truncate)
 	n.loops.Go(n.watchStanding)
-}
-
-// UpgradeHandler serves GET /raft, where other members open Raft streams. It
-// needs HTTP/1.1 and no authentication but its own. Under Options.Transport it
-// answers 404.
-func (n *Node) UpgradeHandler() http.Handler {
-	if n.stream == nil {
-		return http.NotFoundHandler()
-	}
-	return n.stream
 }
 
 // Ready is closed once the member is a voter of a cluster that has a leader and

@@ -273,7 +273,7 @@ func (c simSalvage) HandIn(_ context.Context, b *storage.Batch) (map[int]string,
 }
 
 // meet lets two members greet each other before they talk Raft, once in each two lives
-// of theirs, as the connections of streamLayer do.
+// of theirs, as the connections of transport.Layer do.
 func (n *simNet) meet(from, to string) bool {
 	n.mu.Lock()
 	dials, accepts := n.nodes[from], n.nodes[to]
@@ -289,9 +289,9 @@ func (n *simNet) meet(from, to string) bool {
 	if met {
 		return true
 	}
-	g := a.greeting(math.MaxUint64)
-	answer := b.greeting(g.committed.Index)
-	if errors.Join(b.meet(a.server, g), a.meet(b.server, answer)) != nil {
+	g := transportMember{a}.Handshake(math.MaxUint64)
+	answer := transportMember{b}.Handshake(g.Committed.Index)
+	if errors.Join(transportMember{b}.CheckHandshake(a.server, g), transportMember{a}.CheckHandshake(b.server, answer)) != nil {
 		return false
 	}
 	n.mu.Lock()

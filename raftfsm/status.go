@@ -151,26 +151,3 @@ func (n *Node) ClusterID() string {
 	}
 	return n.Identity().ClusterID
 }
-
-// streamNames lets the stream layer ask the node.
-type streamNames Node
-
-func (s *streamNames) clusterID() string   { return (*Node)(s).ClusterID() }
-func (s *streamNames) self() raft.ServerID { return s.server }
-
-func (s *streamNames) greeting(upTo uint64) greeting { return (*Node)(s).greeting(upTo) }
-func (s *streamNames) meet(server raft.ServerID, g greeting) error {
-	return (*Node)(s).meet(server, g)
-}
-
-func (s *streamNames) target(address string) string {
-	if !s.up.Load() {
-		return ""
-	}
-	for _, server := range (*Node)(s).servers() {
-		if string(server.Address) == address {
-			return string(server.ID)
-		}
-	}
-	return ""
-}

@@ -1,4 +1,4 @@
-package raftfsm
+package transport
 
 import (
 	"bufio"
@@ -16,7 +16,7 @@ import (
 // ServeHTTP answers GET /raft. Everything is checked before the connection is
 // taken over; who is refused gets a plain HTTP answer, and no byte of theirs
 // reaches Raft's decoder.
-func (l *streamLayer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if status, reason := l.checkUpgrade(r); status != 0 {
 		if status == http.StatusUpgradeRequired {
 			w.Header().Set("Connection", "Upgrade")
@@ -27,9 +27,9 @@ func (l *streamLayer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	from := raft.ServerID(r.Header.Get(headerMember))
 	theirs, err := greetingOf(r.Header)
-	ours := l.names.greeting(theirs.committed.Index)
+	ours := l.member.Handshake(theirs.Committed.Index)
 	if err == nil && r.Header.Get(headerCommitted) != "" { // else it is of the first version
-		err = l.names.meet(from, theirs)
+		err = l.member.CheckHandshake(from, theirs)
 	}
 	if err != nil {
 		for _, h := range ours.headers() {
@@ -59,7 +59,7 @@ func (l *streamLayer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // welcome answers 101 and removes the deadlines that the HTTP server had set.
-func welcome(c *streamConn, w *bufio.Writer, g greeting) error {
+func welcome(c *streamConn, w *bufio.Writer, g Handshake) error {
 	if err := c.SetDeadline(time.Now().Add(dialTimeout)); err != nil {
 		return err
 	}
@@ -76,8 +76,8 @@ func welcome(c *streamConn, w *bufio.Writer, g greeting) error {
 }
 
 // checkUpgrade returns 0, or the status and reason of a refusal.
-func (l *streamLayer) checkUpgrade(r *http.Request) (int, string) {
-	ours := l.names.clusterID()
+func (l *Layer) checkUpgrade(r *http.Request) (int, string) {
+	ours := l.member.ClusterID()
 	switch theirs := r.Header.Get(headerCluster); {
 	case r.Method != http.MethodGet:
 		return http.StatusMethodNotAllowed, "raft streams are opened by GET"
@@ -93,17 +93,12 @@ func (l *streamLayer) checkUpgrade(r *http.Request) (int, string) {
 		return http.StatusConflict, fmt.Sprintf("cluster id %.*q, this cluster is %q", codec.MaxClusterID, theirs, ours)
 	case r.Header.Get(headerGroup) != "0":
 		return http.StatusNotFound, "unknown raft group"
-	case !validServerID(r.Header.Get(headerMember)):
+	case !l.member.ValidID(raft.ServerID(r.Header.Get(headerMember))):
 		return http.StatusBadRequest, headerMember + ": want id@uuid"
-	case r.Header.Get(headerTarget) != string(l.names.self()):
-		return http.StatusMisdirectedRequest, fmt.Sprintf("%s is not this member, which is %s", headerTarget, l.names.self())
+	case r.Header.Get(headerTarget) != string(l.member.LocalID()):
+		return http.StatusMisdirectedRequest, fmt.Sprintf("%s is not this member, which is %s", headerTarget, l.member.LocalID())
 	}
 	return 0, ""
-}
-
-func validServerID(s string) bool {
-	id, uuid := splitServerID(raft.ServerID(s))
-	return validID(id) && validUUID(uuid)
 }
 
 // headerHas says whether a comma-separated header names a token.

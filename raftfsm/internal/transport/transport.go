@@ -1,4 +1,9 @@
-package raftfsm
+// Package transport carries Raft messages over the HTTP port of a member.
+//
+// A connection starts as an HTTP/1.1 upgrade request. Both sides check the cluster
+// ID, the member IDs and a Handshake before any byte reaches Raft's decoder. Layer is
+// both the http.Handler for these requests and the raft.StreamLayer that dials them.
+package transport
 
 import (
 	"bufio"
@@ -6,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"math"
 	"net"
 	"net/http"
@@ -14,6 +20,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
 )
 
 // What a member says to open a Raft stream to another one. There is no body.
@@ -66,21 +74,39 @@ func (e *RefusedError) Error() string {
 	return fmt.Sprintf("raftfsm: %s refused a raft stream: %d %s", e.Address, e.Status, e.Reason)
 }
 
-// names are what a stream layer needs to know of the cluster, which changes
-// while the member joins.
-type names interface {
-	clusterID() string            // empty before the member knows its cluster
-	self() raft.ServerID          //
-	target(address string) string // server id at an address, empty when unknown
-	meeting
+// Member is the local member as the transport sees it. Its results change while it
+// joins a cluster. Methods are called concurrently.
+type Member interface {
+	// ClusterID is empty until the member knows its cluster.
+	ClusterID() string
+	// LocalID returns the ID of this member.
+	LocalID() raft.ServerID
+	// PeerID returns the ID of the member at address, or "" if there is none.
+	PeerID(address string) raft.ServerID
+	// ValidID reports whether id is well-formed.
+	ValidID(id raft.ServerID) bool
+	// Handshake returns the local handshake for a peer whose commit index is upTo.
+	Handshake(upTo uint64) Handshake
+	// CheckHandshake returns an error if the connection to peer must be rejected.
+	CheckHandshake(peer raft.ServerID, h Handshake) error
 }
 
-// streamLayer carries Raft over HTTP upgrade. It owns every connection it
+// NewRaftTransport returns the raft.Transport for a stream layer.
+func NewRaftTransport(layer raft.StreamLayer, log *slog.Logger) *raft.NetworkTransport {
+	trans := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: layer, MaxPool: 5, Timeout: 5 * time.Second,
+		Logger: hclogslog.New(log, "raft-net"), MsgpackUseNewTimeFormat: true,
+	})
+	trans.TimeoutScale = math.MaxInt // streamConn extends the deadline of snapshots
+	return trans
+}
+
+// Layer carries Raft over HTTP upgrade. It owns every connection it
 // dialed or accepted: Close ends them all, as http.Server does not for
 // connections that were hijacked.
-type streamLayer struct {
+type Layer struct {
 	address string
-	names   names
+	member  Member
 	dial    func(ctx context.Context, addr string) (net.Conn, error)
 	accept  chan net.Conn
 	done    chan struct{}
@@ -90,15 +116,16 @@ type streamLayer struct {
 	closed bool
 }
 
-var _ raft.StreamLayer = (*streamLayer)(nil)
+var _ raft.StreamLayer = (*Layer)(nil)
 
-func newStreamLayer(address string, n names, dial func(context.Context, string) (net.Conn, error)) *streamLayer {
+// NewLayer returns the layer of a member that peers reach at address. A nil dial uses TCP.
+func NewLayer(address string, member Member, dial func(context.Context, string) (net.Conn, error)) *Layer {
 	if dial == nil {
 		var d net.Dialer
 		dial = func(ctx context.Context, addr string) (net.Conn, error) { return d.DialContext(ctx, "tcp", addr) }
 	}
-	return &streamLayer{
-		address: address, names: n, dial: dial,
+	return &Layer{
+		address: address, member: member, dial: dial,
 		accept: make(chan net.Conn), done: make(chan struct{}),
 		conns: make(map[*streamConn]struct{}),
 	}
@@ -109,7 +136,7 @@ func newStreamLayer(address string, n names, dial func(context.Context, string) 
 type streamConn struct {
 	net.Conn
 	r     *bufio.Reader
-	layer *streamLayer
+	layer *Layer
 	peer  raft.ServerID
 	once  sync.Once
 
@@ -126,7 +153,7 @@ func (c *streamConn) Close() error {
 }
 
 // track registers a connection, or closes it if the layer is closed.
-func (l *streamLayer) track(conn net.Conn, r *bufio.Reader, peer raft.ServerID) (*streamConn, error) {
+func (l *Layer) track(conn net.Conn, r *bufio.Reader, peer raft.ServerID) (*streamConn, error) {
 	c := &streamConn{Conn: conn, r: r, layer: l, peer: peer}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -137,14 +164,14 @@ func (l *streamLayer) track(conn net.Conn, r *bufio.Reader, peer raft.ServerID) 
 	return c, nil
 }
 
-func (l *streamLayer) drop(c *streamConn) {
+func (l *Layer) drop(c *streamConn) {
 	l.mu.Lock()
 	delete(l.conns, c)
 	l.mu.Unlock()
 }
 
-// cut ends the streams from and to a member.
-func (l *streamLayer) cut(peer raft.ServerID) {
+// Disconnect ends the streams from and to a member.
+func (l *Layer) Disconnect(peer raft.ServerID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for c := range l.conns {
@@ -155,7 +182,7 @@ func (l *streamLayer) cut(peer raft.ServerID) {
 }
 
 // Accept returns the next stream that another member opened.
-func (l *streamLayer) Accept() (net.Conn, error) {
+func (l *Layer) Accept() (net.Conn, error) {
 	select {
 	case c := <-l.accept:
 		return c, nil
@@ -165,7 +192,7 @@ func (l *streamLayer) Accept() (net.Conn, error) {
 }
 
 // Close ends every stream and every Accept. It may be called twice.
-func (l *streamLayer) Close() error {
+func (l *Layer) Close() error {
 	l.mu.Lock()
 	if l.closed {
 		l.mu.Unlock()
@@ -183,7 +210,7 @@ func (l *streamLayer) Close() error {
 }
 
 // Addr is the address under which other members know this one.
-func (l *streamLayer) Addr() net.Addr { return streamAddr(l.address) }
+func (l *Layer) Addr() net.Addr { return streamAddr(l.address) }
 
 type streamAddr string
 
@@ -191,7 +218,7 @@ func (streamAddr) Network() string  { return "tcp" }
 func (a streamAddr) String() string { return string(a) }
 
 // Dial opens a stream to the member at address.
-func (l *streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+func (l *Layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	if timeout <= 0 || timeout > dialTimeout {
 		timeout = dialTimeout
 	}
@@ -202,7 +229,7 @@ func (l *streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (n
 		return nil, err
 	}
 	// Tracked before the handshake, so that Close ends a handshake too.
-	target := raft.ServerID(l.names.target(string(address)))
+	target := l.member.PeerID(string(address))
 	c, err := l.track(conn, bufio.NewReader(conn), target)
 	if err != nil {
 		return nil, err
@@ -220,8 +247,8 @@ func ignoreClosed(err error) error {
 	return err
 }
 
-func (l *streamLayer) handshake(c *streamConn, address string, timeout time.Duration) error {
-	cluster := l.names.clusterID()
+func (l *Layer) handshake(c *streamConn, address string, timeout time.Duration) error {
+	cluster := l.member.ClusterID()
 	if cluster == "" {
 		return errors.New("raftfsm: dial: the cluster id is not known yet")
 	}
@@ -231,8 +258,8 @@ func (l *streamLayer) handshake(c *streamConn, address string, timeout time.Dura
 	var b strings.Builder
 	fmt.Fprintf(&b, "GET %s HTTP/1.1\r\nHost: %s\r\nConnection: Upgrade\r\nUpgrade: %s\r\n", upgradePath, address, upgradeProtocol)
 	for _, h := range append([][2]string{
-		{headerCluster, cluster}, {headerGroup, "0"}, {headerMember, string(l.names.self())}, {headerTarget, string(c.peer)},
-	}, l.names.greeting(math.MaxUint64).headers()...) {
+		{headerCluster, cluster}, {headerGroup, "0"}, {headerMember, string(l.member.LocalID())}, {headerTarget, string(c.peer)},
+	}, l.member.Handshake(math.MaxUint64).headers()...) {
 		fmt.Fprintf(&b, "%s: %s\r\n", h[0], h[1])
 	}
 	b.WriteString("\r\n")
@@ -246,7 +273,7 @@ func (l *streamLayer) handshake(c *streamConn, address string, timeout time.Dura
 	defer func() { _ = resp.Body.Close() }() // empty after a 101; else the connection is closed too
 	theirs, err := greetingOf(resp.Header)
 	if err == nil && resp.Header.Get(headerCommitted) != "" { // else it is refused for another reason, or of the first version
-		err = l.names.meet(c.peer, theirs)
+		err = l.member.CheckHandshake(c.peer, theirs)
 	}
 	if err != nil {
 		return fmt.Errorf("raftfsm: dial %s: %w", address, err)

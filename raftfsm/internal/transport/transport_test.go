@@ -1,4 +1,4 @@
-package raftfsm
+package transport
 
 import (
 	"bufio"
@@ -26,19 +26,22 @@ const (
 
 var network memnet.Network
 
+func serverID(id, uuid string) raft.ServerID { return raft.ServerID(id + "@" + uuid) }
+
 type fixedNames struct {
 	cluster string
 	id      raft.ServerID
 	targets map[string]string
-	greets  greeting
+	greets  Handshake
 }
 
-func (f fixedNames) clusterID() string            { return f.cluster }
-func (f fixedNames) self() raft.ServerID          { return f.id }
-func (f fixedNames) target(address string) string { return f.targets[address] }
+func (f fixedNames) ClusterID() string                   { return f.cluster }
+func (f fixedNames) LocalID() raft.ServerID              { return f.id }
+func (f fixedNames) PeerID(address string) raft.ServerID { return raft.ServerID(f.targets[address]) }
+func (f fixedNames) ValidID(id raft.ServerID) bool       { return strings.Contains(string(id), "@") }
 
-func (f fixedNames) greeting(uint64) greeting { return f.greets }
-func (f fixedNames) meet(_ raft.ServerID, g greeting) error {
+func (f fixedNames) Handshake(uint64) Handshake { return f.greets }
+func (f fixedNames) CheckHandshake(_ raft.ServerID, g Handshake) error {
 	if !reflect.DeepEqual(g, f.greets) {
 		return fmt.Errorf("%+v, this is %+v", g, f.greets)
 	}
@@ -46,13 +49,13 @@ func (f fixedNames) meet(_ raft.ServerID, g greeting) error {
 }
 
 // serveStream runs a member's upgrade handler behind a real HTTP server.
-func serveStream(t *testing.T, n fixedNames) (*streamLayer, string) {
+func serveStream(t *testing.T, n fixedNames) (*Layer, string) {
 	t.Helper()
 	ln, err := network.Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	layer := newStreamLayer(ln.Addr().String(), n, network.Dial)
+	layer := NewLayer(ln.Addr().String(), n, network.Dial)
 	mux := http.NewServeMux()
 	mux.Handle("GET "+upgradePath, layer)
 	server := &http.Server{Handler: mux, ReadHeaderTimeout: time.Second, ReadTimeout: 2 * time.Second, WriteTimeout: 2 * time.Second}
@@ -69,9 +72,9 @@ func serveStream(t *testing.T, n fixedNames) (*streamLayer, string) {
 	return layer, ln.Addr().String()
 }
 
-func dialer(t *testing.T, cluster, target, addr string) *streamLayer {
+func dialer(t *testing.T, cluster, target, addr string) *Layer {
 	t.Helper()
-	l := newStreamLayer("127.0.0.1:1", fixedNames{cluster: cluster, id: serverID("a", uuidA), targets: map[string]string{addr: target}}, network.Dial)
+	l := NewLayer("127.0.0.1:1", fixedNames{cluster: cluster, id: serverID("a", uuidA), targets: map[string]string{addr: target}}, network.Dial)
 	t.Cleanup(func() { l.Close() })
 	return l
 }
@@ -273,7 +276,7 @@ func TestStream_CloseEndsHijackedConnections(t *testing.T) {
 	})
 }
 
-func (l *streamLayer) dialOnly(addr string) (net.Conn, error) {
+func (l *Layer) dialOnly(addr string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	conn, err := l.dial(ctx, addr)

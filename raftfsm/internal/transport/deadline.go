@@ -1,4 +1,4 @@
-package raftfsm
+package transport
 
 import (
 	"time"
@@ -21,9 +21,9 @@ const (
 	sendBuffer = 4 << 20
 )
 
-// fit leaves out the entries for which a request has no room. Raft goes on behind the
+// LimitRequest leaves out the entries for which a request has no room. Raft goes on behind the
 // last one that was sent.
-func fit(req *raft.AppendEntriesRequest) {
+func LimitRequest(req *raft.AppendEntriesRequest) {
 	size := 0
 	for i, e := range req.Entries {
 		if size += len(e.Data); size > requestBytes && i > 0 {
