@@ -121,7 +121,7 @@ func TestEntry_BytesArePinned(t *testing.T) {
 	f("Marked", encodeMarked(t, -1, sampleMarked()), pinnedMarked)
 }
 
-func TestEntry_DecodesWhatWasEncoded(t *testing.T) {
+func TestEntry_RoundTrip(t *testing.T) {
 	tick, err := Decode(EncodeTick(-5))
 	if want := (storage.Entry{ClockMs: -5, Kind: storage.KindTick}); err != nil || !reflect.DeepEqual(tick, want) {
 		t.Errorf("Tick = %+v, %v, want %+v", tick, err, want)
@@ -186,8 +186,8 @@ func TestEntry_EveryFlippedBitAndTruncationIsRefused(t *testing.T) {
 	}
 }
 
-// sealed puts a right checksum on wrong bytes.
-func sealed(hexBytes string) []byte {
+// withChecksum decodes hex and appends a valid checksum.
+func withChecksum(hexBytes string) []byte {
 	b, err := hex.DecodeString(strings.ReplaceAll(hexBytes, " ", ""))
 	if err != nil {
 		panic(err)
@@ -195,7 +195,7 @@ func sealed(hexBytes string) []byte {
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
-func TestEntry_RefusesWhatItDoesNotKnow(t *testing.T) {
+func TestDecode_RejectsMalformedEntries(t *testing.T) {
 	producer := strings.Repeat("00", 16)
 	f := func(data []byte, want string) {
 		t.Helper()
@@ -204,25 +204,25 @@ func TestEntry_RefusesWhatItDoesNotKnow(t *testing.T) {
 			t.Errorf("Decode(%x) = %v, want an error with %q", data, err, want)
 		}
 	}
-	f(sealed("02 01 00 00"), "version 2")
-	f(sealed("00 01 00 00"), "version 0")
-	f(sealed("01 63 00 00"), "kind 99 is unknown: a newer program wrote it, update this member")
-	f(sealed("01 06 00 00 00"), "verification: 16 bytes, 1 are left")
-	f(sealed("01 04 00 00 11"), "tiers: 17, at most 16")
-	f(sealed("01 05 00 00 00"), "1 bytes after its end")
-	f(sealed("01 01 01 00"), "group: 1")
-	f(sealed("01 01 00 00 00"), "1 bytes after its end")
-	f(sealed("01 02 00 00 00 07 00"), "cluster id: empty")
-	f(sealed("01 03 00 00 ff ff ff ff 0f"), "batches: 4294967295, at most 0")
-	f(sealed("01 03 00 00 01"+producer+"00 00 0000000000000000 00 00 00"), "seq: 0")
-	f(sealed("01 03 00 00 01"+producer+"01 00 0000000000000000 02 01 05 00"), "refused entries: 1 of 2")
-	f(sealed("01 03 00 00 01"+producer+"01 00 0000000000000000 02 02 05 00 00"), "out of order")
-	f(sealed("01 03 00 00 01"+producer+"01 00 0000000000000000 00 00 01 00 00 00 00 00"), "metric: empty")
-	f(sealed("01 03 00 00 01"+producer+"01 00 0000000000000000 00 00 01 01 6d 01 6e 00 00 05 01"), "sketch: 5 bytes, 1 are left")
+	f(withChecksum("02 01 00 00"), "version 2")
+	f(withChecksum("00 01 00 00"), "version 0")
+	f(withChecksum("01 63 00 00"), "kind 99 is unknown: a newer program wrote it, update this member")
+	f(withChecksum("01 06 00 00 00"), "verification: 16 bytes, 1 are left")
+	f(withChecksum("01 04 00 00 11"), "tiers: 17, at most 16")
+	f(withChecksum("01 05 00 00 00"), "1 bytes after its end")
+	f(withChecksum("01 01 01 00"), "group: 1")
+	f(withChecksum("01 01 00 00 00"), "1 bytes after its end")
+	f(withChecksum("01 02 00 00 00 07 00"), "cluster id: empty")
+	f(withChecksum("01 03 00 00 ff ff ff ff 0f"), "batches: 4294967295, at most 0")
+	f(withChecksum("01 03 00 00 01"+producer+"00 00 0000000000000000 00 00 00"), "seq: 0")
+	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 02 01 05 00"), "refused entries: 1 of 2")
+	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 02 02 05 00 00"), "out of order")
+	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 00 00 01 00 00 00 00 00"), "metric: empty")
+	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 00 00 01 01 6d 01 6e 00 00 05 01"), "sketch: 5 bytes, 1 are left")
 	f(make([]byte, MaxEntryBytes+1), "at most")
 }
 
-func TestAppendBatch_RefusesWhatCannotBeRead(t *testing.T) {
+func TestAppendBatch_RejectsInvalidBatches(t *testing.T) {
 	f := func(want string, b storage.Batch) {
 		t.Helper()
 		if _, err := appendBatch(nil, &b); err == nil || !strings.Contains(err.Error(), want) {

@@ -33,7 +33,7 @@ func (r *reader) entry(e *storage.Entry) error {
 	if len(r.Rest) < 4+crc32.Size {
 		return fmt.Errorf("%d bytes are too few", len(r.Rest))
 	}
-	// Before the checksum: a later version may place it elsewhere.
+	// Check the version first: a later one may store the checksum elsewhere.
 	if v := r.Rest[0]; v != entryVersion {
 		return fmt.Errorf("version %d, this program reads %d: a newer one wrote it", v, entryVersion)
 	}
@@ -146,7 +146,7 @@ func (r *reader) text(field string, limit int) string {
 }
 
 func (r *reader) batches() []storage.Batch {
-	n := r.Number("batches", min(MaxBatches, uint64(len(r.Rest)/minBatch)))
+	n := r.Number("batches", min(MaxBatches, uint64(len(r.Rest)/minBatchBytes)))
 	if r.Err != nil {
 		return nil
 	}
@@ -173,7 +173,7 @@ func (r *reader) batch(b *storage.Batch) {
 }
 
 func (r *reader) deltas() []storage.Delta {
-	n := r.Number("deltas", min(maxDeltas, uint64(len(r.Rest)/minDelta)))
+	n := r.Number("deltas", min(maxDeltas, uint64(len(r.Rest)/minDeltaBytes)))
 	if r.Err != nil {
 		return nil
 	}
@@ -198,7 +198,7 @@ func (r *reader) marked() []storage.Marked {
 	list := make([]storage.Marked, r.Number("marked", min(MaxBatches, uint64(len(r.Rest)/2))))
 	for i := range list {
 		m := &list[i]
-		m.Marks = make([]storage.Mark, r.Number("marks", uint64(len(r.Rest)/minMark)))
+		m.Marks = make([]storage.Mark, r.Number("marks", uint64(len(r.Rest)/minMarkBytes)))
 		for k := range m.Marks {
 			copy(m.Marks[k].Key[:], r.Next("key", len(storage.MarkKey{})))
 			m.Marks[k].Before = r.Uint64("before")
@@ -244,8 +244,8 @@ func (r *reader) name(field, before string) string {
 		}
 		return before
 	}
-	// Most names are known already: a string of its own for each delta would be
-	// thrown away at once.
+	// Alias the input. The state already knows most names, so a copy for each delta
+	// would be garbage at once.
 	if b := r.Next(field, int(n)); b != nil {
 		return unsafe.String(&b[0], len(b))
 	}

@@ -13,10 +13,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A log entry is what the leader gives to Raft and every member applies. Its
-// bytes are frozen: a log written by this version must be read by every later
-// one. A new meaning gets a new kind, a new layout a new version, and a member
-// that meets one it does not know stops (it never skips).
+// The entry format is frozen: every later release must read a log written by this one.
+// A new command gets a new kind, and a new layout a new version. A member that
+// encounters an unknown kind or version stops; it never skips an entry.
 //
 //	0         1        2
 //	+---------+--------+-----------+--------------+-----------------+-----------+
@@ -27,9 +26,9 @@ import (
 // uvarint and zigzag are the variable-length integers of encoding/binary. The
 // checksum covers every byte before it. The group is 0: there is one Raft group.
 //
-// kind 1, Tick: no body. It moves the log clock and opens a term.
+// kind 1, Tick: no body. It advances the log clock and is the first command of a term.
 //
-// kind 2, Init: what is fixed for ever.
+// kind 2, Init: the cluster ID and the settings chosen at bootstrap.
 //
 //	+-----------------+-----------+-------------+-------------------------------------+
 //	| cluster id      | precision | tiers       | per tier, finest first:             |
@@ -55,7 +54,7 @@ import (
 //	| 0: as before     | 0: as before     | the one before  |         |                |
 //	+------------------+------------------+-----------------+---------+----------------+
 //
-// kind 4, Retention: how long tiers are kept from here on.
+// kind 4, Retention: the new retention of each tier.
 //
 //	+-------------+-------------------------------------+
 //	| tiers       | per tier, finest first:             |
@@ -63,39 +62,39 @@ import (
 //	|             |  each uvarint                       |
 //	+-------------+-------------------------------------+
 //
-// kind 5, AcceptClock: no body. A jump of the log clock was right; what expires by
-// it may go.
+// kind 5, AcceptClock: no body. It confirms a jump of the log clock, so expiry
+// resumes.
 //
-// kind 6, Verify: 16 bytes, the name of a verification. The state does not change;
-// every member hashes and checks what it holds at this index.
+// kind 6, Verify: a verification ID of 16 bytes. The state does not change; every
+// member hashes and checks its state as of this index.
 //
-// kind 7, Delete: what was counted for some nodes of a metric in a span, by entries
-// before it, is not counted any more.
+// kind 7, Delete: removes the values that earlier entries recorded for a metric, a
+// span of time and the matching nodes.
 //
 //	+----------------+----------+-------------+-------------+------------------+
 //	| metric         | from     | to - from   | patterns    | per pattern      |
 //	| uvarint, bytes | zigzag s | uvarint, s  | uvarint     | uvarint, bytes   |
 //	+----------------+----------+-------------+-------------+------------------+
 //
-// No pattern is every node; years 1 to 9999 are all time.
+// An empty list of patterns matches every node. The years 1 to 9999 mean all time.
 //
-// kind 8, Quarantine: what is counted for some nodes of a metric in a span, by any
-// entry, is set aside, or is counted again.
+// kind 8, Quarantine: excludes the matching values of earlier and later entries from
+// queries, or releases them.
 //
 //	+--------------------+-----------------+----------------+----------------+
 //	| as in a Delete     | release         | reason         | by             |
 //	|                    | uvarint, 0 or 1 | uvarint, bytes | uvarint, bytes |
 //	+--------------------+-----------------+----------------+----------------+
 //
-// kind 9, SetClock: to which time the log clock goes back.
+// kind 9, SetClock: sets the log clock back to the given time.
 //
 //	+-----------------+
 //	| time            |
 //	| zigzag, ms      |
 //	+-----------------+
 //
-// kind 10, Sums: Batches, as kind 3 has them, then what the leader has merged of their
-// deltas when it checked them: uvarint n, then n times
+// kind 10, Sums: the body of kind 3, followed by the sketches that the leader merged
+// from the deltas while validating them: uvarint n, then n times
 //
 //	+---------+------------------+-----------------+----------------+
 //	| batch   | first delta of a | deltas of these | sketch         |
@@ -103,18 +102,18 @@ import (
 //	|         | uvarint          | uvarint         |                |
 //	+---------+------------------+-----------------+----------------+
 //
-// kind 11, Coarse: of which values in entries behind it less is known of their time:
-// uvarint n, then n times
+// kind 11, Coarse: spans in which the values of later entries have a reduced time
+// resolution: uvarint n, then n times
 //
 //	+-----------------+------------+----------+-------------+
 //	| name of metrics | width      | from     | to - from   |
 //	| uvarint, bytes  | uvarint, s | zigzag s | uvarint, s  |
 //	+-----------------+------------+----------+-------------+
 //
-// kind 12, Token: one token as it is from here on, see storage.Token.AppendBinary.
+// kind 12, Token: the new state of one token; see storage.Token.AppendBinary.
 //
-// kind 13, Marked: values that are counted if every mark is as it was: uvarint n, then n
-// times
+// kind 13, Marked: a compare-and-swap on stream checkpoints (marks). The deltas are
+// recorded only if every checkpoint still has the given hash: uvarint n, then n times
 //
 //	+---------+---------------------------------------+-------------------+
 //	| marks   | per mark: key, 16 bytes . hash of the | deltas, as kind 3 |
@@ -122,12 +121,13 @@ import (
 //	|         | uvarint, bytes                        |                   |
 //	+---------+---------------------------------------+-------------------+
 //
-// "As before" is within the batch; the first start counts from zero. A producer's
-// batch has few metrics, or few nodes, and one or two starts: the fields of a
-// delta beside its sketch take about 5 bytes and the name that changes.
+// "As before" refers to the previous delta of the batch; the first start is relative
+// to zero. A batch usually has few metrics or few nodes, and one or two starts, so a
+// delta takes about 5 bytes plus its sketch and the name that changed.
 const entryVersion = 1
 
-// Kinds of entries. Numbers are never reused.
+// Entry kinds as stored in the log. Numbers are never reused. They are independent of
+// storage.Kind.
 const (
 	KindTick    = 1
 	KindInit    = 2
@@ -136,21 +136,21 @@ const (
 	KindRetention   = 4
 	KindAcceptClock = 5
 
-	// Kinds from here on have a row in gatedKinds.
-
 	KindVerify     = 6
 	KindDelete     = 7
 	KindQuarantine = 8
 	KindSetClock   = 9
 	KindSums       = 10
-	KindCoarse     = 11
-	KindToken      = 12
-	KindMarked     = 13
+
+	// Kinds added after the first release need a row in gatedKinds of package raftfsm.
+
+	KindCoarse = 11
+	KindToken  = 12
+	KindMarked = 13
 )
 
 const (
-	// MaxEntryBytes bounds one log entry, and so what one call to Ingest may
-	// carry. The limits of a request lie well below.
+	// MaxEntryBytes limits the size of one encoded entry.
 	MaxEntryBytes = 16 << 20
 
 	// MaxBatches limits the number of batches in one entry.
@@ -161,30 +161,30 @@ const (
 
 	entryOverhead = 2 + 2*binary.MaxVarintLen64 + binary.MaxVarintLen32 + crc32.Size // header, count, checksum
 
-	maxTiers   = 16
-	maxDeltas  = 1 << 20 // in one batch
-	minBatch   = 16 + 1 + 1 + 8 + 2 + 1
-	minDelta   = 5
-	minMark    = 16 + 8 + 1
-	maxNameLen = 1 << 12 // far above the limits of metric and node
+	maxTiers      = 16
+	maxDeltas     = 1 << 20 // in one batch
+	minBatchBytes = 16 + 1 + 1 + 8 + 2 + 1
+	minDeltaBytes = 5
+	minMarkBytes  = 16 + 8 + 1
+	maxNameLen    = 1 << 12 // far above the limits of metric and node
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// appendHeader starts an entry; sealEntry ends it.
+// appendHeader starts an entry; appendChecksum ends it.
 func appendHeader(b []byte, kind byte, clockMs int64) []byte {
 	b = append(b, entryVersion, kind)
 	b = binary.AppendUvarint(b, 0) // group
 	return binary.AppendVarint(b, clockMs)
 }
 
-func sealEntry(b []byte) []byte {
+func appendChecksum(b []byte) []byte {
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
 // EncodeTick returns an entry that only advances the log clock.
 func EncodeTick(clockMs int64) []byte {
-	return sealEntry(appendHeader(nil, KindTick, clockMs))
+	return appendChecksum(appendHeader(nil, KindTick, clockMs))
 }
 
 // EncodeInit returns an entry that initialises the cluster.
@@ -193,7 +193,7 @@ func EncodeInit(clockMs int64, c storage.Cluster) []byte {
 	b = binary.AppendUvarint(b, uint64(len(c.ID)))
 	b = append(b, c.ID...)
 	b = binary.AppendUvarint(b, uint64(c.Precision))
-	return sealEntry(appendTiers(b, c.Tiers))
+	return appendChecksum(appendTiers(b, c.Tiers))
 }
 
 func appendTiers(b []byte, tiers window.Tiers) []byte {
@@ -208,17 +208,17 @@ func appendTiers(b []byte, tiers window.Tiers) []byte {
 
 // EncodeRetention returns an entry that changes the retention of the tiers.
 func EncodeRetention(clockMs int64, tiers window.Tiers) []byte {
-	return sealEntry(appendTiers(appendHeader(nil, KindRetention, clockMs), tiers))
+	return appendChecksum(appendTiers(appendHeader(nil, KindRetention, clockMs), tiers))
 }
 
 // EncodeAcceptClock returns an entry that confirms a jump of the log clock.
 func EncodeAcceptClock(clockMs int64) []byte {
-	return sealEntry(appendHeader(nil, KindAcceptClock, clockMs))
+	return appendChecksum(appendHeader(nil, KindAcceptClock, clockMs))
 }
 
 // EncodeSetClock returns an entry that sets the log clock back to toMs.
 func EncodeSetClock(clockMs, toMs int64) []byte {
-	return sealEntry(binary.AppendVarint(appendHeader(nil, KindSetClock, clockMs), toMs))
+	return appendChecksum(binary.AppendVarint(appendHeader(nil, KindSetClock, clockMs), toMs))
 }
 
 // EncodeCoarse returns an entry that declares spans of reduced time resolution.
@@ -229,22 +229,22 @@ func EncodeCoarse(clockMs int64, list []storage.Coarse) []byte {
 		b = binary.AppendVarint(b, c.Span.From)
 		b = binary.AppendUvarint(b, uint64(c.Span.Seconds()))
 	}
-	return sealEntry(b)
+	return appendChecksum(b)
 }
 
 // EncodeToken returns an entry that creates or replaces a token.
 func EncodeToken(clockMs int64, t *storage.Token) []byte {
-	return sealEntry(t.AppendBinary(appendHeader(nil, KindToken, clockMs)))
+	return appendChecksum(t.AppendBinary(appendHeader(nil, KindToken, clockMs)))
 }
 
 // EncodeVerify returns an entry that starts the verification id.
 func EncodeVerify(clockMs int64, id [16]byte) []byte {
-	return sealEntry(append(appendHeader(nil, KindVerify, clockMs), id[:]...))
+	return appendChecksum(append(appendHeader(nil, KindVerify, clockMs), id[:]...))
 }
 
 // EncodeDelete returns an entry that deletes values.
 func EncodeDelete(clockMs int64, d *storage.Deletion) []byte {
-	return sealEntry(appendDeletion(appendHeader(nil, KindDelete, clockMs), d))
+	return appendChecksum(appendDeletion(appendHeader(nil, KindDelete, clockMs), d))
 }
 
 // EncodeQuarantine returns an entry that quarantines or releases values.
@@ -254,7 +254,7 @@ func EncodeQuarantine(clockMs int64, q *storage.Quarantine) []byte {
 	if q.Release {
 		release = 1
 	}
-	return sealEntry(appendText(appendText(append(b, release), q.Reason), q.By))
+	return appendChecksum(appendText(appendText(append(b, release), q.Reason), q.By))
 }
 
 func appendDeletion(b []byte, d *storage.Deletion) []byte {

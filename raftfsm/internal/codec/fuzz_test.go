@@ -71,7 +71,7 @@ func encodeAgain(t *testing.T, e storage.Entry) []byte {
 	}
 }
 
-// FuzzEntryRaw gives the decoder bytes as they come.
+// FuzzEntryRaw decodes arbitrary bytes, without fixing the checksum.
 func FuzzEntryRaw(f *testing.F) {
 	f.Add(EncodeTick(1))
 	f.Add(encodeAll(f, 2, sampleBatches()))

@@ -90,7 +90,7 @@ func EncodePayloads(clockMs int64, payloads ...*Payload) []byte {
 			firstBatch += p.count
 		}
 	}
-	return sealEntry(b)
+	return appendChecksum(b)
 }
 
 // sumsSize returns an upper bound on the bytes that the sums add to an entry.
@@ -101,19 +101,20 @@ func (p *Payload) sumsSize() (size int) {
 	return size
 }
 
-// batchSum is a sum, encoded but for the number of its batch.
+// batchSum is an encoded sum. Its batch index is kept apart, because it shifts when
+// payloads are joined.
 type batchSum struct {
 	batch int
 	body  []byte
 }
 
-// appendSums encodes the sums of a batch, which is the n-th of its call.
+// appendSums encodes the sums of a batch that has index n in its payload.
 func appendSums(sums []batchSum, n int, batch *storage.Batch) []batchSum {
 	for i := range batch.Sums {
 		s := &batch.Sums[i]
 		first := slices.IndexFunc(batch.Deltas, func(d storage.Delta) bool { return d.Metric == s.Metric && d.Start == s.Start })
 		if first < 0 {
-			continue // of nothing
+			continue // the sum matches no delta
 		}
 		b := binary.AppendUvarint(nil, uint64(first))
 		b = binary.AppendUvarint(b, uint64(s.Deltas))
@@ -122,10 +123,10 @@ func appendSums(sums []batchSum, n int, batch *storage.Batch) []batchSum {
 	return sums
 }
 
-// batchesSize is about what appendBatch appends for all of them, rather more.
+// batchesSize estimates the encoded size of batches, erring on the high side.
 func batchesSize(batches []storage.Batch) (size int) {
 	for i := range batches {
-		size += minBatch + 6*binary.MaxVarintLen64
+		size += minBatchBytes + 6*binary.MaxVarintLen64
 		for k := range batches[i].Deltas {
 			d := &batches[i].Deltas[k]
 			size += len(d.Sketch) + len(d.Node) + 12
@@ -137,7 +138,7 @@ func batchesSize(batches []storage.Batch) (size int) {
 	return min(size, MaxEntryBytes)
 }
 
-// appendBatch encodes one batch, or says what of it cannot be encoded.
+// appendBatch encodes one batch. The error names the invalid field.
 func appendBatch(b []byte, batch *storage.Batch) ([]byte, error) {
 	if batch.Seq == 0 {
 		return nil, fmt.Errorf("seq: 0, numbers start at 1")
@@ -176,7 +177,8 @@ func appendDeltas(b []byte, deltas []storage.Delta) ([]byte, error) {
 	return b, nil
 }
 
-// appendMarked encodes one Marked, or says what of it cannot be encoded.
+// appendMarked encodes checkpoints and their deltas. The error names the invalid
+// field.
 func appendMarked(b []byte, m *storage.Marked) ([]byte, error) {
 	b = binary.AppendUvarint(b, uint64(len(m.Marks)))
 	for i := range m.Marks {

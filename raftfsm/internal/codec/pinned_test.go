@@ -1,6 +1,6 @@
 package codec
 
-// Entries in hex, field by field as entry.go draws them.
+// Entries in hex, field by field as encode.go draws them.
 const (
 	pinnedTick = "01 01 00 80a0abfef962" + // version, kind, group, clock
 		"00930c88"

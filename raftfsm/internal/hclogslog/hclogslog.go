@@ -17,32 +17,29 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// hclogBridge lets raft, which logs by hclog, log by slog. Its errors are an
-// operator's warnings: a member that is down makes several a second, which is
-// why the same message comes once in a while only. What raft says below that is
-// debug; elections and membership are logged by this package.
-type hclogBridge struct {
+// logger implements hclog.Logger. Derived loggers share one rate limiter.
+type logger struct {
 	log     *slog.Logger
 	name    string
 	implied []any
-	limit   *logLimit
+	limit   *rateLimiter
 }
 
-// repeatEvery is how often the same warning may be logged.
-const repeatEvery = 10 * time.Second
+// repeatInterval is the minimum time between two warnings with the same message.
+const repeatInterval = 10 * time.Second
 
-// logLimit remembers when each message was logged last. Raft's messages are
-// constants, so that there are few.
-type logLimit struct {
+// rateLimiter records when each message was last logged. Raft's messages are
+// constants, so the map stays small.
+type rateLimiter struct {
 	mu   sync.Mutex
 	last map[string]time.Time
 }
 
-func (l *logLimit) allow(msg string) bool {
+func (l *rateLimiter) allow(msg string) bool {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if last, ok := l.last[msg]; ok && now.Sub(last) < repeatEvery {
+	if last, ok := l.last[msg]; ok && now.Sub(last) < repeatInterval {
 		return false
 	}
 	l.last[msg] = now
@@ -51,7 +48,7 @@ func (l *logLimit) allow(msg string) bool {
 
 // New returns a logger that writes to l and adds the attribute from=name.
 func New(l *slog.Logger, name string) hclog.Logger {
-	return &hclogBridge{log: l.With("from", name), name: name, limit: &logLimit{last: make(map[string]time.Time)}}
+	return &logger{log: l.With("from", name), name: name, limit: &rateLimiter{last: make(map[string]time.Time)}}
 }
 
 func slogLevel(level hclog.Level) slog.Level {
@@ -65,7 +62,7 @@ func slogLevel(level hclog.Level) slog.Level {
 	}
 }
 
-func (h *hclogBridge) Log(level hclog.Level, msg string, args ...any) {
+func (h *logger) Log(level hclog.Level, msg string, args ...any) {
 	if level == hclog.Off {
 		return
 	}
@@ -99,45 +96,45 @@ func (l lazyFormat) LogValue() slog.Value {
 	return slog.StringValue(fmt.Sprintf(l.pattern, l.args...))
 }
 
-func (h *hclogBridge) Trace(msg string, args ...any) { h.Log(hclog.Trace, msg, args...) }
-func (h *hclogBridge) Debug(msg string, args ...any) { h.Log(hclog.Debug, msg, args...) }
-func (h *hclogBridge) Info(msg string, args ...any)  { h.Log(hclog.Info, msg, args...) }
-func (h *hclogBridge) Warn(msg string, args ...any)  { h.Log(hclog.Warn, msg, args...) }
-func (h *hclogBridge) Error(msg string, args ...any) { h.Log(hclog.Error, msg, args...) }
+func (h *logger) Trace(msg string, args ...any) { h.Log(hclog.Trace, msg, args...) }
+func (h *logger) Debug(msg string, args ...any) { h.Log(hclog.Debug, msg, args...) }
+func (h *logger) Info(msg string, args ...any)  { h.Log(hclog.Info, msg, args...) }
+func (h *logger) Warn(msg string, args ...any)  { h.Log(hclog.Warn, msg, args...) }
+func (h *logger) Error(msg string, args ...any) { h.Log(hclog.Error, msg, args...) }
 
-func (h *hclogBridge) enabled(level hclog.Level) bool {
+func (h *logger) enabled(level hclog.Level) bool {
 	return h.log.Enabled(context.Background(), slogLevel(level))
 }
 
-func (h *hclogBridge) IsTrace() bool { return h.enabled(hclog.Trace) }
-func (h *hclogBridge) IsDebug() bool { return h.enabled(hclog.Debug) }
-func (h *hclogBridge) IsInfo() bool  { return h.enabled(hclog.Info) }
-func (h *hclogBridge) IsWarn() bool  { return h.enabled(hclog.Warn) }
-func (h *hclogBridge) IsError() bool { return h.enabled(hclog.Error) }
+func (h *logger) IsTrace() bool { return h.enabled(hclog.Trace) }
+func (h *logger) IsDebug() bool { return h.enabled(hclog.Debug) }
+func (h *logger) IsInfo() bool  { return h.enabled(hclog.Info) }
+func (h *logger) IsWarn() bool  { return h.enabled(hclog.Warn) }
+func (h *logger) IsError() bool { return h.enabled(hclog.Error) }
 
-func (h *hclogBridge) ImpliedArgs() []any { return h.implied }
-func (h *hclogBridge) Name() string       { return h.name }
+func (h *logger) ImpliedArgs() []any { return h.implied }
+func (h *logger) Name() string       { return h.name }
 
-func (h *hclogBridge) With(args ...any) hclog.Logger {
+func (h *logger) With(args ...any) hclog.Logger {
 	implied := append(append([]any(nil), h.implied...), args...)
-	return &hclogBridge{log: h.log.With(formatArgs(args)...), name: h.name, implied: implied, limit: h.limit}
+	return &logger{log: h.log.With(formatArgs(args)...), name: h.name, implied: implied, limit: h.limit}
 }
 
-func (h *hclogBridge) Named(name string) hclog.Logger {
+func (h *logger) Named(name string) hclog.Logger {
 	if h.name != "" {
 		name = h.name + "." + name
 	}
 	return h.ResetNamed(name)
 }
 
-func (h *hclogBridge) ResetNamed(name string) hclog.Logger {
-	return &hclogBridge{log: h.log, name: name, implied: h.implied, limit: h.limit}
+func (h *logger) ResetNamed(name string) hclog.Logger {
+	return &logger{log: h.log, name: name, implied: h.implied, limit: h.limit}
 }
 
 // SetLevel does nothing: slog's handler decides.
-func (h *hclogBridge) SetLevel(hclog.Level) {}
+func (h *logger) SetLevel(hclog.Level) {}
 
-func (h *hclogBridge) GetLevel() hclog.Level {
+func (h *logger) GetLevel() hclog.Level {
 	for _, level := range []hclog.Level{hclog.Trace, hclog.Info} {
 		if h.enabled(level) {
 			return level
@@ -146,10 +143,10 @@ func (h *hclogBridge) GetLevel() hclog.Level {
 	return hclog.Error
 }
 
-func (h *hclogBridge) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
+func (h *logger) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
 	return slog.NewLogLogger(h.log.Handler(), slog.LevelInfo)
 }
 
-func (h *hclogBridge) StandardWriter(*hclog.StandardLoggerOptions) io.Writer {
+func (h *logger) StandardWriter(*hclog.StandardLoggerOptions) io.Writer {
 	return slog.NewLogLogger(h.log.Handler(), slog.LevelInfo).Writer()
 }

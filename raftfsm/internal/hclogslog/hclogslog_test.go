@@ -11,9 +11,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// What Raft says by hclog comes out of slog: its errors as an operator's
-// warnings, a repeated one once in a while, the rest for who debugs.
-func TestHclog_SpeaksSlog(t *testing.T) {
+// Errors become rate-limited warnings, and lower levels become debug output.
+func TestLogger_MapsLevelsAndLimitsRepeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		level := new(slog.LevelVar)
@@ -39,10 +38,10 @@ func TestHclog_SpeaksSlog(t *testing.T) {
 		if len(got) != 1 || got[0]["level"] != "WARN" || got[0]["msg"] != "failed to heartbeat to" || got[0]["peer"] != "b" || got[0]["backoff time"] != "20 ms" || got[0]["from"] != "raft" {
 			t.Errorf("at info: %v, want the error once, as a warning", got)
 		}
-		time.Sleep(repeatEvery) // of the bubble
+		time.Sleep(repeatInterval) // fake time
 		l.Error("failed to heartbeat to", "peer", "b")
 		if got := lines(); len(got) != 1 {
-			t.Errorf("after %v: %v, want the error again", repeatEvery, got)
+			t.Errorf("after %v: %v, want the error again", repeatInterval, got)
 		}
 		if l.IsDebug() || !l.IsError() || l.GetLevel() != hclog.Error {
 			t.Errorf("at info: debug %v, error %v, level %v", l.IsDebug(), l.IsError(), l.GetLevel())

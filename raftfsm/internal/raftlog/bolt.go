@@ -10,14 +10,13 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
 
-// pagedStore is raft-boltdb with room between the records.
+// paddedStore wraps raft-boltdb and pads its key space to reduce write amplification.
 //
-// bbolt splits no leaf of four records or fewer, however large they are, and
-// writes a leaf that gets one more record whole. So entries of a hundred
-// kilobytes, appended one by one, take the three or four before them to the disk
-// again: 4.6 bytes for one. Here the record of entry i is number i·stride, and
-// behind the last entry of an append follow a few empty records. The leaf that
-// the next append goes on with holds only those.
+// bbolt never splits a leaf with four records or fewer, however large they are, and
+// rewrites a whole leaf to add a record. Appending entries of 100 KB one at a time
+// therefore rewrites the previous three or four, an amplification of 4.6. To avoid
+// that, entry i is stored under the key i·stride, and a few empty records follow the
+// last entry of an append. The leaf that the next append rewrites holds only those.
 //
 //	entries of one append            the next one
 //	+-----------------+------------+-------------+- - -
@@ -25,50 +24,49 @@ import (
 //	+-----------------+------------+-------------+- - -
 //	  pages of their own, one page   pages of their own
 //
-// The term of an empty record is the index up to which the log was known to be
-// committed.
+// The term field of an empty record holds the commit index.
 //
-// A file that began without strides goes on without.
-type pagedStore struct {
+// A file created without padding keeps a stride of 1.
+type paddedStore struct {
 	*raftboltdb.BoltStore
 	stride    uint64
-	journaled bool // journals belong to it
+	journaled bool // the file is marked as having journals
 
-	// committed is the last entry that is known to be committed. What is appended
-	// brings it to the disk.
+	// committed is the highest index known to be committed. Appends persist it.
 	committed atomic.Uint64
 }
 
 const (
 	pageStride = 8
 
-	// withJournal is added to the stride in the file.
+	// withJournal is a flag in the stored stride; see markJournal.
 	withJournal = 1 << 8
 
-	// pagePads empty records make bbolt split what is before them off: of five
-	// records the first two go into pages of their own.
-	pagePads = 4
+	// padRecords is the number of empty records that make bbolt split off the
+	// preceding entries: of five records, the first two get their own pages.
+	padRecords = 4
 
-	// padFrom bytes of an entry are worth the pads.
-	padFrom = 1 << 10
+	// minPaddedBytes is the entry size from which padding pays off.
+	minPaddedBytes = 1 << 10
 )
 
 var strideKey = []byte("dmt-stride")
 
-func newPagedStore(o raftboltdb.Options) (*pagedStore, error) {
+func openPaddedStore(o raftboltdb.Options) (*paddedStore, error) {
 	store, err := raftboltdb.New(o)
 	if err != nil {
 		return nil, err
 	}
-	p := &pagedStore{BoltStore: store}
+	p := &paddedStore{BoltStore: store}
 	if err := p.readStride(); err != nil {
 		return nil, errors.Join(err, store.Close())
 	}
 	return p, nil
 }
 
-// readStride finds out how a file began. A new one has no key yet.
-func (p *pagedStore) readStride() error {
+// readStride loads the stride and the journal flag. A file without the key is either
+// new or predates padding.
+func (p *paddedStore) readStride() error {
 	b, err := p.Get(strideKey)
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		last, err := p.BoltStore.LastIndex()
@@ -91,8 +89,8 @@ func (p *pagedStore) readStride() error {
 	return nil
 }
 
-// readCommitted reads what an append of large entries left behind them.
-func (p *pagedStore) readCommitted() error {
+// readCommitted loads the commit index from the padding of the last append, if any.
+func (p *paddedStore) readCommitted() error {
 	last, err := p.BoltStore.LastIndex()
 	if err != nil || last%p.stride == 0 {
 		return err
@@ -103,9 +101,9 @@ func (p *pagedStore) readCommitted() error {
 	return err
 }
 
-// markJournal says in the file that journals belong to it. Programs that know none
-// refuse it then: they would not see its end.
-func (p *pagedStore) markJournal() error {
+// markJournal records in the file that it has journals. Versions without journal
+// support then reject it, instead of silently missing the end of the log.
+func (p *paddedStore) markJournal() error {
 	if p.journaled {
 		return nil
 	}
@@ -114,19 +112,19 @@ func (p *pagedStore) markJournal() error {
 }
 
 // FirstIndex returns the first index of the log, 0 for an empty one.
-func (p *pagedStore) FirstIndex() (uint64, error) {
+func (p *paddedStore) FirstIndex() (uint64, error) {
 	i, err := p.BoltStore.FirstIndex()
 	return i / p.stride, err
 }
 
 // LastIndex returns the last index of the log, 0 for an empty one.
-func (p *pagedStore) LastIndex() (uint64, error) {
+func (p *paddedStore) LastIndex() (uint64, error) {
 	i, err := p.BoltStore.LastIndex()
 	return i / p.stride, err
 }
 
 // GetLog reads an entry.
-func (p *pagedStore) GetLog(index uint64, entry *raft.Log) error {
+func (p *paddedStore) GetLog(index uint64, entry *raft.Log) error {
 	if err := p.BoltStore.GetLog(index*p.stride, entry); err != nil {
 		return err
 	}
@@ -135,17 +133,17 @@ func (p *pagedStore) GetLog(index uint64, entry *raft.Log) error {
 }
 
 // StoreLogs appends entries in one transaction.
-func (p *pagedStore) StoreLogs(entries []*raft.Log) error {
+func (p *paddedStore) StoreLogs(entries []*raft.Log) error {
 	if p.stride == 1 || len(entries) == 0 {
 		return p.BoltStore.StoreLogs(entries)
 	}
-	spaced := make([]raft.Log, len(entries), len(entries)+pagePads)
+	spaced := make([]raft.Log, len(entries), len(entries)+padRecords)
 	for i, entry := range entries {
 		spaced[i] = *entry
 		spaced[i].Index *= p.stride
 	}
-	if last := &spaced[len(entries)-1]; len(last.Data) >= padFrom {
-		for k := range uint64(pagePads) {
+	if last := &spaced[len(entries)-1]; len(last.Data) >= minPaddedBytes {
+		for k := range uint64(padRecords) {
 			spaced = append(spaced, raft.Log{Index: last.Index + 1 + k, Term: p.committed.Load(), Type: raft.LogNoop})
 		}
 	}
@@ -157,6 +155,6 @@ func (p *pagedStore) StoreLogs(entries []*raft.Log) error {
 }
 
 // DeleteRange removes the entries lo to hi.
-func (p *pagedStore) DeleteRange(lo, hi uint64) error {
+func (p *paddedStore) DeleteRange(lo, hi uint64) error {
 	return p.BoltStore.DeleteRange(lo*p.stride, hi*p.stride+p.stride-1)
 }

@@ -20,12 +20,12 @@ func entryOf(index uint64, size int) *raft.Log {
 	return e
 }
 
-// What an append takes to the disk is the entries, the page before them and what
-// points to them: not the entries before.
-func TestPagedStore_AppendWritesNoOtherEntry(t *testing.T) {
+// An append writes its own entries, one leaf and the branch pages, but no earlier
+// entries.
+func TestPaddedStore_AppendWritesNoOtherEntry(t *testing.T) {
 	f := func(size, count int, most float64) {
 		t.Helper()
-		l, err := newPagedStore(raftboltdb.Options{Path: filepath.Join(t.TempDir(), FileName), BoltOptions: &bbolt.Options{PageSize: 4096}})
+		l, err := openPaddedStore(raftboltdb.Options{Path: filepath.Join(t.TempDir(), FileName), BoltOptions: &bbolt.Options{PageSize: 4096}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -61,9 +61,8 @@ func TestPagedStore_AppendWritesNoOtherEntry(t *testing.T) {
 	f(1500, 1, 16)
 }
 
-// A log that began without strides goes on without, and one of a later version
-// is refused.
-func TestPagedStore_OtherFiles(t *testing.T) {
+// A log without padding remains usable, and one with an unknown stride is rejected.
+func TestPaddedStore_OtherFiles(t *testing.T) {
 	dir := t.TempDir()
 	plain, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(dir, "raft.db"), BoltOptions: &bbolt.Options{}})
 	if err != nil {

@@ -6,94 +6,94 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// recentBytes bounds what recentLogs keeps beside what is in the journal only:
-// usually all entries that are under way, and some for a follower that is a little
-// behind.
-const recentBytes = 8 << 20
+// cacheBytes limits the cache, except that journaled entries are never evicted. It
+// usually covers all entries in flight, plus some for a slightly lagging follower.
+const cacheBytes = 8 << 20
 
-// recentLogs are the last entries of the log, without gaps. Raft reads each entry
-// once it is stored, for every follower and for the state: from the file, that was
-// a sixth of the memory that a leader allocated under many small requests.
-type recentLogs struct {
+// tailCache holds the newest entries of the log, without gaps. Raft reads each stored
+// entry back for every follower and for the state machine. Reading them from the file
+// accounts for a sixth of a leader's allocations under many small requests.
+type tailCache struct {
 	mu      sync.Mutex // guards what follows
 	entries []raft.Log
 	bytes   int
-	held    int // how many of the last ones are in the journal and not in raft.db
+	pending int // number of trailing entries that are journaled but not yet in raft.db
 }
 
-// stored adds entries that are on disk now, in the journal or in raft.db.
-func (r *recentLogs) stored(entries []*raft.Log, journal bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+// add caches entries that were just written to the journal or to raft.db.
+func (c *tailCache) add(entries []*raft.Log, journal bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, e := range entries {
-		if n := len(r.entries); n > 0 && e.Index != r.entries[n-1].Index+1 {
-			r.entries, r.bytes = nil, 0 // a snapshot leapt ahead
+		if n := len(c.entries); n > 0 && e.Index != c.entries[n-1].Index+1 {
+			c.entries, c.bytes = nil, 0 // a snapshot skipped ahead
 		}
-		r.entries = append(r.entries, *e)
-		r.bytes += len(e.Data)
+		c.entries = append(c.entries, *e)
+		c.bytes += len(e.Data)
 	}
 	if journal {
-		r.held += len(entries)
+		c.pending += len(entries)
 	}
-	for r.bytes > recentBytes && len(r.entries) > r.held {
-		r.bytes -= len(r.entries[0].Data)
-		r.entries[0], r.entries = raft.Log{}, r.entries[1:]
+	for c.bytes > cacheBytes && len(c.entries) > c.pending {
+		c.bytes -= len(c.entries[0].Data)
+		c.entries[0], c.entries = raft.Log{}, c.entries[1:]
 	}
 }
 
 // journaled returns copies of the entries that are in a journal only.
-func (r *recentLogs) journaled() []*raft.Log {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	held := make([]*raft.Log, r.held)
-	for i, e := range r.entries[len(r.entries)-r.held:] {
-		held[i] = &e
+func (c *tailCache) journaled() []*raft.Log {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	pending := make([]*raft.Log, c.pending)
+	for i, e := range c.entries[len(c.entries)-c.pending:] {
+		pending[i] = &e
 	}
-	return held
+	return pending
 }
 
-// journaledSpan returns the first and the last index of these, 0 without any.
-func (r *recentLogs) journaledSpan() (first, last uint64) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.held == 0 {
+// journaledSpan returns the first and last journaled index, or zeros if there is none.
+func (c *tailCache) journaledSpan() (first, last uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.pending == 0 {
 		return 0, 0
 	}
-	return r.entries[len(r.entries)-r.held].Index, r.entries[len(r.entries)-1].Index
+	return c.entries[len(c.entries)-c.pending].Index, c.entries[len(c.entries)-1].Index
 }
 
-// moved says that no journal holds entries up to last any more.
-func (r *recentLogs) moved(last uint64) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for r.held > 0 && r.entries[len(r.entries)-r.held].Index <= last {
-		r.held--
+// markCheckpointed records that the entries up to last have left the journals.
+func (c *tailCache) markCheckpointed(last uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.pending > 0 && c.entries[len(c.entries)-c.pending].Index <= last {
+		c.pending--
 	}
 }
 
-// cut removes the entries lo to hi, a prefix or a suffix, none of which is in a
-// journal.
-func (r *recentLogs) cut(lo, hi uint64) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	kept := r.entries[:0:0]
-	r.bytes = 0
-	for _, e := range r.entries {
+// deleteRange removes the entries lo to hi, a prefix or a suffix. None of them may be
+// journaled.
+func (c *tailCache) deleteRange(lo, hi uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	kept := c.entries[:0:0]
+	c.bytes = 0
+	for _, e := range c.entries {
 		if e.Index < lo || e.Index > hi {
 			kept = append(kept, e)
-			r.bytes += len(e.Data)
+			c.bytes += len(e.Data)
 		}
 	}
-	r.entries = kept
+	c.entries = kept
 }
 
-// get copies an entry, if it is here. Nobody changes the data of one.
-func (r *recentLogs) get(index uint64, entry *raft.Log) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if len(r.entries) == 0 || index < r.entries[0].Index || index > r.entries[len(r.entries)-1].Index {
+// get copies a cached entry and reports whether it was found. The data is shared and
+// must not be modified.
+func (c *tailCache) get(index uint64, entry *raft.Log) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.entries) == 0 || index < c.entries[0].Index || index > c.entries[len(c.entries)-1].Index {
 		return false
 	}
-	*entry = r.entries[index-r.entries[0].Index]
+	*entry = c.entries[index-c.entries[0].Index]
 	return true
 }

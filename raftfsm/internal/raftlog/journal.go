@@ -20,24 +20,23 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
-// journal holds the last entries of the log until they are in raft.db. An append is
-// one write and one fdatasync of pages that are there already, where a transaction of
-// bbolt takes two and writes pages of its tree besides.
+// journal is a write-ahead file for the newest entries. An append costs one write and
+// one fdatasync, to preallocated pages.
 //
-// A frame is what one append took. It begins on a page of its own, so that no page
-// of an entry that was acknowledged is ever written again. The file is cleared by a
-// new life in its first page: frames of another one hold nothing.
+// Each append writes one frame. A frame starts on a page boundary, so a page with an
+// acknowledged entry is never rewritten. The file is reset by writing a new random
+// salt to its first page, which invalidates all frames with the old salt.
 //
 //	page 0                              page 1, and each at which a frame begins
 //	+------------+--------+---------+   +--------+--------+--------+---------+-----------+---------+
-//	| "dmtjrnl2" | life   | CRC-32C |   | life   | number | length | CRC-32C | committed | entries |
+//	| "dmtjrnl2" | salt   | CRC-32C |   | salt   | number | length | CRC-32C | committed | entries |
 //	|            | u64 BE | u32 BE  |   | u64 BE | u32 BE | u32 BE | u32 BE  | uvarint   |         |
 //	+------------+--------+---------+   +--------+--------+--------+---------+-----------+---------+
 //
-// Frames are numbered from 0. The length is that of what follows the checksum. A
-// checksum covers all that is before it, that of a frame what follows too. Committed is
-// the index up to which the log was known to be committed by then; in a file that begins
-// with "dmtjrnl1" it is missing. An entry is
+// Frames are numbered from 0. The length counts the bytes after the checksum. A
+// checksum covers all other fields of its header or frame. Committed is the commit
+// index known at the time of the append; files that begin with "dmtjrnl1" lack it. An
+// entry is
 //
 //	+---------+---------+------+-----------------+----------------+----------------+
 //	| index   | term    | type | appended at     | extensions     | data           |
@@ -45,9 +44,9 @@ import (
 //	+---------+---------+------+-----------------+----------------+----------------+
 type journal struct {
 	file   *os.File
-	life   uint64
+	salt   uint64
 	frames uint32
-	end    int64 // where the next frame begins
+	end    int64 // offset of the next frame
 	buf    []byte
 }
 
@@ -55,24 +54,24 @@ const (
 	journalMagic  = "dmtjrnl2"
 	journalMagic1 = "dmtjrnl1"
 
-	// journalSize is the size of the file. A larger one is moved less often, and what
-	// it holds is in memory.
+	// journalSize is the fixed size of the file. A larger journal needs fewer
+	// checkpoints but more memory, because all its entries are cached.
 	journalSize = 4 << 20
 
-	journalPage  = 4 << 10
-	journalHead  = len(journalMagic) + 8 + crc32.Size
-	frameHead    = 8 + 4 + 4 + crc32.Size
-	entryFraming = 5*binary.MaxVarintLen64 + 1
+	journalPage       = 4 << 10
+	journalHeaderSize = len(journalMagic) + 8 + crc32.Size
+	frameHeaderSize   = 8 + 4 + 4 + crc32.Size
+	entryFraming      = 5*binary.MaxVarintLen64 + 1
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 var journalFiles = [2]string{"raft.journal-0", "raft.journal-1"}
 
-// ErrDamagedJournal says that a journal is not what was written.
+// ErrDamagedJournal reports a journal that is corrupt, truncated or missing.
 var ErrDamagedJournal = errors.New("damaged journal")
 
-// openJournal makes an empty journal, of what is there or anew.
+// openJournal opens or creates a journal and discards its content.
 func openJournal(path string, o Options) (*journal, error) {
 	file, err := o.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -80,21 +79,22 @@ func openJournal(path string, o Options) (*journal, error) {
 	}
 	j := &journal{file: file}
 	if size := fileops.Size(path); size < journalSize {
-		// Written, not only allocated: else an fdatasync waits for the file system too.
+		// Write the blocks instead of only allocating them. Otherwise each fdatasync
+		// would also wait for file system metadata.
 		if _, err = file.WriteAt(make([]byte, journalSize-size), size); err == nil {
 			err = file.Sync()
 		}
 	}
-	if err = errors.Join(err, j.clear(journalMagic)); err != nil {
+	if err = errors.Join(err, j.reset(journalMagic)); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	return j, nil
 }
 
-// clear forgets all frames, and begins anew in a version.
-func (j *journal) clear(magic string) error {
-	life := rand.Uint64()
-	b := binary.BigEndian.AppendUint64([]byte(magic), life)
+// reset discards all frames and writes a header with the given format version.
+func (j *journal) reset(magic string) error {
+	salt := rand.Uint64()
+	b := binary.BigEndian.AppendUint64([]byte(magic), salt)
 	b = binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 	if _, err := j.file.WriteAt(b, 0); err != nil {
 		return err
@@ -102,34 +102,33 @@ func (j *journal) clear(magic string) error {
 	if err := fileops.Datasync(j.file); err != nil {
 		return err
 	}
-	j.life, j.frames, j.end = life, 0, journalPage
+	j.salt, j.frames, j.end = salt, 0, journalPage
 	return nil
 }
 
-// framed is at most what entries take in the journal.
-func framed(entries []*raft.Log) (n int64) {
-	n = int64(frameHead + binary.MaxVarintLen64 + journalPage)
+// maxFrameSize returns an upper bound on the size of a frame, including padding.
+func maxFrameSize(entries []*raft.Log) (n int64) {
+	n = int64(frameHeaderSize + binary.MaxVarintLen64 + journalPage)
 	for _, e := range entries {
 		n += int64(entryFraming + len(e.Extensions) + len(e.Data))
 	}
 	return n
 }
 
-// takes says whether there is room for entries of that size, framed.
-func (j *journal) takes(size int64) bool { return j.end+size <= journalSize }
+// hasRoom reports whether a frame of the given size fits.
+func (j *journal) hasRoom(size int64) bool { return j.end+size <= journalSize }
 
-// append returns once entries are on the disk, with the index up to which the log is
-// committed.
+// append durably writes entries and the commit index as one frame.
 func (j *journal) append(entries []*raft.Log, committed uint64) error {
-	b := binary.BigEndian.AppendUint64(j.buf[:0], j.life)
+	b := binary.BigEndian.AppendUint64(j.buf[:0], j.salt)
 	b = binary.BigEndian.AppendUint32(b, j.frames)
-	b = append(b, make([]byte, frameHead-len(b))...)
+	b = append(b, make([]byte, frameHeaderSize-len(b))...)
 	b = binary.AppendUvarint(b, committed)
 	for _, e := range entries {
 		b = appendLogEntry(b, e)
 	}
-	binary.BigEndian.PutUint32(b[12:], uint32(len(b)-frameHead))
-	binary.BigEndian.PutUint32(b[16:], frameSum(b))
+	binary.BigEndian.PutUint32(b[12:], uint32(len(b)-frameHeaderSize))
+	binary.BigEndian.PutUint32(b[16:], frameChecksum(b))
 	b = append(b, make([]byte, -len(b)&(journalPage-1))...)
 	j.buf = b
 	if _, err := j.file.WriteAt(b, j.end); err != nil {
@@ -143,8 +142,8 @@ func (j *journal) append(entries []*raft.Log, committed uint64) error {
 	return nil
 }
 
-func frameSum(frame []byte) uint32 {
-	return crc32.Update(crc32.Checksum(frame[:16], castagnoli), castagnoli, frame[frameHead:])
+func frameChecksum(frame []byte) uint32 {
+	return crc32.Update(crc32.Checksum(frame[:16], castagnoli), castagnoli, frame[frameHeaderSize:])
 }
 
 func appendLogEntry(b []byte, e *raft.Log) []byte {
@@ -160,10 +159,10 @@ func appendLogEntry(b []byte, e *raft.Log) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(e.Data))), e.Data...)
 }
 
-// ReadJournals returns the entries that the journals of a directory hold, in order,
-// and up to which index the log was known to be committed. With an error, ErrDamagedJournal,
-// they are those that can be read.
-func ReadJournals(dir string) (held []*raft.Log, committed uint64, err error) {
+// ReadJournals returns the entries in the journals of dir, in order, and the highest
+// commit index recorded there. It does not need raft.db. Along with ErrDamagedJournal
+// it returns the entries that are still readable.
+func ReadJournals(dir string) (pending []*raft.Log, committed uint64, err error) {
 	for _, name := range journalFiles {
 		b, rerr := os.ReadFile(filepath.Join(dir, name))
 		if rerr != nil && !errors.Is(rerr, fs.ErrNotExist) {
@@ -179,64 +178,67 @@ func ReadJournals(dir string) (held []*raft.Log, committed uint64, err error) {
 		if rerr != nil {
 			err = errors.Join(err, fmt.Errorf("%w %s: %w", ErrDamagedJournal, name, rerr))
 		}
-		held, committed = append(held, some.entries...), max(committed, some.committed)
+		pending, committed = append(pending, some.entries...), max(committed, some.committed)
 	}
-	slices.SortFunc(held, func(a, b *raft.Log) int { return cmp.Compare(a.Index, b.Index) })
-	for i := 1; i < len(held); i++ {
-		if before := held[i-1].Index; held[i].Index != before+1 {
-			return held[:i], committed, errors.Join(err, fmt.Errorf("%w: entry %d follows entry %d", ErrDamagedJournal, held[i].Index, before))
+	slices.SortFunc(pending, func(a, b *raft.Log) int { return cmp.Compare(a.Index, b.Index) })
+	for i := 1; i < len(pending); i++ {
+		if before := pending[i-1].Index; pending[i].Index != before+1 {
+			return pending[:i], committed, errors.Join(err, fmt.Errorf("%w: entry %d follows entry %d", ErrDamagedJournal, pending[i].Index, before))
 		}
 	}
-	return held, committed, err
+	return pending, committed, err
 }
 
-// journalContent is what a journal holds.
+// journalContent is a decoded journal.
 type journalContent struct {
 	entries   []*raft.Log
-	committed uint64 // the greatest of its frames
+	committed uint64 // the highest commit index in any frame
 }
 
-// readJournal returns the content of a journal, which aliases b, and the first thing
-// that is wrong with it. A frame that is not whole is where a crash cut an append
-// off, which nobody was told of; where others follow, it was whole once.
+// readJournal decodes a journal up to the first corruption. The result aliases b.
+//
+// An invalid last frame is not an error: a crash tore that append before it was
+// acknowledged. An invalid frame followed by later ones was once complete, so it means
+// corruption.
 func readJournal(b []byte) (c journalContent, err error) {
-	sum := journalHead - crc32.Size
+	sum := journalHeaderSize - crc32.Size
 	if len(b) < journalPage || binary.BigEndian.Uint32(b[sum:]) != crc32.Checksum(b[:sum], castagnoli) {
 		return c, errors.New("its first page")
 	}
-	magic, life, number := string(b[:len(journalMagic)]), b[len(journalMagic):sum], uint32(0)
+	magic, salt, number := string(b[:len(journalMagic)]), b[len(journalMagic):sum], uint32(0)
 	if magic != journalMagic && magic != journalMagic1 {
 		return c, fmt.Errorf("it begins with %q: a newer program wrote it", magic)
 	}
 	for b = b[journalPage:]; len(b) >= journalPage; number++ {
-		frame := wholeFrame(b, life, number)
+		frame := validFrame(b, salt, number)
 		if frame == nil {
 			break
 		}
-		if err = c.readFrame(frame[frameHead:], magic == journalMagic); err != nil {
+		if err = c.readFrame(frame[frameHeaderSize:], magic == journalMagic); err != nil {
 			return c, fmt.Errorf("frame %d: %w", number, err)
 		}
 		b = b[min(len(b), (len(frame)+journalPage-1)&^(journalPage-1)):]
 	}
 	for ; len(b) >= journalPage; b = b[journalPage:] {
-		if later := binary.BigEndian.Uint32(b[8:]); bytes.Equal(b[:8], life) && later > number {
+		if later := binary.BigEndian.Uint32(b[8:]); bytes.Equal(b[:8], salt) && later > number {
 			return c, fmt.Errorf("frame %d, and frame %d follows", number, later)
 		}
 	}
 	return c, nil
 }
 
-// wholeFrame is the frame at the beginning of b, nil if that is not the one looked for.
-func wholeFrame(b, life []byte, number uint32) []byte {
-	if !bytes.Equal(b[:8], life) || binary.BigEndian.Uint32(b[8:]) != number {
+// validFrame returns the frame at the start of b, or nil if its salt, number, length
+// or checksum is wrong.
+func validFrame(b, salt []byte, number uint32) []byte {
+	if !bytes.Equal(b[:8], salt) || binary.BigEndian.Uint32(b[8:]) != number {
 		return nil
 	}
 	length := binary.BigEndian.Uint32(b[12:])
-	if uint64(length) > uint64(len(b)-frameHead) {
+	if uint64(length) > uint64(len(b)-frameHeaderSize) {
 		return nil
 	}
-	frame := b[:frameHead+int(length)]
-	if binary.BigEndian.Uint32(b[16:]) != frameSum(frame) {
+	frame := b[:frameHeaderSize+int(length)]
+	if binary.BigEndian.Uint32(b[16:]) != frameChecksum(frame) {
 		return nil
 	}
 	return frame

@@ -26,7 +26,7 @@ func testJournal(t rapid.TB, dir string) *journal {
 	return j
 }
 
-// imageOf is what the file of a journal begins with, more than any test writes.
+// imageOf returns a prefix of the journal file that covers everything the tests write.
 func imageOf(t rapid.TB, j *journal) []byte {
 	t.Helper()
 	b, err := os.ReadFile(j.file.Name())
@@ -39,14 +39,14 @@ func imageOf(t rapid.TB, j *journal) []byte {
 func TestJournal_LayoutIsFrozen(t *testing.T) {
 	j := testJournal(t, t.TempDir())
 	defer j.file.Close()
-	j.life = 0x0102030405060708
+	j.salt = 0x0102030405060708
 	if err := j.append([]*raft.Log{
 		{Index: 300, Term: 2, Type: raft.LogCommand, Data: []byte("data"), AppendedAt: time.Unix(0, 5)},
 		{Index: 301, Term: 2, Type: raft.LogNoop, Extensions: []byte("e")},
 	}, 299); err != nil {
 		t.Fatal(err)
 	}
-	want := "0102030405060708" + "00000000" + "00000015" + "5305359b" + "ab02" + // life, number, length, checksum, committed
+	want := "0102030405060708" + "00000000" + "00000015" + "5305359b" + "ab02" + // salt, number, length, checksum, committed
 		"ac02" + "02" + "00" + "0a" + "00" + "04" + "64617461" +
 		"ad02" + "02" + "01" + "00" + "01" + "65" + "00"
 	got := imageOf(t, j)[journalPage:]
@@ -57,10 +57,10 @@ func TestJournal_LayoutIsFrozen(t *testing.T) {
 
 // Journals of the first version, which names no committed entry, are read.
 func TestJournal_ReadsTheFirstVersion(t *testing.T) {
-	const life, frame = "0102030405060708", "0102030405060708" + "00000000" + "00000013" + "67f9d1aa" +
+	const salt, frame = "0102030405060708", "0102030405060708" + "00000000" + "00000013" + "67f9d1aa" +
 		"ac02" + "02" + "00" + "0a" + "00" + "04" + "64617461" + "ad02" + "02" + "01" + "00" + "01" + "65" + "00"
 	image := make([]byte, 2*journalPage)
-	head := append([]byte("dmtjrnl1"), unhex(t, life)...)
+	head := append([]byte("dmtjrnl1"), unhex(t, salt)...)
 	copy(image, binary.BigEndian.AppendUint32(head, crc32.Checksum(head, castagnoli)))
 	copy(image[journalPage:], unhex(t, frame))
 	c, err := readJournal(image)
@@ -82,21 +82,21 @@ func unhex(t *testing.T, s string) []byte {
 	return b
 }
 
-// A power cut may take any sectors of the last write to the disk. What was
-// acknowledged before it is there, what it wrote is there whole or not at all.
+// A power failure may persist any subset of the sectors of the last write. Earlier
+// appends must survive, and the last one must be complete or absent.
 func TestJournal_ATornAppend(t *testing.T) {
 	dir := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {
 		j := testJournal(t, dir)
 		defer j.file.Close()
-		var held []*raft.Log
+		var pending []*raft.Log
 		index := uint64(0)
 		for range rapid.IntRange(1, 12).Draw(t, "appends") {
 			if rapid.IntRange(0, 4).Draw(t, "clear") == 0 {
-				if err := j.clear(journalMagic); err != nil {
+				if err := j.reset(journalMagic); err != nil {
 					t.Fatal(err)
 				}
-				held = nil
+				pending = nil
 			}
 			before := imageOf(t, j)
 			var entries []*raft.Log
@@ -114,11 +114,11 @@ func TestJournal_ATornAppend(t *testing.T) {
 					copy(torn[at:at+512], after[at:])
 				}
 			}
-			if got, err := readJournal(torn); err != nil || len(got.entries) != len(held)+len(entries) {
-				equalLogs(t, torn, held)
+			if got, err := readJournal(torn); err != nil || len(got.entries) != len(pending)+len(entries) {
+				equalLogs(t, torn, pending)
 			}
-			held = append(held, entries...)
-			equalLogs(t, after, held)
+			pending = append(pending, entries...)
+			equalLogs(t, after, pending)
 		}
 	})
 }
@@ -140,7 +140,7 @@ func equalLogs(t rapid.TB, image []byte, want []*raft.Log) {
 	}
 }
 
-// What is damaged later on is named, and what is before it can be read.
+// Corruption is reported with its position, and earlier entries remain readable.
 func TestJournal_DamageIsFound(t *testing.T) {
 	dir := t.TempDir()
 	j := testJournal(t, dir)
@@ -158,9 +158,9 @@ func TestJournal_DamageIsFound(t *testing.T) {
 		if err := os.WriteFile(j.file.Name(), b, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		held, _, err := ReadJournals(dir)
-		if !errors.Is(err, ErrDamagedJournal) || !strings.Contains(err.Error(), want) || len(held) != entries {
-			t.Errorf("byte %d: %d entries, %v, want %d and %q", at, len(held), err, entries, want)
+		pending, _, err := ReadJournals(dir)
+		if !errors.Is(err, ErrDamagedJournal) || !strings.Contains(err.Error(), want) || len(pending) != entries {
+			t.Errorf("byte %d: %d entries, %v, want %d and %q", at, len(pending), err, entries, want)
 		}
 	}
 	f(3, 0, "its first page")

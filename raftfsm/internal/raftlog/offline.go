@@ -44,15 +44,15 @@ func View(dir string, fn func(log Reader, damage error) error) error {
 			return err
 		}
 		return errors.Join(fileops.Guard(func() error {
-			s := &Store{db: &pagedStore{BoltStore: store}}
+			s := &Store{db: &paddedStore{BoltStore: store}}
 			if err := s.db.readStride(); err != nil {
 				return err
 			}
-			held, damage := s.db.behind(dir)
+			pending, damage := s.db.recoverJournals(dir)
 			if damage != nil && !errors.Is(damage, ErrDamagedJournal) {
 				return damage
 			}
-			s.recent.stored(held, true)
+			s.cache.add(pending, true)
 			return fn(s, damage)
 		}), store.Close())
 	})

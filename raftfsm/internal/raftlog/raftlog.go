@@ -36,28 +36,26 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Store is raft-boltdb behind two journals. Small appends go into one of
-// them, and when it is full, to raft.db all together, while the other one takes what
-// comes. Large appends go there at once, with what the journals hold: a second copy
-// of them would cost more than an fdatasync.
+// Store implements raft.LogStore and raft.StableStore. It is safe for concurrent use.
 type Store struct {
-	db     *pagedStore
-	recent recentLogs
+	db    *paddedStore
+	cache tailCache
 
-	writing sync.Mutex // held while entries are written or removed; guards what follows
-	journal *journal   // takes what comes
-	other   *journal   // empty, or being moved
-	moving  chan error // gets the outcome of the move under way; nil without one
-	next    uint64     // index behind the last entry
-	broken  error      // of the first write that failed: what the files hold is not known since
+	writeMu        sync.Mutex // serialises writes and guards the fields below; taken before cache.mu
+	active         *journal   // receives appends
+	spare          *journal   // empty, or being checkpointed
+	checkpointDone chan error // result of the background checkpoint; nil if there is none
+	next           uint64     // index after the last entry
+	writeErr       error      // first write error, which all later writes return
 }
 
-// largeEntry is the size from which an entry is worth no second copy.
+// largeEntry is the size from which an entry bypasses the journal. A larger value
+// saves fdatasyncs but writes more bytes twice.
 const largeEntry = 128 << 10
 
-// small says whether entries go into a journal.
-func small(entries []*raft.Log) bool {
-	return framed(entries) < journalSize/2 &&
+// shouldJournal reports whether an append is small enough for the journal.
+func shouldJournal(entries []*raft.Log) bool {
+	return maxFrameSize(entries) < journalSize/2 &&
 		!slices.ContainsFunc(entries, func(e *raft.Log) bool { return len(e.Data) >= largeEntry })
 }
 
@@ -85,7 +83,7 @@ func Open(dir string, o Options) (*Store, error) {
 			return nil, err
 		}
 	}
-	db, err := newPagedStore(raftboltdb.Options{
+	db, err := openPaddedStore(raftboltdb.Options{
 		Path: path,
 		BoltOptions: &bbolt.Options{
 			// The log is small and commits often: writing the free list on every
@@ -110,12 +108,12 @@ func Open(dir string, o Options) (*Store, error) {
 }
 
 func (s *Store) open(dir string, o Options) error {
-	held, err := s.db.behind(dir)
+	pending, err := s.db.recoverJournals(dir)
 	if err != nil && !(o.AcceptDamage && errors.Is(err, ErrDamagedJournal)) {
 		return err
 	}
-	if len(held) > 0 {
-		if err := s.db.StoreLogs(held); err != nil {
+	if len(pending) > 0 {
+		if err := s.db.StoreLogs(pending); err != nil {
 			return err
 		}
 	}
@@ -125,26 +123,27 @@ func (s *Store) open(dir string, o Options) error {
 	}
 	s.next = last + 1
 	s.db.committed.Store(min(s.db.committed.Load(), last))
-	if s.journal, err = openJournal(filepath.Join(dir, journalFiles[0]), o); err != nil {
+	if s.active, err = openJournal(filepath.Join(dir, journalFiles[0]), o); err != nil {
 		return err
 	}
-	if s.other, err = openJournal(filepath.Join(dir, journalFiles[1]), o); err != nil {
+	if s.spare, err = openJournal(filepath.Join(dir, journalFiles[1]), o); err != nil {
 		return err
 	}
-	if committed := s.db.committed.Load(); committed > 0 { // the journals said so
-		if err := s.journal.append(nil, committed); err != nil {
+	if committed := s.db.committed.Load(); committed > 0 { // resetting the journals erased it
+		if err := s.active.append(nil, committed); err != nil {
 			return err
 		}
 	}
 	if err := fileops.SyncDir(dir); err != nil {
 		return err
 	}
-	return s.db.markJournal() // from here on a journal that is not there is a loss
+	return s.db.markJournal() // from now on a missing journal means data loss
 }
 
-// behind returns what the journals hold behind the last entry of raft.db. What is in
-// both was moved, and the process ended before the journal was cleared.
-func (p *pagedStore) behind(dir string) ([]*raft.Log, error) {
+// recoverJournals restores the commit index and returns the journaled entries that
+// raft.db lacks. An entry is in both if the process died during a checkpoint, before
+// the journal was reset.
+func (p *paddedStore) recoverJournals(dir string) ([]*raft.Log, error) {
 	last, err := p.LastIndex()
 	if err != nil {
 		return nil, err
@@ -152,120 +151,119 @@ func (p *pagedStore) behind(dir string) ([]*raft.Log, error) {
 	if err := p.readCommitted(); err != nil {
 		return nil, err
 	}
-	held, committed, err := ReadJournals(dir)
+	pending, committed, err := ReadJournals(dir)
 	if !p.journaled {
-		if len(held) > 0 {
-			err = fmt.Errorf("%w: it holds entries %d to %d of a %s that is missing", ErrDamagedJournal, held[0].Index, held[len(held)-1].Index, FileName)
+		if len(pending) > 0 {
+			err = fmt.Errorf("%w: it holds entries %d to %d of a %s that is missing", ErrDamagedJournal, pending[0].Index, pending[len(pending)-1].Index, FileName)
 			return nil, err
 		}
-		return nil, nil // there are none yet
+		return nil, nil // this log has no journals yet
 	}
 	p.committed.Store(max(p.committed.Load(), committed))
-	return slices.DeleteFunc(held, func(e *raft.Log) bool { return e.Index <= last }), err
+	return slices.DeleteFunc(pending, func(e *raft.Log) bool { return e.Index <= last }), err
 }
 
-// write runs what changes the files, until that fails once.
+// write runs change under the write lock, unless an earlier write has failed.
 func (s *Store) write(change func() error) error {
-	s.writing.Lock()
-	defer s.writing.Unlock()
-	if s.broken == nil {
-		s.broken = fileops.Guard(change)
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	if s.writeErr == nil {
+		s.writeErr = fileops.Guard(change)
 	}
-	return s.broken
+	return s.writeErr
 }
 
 // StoreLog is StoreLogs for one entry.
 func (s *Store) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
-// StoreLogs appends entries and returns once they are on the disk.
+// StoreLogs appends entries and returns once they are durable.
 func (s *Store) StoreLogs(entries []*raft.Log) error {
 	if len(entries) == 0 {
 		return nil
 	}
 	return s.write(func() error {
-		journaled := small(entries)
+		journaled := shouldJournal(entries)
 		if err := s.store(entries, journaled); err != nil {
 			return err
 		}
-		s.recent.stored(entries, journaled)
+		s.cache.add(entries, journaled)
 		s.next = entries[len(entries)-1].Index + 1
 		return nil
 	})
 }
 
 func (s *Store) store(entries []*raft.Log, journaled bool) error {
-	if len(s.moving) > 0 { // it has ended
-		if err := s.moved(); err != nil {
+	if len(s.checkpointDone) > 0 { // finished: report its error now
+		if err := s.awaitCheckpoint(); err != nil {
 			return err
 		}
 	}
-	if entries[0].Index != s.next { // behind a snapshot: journals have no gaps
-		if err := s.settle(nil); err != nil {
+	if entries[0].Index != s.next { // a snapshot skipped ahead, and journals must have no gaps
+		if err := s.flush(nil); err != nil {
 			return err
 		}
 	}
 	if !journaled {
-		return s.settle(entries)
+		return s.flush(entries)
 	}
-	if !s.journal.takes(framed(entries)) {
-		if err := s.turn(); err != nil {
+	if !s.active.hasRoom(maxFrameSize(entries)) {
+		if err := s.rotate(); err != nil {
 			return err
 		}
 	}
-	return s.journal.append(entries, s.db.committed.Load())
+	return s.active.append(entries, s.db.committed.Load())
 }
 
-// turn lets the other journal take what comes, and begins to move what this one
-// holds.
-func (s *Store) turn() error {
-	if err := s.moved(); err != nil {
+// rotate switches to the spare journal and checkpoints the full one in the background.
+func (s *Store) rotate() error {
+	if err := s.awaitCheckpoint(); err != nil {
 		return err
 	}
-	full, held := s.swap()
+	full, pending := s.swapJournals()
 	done := make(chan error, 1)
-	s.moving = done
-	go func() { // moved waits for it
-		done <- fileops.Guard(func() error { return s.move(full, held, held[len(held)-1].Index) })
+	s.checkpointDone = done
+	go func() { // awaitCheckpoint waits for it
+		done <- fileops.Guard(func() error { return s.checkpoint(full, pending, pending[len(pending)-1].Index) })
 	}()
 	return nil
 }
 
-func (s *Store) swap() (full *journal, held []*raft.Log) {
-	s.journal, s.other = s.other, s.journal
-	return s.other, s.recent.journaled()
+func (s *Store) swapJournals() (full *journal, pending []*raft.Log) {
+	s.active, s.spare = s.spare, s.active
+	return s.spare, s.cache.journaled()
 }
 
-// moved waits for the move under way.
-func (s *Store) moved() error {
-	if s.moving == nil {
+// awaitCheckpoint waits for the background checkpoint, if any, and returns its error.
+func (s *Store) awaitCheckpoint() error {
+	if s.checkpointDone == nil {
 		return nil
 	}
-	err := <-s.moving
-	s.moving = nil
+	err := <-s.checkpointDone
+	s.checkpointDone = nil
 	return err
 }
 
-// move writes entries to raft.db and clears a journal, which held entries up to last.
-func (s *Store) move(j *journal, entries []*raft.Log, last uint64) error {
+// checkpoint writes entries to raft.db and then resets j, whose last index is last.
+func (s *Store) checkpoint(j *journal, entries []*raft.Log, last uint64) error {
 	if len(entries) > 0 {
 		if err := s.db.StoreLogs(entries); err != nil {
 			return err
 		}
 	}
-	if err := j.clear(journalMagic); err != nil {
+	if err := j.reset(journalMagic); err != nil {
 		return err
 	}
-	s.recent.moved(last)
+	s.cache.markCheckpointed(last)
 	return nil
 }
 
-// settle writes all that the journals hold to raft.db, and entries behind it.
-func (s *Store) settle(entries []*raft.Log) error {
-	if err := s.moved(); err != nil {
+// flush writes all journaled entries to raft.db, followed by entries.
+func (s *Store) flush(entries []*raft.Log) error {
+	if err := s.awaitCheckpoint(); err != nil {
 		return err
 	}
-	if _, last := s.recent.journaledSpan(); last > 0 {
-		return s.move(s.journal, append(s.recent.journaled(), entries...), last)
+	if _, last := s.cache.journaledSpan(); last > 0 {
+		return s.checkpoint(s.active, append(s.cache.journaled(), entries...), last)
 	}
 	if len(entries) > 0 {
 		return s.db.StoreLogs(entries)
@@ -276,21 +274,21 @@ func (s *Store) settle(entries []*raft.Log) error {
 // DeleteRange removes the entries lo to hi, a prefix or a suffix.
 func (s *Store) DeleteRange(lo, hi uint64) error {
 	return s.write(func() error {
-		if err := s.moved(); err != nil {
+		if err := s.awaitCheckpoint(); err != nil {
 			return err
 		}
-		if first, last := s.recent.journaledSpan(); last > 0 && hi >= first {
-			// A crash before the rest is removed leaves a hole, below the snapshot for
-			// which a prefix goes.
-			left := slices.DeleteFunc(s.recent.journaled(), func(e *raft.Log) bool { return e.Index >= lo && e.Index <= hi })
-			if err := s.move(s.journal, left, last); err != nil {
+		if first, last := s.cache.journaledSpan(); last > 0 && hi >= first {
+			// A crash before the deletion from raft.db leaves a gap. That is harmless,
+			// because a prefix is deleted only once a snapshot covers it.
+			left := slices.DeleteFunc(s.cache.journaled(), func(e *raft.Log) bool { return e.Index >= lo && e.Index <= hi })
+			if err := s.checkpoint(s.active, left, last); err != nil {
 				return err
 			}
 		}
 		if err := s.db.DeleteRange(lo, hi); err != nil {
 			return err
 		}
-		s.recent.cut(lo, hi)
+		s.cache.deleteRange(lo, hi)
 		if hi+1 >= s.next {
 			s.next = lo
 			s.db.committed.Store(min(s.db.committed.Load(), lo-1))
@@ -301,7 +299,7 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 
 // GetLog reads an entry.
 func (s *Store) GetLog(index uint64, entry *raft.Log) error {
-	if s.recent.get(index, entry) {
+	if s.cache.get(index, entry) {
 		return nil
 	}
 	return fileops.Guard(func() error { return s.db.GetLog(index, entry) })
@@ -309,17 +307,17 @@ func (s *Store) GetLog(index uint64, entry *raft.Log) error {
 
 // FirstIndex returns the first index of the log, 0 for an empty one.
 func (s *Store) FirstIndex() (uint64, error) {
-	held, _ := s.recent.journaledSpan() // first: it may be moved meanwhile
+	pending, _ := s.cache.journaledSpan() // read first: a checkpoint may finish in between
 	first, err := s.db.FirstIndex()
 	if err == nil && first == 0 {
-		first = held
+		first = pending
 	}
 	return first, err
 }
 
 // LastIndex returns the last index of the log, 0 for an empty one.
 func (s *Store) LastIndex() (uint64, error) {
-	if _, last := s.recent.journaledSpan(); last > 0 {
+	if _, last := s.cache.journaledSpan(); last > 0 {
 		return last, nil
 	}
 	return s.db.LastIndex()
@@ -348,22 +346,23 @@ func (s *Store) SetUint64(key []byte, value uint64) error {
 	return fileops.Guard(func() error { return s.db.SetUint64(key, value) })
 }
 
-// Close leaves empty journals, which programs of the first version read too.
+// Close checkpoints the journals and closes the files. It leaves empty journals in the
+// first format version, so that the first release can still open the log.
 func (s *Store) Close() error {
 	return errors.Join(s.write(func() error {
-		if err := s.settle(nil); err != nil {
-			return err // the journals hold what raft.db does not
+		if err := s.flush(nil); err != nil {
+			return err // keep the journals: raft.db lacks their entries
 		}
-		return errors.Join(s.journal.clear(journalMagic1), s.other.clear(journalMagic1))
+		return errors.Join(s.active.reset(journalMagic1), s.spare.reset(journalMagic1))
 	}), s.Abandon())
 }
 
-// Abandon closes the files as they are.
+// Abandon closes the files without a final checkpoint, as a crash would.
 func (s *Store) Abandon() error {
-	s.writing.Lock()
-	defer s.writing.Unlock()
-	err := s.moved()
-	for _, j := range []*journal{s.journal, s.other} {
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	err := s.awaitCheckpoint()
+	for _, j := range []*journal{s.active, s.spare} {
 		if j != nil {
 			err = errors.Join(err, j.file.Close())
 		}

@@ -52,17 +52,17 @@ func checkLog(t *testing.T, l *Store, want []*raft.Log) {
 			t.Fatalf("entry %d is %d of term %d with %d bytes, want term %d and %d bytes", e.Index, got.Index, got.Term, len(got.Data), e.Term, len(e.Data))
 		}
 	}
-	if l.recent.bytes > recentBytes+2*journalSize {
-		t.Fatalf("%d bytes are kept in memory", l.recent.bytes)
+	if l.cache.bytes > cacheBytes+2*journalSize {
+		t.Fatalf("%d bytes are kept in memory", l.cache.bytes)
 	}
 }
 
-// The log reads as it was written, through cuts at both ends, restarts and crashes.
-func TestJournaledStore_EqualsAPlainLog(t *testing.T) {
+// The log matches a model through truncations at both ends, restarts and crashes.
+func TestStore_EqualsAPlainLog(t *testing.T) {
 	dir := t.TempDir()
 	l := testLog(t, dir)
 	random := rand.New(rand.NewPCG(3, 4))
-	next, turns := uint64(1), 0
+	next, rotations := uint64(1), 0
 	var want []*raft.Log
 	store := func(most int) {
 		var entries []*raft.Log
@@ -82,10 +82,10 @@ func TestJournaledStore_EqualsAPlainLog(t *testing.T) {
 		case k < 10:
 			store([]int{10, 300, 5000, 60_000, 200_000}[random.IntN(5)])
 		case k == 10:
-			for before := l.journal; l.journal == before; { // until it is full
+			for before := l.active; l.active == before; { // until it is full
 				store(100_000)
 			}
-			turns++
+			rotations++
 		case k < 15 && len(want) > 0:
 			n := 1 + random.IntN(len(want))
 			if err := l.DeleteRange(want[0].Index, want[n-1].Index); err != nil {
@@ -110,14 +110,13 @@ func TestJournaledStore_EqualsAPlainLog(t *testing.T) {
 		}
 		checkLog(t, l, want)
 	}
-	if err := l.Close(); err != nil || turns == 0 {
-		t.Fatalf("%v, after %d full journals", err, turns)
+	if err := l.Close(); err != nil || rotations == 0 {
+		t.Fatalf("%v, after %d full journals", err, rotations)
 	}
 }
 
-// A move is three steps. After each of them a crash leaves everything in one place or
-// in the other.
-func TestJournaledStore_ACrashWithinAMove(t *testing.T) {
+// A checkpoint has three steps. A crash after any of them loses no entry.
+func TestStore_CrashDuringACheckpoint(t *testing.T) {
 	dir := t.TempDir()
 	l := testLog(t, dir)
 	defer l.Close()
@@ -133,9 +132,8 @@ func TestJournaledStore_ACrashWithinAMove(t *testing.T) {
 	}
 	crash := func() {
 		t.Helper()
-		// The files are copied one after the other, which is no image of one moment while
-		// a move goes on beside it.
-		if err := l.write(l.moved); err != nil {
+		// Copying the files is not atomic, so no checkpoint may run meanwhile.
+		if err := l.write(l.awaitCheckpoint); err != nil {
 			t.Fatal(err)
 		}
 		image := filepath.Join(t.TempDir(), "image")
@@ -148,25 +146,25 @@ func TestJournaledStore_ACrashWithinAMove(t *testing.T) {
 	}
 	store(20)
 	crash()
-	full, held := l.swap()
+	full, pending := l.swapJournals()
 	store(10)
 	crash()
-	if err := l.db.StoreLogs(held); err != nil {
+	if err := l.db.StoreLogs(pending); err != nil {
 		t.Fatal(err)
 	}
 	crash()
-	if err := full.clear(journalMagic); err != nil {
+	if err := full.reset(journalMagic); err != nil {
 		t.Fatal(err)
 	}
-	l.recent.moved(20)
+	l.cache.markCheckpointed(20)
 	crash()
-	store(40) // a whole turn
+	store(40) // a full rotation
 	crash()
 	checkLog(t, l, want)
 }
 
-// A journal that is gone was not empty.
-func TestJournaledStore_AMissingJournal(t *testing.T) {
+// A missing journal must not be mistaken for an empty one.
+func TestStore_AMissingJournal(t *testing.T) {
 	for what, f := range map[string]func(path string) error{
 		"gone":       os.Remove,
 		"cut off":    func(path string) error { return os.Truncate(path, 0) },

@@ -6,54 +6,55 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Raft allows each of its requests the same time, whatever the size. Here requests are
-// kept small, and get more time the more bytes they have.
+// Raft gives every request the same timeout, whatever its size, so a large one would
+// never get through a slow link. This file limits the size of requests and extends
+// their deadlines in proportion to the bytes sent.
 const (
-	// requestBytes is the most that the entries of one AppendEntries take, unless the
-	// first alone takes more. A larger value saves round trips, a smaller one loses less
-	// when a link breaks.
-	requestBytes = 2 << 20
+	// maxRequestBytes limits the entry data in one AppendEntries request. A larger
+	// value saves round trips; a smaller one wastes less when a connection breaks.
+	maxRequestBytes = 2 << 20
 
-	// slowestLink is the rate, in bytes a second, at which every request arrives in time.
-	slowestLink = 256 << 10
+	// minBytesPerSecond is the lowest bandwidth at which no request times out.
+	minBytesPerSecond = 256 << 10
 
-	// sendBuffer is how much the system may still have to send when it is given more.
-	sendBuffer = 4 << 20
+	// sendBufferBytes is the unsent data that the kernel may hold ahead of a write.
+	sendBufferBytes = 4 << 20
 )
 
-// LimitRequest leaves out the entries for which a request has no room. Raft goes on behind the
-// last one that was sent.
+// LimitRequest drops entries from the end of req until they fit in maxRequestBytes,
+// but always keeps the first. Raft resumes after the last entry that was sent.
 func LimitRequest(req *raft.AppendEntriesRequest) {
 	size := 0
 	for i, e := range req.Entries {
-		if size += len(e.Data); size > requestBytes && i > 0 {
+		if size += len(e.Data); size > maxRequestBytes && i > 0 {
 			req.Entries = req.Entries[:i]
 			return
 		}
 	}
 }
 
-// SetDeadline begins a request of Raft.
-func (c *streamConn) SetDeadline(t time.Time) error {
-	c.allowed, c.sent = max(0, time.Until(t)), 0
+// SetDeadline records the base timeout. Raft calls it at the start of each request.
+func (c *raftConn) SetDeadline(t time.Time) error {
+	c.timeout, c.sent = max(0, time.Until(t)), 0
 	return c.Conn.SetDeadline(t)
 }
 
-// Write sends a part of a request, or of an answer, which has no deadline.
-func (c *streamConn) Write(p []byte) (int, error) {
-	if c.allowed == 0 {
+// Write sends part of a request and extends the deadlines accordingly. Responses have
+// no deadline.
+func (c *raftConn) Write(p []byte) (int, error) {
+	if c.timeout == 0 {
 		return c.Conn.Write(p)
 	}
 	c.sent += int64(len(p))
 	within := func(bytes int64) time.Time {
-		return time.Now().Add(c.allowed + time.Duration(bytes/slowestLink)*time.Second)
+		return time.Now().Add(c.timeout + time.Duration(bytes/minBytesPerSecond)*time.Second)
 	}
-	if err := c.SetWriteDeadline(within(sendBuffer + int64(len(p)))); err != nil {
+	if err := c.SetWriteDeadline(within(sendBufferBytes + int64(len(p)))); err != nil {
 		return 0, err
 	}
 	n, err := c.Conn.Write(p)
 	if err == nil {
-		err = c.SetReadDeadline(within(c.sent)) // of the answer
+		err = c.SetReadDeadline(within(c.sent)) // for the response
 	}
 	return n, err
 }

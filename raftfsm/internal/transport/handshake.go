@@ -25,35 +25,35 @@ type Fingerprint struct {
 }
 
 // String formats the fingerprint as it appears in headers.
-func (m Fingerprint) String() string { return fmt.Sprintf("%d %d %08x", m.Index, m.Term, m.Sum) }
+func (f Fingerprint) String() string { return fmt.Sprintf("%d %d %08x", f.Index, f.Term, f.Sum) }
 
-func parseMark(text string) (m Fingerprint, err error) {
-	_, err = fmt.Sscanf(text, "%d %d %x", &m.Index, &m.Term, &m.Sum)
-	return m, err
+func parseFingerprint(text string) (f Fingerprint, err error) {
+	_, err = fmt.Sscanf(text, "%d %d %x", &f.Index, &f.Term, &f.Sum)
+	return f, err
 }
 
-// headers are how a Handshake travels. Members of the first version send none.
-func (g Handshake) headers() [][2]string {
-	tail := make([]string, len(g.Tail))
-	for i, m := range g.Tail {
-		tail[i] = m.String()
+// headers encodes the handshake as HTTP header names and values.
+func (hs Handshake) headers() [][2]string {
+	tail := make([]string, len(hs.Tail))
+	for i, f := range hs.Tail {
+		tail[i] = f.String()
 	}
-	return [][2]string{{headerHistory, g.Epoch}, {headerCommitted, g.Committed.String()}, {headerTail, strings.Join(tail, ",")}}
+	return [][2]string{{headerEpoch, hs.Epoch}, {headerCommitted, hs.Committed.String()}, {headerTail, strings.Join(tail, ",")}}
 }
 
-func greetingOf(h http.Header) (g Handshake, err error) {
-	g.Epoch = h.Get(headerHistory)
+func parseHandshake(h http.Header) (hs Handshake, err error) {
+	hs.Epoch = h.Get(headerEpoch)
 	if text := h.Get(headerCommitted); text != "" {
-		g.Committed, err = parseMark(text)
+		hs.Committed, err = parseFingerprint(text)
 	}
 	if text := h.Get(headerTail); text != "" && err == nil {
 		for part := range strings.SplitSeq(text, ",") {
-			m, perr := parseMark(part)
-			if err = perr; err != nil || len(g.Tail) == MaxTail {
+			f, perr := parseFingerprint(part)
+			if err = perr; err != nil || len(hs.Tail) == MaxTail {
 				break
 			}
-			g.Tail = append(g.Tail, m)
+			hs.Tail = append(hs.Tail, f)
 		}
 	}
-	return g, err
+	return hs, err
 }

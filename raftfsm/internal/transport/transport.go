@@ -24,7 +24,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
 )
 
-// What a member says to open a Raft stream to another one. There is no body.
+// A Raft connection opens with this exchange. Neither message has a body.
 //
 //	GET /raft HTTP/1.1
 //	Host: b:7171
@@ -34,15 +34,15 @@ import (
 //	Dmt-Group: 0
 //	Dmt-Member: <id@uuid of the sender>
 //	Dmt-Target: <id@uuid of the receiver, as the sender's configuration has it>
-//	Dmt-History: <history of the cluster, empty for the first>
+//	Dmt-History: <cluster epoch, empty for the first>
 //	Dmt-Committed: <index> <term> <checksum in hex: the last entry known to be committed>
-//	Dmt-Tail: <the same of the entries behind it, separated by commas>
+//	Dmt-Tail: <the same for the entries after it, separated by commas>
 //
 //	HTTP/1.1 101 Switching Protocols
 //	Connection: Upgrade
 //	Upgrade: dmt-raft/1
 //	Dmt-History: <as above>
-//	Dmt-Committed: <the entry at that index, or the last one if that is before it>
+//	Dmt-Committed: <the entry at that index, or the last committed one if that is earlier>
 //	Dmt-Tail: <as above>
 //
 // After that the connection carries raft.NetworkTransport's bytes. The dialer
@@ -56,14 +56,14 @@ const (
 	headerMember  = "Dmt-Member"
 	headerTarget  = "Dmt-Target"
 
-	headerHistory   = "Dmt-History"
+	headerEpoch     = "Dmt-History"
 	headerCommitted = "Dmt-Committed"
 	headerTail      = "Dmt-Tail"
 
 	dialTimeout = 2 * time.Second
 )
 
-// RefusedError says that another member refused a Raft stream.
+// RefusedError reports that another member rejected a Raft connection.
 type RefusedError struct {
 	Address string
 	Status  int
@@ -97,13 +97,12 @@ func NewRaftTransport(layer raft.StreamLayer, log *slog.Logger) *raft.NetworkTra
 		Stream: layer, MaxPool: 5, Timeout: 5 * time.Second,
 		Logger: hclogslog.New(log, "raft-net"), MsgpackUseNewTimeFormat: true,
 	})
-	trans.TimeoutScale = math.MaxInt // streamConn extends the deadline of snapshots
+	trans.TimeoutScale = math.MaxInt // raftConn extends the deadline of snapshots
 	return trans
 }
 
-// Layer carries Raft over HTTP upgrade. It owns every connection it
-// dialed or accepted: Close ends them all, as http.Server does not for
-// connections that were hijacked.
+// Layer is a raft.StreamLayer over HTTP upgrade. It owns every connection that it
+// dials or accepts, because http.Server does not close hijacked connections.
 type Layer struct {
 	address string
 	member  Member
@@ -112,7 +111,7 @@ type Layer struct {
 	done    chan struct{}
 
 	mu     sync.Mutex // guards the two below
-	conns  map[*streamConn]struct{}
+	conns  map[*raftConn]struct{}
 	closed bool
 }
 
@@ -127,34 +126,34 @@ func NewLayer(address string, member Member, dial func(context.Context, string) 
 	return &Layer{
 		address: address, member: member, dial: dial,
 		accept: make(chan net.Conn), done: make(chan struct{}),
-		conns: make(map[*streamConn]struct{}),
+		conns: make(map[*raftConn]struct{}),
 	}
 }
 
-// streamConn reads through the buffered reader that saw the handshake: bytes
-// that came right behind it stand there.
-type streamConn struct {
+// raftConn is an upgraded connection. It keeps reading through the buffer used for the
+// handshake, which may already hold the first Raft message.
+type raftConn struct {
 	net.Conn
 	r     *bufio.Reader
 	layer *Layer
 	peer  raft.ServerID
 	once  sync.Once
 
-	// Of the request under way, see stream_slow.go.
-	allowed time.Duration // 0 on the accepting side
+	// State of the current request; see deadline.go.
+	timeout time.Duration // 0 on the accepting side
 	sent    int64         // bytes
 }
 
-func (c *streamConn) Read(p []byte) (int, error) { return c.r.Read(p) }
+func (c *raftConn) Read(p []byte) (int, error) { return c.r.Read(p) }
 
-func (c *streamConn) Close() error {
-	c.once.Do(func() { c.layer.drop(c) })
+func (c *raftConn) Close() error {
+	c.once.Do(func() { c.layer.untrack(c) })
 	return c.Conn.Close()
 }
 
 // track registers a connection, or closes it if the layer is closed.
-func (l *Layer) track(conn net.Conn, r *bufio.Reader, peer raft.ServerID) (*streamConn, error) {
-	c := &streamConn{Conn: conn, r: r, layer: l, peer: peer}
+func (l *Layer) track(conn net.Conn, r *bufio.Reader, peer raft.ServerID) (*raftConn, error) {
+	c := &raftConn{Conn: conn, r: r, layer: l, peer: peer}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
@@ -164,24 +163,24 @@ func (l *Layer) track(conn net.Conn, r *bufio.Reader, peer raft.ServerID) (*stre
 	return c, nil
 }
 
-func (l *Layer) drop(c *streamConn) {
+func (l *Layer) untrack(c *raftConn) {
 	l.mu.Lock()
 	delete(l.conns, c)
 	l.mu.Unlock()
 }
 
-// Disconnect ends the streams from and to a member.
+// Disconnect closes all connections to and from peer.
 func (l *Layer) Disconnect(peer raft.ServerID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for c := range l.conns {
 		if c.peer == peer {
-			_ = c.Conn.Close() // its user sees that, and drops it
+			_ = c.Conn.Close() // Raft gets an error and calls Close, which untracks it
 		}
 	}
 }
 
-// Accept returns the next stream that another member opened.
+// Accept returns the next connection opened by a peer.
 func (l *Layer) Accept() (net.Conn, error) {
 	select {
 	case c := <-l.accept:
@@ -191,7 +190,7 @@ func (l *Layer) Accept() (net.Conn, error) {
 	}
 }
 
-// Close ends every stream and every Accept. It may be called twice.
+// Close closes all connections and unblocks Accept. It is idempotent.
 func (l *Layer) Close() error {
 	l.mu.Lock()
 	if l.closed {
@@ -201,7 +200,7 @@ func (l *Layer) Close() error {
 	l.closed = true
 	close(l.done)
 	conns := l.conns
-	l.conns = make(map[*streamConn]struct{})
+	l.conns = make(map[*raftConn]struct{})
 	l.mu.Unlock()
 	for c := range conns {
 		_ = c.Conn.Close() // the peer sees the end either way
@@ -209,15 +208,16 @@ func (l *Layer) Close() error {
 	return nil
 }
 
-// Addr is the address under which other members know this one.
-func (l *Layer) Addr() net.Addr { return streamAddr(l.address) }
+// Addr returns the advertised address of this member.
+func (l *Layer) Addr() net.Addr { return layerAddr(l.address) }
 
-type streamAddr string
+type layerAddr string
 
-func (streamAddr) Network() string  { return "tcp" }
-func (a streamAddr) String() string { return string(a) }
+func (layerAddr) Network() string  { return "tcp" }
+func (a layerAddr) String() string { return string(a) }
 
-// Dial opens a stream to the member at address.
+// Dial connects to the member at address and performs the handshake. Each of the two
+// steps is limited to timeout, and to at most two seconds.
 func (l *Layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	if timeout <= 0 || timeout > dialTimeout {
 		timeout = dialTimeout
@@ -228,7 +228,7 @@ func (l *Layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Con
 	if err != nil {
 		return nil, err
 	}
-	// Tracked before the handshake, so that Close ends a handshake too.
+	// Track the connection first, so that Close can interrupt the handshake.
 	target := l.member.PeerID(string(address))
 	c, err := l.track(conn, bufio.NewReader(conn), target)
 	if err != nil {
@@ -247,7 +247,7 @@ func ignoreClosed(err error) error {
 	return err
 }
 
-func (l *Layer) handshake(c *streamConn, address string, timeout time.Duration) error {
+func (l *Layer) handshake(c *raftConn, address string, timeout time.Duration) error {
 	cluster := l.member.ClusterID()
 	if cluster == "" {
 		return errors.New("raftfsm: dial: the cluster id is not known yet")
@@ -271,8 +271,8 @@ func (l *Layer) handshake(c *streamConn, address string, timeout time.Duration) 
 		return fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
 	defer func() { _ = resp.Body.Close() }() // empty after a 101; else the connection is closed too
-	theirs, err := greetingOf(resp.Header)
-	if err == nil && resp.Header.Get(headerCommitted) != "" { // else it is refused for another reason, or of the first version
+	theirs, err := parseHandshake(resp.Header)
+	if err == nil && resp.Header.Get(headerCommitted) != "" { // absent in other rejections and in the first release
 		err = l.member.CheckHandshake(c.peer, theirs)
 	}
 	if err != nil {

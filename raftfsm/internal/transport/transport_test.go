@@ -28,28 +28,28 @@ var network memnet.Network
 
 func serverID(id, uuid string) raft.ServerID { return raft.ServerID(id + "@" + uuid) }
 
-type fixedNames struct {
-	cluster string
-	id      raft.ServerID
-	targets map[string]string
-	greets  Handshake
+type fakeMember struct {
+	cluster   string
+	id        raft.ServerID
+	targets   map[string]string
+	handshake Handshake
 }
 
-func (f fixedNames) ClusterID() string                   { return f.cluster }
-func (f fixedNames) LocalID() raft.ServerID              { return f.id }
-func (f fixedNames) PeerID(address string) raft.ServerID { return raft.ServerID(f.targets[address]) }
-func (f fixedNames) ValidID(id raft.ServerID) bool       { return strings.Contains(string(id), "@") }
+func (f fakeMember) ClusterID() string                   { return f.cluster }
+func (f fakeMember) LocalID() raft.ServerID              { return f.id }
+func (f fakeMember) PeerID(address string) raft.ServerID { return raft.ServerID(f.targets[address]) }
+func (f fakeMember) ValidID(id raft.ServerID) bool       { return strings.Contains(string(id), "@") }
 
-func (f fixedNames) Handshake(uint64) Handshake { return f.greets }
-func (f fixedNames) CheckHandshake(_ raft.ServerID, g Handshake) error {
-	if !reflect.DeepEqual(g, f.greets) {
-		return fmt.Errorf("%+v, this is %+v", g, f.greets)
+func (f fakeMember) Handshake(uint64) Handshake { return f.handshake }
+func (f fakeMember) CheckHandshake(_ raft.ServerID, hs Handshake) error {
+	if !reflect.DeepEqual(hs, f.handshake) {
+		return fmt.Errorf("%+v, this is %+v", hs, f.handshake)
 	}
 	return nil
 }
 
-// serveStream runs a member's upgrade handler behind a real HTTP server.
-func serveStream(t *testing.T, n fixedNames) (*Layer, string) {
+// serveLayer runs a member's upgrade handler behind a real HTTP server.
+func serveLayer(t *testing.T, n fakeMember) (*Layer, string) {
 	t.Helper()
 	ln, err := network.Listen("127.0.0.1:0")
 	if err != nil {
@@ -74,15 +74,15 @@ func serveStream(t *testing.T, n fixedNames) (*Layer, string) {
 
 func dialer(t *testing.T, cluster, target, addr string) *Layer {
 	t.Helper()
-	l := NewLayer("127.0.0.1:1", fixedNames{cluster: cluster, id: serverID("a", uuidA), targets: map[string]string{addr: target}}, network.Dial)
+	l := NewLayer("127.0.0.1:1", fakeMember{cluster: cluster, id: serverID("a", uuidA), targets: map[string]string{addr: target}}, network.Dial)
 	t.Cleanup(func() { l.Close() })
 	return l
 }
 
-func TestStream_CarriesBytesBothWays(t *testing.T) {
+func TestLayer_CarriesBytesBothWays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := serverID("b", uuidB)
-		server, addr := serveStream(t, fixedNames{cluster: "c1", id: b})
+		server, addr := serveLayer(t, fakeMember{cluster: "c1", id: b})
 		out, err := dialer(t, "c1", string(b), addr).Dial(raft.ServerAddress(addr), time.Second)
 		if err != nil {
 			t.Fatal(err)
@@ -107,18 +107,17 @@ func TestStream_CarriesBytesBothWays(t *testing.T) {
 		time.Sleep(time.Hour)
 		f(out, in, "later request")
 		f(in, out, "later answer")
-		if s, ok := in.(*streamConn); !ok || s.layer != server {
+		if s, ok := in.(*raftConn); !ok || s.layer != server {
 			t.Errorf("accepted a %T", in)
 		}
 	})
 }
 
-// A peer that writes right behind its request must lose nothing, and neither
-// must a dialer whose peer writes right behind the 101.
-func TestStream_KeepsEarlyBytes(t *testing.T) {
+// Bytes that directly follow the upgrade request or the 101 must not be lost.
+func TestLayer_KeepsEarlyBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := serverID("b", uuidB)
-		server, addr := serveStream(t, fixedNames{cluster: "c1", id: b})
+		server, addr := serveLayer(t, fakeMember{cluster: "c1", id: b})
 		conn, err := network.Dial(t.Context(), addr)
 		if err != nil {
 			t.Fatal(err)
@@ -166,11 +165,11 @@ func upgradeText(cluster, member, target, group string) string {
 		"Dmt-Cluster: " + cluster + "\r\nDmt-Member: " + member + "\r\nDmt-Target: " + target + "\r\nDmt-Group: " + group + "\r\n\r\n"
 }
 
-func TestStream_RefusesBeforeAnyByteIsDecoded(t *testing.T) {
+func TestLayer_RefusesBeforeAnyByteIsDecoded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := string(serverID("a", uuidA)), string(serverID("b", uuidB))
-		server, addr := serveStream(t, fixedNames{cluster: "c1", id: raft.ServerID(b)})
-		_, unjoined := serveStream(t, fixedNames{id: raft.ServerID(b)})
+		server, addr := serveLayer(t, fakeMember{cluster: "c1", id: raft.ServerID(b)})
+		_, unjoined := serveLayer(t, fakeMember{id: raft.ServerID(b)})
 		f := func(addr, text string, want int) {
 			t.Helper()
 			conn, err := network.Dial(t.Context(), addr)
@@ -209,10 +208,10 @@ func TestStream_RefusesBeforeAnyByteIsDecoded(t *testing.T) {
 	})
 }
 
-func TestStream_DialerReportsTheRefusal(t *testing.T) {
+func TestLayer_DialerReportsTheRefusal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := string(serverID("b", uuidB))
-		_, addr := serveStream(t, fixedNames{cluster: "c1", id: raft.ServerID(b)})
+		_, addr := serveLayer(t, fakeMember{cluster: "c1", id: raft.ServerID(b)})
 		_, err := dialer(t, "c2", b, addr).Dial(raft.ServerAddress(addr), time.Second)
 		var refused *RefusedError
 		if !errors.As(err, &refused) || refused.Status != http.StatusConflict || !strings.Contains(refused.Reason, "c1") {
@@ -224,7 +223,7 @@ func TestStream_DialerReportsTheRefusal(t *testing.T) {
 	})
 }
 
-func TestStream_SilentPeerEndsTheHandshake(t *testing.T) {
+func TestLayer_SilentPeerEndsTheHandshake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln, err := network.Listen("127.0.0.1:0")
 		if err != nil {
@@ -242,10 +241,10 @@ func TestStream_SilentPeerEndsTheHandshake(t *testing.T) {
 	})
 }
 
-func TestStream_CloseEndsHijackedConnections(t *testing.T) {
+func TestLayer_CloseEndsHijackedConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := serverID("b", uuidB)
-		server, addr := serveStream(t, fixedNames{cluster: "c1", id: b})
+		server, addr := serveLayer(t, fakeMember{cluster: "c1", id: b})
 		client := dialer(t, "c1", string(b), addr)
 		out, err := client.Dial(raft.ServerAddress(addr), time.Second)
 		if err != nil {

@@ -13,9 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 )
 
-// ServeHTTP answers GET /raft. Everything is checked before the connection is
-// taken over; who is refused gets a plain HTTP answer, and no byte of theirs
-// reaches Raft's decoder.
+// ServeHTTP handles GET /raft. It runs all checks before hijacking the connection, so
+// a rejected peer gets an ordinary HTTP error and never reaches Raft's decoder.
 func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if status, reason := l.checkUpgrade(r); status != 0 {
 		if status == http.StatusUpgradeRequired {
@@ -26,9 +25,9 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	from := raft.ServerID(r.Header.Get(headerMember))
-	theirs, err := greetingOf(r.Header)
+	theirs, err := parseHandshake(r.Header)
 	ours := l.member.Handshake(theirs.Committed.Index)
-	if err == nil && r.Header.Get(headerCommitted) != "" { // else it is of the first version
+	if err == nil && r.Header.Get(headerCommitted) != "" { // the first release sends no handshake
 		err = l.member.CheckHandshake(from, theirs)
 	}
 	if err != nil {
@@ -47,7 +46,7 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		return // shutting down: track closed it
 	}
-	if err := welcome(c, rw.Writer, ours); err != nil {
+	if err := writeUpgradeResponse(c, rw.Writer, ours); err != nil {
 		_ = c.Close() // the peer dials again
 		return
 	}
@@ -58,14 +57,14 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// welcome answers 101 and removes the deadlines that the HTTP server had set.
-func welcome(c *streamConn, w *bufio.Writer, g Handshake) error {
+// writeUpgradeResponse sends the 101 and clears the deadlines set by the HTTP server.
+func writeUpgradeResponse(c *raftConn, w *bufio.Writer, hs Handshake) error {
 	if err := c.SetDeadline(time.Now().Add(dialTimeout)); err != nil {
 		return err
 	}
 	// The writer keeps its first error for Flush.
 	_, _ = io.WriteString(w, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+upgradeProtocol+"\r\n")
-	for _, h := range g.headers() {
+	for _, h := range hs.headers() {
 		_, _ = fmt.Fprintf(w, "%s: %s\r\n", h[0], h[1])
 	}
 	_, _ = io.WriteString(w, "\r\n")
@@ -75,7 +74,7 @@ func welcome(c *streamConn, w *bufio.Writer, g Handshake) error {
 	return c.SetDeadline(time.Time{})
 }
 
-// checkUpgrade returns 0, or the status and reason of a refusal.
+// checkUpgrade returns the status and reason for rejecting r, or 0 to accept it.
 func (l *Layer) checkUpgrade(r *http.Request) (int, string) {
 	ours := l.member.ClusterID()
 	switch theirs := r.Header.Get(headerCluster); {
@@ -101,7 +100,7 @@ func (l *Layer) checkUpgrade(r *http.Request) (int, string) {
 	return 0, ""
 }
 
-// headerHas says whether a comma-separated header names a token.
+// headerHas reports whether a comma-separated header contains token.
 func headerHas(h http.Header, name, token string) bool {
 	for _, v := range h.Values(name) {
 		for part := range strings.SplitSeq(v, ",") {
