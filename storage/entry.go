@@ -18,7 +18,8 @@ type Cluster struct {
 	Tiers window.Tiers
 }
 
-// Kind says what an Entry carries. The numbers are part of the log's format.
+// Kind is the type of an Entry. Its numbers are not stored: the Raft log has its own
+// numbering, in raftfsm/internal/codec, which differs from KindCoarse on.
 type Kind uint8
 
 const (
