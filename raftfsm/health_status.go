@@ -11,7 +11,7 @@ import (
 // Status is what a member knows of itself and, on the leader, of the others.
 type Status struct {
 	ClusterID         string // empty while the cluster has not formed
-	History           string // of the cluster, see history.go; empty for the first
+	History           string // of the cluster, see member_epoch.go; empty for the first
 	ID, UUID, Address string
 	LeaderID          string // empty while no leader is known
 	LeaderAddress     string

@@ -25,7 +25,7 @@ import (
 // is compared by the batches that were counted, when a snapshot comes (storage's Replace).
 //
 // Members that differ do not talk Raft with each other. So those that agree and
-// are a quorum go on, and the others stop, see standing.go.
+// are a quorum go on, and the others stop, see member_eviction.go.
 
 // EntryMark tells an entry of the log from another one at the same index. The zero
 // mark is of an entry that is not known.

@@ -44,7 +44,7 @@ func (n *Node) leads() bool { return n.raft.State() == raft.Leader && !n.logs.st
 // silentTransport is a transport on which a leader with a stalled disk is not
 // heard. Its own loop hangs in the append, so that it cannot step down; it does
 // when the append returns and its lease is found to have run out. Voters that are short
-// of disk hear heartbeats only, see disk_short.go.
+// of disk hear heartbeats only, see health_disk_short.go.
 type silentTransport struct {
 	raft.Transport
 	preVote raft.WithPreVote

@@ -35,7 +35,7 @@ type Identity struct {
 	ClusterID string `json:"cluster_id,omitempty"`
 
 	// History names what the cluster has lived through. Recover and Restore begin a
-	// new one, see history.go. Empty for the first.
+	// new one, see member_epoch.go. Empty for the first.
 	History string `json:"history,omitempty"`
 }
 
@@ -44,7 +44,7 @@ type memberFile struct {
 	Identity
 
 	// LogEnds are the indices of the state at which the log may end before it, see
-	// complete.go. Nil: not known, the file is from before this was written down.
+	// member_datadir.go. Nil: not known, the file is from before this was written down.
 	LogEnds []uint64 `json:"log_may_end_at,omitzero"`
 }
 
