@@ -62,45 +62,63 @@ type Node struct {
 	rounds readRounds
 	asking inquiries
 
-	saving  sync.Mutex // held while member.json is written; guards logEnds
-	logEnds []uint64   // of memberFile
-	identMu sync.Mutex // guards what of ident is learned on joining
+	identity
+	membership
+	lifecycle
+
+	verify verifications
+	orders orderBook
+	acked  ackedMissing
+	tally  tally
+
+	appliedTerm uint64 // owned by the state machine's goroutine
+	initialised bool   // owned by the state machine's goroutine
+	clockTerm   uint64 // owned by the proposer's goroutine
+
+	ticks   chan struct{} // asks the proposer for a Tick
+	changed broadcast     // fires when the leader, the configuration or the applied term changes
+}
+
+// identity holds the IDs of this member and the content of member.json. The lock
+// order is saving, then identMu.
+type identity struct {
+	server raft.ServerID // ident.ServerID(), constant after Open
+	life   string        // random ID of this incarnation, constant after Open
+
+	saving  sync.Mutex // serialises writes of member.json and guards logEnds
+	logEnds []uint64   // see memberFile.LogEnds
+
+	identMu sync.Mutex // guards the fields of ident that are set on joining
 	ident   Identity
-	server  raft.ServerID // of ident
-	life    string        // names this run
+}
 
-	members memberTable
-	readers sync.Map // raft.ServerID to the last Heartbeat: a member that is down reads what it read
-	verify  verifications
-	orders  orderBook
-
+// membership is this member's view of its peers and of its own place in the cluster.
+// Each field synchronises itself.
+type membership struct {
+	members     memberTable
+	readers     sync.Map // last Heartbeat by raft.ServerID, to know the formats of a member that is down
 	differences differences
-	acked       ackedMissing
-	suspects    atomic.Pointer[string] // address of a leader that this member may differ from
-	invited     atomic.Pointer[string] // address of a leader that somebody asked to take this server in
 
-	forming atomic.Pointer[string] // what the member waits for, for people
-	removed atomic.Bool
-	founder atomic.Bool // this process founded the cluster
-	up      atomic.Bool // raft is set; stream handlers run before
+	suspects atomic.Pointer[string] // address of a leader whose log may have diverged from ours
+	invited  atomic.Pointer[string] // address of a leader that was asked to add this server
+	forming  atomic.Pointer[string] // status text while bootstrap or join is waiting
 
-	transferTerm atomic.Uint64 // the last in which this member tried to hand leadership over
+	removed      atomic.Bool
+	founder      atomic.Bool   // this process bootstrapped the cluster
+	transferTerm atomic.Uint64 // last term in which this member tried to transfer leadership
+}
 
-	appliedTerm uint64 // the state machine's goroutine only
-	initialised bool   // the same
-	clockTerm   uint64 // the proposer's goroutine only
-
-	tally tally
-
-	ticks     chan struct{} // asks the proposer for a Tick
-	changed   broadcast     // leadership, configuration or term of the state moved
+// lifecycle tracks startup, background goroutines and shutdown.
+type lifecycle struct {
+	up        atomic.Bool // Node.raft is set; the transport may call in before that
 	ready     chan struct{}
 	readyOnce sync.Once
 
-	ctx     context.Context // ends the background loops
-	cancel  context.CancelFunc
-	loops   sync.WaitGroup
-	calls   tracker // goroutines that wait for Raft
+	ctx    context.Context // cancelled to stop the background loops
+	cancel context.CancelFunc
+	loops  sync.WaitGroup
+	calls  tracker // goroutines that wait for Raft
+
 	closing atomic.Bool
 	killed  atomic.Bool
 	stopped sync.Once
@@ -118,7 +136,8 @@ func Open(o Options) (*Node, error) {
 	}
 	n := &Node{
 		o: o, dir: filepath.Join(o.Dir, "group-0"),
-		life: randomHex(8), ready: make(chan struct{}), ticks: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
+		ticks: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
+		identity: identity{life: randomHex(8)}, lifecycle: lifecycle{ready: make(chan struct{})},
 	}
 	n.verify.asking = make(chan struct{}, 1)
 	n.ctx, n.cancel = context.WithCancel(context.Background())
