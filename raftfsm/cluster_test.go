@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"runtime/debug"
 	"slices"
 	"sync"
 	"testing"
@@ -23,7 +24,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	// The live heap is small, but opening a log allocates megabytes.
+	debug.SetGCPercent(400)
+	goleak.VerifyTestMain(m)
+}
 
 // testCluster is a set of members with real files in one process. Peers calls go
 // directly to the other Node; Raft messages travel as its wiring says.
@@ -328,15 +333,14 @@ func eventually(t testing.TB, within time.Duration, missing func() string) {
 // until is eventually for goroutines, which must not end the test.
 func until(ctx context.Context, within time.Duration, missing func() string) error {
 	deadline := time.After(within)
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
+	start := time.Now()
 	for {
 		what := missing()
 		if what == "" {
 			return nil
 		}
 		select {
-		case <-tick.C:
+		case <-time.After(max(5*time.Millisecond, time.Since(start)/20)): // some conditions are costly
 		case <-ctx.Done():
 			return fmt.Errorf("the test ended: %s", what)
 		case <-deadline:

@@ -101,7 +101,7 @@ func buildPlanted(t *testing.T, dir, pkg string) string {
 		t.Fatal(err)
 	}
 	test := filepath.Join(dir, pkg+".test")
-	if out, err := exec.Command("go", "test", "-c", "-o", test, "-overlay", filepath.Join(dir, "overlay.json"), "../"+pkg).CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-o", test, "-overlay", filepath.Join(dir, "overlay.json"), "../"+pkg).CombinedOutput(); err != nil {
 		t.Fatalf("go test -c %s: %v\n%s", pkg, err, out)
 	}
 	return test

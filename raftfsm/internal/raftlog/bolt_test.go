@@ -23,6 +23,7 @@ func entryOf(index uint64, size int) *raft.Log {
 // An append writes its own entries, one leaf and the branch pages, but no earlier
 // entries.
 func TestPaddedStore_AppendWritesNoOtherEntry(t *testing.T) {
+	t.Parallel()
 	f := func(size, count int, most float64) {
 		t.Helper()
 		l, err := openPaddedStore(raftboltdb.Options{Path: filepath.Join(t.TempDir(), FileName), BoltOptions: &bbolt.Options{PageSize: 4096}})
@@ -63,6 +64,7 @@ func TestPaddedStore_AppendWritesNoOtherEntry(t *testing.T) {
 
 // A log without padding remains usable, and one with an unknown stride is rejected.
 func TestPaddedStore_OtherFiles(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	plain, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(dir, "raft.db"), BoltOptions: &bbolt.Options{}})
 	if err != nil {

@@ -29,14 +29,15 @@ func testJournal(t rapid.TB, dir string) *journal {
 // imageOf returns a prefix of the journal file that covers everything the tests write.
 func imageOf(t rapid.TB, j *journal) []byte {
 	t.Helper()
-	b, err := os.ReadFile(j.file.Name())
-	if err != nil {
+	b := make([]byte, 100*journalPage)
+	if _, err := j.file.ReadAt(b, 0); err != nil {
 		t.Fatal(err)
 	}
-	return b[:journalSize/4]
+	return b
 }
 
 func TestJournal_LayoutIsFrozen(t *testing.T) {
+	t.Parallel()
 	j := testJournal(t, t.TempDir())
 	defer j.file.Close()
 	j.salt = 0x0102030405060708
@@ -57,6 +58,7 @@ func TestJournal_LayoutIsFrozen(t *testing.T) {
 
 // Journals of the first version, which names no committed entry, are read.
 func TestJournal_ReadsTheFirstVersion(t *testing.T) {
+	t.Parallel()
 	const salt, frame = "0102030405060708", "0102030405060708" + "00000000" + "00000013" + "67f9d1aa" +
 		"ac02" + "02" + "00" + "0a" + "00" + "04" + "64617461" + "ad02" + "02" + "01" + "00" + "01" + "65" + "00"
 	image := make([]byte, 2*journalPage)
@@ -85,6 +87,7 @@ func unhex(t *testing.T, s string) []byte {
 // A power failure may persist any subset of the sectors of the last write. Earlier
 // appends must survive, and the last one must be complete or absent.
 func TestJournal_ATornAppend(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {
 		j := testJournal(t, dir)
@@ -142,6 +145,7 @@ func equalLogs(t rapid.TB, image []byte, want []*raft.Log) {
 
 // Corruption is reported with its position, and earlier entries remain readable.
 func TestJournal_DamageIsFound(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	j := testJournal(t, dir)
 	defer j.file.Close()

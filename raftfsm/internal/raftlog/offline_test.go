@@ -15,6 +15,7 @@ import (
 )
 
 func TestView_ReadsUpToTheDamage(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	f := func(want []*raft.Log, wantDamage error) {
 		t.Helper()
@@ -51,6 +52,7 @@ func TestView_ReadsUpToTheDamage(t *testing.T) {
 }
 
 func TestCompact_ShrinksTheFileAndKeepsEntries(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	l := testLog(t, dir)
 	kept := entryOf(2, 100)

@@ -59,6 +59,7 @@ func checkLog(t *testing.T, l *Store, want []*raft.Log) {
 
 // The log matches a model through truncations at both ends, restarts and crashes.
 func TestStore_EqualsAPlainLog(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	l := testLog(t, dir)
 	random := rand.New(rand.NewPCG(3, 4))
@@ -117,6 +118,7 @@ func TestStore_EqualsAPlainLog(t *testing.T) {
 
 // A checkpoint has three steps. A crash after any of them loses no entry.
 func TestStore_CrashDuringACheckpoint(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	l := testLog(t, dir)
 	defer l.Close()
@@ -165,6 +167,7 @@ func TestStore_CrashDuringACheckpoint(t *testing.T) {
 
 // A missing journal must not be mistaken for an empty one.
 func TestStore_AMissingJournal(t *testing.T) {
+	t.Parallel()
 	for what, f := range map[string]func(path string) error{
 		"gone":       os.Remove,
 		"cut off":    func(path string) error { return os.Truncate(path, 0) },
@@ -189,6 +192,7 @@ func TestStore_AMissingJournal(t *testing.T) {
 }
 
 func TestStore_CommitIndexTermAndVoteSurviveACrash(t *testing.T) {
+	t.Parallel()
 	for _, size := range []int{100, largeEntry} {
 		dir := t.TempDir()
 		l := testLog(t, dir)
@@ -214,6 +218,7 @@ func TestStore_CommitIndexTermAndVoteSurviveACrash(t *testing.T) {
 
 // Installing a snapshot makes the log continue at a later index.
 func TestStore_AppendAfterAGap(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	l := testLog(t, dir)
 	appendEntries(t, l, entryOf(1, 100), entryOf(9, 100))
@@ -228,6 +233,7 @@ func TestStore_AppendAfterAGap(t *testing.T) {
 }
 
 func TestOpen_RejectsJournalsWithoutTheirDatabase(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	l := testLog(t, dir)
 	appendEntries(t, l, entryOf(1, 100))
