@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"encoding/binary"
 	"encoding/hex"
+	"errors"
 	"hash/crc32"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -244,5 +246,22 @@ func TestEncodePayloads_EqualsOnePayloadOfAllBatches(t *testing.T) {
 	want := encodeAll(t, 1, append(summedBatches(), summedBatches()...))
 	if got := EncodePayloads(1, &p, &p); !bytes.Equal(got, want) {
 		t.Errorf("EncodePayloads = %x, want %x", got, want)
+	}
+}
+
+// An entry that Decode rejects would stop every member, at every start.
+func TestBatchPayload_RejectsEntriesTooLargeToDecode(t *testing.T) {
+	many := slices.Repeat([]storage.Batch{{Seq: 1}}, MaxBatches+1)
+	large, largeSum := summedBatches(), summedBatches()
+	large[1].Deltas[0].Sketch = make([]byte, MaxEntryBytes)
+	largeSum[1].Deltas[1].Sketch = make([]byte, MaxEntryBytes/2)
+	largeSum[1].Sums[0].Sketch = make([]byte, MaxEntryBytes/2)
+	for name, batches := range map[string][]storage.Batch{"many batches": many, "large delta": large, "large sum": largeSum} {
+		if _, err := BatchPayload(batches); !errors.Is(err, ErrTooLarge) {
+			t.Errorf("%s: BatchPayload = %v, want ErrTooLarge", name, err)
+		}
+	}
+	if _, err := Decode(encodeAll(t, 1, many[:MaxBatches])); err != nil {
+		t.Errorf("Decode of MaxBatches batches = %v", err)
 	}
 }

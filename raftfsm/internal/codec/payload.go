@@ -29,6 +29,9 @@ func (p *Payload) Size() int { return len(p.body) }
 
 // BatchPayload encodes batches. The error is ErrTooLarge or names an invalid batch.
 func BatchPayload(batches []storage.Batch) (Payload, error) {
+	if len(batches) > MaxBatches {
+		return Payload{}, ErrTooLarge
+	}
 	p := Payload{kind: KindBatches, count: len(batches), body: make([]byte, 0, batchesSize(batches))}
 	for i := range batches {
 		var err error
@@ -39,6 +42,9 @@ func BatchPayload(batches []storage.Batch) (Payload, error) {
 		if len(p.body) > MaxEntryBytes-entryOverhead {
 			return Payload{}, ErrTooLarge
 		}
+	}
+	if len(p.body)+p.sumsSize() > MaxEntryBytes-entryOverhead {
+		return Payload{}, ErrTooLarge
 	}
 	return p, nil
 }
