@@ -53,13 +53,15 @@ func (r *refusing) run(done <-chan struct{}) {
 // gets everything in the end, and the leader stops when it is asked to.
 func TestReplication_GoesOnAfterRefusals(t *testing.T) {
 	bubble(t, func(t *testing.T) {
+		stopped := make(chan struct{})
+		t.Cleanup(func() { close(stopped) }) // runs after the members have stopped
 		c := newCluster(t, 3, nil)
 		refusals := make(map[string]*atomic.Int32)
 		for _, m := range c.members {
 			layer := transport.NewLayer(m.addr, anyMember{}, m.dial)
 			r := &refusing{transport.NewRaftTransport(layer, slog.New(slog.DiscardHandler)), new(atomic.Int32), make(chan raft.RPC)}
 			refusals[m.addr], m.upgrade = r.some, layer
-			go r.run(t.Context().Done())
+			go r.run(stopped)
 			m.start(func(o *Options) { o.Transport = func(Identity) (raft.Transport, error) { return r, nil } })
 		}
 		c.ready()
