@@ -52,6 +52,9 @@ func (n *Node) Shutdown(ctx context.Context) error {
 				n.log.Warn("leadership was not handed over", "error", err)
 			}
 		}
+		// Pending writes never finish while followers answer heartbeats but no appends.
+		// Without its transport the leader steps down, which fails them.
+		defer context.AfterFunc(ctx, func() { _ = closeTransport(n.trans) })() // stop closes it again
 		n.stopErr = n.stop(false)
 	})
 	return n.stopErr

@@ -2,10 +2,13 @@ package raftfsm
 
 import (
 	"context"
+	"errors"
 	"runtime/pprof"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // Leaders are killed or shut down while they replicate, again and again. A member
@@ -49,4 +52,24 @@ func (m *testMember) stopWithin(limit time.Duration) {
 		}
 		m.c.t.Fatalf("member %s does not stop within %v:\n%s", m.id, limit, &stacks)
 	}
+}
+
+// Followers with stalled disks answer heartbeats, so the leader neither commits a
+// pending write nor steps down.
+func TestShutdown_DoesNotWaitForStalledFollowers(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var disk stuckDisk
+		c := startCluster(t, 2, func(o *Options) {
+			id := o.ID
+			o.writing = func() { disk.writing(id) }
+		})
+		leader := c.leader()
+		defer disk.stick(c.followers()[0].id)()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := leader.running().Ingest(ctx, []storage.Batch{testBatch(t, 1, 1, "n", 1)}); !errors.Is(err, ErrIndeterminate) {
+			t.Errorf("Ingest = %v, want ErrIndeterminate", err)
+		}
+		leader.stopWithin(10 * time.Second)
+	})
 }
