@@ -56,6 +56,7 @@ func TestNew_RefusesBadOptions(t *testing.T) {
 }
 
 func TestRecorder_ShipsEveryBucketOnce(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
@@ -83,6 +84,7 @@ func TestRecorder_ShipsEveryBucketOnce(t *testing.T) {
 }
 
 func TestRecorder_ShortIntervalShowsOpenBucket(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		c.Recorder("n1", RecorderOptions{FlushEvery: time.Second}).AddInt("m", 7)
@@ -95,6 +97,7 @@ func TestRecorder_ShortIntervalShowsOpenBucket(t *testing.T) {
 }
 
 func TestRecorder_LongIntervalShipsSeveralBuckets(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{FlushEvery: time.Minute})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
@@ -113,6 +116,7 @@ func TestRecorder_LongIntervalShipsSeveralBuckets(t *testing.T) {
 }
 
 func TestRecorder_JitterIsBounded(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
@@ -137,6 +141,7 @@ func TestRecorder_JitterIsBounded(t *testing.T) {
 }
 
 func TestHandle_AddIntAtGoesToItsBucket(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
@@ -170,6 +175,7 @@ func refusedFor(err error, reason string) bool {
 }
 
 func TestClient_LosesNothingToBadInputInSilence(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		told := make(map[string]uint64)
@@ -248,6 +254,7 @@ func TestRecorder_SameMetricGivesSameHandle(t *testing.T) {
 }
 
 func TestClient_ClosedRefusesEverything(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
@@ -276,6 +283,7 @@ func TestClient_ClosedRefusesEverything(t *testing.T) {
 }
 
 func TestRecorder_CloseLeavesNothingBehind(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		for range 10 {
@@ -299,6 +307,7 @@ func TestRecorder_CloseLeavesNothingBehind(t *testing.T) {
 }
 
 func TestClient_CoarsensToTheClustersPrecision(t *testing.T) {
+	t.Parallel()
 	for p := sketch.MinPrecision; p <= sketch.MaxPrecision; p++ {
 		synctest.Test(t, func(t *testing.T) {
 			c, f, _ := newTest(t, Options{})

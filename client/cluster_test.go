@@ -45,7 +45,8 @@ func TestMedianTracker_RealClusterLosesItsLeader(t *testing.T) {
 				}
 			}
 			if i == total/2 {
-				go c.Flush(context.Background()) // so that batches are on their way
+				go c.Flush(context.Background())
+				synctest.Wait() // so that batches are on their way
 				cluster.Kill(cluster.Leader())
 			}
 		}

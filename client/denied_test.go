@@ -18,6 +18,7 @@ import (
 // Whatever is wrong with a token, nothing that was counted is lost by it, and nothing is
 // counted twice.
 func TestClient_KeepsItsValuesWithoutAToken(t *testing.T) {
+	t.Parallel()
 	f := func(what, secret, refuse, reason string, spooled bool) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
@@ -97,6 +98,7 @@ func TestClient_KeepsItsValuesWithoutAToken(t *testing.T) {
 
 // A question is answered at once by who does not let it be asked.
 func TestClient_SaysThatItMayNot(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := &guard{wire: newWire(newFake(), "a:1", "b:1", "c:1"), secret: "dmt_1"}
 		c, err := New([]string{"a:1", "b:1", "c:1"}, Options{HTTPClient: g})

@@ -168,7 +168,9 @@ func ExampleRecorderOptions_spool() {
 	defer os.RemoveAll(dir)
 	ctx := context.Background()
 
-	first, err := client.New([]string{"127.0.0.1:1"}, client.Options{}) // nobody there
+	down, stop := member()
+	stop()
+	first, err := client.New([]string{down}, client.Options{})
 	if err != nil {
 		log.Fatal(err)
 	}

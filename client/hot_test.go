@@ -65,6 +65,7 @@ func TestHandle_HotPathIsExactOverRotations(t *testing.T) {
 }
 
 func TestHandle_HotPathEndsWithItsBucketAndWithClose(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		h := hot(c.Recorder("n", RecorderOptions{}).Metric("m"))
@@ -112,6 +113,7 @@ func TestHandle_HotPathEndsWithItsBucketAndWithClose(t *testing.T) {
 }
 
 func TestHandle_WeightedWithTime(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		rec := c.Recorder("n", RecorderOptions{})

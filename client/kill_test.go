@@ -15,6 +15,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	_ "github.com/distributed-median-tracker/dmt/client/spool"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -117,15 +119,17 @@ func TestChild_ProducesUntilKilled(t *testing.T) {
 // random moments, while the cluster is well, cut off, and loses members; in the
 // end every bucket of every node holds what was added to it, on every member.
 func TestSpool_RealProcessKilledAgainAndAgain(t *testing.T) {
-	cluster := clustertest.Start(t, 3)
+	t.Parallel()
+	// No step relies on a stable leader, so elections may be fast.
+	cluster := clustertest.Start(t, 3, clustertest.Options{Raft: raftfsm.Options{TimeoutScale: raftfsm.DefaultTimeoutScale}})
 	seed := uint64(time.Now().UnixNano())
 	t.Log("seed", seed)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	dir := t.TempDir()
 	doubtful := make(map[int]bool) // rounds that a kill interrupted
-	lives, round := 12, 0
+	lives, round := testenv.Rounds(4, 12), 0
 	if testing.Short() {
-		lives = 6
+		lives = min(lives, 6)
 	}
 	for life := range lives {
 		switch life % 4 {

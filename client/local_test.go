@@ -13,6 +13,7 @@ import (
 )
 
 func TestLocal_ShipsEveryBucketOnce(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
@@ -81,6 +82,7 @@ func TestLocal_ManyGoroutinesCountExactly(t *testing.T) {
 }
 
 func TestLocal_ClosedOrForgottenIsTold(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
@@ -108,6 +110,7 @@ func TestLocal_ClosedOrForgottenIsTold(t *testing.T) {
 }
 
 func TestHandle_AddsCountsWhatIsFinite(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})

@@ -40,6 +40,7 @@ func TestWatch_HandsOnWhatIsNew(t *testing.T) {
 // A slow consumer gets the latest update, marked with the gap before it, and
 // the end only after that.
 func TestMailbox_HoldsTheLatest(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		box := mailbox{ready: make(chan struct{}, 1)}
 		end := errors.New("end")

@@ -15,6 +15,7 @@ import (
 // Clients with one list of addresses spread over all members, and those of a member
 // that is lost over all others.
 func TestMembers_SpreadAFleet(t *testing.T) {
+	t.Parallel()
 	const clients = 3000
 	addrs := []string{"a:1", "b:1", "c:1", "d:1"}
 	first, second := make(map[string]int), make(map[string]int)
@@ -47,6 +48,7 @@ func TestMembers_SpreadAFleet(t *testing.T) {
 // A client returns to the member that it was at before a restart, and from a leader
 // that it was sent to: else a fleet would gather in one place.
 func TestMembers_ReturnHome(t *testing.T) {
+	t.Parallel()
 	for _, why := range []string{"restart", "leader"} {
 		synctest.Test(t, func(t *testing.T) {
 			c, f, w := newTest(t, Options{})
@@ -91,6 +93,7 @@ func TestMembers_ReturnHome(t *testing.T) {
 // Status is that of the first address, so that two calls show one member, and moves no
 // client from where it is.
 func TestStatus_AsksTheFirstAddress(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, _, w := newTest(t, Options{})
 		beginWith(c, "c:1", "b:1", "a:1")
@@ -110,6 +113,7 @@ func TestStatus_AsksTheFirstAddress(t *testing.T) {
 
 // A leader that only a member named is asked too, when the one address is silent.
 func TestStatus_OfALeaderThatNewWasNotGiven(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		w := newWire(f, "a:1", "c:1")
@@ -136,6 +140,7 @@ func TestStatus_OfALeaderThatNewWasNotGiven(t *testing.T) {
 
 // A member that does not listen costs no wait, as long as another one does.
 func TestClient_PassesOverMembersThatDoNotListen(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, _, w := newTest(t, Options{})
 		w.refuse = func(host string) error {

@@ -17,6 +17,7 @@ import (
 )
 
 func TestClient_OutageIsBoundedInMemory(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var told uint64
 		var mu sync.Mutex
@@ -80,6 +81,7 @@ func TestClient_OutageIsBoundedInMemory(t *testing.T) {
 // TestClient_OutageWidensBucketsBeforeItDrops is an outage of three days: not a
 // value is lost, and the younger a bucket, the finer it is.
 func TestClient_OutageWidensBucketsBeforeItDrops(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 40 << 10
 		var told uint64
@@ -148,6 +150,7 @@ func TestClient_OutageWidensBucketsBeforeItDrops(t *testing.T) {
 }
 
 func TestSpool_SizeCapWidensBuckets(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newLives(t)
 		l.w.make(func(string, string) trouble { return lost })
@@ -172,6 +175,7 @@ func TestSpool_SizeCapWidensBuckets(t *testing.T) {
 }
 
 func TestClient_OutageMergesWhatIsOneBucket(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{MaxPendingBytes: 20 << 10})
 		w.make(func(string, string) trouble { return lost })
@@ -196,6 +200,7 @@ func TestClient_OutageMergesWhatIsOneBucket(t *testing.T) {
 }
 
 func TestClient_CloseReportsWhatWasNotSent(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var told uint64
 		c, f, w := newTest(t, Options{OnDrop: func(d Dropped) { told += d.Values }})
@@ -232,6 +237,7 @@ func TestClient_CloseReportsWhatWasNotSent(t *testing.T) {
 // What an outage has moved to the beginning of an hour says that it is of that hour,
 // also when another process ships it from the spool.
 func TestClient_CoarseValuesSayTheirWidth(t *testing.T) {
+	t.Parallel()
 	for _, spooled := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			o := Options{MaxPendingBytes: 20 << 10, Logger: slog.New(slog.DiscardHandler)}
@@ -278,6 +284,7 @@ func TestClient_CoarseValuesSayTheirWidth(t *testing.T) {
 // A day of many nodes is loaded at once, several times what fits into memory. The
 // cluster is there: it gets every value in its own bucket.
 func TestClient_LoadIsNotCoarsened(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const nodes, each = 200, 400
 		c, f, w := newTest(t, Options{MaxPendingBytes: 4 << 20, Logger: slog.New(slog.DiscardHandler)})

@@ -24,6 +24,7 @@ import (
 )
 
 func TestQuery_TypedErrors(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		ctx := t.Context()
@@ -75,6 +76,7 @@ func TestQuery_TypedErrors(t *testing.T) {
 }
 
 func TestQuery_RetriesThroughTrouble(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, _, w := newTest(t, Options{})
 		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
@@ -91,6 +93,7 @@ func TestQuery_RetriesThroughTrouble(t *testing.T) {
 }
 
 func TestAddValues_CountedOnceOverLostAnswers(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		n := 0
@@ -114,6 +117,7 @@ func TestAddValues_CountedOnceOverLostAnswers(t *testing.T) {
 }
 
 func TestClient_FollowsTheLeader(t *testing.T) {
+	t.Parallel()
 	for _, leader := range []string{"c:1", "stranger:1"} {
 		synctest.Test(t, func(t *testing.T) {
 			c, f, w := newTest(t, Options{})
@@ -157,6 +161,7 @@ func TestClient_FollowsTheLeader(t *testing.T) {
 }
 
 func TestClient_IgnoresALeaderThatIsNoAddress(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		w.serve("a:1", follower{f, "http://evil/../:x"})
@@ -170,6 +175,7 @@ func TestClient_IgnoresALeaderThatIsNoAddress(t *testing.T) {
 }
 
 func TestQuery_AsksOthersAboutOneMembersFault(t *testing.T) {
+	t.Parallel()
 	for _, code := range []connect.Code{connect.CodeDataLoss, connect.CodeInternal, connect.CodeUnimplemented} {
 		synctest.Test(t, func(t *testing.T) {
 			c, f, w := newTest(t, Options{})
@@ -196,6 +202,7 @@ func (outdated) Query(context.Context, *connect.Request[dmtv1.QueryRequest]) (*c
 }
 
 func TestQuery_DoesNotWaitForAnUpdate(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		for _, address := range []string{"a:1", "b:1", "c:1"} {
@@ -237,6 +244,7 @@ func (s silence) Read([]byte) (int, error) {
 }
 
 func TestQueryStream_GivesUpOnASilentMember(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, err := New([]string{"a:1"}, Options{HTTPClient: stalling{}})
 		if err != nil {
@@ -257,6 +265,7 @@ func TestQueryStream_GivesUpOnASilentMember(t *testing.T) {
 // TestErrors_SayThatNobodyLeads: members that follow nobody answer, so that the
 // cluster is unavailable, for a reason that programs can tell.
 func TestErrors_SayThatNobodyLeads(t *testing.T) {
+	t.Parallel()
 	for _, leader := range []string{"", "a:1"} {
 		synctest.Test(t, func(t *testing.T) {
 			c, f, _ := newTest(t, Options{})

@@ -11,6 +11,7 @@ import (
 
 // 10 is ten nanoseconds: somebody has forgotten the unit.
 func TestFlushEvery_RefusedBelowAMillisecond(t *testing.T) {
+	t.Parallel()
 	f := func(every time.Duration, ok bool) {
 		t.Helper()
 		_, err := New([]string{"a:1"}, Options{FlushEvery: every})
@@ -36,6 +37,7 @@ func TestFlushEvery_RefusedBelowAMillisecond(t *testing.T) {
 
 // The zero time.Time would be counted by a cluster that keeps everything.
 func TestAddAt_RefusesTheZeroTime(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{Logger: slog.New(slog.DiscardHandler)})
 		rec := c.Recorder("n", RecorderOptions{})
@@ -52,6 +54,7 @@ func TestAddAt_RefusesTheZeroTime(t *testing.T) {
 // A path as a label makes a metric for each of them. They must not take the room of
 // all other clients, nor the memory of this one.
 func TestRecorder_TooManyMetricsShareOne(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
 		c, f, _ := newTest(t, Options{MaxMetrics: 3, Logger: slog.New(slog.NewTextHandler(&out, nil))})

@@ -16,6 +16,7 @@ import (
 )
 
 func TestClient_ReportsRefusedEntries(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var told []Dropped
 		var mu sync.Mutex
@@ -71,6 +72,7 @@ func TestClient_ReportsRefusedEntries(t *testing.T) {
 // TestStats_AddUpWhenRefusalsAreHidden: the answer that names the refused
 // entries is lost, and the repetition is told only how many they were.
 func TestStats_AddUpWhenRefusalsAreHidden(t *testing.T) {
+	t.Parallel()
 	f := func(what string, late, fresh int, want Stats) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
@@ -123,6 +125,7 @@ func TestStats_AddUpWhenRefusalsAreHidden(t *testing.T) {
 
 // TestClient_ManyRefusalsAreBookedOneByOne: as many as a batch may hold.
 func TestClient_ManyRefusalsAreBookedOneByOne(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		f.admitEntry = func(e *dmtv1.Entry) string {
@@ -158,6 +161,7 @@ func badEntry(b *dmtv1.Batch) error {
 }
 
 func TestClient_OneBadEntryDoesNotCostTheOthers(t *testing.T) {
+	t.Parallel()
 	for _, answers := range []trouble{none, mute} {
 		synctest.Test(t, func(t *testing.T) {
 			c, f, w := newTest(t, Options{})
@@ -189,6 +193,7 @@ func TestClient_OneBadEntryDoesNotCostTheOthers(t *testing.T) {
 }
 
 func TestClient_WholeBatchRefusedIsSettled(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		refuse := true
@@ -218,6 +223,7 @@ func TestClient_WholeBatchRefusedIsSettled(t *testing.T) {
 }
 
 func TestClient_TooLargeBatchesGetSmaller(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		f.admit = func(b *dmtv1.Batch) error {
@@ -238,6 +244,7 @@ func TestClient_TooLargeBatchesGetSmaller(t *testing.T) {
 }
 
 func TestClient_ConflictIsReported(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		f.admit = func(b *dmtv1.Batch) error {
@@ -252,6 +259,7 @@ func TestClient_ConflictIsReported(t *testing.T) {
 }
 
 func TestClient_StartsAnewWhenTheClusterIsAnother(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
@@ -275,6 +283,7 @@ func TestClient_StartsAnewWhenTheClusterIsAnother(t *testing.T) {
 }
 
 func TestClient_OneAddressOfAnotherClusterIsPassedBy(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
@@ -294,6 +303,7 @@ func TestClient_OneAddressOfAnotherClusterIsPassedBy(t *testing.T) {
 }
 
 func TestClient_TakesANewLifeAfterAnIdleDay(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})

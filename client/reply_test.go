@@ -13,6 +13,7 @@ import (
 
 // However long a backup may take, a cluster that does not begin is not waited for.
 func TestBackup_GivesUpOnACluster(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, _, w := newTest(t, Options{})
 		w.make(func(string, string) trouble { return lost })

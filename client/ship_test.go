@@ -24,6 +24,7 @@ import (
 // over a network that loses requests and answers, delays and repeats, and
 // compares every stored sketch with that of the values, byte for byte.
 func TestClient_CountsExactlyOnce(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		seed := rapid.Uint64().Draw(rt, "seed")
 		badness := rapid.IntRange(0, 90).Draw(rt, "percent of requests in trouble")
@@ -111,6 +112,7 @@ func exactlyOnce(t *testing.T, seed uint64, badness, steps, inFlight int) error 
 }
 
 func TestClient_BacksOffWithJitter(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, _, w := newTest(t, Options{})
 		var times []time.Time
@@ -136,6 +138,7 @@ func TestClient_BacksOffWithJitter(t *testing.T) {
 }
 
 func TestClient_WaitsAsLongAsAsked(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		var first, second time.Time
@@ -156,6 +159,7 @@ func TestClient_WaitsAsLongAsAsked(t *testing.T) {
 }
 
 func TestClient_TriesAnotherMemberAfterATimeout(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		w.make(func(host, _ string) trouble {
@@ -177,6 +181,7 @@ func TestClient_TriesAnotherMemberAfterATimeout(t *testing.T) {
 }
 
 func TestClient_FlushCutsBackoffShort(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		w.make(func(string, string) trouble { return lost })
@@ -195,6 +200,7 @@ func TestClient_FlushCutsBackoffShort(t *testing.T) {
 }
 
 func TestClient_KeepsTheWindowOfNumbers(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{MaxInFlight: 8})
 		// The first batch never gets through; the fake checks that no number
@@ -227,6 +233,7 @@ func TestClient_KeepsTheWindowOfNumbers(t *testing.T) {
 }
 
 func TestClient_SeveralBatchesInFlight(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		w.make(func(_, procedure string) trouble {
@@ -253,6 +260,7 @@ func TestClient_SeveralBatchesInFlight(t *testing.T) {
 }
 
 func TestStats_CountsBytesOnTheWire(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, _, w := newTest(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
@@ -275,6 +283,7 @@ func TestStats_CountsBytesOnTheWire(t *testing.T) {
 }
 
 func TestClient_ABatchInDoubtIsNeverRenamed(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
@@ -319,6 +328,7 @@ func TestClient_ABatchInDoubtIsNeverRenamed(t *testing.T) {
 // second name; or under its own, when somebody has claimed the other one to give back what
 // was before it. The next life says what is missing.
 func TestClient_ForgottenByMoreThanAWindow(t *testing.T) {
+	t.Parallel()
 	for _, givenBack := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			c, f, w := newTest(t, Options{})

@@ -14,6 +14,7 @@ import (
 // Sketches that were made elsewhere are counted once whatever the network does, and give
 // the bytes that their values would have given.
 func TestHandle_AddSketchAtCountsOnce(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{})
 		rng := rand.New(rand.NewPCG(5, 5))
@@ -56,6 +57,7 @@ func TestHandle_AddSketchAtCountsOnce(t *testing.T) {
 // A sketch that is coarser than the cluster's is stored at the cluster's precision, and
 // says what scale it has.
 func TestHandle_AddSketchAtOfAnotherPrecision(t *testing.T) {
+	t.Parallel()
 	for _, known := range []bool{false, true} { // the cluster's precision, when values are added
 		synctest.Test(t, func(t *testing.T) {
 			c, f, _ := newTest(t, Options{})
@@ -83,6 +85,7 @@ func TestHandle_AddSketchAtOfAnotherPrecision(t *testing.T) {
 }
 
 func TestHandle_AddSketchAtRefuses(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		h := c.Recorder("n", RecorderOptions{}).Metric("m")

@@ -17,6 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -145,13 +146,13 @@ func soakTime(t *testing.T) (all, fault time.Duration) {
 	return 5 * time.Second, time.Second
 }
 
-// TestSoak_EveryBucketOnEveryMember has two hundred producers count while
+// TestSoak_EveryBucketOnEveryMember has up to two hundred producers count while
 // members are killed, cut off one by one and all together, and producers with
 // spools are killed. In the end every bucket of every node holds what was
 // added to it, to the last byte, on every member, and nothing of the clients is
 // left. A longer one, with cuts of 30 s:
 //
-//	DMT_SOAK=10m go test -run Soak -timeout 30m ./client
+//	DMT_TEST_FULL=1 DMT_SOAK=10m go test -run Soak -timeout 30m ./client
 func TestSoak_EveryBucketOnEveryMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if testing.Short() {
@@ -165,7 +166,7 @@ func TestSoak_EveryBucketOnEveryMember(t *testing.T) {
 			want: make(map[cell]*sketch.Sketch), faults: make(map[string]int)}
 		goroutines, memory := runtime.NumGoroutine(), heapInUse()
 
-		const producers = 200
+		producers := testenv.Rounds(40, 200)
 		for i := range producers {
 			f.work.Go(func() { f.producer(i) })
 		}

@@ -18,6 +18,7 @@ import (
 )
 
 func TestSpool_DamageIsReported(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newLives(t)
 		l.w.make(func(string, string) trouble { return lost })
@@ -58,6 +59,7 @@ func TestSpool_DamageIsReported(t *testing.T) {
 }
 
 func TestSpool_FullDiskStopsNeitherCountingNorTruth(t *testing.T) {
+	t.Parallel()
 	for _, torn := range []bool{false, true} {
 		for _, killed := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) {
@@ -116,6 +118,7 @@ func TestSpool_FullDiskStopsNeitherCountingNorTruth(t *testing.T) {
 // TestSpool_WhatTheFileHoldsIsNotSentUnrecorded: the disk fails at the moment
 // at which a sketch that is in the file already becomes part of a batch.
 func TestSpool_WhatTheFileHoldsIsNotSentUnrecorded(t *testing.T) {
+	t.Parallel()
 	for _, torn := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			l := newLives(t)

@@ -19,6 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/spool"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
 func TestRecord_TakesTheLargestBatch(t *testing.T) {
@@ -64,6 +65,7 @@ func kill(c *Client) {
 }
 
 func TestSpool_SurvivesAKill(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newLives(t)
 		l.w.make(func(string, string) trouble { return lost })
@@ -111,9 +113,10 @@ func empty(t *testing.T, dir string) {
 // TestSpool_CountsExactlyOnce kills at random moments, in every kind of
 // trouble, and compares every bucket in the end.
 func TestSpool_CountsExactlyOnce(t *testing.T) {
-	seeds := uint64(25)
+	t.Parallel()
+	seeds := uint64(testenv.Rounds(6, 25))
 	if testing.Short() {
-		seeds = 8
+		seeds = min(seeds, 8)
 	}
 	for seed := range seeds {
 		synctest.Test(t, func(t *testing.T) { spoolHistory(t, seed) })
@@ -182,6 +185,7 @@ func spoolHistory(t *testing.T, seed uint64) {
 }
 
 func TestSpool_ABatchInDoubtKeepsItsName(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newLives(t)
 		l.w.make(func(_, procedure string) trouble {
@@ -213,6 +217,7 @@ func TestSpool_ABatchInDoubtKeepsItsName(t *testing.T) {
 // TestSpool_IsWrittenBeforeTheNetworkIsUsed looks into the file at the moment
 // at which the first request arrives.
 func TestSpool_IsWrittenBeforeTheNetworkIsUsed(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newLives(t)
 		var c *Client
@@ -238,6 +243,7 @@ func TestSpool_IsWrittenBeforeTheNetworkIsUsed(t *testing.T) {
 }
 
 func TestSpool_ARefusedBatchIsSettledOverAKill(t *testing.T) {
+	t.Parallel()
 	for _, what := range []trouble{lost, mute} { // the empty batch, or its answer
 		synctest.Test(t, func(t *testing.T) {
 			l := newLives(t)
@@ -272,6 +278,7 @@ func TestSpool_ARefusedBatchIsSettledOverAKill(t *testing.T) {
 }
 
 func TestSpool_CloseSaysWhatIsKept(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newLives(t)
 		l.w.make(func(string, string) trouble { return lost })
@@ -297,6 +304,7 @@ func TestSpool_CloseSaysWhatIsKept(t *testing.T) {
 }
 
 func TestSpool_OneOwnerAndOnePlace(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newLives(t)
 		c := l.start(t, Options{})
@@ -337,6 +345,7 @@ func TestSpool_OneOwnerAndOnePlace(t *testing.T) {
 }
 
 func TestSpool_ForgetsByAge(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newLives(t)
 		l.w.make(func(_, procedure string) trouble {
@@ -374,6 +383,7 @@ func TestSpool_ForgetsByAge(t *testing.T) {
 
 // A machine was off for more than a week. Only what the cluster may have counted is given up.
 func TestSpool_KeepsWhatWasNeverSent(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newLives(t)
 		l.w.make(func(_, procedure string) trouble {

@@ -101,6 +101,7 @@ func TestNew_RefusesTokens(t *testing.T) {
 }
 
 func TestClient_SendsItsToken(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "token")
 		writeToken(t, file, "dmt_1")
@@ -155,6 +156,7 @@ func (s *tokenServer) SetToken(_ context.Context, r *connect.Request[dmtv1.SetTo
 }
 
 func TestCreateToken_RepeatsWithOneSecret(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := &tokenServer{fake: newFake()}
 		w := newWire(s.fake)

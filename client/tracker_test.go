@@ -51,6 +51,7 @@ func exactMedian(sorted []int64) float64 {
 func relativeError(got, want float64) float64 { return math.Abs(got-want) / math.Abs(want) }
 
 func TestMedianTracker_InMemoryWithinHalfAPercent(t *testing.T) {
+	t.Parallel()
 	for seed := range uint64(5) {
 		tr := ownTracker(t)
 		all := skewed(5000, 300_000, seed, tr.AddValue)
@@ -78,6 +79,7 @@ func TestMedianTracker_InMemoryWithinHalfAPercent(t *testing.T) {
 }
 
 func TestMedianTracker_OverAClusterWithinHalfAPercent(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, _, w := newTest(t, Options{})
 		tr := c.MedianTracker("values")
@@ -178,6 +180,7 @@ func TestMedianTracker_Empty(t *testing.T) {
 }
 
 func TestMedianTracker_ReportsBadNodes(t *testing.T) {
+	t.Parallel()
 	f := func(t *testing.T, name string, tr *MedianTracker) {
 		t.Helper()
 		tr.AddValue("good", 5)
@@ -277,6 +280,7 @@ func TestRecorder_ManyGoroutinesOneHandle(t *testing.T) {
 }
 
 func TestMedianTracker_ForgetsSilentNodes(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		tr := c.MedianTracker("m")
@@ -302,6 +306,7 @@ func TestMedianTracker_ForgetsSilentNodes(t *testing.T) {
 }
 
 func TestMedianTracker_UnavailableIsNaN(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, _, w := newTest(t, Options{})
 		tr := c.MedianTracker("values")
@@ -352,6 +357,7 @@ func TestAdd_AllocatesNothingOnceWarm(t *testing.T) {
 }
 
 func TestClient_WarnsOfClockSkew(t *testing.T) {
+	t.Parallel()
 	var out strings.Builder
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{Logger: slog.New(slog.NewTextHandler(&out, nil))})

@@ -47,9 +47,15 @@ var wireBounds = [4][5]int{ // at precision 5, 6, 7, 8, for each line
 // prints them beside what the values would take raw, and the entropy of their
 // counts.
 func TestWire_BytesAreAsDocumented(t *testing.T) {
+	t.Parallel()
 	for k, line := range wireTable {
+		nodes := 100
+		if testing.Short() && line.values > 1000 {
+			nodes = 1 // all would take half a minute under the race detector
+		}
+		values := wireValues(nodes, line.values)
 		for i := range line.alone {
-			alone := wireBytes(t, 5+i, 1, line.values)
+			alone := wireBytes(t, 5+i, values[:1])
 			near := func(what string, got float64, want int) {
 				if math.Abs(got-float64(want)) > 2+0.05*float64(want) {
 					t.Errorf("%d values, precision %d, %s: %.0f bytes, documented are %d", line.values, 5+i, what, got, want)
@@ -58,10 +64,10 @@ func TestWire_BytesAreAsDocumented(t *testing.T) {
 			near("alone", alone, line.alone[i])
 			bound := wireEntropy(5+i, line.values)
 			near("bound", bound, wireBounds[i][k])
-			if testing.Short() && line.values > 1000 {
-				continue // half a minute under the race detector
+			if nodes == 1 {
+				continue
 			}
-			each := wireBytes(t, 5+i, 100, line.values) / 100
+			each := wireBytes(t, 5+i, values) / 100
 			near("each", each, line.each[i])
 			t.Logf("%6d values, %6d bytes raw; precision %d: %4.0f bytes alone, %4.0f of each of 100, bound %4.0f",
 				line.values, 8*line.values, 5+i, alone, each, bound)
@@ -174,20 +180,29 @@ func (c countingConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
+// wireValues returns n lognormal values for each node.
+func wireValues(nodes, n int) [][]int64 {
+	rng := rand.New(rand.NewPCG(1, uint64(n)))
+	byNode := make([][]int64, nodes)
+	for i := range byNode {
+		byNode[i] = make([]int64, n)
+		for k := range n {
+			byNode[i][k] = int64(math.Exp(math.Log(20000) + 1.5*rng.NormFloat64()))
+		}
+	}
+	return byNode
+}
+
 // wireBytes ships one bucket of some nodes, and returns the bytes sent.
-func wireBytes(t *testing.T, precision, nodes, values int) (sent float64) {
+func wireBytes(t *testing.T, precision int, byNode [][]int64) (sent float64) {
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTest(t, Options{})
 		f.precision = precision
 		c.Recorder("warm", RecorderOptions{}).AddInt("warm", 1)
 		flush(t, c) // learns the precision
 		before := c.Stats().BytesSent
-		rng := rand.New(rand.NewPCG(1, uint64(values)))
-		for i := range nodes {
-			h := c.Recorder(fmt.Sprintf("web-%03d", i), RecorderOptions{}).Metric("latency_us")
-			for range values {
-				h.AddInt(int64(math.Exp(math.Log(20000) + 1.5*rng.NormFloat64())))
-			}
+		for i, values := range byNode {
+			c.Recorder(fmt.Sprintf("web-%03d", i), RecorderOptions{}).AddInts("latency_us", values)
 		}
 		flush(t, c)
 		sent = float64(c.Stats().BytesSent - before)
