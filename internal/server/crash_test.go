@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -20,7 +21,8 @@ import (
 func TestCrash_AllMembersAtOnceUnderLoad(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		const writers, rounds = 4, 10
+		const writers = 4
+		rounds := testenv.Rounds(3, 10)
 		seed := rand.Uint64()
 		t.Logf("seed %d", seed)
 		cluster := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{

@@ -14,6 +14,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -56,7 +57,8 @@ func (w *writer) send(ctx context.Context, t *testing.T, seq uint64) bool {
 func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		const writers, batches, kills = 8, 150, 3
+		const writers, kills = 8, 3
+		batches := testenv.Rounds(60, 150)
 		seed := rand.Uint64()
 		t.Logf("seed %d", seed)
 		cluster := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
 // Who sends without an end is stopped long before the end of this test's patience, which
@@ -89,7 +91,7 @@ func TestFloods_FramesOfHTTP2(t *testing.T) {
 			t.Errorf("of 300 streams at once %d are refused, want 50", refused)
 		}
 		f("streams that are reset", resets.String())
-		f("settings", strings.Repeat(frame(settingsFrame, 0, 0, "\x00\x04\x00\x00\xff\xff"), 100_000))
+		f("settings", strings.Repeat(frame(settingsFrame, 0, 0, "\x00\x04\x00\x00\xff\xff"), testenv.Rounds(20_000, 100_000)))
 
 		// The answers to pings wait for somebody who does not read them.
 		conn := connect()

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -35,6 +36,7 @@ type caller struct {
 	address string
 	http    *http.Client
 	closed  *atomic.Int64
+	tracker func() dmtv1connect.TrackerClient
 }
 
 // watchedConn counts when the other side closes it. How often one was opened would not
@@ -77,12 +79,11 @@ func dial(t testing.TB, address string) *caller {
 		DisableCompression: true,
 	}
 	c.http = &http.Client{Transport: watchedTransport{transport, c.closed}, Timeout: hangTimeout}
+	c.tracker = sync.OnceValue(func() dmtv1connect.TrackerClient {
+		return dmtv1connect.NewTrackerClient(c.http, "http://"+address)
+	})
 	t.Cleanup(transport.CloseIdleConnections)
 	return c
-}
-
-func (c *caller) tracker() dmtv1connect.TrackerClient {
-	return dmtv1connect.NewTrackerClient(c.http, "http://"+c.address)
 }
 
 // post does what curl does.

@@ -47,7 +47,7 @@ func sendPresent(t *testing.T, cluster *clustertest.Cluster, clock *clock, p byt
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		res, err := callers[try%3].tracker().Ingest(ctx, connect.NewRequest(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{b}}))
 		cancel()
-		time.Sleep(rand.N(100 * time.Millisecond))
+		time.Sleep(rand.N(time.Millisecond + time.Since(began)/4)) // most often around the election
 		if err != nil {
 			continue
 		}

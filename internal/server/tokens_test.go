@@ -12,6 +12,7 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -24,7 +25,7 @@ func TestToken_NewLeaderKnowsTheLastChange(t *testing.T) {
 		first := newAsker(t, c.Addr(0), nil)
 		admin := first.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		c.WaitEqual()
-		for i := range 25 {
+		for i := range testenv.Rounds(9, 25) {
 			leader := c.Leader()
 			next := (leader + 1) % c.Len()
 			from, to := newAsker(t, c.Addr(leader), nil).as(admin), newAsker(t, c.Addr(next), nil).as(admin)

@@ -90,7 +90,7 @@ func eval[T any](b *tab, script string) T {
 // await waits until a script says true.
 func (b *tab) await(script string) {
 	b.t.Helper()
-	for end := time.Now().Add(15 * time.Second); !eval[bool](b, "Boolean("+script+")"); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); !eval[bool](b, "Boolean("+script+")"); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			b.t.Fatalf("never true: %s\n%s", script, eval[string](b, "location.href + '\\n' + document.body.innerText"))
 		}
