@@ -23,14 +23,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// asker sends what a token may be sent with.
-type asker struct {
+// authClient sends requests with an optional bearer token.
+type authClient struct {
 	http   *http.Client
 	base   string
 	secret string
 }
 
-func (a asker) RoundTrip(r *http.Request) (*http.Response, error) {
+func (a authClient) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	if a.secret != "" {
 		r.Header.Set("Authorization", "Bearer "+a.secret)
@@ -38,27 +38,27 @@ func (a asker) RoundTrip(r *http.Request) (*http.Response, error) {
 	return a.http.Transport.RoundTrip(r)
 }
 
-func (a asker) tracker() dmtv1connect.TrackerClient {
+func (a authClient) tracker() dmtv1connect.TrackerClient {
 	return dmtv1connect.NewTrackerClient(&http.Client{Transport: a}, a.base)
 }
 
-func (a asker) as(secret string) asker {
+func (a authClient) as(secret string) authClient {
 	a.secret = secret
 	return a
 }
 
-func newAsker(t testing.TB, addr string, config *tls.Config) asker {
+func newAuthClient(t testing.TB, addr string, config *tls.Config) authClient {
 	transport := &http.Transport{DialContext: networkOf(t).DialContext, TLSClientConfig: config}
 	t.Cleanup(transport.CloseIdleConnections)
 	scheme := "http"
 	if config != nil {
 		scheme = "https"
 	}
-	return asker{http: &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}, base: scheme + "://" + addr}
+	return authClient{http: &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}, base: scheme + "://" + addr}
 }
 
 // makeToken makes a token and returns its secret.
-func (a asker) makeToken(t testing.TB, token *dmtv1.Token) string {
+func (a authClient) makeToken(t testing.TB, token *dmtv1.Token) string {
 	t.Helper()
 	secret := tokens.New()
 	hash := tokens.Hash(secret)
@@ -68,8 +68,8 @@ func (a asker) makeToken(t testing.TB, token *dmtv1.Token) string {
 	return secret
 }
 
-// refusedFor says why an answer refuses who asks, empty where it does not.
-func refusedFor(t testing.TB, res *http.Response) string {
+// authFailure describes a failed authentication or authorization, or returns "".
+func authFailure(t testing.TB, res *http.Response) string {
 	t.Helper()
 	defer res.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(res.Body, 1<<20))
@@ -103,8 +103,8 @@ func TestSurface_WhoMayAsk(t *testing.T) {
 				}
 			}
 		}
-		dir := authority(t)
-		srv, err := startServer(t, server.Options{Listen: "127.0.0.1:0", Certificates: pair(t, dir, "member"), Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
+		dir := makeCA(t)
+		srv, err := startServer(t, server.Options{Listen: "127.0.0.1:0", Certificates: loadKeyPair(t, dir, "member"), Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -112,10 +112,10 @@ func TestSurface_WhoMayAsk(t *testing.T) {
 		if err := srv.WaitReady(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		nobody := pair(t, dir, "client").Client()
+		nobody := loadKeyPair(t, dir, "client").Client()
 		nobody.GetClientCertificate = nil
-		member, client, none := newAsker(t, srv.Addr(), pair(t, dir, "member").Client()), newAsker(t, srv.Addr(), pair(t, dir, "client").Client()), newAsker(t, srv.Addr(), nobody)
-		who := map[string]asker{"none": none, "malformed": none.as("dmt_\"x"), "member": member, "client": client}
+		member, client, none := newAuthClient(t, srv.Addr(), loadKeyPair(t, dir, "member").Client()), newAuthClient(t, srv.Addr(), loadKeyPair(t, dir, "client").Client()), newAuthClient(t, srv.Addr(), nobody)
+		who := map[string]authClient{"none": none, "malformed": none.as("dmt_\"x"), "member": member, "client": client}
 		who["admin"] = none.as(client.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})) // the first one, by who has a certificate
 		for _, role := range []string{"read", "write", "metrics"} {
 			who[role] = none.as(who["admin"].makeToken(t, &dmtv1.Token{Name: role, Role: role}))
@@ -160,7 +160,7 @@ func TestSurface_WhoMayAsk(t *testing.T) {
 				if err != nil {
 					t.Fatalf("%s as %s: %v", path, name, err)
 				}
-				got := refusedFor(t, res)
+				got := authFailure(t, res)
 				cancel()
 				if (got == "") != want {
 					t.Errorf("%s as %s: %q, want it to be allowed: %v", path, name, got, want)
@@ -182,11 +182,11 @@ func TestToken_Limited(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 1)
-		all := newAsker(t, c.Addr(0), nil)
+		all := newAuthClient(t, c.Addr(0), nil)
 		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
 		reader := all.as(admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat*"}}))
 		writer := all.as(admin.makeToken(t, &dmtv1.Token{Name: "writer", Role: "write", Metrics: []string{"lat*"}, Nodes: []string{"web-*"}}))
-		call := func(a asker, method, body string) string {
+		call := func(a authClient, method, body string) string {
 			t.Helper()
 			req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, a.base+"/dmt.v1.Tracker/"+method, strings.NewReader(body))
 			if err != nil {
@@ -204,7 +204,7 @@ func TestToken_Limited(t *testing.T) {
 			}
 			return fmt.Sprint(res.StatusCode, " ", string(answer))
 		}
-		f := func(a asker, method, body, want string) {
+		f := func(a authClient, method, body, want string) {
 			t.Helper()
 			if got := call(a, method, body); !strings.Contains(got, want) {
 				t.Errorf("%s %s: %s, want %s", method, body, got, want)
@@ -239,14 +239,14 @@ func TestToken_RevokedEverywhere(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
-		all := newAsker(t, c.Addr(0), nil)
+		all := newAuthClient(t, c.Addr(0), nil)
 		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
 		secret := admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read"})
 		c.WaitEqual() // a follower that knows of no tokens yet lets in everybody, for a moment
 		var watching sync.WaitGroup
 		ended := make([]time.Time, 3)
 		for i := range 3 {
-			reader := newAsker(t, c.Addr(i), nil).as(secret)
+			reader := newAuthClient(t, c.Addr(i), nil).as(secret)
 			watching.Go(func() {
 				stream, err := reader.tracker().Watch(t.Context(), connect.NewRequest(&dmtv1.WatchRequest{Query: &dmtv1.QueryRequest{Metric: "m"}}))
 				if err != nil {
@@ -271,7 +271,7 @@ func TestToken_RevokedEverywhere(t *testing.T) {
 			if d := ended[i].Sub(revoked); d > time.Second {
 				t.Errorf("member %d ended its watch %v after the token was revoked", i, d)
 			}
-			_, err := newAsker(t, c.Addr(i), nil).as(secret).tracker().Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{}))
+			_, err := newAuthClient(t, c.Addr(i), nil).as(secret).tracker().Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{}))
 			if connect.CodeOf(err) != connect.CodeUnauthenticated {
 				t.Errorf("member %d after the token was revoked: %v", i, err)
 			}
@@ -299,7 +299,7 @@ func TestToken_ResetAndLogin(t *testing.T) {
 				t.Fatal("the reset is not granted")
 			}
 		}
-		a := newAsker(t, c.Addr(c.Leader()), nil)
+		a := newAuthClient(t, c.Addr(c.Leader()), nil)
 		if _, err := a.as(secret).tracker().Tokens(t.Context(), connect.NewRequest(&dmtv1.TokensRequest{})); err != nil {
 			t.Fatal(err)
 		}

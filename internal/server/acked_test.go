@@ -20,7 +20,7 @@ func TestIngest_MissingBatchesRaiseAnAlarm(t *testing.T) {
 			b := batchOf(producer, seq, entry(t, "m", "a", 1))
 			b.Acked, b.Before = acked, before
 			_, err := dial(t, cluster.Addr(int(seq)%3)).tracker().Ingest(t.Context(), ingest(b)) // through followers too
-			return refusalOf(err).String()
+			return rejectionOf(err).String()
 		}
 		f := func(when string, want ...string) {
 			t.Helper()
@@ -40,7 +40,7 @@ func TestIngest_MissingBatchesRaiseAnAlarm(t *testing.T) {
 				t.Errorf("%s: alarm %q", when, text)
 			}
 		}
-		ok := refusalOf(nil).String()
+		ok := rejectionOf(nil).String()
 		expect := func(got, want string) {
 			t.Helper()
 			if got != want {
@@ -55,7 +55,7 @@ func TestIngest_MissingBatchesRaiseAnAlarm(t *testing.T) {
 		forgotten := batchOf(5, 8, entry(t, "m", "a", 1))
 		forgotten.Acked, forgotten.SeenMs = 7, time.Now().Add(-8*24*time.Hour).UnixMilli()
 		_, err := dial(t, cluster.Addr(0)).tracker().Ingest(t.Context(), ingest(forgotten))
-		expect(refusalOf(err).String(), "failed_precondition too_old_to_deduplicate batches[0]")
+		expect(rejectionOf(err).String(), "failed_precondition too_old_to_deduplicate batches[0]")
 		f("a producer is forgotten for its age")
 		expect(send(1, 9, 8, nil), ok)
 		f("four are missing", fmt.Sprintf("4 acknowledged batches of producer %x", batchOf(1, 1).Producer), "dmt salvage")

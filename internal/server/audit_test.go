@@ -56,7 +56,7 @@ func TestAudit_ToldWithoutSecrets(t *testing.T) {
 		if err := srv.WaitReady(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		all := newAsker(t, srv.Addr(), nil)
+		all := newAuthClient(t, srv.Addr(), nil)
 		secrets := []string{all.makeToken(t, &dmtv1.Token{Name: "boss", Role: "admin"})}
 		admin := all.as(secrets[0])
 		secrets = append(secrets, admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read"}), tokens.New())

@@ -79,14 +79,14 @@ func benchIngest(b *testing.B, address string, secure *tls.Config, size int) {
 
 // BenchmarkTLS is what encryption costs: writes to the leader, and questions one at a time.
 func BenchmarkTLS(b *testing.B) {
-	dir := authority(b)
+	dir := makeCA(b)
 	for _, name := range []string{"tls", "plain"} {
 		var certificates *certs.Pair
 		var secure *tls.Config
 		if name == "tls" {
-			certificates, secure = pair(b, dir, "member"), pair(b, dir, "client").Client()
+			certificates, secure = loadKeyPair(b, dir, "member"), loadKeyPair(b, dir, "client").Client()
 		}
-		members := place(b)
+		members := newMembers(b)
 		for _, m := range members {
 			m.restart(b, certificates, "")
 			defer m.srv.Kill()

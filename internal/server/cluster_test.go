@@ -62,7 +62,7 @@ func TestForward_OnlyOnce(t *testing.T) {
 		req := ingest(batchOf(1, 1, entry(t, "m", "a", 1)))
 		req.Header().Set("Dmt-Forwarded", "somebody")
 		_, err := dial(t, cluster.Addr(follower)).tracker().Ingest(context.Background(), req)
-		if got, want := refusalOf(err).String(), "unavailable no_leader "; got != want {
+		if got, want := rejectionOf(err).String(), "unavailable no_leader "; got != want {
 			t.Errorf("forwarded request at a follower: %s, want %s", got, want)
 		}
 		if _, err := dial(t, cluster.Addr(leader)).tracker().Ingest(context.Background(), req); err != nil {
@@ -71,25 +71,11 @@ func TestForward_OnlyOnce(t *testing.T) {
 	})
 }
 
-// writer sends batches of its own until each is acknowledged, to members in
-
 // random order, always under the same name.
-
-// send repeats one batch until it is acknowledged, and says whether it was.
-
-// Leaders are killed while many clients write: every acknowledged batch is
 
 // there once, on every member, compared row by row.
 
-// until waits for a condition.
-
-// A write that arrives while there is no leader waits for the next one.
-
-// Without a quorum writes and linearizable reads fail in time and say why;
-
 // stale reads and the status go on.
-
-// A leader that is cut off answers no linearizable read from its old state.
 
 func TestStatus_TheSameMembersFromEveryMember(t *testing.T) {
 	t.Parallel()
@@ -143,7 +129,7 @@ func TestStatus_MemberThatWasDown(t *testing.T) {
 			}
 			return res.Msg
 		}
-		until(t.Context(), t, "the alarm", func() bool { return slices.Contains(status(leader).Alarms, "unreachable") })
+		waitFor(t.Context(), t, "the alarm", func() bool { return slices.Contains(status(leader).Alarms, "unreachable") })
 		cluster.Restart(down)
 		cluster.WaitReady()
 		st := status(dial(t, cluster.Addr(down)).tracker())
@@ -217,13 +203,11 @@ func TestForward_JSONErrorsKeepTheirDetail(t *testing.T) {
 			t.Fatalf("AddValues: %d %s", status, answer)
 		}
 		status, answer := c.post("AddValues", strings.Replace(body, "[1]", "[2]", 1))
-		if got, want := parseRefusal(t, status, answer).String(), "already_exists conflict request_id"; got != want {
+		if got, want := parseRejection(t, status, answer).String(), "already_exists conflict request_id"; got != want {
 			t.Errorf("same request_id, other values: %s (%s), want %s", got, answer, want)
 		}
 	})
 }
-
-// Values without a request_id are counted once by the retries of the members
 
 // themselves, whoever dies meanwhile.
 
@@ -236,7 +220,7 @@ func TestPeer_RefusesOtherClusters(t *testing.T) {
 		ctx := context.Background()
 		f := func(what string, err error, want string) {
 			t.Helper()
-			if got := refusalOf(err).String(); got != want {
+			if got := rejectionOf(err).String(); got != want {
 				t.Errorf("%s: %s, want %s", what, got, want)
 			}
 		}

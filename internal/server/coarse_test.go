@@ -63,7 +63,7 @@ func TestIngest_CoarseValuesWidenWindows(t *testing.T) {
 		f(0)
 
 		_, err := tracker.Ingest(t.Context(), ingest(batchOf(1, 2, at("m", hour, 86401))))
-		if got := refusalOf(err).String(); got != "invalid_argument range batches[0].entries[0].width_s" {
+		if got := rejectionOf(err).String(); got != "invalid_argument range batches[0].entries[0].width_s" {
 			t.Errorf("a width of more than a day: %v", got)
 		}
 	})

@@ -48,7 +48,7 @@ func TestCrash_AllMembersAtOnceUnderLoad(t *testing.T) {
 		}
 		for range rounds {
 			goal := acked.Load() + 40
-			until(ctx, t, "progress before a crash", func() bool { return acked.Load() >= goal })
+			waitFor(ctx, t, "progress before a crash", func() bool { return acked.Load() >= goal })
 			for i := range cluster.Len() {
 				cluster.Kill(i)
 			}

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// board is what a test needs of a dashboard.
-type board struct {
+// dashboard is what a test needs of a dashboard.
+type dashboard struct {
 	Panels []struct {
 		Title   string
 		Targets []struct {
@@ -27,13 +27,13 @@ type board struct {
 	}
 }
 
-func readBoard(t *testing.T, name string) board {
+func readDashboard(t *testing.T, name string) dashboard {
 	t.Helper()
 	text, err := os.ReadFile("../../docs/grafana/" + name)
 	if err != nil {
 		t.Fatal(err)
 	}
-	var b board
+	var b dashboard
 	if err := json.Unmarshal(text, &b); err != nil || len(b.Panels) == 0 {
 		t.Fatalf("%s: %v, %d panels", name, err, len(b.Panels))
 	}
@@ -52,7 +52,7 @@ func TestDashboards_Fleet(t *testing.T) {
 			}
 		}
 		g := grafana{t, "http://" + c.Addr(0), httpClient(t)}
-		b := readBoard(t, "fleet.json")
+		b := readDashboard(t, "fleet.json")
 		for _, node := range []string{".*", "(web-1|web-2)", "web-1"} {
 			variables := strings.NewReplacer("$metric", "lat", "$node", node, "$__rate_interval", "1m0s", "$__range", "3600s")
 			for _, p := range b.Panels {
@@ -93,7 +93,7 @@ func TestDashboards_Cluster(t *testing.T) {
 		dial(t, c.Addr(0)).post("Query", `{"metric":"lat"}`)
 		_, metrics := dial(t, c.Addr(0)).get("/metrics")
 		var expressions []string
-		for _, p := range readBoard(t, "cluster.json").Panels {
+		for _, p := range readDashboard(t, "cluster.json").Panels {
 			for _, target := range p.Targets {
 				expressions = append(expressions, target.Expr)
 			}

@@ -19,6 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
+// writer sends batches of its own until each is acknowledged, to members in
 type writer struct {
 	producer byte
 	rand     *rand.Rand
@@ -34,6 +35,7 @@ func (w *writer) run(ctx context.Context, t *testing.T, batches int) {
 	}
 }
 
+// send repeats one batch until it is acknowledged, and says whether it was.
 func (w *writer) send(ctx context.Context, t *testing.T, seq uint64) bool {
 	b := batchOf(w.producer, seq, entry(t, "m", fmt.Sprintf("%d-%d", w.producer, seq), int64(seq)))
 	for {
@@ -54,6 +56,7 @@ func (w *writer) send(ctx context.Context, t *testing.T, seq uint64) bool {
 	}
 }
 
+// Leaders are killed while many clients write: every acknowledged batch is
 func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -77,7 +80,7 @@ func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 		}
 		down := -1
 		for k := range kills {
-			until(ctx, t, "progress before a kill", func() bool { return acked.Load() >= int64((k+1)*writers*batches/(kills+2)) })
+			waitFor(ctx, t, "progress before a kill", func() bool { return acked.Load() >= int64((k+1)*writers*batches/(kills+2)) })
 			if down >= 0 {
 				cluster.Restart(down)
 				cluster.WaitReady()
@@ -109,7 +112,8 @@ func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 	})
 }
 
-func until(ctx context.Context, t *testing.T, what string, ok func() bool) {
+// waitFor waits for a condition.
+func waitFor(ctx context.Context, t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
@@ -125,6 +129,7 @@ func until(ctx context.Context, t *testing.T, what string, ok func() bool) {
 	}
 }
 
+// A write that arrives while there is no leader waits for the next one.
 func TestForward_HoldsThroughAnElection(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -143,6 +148,7 @@ func TestForward_HoldsThroughAnElection(t *testing.T) {
 	})
 }
 
+// Without a quorum writes and linearizable reads fail in time and say why;
 func TestUnavailable_WithoutAQuorum(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -159,7 +165,7 @@ func TestUnavailable_WithoutAQuorum(t *testing.T) {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 			defer cancel()
-			if got := refusalOf(call(ctx)).String(); got != want {
+			if got := rejectionOf(call(ctx)).String(); got != want {
 				t.Errorf("%s: %s, want %s", what, got, want)
 			}
 			if ctx.Err() != nil {
@@ -192,6 +198,7 @@ func TestUnavailable_WithoutAQuorum(t *testing.T) {
 	})
 }
 
+// A leader that is cut off answers no linearizable read from its old state.
 func TestPartition_OldLeaderAnswersNothing(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -220,6 +227,7 @@ func TestPartition_OldLeaderAnswersNothing(t *testing.T) {
 	})
 }
 
+// Values without a request_id are counted once by the retries of the members
 func TestAddValues_RetriesOfTheMembersCountOnce(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -242,7 +250,7 @@ func TestAddValues_RetriesOfTheMembersCountOnce(t *testing.T) {
 				}
 			})
 		}
-		until(ctx, t, "some values", func() bool { return acked.Load() >= 60 })
+		waitFor(ctx, t, "some values", func() bool { return acked.Load() >= 60 })
 		cluster.Kill(leader)
 		running.Wait()
 		cluster.Restart(leader)
@@ -265,7 +273,7 @@ func TestAddValues_RetriesOfTheMembersCountOnce(t *testing.T) {
 func checkThroughFailover(t *testing.T, c *clustertest.Cluster, sending *sync.WaitGroup, want []uint64) {
 	t.Helper()
 	killed := c.Leader()
-	until(t.Context(), t, "some values", func() bool { return counted(t, c.Server(killed)) > 0 })
+	waitFor(t.Context(), t, "some values", func() bool { return counted(t, c.Server(killed)) > 0 })
 	c.Kill(killed)
 	c.Leader()
 	c.Restart(killed)

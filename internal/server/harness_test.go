@@ -134,22 +134,22 @@ type jsonError struct {
 	}
 }
 
-// refusal is what an error says to a program.
-type refusal struct{ code, reason, field string }
+// rejection is the machine-readable part of an error.
+type rejection struct{ code, reason, field string }
 
-func (r refusal) String() string { return fmt.Sprintf("%s %s %s", r.code, r.reason, r.field) }
+func (r rejection) String() string { return fmt.Sprintf("%s %s %s", r.code, r.reason, r.field) }
 
-// parseRefusal reads the answer to a refused JSON request.
-func parseRefusal(t testing.TB, status int, answer string) refusal {
+// parseRejection reads the answer to a refused JSON request.
+func parseRejection(t testing.TB, status int, answer string) rejection {
 	t.Helper()
 	if status == http.StatusOK {
-		return refusal{code: "ok"}
+		return rejection{code: "ok"}
 	}
 	var e jsonError
 	if err := json.Unmarshal([]byte(answer), &e); err != nil {
 		t.Fatalf("answer %d %q: %v", status, answer, err)
 	}
-	r := refusal{code: e.Code}
+	r := rejection{code: e.Code}
 	for _, d := range e.Details {
 		if d.Type == "dmt.v1.ErrorDetail" {
 			r.reason, r.field = d.Debug.Reason, d.Debug.Field
@@ -158,16 +158,16 @@ func parseRefusal(t testing.TB, status int, answer string) refusal {
 	return r
 }
 
-// refusalOf reads the error of a Connect call.
-func refusalOf(err error) refusal {
+// rejectionOf reads the error of a Connect call.
+func rejectionOf(err error) rejection {
 	if err == nil {
-		return refusal{code: "ok"}
+		return rejection{code: "ok"}
 	}
 	var ce *connect.Error
 	if !errors.As(err, &ce) {
-		return refusal{code: err.Error()}
+		return rejection{code: err.Error()}
 	}
-	r := refusal{code: ce.Code().String()}
+	r := rejection{code: ce.Code().String()}
 	if d, ok := api.FromError(err); ok {
 		r.reason, r.field = d.GetReason(), d.GetField()
 	}

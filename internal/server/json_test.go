@@ -97,7 +97,7 @@ func TestAddValues_RequestIDCountsOnceAtAnyMemberAndTime(t *testing.T) {
 				if !strings.HasPrefix(answer, want) {
 					t.Errorf("AddValues %s at %d = %s, want %s", body, member, answer, want)
 				}
-			} else if got := parseRefusal(t, status, answer).String(); got != want {
+			} else if got := parseRejection(t, status, answer).String(); got != want {
 				t.Errorf("AddValues %s at %d = %s, want %s", body, member, got, want)
 			}
 		}

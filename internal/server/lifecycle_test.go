@@ -64,7 +64,7 @@ func TestShutdown_FinishesWhatItHasBegun(t *testing.T) {
 				}
 			}
 		}()
-		until(ctx, t, "values", func() bool { return counted(t, cluster.Server(leader)) >= 20 })
+		waitFor(ctx, t, "values", func() bool { return counted(t, cluster.Server(leader)) >= 20 })
 		cluster.Stop(leader)
 		if err := <-done; connect.IsWireError(err) {
 			t.Errorf("a request was refused instead of answered: %v", err)
@@ -93,7 +93,7 @@ func TestHealth(t *testing.T) {
 			t.Helper()
 			status, body := postTo(t, c, "/grpc.health.v1.Health/Check", `{"service":"`+service+`"}`)
 			if status != 200 {
-				return parseRefusal(t, status, body).code
+				return parseRejection(t, status, body).code
 			}
 			return body
 		}
@@ -113,7 +113,7 @@ func TestHealth(t *testing.T) {
 		cluster.Kill(1)
 		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 		defer cancel()
-		until(ctx, t, "the loss of the leader to show", func() bool {
+		waitFor(ctx, t, "the loss of the leader to show", func() bool {
 			status, _ := c.get("/readyz")
 			return status == 503
 		})
@@ -151,7 +151,7 @@ func TestHealth_BeforeTheClusterIsFormed(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 4*time.Second)
 		defer cancel()
 		_, err = c.tracker().AddValues(ctx, connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "a", Values: []int64{1}}))
-		if got, want := refusalOf(err).String(), "unavailable no_leader "; got != want {
+		if got, want := rejectionOf(err).String(), "unavailable no_leader "; got != want {
 			t.Errorf("AddValues = %s, want %s", got, want)
 		}
 		short, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
@@ -163,7 +163,7 @@ func TestHealth_BeforeTheClusterIsFormed(t *testing.T) {
 }
 
 // Slow clients are cut off, members are not.
-func TestTimes_CutSlowClientsButNotRaft(t *testing.T) {
+func TestTimeouts_CloseSlowClientsButNotRaft(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -225,7 +225,7 @@ func TestProtocols(t *testing.T) {
 		}
 		e.Node = ""
 		_, err := tracker.Ingest(context.Background(), ingest(batchOf(name[0], 2, e)))
-		if got, want := refusalOf(err).String(), "invalid_argument empty batches[0].entries[0].node"; got != want {
+		if got, want := rejectionOf(err).String(), "invalid_argument empty batches[0].entries[0].node"; got != want {
 			t.Errorf("%s: Ingest = %s, want %s", name, got, want)
 		}
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// limited is a cluster of one with limits.
-func limited(t *testing.T, l server.Limits) *server.Server {
+// startWithLimits starts a cluster of one with limits.
+func startWithLimits(t *testing.T, l server.Limits) *server.Server {
 	t.Helper()
 	srv, err := startServer(t, server.Options{Listen: "127.0.0.1:0", Limits: l, Raft: raftfsm.Options{
 		Dir: t.TempDir(), MinFreeDisk: -1, Tiers: window.ForeverTiers(),
@@ -38,23 +38,23 @@ func limited(t *testing.T, l server.Limits) *server.Server {
 func TestLimits_PlainCallsAreAnsweredByName(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		srv := limited(t, server.Limits{Metrics: 1})
+		srv := startWithLimits(t, server.Limits{Metrics: 1})
 		c := dial(t, srv.Addr())
-		f := func(body string, want refusal) {
+		f := func(body string, want rejection) {
 			t.Helper()
 			status, answer := c.post("AddValues", body)
-			if got := parseRefusal(t, status, answer); got != want {
+			if got := parseRejection(t, status, answer); got != want {
 				t.Errorf("AddValues %s = %v, want %v", body, got, want)
 			}
 			if want.code != "ok" && !strings.Contains(answer, "max_metrics: 1") {
 				t.Errorf("AddValues %s says %s", body, answer)
 			}
 		}
-		over := refusal{code: "resource_exhausted", reason: "max_metrics"}
-		f(`{"metric":"a","node":"n","values":[1]}`, refusal{code: "ok"})
+		over := rejection{code: "resource_exhausted", reason: "max_metrics"}
+		f(`{"metric":"a","node":"n","values":[1]}`, rejection{code: "ok"})
 		f(`{"metric":"b","node":"n","values":[1]}`, over)
 		f(`{"metric":"b","node":"n","values":[1],"request_id":"x"}`, over)
-		f(`{"metric":"a","node":"m","values":[1],"request_id":"y"}`, refusal{code: "ok"})
+		f(`{"metric":"a","node":"m","values":[1],"request_id":"y"}`, rejection{code: "ok"})
 		if n := counted(t, srv); n != 2 {
 			t.Errorf("%d values are counted, want 2", n)
 		}
@@ -64,19 +64,19 @@ func TestLimits_PlainCallsAreAnsweredByName(t *testing.T) {
 func TestLimits_ProducersThatAreKnownGoOn(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		srv := limited(t, server.Limits{Producers: 2})
+		srv := startWithLimits(t, server.Limits{Producers: 2})
 		c := dial(t, srv.Addr()).tracker()
-		send := func(producer byte, seq uint64, want refusal) {
+		send := func(producer byte, seq uint64, want rejection) {
 			t.Helper()
 			_, err := c.Ingest(t.Context(), ingest(batchOf(producer, seq, entry(t, "m", "n", int64(seq)))))
-			if got := refusalOf(err); got != want {
+			if got := rejectionOf(err); got != want {
 				t.Errorf("batch %d of producer %d = %v, want %v", seq, producer, got, want)
 			}
 		}
-		ok := refusal{code: "ok"}
+		ok := rejection{code: "ok"}
 		send(1, 1, ok)
 		send(2, 1, ok)
-		send(3, 1, refusal{"resource_exhausted", "max_producers", "batches[0].producer"})
+		send(3, 1, rejection{"resource_exhausted", "max_producers", "batches[0].producer"})
 		send(1, 2, ok)
 		send(2, 1, ok) // a retry
 		if n := counted(t, srv); n != 3 {
@@ -91,7 +91,7 @@ func TestLimits_ExactUnderLoad(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		const limit = 100
-		srv := limited(t, server.Limits{Series: limit})
+		srv := startWithLimits(t, server.Limits{Series: limit})
 		var clients sync.WaitGroup
 		for k := range 8 {
 			clients.Go(func() {
@@ -122,7 +122,7 @@ func TestLimits_ExactUnderLoad(t *testing.T) {
 func TestLimits_LabelsOfOneNameLeaveRoom(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		srv := limited(t, server.Limits{Metrics: 100})
+		srv := startWithLimits(t, server.Limits{Metrics: 100})
 		tracker := dial(t, srv.Addr()).tracker()
 		var seq uint64
 		add := func(names int, format string) uint64 {

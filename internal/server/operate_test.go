@@ -21,7 +21,7 @@ func TestOperate_RefusesWhatNobodyKnows(t *testing.T) {
 		ctx := context.Background()
 		f := func(what string, err error, want string) {
 			t.Helper()
-			if got := refusalOf(err).String(); got != want {
+			if got := rejectionOf(err).String(); got != want {
 				t.Errorf("%s: %s, want %s", what, got, want)
 			}
 		}

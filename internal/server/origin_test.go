@@ -50,7 +50,7 @@ func TestOrigin_OtherSites(t *testing.T) {
 		f("", status, 200, "Origin", "http://"+c.Addr(0))
 
 		// With tokens nobody is let in without one but members, and a page cannot say to be one.
-		newAsker(t, c.Addr(0), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		newAuthClient(t, c.Addr(0), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		f("rebound.example.org", status, 401)
 		f("rebound.example.org", status, 403, "Dmt-Forwarded", "m1")
 	})

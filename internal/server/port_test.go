@@ -28,7 +28,7 @@ type port struct {
 	*server.Server
 	client, member *tls.Config // nil without TLS
 
-	ends endings
+	ends closeSignals
 	logs lines
 }
 
@@ -59,11 +59,11 @@ func checkPort(t *testing.T, withTLS bool, test func(*testing.T, *port)) {
 	p := openPort(t, withTLS)
 	runtime.GC()
 	before := heapBytes()
-	other := p.goOn(t)
+	other := p.startBystander(t)
 	test(t, p)
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
-	until(ctx, t, "connections and requests to be given back", func() bool {
+	waitFor(ctx, t, "connections and requests to be given back", func() bool {
 		connections, requests, _ := server.Held(p.Server)
 		return connections <= 1 && requests <= 1 // of the other client
 	})
@@ -83,13 +83,13 @@ func openPort(t *testing.T, withTLS bool) *port {
 		t.Fatal(err)
 	}
 	p := &port{}
-	o := server.Options{Listener: endingListener{l, &p.ends}, Logger: slog.New(&p.logs), Raft: raftfsm.Options{
+	o := server.Options{Listener: closeSignalListener{l, &p.ends}, Logger: slog.New(&p.logs), Raft: raftfsm.Options{
 		Dir: t.TempDir(), MinFreeDisk: -1, Tiers: window.ForeverTiers(),
 	}}
 	if withTLS {
-		dir := authority(t)
-		o.Certificates = pair(t, dir, "member")
-		p.client, p.member = pair(t, dir, "client").Client(), o.Certificates.Client()
+		dir := makeCA(t)
+		o.Certificates = loadKeyPair(t, dir, "member")
+		p.client, p.member = loadKeyPair(t, dir, "client").Client(), o.Certificates.Client()
 	}
 	if p.Server, err = startServer(t, o); err != nil {
 		t.Fatal(err)
@@ -137,8 +137,8 @@ func (p *port) http(t *testing.T) (client *http.Client, url string) {
 	return &http.Client{Transport: transport, Timeout: hangTimeout}, url
 }
 
-// beside is a client that does nothing wrong.
-type beside struct {
+// bystander is a client that does nothing wrong.
+type bystander struct {
 	stop context.CancelFunc
 	done sync.WaitGroup
 
@@ -148,12 +148,12 @@ type beside struct {
 	memory  uint64 // the most that was in use
 }
 
-// goOn writes and asks until end.
-func (p *port) goOn(t *testing.T) *beside {
+// startBystander ingests and queries until end is called.
+func (p *port) startBystander(t *testing.T) *bystander {
 	h, url := p.http(t)
 	tracker := dmtv1connect.NewTrackerClient(h, url)
 	ctx, stop := context.WithCancel(context.Background())
-	b := &beside{stop: stop}
+	b := &bystander{stop: stop}
 	t.Cleanup(func() { stop(); b.done.Wait() })
 	good := entry(t, "beside", "n", 1)
 	pause := 5 * time.Millisecond
@@ -176,7 +176,7 @@ func (p *port) goOn(t *testing.T) *beside {
 }
 
 // end says how much memory was in use at most.
-func (b *beside) end(t *testing.T) uint64 {
+func (b *bystander) end(t *testing.T) uint64 {
 	t.Helper()
 	b.stop()
 	b.done.Wait()
@@ -196,35 +196,35 @@ func heapBytes() uint64 {
 	return s[0].Value.Uint64()
 }
 
-// endings tell when the member closes a connection. Who wants to know it from the
+// closeSignals tell when the member closes a connection. Who wants to know it from the
 // connection has to read, which slow readers do not.
-type endings struct{ by sync.Map } // of channels, by the client's address
+type closeSignals struct{ by sync.Map } // of channels, by the client's address
 
-func (e *endings) of(client net.Addr) chan struct{} {
+func (e *closeSignals) of(client net.Addr) chan struct{} {
 	c, _ := e.by.LoadOrStore(client.String(), make(chan struct{}))
 	return c.(chan struct{})
 }
 
-type endingListener struct {
+type closeSignalListener struct {
 	net.Listener
-	ends *endings
+	ends *closeSignals
 }
 
-func (l endingListener) Accept() (net.Conn, error) {
+func (l closeSignalListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
 	ended := l.ends.of(c.RemoteAddr())
-	return &endingConn{Conn: c, end: sync.OnceFunc(func() { close(ended) })}, nil
+	return &closeSignalConn{Conn: c, end: sync.OnceFunc(func() { close(ended) })}, nil
 }
 
-type endingConn struct {
+type closeSignalConn struct {
 	net.Conn
 	end func()
 }
 
-func (c *endingConn) Close() error {
+func (c *closeSignalConn) Close() error {
 	c.end()
 	return c.Conn.Close()
 }

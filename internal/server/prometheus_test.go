@@ -193,10 +193,10 @@ func TestPrometheus_LimitedToken(t *testing.T) {
 		c := startCluster(t, 1)
 		addAt(t, c, "lat", "web-1", past, 1)
 		addAt(t, c, `secret{plan="x"}`, "web-2", past, 2)
-		all := newAsker(t, c.Addr(0), nil)
+		all := newAuthClient(t, c.Addr(0), nil)
 		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
 		reader := all.as(admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat*"}}))
-		f := func(who asker, path, form string, status int, want string) {
+		f := func(who authClient, path, form string, status int, want string) {
 			t.Helper()
 			g := grafana{t, who.base, &http.Client{Transport: who}}
 			if got, answer := g.ask(http.MethodPost, path, form); got != status || !strings.Contains(answer, want) {

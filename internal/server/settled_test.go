@@ -38,7 +38,7 @@ func TestSettled_SaysWhichBatchesAreCounted(t *testing.T) {
 			t.Errorf("Settled = %q at %d of %q, want %q", got, res.Msg.AppliedIndex, res.Msg.ClusterId, want)
 		}
 		_, err = tracker.Settled(t.Context(), connect.NewRequest(&dmtv1.SettledRequest{Producers: [][]byte{known, {1}}}))
-		if got := refusalOf(err).String(); got != "invalid_argument range producers[1]" {
+		if got := rejectionOf(err).String(); got != "invalid_argument range producers[1]" {
 			t.Errorf("Settled of a short producer: %v", got)
 		}
 	})
@@ -54,7 +54,7 @@ func TestIngest_SalvagedBatchKeepsItsHash(t *testing.T) {
 		send := func(b *dmtv1.Batch) string {
 			res, err := tracker.Ingest(t.Context(), ingest(b))
 			if err != nil {
-				return refusalOf(err).String()
+				return rejectionOf(err).String()
 			}
 			r := res.Msg.Results[0]
 			return fmt.Sprint(r.Status, " accepted ", r.Accepted, " refused ", r.RefusedCount, " listed ", len(r.Refused))

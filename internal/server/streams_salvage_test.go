@@ -25,7 +25,7 @@ func TestHandInStreams_CountsWhatIsRememberedAsSaid(t *testing.T) {
 			t.Helper()
 			res, err := tracker.HandInStreams(t.Context(), connect.NewRequest(&dmtv1.HandInStreamsRequest{Streams: streams}))
 			if err != nil {
-				return refusalOf(err).String()
+				return rejectionOf(err).String()
 			}
 			got := ""
 			for _, m := range res.Msg.Streams {
@@ -53,7 +53,7 @@ func TestHandInStreams_CountsWhatIsRememberedAsSaid(t *testing.T) {
 		f("no memory", "invalid_argument range streams[0].memory", &dmtv1.SalvagedStream{Stream: key, Memory: []byte("none")})
 		f("too many", "invalid_argument too_many_entries streams", make([]*dmtv1.SalvagedStream, api.MaxSalvagedStreams+1)...)
 		res, err := tracker.HandInStreams(t.Context(), connect.NewRequest(&dmtv1.HandInStreamsRequest{ClusterId: "other", Streams: []*dmtv1.SalvagedStream{one}}))
-		if got := refusalOf(err).String(); got != "failed_precondition cluster_id batches[0].cluster_id" {
+		if got := rejectionOf(err).String(); got != "failed_precondition cluster_id batches[0].cluster_id" {
 			t.Errorf("another cluster: %v, %s", res, got)
 		}
 	})

@@ -22,13 +22,13 @@ func TestToken_NewLeaderKnowsTheLastChange(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
-		first := newAsker(t, c.Addr(0), nil)
+		first := newAuthClient(t, c.Addr(0), nil)
 		admin := first.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		c.WaitEqual()
 		for i := range testenv.Rounds(9, 25) {
 			leader := c.Leader()
 			next := (leader + 1) % c.Len()
-			from, to := newAsker(t, c.Addr(leader), nil).as(admin), newAsker(t, c.Addr(next), nil).as(admin)
+			from, to := newAuthClient(t, c.Addr(leader), nil).as(admin), newAuthClient(t, c.Addr(next), nil).as(admin)
 			var handing sync.WaitGroup
 			handing.Go(func() {
 				if _, err := from.tracker().Transfer(t.Context(), connect.NewRequest(&dmtv1.TransferRequest{Id: c.Server(next).Node().ID()})); err != nil {
@@ -57,7 +57,7 @@ func TestToken_FirstEndsStreamsWithoutOne(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 1)
-		nobody := newAsker(t, c.Addr(0), nil)
+		nobody := newAuthClient(t, c.Addr(0), nil)
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
 		stream, err := nobody.tracker().Watch(ctx, connect.NewRequest(&dmtv1.WatchRequest{Query: &dmtv1.QueryRequest{Metric: "m"}}))
@@ -78,13 +78,13 @@ func TestToken_JoiningMemberLetsNobodyIn(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 1)
-		newAsker(t, c.Addr(0), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		newAuthClient(t, c.Addr(0), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		srv, err := startServer(t, server.Options{Listen: "127.0.0.1:0", Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1, Join: []string{c.Addr(0)}}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer srv.Kill()
-		nobody, hash := newAsker(t, srv.Addr(), nil).tracker(), make([]byte, 32)
+		nobody, hash := newAuthClient(t, srv.Addr(), nil).tracker(), make([]byte, 32)
 		for deadline := time.Now().Add(20 * time.Second); ; hash[0]++ {
 			token := &dmtv1.Token{Name: fmt.Sprint("t", hash[0]), Role: "admin"}
 			_, err := nobody.SetToken(t.Context(), connect.NewRequest(&dmtv1.SetTokenRequest{Token: token, SecretSha256: hash}))

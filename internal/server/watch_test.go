@@ -139,7 +139,7 @@ func TestWatch_EndsWithTheServer(t *testing.T) {
 		if w.stream.Receive() {
 			t.Errorf("answer of a stopped server: %v", w.stream.Msg())
 		}
-		if got := refusalOf(w.stream.Err()); got.code != "unavailable" || got.reason != "shutting_down" {
+		if got := rejectionOf(w.stream.Err()); got.code != "unavailable" || got.reason != "shutting_down" {
 			t.Errorf("watch ends with %v, want unavailable shutting_down", got)
 		}
 		if took := time.Since(began); took > 10*time.Second {
@@ -158,7 +158,7 @@ func TestWatch_Refuses(t *testing.T) {
 			if w.stream.Receive() {
 				t.Errorf("%v: answer %v", m, w.stream.Msg())
 			}
-			if got := refusalOf(w.stream.Err()).String(); got != want {
+			if got := rejectionOf(w.stream.Err()).String(); got != want {
 				t.Errorf("%v: %s, want %s", m, got, want)
 			}
 			if err := w.stream.Close(); err != nil {

@@ -20,8 +20,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// authority is a directory with certificates for members on this machine, and a client.
-func authority(t testing.TB) (dir string) {
+// makeCA returns a directory with a CA and certificates for members on this machine, and a client.
+func makeCA(t testing.TB) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	must := func(err error) {
@@ -36,7 +36,7 @@ func authority(t testing.TB) (dir string) {
 	return dir
 }
 
-func pair(t testing.TB, dir, name string) *certs.Pair {
+func loadKeyPair(t testing.TB, dir, name string) *certs.Pair {
 	t.Helper()
 	p, err := certs.Open(certs.Files{Cert: filepath.Join(dir, name+".crt"), Key: filepath.Join(dir, name+".key"), CA: filepath.Join(dir, certs.AuthorityCert)})
 	if err != nil {
@@ -63,12 +63,12 @@ func (l *shortOfFiles) Accept() (c net.Conn, err error) {
 func TestTLS_WhoMaySpeak(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		dir := authority(t)
+		dir := makeCA(t)
 		l, err := networkOf(t).Listen("127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
-		srv, err := startServer(t, server.Options{Listener: &shortOfFiles{Listener: l}, Certificates: pair(t, dir, "member"), Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
+		srv, err := startServer(t, server.Options{Listener: &shortOfFiles{Listener: l}, Certificates: loadKeyPair(t, dir, "member"), Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -105,10 +105,10 @@ func TestTLS_WhoMaySpeak(t *testing.T) {
 			}
 		}
 		const status, hello = "/dmt.v1.Tracker/Status", "/dmt.v1.Peer/Hello"
-		member, client := pair(t, dir, "member").Client(), pair(t, dir, "client").Client()
+		member, client := loadKeyPair(t, dir, "member").Client(), loadKeyPair(t, dir, "client").Client()
 		nobody := client.Clone()
 		nobody.GetClientCertificate = nil
-		stranger := pair(t, authority(t), "client").Client()
+		stranger := loadKeyPair(t, makeCA(t), "client").Client()
 		stranger.RootCAs = client.RootCAs
 
 		f("https", client, status, "HTTP/2.0 200 OK")
@@ -163,13 +163,13 @@ func TestTLS_WhoMaySpeak(t *testing.T) {
 	})
 }
 
-// movable is a member that is started again and again, each time with other settings.
-type movable struct {
+// restartableMember is a member that is started again and again, each time with other settings.
+type restartableMember struct {
 	options server.Options
 	srv     *server.Server
 }
 
-func (m *movable) restart(t testing.TB, certificates *certs.Pair, plain server.PlainText) {
+func (m *restartableMember) restart(t testing.TB, certificates *certs.Pair, plain server.PlainText) {
 	t.Helper()
 	if m.srv != nil {
 		if err := m.srv.Shutdown(t.Context()); err != nil {
@@ -183,8 +183,8 @@ func (m *movable) restart(t testing.TB, certificates *certs.Pair, plain server.P
 	}
 }
 
-// place makes room for three members with hosts of their own.
-func place(t testing.TB) (members []*movable) {
+// newMembers configures three members with hosts of their own.
+func newMembers(t testing.TB) (members []*restartableMember) {
 	t.Helper()
 	var addrs []string
 	for _, host := range []string{"127.0.0.21", "127.0.0.22", "127.0.0.23"} {
@@ -196,7 +196,7 @@ func place(t testing.TB) (members []*movable) {
 		l.Close() // nobody else is on this host
 	}
 	for _, addr := range addrs {
-		members = append(members, &movable{options: server.Options{Listen: addr, Raft: raftfsm.Options{Dir: t.TempDir(), Join: addrs, BootstrapExpect: 3, MinFreeDisk: -1}}})
+		members = append(members, &restartableMember{options: server.Options{Listen: addr, Raft: raftfsm.Options{Dir: t.TempDir(), Join: addrs, BootstrapExpect: 3, MinFreeDisk: -1}}})
 	}
 	return members
 }
@@ -206,7 +206,7 @@ func clientOptions(t testing.TB, config *tls.Config) client.Options {
 }
 
 // waitAlarms waits until each member tells of so many members that take plain text.
-func waitAlarms(t *testing.T, members []*movable, want int) {
+func waitAlarms(t *testing.T, members []*restartableMember, want int) {
 	t.Helper()
 	for _, m := range members {
 		c, err := client.New([]string{m.options.Listen}, clientOptions(t, m.options.Certificates.Client()))
@@ -237,8 +237,8 @@ func waitAlarms(t *testing.T, members []*movable, want int) {
 func TestTLS_ClusterMovesUnderLoad(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		dir := authority(t)
-		members := place(t)
+		dir := makeCA(t)
+		members := newMembers(t)
 		round := func(certificates *certs.Pair, plain server.PlainText) {
 			t.Helper()
 			for _, m := range members {
@@ -283,7 +283,7 @@ func TestTLS_ClusterMovesUnderLoad(t *testing.T) {
 				t.Errorf("close: %v", err)
 			}
 		}
-		certificates := pair(t, dir, "member")
+		certificates := loadKeyPair(t, dir, "member")
 		counting.Go(func() { count(nil) })
 		round(certificates, server.PlainDialed)
 		round(certificates, server.PlainAccepted)
@@ -291,7 +291,7 @@ func TestTLS_ClusterMovesUnderLoad(t *testing.T) {
 		stop()
 		counting.Wait()
 		ctx, stop = context.WithCancel(t.Context())
-		secure := pair(t, dir, "client").Client()
+		secure := loadKeyPair(t, dir, "client").Client()
 		counting.Go(func() { count(secure) })
 		round(certificates, server.PlainRefused)
 		waitAlarms(t, members, 0)

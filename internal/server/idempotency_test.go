@@ -21,13 +21,13 @@ import (
 func TestAddValues_RequestIDsLeaveRoomForCallersAndClients(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		srv := limited(t, server.Limits{Producers: 3})
+		srv := startWithLimits(t, server.Limits{Producers: 3})
 		c := dial(t, srv.Addr())
 		f := func(body, want string) {
 			t.Helper()
 			status, answer := c.post("AddValues", `{"metric":"m","node":"n","values":[1],`+body+`}`)
 			if status != http.StatusOK {
-				answer = parseRefusal(t, status, answer).String()
+				answer = parseRejection(t, status, answer).String()
 			}
 			if answer != want {
 				t.Errorf("AddValues %s = %s, want %s", body, answer, want)
@@ -68,7 +68,7 @@ func TestAddValues_NumberedCallsOfACallerCountOnce(t *testing.T) {
 			t.Helper()
 			status, answer := dial(t, cluster.Addr(member)).post("AddValues", `{"node":"n",`+body+`}`)
 			if status != http.StatusOK {
-				answer = parseRefusal(t, status, answer).String()
+				answer = parseRejection(t, status, answer).String()
 			}
 			if !strings.HasPrefix(answer, want) {
 				t.Errorf("AddValues %s = %s, want %s", body, answer, want)
@@ -99,10 +99,10 @@ func TestAddValues_NumberedCallsOfACallerCountOnce(t *testing.T) {
 }
 
 // Many requests at once, each sent twice: some take the same place, and one has to go on.
-func TestAddValues_CrowdOfRequestIDsCountsOnce(t *testing.T) {
+func TestAddValues_BurstOfRequestIDsCountsOnce(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		srv := limited(t, server.Limits{})
+		srv := startWithLimits(t, server.Limits{})
 		const callers, calls = 64, 40
 		addWithIDs(t, srv, callers, calls, 2)
 		if got := counted(t, srv); got != callers*calls {

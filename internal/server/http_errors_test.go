@@ -17,7 +17,7 @@ import (
 
 // What is wrong with the HTTP around a call is said in the answer, in the same place as
 // what is wrong with the request.
-func TestWrongCalls_AreToldTheRemedy(t *testing.T) {
+func TestHTTPErrors_NameTheRemedy(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := dial(t, startCluster(t, 1).Addr(0))

@@ -16,7 +16,7 @@ import (
 
 // Requests that share a log entry are answered as if each were alone, whatever is
 // wrong with others.
-func TestIngest_CompanyDoesNotMatter(t *testing.T) {
+func TestIngest_CoalescedRequestsAreIndependent(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -49,13 +49,13 @@ func TestIngest_CompanyDoesNotMatter(t *testing.T) {
 						continue
 					}
 					_, err = c.Ingest(t.Context(), ingest(batchOf(byte(i), seq, entry(t, "m", "other", 7))))
-					if got := refusalOf(err); got.code != connect.CodeAlreadyExists.String() || got.field != "batches[0]" {
+					if got := rejectionOf(err); got.code != connect.CodeAlreadyExists.String() || got.field != "batches[0]" {
 						t.Errorf("client %d, other content as batch %d: %v", i, seq, got)
 					}
 					bad := entry(t, "m", "bad", 7)
 					bad.Sketch = bad.Sketch[:len(bad.Sketch)-1]
 					_, err = c.Ingest(t.Context(), ingest(batchOf(byte(i), seq+1, bad)))
-					if got := refusalOf(err); got.reason != api.ReasonCorruptSketch || got.field != "batches[0].entries[0].sketch" {
+					if got := rejectionOf(err); got.reason != api.ReasonCorruptSketch || got.field != "batches[0].entries[0].sketch" {
 						t.Errorf("client %d, a damaged sketch: %v", i, got)
 					}
 				}
@@ -78,7 +78,7 @@ func TestPeerIngest_ChecksWhatItGets(t *testing.T) {
 			t.Helper()
 			peer := dmtv1connect.NewPeerClient(httpClient(t), "http://"+cluster.Addr(member))
 			res, err := peer.Ingest(t.Context(), connect.NewRequest(&dmtv1.PeerIngestRequest{Requests: reqs}))
-			if got := refusalOf(err).String(); got != want {
+			if got := rejectionOf(err).String(); got != want {
 				t.Errorf("%d requests: %s, want %s", len(reqs), got, want)
 			}
 			if err != nil {

@@ -12,8 +12,8 @@ import (
 )
 
 // What a body or a question may cost is bounded at every path. Wrong data is in
-// TestRefuse_JSON and TestRefuse_Ingest.
-func TestBounds_BodiesAndQuestions(t *testing.T) {
+// TestReject_JSON and TestReject_Ingest.
+func TestRequestSize_BodiesAndQueries(t *testing.T) {
 	bomb := strings.Repeat(gzipped(t, 16<<20), 16)
 	onEachPort(t, func(t *testing.T, p *port) {
 		h, url := p.http(t)
@@ -73,7 +73,7 @@ func (spaces) Read(p []byte) (int, error) {
 }
 
 // Small bodies that unfold to the largest requests do so a few at a time.
-func TestBounds_ManySmallBombs(t *testing.T) {
+func TestRequestSize_ManySmallBombs(t *testing.T) {
 	const most = 300 << 20 // 100 of them at once are 800 MiB
 	bomb := gzipped(t, 8<<20-1<<10)
 	c := dial(t, startCluster(t, 1).Addr(0))

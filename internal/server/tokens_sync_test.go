@@ -16,8 +16,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// askedWithoutToken are requests of every kind, by path.
-var askedWithoutToken = map[string]string{
+// anonymousRequests are requests of every kind, by path.
+var anonymousRequests = map[string]string{
 	"/": "", "/metric?metric=m": "", "/metrics": "", "/debug/pprof/cmdline": "", "/api/v1/labels": "", "/api/v1/query?query=1&read=stale": "",
 	"/v1/metrics":                   `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"o","gauge":{"dataPoints":[{"asInt":"1","timeUnixNano":"1"}]}}]}]}]}`,
 	"/api/v1/write":                 "\x00",
@@ -28,11 +28,11 @@ var askedWithoutToken = map[string]string{
 	"/dmt.v1.Tracker/Tokens":        `{}`,
 }
 
-// asksWithoutToken asks a member for something until it says that it takes tokens. Before, it
+// expectTokenRequired asks a member for something until it says that it takes tokens. Before, it
 // may only say to come back.
-func asksWithoutToken(t *testing.T, srv *server.Server, requests map[string]string) {
+func expectTokenRequired(t *testing.T, srv *server.Server, requests map[string]string) {
 	t.Helper()
-	a := newAsker(t, srv.Addr(), nil)
+	a := newAuthClient(t, srv.Addr(), nil)
 	ask := func(path, body string) {
 		for {
 			method, kind := http.MethodGet, "application/json"
@@ -76,7 +76,7 @@ func TestToken_NotKnownYet(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
-		first := newAsker(t, c.Addr(c.Leader()), nil)
+		first := newAuthClient(t, c.Addr(c.Leader()), nil)
 		if _, err := first.tracker().AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}})); err != nil {
 			t.Fatal(err)
 		}
@@ -101,15 +101,15 @@ func TestToken_NotKnownYet(t *testing.T) {
 		}
 		defer joining.Kill()
 		var asking sync.WaitGroup
-		asking.Go(func() { asksWithoutToken(t, joining, askedWithoutToken) })
-		if _, err := newAsker(t, joining.Addr(), nil).tracker().Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{})); err != nil {
+		asking.Go(func() { expectTokenRequired(t, joining, anonymousRequests) })
+		if _, err := newAuthClient(t, joining.Addr(), nil).tracker().Status(t.Context(), connect.NewRequest(&dmtv1.StatusRequest{})); err != nil {
 			t.Errorf("status of a member that waits for others: %v", err)
 		}
 		close(reach)
 		asking.Wait()
 
 		c.Restart(down)
-		asksWithoutToken(t, c.Server(down), askedWithoutToken)
+		expectTokenRequired(t, c.Server(down), anonymousRequests)
 	})
 }
 
@@ -118,11 +118,11 @@ func TestToken_NotAppliedYet(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 1)
-		all := newAsker(t, c.Addr(0), nil)
+		all := newAuthClient(t, c.Addr(0), nil)
 		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
 		c.Kill(0)
 		c.Restart(0)
-		asksWithoutToken(t, c.Server(0), askedWithoutToken)
+		expectTokenRequired(t, c.Server(0), anonymousRequests)
 		c.Stop(0)
 		c.Restart(0)
 		if _, err := admin.tracker().Tokens(t.Context(), connect.NewRequest(&dmtv1.TokensRequest{})); err != nil {
@@ -138,9 +138,9 @@ func TestToken_MadeWhileCutOff(t *testing.T) {
 		c := startCluster(t, 3)
 		off := c.Follower()
 		c.Partition(off)
-		newAsker(t, c.Addr(c.Leader()), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		newAuthClient(t, c.Addr(c.Leader()), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		c.Heal()
-		asksWithoutToken(t, c.Server(off), map[string]string{
+		expectTokenRequired(t, c.Server(off), map[string]string{
 			"/api/v1/labels":            "",
 			"/dmt.v1.Tracker/AddValues": `{"metric":"m","node":"n","values":[1]}`,
 			"/dmt.v1.Tracker/Metrics":   `{}`,
@@ -154,7 +154,7 @@ func TestToken_NoneAndNoLeader(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
-		if _, err := newAsker(t, c.Addr(0), nil).tracker().AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}})); err != nil {
+		if _, err := newAuthClient(t, c.Addr(0), nil).tracker().AddValues(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}})); err != nil {
 			t.Fatal(err)
 		}
 		c.WaitEqual()
@@ -164,8 +164,8 @@ func TestToken_NoneAndNoLeader(t *testing.T) {
 		c.Restart(0)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
-		until(ctx, t, "an answer from before", func() bool {
-			res, err := newAsker(t, c.Addr(0), nil).tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "m", Read: "stale"}))
+		waitFor(ctx, t, "an answer from before", func() bool {
+			res, err := newAuthClient(t, c.Addr(0), nil).tracker().Query(ctx, connect.NewRequest(&dmtv1.QueryRequest{Metric: "m", Read: "stale"}))
 			return err == nil && res.Msg.GetResults()[0].GetCount() == 1
 		})
 	})

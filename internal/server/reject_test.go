@@ -20,7 +20,7 @@ import (
 // Every refusal is checked for three things: it says what is wrong and where,
 // nothing of the request is counted, and the connection stays usable.
 
-func TestRefuse_JSON(t *testing.T) {
+func TestReject_JSON(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
@@ -28,7 +28,7 @@ func TestRefuse_JSON(t *testing.T) {
 		f := func(method, body, want string) {
 			t.Helper()
 			status, answer := c.post(method, body)
-			if got := parseRefusal(t, status, answer).String(); got != want {
+			if got := parseRejection(t, status, answer).String(); got != want {
 				t.Errorf("POST %s %.120s\n got %s (%.300s)\nwant %s", method, body, got, answer, want)
 			}
 			if n := counted(t, cluster.Server(0)); n != 0 {
@@ -118,13 +118,11 @@ func TestRefuse_JSON(t *testing.T) {
 	})
 }
 
-// manyTimes is a sketch of one value n times.
-
 // A million entries of two bytes each are refused for what they would unfold
 
 // to, before they do.
 
-func TestRefuse_AMillionEntriesWithoutTheMemoryForThem(t *testing.T) {
+func TestReject_AMillionEntriesWithoutTheMemoryForThem(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
 		c := dial(t, cluster.Addr(0))
@@ -133,7 +131,7 @@ func TestRefuse_AMillionEntriesWithoutTheMemoryForThem(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		_, err := c.tracker().Ingest(context.Background(), body)
 		runtime.ReadMemStats(&after)
-		if got, want := refusalOf(err).String(), "invalid_argument too_many_entries batches[0].entries"; got != want {
+		if got, want := rejectionOf(err).String(), "invalid_argument too_many_entries batches[0].entries"; got != want {
 			t.Errorf("a million entries: %s, want %s", got, want)
 		}
 		// The client's own encoding is part of it.
@@ -141,7 +139,7 @@ func TestRefuse_AMillionEntriesWithoutTheMemoryForThem(t *testing.T) {
 			t.Errorf("a million entries took %d MiB to refuse, want at most 64", used>>20)
 		}
 		status, answer := c.post("Ingest", `{"batches":[{"entries":[{}`+strings.Repeat(",{}", 1_000_000)+`]}]}`)
-		if got, want := parseRefusal(t, status, answer).String(), "invalid_argument too_many_entries batches[0].entries"; got != want {
+		if got, want := parseRejection(t, status, answer).String(), "invalid_argument too_many_entries batches[0].entries"; got != want {
 			t.Errorf("a million entries in JSON: %s, want %s", got, want)
 		}
 		if n := counted(t, cluster.Server(0)); n != 0 {
@@ -150,7 +148,7 @@ func TestRefuse_AMillionEntriesWithoutTheMemoryForThem(t *testing.T) {
 	})
 }
 
-func TestRefuse_GzipBomb(t *testing.T) {
+func TestReject_GzipBomb(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
 		c := dial(t, cluster.Addr(0))
@@ -163,7 +161,7 @@ func TestRefuse_GzipBomb(t *testing.T) {
 			runtime.ReadMemStats(&before)
 			status, answer := c.post("Ingest", bomb, "Content-Encoding", "gzip")
 			runtime.ReadMemStats(&after)
-			if got := parseRefusal(t, status, answer); got.code != connect.CodeResourceExhausted.String() {
+			if got := parseRejection(t, status, answer); got.code != connect.CodeResourceExhausted.String() {
 				t.Errorf("%d bytes that unfold to 3.9 GiB: %s, want resource_exhausted", len(bomb), got)
 			}
 			// Whoever knows the size has unfolded all of it.
@@ -183,7 +181,7 @@ func TestRefuse_GzipBomb(t *testing.T) {
 
 // The largest body is read whole, compressed too.
 
-func TestRefuse_GzipJustLargeEnough(t *testing.T) {
+func TestReject_GzipJustLargeEnough(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := dial(t, startCluster(t, 1).Addr(0))
@@ -191,7 +189,7 @@ func TestRefuse_GzipJustLargeEnough(t *testing.T) {
 		f := func(size int, want string) {
 			t.Helper()
 			status, answer := c.post("AddValues", gzippedText(t, strings.Repeat(" ", size-len(good))+good), "Content-Encoding", "gzip")
-			if got := parseRefusal(t, status, answer).code; got != want {
+			if got := parseRejection(t, status, answer).code; got != want {
 				t.Errorf("AddValues of %d bytes: %s (%s), want %s", size, got, answer, want)
 			}
 		}
@@ -219,21 +217,15 @@ func gzippedText(t *testing.T, text string) string {
 	return b.String()
 }
 
-func TestRefuse_OversizedBodyByItsHeader(t *testing.T) {
+func TestReject_OversizedBodyByItsHeader(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := dial(t, startCluster(t, 1).Addr(0))
 		status, answer := c.post("Ingest", strings.Repeat(" ", api.MaxRequestBytes+1))
-		if got, want := parseRefusal(t, status, answer).String(), "resource_exhausted too_large "; got != want {
+		if got, want := parseRejection(t, status, answer).String(), "resource_exhausted too_large "; got != want {
 			t.Errorf("%d bytes: %s, want %s", api.MaxRequestBytes+1, got, want)
 		}
 	})
 }
 
-// A name stands for one content.
-
-// Entries outside the accepted time are refused one by one, the others count,
-
 // and a retry is told the same number whatever the clock says by then.
-
-// A batch that is refused by a follower's leader is refused the same way.

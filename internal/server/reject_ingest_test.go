@@ -17,21 +17,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func TestRefuse_Ingest(t *testing.T) {
+func TestReject_Ingest(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
 		c := dial(t, cluster.Addr(0))
 		tracker := c.tracker()
 		seq := uint64(0)
-		send := func(change func(b *dmtv1.Batch, e *dmtv1.Entry)) refusal {
+		send := func(change func(b *dmtv1.Batch, e *dmtv1.Entry)) rejection {
 			t.Helper()
 			seq++
 			good, bad := entry(t, "m", "a", 1, 2, 3), entry(t, "m", "b", 4)
 			b := batchOf(1, seq, good, bad)
 			change(b, bad)
 			_, err := tracker.Ingest(context.Background(), ingest(batchOf(2, seq, entry(t, "m", "c", 5)), b))
-			return refusalOf(err)
+			return rejectionOf(err)
 		}
 		f := func(what string, change func(b *dmtv1.Batch, e *dmtv1.Entry), want string) {
 			t.Helper()
@@ -74,11 +74,11 @@ func TestRefuse_Ingest(t *testing.T) {
 			b.Entries = slices.Repeat([]*dmtv1.Entry{e}, api.MaxBatchEntries+1)
 		}, bad+"too_many_entries batches[1].entries")
 		_, err := tracker.Ingest(context.Background(), ingest())
-		if got, want := refusalOf(err).String(), bad+"empty batches"; got != want {
+		if got, want := rejectionOf(err).String(), bad+"empty batches"; got != want {
 			t.Errorf("no batch: %s, want %s", got, want)
 		}
 		_, err = tracker.Ingest(context.Background(), ingest(slices.Repeat([]*dmtv1.Batch{batchOf(1, 1)}, api.MaxBatchesPerRequest+1)...))
-		if got, want := refusalOf(err).String(), bad+"too_many_entries batches"; got != want {
+		if got, want := rejectionOf(err).String(), bad+"too_many_entries batches"; got != want {
 			t.Errorf("65 batches: %s, want %s", got, want)
 		}
 		if n := c.closed.Load(); n != 0 {
@@ -87,6 +87,7 @@ func TestRefuse_Ingest(t *testing.T) {
 	})
 }
 
+// manyTimes is a sketch of one value n times.
 func manyTimes(t *testing.T, n uint64) []byte {
 	t.Helper()
 	s := sketch.New(sketch.DefaultPrecision)
@@ -98,7 +99,8 @@ func manyTimes(t *testing.T, n uint64) []byte {
 	return b
 }
 
-func TestRefuse_SameNameOtherContent(t *testing.T) {
+// A name stands for one content.
+func TestReject_SameNameOtherContent(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
@@ -106,7 +108,7 @@ func TestRefuse_SameNameOtherContent(t *testing.T) {
 		f := func(b *dmtv1.Batch, want string) {
 			t.Helper()
 			res, err := tracker.Ingest(context.Background(), ingest(b))
-			got := refusalOf(err).String()
+			got := rejectionOf(err).String()
 			if err == nil {
 				r := res.Msg.Results[0]
 				got = fmt.Sprint(r.Status, " ", r.Accepted)
@@ -133,7 +135,8 @@ func TestRefuse_SameNameOtherContent(t *testing.T) {
 	})
 }
 
-func TestRefuse_TimesOneByOne(t *testing.T) {
+// Entries outside the accepted time are refused one by one, the others count,
+func TestReject_TimesOneByOne(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		clock := newClock()
@@ -176,14 +179,15 @@ func TestRefuse_TimesOneByOne(t *testing.T) {
 	})
 }
 
-func TestRefuse_ThroughAFollower(t *testing.T) {
+// A batch that is refused by a follower's leader is refused the same way.
+func TestReject_ThroughAFollower(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		cluster := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{Precision: 6}})
 		c := dial(t, cluster.Addr(cluster.Follower()))
 		e := entry(t, "m", "a", 1)
 		_, err := c.tracker().Ingest(context.Background(), ingest(batchOf(1, 1, e)))
-		if got, want := refusalOf(err).String(), "failed_precondition precision batches[0].entries[0].sketch"; got != want {
+		if got, want := rejectionOf(err).String(), "failed_precondition precision batches[0].entries[0].sketch"; got != want {
 			t.Errorf("Ingest = %s, want %s", got, want)
 		}
 		if d, ok := api.FromError(err); !ok || d.GetLimit() != "6" {

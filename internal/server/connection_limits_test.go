@@ -13,7 +13,7 @@ import (
 
 // A thousand connections that say nothing, or begin and do not go on, where fifty
 // may be open: writers go on, with connections of their own and with new ones.
-func TestConnections_CrowdDoesNotStopWriters(t *testing.T) {
+func TestConnections_BurstDoesNotStopWriters(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		const most = 50
@@ -69,10 +69,10 @@ func TestConnections_CrowdDoesNotStopWriters(t *testing.T) {
 		if n := counted(t, srv); n != 40 {
 			t.Errorf("%d values are counted, want 40", n)
 		}
-		if got := figure(t, srv, "dmt_connections", "of", "clients"); got > most+64 {
+		if got := metricValue(t, srv, "dmt_connections", "of", "clients"); got > most+64 {
 			t.Errorf("%v connections are open, want at most %d and the spare ones", got, most)
 		}
-		if got := figure(t, srv, "dmt_connections_cut_total"); got < 900 {
+		if got := metricValue(t, srv, "dmt_connections_cut_total"); got < 900 {
 			t.Errorf("%v connections were cut, want most of a thousand", got)
 		}
 	})
@@ -89,10 +89,10 @@ func TestConnections_OfMembersAreNotCounted(t *testing.T) {
 			t.Fatal(err)
 		}
 		// Raft, heartbeats, and what was passed on.
-		if got := figure(t, cluster.Server(leader), "dmt_connections", "of", "members"); got < 2 {
+		if got := metricValue(t, cluster.Server(leader), "dmt_connections", "of", "members"); got < 2 {
 			t.Errorf("%v connections of members on the leader, want some", got)
 		}
-		if got := figure(t, cluster.Server(follower), "dmt_connections", "of", "clients"); got < 1 {
+		if got := metricValue(t, cluster.Server(follower), "dmt_connections", "of", "clients"); got < 1 {
 			t.Errorf("%v connections of clients on the follower, want mine", got)
 		}
 	})

@@ -22,11 +22,11 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files anew")
 
-const metersFile = "../../docs/metrics.md"
+const metricsFile = "../../docs/metrics.md"
 
-// busy is a cluster of three to which everything has happened once: batches, a
+// startExercisedCluster starts a cluster of three to which everything has happened once: batches, a
 // duplicate, refusals, questions.
-func busy(t *testing.T) (*clustertest.Cluster, *server.Server) {
+func startExercisedCluster(t *testing.T) (*clustertest.Cluster, *server.Server) {
 	t.Helper()
 	cluster := startCluster(t, 3)
 	leader := cluster.Server(cluster.Leader())
@@ -55,10 +55,10 @@ func busy(t *testing.T) (*clustertest.Cluster, *server.Server) {
 }
 
 // docs/metrics.md is the list of what there is, and what dashboards may rely on.
-func TestMeters_AreThoseThatAreListed(t *testing.T) {
+func TestMetrics_AreThoseThatAreListed(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		_, leader := busy(t)
+		_, leader := startExercisedCluster(t)
 		families, err := server.Meters(leader).Gather()
 		if err != nil {
 			t.Fatal(err)
@@ -72,7 +72,7 @@ func TestMeters_AreThoseThatAreListed(t *testing.T) {
 			kind := strings.ToLower(f.GetType().String())
 			fmt.Fprintf(&table, "| `%s` | %s | %s | %s |\n", f.GetName(), kind, strings.Join(labels(f), ", "), f.GetHelp())
 		}
-		b, err := os.ReadFile(metersFile)
+		b, err := os.ReadFile(metricsFile)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -80,16 +80,16 @@ func TestMeters_AreThoseThatAreListed(t *testing.T) {
 		before, rest, ok := strings.Cut(string(b), begin)
 		listed, after, ok2 := strings.Cut(rest, end)
 		if !ok || !ok2 {
-			t.Fatalf("%s has no table", metersFile)
+			t.Fatalf("%s has no table", metricsFile)
 		}
 		if *update {
-			if err := os.WriteFile(metersFile, []byte(before+begin+table.String()+end+after), 0o644); err != nil {
+			if err := os.WriteFile(metricsFile, []byte(before+begin+table.String()+end+after), 0o644); err != nil {
 				t.Fatal(err)
 			}
 			return
 		}
 		if listed != table.String() {
-			t.Errorf("%s lists\n%s\nthere are\n%s\nrun go test ./internal/server -run Meters -update", metersFile, listed, table.String())
+			t.Errorf("%s lists\n%s\nthere are\n%s\nrun go test ./internal/server -run TestMetrics_ -update", metricsFile, listed, table.String())
 		}
 	})
 }
@@ -107,10 +107,10 @@ func labels(f *dto.MetricFamily) []string {
 	return names
 }
 
-func TestMeters_FollowTheConventions(t *testing.T) {
+func TestMetrics_FollowTheConventions(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		_, leader := busy(t)
+		_, leader := startExercisedCluster(t)
 		problems, err := testutil.GatherAndLint(server.Meters(leader))
 		if err != nil {
 			t.Fatal(err)
@@ -123,10 +123,10 @@ func TestMeters_FollowTheConventions(t *testing.T) {
 
 // Names of metrics, nodes and producers come from outside without end: none of
 // them may be a label.
-func TestMeters_NoLabelComesFromOutside(t *testing.T) {
+func TestMetrics_NoLabelComesFromOutside(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		cluster, leader := busy(t)
+		cluster, leader := startExercisedCluster(t)
 		count := func() int {
 			n, err := testutil.GatherAndCount(server.Meters(leader))
 			if err != nil {
@@ -154,13 +154,13 @@ func TestMeters_NoLabelComesFromOutside(t *testing.T) {
 	})
 }
 
-func TestMeters_CountWhatHappens(t *testing.T) {
+func TestMetrics_CountWhatHappens(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		cluster, leader := busy(t)
+		cluster, leader := startExercisedCluster(t)
 		f := func(want float64, name string, labels ...string) {
 			t.Helper()
-			if got := figure(t, leader, name, labels...); got != want {
+			if got := metricValue(t, leader, name, labels...); got != want {
 				t.Errorf("%s%v = %v, want %v", name, labels, got, want)
 			}
 		}
@@ -186,23 +186,23 @@ func TestMeters_CountWhatHappens(t *testing.T) {
 		if _, err := dial(t, follower.Addr()).tracker().Ingest(context.Background(), ingest(batchOf(2, 1, entry(t, "m", "a", 1)))); err != nil {
 			t.Fatal(err)
 		}
-		if got := figure(t, follower, "dmt_forwarded_requests_total"); got < 1 {
+		if got := metricValue(t, follower, "dmt_forwarded_requests_total"); got < 1 {
 			t.Errorf("forwarded %v requests, want at least 1", got)
 		}
-		if got := figure(t, follower, "dmt_ingest_sketches_total"); got != 0 {
+		if got := metricValue(t, follower, "dmt_ingest_sketches_total"); got != 0 {
 			t.Errorf("a follower counts %v sketches, want none", got)
 		}
-		if got := figure(t, follower, "dmt_ingest_ack_seconds"); got != 1 {
+		if got := metricValue(t, follower, "dmt_ingest_ack_seconds"); got != 1 {
 			t.Errorf("a follower acknowledged %v requests, want 1", got)
 		}
-		if got := figure(t, follower, "dmt_raft_last_contact_seconds"); got < 0 || got > 60 {
+		if got := metricValue(t, follower, "dmt_raft_last_contact_seconds"); got < 0 || got > 60 {
 			t.Errorf("last contact of a follower %v s ago", got)
 		}
 	})
 }
 
-// figure is the value of one series, of a histogram its count.
-func figure(t *testing.T, s *server.Server, name string, labels ...string) float64 {
+// metricValue is the value of one series, of a histogram its count.
+func metricValue(t *testing.T, s *server.Server, name string, labels ...string) float64 {
 	t.Helper()
 	families, err := server.Meters(s).Gather()
 	if err != nil {
@@ -230,10 +230,10 @@ func figure(t *testing.T, s *server.Server, name string, labels ...string) float
 	return -1
 }
 
-func TestMeters_AreServed(t *testing.T) {
+func TestMetrics_AreServed(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		cluster, _ := busy(t)
+		cluster, _ := startExercisedCluster(t)
 		for i := range 3 {
 			status, text := dial(t, cluster.Addr(i)).get("/metrics")
 			if status != http.StatusOK {
