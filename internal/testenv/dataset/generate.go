@@ -1,0 +1,211 @@
+package dataset
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+)
+
+const (
+	hour = 3600
+	day  = 24 * hour
+)
+
+// model describes the generated stand-in for a real data set.
+type model struct {
+	name        string
+	rows, nodes int
+	start       int64 // Unix time
+
+	// skew is 1 if all nodes report equally often. With a larger value the
+	// first nodes have more of the rows.
+	skew float64
+
+	// draw returns the time, in seconds after start, and the value of a node's
+	// i-th row.
+	draw func(r *rand.Rand, node, i int) (offset int64, value float64)
+}
+
+var models = []model{
+	{name: "flight_delays", rows: 20_000, nodes: 220, start: 978_310_020, skew: 3, draw: drawDelay},
+	{name: "nab_system", rows: 152_965, nodes: 31, start: 1_372_896_000, skew: 1.3, draw: drawSystemMetric},
+	{name: "quake_magnitude", rows: 1_707, nodes: 12, start: 1_517_363_399, skew: 2, draw: drawMagnitude},
+	{name: "seattle_rtt", rows: 417_186, nodes: 99, start: 1_325_376_060, skew: 1, draw: drawRoundTrip},
+	{name: "weblog_bytes", rows: 9_331, nodes: 1_674, start: 1_431_857_100, skew: 2.4, draw: drawResponseSize},
+}
+
+// drawDelay draws integers over 90 days. Nearly half are negative, and the
+// median is zero.
+func drawDelay(r *rand.Rand, _, _ int) (int64, float64) {
+	offset := 60 * r.Int64N(90*day/60)
+	switch p := r.Float64(); {
+	case p < 0.486:
+		return offset, -math.Ceil(math.Abs(12 * r.NormFloat64()))
+	case p < 0.525:
+		return offset, 0
+	default:
+		return offset, math.Ceil(logNormal(r, 14, 1.1))
+	}
+}
+
+// drawSystemMetric draws a value every five minutes. Nodes are active in
+// different weeks of two years, and their scales span eight decades. Some report
+// integers, and some mostly zero.
+func drawSystemMetric(r *rand.Rand, node, i int) (int64, float64) {
+	offset := int64(node%8)*110*day + int64(i)*300
+	scale := []float64{45, 0.1, 90, 6_000, 2, 250_000, 30, 5e7, 5}[node%9]
+	daily := 1 + 0.3*math.Sin(2*math.Pi*float64(offset)/day)
+	value := logNormal(r, scale*daily, 0.05+0.25*float64(node%5))
+	switch {
+	case node%9 == 7 && r.Float64() < 0.9:
+		return offset, 0
+	case scale >= 90:
+		return offset, math.Round(value)
+	default:
+		return offset, value
+	}
+}
+
+// drawMagnitude draws small decimals over a week. A few are negative or zero,
+// and one node reports only large ones.
+func drawMagnitude(r *rand.Rand, node, _ int) (int64, float64) {
+	offset := r.Int64N(7 * day)
+	if node == 2 {
+		return offset, round(4.3+0.7*r.NormFloat64(), 1)
+	}
+	return offset, round(logNormal(r, 2.1, 0.39)-1, 1+node%2)
+}
+
+// drawRoundTrip draws heavy-tailed decimals. Every node reports about a hundred
+// at once, every 16 minutes for half a day.
+func drawRoundTrip(r *rand.Rand, node, i int) (int64, float64) {
+	offset := int64(i%43) * 16 * 60
+	switch p := r.Float64(); {
+	case p < 0.006:
+		return offset, 0
+	case p < 0.02:
+		return offset, round(logNormal(r, 2.5, 1), 2)
+	default:
+		return offset, round(logNormal(r, 0.15+0.0015*float64(node), 0.9), 2)
+	}
+}
+
+// drawResponseSize draws integers across six decades, in one minute of each of
+// 84 hours. Half are the sizes of a few popular files.
+func drawResponseSize(r *rand.Rand, _, _ int) (int64, float64) {
+	offset := r.Int64N(84)*hour + r.Int64N(60)
+	switch p := r.Float64(); {
+	case p < 0.004:
+		return offset, math.Round(logNormal(r, 4e7, 0.3))
+	case p < 0.5:
+		popular := []float64{1_000, 3_600, 4_900, 12_300, 15_000, 37_000, 52_000}
+		return offset, popular[r.IntN(len(popular))]
+	default:
+		return offset, 35 + math.Round(logNormal(r, 12_000, 2))
+	}
+}
+
+func logNormal(r *rand.Rand, median, sigma float64) float64 {
+	return median * math.Exp(sigma*r.NormFloat64())
+}
+
+func round(v float64, decimals int) float64 {
+	unit := math.Pow10(decimals)
+	return float64(int64(math.Round(v*unit))) / unit // through an integer, to avoid -0
+}
+
+// generate returns the same set on every call.
+func (m model) generate() *Set {
+	r := rand.New(rand.NewPCG(1, uint64(m.rows)))
+	names := make([]string, m.nodes)
+	for i := range names {
+		names[i] = fmt.Sprintf("%c-%d", 'a'+i%7, i) // tests select nodes by their first and last character
+	}
+	rows, counts := make([]Row, m.rows), make([]int, m.nodes)
+	for i := range rows {
+		node := i // every node has at least one row
+		if i >= m.nodes {
+			node = int(float64(m.nodes) * math.Pow(r.Float64(), m.skew))
+		}
+		offset, value := m.draw(r, node, counts[node])
+		counts[node]++
+		rows[i] = Row{Unix: m.start + offset, Node: names[node], Value: value}
+	}
+	slices.SortFunc(rows, compareTimes)
+	return &Set{Name: m.name, Rows: rows, Summaries: drawSummaries(r, rows, names)}
+}
+
+// Limits on the summaries of a generated set. More would test more spans, and
+// cost one query each.
+const (
+	maxPerScope   = 500
+	randomWindows = 50
+)
+
+// drawSummaries summarizes the whole set, single nodes, hours and days, and
+// random windows. Every summary covers at least one row.
+func drawSummaries(r *rand.Rand, rows []Row, nodes []string) []Summary {
+	var all []Summary
+	byNode := groupByNode(rows)
+	add := func(scope, node string, from, to int64) {
+		all = append(all, summarize(byNode[node], Summary{Scope: scope, Node: node, From: from, To: to}))
+	}
+	first, end := rows[0].Unix, rows[len(rows)-1].Unix+1
+	add("global", AllNodes, first, end)
+	for _, node := range sample(r, nodes) {
+		add("node", node, first, end)
+	}
+	for _, from := range sample(r, intervalStarts(rows, hour)) {
+		add("hour", AllNodes, from, from+hour)
+	}
+	for _, from := range sample(r, intervalStarts(rows, day)) {
+		add("day", AllNodes, from, from+day)
+	}
+	for range randomWindows {
+		row := rows[r.IntN(len(rows))]
+		reach := 1 + (end-first)/hour>>(1+r.IntN(6)) // in hours
+		from, to := (row.Unix/hour-r.Int64N(reach))*hour, (row.Unix/hour+1+r.Int64N(reach))*hour
+		add("window", AllNodes, from, to)
+		add("node-window", row.Node, from, to)
+	}
+	return all
+}
+
+// groupByNode returns the rows of each node, and all of them under AllNodes.
+func groupByNode(rows []Row) map[string][]Row {
+	byNode := map[string][]Row{AllNodes: rows}
+	for _, row := range rows {
+		byNode[row.Node] = append(byNode[row.Node], row)
+	}
+	return byNode
+}
+
+// summarize fills in the statistics of s by sorting the values in its span.
+func summarize(rows []Row, s Summary) Summary {
+	from, _ := slices.BinarySearchFunc(rows, Row{Unix: s.From}, compareTimes)
+	to, _ := slices.BinarySearchFunc(rows, Row{Unix: s.To}, compareTimes)
+	n := to - from
+	values := make([]float64, n)
+	for i := range values {
+		values[i] = rows[from+i].Value
+	}
+	slices.Sort(values)
+	s.Count, s.Min, s.Max, s.Lower, s.Upper = uint64(n), values[0], values[n-1], values[(n-1)/2], values[n/2]
+	return s
+}
+
+// intervalStarts returns the starts of the aligned intervals that contain rows.
+func intervalStarts(rows []Row, widthSeconds int64) []int64 {
+	starts := make([]int64, len(rows))
+	for i, row := range rows {
+		starts[i] = row.Unix - row.Unix%widthSeconds
+	}
+	return slices.Compact(starts)
+}
+
+// sample shuffles list and returns at most maxPerScope of its elements.
+func sample[T any](r *rand.Rand, list []T) []T {
+	r.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+	return list[:min(len(list), maxPerScope)]
+}
