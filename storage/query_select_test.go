@@ -1,23 +1,19 @@
 package storage
 
 import (
-	"compress/gzip"
-	"encoding/csv"
 	"errors"
 	"fmt"
 	"hash/fnv"
 	"maps"
 	"math"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -38,36 +34,15 @@ func labelled(second int64, node string) string {
 	return fmt.Sprintf(`v{%sturn="%d"}`, shard, second/60%2)
 }
 
-func readObservations(t *testing.T, path string) []observation {
+func observationsOf(t *testing.T, rows []dataset.Row) []observation {
 	t.Helper()
-	f, err := os.Open(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	z, err := gzip.NewReader(f)
-	if err != nil {
-		t.Fatal(err)
-	}
-	rows, err := csv.NewReader(z).ReadAll()
-	if err != nil {
-		t.Fatal(err)
-	}
-	var all []observation
-	for _, row := range rows[1:] {
-		second, err := strconv.ParseInt(row[0], 10, 64)
+	all := make([]observation, len(rows))
+	for i, row := range rows {
+		n, err := sketch.Float(row.Value)
 		if err != nil {
 			t.Fatal(err)
 		}
-		n, err := sketch.ParseNumber(row[2])
-		if err != nil {
-			t.Fatal(err)
-		}
-		metric, err := window.ParseMetric(labelled(second, row[1]))
-		if err != nil {
-			t.Fatal(err)
-		}
-		all = append(all, observation{second, row[1], string(metric), n})
+		all[i] = observation{row.Unix, row.Node, labelled(row.Unix, row.Node), n}
 	}
 	return all
 }
@@ -161,20 +136,10 @@ func eachFile(t *testing.T, seed uint64, most int, check func(c *selected)) {
 	if testing.Short() {
 		t.Skip("real data take their time")
 	}
-	files, err := filepath.Glob("../../shared/data/*.csv.gz")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(files) == 0 {
-		t.Skip("no real data in ../../shared/data")
-	}
-	for _, file := range files {
-		t.Run(strings.TrimSuffix(filepath.Base(file), ".csv.gz"), func(t *testing.T) {
-			all := readObservations(t, file)
-			all = all[:min(len(all), most)]
-			check(&selected{T: t, db: loadAll(t, all), all: all, random: rand.New(rand.NewPCG(seed, uint64(len(all))))})
-		})
-	}
+	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
+		all := observationsOf(t, set.Rows[:min(len(set.Rows), most)])
+		check(&selected{T: t, db: loadAll(t, all), all: all, random: rand.New(rand.NewPCG(seed, uint64(len(all))))})
+	})
 }
 
 // selected checks questions about one file.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -122,13 +123,11 @@ type measured struct {
 	value  sketch.Number
 }
 
-// readMeasured reads a data file, in order of time.
-func readMeasured(t *testing.T, file string) []measured {
-	t.Helper()
-	var all []measured
-	for _, row := range readRows(t, file) {
-		all = append(all, measured{row.Unix, row.Node, row.Value})
+// measuredOf returns the rows of a set, in order of time.
+func measuredOf(t *testing.T, set *dataset.Set) []measured {
+	all := make([]measured, len(set.Rows))
+	for i, row := range set.Rows {
+		all[i] = measured{row.Unix, row.Node, mustFloat(t, row.Value)}
 	}
-	slices.SortStableFunc(all, func(a, b measured) int { return cmp.Compare(a.second, b.second) })
 	return all
 }

@@ -2,27 +2,20 @@ package main
 
 import (
 	"context"
-	"encoding/csv"
 	"errors"
 	"fmt"
 	"math"
 	"math/big"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
-
-// realData is where real measurements lie with their exact answers, beside the
-// repository. They are too large to be part of it.
-const realData = "../../../shared/data"
 
 // What the estimates of precision 7 must reach: the worst relative error of
 // one median, and the mean over the medians of a file.
@@ -31,8 +24,7 @@ const (
 	meanError  = 0.0014
 )
 
-// expected is one line of NAME.expected.csv: the exact answer over the rows
-// with from <= time < to.
+// expected is a dataset.Summary in the types of the client.
 type expected struct {
 	scope, node  string
 	span         window.Span
@@ -43,30 +35,21 @@ type expected struct {
 
 func TestLoad_RealDataAgainstExactAnswers(t *testing.T) {
 	t.Parallel()
-	files, err := filepath.Glob(filepath.Join(realData, "*.csv.gz"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(files) == 0 {
-		t.Skipf("no %s/*.csv.gz: real data is not there", realData)
-	}
 	addrs := strings.Join(localCluster(t, "--members", "3", "--retention", "forever"), ",")
 	c, err := client.New(strings.Split(addrs, ","), client.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close(t.Context())
-	for _, file := range files {
-		name := strings.TrimSuffix(filepath.Base(file), ".csv.gz")
-		t.Run(name, func(t *testing.T) {
-			var out, stderr lineBuffer
-			if code := run(t.Context(), []string{"load", file, "--metric", name, "--addr", addrs}, cli.Streams{Out: &out, Err: &stderr}); code != cli.ExitOK {
-				t.Fatalf("load exits with %d: %s", code, &stderr)
-			}
-			checkAll(t, c, window.Metric(name), readExpected(t, strings.TrimSuffix(file, ".csv.gz")+".expected.csv"))
-			checkOutliers(t, c, window.Metric(name), readMeasured(t, file))
-		})
-	}
+	t.Cleanup(func() { _ = c.Close(t.Context()) }) // it only queries
+	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
+		var out, stderr lineBuffer
+		args := []string{"load", set.File(t), "--metric", set.Name, "--addr", addrs}
+		if code := run(t.Context(), args, cli.Streams{Out: &out, Err: &stderr}); code != cli.ExitOK {
+			t.Fatalf("load exits with %d: %s", code, &stderr)
+		}
+		checkAll(t, c, window.Metric(set.Name), expectedOf(t, set))
+		checkOutliers(t, c, window.Metric(set.Name), measuredOf(t, set))
+	})
 }
 
 // checkAll asks for every expected answer and checks what comes.
@@ -161,46 +144,24 @@ func rational(n sketch.Number) *big.Rat {
 	return new(big.Rat).SetFloat64(n.Float64())
 }
 
-func readExpected(t *testing.T, name string) []expected {
-	t.Helper()
-	f, err := os.Open(name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	lines, err := csv.NewReader(f).ReadAll()
-	if err != nil || len(lines) < 2 {
-		t.Fatalf("%s: %d lines, %v", name, len(lines), err)
-	}
-	column := map[string]int{}
-	for i, name := range lines[0] {
-		column[name] = i
-	}
+func expectedOf(t *testing.T, set *dataset.Set) []expected {
 	var all []expected
-	for i, line := range lines[1:] {
-		number := func(name string) sketch.Number {
-			n, err := sketch.ParseNumber(line[column[name]])
-			if err != nil {
-				t.Fatalf("%s: line %d: %s: %v", f.Name(), i+2, name, err)
-			}
-			return n
-		}
-		unix := func(name string) time.Time {
-			seconds, ok := number(name).Int64()
-			if !ok {
-				t.Fatalf("%s: line %d: %s is no time", f.Name(), i+2, name)
-			}
-			return time.Unix(seconds, 0)
-		}
-		count, _ := number("n").Int64()
+	for _, s := range set.Summaries {
 		all = append(all, expected{
-			scope: line[column["scope"]], node: line[column["node"]], count: uint64(count),
-			span: window.Between(unix("from"), unix("to_exclusive")),
-			min:  number("min"), max: number("max"),
-			lower: number("median_lower"), upper: number("median_upper"),
+			scope: s.Scope, node: s.Node, count: s.Count, span: window.Span{From: s.From, To: s.To},
+			min: mustFloat(t, s.Min), max: mustFloat(t, s.Max),
+			lower: mustFloat(t, s.Lower), upper: mustFloat(t, s.Upper),
 		})
 	}
 	return all
+}
+
+func mustFloat(t *testing.T, v float64) sketch.Number {
+	n, err := sketch.Float(v)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
 }
 
 // offBy is |got - want| / |want|, and 0 where want is.

@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -13,7 +12,6 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -83,29 +81,4 @@ func writeRows(t *testing.T, rows int) (name string) {
 		t.Fatal(err)
 	}
 	return name
-}
-
-// readRows reads a file of which every row is good.
-func readRows(t *testing.T, name string) (rows []datafile.Row) {
-	t.Helper()
-	f, err := datafile.Open(name, nil, datafile.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	r, err := f.Rows(io.Discard)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer r.Close()
-	for {
-		row, err := r.Read()
-		if errors.Is(err, io.EOF) {
-			return rows
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		rows = append(rows, row)
-	}
 }

@@ -1,38 +1,18 @@
 package sketch
 
 import (
-	"compress/gzip"
-	"encoding/csv"
-	"io"
 	"math"
-	"os"
-	"path/filepath"
-	"slices"
 	"sort"
-	"strconv"
-	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 )
 
-// dataDir holds real data with exact answers, beside the repository. It is
-// not part of it.
-const dataDir = "../../../shared/data"
-
-// TestRealData answers every median of the expected files from a sketch. The
+// TestRealData answers every median of the data sets from a sketch. The
 // certificate must hold on each row; where the two middle values have one sign
 // each estimate must be within 0.55 %, and the mean over a file within 0.14 %.
 func TestRealData(t *testing.T) {
-	files, err := filepath.Glob(dataDir + "/*.expected.csv")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(files) == 0 {
-		t.Skipf("no real data in %s", dataDir)
-	}
-	for _, file := range files {
-		name := strings.TrimSuffix(filepath.Base(file), ".expected.csv")
-		t.Run(name, func(t *testing.T) { checkData(t, name) })
-	}
+	dataset.Each(t, checkData)
 }
 
 // observation is a row of the data.
@@ -42,21 +22,20 @@ type observation struct {
 	value  Number
 }
 
-func checkData(t *testing.T, name string) {
-	all := readData(t, name)
+func checkData(t *testing.T, set *dataset.Set) {
+	all := observationsOf(set)
 	byNode := map[string][]observation{}
 	for _, o := range all {
 		byNode[o.node] = append(byNode[o.node], o)
 	}
 	sum, worst, rows := 0.0, 0.0, 0
-	for _, row := range readCSV(t, dataDir+"/"+name+".expected.csv") {
-		from, to := mustInt(t, row[2]), mustInt(t, row[3])
+	for _, row := range set.Summaries {
 		source := all
-		if row[1] != "*" {
-			source = byNode[row[1]]
+		if row.Node != dataset.AllNodes {
+			source = byNode[row.Node]
 		}
 		var r Recorder
-		addTo(t, &r, within(source, from, to)...)
+		addTo(t, &r, within(source, row.From, row.To)...)
 		s := r.Drain()
 		s.Coarsen(DefaultPrecision)
 		rows++
@@ -73,27 +52,23 @@ func checkData(t *testing.T, name string) {
 
 // checkRow checks one answer and returns the relative error of its estimate,
 // zero where the middle values have two signs.
-func checkRow(t *testing.T, s *Sketch, row []string) float64 {
+func checkRow(t *testing.T, s *Sketch, row dataset.Summary) float64 {
 	t.Helper()
-	n := make([]Number, len(row))
-	for i := 4; i < 10; i++ {
-		n[i] = mustNumber(t, row[i])
+	if s.Count() != row.Count || s.Min() != number(row.Min) || s.Max() != number(row.Max) {
+		t.Fatalf("%+v: count, min, max = %d, %v, %v", row, s.Count(), s.Min(), s.Max())
 	}
-	if s.Count() != n[4].bits || s.Min() != n[5] || s.Max() != n[6] {
-		t.Fatalf("%v: count, min, max = %d, %v, %v", row[:7], s.Count(), s.Min(), s.Max())
-	}
-	below, above := n[7], n[8]
+	below, above := number(row.Lower), number(row.Upper)
 	middle, _ := mix(below, above, 0.5)
 	e := s.Median()
 	if middle.less(e.Lower) || e.Upper.less(middle) {
-		t.Fatalf("%v: Median() = %+v, want it to hold %v", row[:4], e, middle)
+		t.Fatalf("%+v: Median() = %+v, want it to hold %v", row, e, middle)
 	}
 	if below.sign()*above.sign() <= 0 {
 		return 0
 	}
 	relative := math.Abs(e.Float64()/middle.Float64() - 1)
 	if relative > e.MaxRelativeError && relative > 0x1p-50 {
-		t.Fatalf("%v: Median() = %+v is off by %v", row[:4], e, relative)
+		t.Fatalf("%+v: Median() = %+v is off by %v", row, e, relative)
 	}
 	return relative
 }
@@ -110,52 +85,10 @@ func within(sorted []observation, from, to int64) []Number {
 	return ns
 }
 
-func readData(t *testing.T, name string) (all []observation) {
-	t.Helper()
-	for _, row := range readCSV(t, dataDir+"/"+name+".csv.gz") {
-		all = append(all, observation{mustInt(t, row[0]), row[1], mustNumber(t, row[2])})
-	}
-	if !slices.IsSortedFunc(all, func(a, b observation) int { return int(a.second - b.second) }) {
-		t.Fatalf("%s is not in order of time", name)
+func observationsOf(set *dataset.Set) []observation {
+	all := make([]observation, len(set.Rows))
+	for i, row := range set.Rows {
+		all[i] = observation{row.Unix, row.Node, number(row.Value)}
 	}
 	return all
-}
-
-// readCSV returns the rows of a file, plain or compressed, but for the header.
-func readCSV(t *testing.T, path string) [][]string {
-	t.Helper()
-	f, err := os.Open(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	var r io.Reader = f
-	if strings.HasSuffix(path, ".gz") {
-		if r, err = gzip.NewReader(f); err != nil {
-			t.Fatal(err)
-		}
-	}
-	rows, err := csv.NewReader(r).ReadAll()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return rows[1:]
-}
-
-func mustInt(t *testing.T, s string) int64 {
-	t.Helper()
-	v, err := strconv.ParseInt(s, 10, 64)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return v
-}
-
-func mustNumber(t *testing.T, s string) Number {
-	t.Helper()
-	n, err := ParseNumber(s)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return n
 }

@@ -5,12 +5,12 @@ import (
 	"math"
 	"math/big"
 	"math/rand/v2"
-	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 )
 
 // weighedValue is a value with what all values up to it weigh, exactly.
@@ -244,27 +244,17 @@ func TestMixture_OfAnyParts(t *testing.T) {
 // TestRealData_Mixture asks for the medians of the real data with one vote per node,
 // and with uneven weights, over all of a file and over random windows.
 func TestRealData_Mixture(t *testing.T) {
-	files, err := filepath.Glob(dataDir + "/*.expected.csv")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(files) == 0 {
-		t.Skipf("no real data in %s", dataDir)
-	}
-	for _, file := range files {
-		name := strings.TrimSuffix(filepath.Base(file), ".expected.csv")
-		t.Run(name, func(t *testing.T) {
-			all := readData(t, name)
-			if !testing.Short() {
-				checkVotes(t, "all", all)
-			}
-			random := rand.New(rand.NewPCG(uint64(len(all)), 2))
-			for i := range 8 {
-				from := random.IntN(len(all))
-				checkVotes(t, fmt.Sprintf("window %d", i), all[from:min(len(all), from+1+random.IntN(2000))])
-			}
-		})
-	}
+	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
+		all := observationsOf(set)
+		if !testing.Short() {
+			checkVotes(t, "all", all)
+		}
+		random := rand.New(rand.NewPCG(uint64(len(all)), 2))
+		for i := range 8 {
+			from := random.IntN(len(all))
+			checkVotes(t, fmt.Sprintf("window %d", i), all[from:min(len(all), from+1+random.IntN(2000))])
+		}
+	})
 }
 
 func checkVotes(t *testing.T, what string, all []observation) {

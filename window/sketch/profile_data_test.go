@@ -3,38 +3,28 @@ package sketch
 import (
 	"math"
 	"math/rand/v2"
-	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 )
 
 // TestRealData_Shape asks every question about the shape of the real data, all
 // of a file and each of its nodes, and compares with the sorted values.
 func TestRealData_Shape(t *testing.T) {
-	files, err := filepath.Glob(dataDir + "/*.expected.csv")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(files) == 0 {
-		t.Skipf("no real data in %s", dataDir)
-	}
-	for _, file := range files {
-		name := strings.TrimSuffix(filepath.Base(file), ".expected.csv")
-		t.Run(name, func(t *testing.T) {
-			sources := map[string][]Number{}
-			for _, o := range readData(t, name) {
-				sources["*"] = append(sources["*"], o.value)
-				sources[o.node] = append(sources[o.node], o.value)
+	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
+		sources := map[string][]Number{}
+		for _, o := range observationsOf(set) {
+			sources["*"] = append(sources["*"], o.value)
+			sources[o.node] = append(sources[o.node], o.value)
+		}
+		for node, ns := range sources {
+			if testing.Short() && node != "*" {
+				continue
 			}
-			for node, ns := range sources {
-				if testing.Short() && node != "*" {
-					continue
-				}
-				checkShape(t, node, ns)
-			}
-		})
-	}
+			checkShape(t, node, ns)
+		}
+	})
 }
 
 func checkShape(t *testing.T, node string, ns []Number) {
