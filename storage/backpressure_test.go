@@ -50,7 +50,7 @@ func TestApply_WaitsForTheFlushWhenTheHeadIsFull(t *testing.T) {
 	close(release)
 	select {
 	case <-done:
-	case <-time.After(10 * time.Second):
+	case <-time.After(patience):
 		t.Fatal("Apply did not go on after the flush")
 	}
 	if got := mustQuery(t, db, window.Query{Metric: "m"}); got.Count() != 3*entries {
@@ -60,7 +60,7 @@ func TestApply_WaitsForTheFlushWhenTheHeadIsFull(t *testing.T) {
 
 func untilApplyWaits(t *testing.T, db *DB) {
 	t.Helper()
-	deadline := time.After(10 * time.Second)
+	deadline := time.After(patience)
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -102,7 +102,7 @@ func TestApply_WaitingEndsWithTheDB(t *testing.T) {
 	}
 	select {
 	case <-done:
-	case <-time.After(10 * time.Second):
+	case <-time.After(patience):
 		t.Fatal("Apply still waits")
 	}
 }

@@ -64,7 +64,7 @@ func TestFatal_FirstFailedWriteStopsEverything(t *testing.T) {
 				if !errors.Is(err, cause) {
 					t.Errorf("OnFatal(%v), want %v", err, cause)
 				}
-			case <-time.After(10 * time.Second):
+			case <-time.After(patience):
 				t.Fatal("OnFatal was not called")
 			}
 			if err := <-waiting; !errors.Is(err, ErrFailed) {

@@ -3,19 +3,27 @@ package storage
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/fnv"
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 const testPrecision = 7
+
+// patience is how long a test waits in real time for an event that must happen. It only
+// turns a hang into a failure.
+const patience = 2 * time.Minute
 
 var ctx = context.Background()
 
@@ -167,11 +175,34 @@ func copyFile(t failer, from, to string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := io.Copy(out, in); err != nil {
+	info, err := in.Stat()
+	if err != nil {
 		t.Fatal(err)
 	}
-	if err := out.Close(); err != nil {
+	_, err = io.Copy(out, io.NewSectionReader(in, 0, dataEnd(in, info.Size())))
+	if err := errors.Join(err, out.Truncate(info.Size()), out.Close()); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// dataEnd returns the offset of the hole at the end of f, or size if it finds none. bbolt
+// grows a file by 16 MiB at a time, so a small database is mostly such a hole.
+func dataEnd(f *os.File, size int64) int64 {
+	if runtime.GOOS != "linux" {
+		return size
+	}
+	const seekData, seekHole = 3, 4 // see lseek(2)
+	for end := int64(0); ; {
+		start, err := f.Seek(end, seekData)
+		if errors.Is(err, syscall.ENXIO) {
+			return end
+		}
+		if err == nil {
+			end, err = f.Seek(start, seekHole)
+		}
+		if err != nil {
+			return size
+		}
 	}
 }
 

@@ -72,7 +72,9 @@ func TestStream_SlowReaderBlocksNobody(t *testing.T) {
 	}
 }
 
-func TestClose_DoesNotWaitForReaders(t *testing.T) {
+func TestClose_DoesNotWaitForReaders(t *testing.T) { synctest.Test(t, closeBesideReaders) }
+
+func closeBesideReaders(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(0, 1, 0, newDelta("m", "a", 0, 1))))
 	mustFlush(t, db)
@@ -95,7 +97,7 @@ func TestClose_DoesNotWaitForReaders(t *testing.T) {
 	if err := db.Close(); err != nil {
 		t.Errorf("Close = %v", err)
 	}
-	if took := time.Since(began); took > closeWait+5*time.Second {
+	if took := time.Since(began); took > closeWait {
 		t.Errorf("Close took %v", took)
 	}
 	if _, err := r.Read(make([]byte, 10)); !errors.Is(err, ErrClosed) {

@@ -120,7 +120,7 @@ func TestDamage_FlippedBitNeverChangesAnAnswer(t *testing.T) {
 	const children = 8
 	for i := range children {
 		seed := rand.Uint64()&^3 | uint64(i%4) // each fourth is of the other fixture
-		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=60s")
+		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=5m")
 		child.Env = append(os.Environ(), fmt.Sprintf("DMT_FLIP_SEED=%d", seed))
 		out, err := child.CombinedOutput()
 		switch {
