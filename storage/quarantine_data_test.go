@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -16,15 +17,14 @@ func TestQuarantine_RealData(t *testing.T) {
 		bad := []string{all[0].node, all[len(all)/2].node}
 		half := window.TenSeconds.Floor(all[len(all)/2].second)
 		isAside := func(o observation) bool { return slices.Contains(bad, o.node) && o.second < half }
-		check := func(aside, rest []observation) {
+		check := func(aside, rest []*observedSeries) {
 			t.Helper()
-			for range 60 {
-				c.all = all
+			for range testenv.Rounds(30, 60) {
 				q := c.draw()
 				q.Quantiles = []float64{0.5, 0, 0.25, 1} // exact in binary, as the ranks between values are then
 				q.Quarantined = c.random.IntN(2) == 0
-				if c.all = rest; q.Quarantined {
-					c.all = aside
+				if c.series = rest; q.Quarantined {
+					c.series = aside
 				}
 				checked, err := q.Check(time.Unix(half, 0), window.TenSeconds)
 				if err != nil {
@@ -60,9 +60,9 @@ func TestQuarantine_RealData(t *testing.T) {
 				rest = append(rest, o)
 			}
 		}
-		check(aside, rest)
+		check(groupBySeries(aside), groupBySeries(rest))
 		order(true, everything)
-		check(nil, all)
+		check(nil, groupBySeries(all))
 	})
 }
 

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -30,8 +31,39 @@ type observation struct {
 func labelled(second int64, node string) string {
 	h := fnv.New32a()
 	h.Write([]byte(node))
-	shard := []string{`shard="a",`, `shard="b",`, ""}[h.Sum32()%3]
-	return fmt.Sprintf(`v{%sturn="%d"}`, shard, second/60%2)
+	return [3][2]string{
+		{`v{shard="a",turn="0"}`, `v{shard="a",turn="1"}`},
+		{`v{shard="b",turn="0"}`, `v{shard="b",turn="1"}`},
+		{`v{turn="0"}`, `v{turn="1"}`},
+	}[h.Sum32()%3][second/60%2]
+}
+
+// observedSeries holds the observations of one metric and node, in order of time.
+type observedSeries struct {
+	metric, node string
+	seconds      []int64
+	numbers      []sketch.Number
+}
+
+func groupBySeries(all []observation) (list []*observedSeries) {
+	byName := map[[2]string]*observedSeries{}
+	for _, o := range all {
+		name := [2]string{o.metric, o.node}
+		s := byName[name]
+		if s == nil {
+			s = &observedSeries{metric: o.metric, node: o.node}
+			byName[name], list = s, append(list, s)
+		}
+		s.seconds, s.numbers = append(s.seconds, o.second), append(s.numbers, o.number)
+	}
+	return list
+}
+
+// within returns the values in a span. The caller must not modify them.
+func (s *observedSeries) within(span window.Span) []sketch.Number {
+	from, _ := slices.BinarySearch(s.seconds, span.From)
+	n, _ := slices.BinarySearch(s.seconds[from:], span.To)
+	return s.numbers[from : from+n]
 }
 
 func observationsOf(t *testing.T, rows []dataset.Row) []observation {
@@ -120,14 +152,13 @@ func TestSelect_BareNameOfLabelledMetric(t *testing.T) {
 	f(`m{a="2"}`, false)
 }
 
-// Every answer against the values themselves, sorted; and 1,000 windows in all,
+// Every answer against the values themselves, sorted; and random windows,
 // whose steps add up, and whose overlapping windows equal the single question bit
-// for bit.
+// for bit. The queries with votes share the database, which is slow to load.
 func TestSelect_RealData(t *testing.T) {
 	eachFile(t, 1, math.MaxInt, func(c *selected) {
-		for range 200 {
-			c.window()
-		}
+		c.run("windows", 1, testenv.Rounds(40, 200), (*selected).window)
+		c.run("votes", 2, testenv.Rounds(20, 60), (*selected).votes)
 	})
 }
 
@@ -138,7 +169,8 @@ func eachFile(t *testing.T, seed uint64, most int, check func(c *selected)) {
 	}
 	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
 		all := observationsOf(t, set.Rows[:min(len(set.Rows), most)])
-		check(&selected{T: t, db: loadAll(t, all), all: all, random: rand.New(rand.NewPCG(seed, uint64(len(all))))})
+		random := rand.New(rand.NewPCG(seed, uint64(len(all))))
+		check(&selected{T: t, db: loadAll(t, all), all: all, series: groupBySeries(all), random: random})
 	})
 }
 
@@ -146,8 +178,38 @@ func eachFile(t *testing.T, seed uint64, most int, check func(c *selected)) {
 type selected struct {
 	*testing.T
 	db     *DB
-	all    []observation
+	all    []observation     // queries are drawn from these
+	series []*observedSeries // results are compared with these
 	random *rand.Rand
+}
+
+// run repeats a check in a subtest with its own seed.
+func (c *selected) run(name string, seed uint64, rounds int, check func(*selected)) {
+	c.Run(name, func(t *testing.T) {
+		sub := *c
+		sub.T, sub.random = t, rand.New(rand.NewPCG(seed, uint64(len(c.all))))
+		for range rounds {
+			check(&sub)
+		}
+	})
+}
+
+// matching returns the series whose metric and node q selects.
+func (c *selected) matching(q window.Query) (list []*observedSeries) {
+	sel, err := window.ParseSelector(string(q.Metric))
+	if err != nil {
+		c.Fatal(err)
+	}
+	match, err := q.NodeMatcher()
+	if err != nil {
+		c.Fatal(err)
+	}
+	for _, s := range c.series {
+		if match.Match(s.node) && sel.Match(window.Metric(s.metric)) {
+			list = append(list, s)
+		}
+	}
+	return list
 }
 
 // draw returns a random question without steps.
@@ -220,30 +282,23 @@ func (c *selected) rolls(q window.Query) {
 
 // exact compares an answer without steps with the sorted values.
 func (c *selected) exact(q window.Query, a window.Answer) {
-	sel, err := window.ParseSelector(string(q.Metric))
-	if err != nil {
-		c.Fatal(err)
-	}
-	match, err := q.NodeMatcher()
-	if err != nil {
-		c.Fatal(err)
-	}
 	values, nodes := map[string][]sketch.Number{}, map[string]map[string]bool{}
-	for _, o := range c.all {
-		if !a.Span.Contains(o.second) || !sel.Match(window.Metric(o.metric)) || !match.Match(o.node) {
+	for _, s := range c.matching(q) {
+		inside := s.within(a.Span)
+		if len(inside) == 0 {
 			continue
 		}
-		key := fmt.Sprint(window.Metric(o.metric).Group(q.GroupBy))
+		key := fmt.Sprint(window.Metric(s.metric).Group(q.GroupBy))
 		if q.ByNode {
-			key += o.node
+			key += s.node
 		} else {
 			key += window.AllNodes
 		}
-		values[key] = append(values[key], o.number)
+		values[key] = append(values[key], inside...)
 		if nodes[key] == nil {
 			nodes[key] = map[string]bool{}
 		}
-		nodes[key][o.node] = true
+		nodes[key][s.node] = true
 	}
 	if len(a.Results) != len(values) {
 		c.Fatalf("%+v: %d results, want %d", q, len(a.Results), len(values))
@@ -271,27 +326,16 @@ func (c *selected) exact(q window.Query, a window.Answer) {
 // complete compares who is said to be missing, and what that could change, with the
 // sorted values.
 func (c *selected) complete(q window.Query, a window.Answer) {
-	sel, err := window.ParseSelector(string(q.Metric))
-	if err != nil {
-		c.Fatal(err)
-	}
-	match, err := q.NodeMatcher()
-	if err != nil {
-		c.Fatal(err)
-	}
 	var there []sketch.Number
 	reported, expected, last := map[string]bool{}, map[string]uint64{}, map[string]int64{}
-	for _, o := range c.all {
-		if !sel.Match(window.Metric(o.metric)) || !match.Match(o.node) {
-			continue
+	for _, s := range c.matching(q) {
+		last[s.node] = max(last[s.node], window.TenSeconds.Floor(s.seconds[len(s.seconds)-1])+10)
+		if inside := s.within(a.Span); len(inside) > 0 {
+			reported[s.node] = true
+			there = append(there, inside...)
 		}
-		last[o.node] = max(last[o.node], window.TenSeconds.Floor(o.second)+10)
-		if a.Span.Contains(o.second) {
-			reported[o.node] = true
-			there = append(there, o.number)
-		}
-		if a.Completeness.Before.Contains(o.second) {
-			expected[o.node]++
+		if before := s.within(a.Completeness.Before); len(before) > 0 {
+			expected[s.node] += uint64(len(before))
 		}
 	}
 	want := window.Completeness{Before: a.Completeness.Before, Reported: len(reported), Expected: len(expected)}

@@ -3,7 +3,6 @@ package storage
 import (
 	"errors"
 	"fmt"
-	"math"
 	"math/big"
 	"reflect"
 	"slices"
@@ -128,34 +127,17 @@ func TestVotes_AreBounded(t *testing.T) {
 	mustQuery(t, db, window.Query{Metric: "m", Vote: window.PerNode, Quantiles: qs[:900]})
 }
 
-// TestVotes_RealData holds windows of the real data, with one vote for each node,
-// against the sorted values; with a cap of all, against the pooled question.
-func TestVotes_RealData(t *testing.T) {
-	eachFile(t, 2, math.MaxInt, func(c *selected) {
-		for range 60 {
-			c.votes()
-		}
-	})
-}
-
-// votes checks the medians of a random window.
+// votes compares the median of a random window, with one vote for each node, with the
+// sorted values. With a maximum share of 1 it must equal the pooled median.
 func (c *selected) votes() {
 	q := c.draw()
 	q.ByNode, q.GroupBy, q.Quantiles, q.Vote = false, nil, nil, window.PerNode
 	q = ask(c, q)
 	a := mustQuery(c, c.db, q)
 	values := map[string][]sketch.Number{}
-	sel, err := window.ParseSelector(string(q.Metric))
-	if err != nil {
-		c.Fatal(err)
-	}
-	match, err := q.NodeMatcher()
-	if err != nil {
-		c.Fatal(err)
-	}
-	for _, o := range c.all {
-		if a.Span.Contains(o.second) && sel.Match(window.Metric(o.metric)) && match.Match(o.node) {
-			values[o.node] = append(values[o.node], o.number)
+	for _, s := range c.matching(q) {
+		if inside := s.within(a.Span); len(inside) > 0 {
+			values[s.node] = append(values[s.node], inside...)
 		}
 	}
 	if len(a.Results) != min(len(values), 1) {
