@@ -14,6 +14,7 @@ import (
 // beginning of that. Whatever is asked for, an answer has exactly the values that were
 // measured in the span that it names.
 func TestCoarse_AnswersHoldWhatWasMeasuredInTheirSpan(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "state.db")
 	db := mustOpen(t, path, manual(t))
 	mustApply(t, db, initEntry())

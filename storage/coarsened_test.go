@@ -86,6 +86,7 @@ func (h coarsenedDB) wantAll(clock int64, metric window.Metric, want uint64) {
 // other nodes come from those. They did not, since covers were still cut at its
 // ends.
 func TestCoarsened_EndsWhenFinerRowsExpire(t *testing.T) {
+	t.Parallel()
 	for name, work := range map[string]int{"rolled up at once": defaultWork, "rolled up in steps": 1} {
 		for name2, every := range map[string]int64{"flushed often": 1, "flushed seldom": 7, "flushed at the deletes": 1 << 20} {
 			t.Run(name+", "+name2, func(t *testing.T) {
@@ -121,6 +122,7 @@ func TestCoarsened_EndsWhenFinerRowsExpire(t *testing.T) {
 // The story in which it was found: the clock jumps by hours, one node is deleted
 // while it is held, and accepting it expires the finer rows at once.
 func TestCoarsened_EndsWhenAHeldClockIsAccepted(t *testing.T) {
+	t.Parallel()
 	h := coarsenedDB{newClockDB(t, coarsenedTiers)}
 	h.work = 0
 	h.count(0, "m", "stays", -20, 0, 10)

@@ -189,6 +189,7 @@ func TestQuery_EndsWithItsContext(t *testing.T) {
 }
 
 func TestQuery_Limits(t *testing.T) {
+	t.Parallel()
 	db := newDB(t)
 	var ds []Delta
 	for n := range window.MaxPoints + 1 {

@@ -152,6 +152,7 @@ func TestApply_SkipsWhatTheFileHolds(t *testing.T) {
 }
 
 func TestProducers_WindowOutOfOrder(t *testing.T) {
+	t.Parallel()
 	db := newDB(t)
 	index := uint64(1)
 	send := func(seq uint64, refused uint32, values ...int64) Outcome {

@@ -36,6 +36,7 @@ func expired(t *testing.T) *DB {
 }
 
 func TestExpiry_FreedPagesAreUsedAgain(t *testing.T) {
+	t.Parallel()
 	db := expired(t)
 	size, _ := db.gen.SizeAndFree()
 	if rows := int64(12 * 3600 / 10 * 80); size > rows*15 {
@@ -50,6 +51,7 @@ func TestExpiry_FreedPagesAreUsedAgain(t *testing.T) {
 }
 
 func TestOpen_CompactsWhatIsMostlyEmpty(t *testing.T) {
+	t.Parallel()
 	db := expired(t)
 	// What retention has left, and then nothing of it.
 	mustApply(t, db, &Entry{Index: 1 << 20, Term: 1, ClockMs: 100 * 3600_000, Kind: KindAcceptClock})
@@ -89,6 +91,7 @@ func TestOpen_CompactsWhatIsMostlyEmpty(t *testing.T) {
 }
 
 func TestCompact_WhileReadersGoOn(t *testing.T) {
+	t.Parallel()
 	db := expired(t)
 	want := hashOf(t, db)
 	v, err := db.begin(nil, nil) // a reader of the old file

@@ -174,6 +174,7 @@ func (m *markMachine) end() {
 }
 
 func TestMarks_AnyInterleaving(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	files := 0
 	rapid.Check(t, func(rt *rapid.T) {

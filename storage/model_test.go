@@ -302,6 +302,7 @@ func (m *machine) run() {
 }
 
 func TestModel_AnyInterleaving(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	files := 0
 	rapid.Check(t, func(rt *rapid.T) {

@@ -12,6 +12,7 @@ import (
 
 // Real data, with some nodes set aside and released again, against the sorted values.
 func TestQuarantine_RealData(t *testing.T) {
+	t.Parallel()
 	eachFile(t, 2, 30_000, func(c *selected) {
 		t, all := c.T, c.all
 		bad := []string{all[0].node, all[len(all)/2].node}

@@ -44,6 +44,7 @@ func asideOf(t *testing.T, db *DB) (aside, others []string) {
 // alone, and a release brings all of it back: wherever head, file and flushes are,
 // with values that come while it is aside.
 func TestQuarantine_AsIfItHadNeverBeen(t *testing.T) {
+	t.Parallel()
 	stays := []Delta{newDelta("m", "a", 0, 1), newDelta("m", "b", 10, 2, 3), newDelta("m", "x", 70, 4), newDelta("n", "x", 0, 9)}
 	goes := []Delta{newDelta("m", "x", 0, 7, 7), newDelta("m", "x", 10, 8), newDelta("m", "x", 50, 8)}
 	later := []Delta{newDelta("m", "x", 10, 5), newDelta("m", "x", 40, 5)}
@@ -141,6 +142,7 @@ func TestQuarantine_ShadowsAreHidden(t *testing.T) {
 // What a flush leaves to do goes on after a restart; what arrives meanwhile for
 // buckets that are still to be moved counts once.
 func TestQuarantine_InSteps(t *testing.T) {
+	t.Parallel()
 	db := newDB(t)
 	var deltas []Delta
 	for i := range int64(200) {
@@ -175,6 +177,7 @@ func TestQuarantine_InSteps(t *testing.T) {
 }
 
 func TestQuarantine_Limits(t *testing.T) {
+	t.Parallel()
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "n0", 0, 1))))
 	index := uint64(2)

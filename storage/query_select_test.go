@@ -156,6 +156,7 @@ func TestSelect_BareNameOfLabelledMetric(t *testing.T) {
 // whose steps add up, and whose overlapping windows equal the single question bit
 // for bit. The queries with votes share the database, which is slow to load.
 func TestSelect_RealData(t *testing.T) {
+	t.Parallel()
 	eachFile(t, 1, math.MaxInt, func(c *selected) {
 		c.run("windows", 1, testenv.Rounds(40, 200), (*selected).window)
 		c.run("votes", 2, testenv.Rounds(20, 60), (*selected).votes)

@@ -55,6 +55,7 @@ func TestOpenReadOnly_AnswersAndChangesNothing(t *testing.T) {
 }
 
 func TestOpenReadOnly_Refuses(t *testing.T) {
+	t.Parallel()
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1))))
 	mustFlush(t, db)
@@ -96,6 +97,7 @@ func TestOpenReadOnly_Refuses(t *testing.T) {
 }
 
 func TestSetClusterID(t *testing.T) {
+	t.Parallel()
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1))))
 	mustFlush(t, db)

@@ -270,6 +270,7 @@ func (m *tierMachine) run() {
 // installs, changes of retention, jumps of the clock: every answer and every row
 // is that of all deltas that were ever applied.
 func TestTiers_AnyPathGivesTheSameAnswer(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "check") // thousands of checks would fill a disk
 		if err != nil {

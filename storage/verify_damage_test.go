@@ -104,6 +104,7 @@ func readAll(path string) (a answers, err error) {
 // where a damaged offset can make the runtime end the process: that is a stop, not
 // an answer, and the reason for the child processes.
 func TestDamage_FlippedBitNeverChangesAnAnswer(t *testing.T) {
+	t.Parallel()
 	if text := os.Getenv("DMT_FLIP_SEED"); text != "" {
 		seed, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
@@ -203,6 +204,7 @@ func flipBits(t *testing.T, seed uint64, path string) {
 }
 
 func TestDamage_TruncatedFileIsRefused(t *testing.T) {
+	t.Parallel()
 	path := damageFixture(t)
 	clean, err := os.ReadFile(path)
 	if err != nil {
@@ -250,6 +252,7 @@ func edit(t *testing.T, path, table string, key []byte, change func([]byte) []by
 }
 
 func TestDamage_IsNamed(t *testing.T) {
+	t.Parallel()
 	flip := func(b []byte) []byte { b[len(b)/2] ^= 4; return b }
 	remove := func([]byte) []byte { return nil }
 	byNode := window.Query{Metric: "m", ByNode: true}
@@ -280,6 +283,7 @@ func TestDamage_IsNamed(t *testing.T) {
 }
 
 func TestOpen_RefusesDamagedMeta(t *testing.T) {
+	t.Parallel()
 	flip := func(b []byte) []byte { b[0] ^= 1; return b }
 	f := func(table string, key []byte, words string) {
 		t.Helper()
@@ -306,6 +310,7 @@ func TestOpen_RefusesDamagedMeta(t *testing.T) {
 }
 
 func TestOpen_SecondOneIsLockedOut(t *testing.T) {
+	t.Parallel()
 	db := newDB(t)
 	if _, err := Open(db.path, manual(t)); !errors.Is(err, ErrLocked) {
 		t.Errorf("second Open = %v, want ErrLocked", err)

@@ -110,6 +110,7 @@ func TestVerifyFile_RefusesPagesThatHarm(t *testing.T) {
 // A small table lies in a page of its parent: an offset in it that points far away
 // is refused when the file is opened, before bbolt follows it.
 func TestOpen_RefusesADamagedSmallTable(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "state.db")
 	db := mustOpen(t, path, manual(t)) // all tables of a new file are small
 	if err := db.Close(); err != nil {

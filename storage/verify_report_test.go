@@ -13,6 +13,7 @@ import (
 )
 
 func TestCheckFile_NamesEveryDamagedRecord(t *testing.T) {
+	t.Parallel()
 	flip := func(b []byte) []byte { b[len(b)/2] ^= 4; return b }
 	path := damageFixture(t)
 	clean, err := CheckFile(ctx, path, nil)
@@ -46,6 +47,7 @@ func TestCheckFile_NamesEveryDamagedRecord(t *testing.T) {
 
 // A record that is missing damages none of the others.
 func TestCheckFile_NamesWhatIsMissing(t *testing.T) {
+	t.Parallel()
 	path := damageFixture(t)
 	edit(t, path, "nodes/10s", rows.NodeKey{Start: 0, Metric: 0, Node: 39}.Append(nil), func([]byte) []byte { return nil })
 	r, err := CheckFile(ctx, path, nil)
@@ -55,6 +57,7 @@ func TestCheckFile_NamesWhatIsMissing(t *testing.T) {
 }
 
 func TestCheckFile_DamagedNamesAndTooMany(t *testing.T) {
+	t.Parallel()
 	path := damageFixture(t)
 	for n := range uint32(40) {
 		for _, start := range []int64{0, 10} {
@@ -70,6 +73,7 @@ func TestCheckFile_DamagedNamesAndTooMany(t *testing.T) {
 }
 
 func TestCheckFile_RefusesWhatItCannotCheck(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "state.db")
 	if _, err := CheckFile(ctx, path, nil); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("CheckFile of a missing file = %v", err)
