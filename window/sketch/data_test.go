@@ -75,12 +75,9 @@ func checkRow(t *testing.T, s *Sketch, row dataset.Summary) float64 {
 
 func within(sorted []observation, from, to int64) []Number {
 	first := sort.Search(len(sorted), func(i int) bool { return sorted[i].second >= from })
-	var ns []Number
-	for _, o := range sorted[first:] {
-		if o.second >= to {
-			break
-		}
-		ns = append(ns, o.value)
+	ns := make([]Number, sort.Search(len(sorted)-first, func(i int) bool { return sorted[first+i].second >= to }))
+	for i := range ns {
+		ns[i] = sorted[first+i].value
 	}
 	return ns
 }

@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
 // TestEncoding_Pinned holds the bytes of version 1. They are on disks and in
@@ -176,6 +178,9 @@ func TestDecode_CanonicalOrRefused(t *testing.T) {
 			continue // the same code, slowly
 		}
 		for bit := range (len(b) - checksumSize) * 8 {
+			if !testenv.Full() && bit >= 8*40 && bit%7 != 0 {
+				continue // the header in full, and at least one bit of every other byte
+			}
 			b[bit/8] ^= 1 << (bit % 8)
 			if checkForged(t, name, resealed(b)) {
 				accepted++

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
 // wide returns a sketch of so many values that its scale is coarser than its
@@ -56,18 +58,19 @@ func TestEnsemble_WithoutEqualsTheMergeOfTheOthers(t *testing.T) {
 					want.Merge(p)
 				}
 			}
-			sameBytes(t, what, got.Sketch(), want.Sketch())
+			merged := want.Sketch()
+			sameBytes(t, what, got.Sketch(), merged)
 			b, _ := got.AppendBinary(nil)
 			if w, _ := want.AppendBinary(nil); string(b) != string(w) {
 				t.Fatalf("%s: AppendBinary differs", what)
 			}
 			for _, q := range quantiles {
-				if g, w := got.Quantile(q), want.Quantile(q); g != w {
+				if g, w := got.Quantile(q), merged.Quantile(q); g != w {
 					t.Fatalf("%s: Quantile(%v) = %+v, want %+v", what, q, g, w)
 				}
 			}
 		}
-		for range 2 * len(parts) {
+		for range testenv.Rounds(3, 2*len(parts)) {
 			i := rapid.IntRange(-1, len(parts)-1).Draw(t, "left out")
 			if i < 0 {
 				check("all", e.All(), -1)

@@ -11,12 +11,17 @@ import (
 	"pgregory.net/rapid"
 )
 
-// exactSum adds weights times sorted values.
-func exactSum(sorted []Number, weights []*big.Int) *big.Float {
-	z, x := new(big.Float).SetPrec(mixPrecision), new(big.Float).SetPrec(mixPrecision)
+// exactSum adds weights times sorted values. It multiplies once for each run of
+// equal values.
+func exactSum(sorted []Number, weights []int64) *big.Float {
+	z, product := new(big.Float).SetPrec(mixPrecision), new(big.Float).SetPrec(mixPrecision)
+	var factor big.Float
+	run := int64(0)
 	for i, w := range weights {
-		if w.Sign() != 0 {
-			z.Add(z, x.Mul(sorted[i].big(), new(big.Float).SetPrec(mixPrecision).SetInt(w)))
+		run += w
+		if run != 0 && (i+1 == len(weights) || sorted[i+1] != sorted[i]) {
+			z.Add(z, product.Mul(sorted[i].big(), factor.SetInt64(run)))
+			run = 0
 		}
 	}
 	return z
@@ -47,25 +52,14 @@ func checkMeasure(tb rapid.TB, what string, m Measure, numerator *big.Float, den
 	}
 }
 
-// weightsOf returns in billionths how much each of n values is inside
+// trimmedWeights returns in billionths how much each of n values is inside
 // [from, to], from the definition.
-func trimmedWeights(n int, from, to Billionths) []*big.Int {
-	weights := make([]*big.Int, n)
-	a, b := big.NewInt(int64(from)), big.NewInt(int64(to))
-	a.Mul(a, big.NewInt(int64(n)))
-	b.Mul(b, big.NewInt(int64(n)))
+func trimmedWeights(n int, from, to Billionths) []int64 {
+	weights := make([]int64, n)
 	for i := range weights {
-		low, high := big.NewInt(int64(i)*int64(Whole)), big.NewInt(int64(i+1)*int64(Whole))
-		if low.Cmp(a) < 0 {
-			low = a
-		}
-		if high.Cmp(b) > 0 {
-			high = b
-		}
-		weights[i] = new(big.Int)
-		if low.Cmp(high) < 0 {
-			weights[i].Sub(high, low)
-		}
+		low := max(int64(i)*int64(Whole), int64(n)*int64(from))
+		high := min(int64(i+1)*int64(Whole), int64(n)*int64(to))
+		weights[i] = max(0, high-low)
 	}
 	return weights
 }
@@ -88,9 +82,7 @@ func winsorised(sorted []Number, from, to Billionths) []Number {
 	return out
 }
 
-func eachOnce(n int) []*big.Int {
-	return slices.Repeat([]*big.Int{big.NewInt(1)}, n)
-}
+func eachOnce(n int) []int64 { return slices.Repeat([]int64{1}, n) }
 
 // checkMeans checks every mean of a profile against the sorted values.
 func checkMeans(tb rapid.TB, what string, p *Profile, sorted []Number, parts [][2]Billionths) {

@@ -13,48 +13,50 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv/dataset"
 )
 
-// weighedValue is a value with what all values up to it weigh, exactly.
+// weighedValue is a run of equal values of one part. Weights are integers: the
+// numerators over a denominator that is common to all parts.
 type weighedValue struct {
 	Number
-	weight *big.Rat // its own
-	upTo   *big.Rat
+	count  int64
+	weight *big.Int // of one value
+	upTo   *big.Int // of all values up to the end of the run
 }
 
-// weighedValues returns the sorted values of a mixture, whose weights add up to 1.
+// weighedValues returns the sorted values of a mixture.
 func weighedValues(parts [][]Number, weights []uint64) (all []weighedValue) {
-	whole := uint64(0)
-	for _, w := range weights {
-		whole += w
+	denominator := big.NewInt(1) // the least common multiple of the sizes
+	for _, ns := range parts {
+		size := big.NewInt(int64(len(ns)))
+		denominator.Mul(denominator, size.Quo(size, new(big.Int).GCD(nil, nil, denominator, size)))
 	}
 	for i, ns := range parts {
-		each := new(big.Rat).SetFrac(new(big.Int).SetUint64(weights[i]), new(big.Int).SetUint64(whole))
-		each.Quo(each, big.NewRat(int64(len(ns)), 1))
-		for _, n := range ns {
-			all = append(all, weighedValue{Number: n, weight: each})
+		each := new(big.Int).SetUint64(weights[i])
+		each.Mul(each, denominator).Quo(each, big.NewInt(int64(len(ns))))
+		for _, run := range runsOf(slices.SortedFunc(slices.Values(ns), Number.Cmp)) {
+			all = append(all, weighedValue{Number: run.value, count: run.count, weight: each})
 		}
 	}
 	slices.SortFunc(all, func(a, b weighedValue) int { return a.Cmp(b.Number) })
-	before := new(big.Rat)
-	for i := range all {
-		all[i].upTo = new(big.Rat).Add(before, all[i].weight)
-		before = all[i].upTo
+	before := new(big.Int)
+	for i, v := range all {
+		upTo := big.NewInt(v.count)
+		upTo.Mul(upTo, v.weight).Add(upTo, before)
+		all[i].upTo, before = upTo, upTo
 	}
 	return all
 }
 
 // weighedTruth is the exact q-quantile, by definition: the values around it, which
 // are one unless exactly the part q lies below.
-func weighedTruth(all []weighedValue, q float64) (below, above Number) {
-	part, _ := new(big.Rat).SetString(fmt.Sprint(q))
-	for i, v := range all {
-		switch c := v.upTo.Cmp(part); {
-		case c > 0 || i == len(all)-1:
-			return v.Number, v.Number
-		case c == 0 && q > 0:
-			return v.Number, all[i+1].Number
-		}
+func weighedTruth(all []weighedValue, q *big.Rat) (below, above Number) {
+	last := len(all) - 1
+	i, exact := slices.BinarySearchFunc(all[:last], q, func(v weighedValue, q *big.Rat) int {
+		return new(big.Rat).SetFrac(v.upTo, all[last].upTo).Cmp(q)
+	})
+	if exact {
+		return all[i].Number, all[i+1].Number
 	}
-	panic("no values")
+	return all[i].Number, all[i].Number
 }
 
 func middleOf(a, b Number) *big.Float {
@@ -79,7 +81,8 @@ func checkMixture(tb rapid.TB, what string, precision int, parts [][]Number, wei
 		if even && (e != pooled.Quantile(q) || nearest != pooled.NearestRank(q)) {
 			tb.Fatalf("%s: of equal weights, Quantile(%v) = %+v, nearest %+v; pooled they are %+v and %+v", what, q, e, nearest, pooled.Quantile(q), pooled.NearestRank(q))
 		}
-		below, above := weighedTruth(all, q)
+		part, _ := new(big.Rat).SetString(fmt.Sprint(q))
+		below, above := weighedTruth(all, part)
 		if !even || q == 0.5 {
 			checkCertificate(tb, what, pooled.Scale(), q, e, middleOf(below, above), below, above)
 		}
@@ -103,12 +106,7 @@ func checkMixture(tb rapid.TB, what string, precision int, parts [][]Number, wei
 func checkBeside(tb rapid.TB, m *Mixture, all []weighedValue, whole, weight uint64) {
 	tb.Helper()
 	at := func(w uint64) (below, above Number) {
-		part := big.NewRat(int64(w), int64(2*whole))
-		i := slices.IndexFunc(all, func(v weighedValue) bool { return v.upTo.Cmp(part) >= 0 })
-		if all[i].upTo.Cmp(part) == 0 {
-			return all[i].Number, all[i+1].Number
-		}
-		return all[i].Number, all[i].Number
+		return weighedTruth(all, big.NewRat(int64(w), int64(2*whole)))
 	}
 	lower, upper := m.MedianBeside(weight)
 	below, above := at(whole - weight)

@@ -14,12 +14,13 @@ import (
 // checkCounts checks ranks, counts between, and a histogram of the edges.
 func checkCounts(tb rapid.TB, what string, p *Profile, sorted, edges []Number) {
 	tb.Helper()
+	runs := runsOf(sorted)
 	holds := func(name string, r Ranks, match func(Number) bool) {
 		tb.Helper()
 		want := uint64(0)
-		for _, n := range sorted {
-			if match(n) {
-				want++
+		for _, run := range runs {
+			if match(run.value) {
+				want += uint64(run.count)
 			}
 		}
 		if r.Lower > want || want > r.Upper || r.Value < r.Lower || r.Value > r.Upper {

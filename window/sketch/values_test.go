@@ -130,3 +130,20 @@ func mustDecode(tb rapid.TB, b []byte) *Sketch {
 	}
 	return s
 }
+
+// valueRun is a value and the number of its occurrences.
+type valueRun struct {
+	value Number
+	count int64
+}
+
+// runsOf groups equal values, so that an exact computation visits each only once.
+func runsOf(sorted []Number) (runs []valueRun) {
+	for i, n := range sorted {
+		if i == 0 || n != sorted[i-1] {
+			runs = append(runs, valueRun{value: n})
+		}
+		runs[len(runs)-1].count++
+	}
+	return runs
+}
