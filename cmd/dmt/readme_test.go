@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -64,18 +66,6 @@ func (b block) sessions() []session {
 	return list
 }
 
-// shape is what two runs of a command have in common: the words, not the
-// numbers, the times or the width of columns.
-func shape(text string) string {
-	text = regexp.MustCompile(`\b(m-)?([0-9a-f]{32}|[0-9a-f]{16}|[0-9a-f]{8})\b`).ReplaceAllString(text, "hash")
-	text = regexp.MustCompile(`[0-9][0-9.,]*`).ReplaceAllString(text, "N")
-	text = regexp.MustCompile(`\b([KMGT]i)?B\b|\bN(ms|s)\b`).ReplaceAllString(text, "N")
-	text = regexp.MustCompile(`-?N`).ReplaceAllString(text, "N")
-	text = regexp.MustCompile(`devel\S*|v?N[-.N]*\+dirty\S*`).ReplaceAllString(text, "version")
-	text = regexp.MustCompile(`\b(leader|voter)\b`).ReplaceAllString(text, "role")
-	return strings.Join(strings.Fields(text), " ")
-}
-
 // progressLine is one that "dmt verify" writes of a member every two seconds.
 var progressLine = regexp.MustCompile(`(?m)^member-\d+: .*\n`)
 
@@ -90,9 +80,9 @@ func pages(t *testing.T) []string {
 }
 
 // TestDocs_CommandsDoWhatTheySay runs every command of the README and of docs/ that stands
-// in a console block, page by page against one cluster. Of other commands, those of text
-// blocks and those in sentences, it checks that they and their flags exist; of links, that
-// the file does.
+// in a console block, page by page against one cluster, and compares its output with
+// sameOutput. Of other commands, those of text blocks and those in sentences, it checks that
+// they and their flags exist; of links, that the file does.
 func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
 	t.Parallel()
 	members := localCluster(t)
@@ -123,9 +113,9 @@ func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
 				}
 				// A page may leave out what stands on stderr. Only a slow machine shows progress.
 				said := progressLine.ReplaceAllString(notes.String(), "")
-				got, all, want := shape(string(out)), shape(said+string(out)), shape(strings.Join(s.want, "\n"))
-				if want != got && want != all {
-					t.Errorf("%s: %s prints\n%s%s\nwhich has the shape\n%s\nwant\n%s", page, s.command, &notes, out, all, want)
+				want := onCluster(strings.Join(s.want, "\n"), members)
+				if now := time.Now(); !sameOutput(s.command, string(out), want, now) && !sameOutput(s.command, said+string(out), want, now) {
+					t.Errorf("%s: %s prints\n%s%s\nwant\n%s", page, s.command, &notes, out, want)
 				}
 			}
 		}
@@ -205,8 +195,10 @@ func TestDocs_FromSource(t *testing.T) {
 				if err := os.WriteFile(program, []byte(source), 0o600); err != nil {
 					t.Fatal(err)
 				}
-				if out := run("go run " + program); !strings.HasPrefix(out, "median: 49") && !strings.HasPrefix(out, "median: 50") {
-					t.Errorf("%s: the program prints %q, want a median near 499.5", page, out)
+				out := run("go run " + program)
+				var median float64
+				if _, err := fmt.Sscanf(out, "median: %g", &median); err != nil || !(offBy(median, 499.5) <= worstError) {
+					t.Errorf("%s: the program prints %q, want a median within %.2f %% of 499.5", page, out, 100*worstError)
 				}
 			}
 		}
