@@ -23,6 +23,8 @@ func checkOutliers(t *testing.T, c *client.Client, metric window.Metric, all []m
 	t.Helper()
 	random := rand.New(rand.NewPCG(7, uint64(len(all))))
 	first, last := all[0].second, all[len(all)-1].second
+	byValue := slices.Clone(all)
+	slices.SortFunc(byValue, func(a, b measured) int { return a.value.Cmp(b.value) })
 	for round := range 12 {
 		q := window.OutliersQuery{Query: window.Query{Metric: metric}, Top: window.MaxOutliers}
 		span := window.Span{From: first, To: last + 1}
@@ -37,7 +39,7 @@ func checkOutliers(t *testing.T, c *client.Client, metric window.Metric, all []m
 			q.Exclude = append(q.Exclude, all[random.IntN(len(all))].node)
 		}
 		inside := make([]measured, 0, len(all))
-		for _, m := range all {
+		for _, m := range byValue {
 			if span.Contains(m.second) && !slices.Contains(q.Exclude, m.node) {
 				inside = append(inside, m)
 			}
@@ -56,10 +58,9 @@ func checkOutliers(t *testing.T, c *client.Client, metric window.Metric, all []m
 	}
 }
 
-// checkRanking compares an answer that lists every node.
+// checkRanking compares an answer that lists every node with rows sorted by value.
 func checkRanking(t *testing.T, got window.Outliers, all []measured) {
 	t.Helper()
-	slices.SortFunc(all, func(a, b measured) int { return a.value.Cmp(b.value) })
 	places := make(map[string][]int) // of each node's values among all
 	for i, m := range all {
 		places[m.node] = append(places[m.node], i)
@@ -124,10 +125,10 @@ type measured struct {
 }
 
 // measuredOf returns the rows of a set, in order of time.
-func measuredOf(t *testing.T, set *dataset.Set) []measured {
+func measuredOf(set *dataset.Set) []measured {
 	all := make([]measured, len(set.Rows))
 	for i, row := range set.Rows {
-		all[i] = measured{row.Unix, row.Node, mustFloat(t, row.Value)}
+		all[i] = measured{row.Unix, row.Node, numberOf(row.Value)}
 	}
 	return all
 }

@@ -47,8 +47,8 @@ func TestLoad_RealDataAgainstExactAnswers(t *testing.T) {
 		if code := run(t.Context(), args, cli.Streams{Out: &out, Err: &stderr}); code != cli.ExitOK {
 			t.Fatalf("load exits with %d: %s", code, &stderr)
 		}
-		checkAll(t, c, window.Metric(set.Name), expectedOf(t, set))
-		checkOutliers(t, c, window.Metric(set.Name), measuredOf(t, set))
+		checkAll(t, c, window.Metric(set.Name), expectedOf(set))
+		checkOutliers(t, c, window.Metric(set.Name), measuredOf(set))
 	})
 }
 
@@ -144,24 +144,16 @@ func rational(n sketch.Number) *big.Rat {
 	return new(big.Rat).SetFloat64(n.Float64())
 }
 
-func expectedOf(t *testing.T, set *dataset.Set) []expected {
+func expectedOf(set *dataset.Set) []expected {
 	var all []expected
 	for _, s := range set.Summaries {
 		all = append(all, expected{
 			scope: s.Scope, node: s.Node, count: s.Count, span: window.Span{From: s.From, To: s.To},
-			min: mustFloat(t, s.Min), max: mustFloat(t, s.Max),
-			lower: mustFloat(t, s.Lower), upper: mustFloat(t, s.Upper),
+			min: numberOf(s.Min), max: numberOf(s.Max),
+			lower: numberOf(s.Lower), upper: numberOf(s.Upper),
 		})
 	}
 	return all
-}
-
-func mustFloat(t *testing.T, v float64) sketch.Number {
-	n, err := sketch.Float(v)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return n
 }
 
 // offBy is |got - want| / |want|, and 0 where want is.
