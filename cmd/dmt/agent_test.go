@@ -96,7 +96,7 @@ func TestAgent_SpoolOutlivesTheCluster(t *testing.T) {
 		t.Fatalf("without a cluster: exit code %d, %+v, %s", code, r, said)
 	}
 	addrs := strings.Join(localCluster(t, "--members", "1"), ",")
-	code, r, said = agent(addrs, "4\n", "30s")
+	code, r, said = agent(addrs, "4\n", patience.String())
 	if code != cli.ExitOK || r.Recovered != 3 || r.Acked != 4 {
 		t.Fatalf("with a cluster: exit code %d, %+v, %s", code, r, said)
 	}

@@ -53,6 +53,7 @@ func runAt(t *testing.T, addr string, s cli.Streams, args ...string) (code int, 
 // The wall clocks were years ahead: expiry is held, an operator sees it, puts the
 // clock back, and everything that was counted before and meanwhile is there.
 func TestClock_YearsAheadAndBack(t *testing.T) {
+	t.Parallel()
 	addr, ahead := aheadServer(t)
 	want := func(code int, text string, args ...string) {
 		t.Helper()
@@ -84,6 +85,7 @@ func TestClock_YearsAheadAndBack(t *testing.T) {
 }
 
 func TestRetention_AsksBeforeItHides(t *testing.T) {
+	t.Parallel()
 	addr, _ := aheadServer(t)
 	file := t.TempDir() + "/hour"
 	writeFile(t, file, "10s node=1h fleet=1h\n1m node=1h fleet=1h\n10m node=1h fleet=1h\n1h node=1h fleet=1h\n1d node=1d fleet=1d\n")

@@ -8,6 +8,7 @@ import (
 )
 
 func TestDelete_AsksBeforeItDeletes(t *testing.T) {
+	t.Parallel()
 	addr, _ := aheadServer(t)
 	run := func(s cli.Streams, args ...string) (int, string) {
 		t.Helper()

@@ -17,13 +17,13 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 const (
-	durabilityRounds    = 12
 	durabilityProducers = 3
 
 	// durabilityAcks is how many flushes must be acknowledged before a round's
@@ -38,14 +38,13 @@ const (
 // database, and members that were away longer from a snapshot of another one.
 func TestServe_KilledUnderLoadCountsEverythingOnce(t *testing.T) {
 	t.Parallel()
-	rounds := durabilityRounds
-	if testing.Short() {
-		rounds = 3
-	}
+	rounds := testenv.Rounds(3, 12)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	members := newProcesses(t, 3)
 	for _, m := range members {
+		// Every round needs an election, and any further one is harmless.
+		m.args = append(m.args, "--max-round-trip", "60ms")
 		m.start(t)
 	}
 	books := newLedger(seed)
@@ -112,6 +111,7 @@ func newProcesses(t *testing.T, n int) []*process {
 			"serve", "--id", p.id, "--dir", p.dir, "--addr", addr,
 			"--join", strings.Join(addrs, ","), "--bootstrap-expect", fmt.Sprint(n), "--retention", "forever",
 			"--snapshot-entries", "8", "--trailing-logs", "2", "--snapshot-interval", "50ms",
+			"--max-round-trip", testRoundTrip.String(),
 		}
 		list = append(list, p)
 	}

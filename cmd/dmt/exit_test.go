@@ -13,8 +13,9 @@ import (
 
 // A cluster that takes nothing since a disk is full is not one that is down.
 func TestExit_AFullDiskIsARefusal(t *testing.T) {
+	t.Parallel()
 	cluster := clustertest.Start(t, 1, clustertest.Options{Raft: raftfsm.Options{MinFreeDisk: 1 << 62}})
-	out, err := exec.Command("dmt", "add", "m", "1", "--node", "a", "--addr", cluster.Addr(0), "--timeout", "1s").CombinedOutput()
+	out, err := exec.Command("dmt", "add", "m", "1", "--node", "a", "--addr", cluster.Addr(0), "--timeout", "10s").CombinedOutput()
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != cli.ExitRefused || !strings.Contains(string(out), `"dmt members"`) || strings.Contains(string(out), "Is a cluster running") {
 		t.Errorf("%v, want exit code %d\n%s", err, cli.ExitRefused, out)

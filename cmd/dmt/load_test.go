@@ -31,6 +31,7 @@ func TestLanding(t *testing.T) {
 }
 
 func TestLoad_InterruptedGoesOnWhereItWas(t *testing.T) {
+	t.Parallel()
 	addrs := strings.Join(localCluster(t), ",")
 	const rows = 200_000
 	name := writeRows(t, rows)

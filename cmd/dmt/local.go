@@ -23,6 +23,10 @@ import (
 // maxLocal members share one process and one disk; more would show nothing.
 const maxLocal = 9
 
+// localTimeoutScale is the raftfsm.Options.TimeoutScale of a local cluster with several
+// members. Only tests set it, so that a busy machine does not cause elections.
+var localTimeoutScale float64
+
 type localArgs struct {
 	members   int
 	dir       string
@@ -94,11 +98,11 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 		return err
 	}
 	servers, err := member.Start(ctx, listeners, func(i int) server.Options {
-		return server.Options{
-			Logger: logger.With("member", member.Name(i)),
-			Limits: limits,
-			Raft:   raftfsm.Options{Dir: filepath.Join(a.dir, member.Name(i)), Precision: a.precision, Tiers: tiers},
+		raft := raftfsm.Options{Dir: filepath.Join(a.dir, member.Name(i)), Precision: a.precision, Tiers: tiers}
+		if len(listeners) > 1 {
+			raft.TimeoutScale = localTimeoutScale
 		}
+		return server.Options{Logger: logger.With("member", member.Name(i)), Limits: limits, Raft: raft}
 	})
 	if err != nil {
 		return err

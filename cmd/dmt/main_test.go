@@ -3,12 +3,16 @@ package main
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
@@ -17,15 +21,30 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
 // patience is how long a test waits for what must come. It is much more than
 // anything takes on an idle machine.
-const patience = 60 * time.Second
+const patience = 2 * time.Minute
+
+// testRoundTrip is the --max-round-trip of members in tests. It gives an election timeout
+// of 1.5 s. A larger value tolerates longer pauses of the machine, but every cluster waits
+// for one or two timeouts when it starts.
+const testRoundTrip = 300 * time.Millisecond
+
+// minParallel is the least default of -test.parallel. Most tests here wait for elections
+// and timeouts, so one test per core would leave a small machine idle.
+const minParallel = 10
 
 // TestMain lets the test binary be dmt: scripts and process tests start it
 // under that name.
 func TestMain(m *testing.M) {
+	localTimeoutScale = float64(testRoundTrip) / float64(raftfsm.RoundTrip)
+	cli.Must(flag.Set("test.parallel", strconv.Itoa(max(minParallel, runtime.GOMAXPROCS(0)))))
+	if filepath.Base(os.Args[0]) != "dmt" { // the commands inherit it, unless a test overrides it
+		cli.Must(os.Setenv("DMT_TIMEOUT", patience.String()))
+	}
 	testscript.Main(m, map[string]func(){"dmt": main})
 }
 
@@ -46,12 +65,23 @@ func TestScripts(t *testing.T) {
 			"ports":     scriptPorts,
 			"ready":     scriptReady,
 			"send":      scriptSend,
+			"waitfor":   scriptWaitFor,
 			"up":        scriptUp,
 		},
 	})
 }
 
+// setupScript gives a script generous timeouts, and in $GONE an address where nobody
+// listens.
 func setupScript(env *testscript.Env) error {
+	gone, err := freeAddrs(1)
+	if err != nil {
+		return err
+	}
+	env.Setenv("GONE", gone[0])
+	env.Setenv("DMT_ADDR", gone[0]) // a developer's own cluster may be at the default
+	env.Setenv("DMT_MAX_ROUND_TRIP", testRoundTrip.String())
+	env.Setenv("DMT_TIMEOUT", patience.String())
 	env.Setenv("TZ", "UTC")
 	env.Values[otlpBegin{}] = time.Now().Add(-5 * time.Minute)
 	return nil
@@ -167,6 +197,23 @@ func scriptReady(ts *testscript.TestScript, _ bool, args []string) {
 		}
 		ts.Setenv("DMT_ADDR", said[1])
 		return nil
+	}))
+}
+
+// scriptWaitFor implements "waitfor PATTERN FILE": waits until FILE, which a command in
+// the background writes, has a match of the regular expression.
+func scriptWaitFor(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: waitfor PATTERN FILE")
+	}
+	pattern, err := regexp.Compile("(?m)" + args[0])
+	ts.Check(err)
+	ts.Check(await(args[1]+" to match "+args[0], func() error {
+		text, err := os.ReadFile(ts.MkAbs(args[1]))
+		if err == nil && !pattern.Match(text) {
+			err = fmt.Errorf("it contains %q", text)
+		}
+		return err
 	}))
 }
 

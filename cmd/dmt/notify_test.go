@@ -52,5 +52,9 @@ func TestNotify_SaysWhenItWorksAndWhenItEnds(t *testing.T) {
 		}
 	}
 	f("serve --addr 127.0.0.1:0", "READY=1\nSTATUS=waiting for a leader", "STATUS=ready", "STOPPING=1\nSTATUS=stopping")
-	f("agent --statsd 127.0.0.1:0 --node web-1", "READY=1", "STOPPING=1")
+	gone, err := freeAddrs(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f("agent --statsd 127.0.0.1:0 --node web-1 --addr "+gone[0], "READY=1", "STOPPING=1")
 }

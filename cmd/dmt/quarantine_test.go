@@ -8,6 +8,7 @@ import (
 )
 
 func TestQuarantine_AsksBeforeItDoes(t *testing.T) {
+	t.Parallel()
 	addr, _ := aheadServer(t)
 	ask := func(answer string, want int, text string, args ...string) {
 		t.Helper()

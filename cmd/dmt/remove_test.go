@@ -8,6 +8,7 @@ import (
 )
 
 func TestRemove_AsksAPersonAndNoScript(t *testing.T) {
+	t.Parallel()
 	addr, _ := aheadServer(t)
 	remove := func(s cli.Streams, want string, args ...string) {
 		t.Helper()

@@ -98,7 +98,9 @@ func TestSalvage_ExactCountsAfterARollback(t *testing.T) {
 		if err := await("the salvage to change the alarm", changed(raised)); err != nil {
 			t.Error(err)
 		}
-		raised, _ = alarm()
+		if raised, err = alarm(); raised == "" && err == nil {
+			break // the salvage has finished
+		}
 	}
 	_ = first.Process.Kill() // it may have ended
 	t.Logf("the first salvage: %v", first.Wait())

@@ -15,6 +15,7 @@ import (
 
 // Answers come as values do, and Ctrl-C is a good end.
 func TestWatch_FollowsWhatIsCounted(t *testing.T) {
+	t.Parallel()
 	addrs := strings.Join(localCluster(t), ",")
 	ctx, interrupt := context.WithCancel(t.Context())
 	out, stderr := &lineBuffer{lines: make(chan string, 64)}, &lineBuffer{}
