@@ -30,8 +30,9 @@ func deps(t *testing.T, args ...string) map[string][]string {
 }
 
 func TestImports_PointOneWay(t *testing.T) {
+	all := deps(t, "./...")
 	only := func(library string, allowed ...string) {
-		for pkg, imports := range deps(t, "./...") {
+		for pkg, imports := range all {
 			for _, i := range imports {
 				if strings.HasPrefix(i, library) && !matches(pkg, allowed) {
 					t.Errorf("%s imports %s; only %v may", pkg, i, allowed)
