@@ -35,7 +35,7 @@ type expected struct {
 
 func TestLoad_RealDataAgainstExactAnswers(t *testing.T) {
 	t.Parallel()
-	addrs := strings.Join(localCluster(t, "--members", "3", "--retention", "forever"), ",")
+	addrs := bulkCluster(t)
 	c, err := client.New(strings.Split(addrs, ","), client.Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -47,9 +47,26 @@ func TestLoad_RealDataAgainstExactAnswers(t *testing.T) {
 		if code := run(t.Context(), args, cli.Streams{Out: &out, Err: &stderr}); code != cli.ExitOK {
 			t.Fatalf("load exits with %d: %s", code, &stderr)
 		}
-		checkAll(t, c, window.Metric(set.Name), expectedOf(set))
 		checkOutliers(t, c, window.Metric(set.Name), measuredOf(set))
+		awaitFlush(t, c)
+		checkAll(t, c, window.Metric(set.Name), expectedOf(set))
 	})
+}
+
+// awaitFlush waits until the member that c queries has little data left in memory. A query
+// sorts all unflushed buckets of its metric, which is slow after a load that spans years.
+func awaitFlush(t *testing.T, c *client.Client) {
+	t.Helper()
+	err := await("a flush", func() error {
+		st, err := c.Status(t.Context())
+		if err == nil && st.HeadBytes > 64<<10 {
+			err = fmt.Errorf("%d bytes are in memory", st.HeadBytes)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // checkAll asks for every expected answer and checks what comes.

@@ -23,13 +23,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-const (
-	durabilityProducers = 3
+const durabilityProducers = 3
 
-	// durabilityAcks is how many flushes must be acknowledged before a round's
-	// members are killed, several snapshots' worth of log entries.
-	durabilityAcks = 150
-)
+// durabilityAcks is how many flushes must be acknowledged before a round's
+// members are killed, several snapshots' worth of log entries.
+var durabilityAcks = int64(testenv.Rounds(75, 150))
 
 // TestServe_KilledUnderLoadCountsEverythingOnce kills real processes with
 // SIGKILL while batches are on their way, and starts them again, round after
@@ -55,7 +53,7 @@ func TestServe_KilledUnderLoadCountsEverythingOnce(t *testing.T) {
 			// One is away for longer than the log reaches back.
 			away := members[round%len(members)]
 			away.kill(t)
-			pressure.await(t, durabilityAcks)
+			pressure.await(t, 150)
 		}
 		for _, m := range members {
 			m.kill(t)

@@ -25,7 +25,7 @@ func (w *largestWrite) Write(p []byte) (int, error) {
 func TestExport_LoadedElsewhereIsTheSame(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	old, empty := strings.Join(localCluster(t), ","), strings.Join(localCluster(t), ",")
+	old, empty := bulkCluster(t), bulkCluster(t)
 	dmt := func(code int, args ...string) (out, errs string) {
 		t.Helper()
 		var stdout, stderr bytes.Buffer

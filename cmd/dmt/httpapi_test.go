@@ -8,11 +8,13 @@ import (
 	"net/url"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
 const httpAPI = "../../docs/http-api.md"
@@ -30,6 +32,13 @@ func localCluster(t *testing.T, flags ...string) []string {
 		}
 	})
 	return strings.Split(addrs, ",")
+}
+
+// bulkCluster is localCluster for tests that load many rows, and returns a value for --addr.
+// Every member repeats the work of storing the rows, so only the full run has three.
+func bulkCluster(t *testing.T) string {
+	t.Helper()
+	return strings.Join(localCluster(t, "--members", strconv.Itoa(testenv.Rounds(1, 3))), ",")
 }
 
 // Every command of the page is run, in its order, and answers what the page says; "…"

@@ -32,7 +32,7 @@ func TestLanding(t *testing.T) {
 
 func TestLoad_InterruptedGoesOnWhereItWas(t *testing.T) {
 	t.Parallel()
-	addrs := strings.Join(localCluster(t), ",")
+	addrs := bulkCluster(t)
 	const rows = 200_000
 	name := writeRows(t, rows)
 	load := func(ctx context.Context) (int, string) {

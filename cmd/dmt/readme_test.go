@@ -175,7 +175,8 @@ func TestDocs_FromSource(t *testing.T) {
 		}
 		return string(out)
 	}
-	shorter := strings.NewReplacer("dmt demo", "dmt demo --duration 2s --nodes 50", "go test", "go list")
+	shorter := strings.NewReplacer("dmt demo", "dmt demo --duration 2s --nodes 50", "go test", "go list",
+		"go install", "go install -ldflags=-w") // debug information is slow to link
 	for _, page := range pages(t) {
 		for _, b := range blocksOf(t, page) {
 			switch b.language {

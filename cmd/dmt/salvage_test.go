@@ -46,7 +46,7 @@ func TestSalvage_ExactCountsAfterARollback(t *testing.T) {
 	back.start(t)
 	pressure.await(t, durabilityAcks)
 	away.kill(t)
-	pressure.await(t, 3*durabilityAcks)
+	pressure.await(t, 450) // more than the deduplication window of each producer
 	knows.kill(t)
 	back.kill(t)
 
