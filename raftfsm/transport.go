@@ -9,9 +9,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
-// RefusedError reports that another member rejected a Raft connection. Its fields are
-// the Address of that member and the HTTP Status and Reason of its response.
-type RefusedError = transport.RefusedError
+// RefusedError reports that another member rejected a Raft connection.
+type RefusedError struct {
+	Address string
+	Status  int
+	Reason  string
+}
+
+func (e *RefusedError) Error() string {
+	return fmt.Sprintf("raftfsm: %s refused a raft stream: %d %s", e.Address, e.Status, e.Reason)
+}
 
 func (n *Node) newTransport() (raft.Transport, error) {
 	if n.o.Transport != nil {
@@ -69,4 +76,8 @@ func (m transportMember) CheckHandshake(peer raft.ServerID, h transport.Handshak
 		return fmt.Errorf("%w: see the alarms of both", ErrForgotten)
 	}
 	return nil
+}
+
+func (transportMember) RejectionError(address string, status int, reason string) error {
+	return &RefusedError{Address: address, Status: status, Reason: reason}
 }

@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"errors"
 	"log/slog"
 	"sync/atomic"
 	"testing"
@@ -19,6 +20,8 @@ func (anyMember) PeerID(string) raft.ServerID                             { retu
 func (anyMember) ValidID(raft.ServerID) bool                              { return true }
 func (anyMember) Handshake(uint64) transport.Handshake                    { return transport.Handshake{} }
 func (anyMember) CheckHandshake(raft.ServerID, transport.Handshake) error { return nil }
+
+func (anyMember) RejectionError(_ string, _ int, reason string) error { return errors.New(reason) }
 
 // refusing rejects some appends, as a follower with a different log does.
 type refusing struct {

@@ -52,7 +52,7 @@ func TestParseHandshake_ChecksItsInput(t *testing.T) {
 func TestLayer_RejectionCarriesThePeersHandshake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, _, err := connect(t, Handshake{}, sampleHandshake())
-		if err == nil || errors.As(err, new(*RefusedError)) || !strings.Contains(err.Error(), "e2") {
+		if err == nil || errors.As(err, new(*rejectionError)) || !strings.Contains(err.Error(), "e2") {
 			t.Errorf("Dial = %v, want the local member's verdict on epoch e2", err)
 		}
 	})

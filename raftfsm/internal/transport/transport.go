@@ -63,17 +63,6 @@ const (
 	dialTimeout = 2 * time.Second
 )
 
-// RefusedError reports that another member rejected a Raft connection.
-type RefusedError struct {
-	Address string
-	Status  int
-	Reason  string
-}
-
-func (e *RefusedError) Error() string {
-	return fmt.Sprintf("raftfsm: %s refused a raft stream: %d %s", e.Address, e.Status, e.Reason)
-}
-
 // Member is the local member as the transport sees it. Its results change while it
 // joins a cluster. Methods are called concurrently.
 type Member interface {
@@ -89,6 +78,8 @@ type Member interface {
 	Handshake(upTo uint64) Handshake
 	// CheckHandshake returns an error if the connection to peer must be rejected.
 	CheckHandshake(peer raft.ServerID, h Handshake) error
+	// RejectionError builds the error that Dial returns for an HTTP error response.
+	RejectionError(address string, status int, reason string) error
 }
 
 // NewRaftTransport returns the raft.Transport for a stream layer.
@@ -283,7 +274,7 @@ func (l *Layer) handshake(c *raftConn, address string, timeout time.Duration) er
 		if err != nil {
 			reason = []byte("(" + err.Error() + ")")
 		}
-		return &RefusedError{Address: address, Status: resp.StatusCode, Reason: strings.TrimSpace(string(reason))}
+		return l.member.RejectionError(address, resp.StatusCode, strings.TrimSpace(string(reason)))
 	}
 	return c.SetDeadline(time.Time{})
 }

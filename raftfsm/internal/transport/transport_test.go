@@ -48,6 +48,17 @@ func (f fakeMember) CheckHandshake(_ raft.ServerID, hs Handshake) error {
 	return nil
 }
 
+func (f fakeMember) RejectionError(_ string, status int, reason string) error {
+	return &rejectionError{status, reason}
+}
+
+type rejectionError struct {
+	Status int
+	Reason string
+}
+
+func (e *rejectionError) Error() string { return e.Reason }
+
 // serveLayer runs a member's upgrade handler behind a real HTTP server.
 func serveLayer(t *testing.T, n fakeMember) (*Layer, string) {
 	t.Helper()
@@ -213,7 +224,7 @@ func TestLayer_DialerReportsTheRefusal(t *testing.T) {
 		b := string(serverID("b", uuidB))
 		_, addr := serveLayer(t, fakeMember{cluster: "c1", id: raft.ServerID(b)})
 		_, err := dialer(t, "c2", b, addr).Dial(raft.ServerAddress(addr), time.Second)
-		var refused *RefusedError
+		var refused *rejectionError
 		if !errors.As(err, &refused) || refused.Status != http.StatusConflict || !strings.Contains(refused.Reason, "c1") {
 			t.Errorf("Dial = %v, want the refusal with both cluster ids", err)
 		}
