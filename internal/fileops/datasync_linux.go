@@ -3,19 +3,18 @@ package fileops
 import (
 	"errors"
 	"os"
-
-	"golang.org/x/sys/unix"
+	"syscall"
 )
 
 // Datasync makes the data of f durable. Unlike f.Sync, it does not wait for the
 // timestamps to be written.
 func Datasync(f *os.File) error {
 	for {
-		err := unix.Fdatasync(int(f.Fd()))
+		err := syscall.Fdatasync(int(f.Fd()))
 		if err == nil {
 			return nil
 		}
-		if !errors.Is(err, unix.EINTR) {
+		if !errors.Is(err, syscall.EINTR) {
 			return &os.PathError{Op: "fdatasync", Path: f.Name(), Err: err}
 		}
 	}
