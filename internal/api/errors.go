@@ -71,6 +71,13 @@ const (
 	ReasonTimeout      = "timeout"
 	ReasonShuttingDown = "shutting_down"
 
+	ReasonTooStale = "too_stale" // unavailable: the member lags more than the caller accepts
+
+	// The HTTP request does not fit the route.
+	ReasonUnknownMethod = "unknown_method" // the path names no RPC
+	ReasonHTTPMethod    = "http_method"    // not a POST
+	ReasonContentType   = "content_type"
+
 	ReasonDamagedRecord = "damaged_record" // data_loss
 
 	// Who asks, and what they may: unauthenticated, and permission_denied from
@@ -94,6 +101,14 @@ type ErrorDetail struct {
 	Limit        string // what would be accepted
 	Leader       string // address of the leader, when the caller should go there
 	RetryAfterMs int64  // least time to wait before a retry; 0 says nothing
+}
+
+// ShortRetryMs is the RetryAfterMs of transient errors, such as overload or an election.
+const ShortRetryMs = 250
+
+// Detail returns an ErrorDetail without a leader or a retry delay.
+func Detail(reason, field, limit string) ErrorDetail {
+	return ErrorDetail{Reason: reason, Field: field, Limit: limit}
 }
 
 // Error builds an error with its detail attached. The text is made valid UTF-8

@@ -80,7 +80,7 @@ func (c *caller) may(need need) error {
 		return nil
 	}
 	want := append(slices.Clone(grants[need]), tokens.RoleAdmin)
-	return api.Error(connect.CodePermissionDenied, detailOf(api.ReasonRole, "", strings.Join(want, ", ")),
+	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonRole, "", strings.Join(want, ", ")),
 		"the token %q has the role %s, this takes %s", c.name, c.role, strings.Join(want, " or "))
 }
 
@@ -89,7 +89,7 @@ func (c *caller) mayWrite(metric, node string) error {
 	if !c.limited || c.sees(window.Metric(metric)) && c.nodes.Match(node) {
 		return nil
 	}
-	return api.Error(connect.CodePermissionDenied, detailOf(api.ReasonLimited, "", ""), "the token %q is not for metric %.300q of node %.300q", c.name, metric, node)
+	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is not for metric %.300q of node %.300q", c.name, metric, node)
 }
 
 func (c *caller) mayIngest(req *dmtv1.IngestRequest) error {
@@ -221,10 +221,10 @@ func (s *Server) whileAdmitted(ctx context.Context, r *http.Request, need need, 
 func (s *Server) admit(r *http.Request, need need) (*caller, error) {
 	encrypted := r.TLS != nil
 	if s.certificates != nil && !encrypted && s.plainText == PlainRefused {
-		return nil, api.Error(connect.CodeUnauthenticated, detailOf(api.ReasonNeedsTLS, "", ""),
+		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsTLS, "", ""),
 			"this port speaks TLS: use https://%s, and trust the cluster's authority (dmt: --ca or DMT_CA, with a token, or with --cert and --key)", r.Host)
 	}
-	asMember := need == needMember || r.Header.Get(forwardedHeader) != "" || need == needJoin && !encrypted
+	asMember := need == needMember || api.IsForwarded(r.Header) || need == needJoin && !encrypted
 	if err := s.checkOrigin(r, asMember); err != nil {
 		return nil, err
 	}
@@ -239,10 +239,10 @@ func (s *Server) admit(r *http.Request, need need) (*caller, error) {
 	list, secret := s.node.Store().Tokens(), secretOf(r)
 	if asMember {
 		if encrypted && !member {
-			return &caller{name: certificate}, api.Error(connect.CodePermissionDenied, detailOf(api.ReasonNotMember, "", ""),
+			return &caller{name: certificate}, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonNotMember, "", ""),
 				"only members may ask for this, and the certificate of %.100q is that of a client; \"dmt cert member\" makes one for a member", certificate)
 		}
-		if r.Header.Get(openHeader) != "" && len(list) > 0 {
+		if r.Header.Get(api.AnonymousHeader) != "" && len(list) > 0 {
 			return nil, errUninformed()
 		}
 		return &caller{name: certificate, role: tokens.RoleAdmin}, nil
@@ -264,12 +264,12 @@ func (s *Server) admit(r *http.Request, need need) (*caller, error) {
 		return nil, needsCredentials(list)
 	}
 	if err := s.node.CheckAge(silentFor); errors.Is(err, raftfsm.ErrTooStale) {
-		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: retryAfterMs},
+		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
 			"this member has not heard the leader for %v and cannot know which tokens are revoked: ask another one", silentFor)
 	}
 	c := s.tokens.find(list, secret, s.node.Now())
 	if c == nil {
-		return nil, api.Error(connect.CodeUnauthenticated, detailOf(api.ReasonBadToken, "", ""), "the token is not valid: it was never made, has expired or was revoked")
+		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonBadToken, "", ""), "the token is not valid: it was never made, has expired or was revoked")
 	}
 	return c, c.may(need)
 }
@@ -279,7 +279,7 @@ func needsCredentials(list []storage.Token) error {
 	if len(list) == 0 {
 		or = " or connect with a certificate of its authority"
 	}
-	return api.Error(connect.CodeUnauthenticated, detailOf(api.ReasonNeedsCredentials, "", ""),
+	return api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsCredentials, "", ""),
 		"who are you? Send a token of this cluster (dmt: DMT_TOKEN_FILE or DMT_TOKEN; HTTP: \"Authorization: Bearer TOKEN\")%s", or)
 }
 
@@ -300,7 +300,7 @@ func secretOf(r *http.Request) string {
 // TLS a page could say to be a member, which takes none.
 func (s *Server) checkOrigin(r *http.Request, asMember bool) error {
 	if err := s.crossOrigin.Check(r); err != nil {
-		return api.Error(connect.CodePermissionDenied, detailOf(api.ReasonOrigin, "", ""), "asked for by a page of another site: %v", err)
+		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "asked for by a page of another site: %v", err)
 	}
 	if s.anyHost || !asMember && len(s.node.Store().Tokens()) > 0 {
 		return nil // no answer without credentials, which the page does not have
@@ -312,6 +312,6 @@ func (s *Server) checkOrigin(r *http.Request, asMember bool) error {
 	if host == "" || !strings.Contains(host, ".") || strings.HasSuffix(host, ".localhost") || net.ParseIP(strings.Trim(host, "[]")) != nil || slices.Contains(s.hosts, host) {
 		return nil
 	}
-	return api.Error(connect.CodePermissionDenied, detailOf(api.ReasonOrigin, "", ""),
+	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""),
 		"this member is for its own machine, and %.200q may be anybody's name for it: use localhost, or name it by --host if it is yours", host)
 }

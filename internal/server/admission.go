@@ -29,8 +29,6 @@ const (
 	// unknownLength is what a body without Content-Length counts. gRPC over
 	// HTTP/2 never sends one; most of its batches are smaller than this.
 	unknownLength = 256 << 10
-
-	retryAfterMs = 250
 )
 
 // admission refuses work before anything is read or decoded while the member
@@ -48,7 +46,7 @@ type admission struct {
 func (a *admission) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.ContentLength > api.MaxRequestBytes {
 		skipBody(r)
-		refuse(w, r, a.errors, api.Error(connect.CodeResourceExhausted, detailOf(api.ReasonTooLarge, "", fmt.Sprint(api.MaxRequestBytes)),
+		refuse(w, r, a.errors, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", fmt.Sprint(api.MaxRequestBytes)),
 			"request of %d bytes, at most %d are read; send it in parts", r.ContentLength, api.MaxRequestBytes))
 		return
 	}
@@ -67,7 +65,7 @@ func (a *admission) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	b := &body{ReadCloser: http.MaxBytesReader(w, r.Body, skipped), all: a, weight: bodyWeight(r)}
 	defer func() { a.leave(b.weight) }()
 	if !a.enter(b.weight) {
-		detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: retryAfterMs}
+		detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: api.ShortRetryMs}
 		refuse(w, r, a.errors, api.Error(connect.CodeResourceExhausted, detail, "overloaded: %d requests are being answered; retry later", a.requests.Load()-1))
 		return
 	}
@@ -118,7 +116,7 @@ func (b *body) grow(size int64) error {
 	}
 	b.weight += more
 	if b.all.bytes.Add(more) > maxInFlightBytes {
-		return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: retryAfterMs},
+		return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: api.ShortRetryMs},
 			"overloaded: too many large requests are arriving; retry later")
 	}
 	return nil
@@ -181,7 +179,7 @@ func writeStatus(w http.ResponseWriter, err *connect.Error) {
 	if after := err.Meta().Get("Retry-After"); after != "" {
 		w.Header().Set("Retry-After", after)
 	}
-	status := statusOf(err.Code())
+	status := api.HTTPStatus(err.Code())
 	if d, _ := api.FromError(err); d.GetReason() == api.ReasonTooLarge {
 		status = http.StatusRequestEntityTooLarge
 	}

@@ -85,7 +85,7 @@ func (a *audit) done(ctx context.Context, from, what string, req any, err error)
 // backups, which hold everything. A call that a member passed on was written down there.
 func isAction(spec connect.Spec, header http.Header) bool {
 	n, _ := needOf(spec.Procedure)
-	return (n == needAdmin || n == needJoin) && header.Get(forwardedHeader) == "" && (spec.IdempotencyLevel != connect.IdempotencyNoSideEffects || spec.Procedure == dmtv1connect.TrackerBackupProcedure)
+	return (n == needAdmin || n == needJoin) && !api.IsForwarded(header) && (spec.IdempotencyLevel != connect.IdempotencyNoSideEffects || spec.Procedure == dmtv1connect.TrackerBackupProcedure)
 }
 
 // WrapUnary writes down calls.

@@ -129,7 +129,7 @@ func (c *caps) admit(state known, batches []*checked, field func(i int) string) 
 	for i, b := range batches {
 		n := b.values()
 		if n > maxBatchValues {
-			return nil, api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonRange, field(i)+".entries", fmt.Sprint(maxBatchValues)),
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field(i)+".entries", fmt.Sprint(maxBatchValues)),
 				"%s.entries: %d values in one batch, at most %d are accepted", field(i), n, maxBatchValues)
 		}
 		values += n
@@ -200,7 +200,7 @@ func (c *caps) takeValues(n uint64) error {
 		c.values -= n
 		return nil
 	}
-	d := detailOf(reasonValueRate, "batches", fmt.Sprint(valueRate))
+	d := api.Detail(reasonValueRate, "batches", fmt.Sprint(valueRate))
 	d.RetryAfterMs = int64(min(10_000, (n-c.values)/(valueRate/1000)+1))
 	return api.Error(connect.CodeResourceExhausted, d, "more than %d values a second: all that a cluster can count would be used up in a few years", valueRate)
 }
@@ -243,7 +243,7 @@ func (r *round) producer(b *checked, field string) error {
 		} else {
 			field += ".producer"
 		}
-		d := detailOf(producerKind.reason(), field, fmt.Sprint(r.limits[producerKind]))
+		d := api.Detail(producerKind.reason(), field, fmt.Sprint(r.limits[producerKind]))
 		d.RetryAfterMs = 10_000
 		return api.Error(connect.CodeResourceExhausted, d,
 			"%s: the cluster remembers as many %s as it may (%s: %d); those it knows go on", field, who, producerKind.reason(), r.limits[producerKind])

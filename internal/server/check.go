@@ -55,33 +55,33 @@ func boundsAt(c storage.Cluster, clockMs int64) bounds {
 // what a follower does before it passes it on.
 func checkShape(req *dmtv1.IngestRequest) error {
 	if len(req.Batches) == 0 {
-		return api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonEmpty, "batches", ""), "batches: no batch in the request")
+		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "batches", ""), "batches: no batch in the request")
 	}
 	if n := len(req.Batches); n > api.MaxBatchesPerRequest {
-		return api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonTooManyEntries, "batches", fmt.Sprint(api.MaxBatchesPerRequest)),
+		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "batches", fmt.Sprint(api.MaxBatchesPerRequest)),
 			"batches: %d in one request, at most %d are accepted", n, api.MaxBatchesPerRequest)
 	}
 	for i, b := range req.Batches {
 		if n := len(b.GetProducer()); n != api.ProducerBytes {
 			field := batchField(i) + ".producer"
-			return api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonRange, field, "16"), "%s: %d bytes, want 16", field, n)
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: %d bytes, want 16", field, n)
 		}
 		if b.GetSeq() == 0 {
 			field := batchField(i) + ".seq"
-			return api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonRange, field, "1"), "%s: 0, batches are numbered from 1", field)
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "1"), "%s: 0, batches are numbered from 1", field)
 		}
 		if n := len(b.GetEntries()); n > api.MaxBatchEntries {
 			field := batchField(i) + ".entries"
-			return api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonTooManyEntries, field, fmt.Sprint(api.MaxBatchEntries)),
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, field, fmt.Sprint(api.MaxBatchEntries)),
 				"%s: %d in one batch, at most %d are accepted", field, n, api.MaxBatchEntries)
 		}
 		if before := b.GetBefore(); before != nil && len(before.GetProducer()) != api.ProducerBytes {
 			field := batchField(i) + ".before.producer"
-			return api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonRange, field, "16"), "%s: %d bytes, want 16", field, len(before.GetProducer()))
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: %d bytes, want 16", field, len(before.GetProducer()))
 		}
 		if n, most := b.GetSalvaged().GetRefused(), api.MaxBatchEntries-len(b.GetEntries()); int64(n) > int64(most) {
 			field := batchField(i) + ".salvaged.refused"
-			return api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonTooManyEntries, field, fmt.Sprint(most)),
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, field, fmt.Sprint(most)),
 				"%s: %d beside %d entries, no batch has more than %d", field, n, len(b.GetEntries()), api.MaxBatchEntries)
 		}
 	}
@@ -112,7 +112,7 @@ type checked struct {
 func (lim *bounds) check(b *dmtv1.Batch, n int) (checked, error) {
 	if id := b.GetClusterId(); id != "" && id != lim.clusterID {
 		field := batchField(n) + ".cluster_id"
-		return checked{}, api.Error(connect.CodeFailedPrecondition, detailOf(api.ReasonClusterID, field, lim.clusterID),
+		return checked{}, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClusterID, field, lim.clusterID),
 			"%s: batch is for cluster %s, this is cluster %s", field, id, lim.clusterID)
 	}
 	entries := b.GetEntries()
@@ -216,7 +216,7 @@ func atEntry(err error, field string, i int) error {
 	if !errors.As(err, &fe) {
 		return fmt.Errorf("%s: %w", path, err)
 	}
-	return api.Error(fe.code, detailOf(fe.reason, path+"."+fe.field, fe.limit), "%s.%s: %v", path, fe.field, fe.err)
+	return api.Error(fe.code, api.Detail(fe.reason, path+"."+fe.field, fe.limit), "%s.%s: %v", path, fe.field, fe.err)
 }
 
 // checkEntry validates one entry. A refusal comes with a valid entry only:

@@ -38,7 +38,7 @@ func (s *Server) Status(ctx context.Context, req *connect.Request[dmtv1.StatusRe
 func (s *Server) wholeStatus(ctx context.Context, req *connect.Request[dmtv1.StatusRequest]) (*dmtv1.StatusResponse, error) {
 	res := s.status()
 	view := s.leaders.view()
-	if req.Header().Get(forwardedHeader) != "" || view.address == "" || view.address == s.advertise {
+	if api.IsForwarded(req.Header()) || view.address == "" || view.address == s.advertise {
 		return res, nil
 	}
 	client, err := s.peers.tracker(view.address)

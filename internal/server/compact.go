@@ -62,7 +62,7 @@ func (s *Server) compaction(run uint64) (*compaction, error) {
 	defer t.mu.Unlock()
 	if run != 0 {
 		if t.latest == nil || t.latest.run != run {
-			return nil, api.Error(connect.CodeNotFound, detailOf(api.ReasonUnknownRun, "run", ""),
+			return nil, api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownRun, "run", ""),
 				"run: %d is not known here: the member was started again, or compacted since", run)
 		}
 		return t.latest, nil

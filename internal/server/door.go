@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
@@ -73,7 +74,7 @@ type visit struct {
 func isGuarded(r *http.Request) bool {
 	switch r.URL.Path {
 	case dmtv1connect.TrackerIngestProcedure, dmtv1connect.TrackerAddValuesProcedure:
-		return r.Header.Get(forwardedHeader) == "" && (r.ContentLength < 0 || r.ContentLength >= doorFrom)
+		return !api.IsForwarded(r.Header) && (r.ContentLength < 0 || r.ContentLength >= doorFrom)
 	}
 	return false
 }
@@ -148,7 +149,7 @@ func (d *door) comeBack(size int64) time.Duration {
 		d.free = last
 		return latestReturn/2 + rand.N(latestReturn/2)
 	}
-	return max(d.free.Sub(now), retryAfterMs*time.Millisecond)
+	return max(d.free.Sub(now), api.ShortRetryMs*time.Millisecond)
 }
 
 // Read reads the body. The work on it begins when it has ended.

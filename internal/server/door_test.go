@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
@@ -149,7 +150,7 @@ func TestIsGuarded(t *testing.T) {
 		t.Helper()
 		r := httptest.NewRequest(http.MethodPost, path, http.NoBody)
 		r.ContentLength = length
-		r.Header.Set(forwardedHeader, forwarded)
+		r.Header.Set(api.ForwardedHeader, forwarded)
 		if got := isGuarded(r); got != want {
 			t.Errorf("isGuarded(%s, %d bytes, from %q) = %v", path, length, forwarded, got)
 		}

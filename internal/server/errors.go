@@ -14,15 +14,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// reasonTooStale is a stale read at a member further behind than the caller
-// accepts.
-const reasonTooStale = "too_stale"
-
-// detailOf is the machine-readable part of an error.
-func detailOf(reason, field, limit string) api.ErrorDetail {
-	return api.ErrorDetail{Reason: reason, Field: field, Limit: limit}
-}
-
 // plainly is the text of an error without the names of packages, which say nothing to
 // who calls.
 func plainly(err error) string { return packageNames.Replace(err.Error()) }
@@ -56,7 +47,7 @@ func (s *Server) connectError(err error) error {
 		clock   *raftfsm.ClockError
 	)
 	fail := func(code connect.Code, reason string, retryMs int64) error {
-		d := detailOf(reason, "", "")
+		d := api.Detail(reason, "", "")
 		d.RetryAfterMs = retryMs
 		if code == connect.CodeUnavailable {
 			_, d.Leader = s.node.Leader()
@@ -72,35 +63,35 @@ func (s *Server) connectError(err error) error {
 		if d, ok := api.FromError(remote.err); ok && d.GetReason() != "" {
 			reason = d.GetReason()
 		}
-		return fail(connect.CodeUnavailable, reason, retryAfterMs)
+		return fail(connect.CodeUnavailable, reason, api.ShortRetryMs)
 	case errors.As(err, &wire):
 		return wire
 	case errors.As(err, &input):
 		return api.InputError(input)
 	case errors.Is(err, window.ErrUnknownMetric):
-		return api.Error(connect.CodeNotFound, detailOf(api.ReasonUnknownMetric, "metric", ""), "%s", plainly(err))
+		return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownMetric, "metric", ""), "%s", plainly(err))
 	case errors.As(err, &clock):
-		return api.Error(connect.CodeFailedPrecondition, detailOf(api.ReasonClock, "time", ""), "%s", plainly(err))
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClock, "time", ""), "%s", plainly(err))
 	case errors.As(err, &moved), errors.Is(err, errNotHere), errors.Is(err, raftfsm.ErrNoLeader), errors.Is(err, storage.ErrNotInitialised):
-		return fail(connect.CodeUnavailable, api.ReasonNoLeader, retryAfterMs)
+		return fail(connect.CodeUnavailable, api.ReasonNoLeader, api.ShortRetryMs)
 	case errors.Is(err, raftfsm.ErrIndeterminate):
-		return fail(connect.CodeUnavailable, api.ReasonTimeout, retryAfterMs)
+		return fail(connect.CodeUnavailable, api.ReasonTimeout, api.ShortRetryMs)
 	case errors.Is(err, context.Canceled):
 		return fail(connect.CodeCanceled, api.ReasonTimeout, 0)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, storage.ErrSlowReader), errors.Is(err, storage.ErrSlow):
 		return fail(connect.CodeDeadlineExceeded, api.ReasonTimeout, 0)
 	case errors.Is(err, raftfsm.ErrOverloaded):
-		return fail(connect.CodeResourceExhausted, api.ReasonOverload, retryAfterMs)
+		return fail(connect.CodeResourceExhausted, api.ReasonOverload, api.ShortRetryMs)
 	case errors.Is(err, raftfsm.ErrDiskFull):
 		return fail(connect.CodeResourceExhausted, api.ReasonDiskFull, 10_000)
 	case errors.Is(err, raftfsm.ErrClosed), errors.Is(err, storage.ErrClosed), errors.Is(err, storage.ErrFailed):
-		return fail(connect.CodeUnavailable, api.ReasonShuttingDown, retryAfterMs)
+		return fail(connect.CodeUnavailable, api.ReasonShuttingDown, api.ShortRetryMs)
 	case errors.Is(err, raftfsm.ErrTooLarge):
-		return api.Error(connect.CodeResourceExhausted, detailOf(api.ReasonTooLarge, "batches", ""), "%s", plainly(err))
+		return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "batches", ""), "%s", plainly(err))
 	case errors.Is(err, raftfsm.ErrTooStale):
-		return api.Error(connect.CodeUnavailable, detailOf(reasonTooStale, "max_staleness", ""), "%s", plainly(err))
+		return api.Error(connect.CodeUnavailable, api.Detail(api.ReasonTooStale, "max_staleness", ""), "%s", plainly(err))
 	case errors.As(err, &damaged):
-		return api.Error(connect.CodeDataLoss, detailOf(api.ReasonDamagedRecord, damaged.Table+"/"+damaged.Key, ""), "%s", plainly(err))
+		return api.Error(connect.CodeDataLoss, api.Detail(api.ReasonDamagedRecord, damaged.Table+"/"+damaged.Key, ""), "%s", plainly(err))
 	}
 	if err := memberError(err); err != nil {
 		return err
@@ -128,27 +119,27 @@ func memberError(err error) error {
 	)
 	switch {
 	case errors.As(err, &cluster):
-		return api.Error(connect.CodeFailedPrecondition, detailOf(api.ReasonClusterID, "cluster_id", cluster.Ours), "%s", plainly(err))
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClusterID, "cluster_id", cluster.Ours), "%s", plainly(err))
 	case errors.As(err, &conflict):
-		return api.Error(connect.CodeAlreadyExists, detailOf(api.ReasonConflict, conflict.Field, conflict.ID), "%s", plainly(err))
+		return api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonConflict, conflict.Field, conflict.ID), "%s", plainly(err))
 	case errors.As(err, &running):
-		return api.Error(connect.CodeAlreadyExists, detailOf(api.ReasonRunning, "id", running.Address), "%s", plainly(err))
+		return api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonRunning, "id", running.Address), "%s", plainly(err))
 	case errors.As(err, &holds):
-		return api.Error(connect.CodeFailedPrecondition, detailOf(api.ReasonHoldsData, "address", ""), "%s", plainly(err))
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonHoldsData, "address", ""), "%s", plainly(err))
 	case errors.As(err, &precision):
-		return api.Error(connect.CodeFailedPrecondition, detailOf(api.ReasonPrecision, "precision", fmt.Sprint(precision.Ours)), "%s", plainly(err))
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonPrecision, "precision", fmt.Sprint(precision.Ours)), "%s", plainly(err))
 	case errors.As(err, &format) && format.Silent:
-		return api.Error(connect.CodeUnavailable, detailOf(api.ReasonMemberUnknown, "members", format.Member), "%s", plainly(err))
+		return api.Error(connect.CodeUnavailable, api.Detail(api.ReasonMemberUnknown, "members", format.Member), "%s", plainly(err))
 	case errors.As(err, &format):
-		return api.Error(connect.CodeFailedPrecondition, detailOf(api.ReasonMemberTooOld, "members", format.Member), "%s", plainly(err))
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "members", format.Member), "%s", plainly(err))
 	case errors.Is(err, raftfsm.ErrUnknownVerification):
-		return api.Error(connect.CodeNotFound, detailOf(api.ReasonUnknownVerification, "id", ""), "%s", plainly(err))
+		return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownVerification, "id", ""), "%s", plainly(err))
 	case errors.Is(err, raftfsm.ErrNoSpace):
-		return api.Error(connect.CodeFailedPrecondition, detailOf(api.ReasonDiskFull, "", ""), "%s", plainly(err))
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonDiskFull, "", ""), "%s", plainly(err))
 	case errors.Is(err, raftfsm.ErrUnknownMember):
-		return api.Error(connect.CodeNotFound, detailOf(api.ReasonUnknownMember, "id", ""), "%s", plainly(err))
+		return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownMember, "id", ""), "%s", plainly(err))
 	case errors.Is(err, raftfsm.ErrQuorum):
-		return api.Error(connect.CodeFailedPrecondition, detailOf(api.ReasonNoQuorum, "id", ""), "%s", plainly(err))
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonNoQuorum, "id", ""), "%s", plainly(err))
 	}
 	return nil
 }

@@ -66,7 +66,7 @@ func (t turns) take(r *http.Request, b *body) (*turn, *connect.Error) {
 	case <-timer.C:
 	case <-r.Context().Done():
 	}
-	return nil, api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: retryAfterMs},
+	return nil, api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: api.ShortRetryMs},
 		"overloaded: too many compressed requests; retry later, or send them uncompressed")
 }
 

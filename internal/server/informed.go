@@ -87,6 +87,6 @@ func (s *Server) learned(r *http.Request) ([]storage.Token, error) {
 }
 
 func errUninformed() error {
-	return api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: retryAfterMs},
+	return api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
 		"the member that was asked has not caught up with the cluster, and cannot know yet who may do what: ask again, or ask another one")
 }

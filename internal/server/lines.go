@@ -24,7 +24,7 @@ const endFlag = 2
 // inLines answers a request for a stream, whose body is one JSON object, in lines.
 func inLines(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	if r.ContentLength < 0 {
-		writeError(w, http.StatusLengthRequired, newJSONError(api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonEmpty, "Content-Length", ""),
+		writeError(w, http.StatusLengthRequired, newJSONError(api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "Content-Length", ""),
 			"Content-Length: none; send the length of the request")))
 		return
 	}
@@ -110,7 +110,7 @@ func (l *lineWriter) finish() error {
 	if !l.begun {
 		var code connect.Code
 		_ = code.UnmarshalText([]byte(end.Error.Code)) // an unknown one is an internal error
-		writeError(l.ResponseWriter, statusOf(code), end.Error)
+		writeError(l.ResponseWriter, api.HTTPStatus(code), end.Error)
 		return nil
 	}
 	end.Error.explain()
@@ -125,29 +125,4 @@ func (l *lineWriter) Flush() {
 	if l.begun {
 		_ = http.NewResponseController(l.ResponseWriter).Flush() // the caller has gone: the next message fails
 	}
-}
-
-// statusOf returns the HTTP status that Connect gives to an error of a code.
-func statusOf(code connect.Code) int {
-	switch code {
-	case connect.CodeUnimplemented:
-		return http.StatusUnsupportedMediaType
-	case connect.CodeUnauthenticated:
-		return http.StatusUnauthorized
-	case connect.CodePermissionDenied:
-		return http.StatusForbidden
-	case connect.CodeCanceled:
-		return 499
-	case connect.CodeInvalidArgument, connect.CodeOutOfRange, connect.CodeFailedPrecondition:
-		return http.StatusBadRequest
-	case connect.CodeNotFound:
-		return http.StatusNotFound
-	case connect.CodeResourceExhausted:
-		return http.StatusTooManyRequests
-	case connect.CodeUnavailable:
-		return http.StatusServiceUnavailable
-	case connect.CodeDeadlineExceeded:
-		return http.StatusGatewayTimeout
-	}
-	return http.StatusInternalServerError
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
 const (
@@ -50,7 +52,7 @@ func (s *Server) handleLogin(mux *http.ServeMux) {
 		asked.Header.Set("Authorization", "Bearer "+secret)
 		if _, err := s.admit(asked, needRead); err != nil {
 			s.audit.refused(r, nil, err)
-			show(w, r, statusOf(connect.CodeOf(err)), to, messageOf(err))
+			show(w, r, api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err))
 			return
 		}
 		setCookie(w, r, secret, 0)

@@ -195,7 +195,7 @@ func (m *meters) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		began := time.Now()
 		res, err := next(ctx, r)
-		m.answered(r.Spec().Procedure, r.Header().Get(forwardedHeader) != "", time.Since(began), err)
+		m.answered(r.Spec().Procedure, api.IsForwarded(r.Header()), time.Since(began), err)
 		return res, err
 	}
 }
@@ -210,7 +210,7 @@ func (m *meters) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect
 	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
 		began := time.Now()
 		err := next(ctx, s)
-		m.answered(s.Spec().Procedure, s.RequestHeader().Get(forwardedHeader) != "", time.Since(began), err)
+		m.answered(s.Spec().Procedure, api.IsForwarded(s.RequestHeader()), time.Since(began), err)
 		return err
 	}
 }

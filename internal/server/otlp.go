@@ -44,7 +44,7 @@ func (s *Server) exportHTTP(w http.ResponseWriter, r *http.Request) {
 	format, known := otlp.FormatOf(r.Header.Get("Content-Type"))
 	answer, err := func() ([]byte, error) {
 		if !known {
-			return nil, api.Error(connect.CodeUnimplemented, detailOf(reasonContentType, "content_type", "application/x-protobuf, application/json"),
+			return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, "content_type", "application/x-protobuf, application/json"),
 				"Content-Type: %.80q is neither application/x-protobuf nor application/json", r.Header.Get("Content-Type"))
 		}
 		body, err := readExport(r)
@@ -71,16 +71,16 @@ func readExport(r *http.Request) ([]byte, error) {
 	case "gzip":
 		unfold := &boundedGzip{}
 		if err := unfold.Reset(r.Body); err != nil {
-			return nil, api.Error(connect.CodeInvalidArgument, detailOf("", "body", ""), "body: %v", err)
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), "body: %v", err)
 		}
 		from = unfold
 	default:
-		return nil, api.Error(connect.CodeUnimplemented, detailOf(reasonContentType, "content_encoding", "gzip"), "Content-Encoding: %.80q is not gzip", encoding)
+		return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, "content_encoding", "gzip"), "Content-Encoding: %.80q is not gzip", encoding)
 	}
 	body, err := io.ReadAll(from)
 	switch {
 	case errors.Is(err, errInflated), len(body) > api.MaxRequestBytes:
-		return nil, api.Error(connect.CodeResourceExhausted, detailOf(api.ReasonTooLarge, "body", fmt.Sprint(api.MaxRequestBytes)),
+		return nil, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "body", fmt.Sprint(api.MaxRequestBytes)),
 			"body: more than %d bytes; let the exporter send smaller batches", api.MaxRequestBytes)
 	case err != nil:
 		return nil, err
@@ -96,7 +96,7 @@ func (s *Server) countOTLP(ctx context.Context, req *dmtv1.PeerExportRequest) (*
 	}
 	points, answer, err := otlp.Decode(req.GetBody(), format, s.otlp)
 	if err != nil {
-		return nil, api.Error(connect.CodeInvalidArgument, detailOf("", "body", ""), "%v", err)
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), "%v", err)
 	}
 	refused := answer.Rejected()
 	if err := s.countPoints(ctx, req.GetToken(), points, answer); err != nil {

@@ -120,7 +120,7 @@ func render(name string, data any) (*page, error) {
 // problem is the page for an error.
 func (s *Server) problem(err error) *page {
 	err = s.connectError(err)
-	return &page{statusOf(connect.CodeOf(err)), "text/plain; charset=utf-8", []byte(messageOf(err) + "\n")}
+	return &page{api.HTTPStatus(connect.CodeOf(err)), "text/plain; charset=utf-8", []byte(messageOf(err) + "\n")}
 }
 
 // messageOf is the text of an error without its code.

@@ -206,7 +206,7 @@ func (s *Server) metricPage(ctx context.Context, form url.Values) (*page, error)
 	case code == connect.CodeInvalidArgument:
 		v.Problem, v.Refresh, status = messageOf(err), 0, http.StatusBadRequest
 	default:
-		v.Problem, status = messageOf(s.connectError(err)), statusOf(code)
+		v.Problem, status = messageOf(s.connectError(err)), api.HTTPStatus(code)
 	}
 	health, err := s.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{})) // after an election that the page has waited for
 	if err != nil {

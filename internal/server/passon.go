@@ -49,7 +49,7 @@ var errShortAnswer = connect.NewError(connect.CodeInternal, errors.New("the lead
 func (p peerService) Ingest(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
 	reqs := req.Msg.GetRequests()
 	if n := len(reqs); n > coalesceRequests {
-		return nil, api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonTooManyEntries, "requests", fmt.Sprint(coalesceRequests)), "requests: %d", n)
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "requests", fmt.Sprint(coalesceRequests)), "requests: %d", n)
 	}
 	for _, r := range reqs {
 		if err := checkShape(r); err != nil {

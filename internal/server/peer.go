@@ -18,7 +18,7 @@ type peerService struct{ *Server }
 func (p peerService) Hello(_ context.Context, req *connect.Request[dmtv1.HelloRequest]) (*connect.Response[dmtv1.HelloResponse], error) {
 	m := req.Msg
 	if n := len(m.GetJoinList()); n > maxJoinList {
-		return nil, api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonTooManyEntries, "join_list", fmt.Sprint(maxJoinList)), "join_list: %d addresses", n)
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "join_list", fmt.Sprint(maxJoinList)), "join_list: %d addresses", n)
 	}
 	h := p.node.HandleHello(raftfsm.Hello{
 		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), ClusterID: m.GetClusterId(), Empty: m.GetEmpty(),

@@ -15,6 +15,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -129,7 +130,7 @@ func refusePrometheus(w http.ResponseWriter, ce *connect.Error) {
 	case connect.CodeOutOfRange, connect.CodeFailedPrecondition, connect.CodeNotFound:
 		status, kind = http.StatusUnprocessableEntity, "execution"
 	case connect.CodeUnauthenticated, connect.CodePermissionDenied:
-		status, kind = statusOf(ce.Code()), "unauthorized"
+		status, kind = api.HTTPStatus(ce.Code()), "unauthorized"
 	case connect.CodeDeadlineExceeded, connect.CodeCanceled:
 		kind = "timeout"
 	case connect.CodeUnavailable, connect.CodeResourceExhausted:

@@ -35,7 +35,7 @@ func (s *Server) remoteWrite(w http.ResponseWriter, r *http.Request) {
 		return s.export(r.Context(), &dmtv1.PeerExportRequest{Body: body, Prometheus: true})
 	}()
 	if err == nil && len(refused) > 0 {
-		err = api.Error(connect.CodeInvalidArgument, detailOf("refused_histograms", "", ""), "%s", refused)
+		err = api.Error(connect.CodeInvalidArgument, api.Detail("refused_histograms", "", ""), "%s", refused)
 	}
 	s.meters.answered("RemoteWrite", false, time.Since(began), err)
 	if err == nil {
@@ -56,10 +56,10 @@ func refuseWrite(w http.ResponseWriter, err *connect.Error) {
 	switch {
 	case reason == api.ReasonTooLarge:
 		status = http.StatusRequestEntityTooLarge
-	case reason == reasonContentType:
+	case reason == api.ReasonContentType:
 		status = http.StatusUnsupportedMediaType
 	case err.Code() == connect.CodeInvalidArgument, err.Code() == connect.CodeUnauthenticated, err.Code() == connect.CodePermissionDenied:
-		status = statusOf(err.Code())
+		status = api.HTTPStatus(err.Code())
 	default:
 		after := err.Meta().Get("Retry-After")
 		if after == "" {
@@ -75,7 +75,7 @@ func refuseWrite(w http.ResponseWriter, err *connect.Error) {
 // checkWrite refuses other versions and forms.
 func checkWrite(h http.Header) error {
 	fail := func(field, want, format string, args ...any) error {
-		return api.Error(connect.CodeUnimplemented, detailOf(reasonContentType, field, want), format, args...)
+		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, field, want), format, args...)
 	}
 	kind, parameters, err := mime.ParseMediaType(h.Get("Content-Type"))
 	message := parameters["proto"]
@@ -101,13 +101,13 @@ func readWrite(r *http.Request) ([]byte, error) {
 	case errors.Is(err, remotewrite.ErrTooLarge), len(folded) > api.MaxRequestBytes:
 		return nil, errWriteTooLarge()
 	case err != nil:
-		return nil, api.Error(connect.CodeInvalidArgument, detailOf("", "body", ""), "body: %v", err)
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), "body: %v", err)
 	}
 	return body, decoded(r.Context(), len(body))
 }
 
 func errWriteTooLarge() error {
-	return api.Error(connect.CodeResourceExhausted, detailOf(api.ReasonTooLarge, "body", fmt.Sprint(api.MaxRequestBytes)),
+	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "body", fmt.Sprint(api.MaxRequestBytes)),
 		"the request is too large; lower max_samples_per_send in the queue_config of this remote_write")
 }
 
@@ -118,7 +118,7 @@ func (s *Server) countRemoteWrite(ctx context.Context, req *dmtv1.PeerExportRequ
 		return nil, errWriteTooLarge()
 	}
 	if err != nil {
-		return nil, api.Error(connect.CodeInvalidArgument, detailOf("", "body", ""), "%v", err)
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), "%v", err)
 	}
 	if err := s.countPoints(ctx, req.GetToken(), points, report); err != nil {
 		return nil, err

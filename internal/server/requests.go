@@ -138,7 +138,7 @@ func (s *Server) addPlaced(ctx context.Context, req *dmtv1.AddValuesRequest, b s
 const reasonMaxRequests = "max_requests"
 
 func tooManyRequests(whose string, limit int) error {
-	d := detailOf(reasonMaxRequests, "request_id", fmt.Sprint(limit))
+	d := api.Detail(reasonMaxRequests, "request_id", fmt.Sprint(limit))
 	d.RetryAfterMs = 10_000
 	return api.Error(connect.CodeResourceExhausted, d,
 		"request_id: more than %d new ids of %s within %v; name the caller and number its calls instead", limit, whose, storage.RequestMemory)
@@ -174,7 +174,7 @@ func (s *shares) take(node string, clockMs int64) bool {
 // requestError is the answer about a named request that is not counted under its name.
 func requestError(o storage.Outcome, field string) error {
 	fail := func(code connect.Code, reason, what string) error {
-		return api.Error(code, detailOf(reason, field, ""), "%s: %s", field, what)
+		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, what)
 	}
 	switch o.Status {
 	case storage.Conflict:

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
@@ -131,7 +132,7 @@ func counted(nc net.Conn) (*conn, bool) {
 
 // ofMembers says whether only a member may ask for something.
 func ofMembers(r *http.Request) bool {
-	return r.URL.Path == "/raft" || strings.HasPrefix(r.URL.Path, "/"+dmtv1connect.PeerName+"/") || r.Header.Get(forwardedHeader) != ""
+	return r.URL.Path == "/raft" || strings.HasPrefix(r.URL.Path, "/"+dmtv1connect.PeerName+"/") || api.IsForwarded(r.Header)
 }
 
 // expiresWithin is how long before its end a certificate is an alarm.

@@ -20,14 +20,14 @@ const maxSettledProducers = 4096
 func (s *Server) Settled(ctx context.Context, req *connect.Request[dmtv1.SettledRequest]) (*connect.Response[dmtv1.SettledResponse], error) {
 	asked := req.Msg.GetProducers()
 	if n := len(asked); n > maxSettledProducers {
-		return nil, api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonTooManyEntries, "producers", fmt.Sprint(maxSettledProducers)),
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "producers", fmt.Sprint(maxSettledProducers)),
 			"producers: %d in one request, at most %d are accepted", n, maxSettledProducers)
 	}
 	ids := make([]storage.ProducerID, len(asked))
 	for i, id := range asked {
 		if len(id) != api.ProducerBytes {
 			field := fmt.Sprintf("producers[%d]", i)
-			return nil, api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonRange, field, "16"), "%s: %d bytes, want 16", field, len(id))
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: %d bytes, want 16", field, len(id))
 		}
 		ids[i] = storage.ProducerID(id)
 	}

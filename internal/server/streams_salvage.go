@@ -20,7 +20,7 @@ import (
 // for those that are remembered as it says.
 func (s *Server) HandInStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
 	if c := callerOf(ctx); c.limited {
-		return nil, api.Error(connect.CodePermissionDenied, detailOf(api.ReasonLimited, "", ""), "the token %q is not for all metrics and nodes, which streams take", c.name)
+		return nil, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is not for all metrics and nodes, which streams take", c.name)
 	}
 	streams := req.Msg.GetStreams()
 	if slices.ContainsFunc(streams, func(e *dmtv1.SalvagedStream) bool { return len(e.GetMemory()) > 0 }) {
@@ -29,21 +29,21 @@ func (s *Server) HandInStreams(ctx context.Context, req *connect.Request[dmtv1.H
 		}
 	}
 	if n := len(streams); n > api.MaxSalvagedStreams {
-		return nil, api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonTooManyEntries, "streams", fmt.Sprint(api.MaxSalvagedStreams)),
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "streams", fmt.Sprint(api.MaxSalvagedStreams)),
 			"streams: %d in one request, at most %d are accepted", n, api.MaxSalvagedStreams)
 	}
 	for i, e := range streams {
 		field := fmt.Sprintf("streams[%d]", i)
 		if n := len(e.GetStream()); n != len(storage.MarkKey{}) {
-			return nil, api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonRange, field+".stream", "16"), "%s.stream: %d bytes, want 16", field, n)
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".stream", "16"), "%s.stream: %d bytes, want 16", field, n)
 		}
 		if n := len(e.GetMemory()); n > storage.MaxMarkBytes {
-			return nil, api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonTooLarge, field+".memory", fmt.Sprint(storage.MaxMarkBytes)),
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooLarge, field+".memory", fmt.Sprint(storage.MaxMarkBytes)),
 				"%s.memory: %d bytes, at most %d are accepted", field, n, storage.MaxMarkBytes)
 		}
 		// With a memory that cannot be read, no request that has a point of the stream is counted.
 		if len(e.GetMemory()) > 0 && stream.Check(e.GetMemory()) != nil {
-			return nil, api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonRange, field+".memory", ""), "%s.memory: not what a cluster of this version remembers of a stream", field)
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".memory", ""), "%s.memory: not what a cluster of this version remembers of a stream", field)
 		}
 	}
 	return atLeader(ctx, s, req, s.handInStreams, dmtv1connect.TrackerClient.HandInStreams)

@@ -84,17 +84,17 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 		}
 		next.Secrets = []storage.Secret{old, secret}
 	case at >= 0 && !replace:
-		return nil, api.Error(connect.CodeAlreadyExists, detailOf(api.ReasonConflict, "token.name", ""),
+		return nil, api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonConflict, "token.name", ""),
 			"token %q exists: rotate it to get another secret, or revoke it", r.GetToken().GetName())
 	case at < 0 && len(list) >= storage.MaxTokens:
-		return nil, api.Error(connect.CodeResourceExhausted, detailOf(api.ReasonTooMany, "token", fmt.Sprint(storage.MaxTokens)), "%d tokens, there can be no more: revoke some", len(list))
+		return nil, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "token", fmt.Sprint(storage.MaxTokens)), "%d tokens, there can be no more: revoke some", len(list))
 	default:
 		if next, err = newToken(r.GetToken(), now); err != nil {
 			return nil, err
 		}
 		next.Secrets = []storage.Secret{secret}
 		if len(list) == 0 && next.Role != tokens.RoleAdmin {
-			return nil, api.Error(connect.CodeFailedPrecondition, detailOf(api.ReasonLastAdmin, "token.role", tokens.RoleAdmin),
+			return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonLastAdmin, "token.role", tokens.RoleAdmin),
 				"the first token must be an admin's, since nobody could make another one")
 		}
 	}
@@ -156,7 +156,7 @@ func (s *Server) revokeToken(ctx context.Context, r *dmtv1.RevokeTokenRequest) (
 		if last {
 			text = "%q is the last token: without it everybody may do everything; say so (last) if that is what you want"
 		}
-		return nil, api.Error(connect.CodeFailedPrecondition, detailOf(api.ReasonLastAdmin, "name", ""), text, r.GetName())
+		return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonLastAdmin, "name", ""), text, r.GetName())
 	}
 	if err := s.node.SetToken(ctx, &storage.Token{Name: r.GetName(), Role: tokens.RoleAdmin}); err != nil {
 		return nil, err
@@ -165,7 +165,7 @@ func (s *Server) revokeToken(ctx context.Context, r *dmtv1.RevokeTokenRequest) (
 }
 
 func unknownToken(name string) error {
-	return api.Error(connect.CodeNotFound, detailOf(api.ReasonUnknownToken, "name", ""), "no token %q", name)
+	return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownToken, "name", ""), "no token %q", name)
 }
 
 func tokenToProto(t *storage.Token) *dmtv1.Token {

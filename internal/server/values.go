@@ -48,7 +48,7 @@ func (s *Server) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddVa
 		req.Msg.RequestId = rand.Text()
 	}
 	if req.Msg.GetCaller() != "" && !s.node.SharesRequests() {
-		return nil, api.Error(connect.CodeFailedPrecondition, detailOf(api.ReasonMemberTooOld, "caller", ""),
+		return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "caller", ""),
 			"caller: a member is too old to know callers, and would count a repeated call again; send a request_id, or update it first")
 	}
 	return atLeader(ctx, s, req, s.addNamed, dmtv1connect.TrackerClient.AddValues)
@@ -79,7 +79,7 @@ func (s *Server) checkValues(req *dmtv1.AddValuesRequest) (*values, error) {
 	case n == 0:
 		return nil, &window.InputError{Field: "values", Reason: api.ReasonEmpty, Message: "neither values nor floats"}
 	case n > api.MaxValues:
-		return nil, api.Error(connect.CodeInvalidArgument, detailOf(api.ReasonTooManyEntries, "values", fmt.Sprint(api.MaxValues)),
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "values", fmt.Sprint(api.MaxValues)),
 			"values: %d numbers in one request, at most %d are accepted", n, api.MaxValues)
 	}
 	for i, f := range v.floats {
@@ -178,7 +178,7 @@ func aboutValues(err error) error {
 // refusedValues is the answer about values whose sketch was left out.
 func refusedValues(r *dmtv1.Refusal) error {
 	if isLimit(r.GetReason()) {
-		return api.Error(connect.CodeResourceExhausted, detailOf(r.GetReason(), "", ""), "%s", r.GetMessage())
+		return api.Error(connect.CodeResourceExhausted, api.Detail(r.GetReason(), "", ""), "%s", r.GetMessage())
 	}
 	return &window.InputError{Field: "at", Reason: r.GetReason(), Message: r.GetMessage()}
 }

@@ -45,7 +45,7 @@ func (o *openStreams) enter(most int64, what string) error {
 	}
 	o.leave()
 	// Without a time to wait: another member may have room now.
-	return api.Error(connect.CodeResourceExhausted, detailOf(api.ReasonTooMany, "", fmt.Sprint(most)), "%d %s are open on this member; ask another one", most, what)
+	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "", fmt.Sprint(most)), "%d %s are open on this member; ask another one", most, what)
 }
 
 func (o *openStreams) leave() { o.open.Add(-1) }

@@ -24,13 +24,6 @@ import (
 // alone. So every error of a call is one JSON object, whatever the HTTP around the call was
 // like, and says to programs in the same place what it is about.
 
-// Reasons of errors about the HTTP of a call.
-const (
-	reasonUnknownMethod = "unknown_method" // the path names no method
-	reasonHTTPMethod    = "http_method"    // not a POST
-	reasonContentType   = "content_type"
-)
-
 var (
 	callPath = "/" + dmtv1connect.TrackerName + "/"
 	methods  = dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
@@ -67,12 +60,12 @@ func checkCall(r *http.Request) (err *connect.Error, status int) {
 	kind = strings.ToLower(strings.TrimSpace(kind))
 	switch {
 	case method == nil:
-		return api.Error(connect.CodeUnimplemented, detailOf(reasonUnknownMethod, "path", ""),
+		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
 			"path: there is no method %.80q; there are %s", name, strings.Join(methodNames(), ", ")), http.StatusNotFound
 	case r.Method == http.MethodGet && r.URL.Query().Has("message") && asksOnly(method):
 		return nil, 0 // a question in the URL, as clients of Connect may send it
 	case r.Method != http.MethodPost:
-		return api.Error(connect.CodeInvalidArgument, detailOf(reasonHTTPMethod, "method", http.MethodPost),
+		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
 			"method: %.20s; send a POST with the request as JSON: curl -H 'Content-Type: application/json' -d '{}' http://%s%s", r.Method, r.Host, r.URL.Path), http.StatusMethodNotAllowed
 	case kind == "application/json":
 		r.Header.Set("Content-Type", kind) // JSON is UTF-8, whatever else is said
@@ -81,7 +74,7 @@ func checkCall(r *http.Request) (err *connect.Error, status int) {
 		if kind != "" {
 			was = fmt.Sprintf("%.80q", kind)
 		}
-		return api.Error(connect.CodeInvalidArgument, detailOf(reasonContentType, "Content-Type", "application/json"),
+		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonContentType, "Content-Type", "application/json"),
 			"Content-Type: %s; send the header Content-Type: application/json", was), http.StatusUnsupportedMediaType
 	}
 	return nil, 0
@@ -104,7 +97,7 @@ func methodNames() []string {
 
 // lost answers requests for what is not there.
 func lost(w http.ResponseWriter, r *http.Request) {
-	writeError(w, http.StatusNotFound, newJSONError(api.Error(connect.CodeUnimplemented, detailOf(reasonUnknownMethod, "path", ""),
+	writeError(w, http.StatusNotFound, newJSONError(api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
 		"path: nothing is served at %.80q; calls go to POST %sMETHOD, METHOD being one of %s", r.Method+" "+r.URL.Path, callPath, strings.Join(methodNames(), ", "))))
 }
 
@@ -112,7 +105,7 @@ func lost(w http.ResponseWriter, r *http.Request) {
 // with a browser whether the address is right.
 func wantsPost(with string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		writeError(w, http.StatusMethodNotAllowed, newJSONError(api.Error(connect.CodeInvalidArgument, detailOf(reasonHTTPMethod, "method", http.MethodPost),
+		writeError(w, http.StatusMethodNotAllowed, newJSONError(api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
 			"method: %.20s; send a POST with %s", r.Method, with)))
 	}
 }

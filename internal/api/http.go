@@ -1,0 +1,46 @@
+package api
+
+import (
+	"net/http"
+
+	"connectrpc.com/connect"
+)
+
+// Headers that members set on requests to the leader.
+const (
+	// ForwardedHeader marks a forwarded request. The receiver never forwards it
+	// again, so two members that each consider the other the leader cannot loop.
+	ForwardedHeader = "Dmt-Forwarded"
+
+	// AnonymousHeader marks a forwarded request that was admitted without
+	// credentials because the follower knows no tokens. The leader may know some.
+	AnonymousHeader = "Dmt-Open"
+)
+
+// IsForwarded reports whether a request carries ForwardedHeader.
+func IsForwarded(h http.Header) bool { return h.Get(ForwardedHeader) != "" }
+
+// HTTPStatus returns the status for an error code outside the RPC protocols.
+func HTTPStatus(code connect.Code) int {
+	switch code {
+	case connect.CodeUnimplemented:
+		return http.StatusUnsupportedMediaType
+	case connect.CodeUnauthenticated:
+		return http.StatusUnauthorized
+	case connect.CodePermissionDenied:
+		return http.StatusForbidden
+	case connect.CodeCanceled:
+		return 499
+	case connect.CodeInvalidArgument, connect.CodeOutOfRange, connect.CodeFailedPrecondition:
+		return http.StatusBadRequest
+	case connect.CodeNotFound:
+		return http.StatusNotFound
+	case connect.CodeResourceExhausted:
+		return http.StatusTooManyRequests
+	case connect.CodeUnavailable:
+		return http.StatusServiceUnavailable
+	case connect.CodeDeadlineExceeded:
+		return http.StatusGatewayTimeout
+	}
+	return http.StatusInternalServerError
+}
