@@ -46,7 +46,7 @@ func TestImports_PointOneWay(t *testing.T) {
 	only("github.com/prometheus/", "internal/server", "internal/remotewrite/writetest")
 	only("github.com/guptarohit/asciigraph", "internal/plot")
 	only("go.opentelemetry.io/", "internal/otlp")
-	only(module+"internal/server", "cmd/", "client/clustertest")
+	only(module+"internal/server", "internal/server", "internal/server/", "cmd/", "client/clustertest")
 	only(module+"internal/api", "internal/", "client", "cmd/")
 	only(module+"raftfsm", "raftfsm", "raftfsm/internal/", "internal/server", "client/clustertest", "cmd/")
 

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net"
 	"net/http"
-	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/certs"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/tokens"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -75,7 +75,7 @@ func callerOf(ctx context.Context) *caller {
 }
 
 // may refuses what takes another role.
-func (c *caller) may(need need) error {
+func (c *caller) may(need route.Permission) error {
 	if c.role == tokens.RoleAdmin || slices.Contains(grants[need], c.role) {
 		return nil
 	}
@@ -155,18 +155,10 @@ func (t *tokenTable) find(list []storage.Token, secret string, now time.Time) *c
 }
 
 // guarded lets requests pass that their callers have the right to make.
-func (s *Server) guarded(next http.Handler, writer *connect.ErrorWriter) http.Handler {
+func (s *Server) guarded(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		need, ok := needOf(r.URL.Path)
-		if !ok {
-			if path.Clean(r.URL.Path) != strings.TrimSuffix(r.URL.Path, "/") {
-				next.ServeHTTP(w, r) // http.ServeMux says where it leads, and does no more
-				return
-			}
-			lost(w, r)
-			return
-		}
-		c, err := s.admit(r, need)
+		rt := route.FromContext(r.Context())
+		c, err := s.admit(r, rt.Permission)
 		if err != nil {
 			ce := s.wireError(err)
 			if ce.Code() != connect.CodeUnavailable { // else it is not known who may do what
@@ -178,29 +170,25 @@ func (s *Server) guarded(next http.Handler, writer *connect.ErrorWriter) http.Ha
 			if ce.Code() == connect.CodeUnauthenticated {
 				w.Header().Set("WWW-Authenticate", "Bearer")
 			}
-			if ce.Code() == connect.CodeUnauthenticated && isPage(r) && len(s.node.Store().Tokens()) > 0 {
-				toLogin(w, r)
-				return
-			}
-			refuse(w, r, writer, ce)
+			route.Reject(w, r, ce)
 			return
 		}
 		ctx := context.WithValue(r.Context(), callerKey{}, c)
 		if c.limited {
 			ctx = storage.Visible(ctx, c.sees)
 		}
-		if isStream(r) { // with a copy of the request, since whoever answers changes its header
+		if rt.Kind == route.ServerStream { // with a copy of the request, since whoever answers changes its header
 			var cancel context.CancelCauseFunc
 			ctx, cancel = context.WithCancelCause(ctx)
 			defer cancel(nil)
-			go s.whileAdmitted(ctx, r.Clone(ctx), need, cancel)
+			go s.whileAdmitted(ctx, r.Clone(ctx), rt.Permission, cancel)
 		}
 		next.ServeHTTP(w, r.WithContext(ctx))
 	})
 }
 
 // whileAdmitted ends a stream when its caller has lost the right to it.
-func (s *Server) whileAdmitted(ctx context.Context, r *http.Request, need need, cancel context.CancelCauseFunc) {
+func (s *Server) whileAdmitted(ctx context.Context, r *http.Request, need route.Permission, cancel context.CancelCauseFunc) {
 	tick := time.NewTicker(lookAgain)
 	defer tick.Stop()
 	for {
@@ -218,17 +206,17 @@ func (s *Server) whileAdmitted(ctx context.Context, r *http.Request, need need, 
 
 // admit finds out who asks and whether they may. It returns who asks also where they may
 // not, as far as that is known.
-func (s *Server) admit(r *http.Request, need need) (*caller, error) {
+func (s *Server) admit(r *http.Request, need route.Permission) (*caller, error) {
 	encrypted := r.TLS != nil
 	if s.certificates != nil && !encrypted && s.plainText == PlainRefused {
 		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsTLS, "", ""),
 			"this port speaks TLS: use https://%s, and trust the cluster's authority (dmt: --ca or DMT_CA, with a token, or with --cert and --key)", r.Host)
 	}
-	asMember := need == needMember || api.IsForwarded(r.Header) || need == needJoin && !encrypted
+	asMember := need == route.Member || api.IsForwarded(r.Header) || need == route.MemberOrAdmin && !encrypted
 	if err := s.checkOrigin(r, asMember); err != nil {
 		return nil, err
 	}
-	if need == needNothing {
+	if need == route.Public {
 		return &caller{}, nil
 	}
 	certificate, shown := "", encrypted && len(r.TLS.PeerCertificates) > 0
@@ -251,7 +239,7 @@ func (s *Server) admit(r *http.Request, need need) (*caller, error) {
 		return &caller{name: certificate, role: tokens.RoleAdmin}, nil
 	}
 	mayBeOpen := shown || !encrypted
-	if len(list) > 0 || need != needToken || !mayBeOpen { // else Status says what this member knows by itself
+	if len(list) > 0 || need != route.AnyRole || !mayBeOpen { // else Status says what this member knows by itself
 		var err error
 		if list, err = s.learned(r); err != nil {
 			return nil, err
@@ -289,7 +277,7 @@ func secretOf(r *http.Request) string {
 	if scheme, secret, ok := strings.Cut(r.Header.Get("Authorization"), " "); ok && strings.EqualFold(scheme, "Bearer") {
 		return strings.TrimSpace(secret)
 	}
-	if c, err := r.Cookie(cookieName); err == nil && isPage(r) {
+	if c, err := r.Cookie(cookieName); err == nil && route.IsPageView(r) {
 		return c.Value
 	}
 	return ""
@@ -314,4 +302,24 @@ func (s *Server) checkOrigin(r *http.Request, asMember bool) error {
 	}
 	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""),
 		"this member is for its own machine, and %.200q may be anybody's name for it: use localhost, or name it by --host if it is yours", host)
+}
+
+// grants says which roles have a right. An admin has all but those of members.
+var grants = map[route.Permission][]string{
+	route.AnyRole:     {tokens.RoleRead, tokens.RoleWrite, tokens.RoleMetrics},
+	route.Read:        {tokens.RoleRead},
+	route.Write:       {tokens.RoleWrite},
+	route.ReadOrWrite: {tokens.RoleRead, tokens.RoleWrite},
+	route.Monitor:     {tokens.RoleMetrics},
+}
+
+// checkLogin returns an error unless secret grants read access. It audits failures.
+func (s *Server) checkLogin(r *http.Request, secret string) error {
+	withToken := r.Clone(r.Context())
+	withToken.Header.Set("Authorization", "Bearer "+secret)
+	_, err := s.admit(withToken, route.Read)
+	if err != nil {
+		s.audit.refused(r, nil, err)
+	}
+	return err
 }

@@ -89,7 +89,7 @@ func authFailure(t testing.TB, res *http.Response) string {
 func TestSurface_WhoMayAsk(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		surface := server.Surface()
+		surface := server.Surface(t)
 		services := dmtv1.File_dmt_v1_tracker_proto.Services()
 		for i := range services.Len() {
 			all := "/" + string(services.Get(i).FullName()) + "/"

@@ -13,6 +13,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 const (
@@ -34,19 +35,35 @@ const (
 // admission refuses work before anything is read or decoded while the member
 // is full, so that memory stays bounded however many clients there are.
 type admission struct {
-	next   http.Handler
-	errors *connect.ErrorWriter
-	door   *door
-	turns  turns
+	door  *door
+	turns turns
 
 	requests atomic.Int64
 	bytes    atomic.Int64
 }
 
-func (a *admission) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+// newAdmission returns an idle controller.
+func newAdmission() *admission { return &admission{door: newDoor(), turns: newTurns()} }
+
+// InFlight returns the number of admitted requests and the bytes charged for their bodies.
+func (a *admission) InFlight() (requests, bytes int64) { return a.requests.Load(), a.bytes.Load() }
+
+// Wrap applies admission control to all routes except those of kind Control and Probe.
+func (a *admission) Wrap(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch route.FromContext(r.Context()).Kind {
+		case route.Control, route.Probe:
+			next.ServeHTTP(w, r)
+		default:
+			a.serve(next, w, r)
+		}
+	})
+}
+
+func (a *admission) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	if r.ContentLength > api.MaxRequestBytes {
 		skipBody(r)
-		refuse(w, r, a.errors, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", fmt.Sprint(api.MaxRequestBytes)),
+		route.Reject(w, r, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", fmt.Sprint(api.MaxRequestBytes)),
 			"request of %d bytes, at most %d are read; send it in parts", r.ContentLength, api.MaxRequestBytes))
 		return
 	}
@@ -55,7 +72,7 @@ func (a *admission) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		v, after := a.door.enter(r)
 		if v == nil {
 			skipBody(r)
-			refuse(w, r, a.errors, api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: after.Milliseconds()},
+			route.Reject(w, r, api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: after.Milliseconds()},
 				"overloaded: more is written than the cluster takes in; retry in %v", after.Round(time.Millisecond)))
 			return
 		}
@@ -66,7 +83,7 @@ func (a *admission) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer func() { a.leave(b.weight) }()
 	if !a.enter(b.weight) {
 		detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: api.ShortRetryMs}
-		refuse(w, r, a.errors, api.Error(connect.CodeResourceExhausted, detail, "overloaded: %d requests are being answered; retry later", a.requests.Load()-1))
+		route.Reject(w, r, api.Error(connect.CodeResourceExhausted, detail, "overloaded: %d requests are being answered; retry later", a.requests.Load()-1))
 		return
 	}
 	if r.ContentLength != 0 {
@@ -75,13 +92,13 @@ func (a *admission) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if unfolds(r) {
 		t, err := a.turns.take(r, b)
 		if err != nil {
-			refuse(w, r, a.errors, err)
+			route.Reject(w, r, err)
 			return
 		}
 		defer t.end()
 		r = r.WithContext(context.WithValue(r.Context(), turnKey{}, t))
 	}
-	a.next.ServeHTTP(w, r)
+	next.ServeHTTP(w, r)
 }
 
 // body is that of a request that was let in. It counts with what has arrived, once that
@@ -152,36 +169,4 @@ func bodyWeight(r *http.Request) int64 {
 		weight = unknownLength
 	}
 	return min(weight, api.MaxRequestBytes)
-}
-
-// refuse answers in the protocol the caller speaks. The connection stays
-// usable where the unread body is small enough for net/http to discard.
-func refuse(w http.ResponseWriter, r *http.Request, writer *connect.ErrorWriter, err *connect.Error) {
-	if r.URL.Path == writePath {
-		refuseWrite(w, err)
-		return
-	}
-	if isPrometheus(r.URL.Path) {
-		refusePrometheus(w, err)
-		return
-	}
-	if r.URL.Path != otlpPath && !isPage(r) && writer.IsSupported(r) {
-		_ = writer.Write(w, r, err) // the caller has gone: nobody is left to tell
-		return
-	}
-	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	writeStatus(w, err)
-	_, _ = fmt.Fprintln(w, err.Message()) // likewise
-}
-
-// writeStatus writes the header of an error for who does not speak Connect.
-func writeStatus(w http.ResponseWriter, err *connect.Error) {
-	if after := err.Meta().Get("Retry-After"); after != "" {
-		w.Header().Set("Retry-After", after)
-	}
-	status := api.HTTPStatus(err.Code())
-	if d, _ := api.FromError(err); d.GetReason() == api.ReasonTooLarge {
-		status = http.StatusRequestEntityTooLarge
-	}
-	w.WriteHeader(status)
 }

@@ -7,24 +7,20 @@ import (
 	"strings"
 	"testing"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
 func TestAdmission_RefusesWhileFullAndRecovers(t *testing.T) {
 	var answered int
-	a := &admission{
-		next:   http.HandlerFunc(func(http.ResponseWriter, *http.Request) { answered++ }),
-		errors: connect.NewErrorWriter(api.Codecs()...),
-	}
+	a := newAdmission()
+	next := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { answered++ })
 	f := func(what, contentType string, want int, wantBody string) {
 		t.Helper()
 		r := httptest.NewRequest(http.MethodPost, "/dmt.v1.Tracker/Query", strings.NewReader("{}"))
 		r.Header.Set("Content-Type", contentType)
 		w := httptest.NewRecorder()
 		before, requests, bytes := answered, a.requests.Load(), a.bytes.Load()
-		a.ServeHTTP(w, r)
+		a.Wrap(next).ServeHTTP(w, r)
 		if w.Code != want || !strings.Contains(w.Body.String(), wantBody) {
 			t.Errorf("%s: %d %s, want %d %s", what, w.Code, w.Body, want, wantBody)
 		}
@@ -55,8 +51,8 @@ func TestAdmission_CountsWhatArrives(t *testing.T) {
 	const size = 4 * unknownLength
 	var inside int64
 	var got error
-	a := &admission{errors: connect.NewErrorWriter(api.Codecs()...)}
-	a.next = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	a := newAdmission()
+	next := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, got = io.Copy(io.Discard, r.Body)
 		inside = a.bytes.Load()
 	})
@@ -65,7 +61,7 @@ func TestAdmission_CountsWhatArrives(t *testing.T) {
 		a.bytes.Store(others)
 		r := httptest.NewRequest(http.MethodPost, "/dmt.v1.Tracker/Query", strings.NewReader(strings.Repeat(" ", size)))
 		r.ContentLength = -1
-		a.ServeHTTP(httptest.NewRecorder(), r)
+		a.Wrap(next).ServeHTTP(httptest.NewRecorder(), r)
 		if (got != nil) != refused || !refused && inside != others+size {
 			t.Errorf("beside %d bytes: %v, with %d counted, want refused: %v", others, got, inside, refused)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 const (
@@ -83,16 +84,16 @@ func (a *audit) done(ctx context.Context, from, what string, req any, err error)
 
 // isAction reports whether a call is written down: what changes more than values, and
 // backups, which hold everything. A call that a member passed on was written down there.
-func isAction(spec connect.Spec, header http.Header) bool {
-	n, _ := needOf(spec.Procedure)
-	return (n == needAdmin || n == needJoin) && !api.IsForwarded(header) && (spec.IdempotencyLevel != connect.IdempotencyNoSideEffects || spec.Procedure == dmtv1connect.TrackerBackupProcedure)
+func isAction(ctx context.Context, spec connect.Spec, header http.Header) bool {
+	n := route.FromContext(ctx).Permission
+	return (n == route.Admin || n == route.MemberOrAdmin) && !api.IsForwarded(header) && (spec.IdempotencyLevel != connect.IdempotencyNoSideEffects || spec.Procedure == dmtv1connect.TrackerBackupProcedure)
 }
 
 // WrapUnary writes down calls.
 func (a *audit) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		res, err := next(ctx, r)
-		if isAction(r.Spec(), r.Header()) {
+		if isAction(ctx, r.Spec(), r.Header()) {
 			a.done(ctx, r.Peer().Addr, r.Spec().Procedure, r.Any(), err)
 		}
 		return res, err
@@ -108,7 +109,7 @@ func (a *audit) WrapStreamingClient(next connect.StreamingClientFunc) connect.St
 func (a *audit) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
 		err := next(ctx, s)
-		if isAction(s.Spec(), s.RequestHeader()) {
+		if isAction(ctx, s.Spec(), s.RequestHeader()) {
 			a.done(ctx, s.Peer().Addr, s.Spec().Procedure, nil, err)
 		}
 		return err

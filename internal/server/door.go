@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 const (
@@ -72,11 +72,8 @@ type visit struct {
 // isGuarded says whether the door is for a request: a large write of a client, or one
 // of which nobody knows how large it is.
 func isGuarded(r *http.Request) bool {
-	switch r.URL.Path {
-	case dmtv1connect.TrackerIngestProcedure, dmtv1connect.TrackerAddValuesProcedure:
-		return !api.IsForwarded(r.Header) && (r.ContentLength < 0 || r.ContentLength >= doorFrom)
-	}
-	return false
+	return route.FromContext(r.Context()).Kind == route.Ingest && !api.IsForwarded(r.Header) &&
+		(r.ContentLength < 0 || r.ContentLength >= doorFrom)
 }
 
 // enter waits until a write is let in, and returns its visit, through which its body has

@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 // slowly is a body that arrives after a time.
@@ -146,19 +147,18 @@ func TestDoor_LetsFewerInWhileTheyTakeLong(t *testing.T) {
 }
 
 func TestIsGuarded(t *testing.T) {
-	f := func(path string, length int64, forwarded string, want bool) {
+	f := func(kind route.Kind, length int64, forwarded string, want bool) {
 		t.Helper()
-		r := httptest.NewRequest(http.MethodPost, path, http.NoBody)
+		r := httptest.NewRequestWithContext(route.NewContext(t.Context(), &route.Route{Kind: kind}), http.MethodPost, "/", http.NoBody)
 		r.ContentLength = length
 		r.Header.Set(api.ForwardedHeader, forwarded)
 		if got := isGuarded(r); got != want {
-			t.Errorf("isGuarded(%s, %d bytes, from %q) = %v", path, length, forwarded, got)
+			t.Errorf("isGuarded(kind %d, %d bytes, from %q) = %v", kind, length, forwarded, got)
 		}
 	}
-	f(dmtv1connect.TrackerIngestProcedure, doorFrom, "", true)
-	f(dmtv1connect.TrackerIngestProcedure, doorFrom-1, "", false)
-	f(dmtv1connect.TrackerIngestProcedure, -1, "", true)
-	f(dmtv1connect.TrackerIngestProcedure, doorFrom, "m1", false)
-	f(dmtv1connect.TrackerAddValuesProcedure, doorFrom, "", true)
-	f(dmtv1connect.TrackerQueryProcedure, doorFrom, "", false)
+	f(route.Ingest, doorFrom, "", true)
+	f(route.Ingest, doorFrom-1, "", false)
+	f(route.Ingest, -1, "", true)
+	f(route.Ingest, doorFrom, "m1", false)
+	f(route.Unary, doorFrom, "", false)
 }

@@ -1,10 +1,13 @@
 package server
 
 import (
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 // HurryTimes shortens the time-outs of servers that start from now on, for one
@@ -26,7 +29,8 @@ func SetTimes(t *testing.T, readHeader, read, write, idle time.Duration) {
 // bytes that it counts for their bodies.
 func Held(s *Server) (connections int, requests, bytes int64) {
 	connections, _, _, _ = s.conns.figures()
-	return connections, s.admission.requests.Load(), s.admission.bytes.Load()
+	requests, bytes = s.admission.InFlight()
+	return connections, requests, bytes
 }
 
 // Meters is what a server answers on /metrics.
@@ -37,21 +41,21 @@ var HashEntries = hashEntries
 
 // Surface is what the port answers, each path with who may ask for it: credentials as
 // TestSurface_WhoMayAsk names them.
-func Surface() map[string][]string {
-	may := map[need][]string{
-		needNothing: {"none", "malformed", "expired", "revoked", "read", "write", "metrics", "admin", "member"},
-		needToken:   {"read", "write", "metrics", "admin", "member"},
-		needRead:    {"read", "admin", "member"},
-		needWrite:   {"write", "admin", "member"},
-		needData:    {"read", "write", "admin", "member"},
-		needMetrics: {"metrics", "admin", "member"},
-		needAdmin:   {"admin", "member"},
-		needMember:  {"member"},
-		needJoin:    {"admin", "member"},
+func Surface(t *testing.T) map[string][]string {
+	may := map[route.Permission][]string{
+		route.Public:        {"none", "malformed", "expired", "revoked", "read", "write", "metrics", "admin", "member"},
+		route.AnyRole:       {"read", "write", "metrics", "admin", "member"},
+		route.Read:          {"read", "admin", "member"},
+		route.Write:         {"write", "admin", "member"},
+		route.ReadOrWrite:   {"read", "write", "admin", "member"},
+		route.Monitor:       {"metrics", "admin", "member"},
+		route.Admin:         {"admin", "member"},
+		route.Member:        {"member"},
+		route.MemberOrAdmin: {"admin", "member"},
 	}
 	paths := make(map[string][]string)
-	for path, n := range surface {
-		paths[path] = may[n]
+	for _, rt := range alone(t, Limits{}).routes() {
+		paths[strings.NewReplacer("{$}", "", "{name}", "node").Replace(rt.Pattern)] = may[rt.Permission]
 	}
 	return paths
 }

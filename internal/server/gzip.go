@@ -41,9 +41,12 @@ func (g *boundedGzip) Reset(r io.Reader) error {
 	return g.Reader.Reset(r)
 }
 
-// withBoundedGzip replaces Connect's gzip.
-func withBoundedGzip() connect.HandlerOption {
-	return connect.WithCompression("gzip",
-		func() connect.Decompressor { return &boundedGzip{} },
-		func() connect.Compressor { return gzip.NewWriter(io.Discard) })
+// withSizeLimit limits RPC messages to api.MaxRequestBytes, before and after decompression.
+func withSizeLimit() connect.HandlerOption {
+	return connect.WithHandlerOptions(
+		connect.WithReadMaxBytes(api.MaxRequestBytes),
+		connect.WithCompression("gzip",
+			func() connect.Decompressor { return &boundedGzip{} },
+			func() connect.Compressor { return gzip.NewWriter(io.Discard) }),
+	)
 }

@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"errors"
-	"io"
 	"log/slog"
 	"math"
 	"net/http"
@@ -11,11 +10,10 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"connectrpc.com/grpchealth"
-	"connectrpc.com/grpcreflect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 // times bound what one client may keep busy. None of them touches a Raft
@@ -53,12 +51,12 @@ func (s *Server) recovered(_ context.Context, spec connect.Spec, _ http.Header, 
 	return connect.NewError(connect.CodeInternal, errors.New("internal error, see the log of the member"))
 }
 
-// newHTTPServer routes the one port.
-func newHTTPServer(s *Server) *http.Server {
-	bounded := connect.WithHandlerOptions(connect.WithReadMaxBytes(api.MaxRequestBytes), withBoundedGzip())
-	options := append([]connect.HandlerOption{connect.WithInterceptors(s.meters, s.audit, unfolding{})}, api.Codecs()...)
-	options = append(options,
-		bounded,
+// handlerOptions returns the options of dmt's own RPC handlers.
+func (s *Server) handlerOptions() connect.HandlerOption {
+	return connect.WithHandlerOptions(
+		connect.WithInterceptors(s.meters, s.audit, unfolding{}),
+		connect.WithHandlerOptions(api.Codecs()...),
+		withSizeLimit(),
 		connect.WithCompressMinBytes(compressFrom),
 		connect.WithConditionalHandlerOptions(func(spec connect.Spec) []connect.HandlerOption {
 			if spec.Procedure == dmtv1connect.TrackerBackupProcedure {
@@ -69,45 +67,17 @@ func newHTTPServer(s *Server) *http.Server {
 		}),
 		connect.WithRecover(s.recovered),
 	)
-	mux := http.NewServeMux()
-	mux.Handle(dmtv1connect.NewTrackerHandler(s, options...))
-	mux.Handle(dmtv1connect.NewPeerHandler(peerService{s}, options...))
-	mux.Handle(grpchealth.NewHandler(s, bounded))
-	reflector := grpcreflect.NewStaticReflector(dmtv1connect.TrackerName, grpchealth.HealthV1ServiceName)
-	mux.Handle(grpcreflect.NewHandlerV1(reflector, bounded))
-	mux.Handle(grpcreflect.NewHandlerV1Alpha(reflector, bounded)) // what older tools ask for
-	mux.HandleFunc("GET /"+api.ProtoFile, func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-		_, _ = io.WriteString(w, api.Proto) // the caller has gone: nobody is left to tell
-	})
-	s.handlePages(mux)
-	s.handleLogin(mux)
-	s.handleOTLP(mux, options...)
-	s.handlePrometheus(mux)
-	mux.HandleFunc("POST "+writePath, s.remoteWrite)
-	mux.HandleFunc(writePath, wantsPost("samples by remote write 1.0, as Prometheus does with this address as url of a remote_write"))
-	mux.HandleFunc("/", lost)
+}
 
-	// Raft, health and figures pass the admission of requests by: a member that is full
-	// of requests must go on hearing its leader, and is not ill.
-	root := http.NewServeMux()
-	root.Handle("/raft", s.node.UpgradeHandler())
-	root.HandleFunc("GET /healthz", s.healthz)
-	root.HandleFunc("GET /readyz", s.readyz)
-	root.HandleFunc("GET /-/healthy", s.healthz) // as Prometheus calls them
-	root.HandleFunc("GET /-/ready", s.readyz)
-	s.admission = &admission{next: streaming(mux), errors: connect.NewErrorWriter(options...), door: newDoor(), turns: newTurns()}
-	root.Handle("/", s.admission)
-	root.Handle(profilesPath, profiles())
-	root.Handle("GET /metrics", s.meters.handler(prometheusLog{s.log}))
-
+// newHTTPServer puts the route table behind the middleware. DESIGN.md explains the order.
+func (s *Server) newHTTPServer() *http.Server {
+	mux := route.NewMux(s.routes(), lost, s.guarded, s.conns.sort, s.admission.Wrap, streaming)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
 	protocols.SetHTTP2(true)
-	errors := connect.NewErrorWriter(options...)
 	return &http.Server{
-		Handler:           explained(s.guarded(s.conns.sort(root, errors), errors)),
+		Handler:           explained(mux),
 		ConnState:         s.conns.changed,
 		ConnContext:       withConn,
 		Protocols:         protocols,

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net/http"
 	"runtime"
-	"strings"
 	"sync"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 // A small body may unfold to the largest that a request may have, and nothing but
@@ -43,7 +43,7 @@ type turnKey struct{}
 // answered, as all calls do but those of gRPC's own services.
 func unfolds(r *http.Request) bool {
 	encodings := r.Header.Get("Content-Encoding") + r.Header.Get("Grpc-Encoding") + r.Header.Get("Connect-Content-Encoding")
-	return r.ContentLength != 0 && encodings != "" && encodings != "identity" && !strings.HasPrefix(r.URL.Path, "/grpc.")
+	return r.ContentLength != 0 && encodings != "" && encodings != "identity" && route.FromContext(r.Context()).Kind != route.BidiStream
 }
 
 // take waits until a request is there, so that nobody has to wait for one that comes slowly,

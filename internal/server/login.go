@@ -8,6 +8,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 const (
@@ -21,11 +22,6 @@ const (
 	maxForm = 8 << 10
 )
 
-// isPage reports whether a request is for a page, which changes nothing.
-func isPage(r *http.Request) bool {
-	return (r.Method == http.MethodGet || r.Method == http.MethodHead) && (r.URL.Path == "/" || r.URL.Path == "/metric" || r.URL.Path == "/plot.svg")
-}
-
 // login is the page that asks for a token.
 type login struct {
 	frame
@@ -33,35 +29,35 @@ type login struct {
 	Problem string
 }
 
-// handleLogin routes what gives a browser its token and takes it away.
-func (s *Server) handleLogin(mux *http.ServeMux) {
-	show := func(w http.ResponseWriter, r *http.Request, status int, to, problem string) {
-		p, err := render("login.html", login{frame{Title: "Log in"}, to, problem}) // strangers learn nothing of the cluster
-		if err != nil {
-			p = s.problem(err)
-		} else {
-			p.status = status
-		}
-		p.write(w, r)
+// serveLogin shows the login form, or checks a posted token and stores it in a cookie.
+func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
+	if r.Method != http.MethodPost {
+		s.loginPage(http.StatusOK, r.URL.Query().Get("to"), "").write(w, r)
+		return
 	}
-	mux.HandleFunc("GET "+loginPath, func(w http.ResponseWriter, r *http.Request) { show(w, r, http.StatusOK, r.URL.Query().Get("to"), "") })
-	mux.HandleFunc("POST "+loginPath, func(w http.ResponseWriter, r *http.Request) {
-		r.Body = http.MaxBytesReader(w, r.Body, maxForm)
-		to, secret := r.FormValue("to"), strings.TrimSpace(r.FormValue("token"))
-		asked := r.Clone(r.Context())
-		asked.Header.Set("Authorization", "Bearer "+secret)
-		if _, err := s.admit(asked, needRead); err != nil {
-			s.audit.refused(r, nil, err)
-			show(w, r, api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err))
-			return
-		}
-		setCookie(w, r, secret, 0)
-		http.Redirect(w, r, localPath(to), http.StatusSeeOther)
-	})
-	mux.HandleFunc("POST "+logoutPath, func(w http.ResponseWriter, r *http.Request) {
-		setCookie(w, r, "", -1)
-		http.Redirect(w, r, loginPath, http.StatusSeeOther)
-	})
+	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
+	to, secret := r.FormValue("to"), strings.TrimSpace(r.FormValue("token"))
+	if err := s.checkLogin(r, secret); err != nil {
+		s.loginPage(api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err)).write(w, r)
+		return
+	}
+	setCookie(w, r, secret, 0)
+	http.Redirect(w, r, localPath(to), http.StatusSeeOther)
+}
+
+// loginPage renders the form. It is public, so it shows nothing about the cluster.
+func (s *Server) loginPage(status int, to, problem string) *page {
+	p, err := render("login.html", login{frame{Title: "Log in"}, to, problem})
+	if err != nil {
+		return s.problem(err)
+	}
+	p.status = status
+	return p
+}
+
+func serveLogout(w http.ResponseWriter, r *http.Request) {
+	setCookie(w, r, "", -1)
+	http.Redirect(w, r, loginPath, http.StatusSeeOther)
 }
 
 // setCookie keeps a token where scripts cannot read it, and only this site can use it. It
@@ -70,9 +66,17 @@ func setCookie(w http.ResponseWriter, r *http.Request, secret string, maxAge int
 	http.SetCookie(w, &http.Cookie{Name: cookieName, Value: secret, Path: "/", MaxAge: maxAge, HttpOnly: true, Secure: r.TLS != nil, SameSite: http.SameSiteStrictMode})
 }
 
-// toLogin sends a browser to the page that asks for a token, and back from there.
-func toLogin(w http.ResponseWriter, r *http.Request) {
-	http.Redirect(w, r, loginPath+"?to="+url.QueryEscape(r.URL.RequestURI()), http.StatusSeeOther)
+// rejectPage writes the error of a page request, or redirects to the login form
+// if a token would help.
+func (s *Server) rejectPage(w http.ResponseWriter, r *http.Request, err *connect.Error) {
+	switch {
+	case !route.IsPageView(r):
+		route.WriteRPCError(w, r, err)
+	case err.Code() == connect.CodeUnauthenticated && len(s.node.Store().Tokens()) > 0:
+		http.Redirect(w, r, loginPath+"?to="+url.QueryEscape(r.URL.RequestURI()), http.StatusSeeOther)
+	default:
+		route.WriteTextError(w, r, err)
+	}
 }
 
 // localPath returns a path of this site, whatever an address asks for.

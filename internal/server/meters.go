@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"log/slog"
 	"net/http"
 	"regexp"
 	"strings"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -117,9 +119,9 @@ func newMeters() *meters {
 }
 
 // handler serves /metrics, also to a scraper that is faster than its answers.
-func (m *meters) handler(log prometheusLog) http.Handler {
+func (m *meters) handler(log *slog.Logger) http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{
-		ErrorLog: log, ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: 4, Timeout: 10 * time.Second, EnableOpenMetrics: true,
+		ErrorLog: prometheusLog{log}, ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: 4, Timeout: 10 * time.Second, EnableOpenMetrics: true,
 	})
 }
 
@@ -173,7 +175,7 @@ func (m *meters) entry(i raftfsm.EntryInfo) {
 }
 
 // answered counts one request.
-func (m *meters) answered(procedure string, forwarded bool, took time.Duration, err error) {
+func (m *meters) answered(ctx context.Context, procedure string, forwarded bool, took time.Duration, err error) {
 	method := procedure[strings.LastIndexByte(procedure, '/')+1:]
 	code := "ok"
 	if err != nil {
@@ -185,7 +187,7 @@ func (m *meters) answered(procedure string, forwarded bool, took time.Duration, 
 		m.refusals.WithLabelValues(reason).Inc()
 	}
 	m.requests.WithLabelValues(method, code).Inc()
-	if err == nil && (method == "Ingest" || method == "AddValues") && !forwarded {
+	if err == nil && route.FromContext(ctx).Kind == route.Ingest && !forwarded {
 		m.acks.Observe(took.Seconds())
 	}
 }
@@ -195,7 +197,7 @@ func (m *meters) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		began := time.Now()
 		res, err := next(ctx, r)
-		m.answered(r.Spec().Procedure, api.IsForwarded(r.Header()), time.Since(began), err)
+		m.answered(ctx, r.Spec().Procedure, api.IsForwarded(r.Header()), time.Since(began), err)
 		return res, err
 	}
 }
@@ -210,7 +212,7 @@ func (m *meters) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect
 	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
 		began := time.Now()
 		err := next(ctx, s)
-		m.answered(s.Spec().Procedure, api.IsForwarded(s.RequestHeader()), time.Since(began), err)
+		m.answered(ctx, s.Spec().Procedure, api.IsForwarded(s.RequestHeader()), time.Since(began), err)
 		return err
 	}
 }

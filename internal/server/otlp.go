@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/otlp"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 const (
@@ -21,12 +22,10 @@ const (
 	otlpCall = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export"
 )
 
-// handleOTLP routes the exports of OpenTelemetry, over HTTP and gRPC.
-func (s *Server) handleOTLP(mux *http.ServeMux, options ...connect.HandlerOption) {
-	mux.HandleFunc("POST "+otlpPath, s.exportHTTP)
-	mux.HandleFunc(otlpPath, wantsPost("metrics by OTLP, as an exporter of OpenTelemetry does"))
+// exportGRPC serves OTLP over gRPC.
+func (s *Server) exportGRPC(options ...connect.HandlerOption) http.Handler {
 	// An empty message keeps what it does not know, which is all there is, as it came.
-	mux.Handle(otlpCall, connect.NewUnaryHandler(otlpCall, func(ctx context.Context, r *connect.Request[emptypb.Empty]) (*connect.Response[emptypb.Empty], error) {
+	return connect.NewUnaryHandler(otlpCall, func(ctx context.Context, r *connect.Request[emptypb.Empty]) (*connect.Response[emptypb.Empty], error) {
 		answer, err := s.export(ctx, &dmtv1.PeerExportRequest{Body: r.Msg.ProtoReflect().GetUnknown()})
 		if err != nil {
 			return nil, err
@@ -34,7 +33,7 @@ func (s *Server) handleOTLP(mux *http.ServeMux, options ...connect.HandlerOption
 		res := &emptypb.Empty{}
 		res.ProtoReflect().SetUnknown(answer)
 		return connect.NewResponse(res), nil
-	}, options...))
+	}, options...)
 }
 
 // exportHTTP answers as the specification of OTLP wants it: senders give up on everything but
@@ -53,11 +52,11 @@ func (s *Server) exportHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		return s.export(r.Context(), &dmtv1.PeerExportRequest{Body: body, Json: format == otlp.JSON})
 	}()
-	s.meters.answered(otlpCall, false, time.Since(began), err)
+	s.meters.answered(r.Context(), otlpCall, false, time.Since(began), err)
 	w.Header().Set("Content-Type", format.ContentType())
 	if err != nil {
 		ce := s.wireError(err)
-		writeStatus(w, ce)
+		route.WriteErrorHeader(w, ce)
 		answer = otlp.EncodeStatus(format, uint32(ce.Code()), ce.Message())
 	}
 	_, _ = w.Write(answer) // the sender has gone: nobody is left to tell

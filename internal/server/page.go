@@ -2,15 +2,13 @@ package server
 
 import (
 	"bytes"
-	"compress/gzip"
 	"context"
 	"embed"
 	"errors"
 	"html/template"
-	"io"
 	"net/http"
 	"net/url"
-	"strings"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -18,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -57,26 +56,40 @@ var pageHeaders = map[string]string{
 	"X-Content-Type-Options":  "nosniff",
 }
 
-// handlePages routes the pages.
-func (s *Server) handlePages(mux *http.ServeMux) {
-	handle := func(pattern string, build func(context.Context, url.Values) (*page, error)) {
-		mux.HandleFunc("GET "+pattern, func(w http.ResponseWriter, r *http.Request) {
-			ctx, cancel := context.WithTimeout(r.Context(), pageFor)
-			defer cancel()
-			p, err := build(ctx, r.URL.Query())
-			if err != nil {
-				p = s.problem(err)
-			}
-			p.write(w, r)
-		})
+// pageRoutes returns the rows of the route table for the web UI.
+func (s *Server) pageRoutes() []route.Route {
+	get, post := []string{http.MethodGet}, []string{http.MethodPost}
+	view := func(pattern string, build pageBuilder) route.Route {
+		return route.Route{Pattern: pattern, Methods: get, Permission: route.Read, Kind: route.Page, Handler: s.servePage(build), WriteError: s.rejectPage}
 	}
-	handle("/{$}", s.overviewPage)
-	handle("/metric", s.metricPage)
-	handle("/plot.svg", s.plotPage)
-	handle(scriptPath, func(context.Context, url.Values) (*page, error) {
-		script, err := pages.ReadFile("pages/page.js")
-		return &page{http.StatusOK, "text/javascript; charset=utf-8", script}, err
-	})
+	return []route.Route{
+		view("/{$}", s.overviewPage),
+		view("/metric", s.metricPage),
+		view("/plot.svg", s.plotPage),
+		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: s.servePage(script)}, // the login page loads it too
+		{Pattern: loginPath, Methods: slices.Concat(get, post), Permission: route.Public, Handler: http.HandlerFunc(s.serveLogin)},
+		{Pattern: logoutPath, Methods: post, Permission: route.Public, Handler: http.HandlerFunc(serveLogout)},
+	}
+}
+
+// pageBuilder renders a page for the given URL parameters.
+type pageBuilder func(context.Context, url.Values) (*page, error)
+
+func (s *Server) servePage(build pageBuilder) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), pageFor)
+		defer cancel()
+		p, err := build(ctx, r.URL.Query())
+		if err != nil {
+			p = s.problem(err)
+		}
+		p.write(w, r)
+	}
+}
+
+func script(context.Context, url.Values) (*page, error) {
+	body, err := pages.ReadFile("pages/page.js")
+	return &page{http.StatusOK, "text/javascript; charset=utf-8", body}, err
 }
 
 // page is an answer to a browser.
@@ -91,21 +104,10 @@ func (p *page) write(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(name, value)
 	}
 	w.Header().Set("Content-Type", p.contentType)
-	to, end := compressed(w, r)
+	to, end := route.Compress(w, r)
 	defer end()
 	w.WriteHeader(p.status)
 	_, _ = to.Write(p.body) // the asker has gone: nobody is left to tell
-}
-
-// compressed returns what an answer is to be written to, compressed if the asker takes that,
-// and what ends it. It sets a header.
-func compressed(w http.ResponseWriter, r *http.Request) (to io.Writer, end func()) {
-	if !strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
-		return w, func() {}
-	}
-	w.Header().Set("Content-Encoding", "gzip")
-	z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // the level exists
-	return z, func() { _ = z.Close() }             // the asker has gone: nobody is left to tell
 }
 
 // render fills in a template.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -48,8 +49,9 @@ func constantly(data string) func(*promRequest) (promAnswer, error) {
 	}
 }
 
-// handlePrometheus routes the API.
-func (s *Server) handlePrometheus(mux *http.ServeMux) {
+// promRoutes returns the rows of the route table for this API.
+func (s *Server) promRoutes() []route.Route {
+	var routes []route.Route
 	for path, answer := range map[string]func(*promRequest) (promAnswer, error){
 		"query":               (*promRequest).query,
 		"query_range":         (*promRequest).queryRange,
@@ -62,10 +64,12 @@ func (s *Server) handlePrometheus(mux *http.ServeMux) {
 		"rules":               constantly(`{"groups":[]}`),
 		"alerts":              constantly(`{"alerts":[]}`),
 	} {
-		handler := func(w http.ResponseWriter, r *http.Request) { s.servePrometheus(w, r, path, answer) }
-		mux.HandleFunc("GET "+promPath+path, handler)
-		mux.HandleFunc("POST "+promPath+path, handler)
+		routes = append(routes, route.Route{
+			Pattern: promPath + path, Methods: []string{http.MethodGet, http.MethodPost}, Permission: route.Read, WriteError: refusePrometheus,
+			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.servePrometheus(w, r, path, answer) }),
+		})
 	}
+	return routes
 }
 
 func (s *Server) servePrometheus(w http.ResponseWriter, r *http.Request, path string, answer func(*promRequest) (promAnswer, error)) {
@@ -93,14 +97,14 @@ func (s *Server) servePrometheus(w http.ResponseWriter, r *http.Request, path st
 		err = connect.NewError(connect.CodeInvalidArgument, wrong)
 	}
 	err = s.connectError(err)
-	s.meters.answered(path, false, time.Since(began), err)
+	s.meters.answered(r.Context(), path, false, time.Since(began), err)
 	if err != nil {
-		refusePrometheus(w, s.wireError(err))
+		refusePrometheus(w, r, s.wireError(err))
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
-	to, end := compressed(w, r)
+	to, end := route.Compress(w, r)
 	defer end()
 	b := bufio.NewWriterSize(to, 32<<10)
 	_, _ = b.WriteString(`{"status":"success","data":`) // the asker may have gone, here and below: nobody is left to tell
@@ -122,7 +126,7 @@ func jsonText(v any) string {
 
 // refusePrometheus answers with a status with which Grafana shows the text of an error, which
 // it does for 400, 422 and 503 only.
-func refusePrometheus(w http.ResponseWriter, ce *connect.Error) {
+func refusePrometheus(w http.ResponseWriter, _ *http.Request, ce *connect.Error) {
 	status, kind := http.StatusServiceUnavailable, "internal"
 	switch ce.Code() {
 	case connect.CodeInvalidArgument:
@@ -142,12 +146,6 @@ func refusePrometheus(w http.ResponseWriter, ce *connect.Error) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	_, _ = fmt.Fprintf(w, `{"status":"error","errorType":%q,"error":%s}`+"\n", kind, jsonText("dmt: "+ce.Message())) // the asker has gone: nobody is left to tell
-}
-
-// isPrometheus reports whether a path is one of this API.
-func isPrometheus(path string) bool {
-	n, ok := needOf(path)
-	return ok && n == needRead && strings.HasPrefix(path, promPath)
 }
 
 // promRequest is one request, for which the member has caught up. It is the promql.Source of

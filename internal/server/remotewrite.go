@@ -37,18 +37,18 @@ func (s *Server) remoteWrite(w http.ResponseWriter, r *http.Request) {
 	if err == nil && len(refused) > 0 {
 		err = api.Error(connect.CodeInvalidArgument, api.Detail("refused_histograms", "", ""), "%s", refused)
 	}
-	s.meters.answered("RemoteWrite", false, time.Since(began), err)
+	s.meters.answered(r.Context(), "RemoteWrite", false, time.Since(began), err)
 	if err == nil {
 		w.WriteHeader(http.StatusNoContent)
 		return
 	}
-	refuseWrite(w, s.wireError(err))
+	refuseWrite(w, r, s.wireError(err))
 }
 
 // refuseWrite answers a remote write with an error. Prometheus drops a request for good that
 // is answered by any 4xx, 429 included, and repeats it after every 5xx. So a 4xx is only for
 // what cannot succeed.
-func refuseWrite(w http.ResponseWriter, err *connect.Error) {
+func refuseWrite(w http.ResponseWriter, _ *http.Request, err *connect.Error) {
 	status, reason := http.StatusServiceUnavailable, ""
 	if d, ok := api.FromError(err); ok {
 		reason = d.GetReason()

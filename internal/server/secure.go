@@ -5,12 +5,8 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
-	"net/http"
-	"strings"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -128,11 +124,6 @@ func counted(nc net.Conn) (*conn, bool) {
 	}
 	c, ok := nc.(*conn)
 	return c, ok
-}
-
-// ofMembers says whether only a member may ask for something.
-func ofMembers(r *http.Request) bool {
-	return r.URL.Path == "/raft" || strings.HasPrefix(r.URL.Path, "/"+dmtv1connect.PeerName+"/") || api.IsForwarded(r.Header)
 }
 
 // expiresWithin is how long before its end a certificate is an alarm.

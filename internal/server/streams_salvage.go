@@ -11,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -24,7 +25,7 @@ func (s *Server) HandInStreams(ctx context.Context, req *connect.Request[dmtv1.H
 	}
 	streams := req.Msg.GetStreams()
 	if slices.ContainsFunc(streams, func(e *dmtv1.SalvagedStream) bool { return len(e.GetMemory()) > 0 }) {
-		if err := callerOf(ctx).may(needWrite); err != nil {
+		if err := callerOf(ctx).may(route.Write); err != nil {
 			return nil, err
 		}
 	}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -208,25 +208,11 @@ func (w *watch) deliver(m *dmtv1.WatchResponse) error {
 	return nil
 }
 
-// answeredInParts are the paths of the calls that stream their answer.
-var answeredInParts = func() map[string]bool {
-	paths := make(map[string]bool)
-	methods := dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
-	for i := range methods.Len() {
-		if m := methods.Get(i); m.IsStreamingServer() {
-			paths["/"+dmtv1connect.TrackerName+"/"+string(m.Name())] = true
-		}
-	}
-	return paths
-}()
-
-func isStream(r *http.Request) bool { return answeredInParts[r.URL.Path] }
-
 // streaming frees the methods that stream of the deadlines that every request
 // has: they end when one side wants. Each message gets one of its own.
 func streaming(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !isStream(r) {
+		if route.FromContext(r.Context()).Kind != route.ServerStream {
 			next.ServeHTTP(w, r)
 			return
 		}

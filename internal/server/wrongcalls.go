@@ -103,8 +103,12 @@ func lost(w http.ResponseWriter, r *http.Request) {
 
 // wantsPost answers what is no POST where only POSTs are taken, as from somebody who looks
 // with a browser whether the address is right.
-func wantsPost(with string) http.HandlerFunc {
+func wantsPost(with string, next http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPost {
+			next.ServeHTTP(w, r)
+			return
+		}
 		writeError(w, http.StatusMethodNotAllowed, newJSONError(api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
 			"method: %.20s; send a POST with %s", r.Method, with)))
 	}

@@ -1,0 +1,105 @@
+package server
+
+import (
+	"io"
+	"net/http"
+	"slices"
+
+	"connectrpc.com/connect"
+	"connectrpc.com/grpchealth"
+	"connectrpc.com/grpcreflect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+)
+
+// routes returns the route table. The port serves no path without a row in it.
+func (s *Server) routes() []route.Route {
+	options := s.handlerOptions()
+	return slices.Concat(s.trackerRoutes(options), s.protocolRoutes(options), s.systemRoutes(options), s.promRoutes(), s.pageRoutes())
+}
+
+// trackerRoutes lists the RPCs of the public API.
+func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
+	_, tracker := dmtv1connect.NewTrackerHandler(s, options)
+	rpc := func(procedure string, permission route.Permission, kind route.Kind) route.Route {
+		return route.Route{Pattern: procedure, Permission: permission, Kind: kind, Handler: tracker}
+	}
+	return []route.Route{
+		rpc(dmtv1connect.TrackerIngestProcedure, route.Write, route.Ingest),
+		rpc(dmtv1connect.TrackerAddValuesProcedure, route.Write, route.Ingest),
+		rpc(dmtv1connect.TrackerHandInStreamsProcedure, route.ReadOrWrite, route.Unary), // requires Write if it carries values
+		rpc(dmtv1connect.TrackerSettledProcedure, route.AnyRole, route.Unary),           // only producers know their own IDs
+		rpc(dmtv1connect.TrackerStatusProcedure, route.AnyRole, route.Unary),
+		rpc(dmtv1connect.TrackerQueryProcedure, route.Read, route.Unary),
+		rpc(dmtv1connect.TrackerQueryStreamProcedure, route.Read, route.ServerStream),
+		rpc(dmtv1connect.TrackerWatchProcedure, route.Read, route.ServerStream),
+		rpc(dmtv1connect.TrackerMetricsProcedure, route.Read, route.Unary),
+		rpc(dmtv1connect.TrackerNodesProcedure, route.Read, route.Unary),
+		rpc(dmtv1connect.TrackerNodesStreamProcedure, route.Read, route.ServerStream),
+		rpc(dmtv1connect.TrackerSketchesProcedure, route.Read, route.ServerStream),
+		rpc(dmtv1connect.TrackerOutliersProcedure, route.Read, route.Unary),
+		rpc(dmtv1connect.TrackerQuarantinesProcedure, route.Read, route.Unary),
+		rpc(dmtv1connect.TrackerRetentionProcedure, route.Read, route.Unary),
+		rpc(dmtv1connect.TrackerClockProcedure, route.Read, route.Unary),
+		rpc(dmtv1connect.TrackerJoinProcedure, route.MemberOrAdmin, route.Unary),
+		rpc(dmtv1connect.TrackerRemoveProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerTransferProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerDeleteProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerQuarantineProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerSetRetentionProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerAcceptClockProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerSetClockProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerTokensProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerSetTokenProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerRevokeTokenProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerVerifyProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerVerificationProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerCompactProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerBackupProcedure, route.Admin, route.ServerStream),
+	}
+}
+
+// protocolRoutes lists the ingest protocols of other systems.
+func (s *Server) protocolRoutes(options connect.HandlerOption) []route.Route {
+	return []route.Route{
+		{Pattern: otlpPath, Permission: route.Write, WriteError: route.WriteTextError,
+			Handler: wantsPost("metrics by OTLP, as an exporter of OpenTelemetry does", http.HandlerFunc(s.exportHTTP))},
+		{Pattern: otlpCall, Permission: route.Write, Handler: s.exportGRPC(options)},
+		{Pattern: writePath, Permission: route.Write, WriteError: refuseWrite,
+			Handler: wantsPost("samples by remote write 1.0, as Prometheus does with this address as url of a remote_write", http.HandlerFunc(s.remoteWrite))},
+	}
+}
+
+// systemRoutes lists the endpoints for other members, monitoring and API discovery.
+func (s *Server) systemRoutes(options connect.HandlerOption) []route.Route {
+	get := []string{http.MethodGet}
+	health := func(pattern string, h http.HandlerFunc) route.Route {
+		return route.Route{Pattern: pattern, Methods: get, Permission: route.Public, Kind: route.Probe, Handler: h}
+	}
+	grpcService := func(pattern string, h http.Handler) route.Route {
+		return route.Route{Pattern: pattern, Permission: route.Public, Kind: route.BidiStream, Handler: h}
+	}
+	peerPattern, peer := dmtv1connect.NewPeerHandler(peerService{s}, options)
+	reflector := grpcreflect.NewStaticReflector(dmtv1connect.TrackerName, grpchealth.HealthV1ServiceName)
+	return []route.Route{
+		{Pattern: "/raft", Permission: route.Member, Kind: route.Control, Handler: s.node.UpgradeHandler()},
+		{Pattern: peerPattern, Permission: route.Member, Handler: peer},
+		{Pattern: profilesPath, Permission: route.Admin, Kind: route.Control, Handler: profiles()},
+		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Handler: s.meters.handler(s.log)},
+		{Pattern: "/" + api.ProtoFile, Methods: get, Permission: route.Public, Handler: http.HandlerFunc(serveProto)},
+		health("/healthz", s.healthz),
+		health("/readyz", s.readyz),
+		health("/-/healthy", s.healthz), // the names that Prometheus uses
+		health("/-/ready", s.readyz),
+		grpcService(grpchealth.NewHandler(s, withSizeLimit())),
+		grpcService(grpcreflect.NewHandlerV1(reflector, withSizeLimit())),
+		grpcService(grpcreflect.NewHandlerV1Alpha(reflector, withSizeLimit())), // for older tools
+	}
+}
+
+func serveProto(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	_, _ = io.WriteString(w, api.Proto) // fails only if the client has disconnected
+}
