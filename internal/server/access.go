@@ -2,19 +2,17 @@ package server
 
 import (
 	"context"
-	"crypto/subtle"
 	"errors"
+	"log/slog"
 	"net"
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/certs"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/tokens"
@@ -23,14 +21,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Who asks is found out where the request arrives, before anything else is read of it:
-// members by their certificates, everybody else by a token. While the cluster has no
-// tokens, whoever may connect may do everything.
-//
-// Without TLS members cannot prove anything, so that what only they ask for is open to
-// all who reach the port.
-
 const (
+	// cookieName names the cookie that holds the token of a browser. It is valid for page views only.
+	cookieName = "dmt_token"
+
 	// silentFor is how long a member relies on its tokens without word from the leader:
 	// one may have been revoked since.
 	silentFor = 10 * time.Second
@@ -40,127 +34,65 @@ const (
 	lookAgain = 250 * time.Millisecond
 )
 
-// caller is who asks.
-type caller struct {
-	name           string // of the token or the certificate, for logs
-	role           string
-	open           func() bool // who may do everything as this member knows of no tokens: whether that is still so
-	limited        bool        // to some metrics or nodes
-	metrics, nodes window.NodeMatcher
+// authStore is the part of the replicated state that authorization reads.
+type authStore interface {
+	Tokens() []storage.Token
+	Cluster() (storage.Cluster, bool)
 }
 
-// everybody is who asks while there are no tokens.
-var everybody = &caller{role: tokens.RoleAdmin}
-
-func (c *caller) sees(m window.Metric) bool { return c.metrics.Match(m.Name()) }
-
-// mayStill refuses an answer to who was let in without a token by a member that was cut off,
-// and has learned of the tokens since.
-func (c *caller) mayStill() error {
-	if c.open != nil && !c.open() {
-		return errUninformed()
-	}
-	return nil
+// authNode is the part of a raftfsm.Node that tells whether the Store is current.
+type authNode interface {
+	Address() string
+	Now() time.Time
+	CheckAge(limit time.Duration) error
+	CatchUp(context.Context, window.Read) error
 }
 
-// callerKey is the context's key of the *caller.
-type callerKey struct{}
+// authConfig holds the dependencies and settings of an Authorizer.
+type authConfig struct {
+	Store     authStore
+	Node      authNode
+	Forwarder *forwarder
+	Errors    errorMapper
+	Audit     *slog.Logger
 
-// callerOf returns who asks. What the server asks itself is asked by everybody.
-func callerOf(ctx context.Context) *caller {
-	if c, ok := ctx.Value(callerKey{}).(*caller); ok {
-		return c
-	}
-	return everybody
+	RequireTLS bool
+	AnyHost    bool     // accept every Host header
+	Hosts      []string // otherwise these, besides IP addresses and local names
 }
 
-// may refuses what takes another role.
-func (c *caller) may(need route.Permission) error {
-	if c.role == tokens.RoleAdmin || slices.Contains(grants[need], c.role) {
-		return nil
-	}
-	want := append(slices.Clone(grants[need]), tokens.RoleAdmin)
-	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonRole, "", strings.Join(want, ", ")),
-		"the token %q has the role %s, this takes %s", c.name, c.role, strings.Join(want, " or "))
+// authorizer identifies callers and enforces the permissions of routes.
+type authorizer struct {
+	cfg         authConfig
+	audit       *audit
+	tokens      tokenTable
+	crossOrigin http.CrossOriginProtection
+	informed    chan struct{} // closed by SyncTokens
 }
 
-// mayWrite refuses values for metrics and nodes that the caller's token is not for.
-func (c *caller) mayWrite(metric, node string) error {
-	if !c.limited || c.sees(window.Metric(metric)) && c.nodes.Match(node) {
-		return nil
-	}
-	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is not for metric %.300q of node %.300q", c.name, metric, node)
+// newAuthorizer returns an Authorizer. The caller must run its SyncTokens.
+func newAuthorizer(cfg authConfig) *authorizer {
+	return &authorizer{cfg: cfg, audit: &audit{log: cfg.Audit}, informed: make(chan struct{})}
 }
 
-func (c *caller) mayIngest(req *dmtv1.IngestRequest) error {
-	if !c.limited {
-		return nil
-	}
-	for _, b := range req.GetBatches() {
-		for _, e := range b.GetEntries() {
-			if err := c.mayWrite(e.GetMetric(), e.GetNode()); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
+// AuditInterceptor returns an interceptor that logs administrative RPCs.
+func (s *authorizer) AuditInterceptor() connect.Interceptor { return s.audit }
 
-// knownToken is a token whose patterns are compiled.
-type knownToken struct {
-	storage.Token
-	caller caller
-}
+// HasTokens reports whether this member knows any tokens.
+func (s *authorizer) HasTokens() bool { return len(s.cfg.Store.Tokens()) > 0 }
 
-// tokenTable is the tokens of the state, compiled when they change.
-type tokenTable struct {
-	mu    sync.Mutex // guards what follows
-	of    []storage.Token
-	known []knownToken
-}
-
-func (t *tokenTable) compiled(list []storage.Token) []knownToken {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if len(list) == len(t.of) && (len(list) == 0 || &list[0] == &t.of[0]) {
-		return t.known
-	}
-	t.of, t.known = list, make([]knownToken, len(list))
-	for i, token := range list {
-		c := caller{name: token.Name, role: token.Role, limited: len(token.Metrics)+len(token.Nodes) > 0}
-		var err, err2 error
-		c.metrics, err = window.CompileNodes(token.Metrics)
-		c.nodes, err2 = window.CompileNodes(token.Nodes)
-		if err != nil || err2 != nil {
-			c.role = "" // Token.Check has refused it
-		}
-		t.known[i] = knownToken{token, c}
-	}
-	return t.known
-}
-
-// find returns who has a secret, nil for nobody.
-func (t *tokenTable) find(list []storage.Token, secret string, now time.Time) *caller {
-	hash, ms := tokens.Hash(secret), now.UnixMilli()
-	valid := func(expiresMs int64) bool { return expiresMs == 0 || ms < expiresMs }
-	known := t.compiled(list)
-	for i := range known {
-		for _, s := range known[i].Secrets {
-			if subtle.ConstantTimeCompare(s.Hash[:], hash[:]) == 1 && valid(s.ExpiresMs) && valid(known[i].ExpiresMs) {
-				return &known[i].caller
-			}
-		}
-	}
-	return nil
+// CallerByName returns the holder of the named token, or nil if there is none.
+func (s *authorizer) CallerByName(name string) *caller {
+	return s.tokens.named(s.cfg.Store.Tokens(), name)
 }
 
 // guarded lets requests pass that their callers have the right to make.
-func (s *Server) guarded(next http.Handler) http.Handler {
+func (s *authorizer) guarded(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		rt := route.FromContext(r.Context())
 		c, err := s.admit(r, rt.Permission)
 		if err != nil {
-			ce := s.wireError(err)
+			ce := s.cfg.Errors.wireError(err)
 			if ce.Code() != connect.CodeUnavailable { // else it is not known who may do what
 				s.audit.refused(r, c, err)
 			}
@@ -174,6 +106,9 @@ func (s *Server) guarded(next http.Handler) http.Handler {
 			return
 		}
 		ctx := context.WithValue(r.Context(), callerKey{}, c)
+		if c.open != nil {
+			ctx = withAnonymous(ctx)
+		}
 		if c.limited {
 			ctx = storage.Visible(ctx, c.sees)
 		}
@@ -188,7 +123,7 @@ func (s *Server) guarded(next http.Handler) http.Handler {
 }
 
 // whileAdmitted ends a stream when its caller has lost the right to it.
-func (s *Server) whileAdmitted(ctx context.Context, r *http.Request, need route.Permission, cancel context.CancelCauseFunc) {
+func (s *authorizer) whileAdmitted(ctx context.Context, r *http.Request, need route.Permission, cancel context.CancelCauseFunc) {
 	tick := time.NewTicker(lookAgain)
 	defer tick.Stop()
 	for {
@@ -206,9 +141,9 @@ func (s *Server) whileAdmitted(ctx context.Context, r *http.Request, need route.
 
 // admit finds out who asks and whether they may. It returns who asks also where they may
 // not, as far as that is known.
-func (s *Server) admit(r *http.Request, need route.Permission) (*caller, error) {
+func (s *authorizer) admit(r *http.Request, need route.Permission) (*caller, error) {
 	encrypted := r.TLS != nil
-	if s.certificates != nil && !encrypted && s.plainText == PlainRefused {
+	if s.cfg.RequireTLS && !encrypted {
 		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsTLS, "", ""),
 			"this port speaks TLS: use https://%s, and trust the cluster's authority (dmt: --ca or DMT_CA, with a token, or with --cert and --key)", r.Host)
 	}
@@ -224,7 +159,7 @@ func (s *Server) admit(r *http.Request, need route.Permission) (*caller, error) 
 		certificate = r.TLS.PeerCertificates[0].Subject.CommonName
 	}
 	member := certs.IsMember(r)
-	list, secret := s.node.Store().Tokens(), secretOf(r)
+	list, secret := s.cfg.Store.Tokens(), secretOf(r)
 	if asMember {
 		if encrypted && !member {
 			return &caller{name: certificate}, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonNotMember, "", ""),
@@ -247,15 +182,15 @@ func (s *Server) admit(r *http.Request, need route.Permission) (*caller, error) 
 	}
 	switch {
 	case len(list) == 0 && mayBeOpen:
-		return &caller{name: certificate, role: tokens.RoleAdmin, open: func() bool { return len(s.node.Store().Tokens()) == 0 }}, nil
+		return &caller{name: certificate, role: tokens.RoleAdmin, open: func() bool { return !s.HasTokens() }}, nil
 	case secret == "" || len(list) == 0:
 		return nil, needsCredentials(list)
 	}
-	if err := s.node.CheckAge(silentFor); errors.Is(err, raftfsm.ErrTooStale) {
+	if err := s.cfg.Node.CheckAge(silentFor); errors.Is(err, raftfsm.ErrTooStale) {
 		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
 			"this member has not heard the leader for %v and cannot know which tokens are revoked: ask another one", silentFor)
 	}
-	c := s.tokens.find(list, secret, s.node.Now())
+	c := s.tokens.find(list, secret, s.cfg.Node.Now())
 	if c == nil {
 		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonBadToken, "", ""), "the token is not valid: it was never made, has expired or was revoked")
 	}
@@ -286,35 +221,26 @@ func secretOf(r *http.Request) string {
 // checkOrigin refuses what a page of somebody else makes a browser ask: changes, and where
 // the member asks for no credentials, also questions under a name that leads here. Without
 // TLS a page could say to be a member, which takes none.
-func (s *Server) checkOrigin(r *http.Request, asMember bool) error {
+func (s *authorizer) checkOrigin(r *http.Request, asMember bool) error {
 	if err := s.crossOrigin.Check(r); err != nil {
 		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "asked for by a page of another site: %v", err)
 	}
-	if s.anyHost || !asMember && len(s.node.Store().Tokens()) > 0 {
+	if s.cfg.AnyHost || !asMember && s.HasTokens() {
 		return nil // no answer without credentials, which the page does not have
 	}
 	host := r.Host
 	if h, _, err := net.SplitHostPort(host); err == nil {
 		host = h
 	}
-	if host == "" || !strings.Contains(host, ".") || strings.HasSuffix(host, ".localhost") || net.ParseIP(strings.Trim(host, "[]")) != nil || slices.Contains(s.hosts, host) {
+	if host == "" || !strings.Contains(host, ".") || strings.HasSuffix(host, ".localhost") || net.ParseIP(strings.Trim(host, "[]")) != nil || slices.Contains(s.cfg.Hosts, host) {
 		return nil
 	}
 	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""),
 		"this member is for its own machine, and %.200q may be anybody's name for it: use localhost, or name it by --host if it is yours", host)
 }
 
-// grants says which roles have a right. An admin has all but those of members.
-var grants = map[route.Permission][]string{
-	route.AnyRole:     {tokens.RoleRead, tokens.RoleWrite, tokens.RoleMetrics},
-	route.Read:        {tokens.RoleRead},
-	route.Write:       {tokens.RoleWrite},
-	route.ReadOrWrite: {tokens.RoleRead, tokens.RoleWrite},
-	route.Monitor:     {tokens.RoleMetrics},
-}
-
 // checkLogin returns an error unless secret grants read access. It audits failures.
-func (s *Server) checkLogin(r *http.Request, secret string) error {
+func (s *authorizer) checkLogin(r *http.Request, secret string) error {
 	withToken := r.Clone(r.Context())
 	withToken.Header.Set("Authorization", "Bearer "+secret)
 	_, err := s.admit(withToken, route.Read)

@@ -89,6 +89,7 @@ type caps struct {
 	values uint64     // that may be counted at once
 }
 
+// newCaps returns a Limiter with nothing reserved.
 func newCaps(l Limits) *caps {
 	c := &caps{now: time.Now, values: valueBurst}
 	c.filled = c.now()
@@ -205,6 +206,9 @@ func (c *caps) takeValues(n uint64) error {
 	return api.Error(connect.CodeResourceExhausted, d, "more than %d values a second: all that a cluster can count would be used up in a few years", valueRate)
 }
 
+// reasonMaxProducers is the reason for rejecting a new producer at the limit.
+const reasonMaxProducers = "max_producers"
+
 const reasonValueRate = "max_value_rate"
 
 func (t tallies) plus(o tallies) tallies {
@@ -243,10 +247,10 @@ func (r *round) producer(b *checked, field string) error {
 		} else {
 			field += ".producer"
 		}
-		d := api.Detail(producerKind.reason(), field, fmt.Sprint(r.limits[producerKind]))
+		d := api.Detail(reasonMaxProducers, field, fmt.Sprint(r.limits[producerKind]))
 		d.RetryAfterMs = 10_000
 		return api.Error(connect.CodeResourceExhausted, d,
-			"%s: the cluster remembers as many %s as it may (%s: %d); those it knows go on", field, who, producerKind.reason(), r.limits[producerKind])
+			"%s: the cluster remembers as many %s as it may (%s: %d); those it knows go on", field, who, reasonMaxProducers, r.limits[producerKind])
 	}
 	r.take(producerKind, "p"+string(id[:]))
 	return nil

@@ -91,22 +91,6 @@ func checkShape(req *dmtv1.IngestRequest) error {
 // batchField names a batch of a request in errors.
 func batchField(i int) string { return fmt.Sprintf("batches[%d]", i) }
 
-// checked is a batch that may enter the log, and what was refused of it.
-type checked struct {
-	batch    storage.Batch
-	refusals []*dmtv1.Refusal // by entry; the first MaxRefusalsExplained with a message
-	reasons  map[string]int   // of all of them; nil without any
-	before   uint32           // refused when the batch was first counted, and not sent again
-	whole    bool             // nothing is counted where something is refused
-	streams  bool             // it is what came by streams, which have no producer
-	coarse   []storage.Coarse // of which deltas less is known of their time
-
-	// What the producer says was acknowledged to it, and to its life before: 0 and nil
-	// for nothing.
-	acked      uint64
-	lifeBefore *dmtv1.Acknowledged
-}
-
 // check validates batch n whole: on an error nothing of it may be counted.
 // Entries outside the accepted time are left out and listed as refused.
 func (lim *bounds) check(b *dmtv1.Batch, n int) (checked, error) {
@@ -348,4 +332,17 @@ func hashEntries(entries []*dmtv1.Entry) uint64 {
 		h.Write(e.GetSketch())
 	}
 	return binary.BigEndian.Uint64(h.Sum(scratch[:0]))
+}
+
+// checkAll appends the batches of a request, or none of them.
+func (lim *bounds) checkAll(list []*checked, req *dmtv1.IngestRequest) ([]*checked, error) {
+	before := len(list)
+	for i, b := range req.GetBatches() {
+		c, err := lim.check(b, i)
+		if err != nil {
+			return list[:before], err
+		}
+		list = append(list, &c)
+	}
+	return list, nil
 }

@@ -17,49 +17,37 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// askLeaderFor bounds how long Status waits for what the leader knows.
-const askLeaderFor = time.Second
-
 // Status describes the answering member, and the cluster as its leader sees
 // it, which alone hears from every member. While there is no leader, or it
 // does not answer, the other members are shown as this one knows them. It
 // never waits for an election: it is what people look at during one.
 func (s *Server) Status(ctx context.Context, req *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
-	res, err := s.wholeStatus(ctx, req)
-	if err != nil {
-		return nil, err
-	}
+	res := s.wholeStatus(ctx, req)
 	if callerOf(ctx).limited { // alarms and limits name what the caller may not see
 		res.AlarmDetails, res.Limits, res.Quarantines = nil, nil, 0
 	}
 	return connect.NewResponse(res), nil
 }
 
-func (s *Server) wholeStatus(ctx context.Context, req *connect.Request[dmtv1.StatusRequest]) (*dmtv1.StatusResponse, error) {
+func (s *Server) wholeStatus(ctx context.Context, req *connect.Request[dmtv1.StatusRequest]) *dmtv1.StatusResponse {
 	res := s.status()
-	view := s.leaders.view()
+	view := s.forwarder.Leader()
 	if api.IsForwarded(req.Header()) || view.address == "" || view.address == s.advertise {
-		return res, nil
+		return res
 	}
-	client, err := s.peers.tracker(view.address)
-	if err != nil {
-		return nil, s.connectError(err)
-	}
-	ctx, cancel := context.WithTimeout(ctx, askLeaderFor)
-	defer cancel()
-	known, err := client.Status(ctx, onward(ctx, s, req.Msg))
+	known, err := probe(ctx, s.forwarder, view.address, req.Msg, dmtv1connect.TrackerClient.Status)
 	if err != nil {
 		res.Alarms = append(res.Alarms, "unreachable")
 		res.AlarmDetails = append(res.AlarmDetails, &dmtv1.AlarmDetail{Alarm: "unreachable", Text: fmt.Sprintf(
 			"%s at %s leads and does not tell %s how the others are: ask again", view.id, view.address, res.GetId())})
-		return res, nil
+		return res
 	}
 	res.Members = known.Msg.GetMembers()
 	res.Alarms, res.AlarmDetails = known.Msg.GetAlarms(), known.Msg.GetAlarmDetails()
 	res.FailuresTolerated = known.Msg.FailuresTolerated
 	res.HeldBack = known.Msg.GetHeldBack()
 	res.Limits = known.Msg.GetLimits()
-	return res, nil
+	return res
 }
 
 // status is what this member knows by itself.
@@ -95,6 +83,18 @@ func (s *Server) nodeStatus() raftfsm.Status {
 	return st
 }
 
+// scrapeState returns the state that /metrics exports.
+func (s *Server) scrapeState() *snapshot {
+	st := &snapshot{
+		status: s.nodeStatus(), stats: s.node.Stats(), Version: s.version,
+		Connections: s.listener.Stats(), Limits: s.caps.limitsToProto(s.node.Store()),
+	}
+	if s.certificates != nil {
+		st.CertificateExpiry, _ = s.certificates.Expiry() // certificateAlarms reports the error
+	}
+	return st
+}
+
 func alarmsToProto(list []raftfsm.Alarm) []*dmtv1.AlarmDetail {
 	out := make([]*dmtv1.AlarmDetail, len(list))
 	for i, a := range list {
@@ -114,7 +114,7 @@ func heldBackToProto(list []raftfsm.HeldBack) []*dmtv1.HeldBack {
 // Join makes a server a member, or tells one that it already is. An id that
 // is registered with another data directory is refused.
 func (s *Server) Join(ctx context.Context, req *connect.Request[dmtv1.JoinRequest]) (*connect.Response[dmtv1.JoinResponse], error) {
-	return atLeader(ctx, s, req, func(ctx context.Context, j *dmtv1.JoinRequest) (*dmtv1.JoinResponse, error) {
+	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, j *dmtv1.JoinRequest) (*dmtv1.JoinResponse, error) {
 		reply, err := s.node.HandleJoin(ctx, raftfsm.Join{
 			ID: j.GetId(), UUID: j.GetUuid(), Address: j.GetAddress(), ClusterID: j.GetClusterId(), Precision: int(j.GetPrecision()), Life: j.GetLife(),
 			WasMember: j.GetWasMember(),
@@ -128,7 +128,7 @@ func (s *Server) Join(ctx context.Context, req *connect.Request[dmtv1.JoinReques
 
 // Remove takes a member out of the cluster.
 func (s *Server) Remove(ctx context.Context, req *connect.Request[dmtv1.RemoveRequest]) (*connect.Response[dmtv1.RemoveResponse], error) {
-	return atLeader(ctx, s, req, func(ctx context.Context, r *dmtv1.RemoveRequest) (*dmtv1.RemoveResponse, error) {
+	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.RemoveRequest) (*dmtv1.RemoveResponse, error) {
 		if err := checkID(r.GetId()); err != nil {
 			return nil, err
 		}
@@ -143,7 +143,7 @@ func (s *Server) Remove(ctx context.Context, req *connect.Request[dmtv1.RemoveRe
 func (s *Server) Transfer(ctx context.Context, req *connect.Request[dmtv1.TransferRequest]) (*connect.Response[dmtv1.TransferResponse], error) {
 	since, _ := api.Repeated(req.Header())
 	asked := time.Now().Add(-since)
-	return atLeader(ctx, s, req, func(ctx context.Context, r *dmtv1.TransferRequest) (*dmtv1.TransferResponse, error) {
+	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.TransferRequest) (*dmtv1.TransferResponse, error) {
 		if id := r.GetId(); id != "" {
 			if err := checkID(id); err != nil {
 				return nil, err
@@ -164,7 +164,7 @@ func (s *Server) Transfer(ctx context.Context, req *connect.Request[dmtv1.Transf
 // ctx ends first.
 func (s *Server) leadsSince(ctx context.Context) time.Time {
 	for {
-		v := s.leaders.view()
+		v := s.forwarder.Leader()
 		if v.id == s.node.ID() {
 			return v.since
 		}
@@ -182,7 +182,7 @@ func (s *Server) nextLeader(ctx context.Context, id string) string {
 	ctx, cancel := context.WithTimeout(ctx, askLeaderFor)
 	defer cancel()
 	for {
-		v := s.leaders.view()
+		v := s.forwarder.Leader()
 		// A member that has just been handed leadership by name may still see
 		// the one before.
 		if v.id != "" && (v.id == id || id == "" && v.id != s.node.ID()) {

@@ -23,7 +23,7 @@ const (
 
 	// aloneFrom is the size from which a request goes on its own: sharing makes it
 	// little cheaper, and many of them would be in the way of the small ones.
-	aloneFrom = 16 << 10
+	aloneFrom = doorFrom
 
 	// lingerTime is how long the leader waits for more while other calls are under
 	// way. Each becomes a log entry: longer costs latency, and saves an fsync of
@@ -54,12 +54,12 @@ type sender func(context.Context, []*dmtv1.IngestRequest) []answer
 
 // waiter is a caller with a request, or a follower with those of many.
 type waiter struct {
-	reqs  []*dmtv1.IngestRequest
-	size  int // of all, in bytes
-	since time.Time
-	who   *caller
-	gone  <-chan struct{} // closed when it does not wait any more
-	done  chan []answer   // buffered, answered once
+	reqs      []*dmtv1.IngestRequest
+	size      int // of all, in bytes
+	since     time.Time
+	anonymous bool
+	gone      <-chan struct{} // closed when it does not wait any more
+	done      chan []answer   // buffered, answered once
 }
 
 // answer is what became of one request of several.
@@ -113,7 +113,7 @@ func (c *coalescer) ingestMany(ctx context.Context, reqs []*dmtv1.IngestRequest)
 
 // join waits for the answers of the call that takes w along.
 func (c *coalescer) join(ctx context.Context, w *waiter) []answer {
-	w.who, w.gone, w.done = callerOf(ctx), ctx.Done(), make(chan []answer, 1)
+	w.anonymous, w.gone, w.done = isAnonymous(ctx), ctx.Done(), make(chan []answer, 1)
 	if !c.enqueue(w) {
 		return answerAll(len(w.reqs), raftfsm.ErrClosed, false)
 	}
@@ -229,8 +229,8 @@ func (c *coalescer) call(group []*waiter) {
 	for _, w := range group {
 		reqs = append(reqs, w.reqs...)
 	}
-	if i := slices.IndexFunc(group, func(w *waiter) bool { return w.who.open != nil }); i >= 0 { // then all are, but for a moment
-		ctx = context.WithValue(ctx, callerKey{}, group[i].who)
+	if slices.ContainsFunc(group, func(w *waiter) bool { return w.anonymous }) { // then all are, but for a moment
+		ctx = withAnonymous(ctx)
 	}
 	answers := c.send(ctx, reqs)
 	for _, w := range group {

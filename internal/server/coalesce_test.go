@@ -206,7 +206,7 @@ func TestCoalescer_APanicIsNobodyElses(t *testing.T) {
 			}
 			return nil
 		}}
-		s := &Server{log: slog.New(slog.DiscardHandler)}
+		s := &ingester{errs: errorMapper{Log: slog.New(slog.DiscardHandler)}}
 		c := newCoalescer(s.safely(l.send), 0)
 		defer c.close()
 		for i, err := range crowd(t.Context(), t, c, 64) {

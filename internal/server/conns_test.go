@@ -55,8 +55,8 @@ func TestConns_SilentOnesCutTheirOwn(t *testing.T) {
 	if s.admit(&fakeConn{from: "10.0.0.2:1"}) == nil {
 		t.Error("a third address is not let in")
 	}
-	if open, _, cut, refused := s.figures(); open != 10 || cut != 92 || refused != 0 {
-		t.Errorf("%d open, %d cut, %d refused, want 10, 92, 0", open, cut, refused)
+	if got, want := s.figures(), (connStats{Clients: 10, Evicted: 92}); got != want {
+		t.Errorf("stats = %+v, want %+v", got, want)
 	}
 }
 
@@ -78,8 +78,8 @@ func TestConns_AllAtWork(t *testing.T) {
 	s.mu.Lock()
 	s.toMember(c)
 	s.mu.Unlock()
-	if open, members, _, _ := s.figures(); open != 3 || members != 1 || c.spare {
-		t.Errorf("%d open and %d of members, want 3 and 1", open, members)
+	if got := s.figures(); got.Clients != 3 || got.Members != 1 || c.spare {
+		t.Errorf("%d open and %d of members, want 3 and 1", got.Clients, got.Members)
 	}
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
@@ -94,8 +94,8 @@ func TestConns_AllAtWork(t *testing.T) {
 	if s.admit(&fakeConn{from: "10.0.0.1:9999"}) != nil {
 		t.Error("more than the spare ones are let in")
 	}
-	if _, members, _, refused := s.figures(); members != 0 || refused != 1 {
-		t.Errorf("%d of members, %d refused, want 0 and 1", members, refused)
+	if got := s.figures(); got.Members != 0 || got.Rejected != 1 {
+		t.Errorf("%d of members, %d refused, want 0 and 1", got.Members, got.Rejected)
 	}
 }
 

@@ -21,7 +21,7 @@ const (
 
 	// doorFrom is the size from which a write is large. Smaller ones share what they
 	// cost, see coalescer.
-	doorFrom = aloneFrom
+	doorFrom = 16 << 10
 
 	// doorWait is how long a write waits to be let in before it is refused. It makes up
 	// for callers that come back a little early, and slows down those that come back at

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"net/http"
+	"runtime/debug"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -14,30 +17,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// errorMapper converts errors to their wire form.
+type errorMapper struct {
+	Log    *slog.Logger                // receives unexpected errors
+	Leader func() (id, address string) // named in errors that another member may not have
+}
+
 // plainly is the text of an error without the names of packages, which say nothing to
 // who calls.
 func plainly(err error) string { return packageNames.Replace(err.Error()) }
 
 var packageNames = strings.NewReplacer("raftfsm: ", "", "storage: ", "", "window: ", "", "sketch: ", "", "server: ", "")
 
-// tryAgain says whether the same request may go better in a moment, here or
-// at another member, while it is certain or harmless that this attempt
-// counted.
-func tryAgain(err error) bool {
-	var moved raftfsm.NotLeaderError
-	var remote *remoteError
-	switch {
-	case errors.As(err, &remote):
-		return remote.again
-	case errors.As(err, &moved):
-		return true
-	}
-	return errors.Is(err, errNotHere) || errors.Is(err, raftfsm.ErrNoLeader) || errors.Is(err, raftfsm.ErrIndeterminate) || errors.Is(err, raftfsm.ErrOverloaded)
-}
-
 // connectError turns what the packages below say into a code with a detail
 // that a program can act on. It is the one place that does.
-func (s *Server) connectError(err error) error {
+func (s *errorMapper) connectError(err error) error {
 	var (
 		wire    *connect.Error
 		remote  *remoteError
@@ -50,7 +44,7 @@ func (s *Server) connectError(err error) error {
 		d := api.Detail(reason, "", "")
 		d.RetryAfterMs = retryMs
 		if code == connect.CodeUnavailable {
-			_, d.Leader = s.node.Leader()
+			_, d.Leader = s.Leader()
 		}
 		return api.Error(code, d, "%s", plainly(err))
 	}
@@ -96,12 +90,12 @@ func (s *Server) connectError(err error) error {
 	if err := memberError(err); err != nil {
 		return err
 	}
-	s.log.Error("request failed", "error", err)
+	s.Log.Error("request failed", "error", err)
 	return fail(connect.CodeInternal, "", 0)
 }
 
 // wireError is connectError of an error, for who needs its code or its text.
-func (s *Server) wireError(err error) *connect.Error {
+func (s *errorMapper) wireError(err error) *connect.Error {
 	var wire *connect.Error
 	errors.As(s.connectError(err), &wire) // it always is one
 	return wire
@@ -142,4 +136,11 @@ func memberError(err error) error {
 		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonNoQuorum, "id", ""), "%s", plainly(err))
 	}
 	return nil
+}
+
+// recovered answers a request whose handler panicked, which is a bug of ours:
+// the operator gets the panic, the caller does not.
+func (s *errorMapper) recovered(_ context.Context, spec connect.Spec, _ http.Header, p any) error {
+	s.Log.Error("panic in a request", "procedure", spec.Procedure, "panic", p, "stack", string(debug.Stack()))
+	return connect.NewError(connect.CodeInternal, errors.New("internal error, see the log of the member"))
 }

@@ -28,13 +28,13 @@ func SetTimes(t *testing.T, readHeader, read, write, idle time.Duration) {
 // Held says for how many connections and requests a server holds something, and the
 // bytes that it counts for their bodies.
 func Held(s *Server) (connections int, requests, bytes int64) {
-	connections, _, _, _ = s.conns.figures()
+	connections = s.listener.Stats().Clients
 	requests, bytes = s.admission.InFlight()
 	return connections, requests, bytes
 }
 
 // Meters is what a server answers on /metrics.
-func Meters(s *Server) prometheus.Gatherer { return s.meters.registry }
+func Meters(s *Server) prometheus.Gatherer { return s.meters.Gatherer() }
 
 // HashEntries names the content of a batch, as the log keeps it.
 var HashEntries = hashEntries

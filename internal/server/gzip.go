@@ -22,6 +22,12 @@ type boundedGzip struct {
 	left int
 }
 
+// newGzipReader decompresses r. Reads fail with ErrTooLarge just beyond api.MaxRequestBytes.
+func newGzipReader(r io.Reader) (io.Reader, error) {
+	g := &boundedGzip{}
+	return g, g.Reset(r)
+}
+
 func (g *boundedGzip) Read(p []byte) (int, error) {
 	if g.left <= 0 {
 		return 0, errInflated

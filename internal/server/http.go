@@ -1,12 +1,9 @@
 package server
 
 import (
-	"context"
-	"errors"
 	"log/slog"
 	"math"
 	"net/http"
-	"runtime/debug"
 	"time"
 
 	"connectrpc.com/connect"
@@ -44,17 +41,10 @@ const (
 	maxStreams = 250
 )
 
-// recovered answers a request whose handler panicked, which is a bug of ours:
-// the operator gets the panic, the caller does not.
-func (s *Server) recovered(_ context.Context, spec connect.Spec, _ http.Header, p any) error {
-	s.log.Error("panic in a request", "procedure", spec.Procedure, "panic", p, "stack", string(debug.Stack()))
-	return connect.NewError(connect.CodeInternal, errors.New("internal error, see the log of the member"))
-}
-
 // handlerOptions returns the options of dmt's own RPC handlers.
 func (s *Server) handlerOptions() connect.HandlerOption {
 	return connect.WithHandlerOptions(
-		connect.WithInterceptors(s.meters, s.audit, unfolding{}),
+		connect.WithInterceptors(s.meters, s.auth.AuditInterceptor(), decodedInterceptor()),
 		connect.WithHandlerOptions(api.Codecs()...),
 		withSizeLimit(),
 		connect.WithCompressMinBytes(compressFrom),
@@ -65,21 +55,21 @@ func (s *Server) handlerOptions() connect.HandlerOption {
 			}
 			return nil
 		}),
-		connect.WithRecover(s.recovered),
+		connect.WithRecover(s.errs.recovered),
 	)
 }
 
 // newHTTPServer puts the route table behind the middleware. DESIGN.md explains the order.
 func (s *Server) newHTTPServer() *http.Server {
-	mux := route.NewMux(s.routes(), lost, s.guarded, s.conns.sort, s.admission.Wrap, streaming)
+	mux := route.NewMux(s.routes(), lost, s.auth.guarded, s.listener.Wrap, s.admission.Wrap, streaming)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
 	protocols.SetHTTP2(true)
 	return &http.Server{
 		Handler:           explained(mux),
-		ConnState:         s.conns.changed,
-		ConnContext:       withConn,
+		ConnState:         s.listener.ConnState,
+		ConnContext:       s.listener.ConnContext,
 		Protocols:         protocols,
 		ReadHeaderTimeout: times.readHeader,
 		ReadTimeout:       times.read,

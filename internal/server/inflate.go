@@ -93,7 +93,9 @@ func decoded(ctx context.Context, size int) error {
 	return t.body.grow(int64(size))
 }
 
-// unfolding ends the turns of calls once they are decoded.
+// decodedInterceptor returns an interceptor that calls Decoded for RPCs.
+func decodedInterceptor() connect.Interceptor { return unfolding{} }
+
 type unfolding struct{}
 
 func sizeOf(m any) int {

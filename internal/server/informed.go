@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -19,17 +20,17 @@ import (
 // nobody by them until it has caught up with the leader, or the leader says that there are none.
 
 // learnTokens closes informed once this member knows the tokens, or returns when the server ends.
-func (s *Server) learnTokens() {
+func (s *authorizer) learnTokens(ctx context.Context) {
 	for {
-		view := s.leaders.view()
-		if view.address != "" && (s.hasNoTokens(view.address) || s.node.CatchUp(s.ending, window.Linearizable) == nil) {
+		view := s.cfg.Forwarder.Leader()
+		if view.address != "" && (s.hasNoTokens(ctx, view.address) || s.cfg.Node.CatchUp(ctx, window.Linearizable) == nil) {
 			close(s.informed)
 			return
 		}
 		select {
 		case <-view.changed.Done():
 		case <-time.After(lookAgain):
-		case <-s.ending.Done():
+		case <-ctx.Done():
 			return
 		}
 	}
@@ -37,21 +38,15 @@ func (s *Server) learnTokens() {
 
 // hasNoTokens asks the leader whether the cluster has no tokens, as this member has none. Catching up
 // may take long, and a cluster without tokens need not wait for it.
-func (s *Server) hasNoTokens(leader string) bool {
-	if leader == s.advertise || len(s.node.Store().Tokens()) > 0 {
+func (s *authorizer) hasNoTokens(ctx context.Context, leader string) bool {
+	if leader == s.cfg.Node.Address() || s.HasTokens() {
 		return false
 	}
-	client, err := s.peers.tracker(leader)
-	if err != nil {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(s.ending, askLeaderFor)
-	defer cancel()
-	res, err := client.Tokens(ctx, onward(ctx, s, &dmtv1.TokensRequest{}))
+	res, err := probe(ctx, s.cfg.Forwarder, leader, &dmtv1.TokensRequest{}, dmtv1connect.TrackerClient.Tokens)
 	return err == nil && len(res.Msg.GetTokens()) == 0 || connect.CodeOf(err) == connect.CodeUnimplemented // it is from before there were any
 }
 
-func (s *Server) isInformed() bool {
+func (s *authorizer) isInformed() bool {
 	select {
 	case <-s.informed:
 		return true
@@ -62,14 +57,14 @@ func (s *Server) isInformed() bool {
 
 // isAlone reports whether nobody can tell this member of tokens: it finds no leader. It goes by
 // those that it has then.
-func (s *Server) isAlone() bool {
-	v := s.leaders.view()
-	_, formed := s.node.Store().Cluster()
+func (s *authorizer) isAlone() bool {
+	v := s.cfg.Forwarder.Leader()
+	_, formed := s.cfg.Store.Cluster()
 	return formed && v.address == "" && time.Since(v.since) > silentFor
 }
 
 // learned returns the tokens of the cluster, and holds a request until this member knows them.
-func (s *Server) learned(r *http.Request) ([]storage.Token, error) {
+func (s *authorizer) learned(r *http.Request) ([]storage.Token, error) {
 	if !s.isInformed() && !s.isAlone() {
 		wait := holdFor
 		if ms, err := strconv.ParseInt(r.Header.Get("Connect-Timeout-Ms"), 10, 64); err == nil && ms < wait.Milliseconds() {
@@ -83,7 +78,7 @@ func (s *Server) learned(r *http.Request) ([]storage.Token, error) {
 			return nil, errUninformed()
 		}
 	}
-	return s.node.Store().Tokens(), nil
+	return s.cfg.Store.Tokens(), nil
 }
 
 func errUninformed() error {

@@ -9,6 +9,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
+// checked is a batch that may enter the log, and what was refused of it.
+type checked struct {
+	batch    storage.Batch
+	refusals []*dmtv1.Refusal // by entry; the first MaxRefusalsExplained with a message
+	reasons  map[string]int   // of all of them; nil without any
+	before   uint32           // refused when the batch was first counted, and not sent again
+	whole    bool             // nothing is counted where something is refused
+	streams  bool             // it is what came by streams, which have no producer
+	coarse   []storage.Coarse // of which deltas less is known of their time
+
+	// What the producer says was acknowledged to it, and to its life before: 0 and nil
+	// for nothing.
+	acked      uint64
+	lifeBefore *dmtv1.Acknowledged
+}
+
 // values are how many a batch holds, those left out aside.
 func (c *checked) values() uint64 {
 	var n uint64 // at most 10,000 times 2^40

@@ -4,25 +4,89 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/http"
+	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/certs"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// listenConfig describes the port of a member.
+type listenConfig struct {
+	Address     string       // host:port to bind
+	Listener    net.Listener // used instead of Address if set
+	Advertise   string       // host:port that others dial; empty means the bound address
+	AllowRemote bool         // permits addresses other than loopback
+
+	Certificates     *certs.Pair   // nil disables TLS
+	FirstByteTimeout time.Duration // with TLS, the longest wait for a new connection to speak
+
+	// For both limits, 0 selects the default and a negative number disables the limit.
+	MaxConnections, MaxConnectionsPerAddress int
+}
+
+// portListener is a net.Listener with connection limits and optional TLS. The
+// http.Server that serves it must use its ConnState, ConnContext and Wrap.
+type portListener struct {
+	net.Listener
+	advertise string
+	conns     *conns
+}
+
+// openPort opens the port.
+func openPort(ctx context.Context, o listenConfig) (*portListener, error) {
+	bound, advertise, err := listen(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	l := &portListener{advertise: advertise, conns: newConns(o.MaxConnections, o.MaxConnectionsPerAddress)}
+	l.Listener = limitedListener{bound, l.conns}
+	if o.Certificates != nil {
+		l.Listener = newSecureListener(l.Listener, o.Certificates.Server(), o.FirstByteTimeout)
+	}
+	return l, nil
+}
+
+// Advertised returns the address that clients and members dial.
+func (l *portListener) Advertised() string { return l.advertise }
+
+// ConnState is the hook for http.Server.ConnState.
+func (l *portListener) ConnState(c net.Conn, state http.ConnState) { l.conns.changed(c, state) }
+
+// ConnContext is the hook for http.Server.ConnContext.
+func (l *portListener) ConnContext(ctx context.Context, nc net.Conn) context.Context {
+	c, _ := counted(nc)
+	return context.WithValue(ctx, connKey{}, c)
+}
+
+// Wrap exempts the connections of members from the limits, and rejects other
+// requests on connections beyond them. It must run after authorization.
+func (l *portListener) Wrap(next http.Handler) http.Handler { return l.conns.sort(next) }
+
+// connStats counts connections.
+type connStats struct {
+	Clients, Members  int    // open now
+	Evicted, Rejected uint64 // since the start
+}
+
+// Stats returns the current counts.
+func (l *portListener) Stats() connStats { return l.conns.figures() }
 
 // listen opens the listener of o and says under which address the member is
 // reached. Without TLS whoever reaches the port may write, read and remove
 // members, so an address beyond this machine must be asked for by name.
-func listen(ctx context.Context, o Options) (net.Listener, string, error) {
+func listen(ctx context.Context, o listenConfig) (net.Listener, string, error) {
 	l := o.Listener
 	if l == nil {
-		if !o.open() {
-			if err := checkLoopback(ctx, o.Listen); err != nil {
+		if !o.AllowRemote {
+			if err := checkLoopback(ctx, o.Address); err != nil {
 				return nil, "", err
 			}
 		}
 		var err error
 		var config net.ListenConfig
-		if l, err = config.Listen(ctx, "tcp", o.Listen); err != nil {
-			return nil, "", fmt.Errorf("listen on %q: %w", o.Listen, err)
+		if l, err = config.Listen(ctx, "tcp", o.Address); err != nil {
+			return nil, "", fmt.Errorf("listen on %q: %w", o.Address, err)
 		}
 	}
 	advertise, err := advertised(l.Addr(), o)
@@ -43,9 +107,9 @@ func listen(ctx context.Context, o Options) (net.Listener, string, error) {
 
 // advertised returns the address that others dial, and refuses a bound
 // address that Options do not permit.
-func advertised(bound net.Addr, o Options) (string, error) {
+func advertised(bound net.Addr, o listenConfig) (string, error) {
 	tcp, ok := bound.(*net.TCPAddr)
-	if ok && !tcp.IP.IsLoopback() && !o.open() {
+	if ok && !tcp.IP.IsLoopback() && !o.AllowRemote {
 		return "", notLoopback(bound.String())
 	}
 	if o.Advertise == "" {
@@ -96,12 +160,6 @@ func checkLoopback(ctx context.Context, address string) error {
 		}
 	}
 	return nil
-}
-
-// open reports whether others than this machine may connect: only those that are known,
-// unless it is asked for.
-func (o *Options) open() bool {
-	return o.Insecure || o.Certificates != nil && o.PlainText == PlainRefused
 }
 
 func notLoopback(address string) error {

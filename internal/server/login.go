@@ -15,9 +15,6 @@ const (
 	loginPath  = "/login"
 	logoutPath = "/logout"
 
-	// cookieName is where a browser keeps its token. Only pages are asked for with it.
-	cookieName = "dmt_token"
-
 	// maxForm is far more than a token has.
 	maxForm = 8 << 10
 )
@@ -37,7 +34,7 @@ func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
 	to, secret := r.FormValue("to"), strings.TrimSpace(r.FormValue("token"))
-	if err := s.checkLogin(r, secret); err != nil {
+	if err := s.auth.checkLogin(r, secret); err != nil {
 		s.loginPage(api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err)).write(w, r)
 		return
 	}
@@ -72,7 +69,7 @@ func (s *Server) rejectPage(w http.ResponseWriter, r *http.Request, err *connect
 	switch {
 	case !route.IsPageView(r):
 		route.WriteRPCError(w, r, err)
-	case err.Code() == connect.CodeUnauthenticated && len(s.node.Store().Tokens()) > 0:
+	case err.Code() == connect.CodeUnauthenticated && s.auth.HasTokens():
 		http.Redirect(w, r, loginPath+"?to="+url.QueryEscape(r.URL.RequestURI()), http.StatusSeeOther)
 	default:
 		route.WriteTextError(w, r, err)

@@ -56,6 +56,7 @@ type meters struct {
 // election a second, and clients give up after ten.
 var secondsBuckets = []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 
+// newMeters returns the metrics of one member in a registry of their own.
 func newMeters() *meters {
 	m := &meters{registry: prometheus.NewRegistry()}
 	counter := func(name, help string) prometheus.Counter {
@@ -125,6 +126,30 @@ func (m *meters) handler(log *slog.Logger) http.Handler {
 	})
 }
 
+// Gatherer returns the registry that Handler serves.
+func (m *meters) Gatherer() prometheus.Gatherer { return m.registry }
+
+// ObserveForward records one attempt to forward a request to the leader.
+func (m *meters) ObserveForward() { m.forwarded.Inc() }
+
+// ObserveOTLP records the outcomes of the points of an OTLP export.
+func (m *meters) ObserveOTLP(accepted, rejected, ignored uint64) {
+	m.points.WithLabelValues("taken").Add(float64(accepted))
+	m.points.WithLabelValues("refused").Add(float64(rejected))
+	m.points.WithLabelValues("ignored").Add(float64(ignored))
+}
+
+// ObserveRemoteWrite records the outcomes of the samples of a remote write.
+func (m *meters) ObserveRemoteWrite(r *remotewrite.Report) {
+	for verdict, n := range r.Verdicts {
+		m.written.WithLabelValues(verdict.String()).Add(float64(n))
+	}
+	m.written.WithLabelValues("refused").Add(float64(r.Refused))
+	for kind, n := range r.Ignored {
+		m.ignored.WithLabelValues(remotewrite.Kind(kind).String()).Add(float64(n))
+	}
+}
+
 // settled counts what became of batches that went into the log.
 func (m *meters) settled(batches []storage.Batch, outcomes []storage.Outcome) {
 	var sketches, values, bytes, applied, duplicates float64
@@ -159,13 +184,16 @@ func (m *meters) leftOut(reasons map[string]int) {
 	}
 }
 
+// query records a successful query that merged the given number of rows.
 func (m *meters) query(read window.Read, rows int, took time.Duration) {
 	m.queries.WithLabelValues(read.String()).Observe(took.Seconds())
 	m.rowsMerged.Add(float64(rows))
 }
 
+// flushed records a flush of the head.
 func (m *meters) flushed(i storage.FlushInfo) { m.flushTimes.Observe(i.Took.Seconds()) }
 
+// entry records a log entry that this member proposed.
 func (m *meters) entry(i raftfsm.EntryInfo) {
 	if i.Batches > 0 {
 		m.entryBatches.Observe(float64(i.Batches))
@@ -244,3 +272,9 @@ func (b *boundedWords) bound(s string) string {
 	b.known[s] = true
 	return s
 }
+
+// prometheusLog takes what promhttp has to say.
+type prometheusLog struct{ log *slog.Logger }
+
+// Println logs an error of a scrape.
+func (l prometheusLog) Println(v ...any) { l.log.Warn("answer to a scrape", "error", v) }

@@ -1,21 +1,16 @@
 package server
 
 import (
-	"log/slog"
 	"runtime"
 	"slices"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
-
-// prometheusLog takes what promhttp has to say.
-type prometheusLog struct{ log *slog.Logger }
-
-// Println logs an error of a scrape.
-func (l prometheusLog) Println(v ...any) { l.log.Warn("answer to a scrape", "error", v) }
 
 // gauge is one figure that is read off the member when it is scraped.
 type gauge struct {
@@ -26,21 +21,28 @@ type gauge struct {
 
 // snapshot is what a member says of itself at one scrape.
 type snapshot struct {
-	status raftfsm.Status
-	stats  raftfsm.Stats
+	status            raftfsm.Status
+	stats             raftfsm.Stats
+	Version           string
+	CertificateExpiry time.Time // zero without TLS
+	Connections       connStats
+	Limits            []*dmtv1.Limit
 }
 
 // states reads figures off a member.
 type states struct {
-	server *Server
-	list   []gauge
+	read func() *snapshot
+	list []gauge
 
 	certificate, build, lastContact, alarm, sealed, limit, connections, cut, unconnected *prometheus.Desc
 	memberReachable, memberLag, memberSkew, memberDisk, skew, tolerated                  *prometheus.Desc
 }
 
-func newStates(s *Server) *states {
-	st := &states{server: s}
+// RegisterState exports the gauges of the member. Each scrape calls read once.
+func (m *meters) RegisterState(read func() *snapshot) { m.registry.MustRegister(newStates(read)) }
+
+func newStates(read func() *snapshot) *states {
+	st := &states{read: read}
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
@@ -142,32 +144,30 @@ func (st *states) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (st *states) Collect(ch chan<- prometheus.Metric) {
-	s := &snapshot{status: st.server.nodeStatus(), stats: st.server.node.Stats()}
+	s := st.read()
 	put := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
 	for _, g := range st.list {
 		ch <- prometheus.MustNewConstMetric(g.desc, g.kind, g.read(s))
 	}
-	put(st.build, 1, st.server.version, runtime.Version())
+	put(st.build, 1, s.Version, runtime.Version())
 	if s.stats.SinceLeader >= 0 {
 		put(st.lastContact, s.stats.SinceLeader.Seconds())
 	}
 	for _, name := range raftfsm.AlarmNames() {
 		put(st.alarm, one(slices.Contains(s.status.Alarms, name)), name)
 	}
-	if st.server.certificates != nil {
-		end, _ := st.server.certificates.Expiry() // what is wrong is an alarm
-		put(st.certificate, float64(end.Unix()))
+	if !s.CertificateExpiry.IsZero() {
+		put(st.certificate, float64(s.CertificateExpiry.Unix()))
 	}
-	open, members, cut, refused := st.server.conns.figures()
-	put(st.connections, float64(open), "clients")
-	put(st.connections, float64(members), "members")
-	ch <- prometheus.MustNewConstMetric(st.cut, prometheus.CounterValue, float64(cut))
-	ch <- prometheus.MustNewConstMetric(st.unconnected, prometheus.CounterValue, float64(refused))
-	for k := range kinds {
-		if limit := st.server.caps.limits[k]; limit < noLimit {
-			put(st.limit, float64(limit), kindNames[k])
+	put(st.connections, float64(s.Connections.Clients), "clients")
+	put(st.connections, float64(s.Connections.Members), "members")
+	ch <- prometheus.MustNewConstMetric(st.cut, prometheus.CounterValue, float64(s.Connections.Evicted))
+	ch <- prometheus.MustNewConstMetric(st.unconnected, prometheus.CounterValue, float64(s.Connections.Rejected))
+	for _, l := range s.Limits {
+		if l.GetLimit() > 0 {
+			put(st.limit, float64(l.GetLimit()), l.GetName())
 		}
 	}
 	for _, tier := range s.stats.Storage.Sealed {

@@ -19,7 +19,7 @@ const messageNodes = 1000
 func (s *Server) Nodes(ctx context.Context, req *connect.Request[dmtv1.NodesRequest]) (*connect.Response[dmtv1.NodesResponse], error) {
 	list, err := s.listNodes(req.Msg)
 	if err != nil {
-		return nil, s.connectError(err)
+		return nil, s.errs.connectError(err)
 	}
 	return read(ctx, s, func(ctx context.Context) (*dmtv1.NodesResponse, error) {
 		l, err := list(ctx)
@@ -35,15 +35,15 @@ func (s *Server) Nodes(ctx context.Context, req *connect.Request[dmtv1.NodesRequ
 func (s *Server) NodesStream(ctx context.Context, req *connect.Request[dmtv1.NodesRequest], stream *connect.ServerStream[dmtv1.NodesResponse]) error {
 	list, err := s.listNodes(req.Msg)
 	if err != nil {
-		return s.connectError(err)
+		return s.errs.connectError(err)
 	}
 	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
 		return err
 	}
 	defer s.answers.leave()
-	l, err := hold(ctx, s, false, func(ctx context.Context, _ *leaderView) (nodeList, error) { return list(ctx) })
+	l, err := hold(ctx, s.forwarder, false, func(ctx context.Context) (nodeList, error) { return list(ctx) })
 	if err != nil {
-		return err
+		return s.errs.connectError(err)
 	}
 	send := func(m *dmtv1.NodesResponse) error { return sendWithin(ctx, stream, m) }
 	for some := range slices.Chunk(l.nodes, messageNodes) {

@@ -23,7 +23,7 @@ const (
 )
 
 // exportGRPC serves OTLP over gRPC.
-func (s *Server) exportGRPC(options ...connect.HandlerOption) http.Handler {
+func (s *ingester) exportGRPC(options ...connect.HandlerOption) http.Handler {
 	// An empty message keeps what it does not know, which is all there is, as it came.
 	return connect.NewUnaryHandler(otlpCall, func(ctx context.Context, r *connect.Request[emptypb.Empty]) (*connect.Response[emptypb.Empty], error) {
 		answer, err := s.export(ctx, &dmtv1.PeerExportRequest{Body: r.Msg.ProtoReflect().GetUnknown()})
@@ -38,7 +38,7 @@ func (s *Server) exportGRPC(options ...connect.HandlerOption) http.Handler {
 
 // exportHTTP answers as the specification of OTLP wants it: senders give up on everything but
 // 429, 502, 503 and 504.
-func (s *Server) exportHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *ingester) exportHTTP(w http.ResponseWriter, r *http.Request) {
 	began := time.Now()
 	format, known := otlp.FormatOf(r.Header.Get("Content-Type"))
 	answer, err := func() ([]byte, error) {
@@ -55,7 +55,7 @@ func (s *Server) exportHTTP(w http.ResponseWriter, r *http.Request) {
 	s.meters.answered(r.Context(), otlpCall, false, time.Since(began), err)
 	w.Header().Set("Content-Type", format.ContentType())
 	if err != nil {
-		ce := s.wireError(err)
+		ce := s.errs.wireError(err)
 		route.WriteErrorHeader(w, ce)
 		answer = otlp.EncodeStatus(format, uint32(ce.Code()), ce.Message())
 	}
@@ -68,11 +68,10 @@ func readExport(r *http.Request) ([]byte, error) {
 	switch encoding := r.Header.Get("Content-Encoding"); encoding {
 	case "", "identity":
 	case "gzip":
-		unfold := &boundedGzip{}
-		if err := unfold.Reset(r.Body); err != nil {
+		var err error
+		if from, err = newGzipReader(r.Body); err != nil {
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), "body: %v", err)
 		}
-		from = unfold
 	default:
 		return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, "content_encoding", "gzip"), "Content-Encoding: %.80q is not gzip", encoding)
 	}
@@ -88,7 +87,7 @@ func readExport(r *http.Request) ([]byte, error) {
 }
 
 // countOTLP counts an export as the leader.
-func (s *Server) countOTLP(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
+func (s *ingester) countOTLP(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
 	format := otlp.Protobuf
 	if req.GetJson() {
 		format = otlp.JSON
@@ -101,8 +100,6 @@ func (s *Server) countOTLP(ctx context.Context, req *dmtv1.PeerExportRequest) (*
 	if err := s.countPoints(ctx, req.GetToken(), points, answer); err != nil {
 		return nil, err
 	}
-	s.meters.points.WithLabelValues("taken").Add(float64(uint64(len(points)) + refused - answer.Rejected()))
-	s.meters.points.WithLabelValues("refused").Add(float64(answer.Rejected()))
-	s.meters.points.WithLabelValues("ignored").Add(float64(answer.Ignored))
+	s.meters.ObserveOTLP(uint64(len(points))+refused-answer.Rejected(), answer.Rejected(), answer.Ignored)
 	return &dmtv1.PeerExportResponse{Body: answer.Encode(format)}, nil
 }

@@ -15,7 +15,7 @@ func (s *Server) Outliers(ctx context.Context, req *connect.Request[dmtv1.Outlie
 	now := s.node.Now()
 	q, err := api.OutliersFromProto(req.Msg, now)
 	if err != nil {
-		return nil, s.connectError(err)
+		return nil, s.errs.connectError(err)
 	}
 	return read(ctx, s, func(ctx context.Context) (*dmtv1.OutliersResponse, error) {
 		checked, err := checkQuery(s, q, now)

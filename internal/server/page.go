@@ -121,7 +121,7 @@ func render(name string, data any) (*page, error) {
 
 // problem is the page for an error.
 func (s *Server) problem(err error) *page {
-	err = s.connectError(err)
+	err = s.errs.connectError(err)
 	return &page{api.HTTPStatus(connect.CodeOf(err)), "text/plain; charset=utf-8", []byte(messageOf(err) + "\n")}
 }
 
@@ -144,7 +144,7 @@ type frame struct {
 }
 
 func (s *Server) frame(title string) frame {
-	return frame{title, refreshEvery, s.node.ID(), s.node.ClusterID(), s.version, "UTC", len(s.node.Store().Tokens()) > 0}
+	return frame{title, refreshEvery, s.node.ID(), s.node.ClusterID(), s.version, "UTC", s.auth.HasTokens()}
 }
 
 // rest has a page that took long shown anew less often, so that one which is left open does
@@ -205,7 +205,7 @@ func questionOf(form url.Values) *dmtv1.QueryRequest {
 // more than it has room for. Up to utcUntil, days are those of UTC.
 func (s *Server) series(ctx context.Context, q *dmtv1.QueryRequest) (series plot.Series, utcUntil int64, err error) {
 	q.Quantiles = plot.Quantiles()
-	lim, err := s.bounds()
+	lim, err := s.ingester.bounds()
 	if err != nil {
 		return series, 0, err
 	}

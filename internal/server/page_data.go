@@ -196,7 +196,7 @@ func (s *Server) metricPage(ctx context.Context, form url.Values) (*page, error)
 		v.PictureLink += "&read=stale"
 	}
 	status := http.StatusOK
-	switch code := connect.CodeOf(s.connectError(err)); {
+	switch code := connect.CodeOf(s.errs.connectError(err)); {
 	case err == nil:
 	case code == connect.CodeNotFound:
 		v.Problem = "No data in this window."
@@ -206,7 +206,7 @@ func (s *Server) metricPage(ctx context.Context, form url.Values) (*page, error)
 	case code == connect.CodeInvalidArgument:
 		v.Problem, v.Refresh, status = messageOf(err), 0, http.StatusBadRequest
 	default:
-		v.Problem, status = messageOf(s.connectError(err)), api.HTTPStatus(code)
+		v.Problem, status = messageOf(s.errs.connectError(err)), api.HTTPStatus(code)
 	}
 	health, err := s.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{})) // after an election that the page has waited for
 	if err != nil {

@@ -44,7 +44,7 @@ func (s *Server) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, 
 	if q.Span, err = q.Span.At(now); err != nil {
 		return h, err
 	}
-	lim, err := s.bounds()
+	lim, err := s.ingester.bounds()
 	if err != nil {
 		return h, err
 	}

@@ -13,23 +13,15 @@ import (
 )
 
 // passOn brings requests to the leader in one call, and each its own answer.
-func (s *Server) passOn(ctx context.Context, reqs []*dmtv1.IngestRequest) []answer {
-	v := s.leaders.view()
+func (s *ingester) passOn(ctx context.Context, reqs []*dmtv1.IngestRequest) []answer {
 	if len(reqs) == 1 {
-		res, err := attempt(ctx, s, v, false, reqs[0], s.ingest, dmtv1connect.TrackerClient.Ingest)
+		res, err := attempt(ctx, s.forwarder, false, reqs[0], s.ingest, sendRequest)
 		return []answer{{res: res, err: err}}
-	}
-	toPeer := func(_ dmtv1connect.TrackerClient, ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
-		c, err := s.peers.at(v.address)
-		if err != nil {
-			return nil, err
-		}
-		return c.peer.Ingest(ctx, req)
 	}
 	here := func(context.Context, *dmtv1.PeerIngestRequest) (*dmtv1.PeerIngestResponse, error) {
 		return nil, errNotHere // this member has just begun to lead: the next attempt goes to its log
 	}
-	res, err := attempt(ctx, s, v, false, &dmtv1.PeerIngestRequest{Requests: reqs}, here, toPeer)
+	res, err := attempt(ctx, s.forwarder, false, &dmtv1.PeerIngestRequest{Requests: reqs}, here, sendGroup)
 	if err == nil && len(res.GetAnswers()) != len(reqs) {
 		err = errShortAnswer
 	}
@@ -43,10 +35,18 @@ func (s *Server) passOn(ctx context.Context, reqs []*dmtv1.IngestRequest) []answ
 	return answers
 }
 
+func sendRequest(ctx context.Context, c *peerClients, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+	return c.tracker.Ingest(ctx, req)
+}
+
+func sendGroup(ctx context.Context, c *peerClients, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
+	return c.peer.Ingest(ctx, req)
+}
+
 var errShortAnswer = connect.NewError(connect.CodeInternal, errors.New("the leader answered another number of requests than it was sent"))
 
-// Ingest counts what a follower passes on.
-func (p peerService) Ingest(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
+// ForwardedBatches counts what a follower passes on.
+func (s *ingester) ForwardedBatches(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
 	reqs := req.Msg.GetRequests()
 	if n := len(reqs); n > coalesceRequests {
 		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "requests", fmt.Sprint(coalesceRequests)), "requests: %d", n)
@@ -56,21 +56,21 @@ func (p peerService) Ingest(ctx context.Context, req *connect.Request[dmtv1.Peer
 			return nil, err // a member has seen to it
 		}
 	}
-	if !p.node.IsLeader() {
-		return nil, p.connectError(errNotHere)
+	if !s.node.IsLeader() {
+		return nil, s.errs.connectError(errNotHere)
 	}
 	res := &dmtv1.PeerIngestResponse{}
-	for _, a := range p.toLog.ingestMany(ctx, reqs) {
-		res.Answers = append(res.Answers, p.answerToProto(a))
+	for _, a := range s.toLog.ingestMany(ctx, reqs) {
+		res.Answers = append(res.Answers, s.answerToProto(a))
 	}
 	return connect.NewResponse(res), nil
 }
 
-func (s *Server) answerToProto(a answer) *dmtv1.PeerIngestAnswer {
+func (s *ingester) answerToProto(a answer) *dmtv1.PeerIngestAnswer {
 	if a.err == nil {
 		return &dmtv1.PeerIngestAnswer{Response: a.res}
 	}
-	err := s.wireError(a.err)
+	err := s.errs.wireError(a.err)
 	detail, _ := api.FromError(err) // nil where there is none
 	return &dmtv1.PeerIngestAnswer{Code: uint32(err.Code()), Message: err.Message(), Detail: detail, Alone: a.alone}
 }
@@ -90,11 +90,11 @@ func answerFromProto(a *dmtv1.PeerIngestAnswer) answer {
 
 // safely answers where a sender panics, which is a bug of ours: the operator gets the
 // panic, and only the one whose request brings it about an error.
-func (s *Server) safely(send sender) sender {
+func (s *ingester) safely(send sender) sender {
 	return func(ctx context.Context, reqs []*dmtv1.IngestRequest) (answers []answer) {
 		defer func() {
 			if p := recover(); p != nil {
-				err := s.recovered(ctx, connect.Spec{Procedure: dmtv1connect.TrackerIngestProcedure}, nil, p)
+				err := s.errs.recovered(ctx, connect.Spec{Procedure: dmtv1connect.TrackerIngestProcedure}, nil, p)
 				answers = answerAll(len(reqs), err, len(reqs) > 1)
 			}
 		}()

@@ -41,7 +41,7 @@ func (p peerService) Heartbeat(_ context.Context, req *connect.Request[dmtv1.Hea
 		return nil, err
 	}
 	if p.closing.Load() {
-		return nil, p.connectError(raftfsm.ErrClosed) // nobody is to hand anything over to this member
+		return nil, p.errs.connectError(raftfsm.ErrClosed) // nobody is to hand anything over to this member
 	}
 	if req.Msg.ClockSkewMs != nil {
 		p.node.HearClockSkew(req.Msg.GetClockSkewMs())
@@ -63,17 +63,9 @@ func (p peerService) ReadIndex(ctx context.Context, req *connect.Request[dmtv1.R
 	}
 	r, err := p.node.ReadIndex(ctx)
 	if err != nil {
-		return nil, p.connectError(err)
+		return nil, p.errs.connectError(err)
 	}
 	return connect.NewResponse(&dmtv1.ReadIndexResponse{Index: r.Index, Term: r.Term, LeaderId: r.LeaderID, ClockMs: r.ClockMs, Committed: markToProto(r.Committed)}), nil
-}
-
-func markToProto(m raftfsm.EntryMark) *dmtv1.EntryMark {
-	return &dmtv1.EntryMark{Index: m.Index, Term: m.Term, Sum: m.Sum}
-}
-
-func markFrom(m *dmtv1.EntryMark) raftfsm.EntryMark {
-	return raftfsm.EntryMark{Index: m.GetIndex(), Term: m.GetTerm(), Sum: m.GetSum()}
 }
 
 // checkCluster refuses a member of another cluster, with both ids.
@@ -82,5 +74,5 @@ func (p peerService) checkCluster(theirs string) error {
 	if theirs == ours {
 		return nil
 	}
-	return p.connectError(&raftfsm.ClusterIDError{Ours: ours, Theirs: theirs})
+	return p.errs.connectError(&raftfsm.ClusterIDError{Ours: ours, Theirs: theirs})
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"sync"
@@ -23,9 +24,10 @@ import (
 // closes its connection, while an HTTP/2 connection into a black hole would
 // swallow the attempts that follow too.
 type peers struct {
-	server *Server
+	log    *slog.Logger
 	http   *http.Client
-	opened chan struct{} // closed when server.node is set
+	opened chan struct{} // closed by Attach
+	local  *raftfsm.Node
 
 	mu      sync.Mutex // guards the map
 	clients map[string]*peerClients
@@ -41,7 +43,8 @@ type peerClients struct {
 // under other addresses are forgotten all at once.
 const maxPeerClients = 256
 
-func newPeers(s *Server, dial func(ctx context.Context, address string) (net.Conn, error)) *peers {
+// newPeers returns a pool that opens connections with dial.
+func newPeers(log *slog.Logger, dial func(ctx context.Context, address string) (net.Conn, error)) *peers {
 	transport := &http.Transport{
 		DialContext:           func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) },
 		MaxIdleConnsPerHost:   128, // as many forwarded requests at once find a warm connection
@@ -51,13 +54,20 @@ func newPeers(s *Server, dial func(ctx context.Context, address string) (net.Con
 		DisableCompression: true,
 	}
 	return &peers{
-		server:  s,
+		log:     log,
 		http:    &http.Client{Transport: transport},
 		opened:  make(chan struct{}),
 		clients: make(map[string]*peerClients),
 	}
 }
 
+// Attach supplies the local node, which needs the pool before it is open. Call it once.
+func (p *peers) Attach(node *raftfsm.Node) {
+	p.local = node
+	close(p.opened)
+}
+
+// close closes idle connections.
 func (p *peers) close() { p.http.CloseIdleConnections() }
 
 // at returns the clients of a member.
@@ -82,19 +92,11 @@ func (p *peers) at(address string) (*peerClients, error) {
 	return c, nil
 }
 
-func (p *peers) tracker(address string) (dmtv1connect.TrackerClient, error) {
-	c, err := p.at(address)
-	if err != nil {
-		return nil, err
-	}
-	return c.tracker, nil
-}
-
 // node is this member. It begins to ask others while it is being opened.
 func (p *peers) node(ctx context.Context) (*raftfsm.Node, error) {
 	select {
 	case <-p.opened:
-		return p.server.node, nil
+		return p.local, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -114,7 +116,7 @@ func (p *peers) refused(by *peerClients, err error) {
 	by.refused = text
 	p.mu.Unlock()
 	if !again {
-		p.server.log.Warn("member refused: all need certificates of one authority (--cert, --key, --ca), or none", "error", text)
+		p.log.Warn("member refused: all need certificates of one authority (--cert, --key, --ca), or none", "error", text)
 	}
 }
 
@@ -214,4 +216,22 @@ func (p *peers) Join(ctx context.Context, address string, j raftfsm.Join) (raftf
 		reply.Members = append(reply.Members, raftfsm.Member{ID: m.GetId(), Address: m.GetAddress(), Voter: m.GetVoter(), Leader: m.GetLeader()})
 	}
 	return reply, nil
+}
+
+// Verification implements raftfsm.Peers.
+func (p *peers) Verification(ctx context.Context, address string, id raftfsm.VerificationID) (raftfsm.MemberVerification, error) {
+	var none raftfsm.MemberVerification
+	c, err := p.at(address)
+	if err != nil {
+		return none, err
+	}
+	node, err := p.node(ctx)
+	if err != nil {
+		return none, err
+	}
+	res, err := c.peer.Verification(ctx, connect.NewRequest(&dmtv1.PeerVerificationRequest{ClusterId: node.ClusterID(), Id: id.String()}))
+	if err != nil {
+		return none, fmt.Errorf("verification at %s: %w", address, err)
+	}
+	return verificationFromProto(res.Msg), nil
 }

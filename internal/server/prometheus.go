@@ -96,10 +96,10 @@ func (s *Server) servePrometheus(w http.ResponseWriter, r *http.Request, path st
 	if errors.As(err, &wrong) {
 		err = connect.NewError(connect.CodeInvalidArgument, wrong)
 	}
-	err = s.connectError(err)
+	err = s.errs.connectError(err)
 	s.meters.answered(r.Context(), path, false, time.Since(began), err)
 	if err != nil {
-		refusePrometheus(w, r, s.wireError(err))
+		refusePrometheus(w, r, s.errs.wireError(err))
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
@@ -252,7 +252,7 @@ func (p *promRequest) answer(at promql.Instants, matrix bool) (promAnswer, error
 }
 
 func (p *promRequest) eval(expression string, at promql.Instants) (*promql.Result, error) {
-	lim, err := p.bounds()
+	lim, err := p.ingester.bounds()
 	if err != nil {
 		return nil, err
 	}

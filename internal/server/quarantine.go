@@ -18,7 +18,7 @@ import (
 // Quarantine sets values aside, or lets them count again. Repeated on the way to the
 // leader, it tells of the try that did it.
 func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.QuarantineRequest]) (*connect.Response[dmtv1.QuarantineResponse], error) {
-	return atLeader(ctx, s, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
+	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
 		d, err := api.QuarantineFromProto(r, s.node.Now())
 		if err != nil {
 			return nil, err
@@ -42,7 +42,7 @@ func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.Quar
 func (s *Server) Quarantines(ctx context.Context, req *connect.Request[dmtv1.QuarantinesRequest]) (*connect.Response[dmtv1.QuarantinesResponse], error) {
 	level, staleness, err := api.ReadFromProto(req.Msg.GetRead(), req.Msg.GetMaxStaleness())
 	if err != nil {
-		return nil, s.connectError(err)
+		return nil, s.errs.connectError(err)
 	}
 	return read(ctx, s, func(ctx context.Context) (*dmtv1.QuarantinesResponse, error) {
 		if err := s.node.CheckAge(staleness); err != nil {

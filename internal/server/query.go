@@ -20,7 +20,7 @@ func (s *Server) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequ
 	began, now := time.Now(), s.node.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
-		return nil, s.connectError(err)
+		return nil, s.errs.connectError(err)
 	}
 	return read(ctx, s, func(ctx context.Context) (*dmtv1.QueryResponse, error) {
 		checked, err := checkQuery(s, q, now)
@@ -40,7 +40,7 @@ func (s *Server) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequ
 func checkQuery[Q any](s *Server, q interface {
 	Check(now time.Time, base window.Width) (Q, error)
 }, now time.Time) (Q, error) {
-	lim, err := s.bounds()
+	lim, err := s.ingester.bounds()
 	if err != nil {
 		var none Q
 		return none, err
@@ -52,13 +52,13 @@ func checkQuery[Q any](s *Server, q interface {
 func (s *Server) Metrics(ctx context.Context, req *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
 	level, staleness, err := api.ReadFromProto(req.Msg.GetRead(), req.Msg.GetMaxStaleness())
 	if err != nil {
-		return nil, s.connectError(err)
+		return nil, s.errs.connectError(err)
 	}
 	list := s.node.Metrics
 	if text := req.Msg.GetSelector(); text != "" {
 		sel, err := api.SelectorFromProto(text)
 		if err != nil {
-			return nil, s.connectError(err)
+			return nil, s.errs.connectError(err)
 		}
 		list = func(ctx context.Context, level window.Read) ([]storage.MetricInfo, uint64, error) {
 			return s.node.MetricsOf(ctx, level, sel)
@@ -95,7 +95,7 @@ func (s *Server) catchUp(ctx context.Context, read string, zone *time.Location) 
 		return "", err
 	}
 	until := time.Now().Add(catchUpFor)
-	if view := s.leaders.view(); view.address == "" {
+	if view := s.forwarder.Leader(); view.address == "" {
 		until = view.since.Add(catchUpFor)
 	}
 	ctx, cancel := context.WithDeadline(ctx, until)
@@ -106,7 +106,7 @@ func (s *Server) catchUp(ctx context.Context, read string, zone *time.Location) 
 	}
 	at := func(t time.Time) string { return t.In(zone).Format("2006-01-02 15:04:05 -0700") }
 	why := "this member is behind its leader"
-	if view := s.leaders.view(); view.address == "" {
+	if view := s.forwarder.Leader(); view.address == "" {
 		why = "no leader since " + at(view.since)
 	}
 	return fmt.Sprintf("may be out of date: %s; %s has all values up to %s", why, s.node.ID(), at(time.UnixMilli(s.node.ClockMs()))), nil
@@ -115,7 +115,7 @@ func (s *Server) catchUp(ctx context.Context, read string, zone *time.Location) 
 // read runs a question here and holds it through an election. Questions are
 // never forwarded: a follower asks the leader for an index only.
 func read[Res any](ctx context.Context, s *Server, ask func(context.Context) (*Res, error)) (*connect.Response[Res], error) {
-	return hold(ctx, s, false, func(ctx context.Context, _ *leaderView) (*connect.Response[Res], error) {
+	res, err := hold(ctx, s.forwarder, false, func(ctx context.Context) (*connect.Response[Res], error) {
 		res, err := ask(ctx)
 		if err != nil {
 			return nil, err
@@ -125,4 +125,5 @@ func read[Res any](ctx context.Context, s *Server, ask func(context.Context) (*R
 		}
 		return connect.NewResponse(res), nil
 	})
+	return res, s.errs.connectError(err)
 }

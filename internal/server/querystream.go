@@ -21,7 +21,7 @@ func (s *Server) QueryStream(ctx context.Context, req *connect.Request[dmtv1.Que
 	began, now := time.Now(), s.node.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
-		return s.connectError(err)
+		return s.errs.connectError(err)
 	}
 	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
 		return err
@@ -29,7 +29,7 @@ func (s *Server) QueryStream(ctx context.Context, req *connect.Request[dmtv1.Que
 	defer s.answers.leave()
 	a := &sentAnswer{send: func(m *dmtv1.QueryStreamResponse) error { return sendWithin(ctx, stream, m) }}
 	var cut error
-	_, err = hold(ctx, s, false, func(ctx context.Context, _ *leaderView) (struct{}, error) {
+	_, err = hold(ctx, s.forwarder, false, func(ctx context.Context) (struct{}, error) {
 		checked, err := checkQuery(s, q, now)
 		if err != nil {
 			return struct{}{}, err

@@ -22,7 +22,7 @@ import (
 const writePath = "/api/v1/write"
 
 // remoteWrite takes what Prometheus sends by remote write 1.0.
-func (s *Server) remoteWrite(w http.ResponseWriter, r *http.Request) {
+func (s *ingester) remoteWrite(w http.ResponseWriter, r *http.Request) {
 	began := time.Now()
 	refused, err := func() ([]byte, error) {
 		if err := checkWrite(r.Header); err != nil {
@@ -42,7 +42,7 @@ func (s *Server) remoteWrite(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNoContent)
 		return
 	}
-	refuseWrite(w, r, s.wireError(err))
+	refuseWrite(w, r, s.errs.wireError(err))
 }
 
 // refuseWrite answers a remote write with an error. Prometheus drops a request for good that
@@ -112,7 +112,7 @@ func errWriteTooLarge() error {
 }
 
 // countRemoteWrite counts a remote write as the leader.
-func (s *Server) countRemoteWrite(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
+func (s *ingester) countRemoteWrite(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
 	points, report, err := remotewrite.Decode(req.GetBody(), s.prometheus)
 	if errors.Is(err, remotewrite.ErrTooLarge) {
 		return nil, errWriteTooLarge()
@@ -123,13 +123,9 @@ func (s *Server) countRemoteWrite(ctx context.Context, req *dmtv1.PeerExportRequ
 	if err := s.countPoints(ctx, req.GetToken(), points, report); err != nil {
 		return nil, err
 	}
-	for verdict, n := range report.Verdicts {
-		s.meters.written.WithLabelValues(verdict.String()).Add(float64(n))
-	}
-	s.meters.written.WithLabelValues("refused").Add(float64(report.Refused))
+	s.meters.ObserveRemoteWrite(report)
 	for kind, n := range report.Ignored {
 		kind := remotewrite.Kind(kind)
-		s.meters.ignored.WithLabelValues(kind.String()).Add(float64(n))
 		if n > 0 && kind != remotewrite.Metadata && s.seldom.allows(kind.String(), time.Hour) {
 			s.log.Info("ignored what Prometheus sends besides native histograms; write_relabel_configs can keep it from being sent", "kind", kind)
 		}

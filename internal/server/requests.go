@@ -46,7 +46,7 @@ func checkName(req *dmtv1.AddValuesRequest) error {
 }
 
 // addNamed counts a request under its own name. Leader only.
-func (s *Server) addNamed(ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
+func (s *ingester) addNamed(ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
 	v, err := s.checkValues(req)
 	if err != nil {
 		return nil, err
@@ -80,12 +80,12 @@ func (s *Server) addNamed(ctx context.Context, req *dmtv1.AddValuesRequest) (*dm
 
 // hasOwnProducer reports whether a request with an id is to be a producer of its own, as
 // each was once: where it was counted so, and while a member may lead that looks there only.
-func (s *Server) hasOwnProducer(req *dmtv1.AddValuesRequest) bool {
+func (s *ingester) hasOwnProducer(req *dmtv1.AddValuesRequest) bool {
 	return s.node.Store().KnowsProducer(ownProducer(req)) || !s.node.SharesRequests()
 }
 
 // addNumbered counts a request under a number of its caller.
-func (s *Server) addNumbered(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
+func (s *ingester) addNumbered(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	who, field := "caller", "number"
 	if b.Producer, b.Seq, b.Hash = callerProducer(req), req.GetNumber(), hashCall(req); req.GetCaller() == "" {
 		b.Producer, b.Seq, b.Hash, who, field = ownProducer(req), 1, hashValues(req), "request_id", "request_id"
@@ -98,7 +98,7 @@ func (s *Server) addNumbered(ctx context.Context, req *dmtv1.AddValuesRequest, b
 }
 
 // addPlaced counts a request at a place that is free.
-func (s *Server) addPlaced(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
+func (s *ingester) addPlaced(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	field := func(int) string { return "request_id" }
 	id := sha256.Sum256(appendTexts(nil, req.GetRequestId(), req.GetMetric(), req.GetNode()))
 	name := storage.NameRequest(binary.BigEndian.Uint64(id[:]), hashValues(req))

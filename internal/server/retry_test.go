@@ -32,7 +32,7 @@ func alone(t *testing.T, l Limits) *Server {
 // A member whose first try is lost on the way back from the log tries again.
 func TestAddValues_FirstAnswerOfTheLogIsLost(t *testing.T) {
 	t.Parallel()
-	srv := alone(t, Limits{Metrics: 1})
+	srv := alone(t, Limits{Metrics: 1}).ingester
 	log := srv.toLog.send
 	loseFirst := func(second sender) {
 		srv.toLog.send = func(ctx context.Context, reqs []*dmtv1.IngestRequest) []answer {
@@ -66,7 +66,7 @@ func TestAddValues_FirstAnswerOfTheLogIsLost(t *testing.T) {
 	f("m", "resource_exhausted")
 
 	named, lost := &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: "r"}, false
-	res, err := atLeader(t.Context(), srv, connect.NewRequest(named), func(ctx context.Context, r *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
+	res, err := atLeader(t.Context(), srv.forwarder, connect.NewRequest(named), func(ctx context.Context, r *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
 		res, err := srv.addNamed(ctx, r)
 		if err == nil && !lost {
 			lost, err = true, raftfsm.ErrIndeterminate
@@ -87,7 +87,7 @@ func TestRevokeToken_SecondTryFindsNone(t *testing.T) {
 	t.Parallel()
 	srv := alone(t, Limits{})
 	gone := &dmtv1.RevokeTokenRequest{Name: "gone"}
-	if _, err := srv.revokeToken(t.Context(), gone); connect.CodeOf(srv.connectError(err)) != connect.CodeNotFound {
+	if _, err := srv.revokeToken(t.Context(), gone); connect.CodeOf(srv.errs.connectError(err)) != connect.CodeNotFound {
 		t.Errorf("RevokeToken of no token = %v, want not_found", err)
 	}
 	if _, err := srv.revokeToken(raftfsm.Repeated(t.Context(), 0), gone); err != nil {
@@ -112,10 +112,10 @@ func TestLearnTokens_NoneBeforeTheLogComes(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(behind.Kill)
-	behind.leaders.close() // or it would follow Raft, which knows no leader, and undo the next line
-	behind.leaders.set("leader", leader.advertise)
+	behind.forwarder.leaders.close() // or it would follow Raft, which knows no leader, and undo the next line
+	behind.forwarder.leaders.set("leader", leader.advertise)
 	select {
-	case <-behind.informed:
+	case <-behind.auth.informed:
 	case <-time.After(20 * time.Second):
 		t.Error("a member without the log does not know that there are no tokens")
 	}

@@ -65,10 +65,10 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 func (s *Server) protocolRoutes(options connect.HandlerOption) []route.Route {
 	return []route.Route{
 		{Pattern: otlpPath, Permission: route.Write, WriteError: route.WriteTextError,
-			Handler: wantsPost("metrics by OTLP, as an exporter of OpenTelemetry does", http.HandlerFunc(s.exportHTTP))},
-		{Pattern: otlpCall, Permission: route.Write, Handler: s.exportGRPC(options)},
+			Handler: wantsPost("metrics by OTLP, as an exporter of OpenTelemetry does", http.HandlerFunc(s.ingester.exportHTTP))},
+		{Pattern: otlpCall, Permission: route.Write, Handler: s.ingester.exportGRPC(options)},
 		{Pattern: writePath, Permission: route.Write, WriteError: refuseWrite,
-			Handler: wantsPost("samples by remote write 1.0, as Prometheus does with this address as url of a remote_write", http.HandlerFunc(s.remoteWrite))},
+			Handler: wantsPost("samples by remote write 1.0, as Prometheus does with this address as url of a remote_write", http.HandlerFunc(s.ingester.remoteWrite))},
 	}
 }
 
@@ -81,11 +81,11 @@ func (s *Server) systemRoutes(options connect.HandlerOption) []route.Route {
 	grpcService := func(pattern string, h http.Handler) route.Route {
 		return route.Route{Pattern: pattern, Permission: route.Public, Kind: route.BidiStream, Handler: h}
 	}
-	peerPattern, peer := dmtv1connect.NewPeerHandler(peerService{s}, options)
+	peerPattern, peerHandler := dmtv1connect.NewPeerHandler(peerService{s}, options)
 	reflector := grpcreflect.NewStaticReflector(dmtv1connect.TrackerName, grpchealth.HealthV1ServiceName)
 	return []route.Route{
 		{Pattern: "/raft", Permission: route.Member, Kind: route.Control, Handler: s.node.UpgradeHandler()},
-		{Pattern: peerPattern, Permission: route.Member, Handler: peer},
+		{Pattern: peerPattern, Permission: route.Member, Handler: peerHandler},
 		{Pattern: profilesPath, Permission: route.Admin, Kind: route.Control, Handler: profiles()},
 		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Handler: s.meters.handler(s.log)},
 		{Pattern: "/" + api.ProtoFile, Methods: get, Permission: route.Public, Handler: http.HandlerFunc(serveProto)},

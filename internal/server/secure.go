@@ -3,37 +3,23 @@ package server
 import (
 	"context"
 	"crypto/tls"
-	"fmt"
 	"net"
 	"time"
-
-	"github.com/distributed-median-tracker/dmt/raftfsm"
-)
-
-// PlainText is what a member with certificates does with connections that are not
-// encrypted. A running cluster is moved to TLS by three rounds of restarts: with
-// PlainDialed, then with PlainAccepted, then with PlainRefused.
-type PlainText string
-
-// What there is for Options.PlainText.
-const (
-	PlainRefused  PlainText = "refuse" // the default
-	PlainAccepted PlainText = "accept" // others may come without TLS; this member does not
-	PlainDialed   PlainText = "dial"   // it goes to others without, too
 )
 
 // secureListener tells TLS from plain text by the first byte that a client sends.
 type secureListener struct {
 	net.Listener
-	config *tls.Config
-	ready  chan net.Conn
-	failed chan error      // for the caller of Accept, who knows which errors pass
-	open   context.Context // until Close
-	end    context.CancelFunc
+	config  *tls.Config
+	timeout time.Duration // for the first byte
+	ready   chan net.Conn
+	failed  chan error      // for the caller of Accept, who knows which errors pass
+	open    context.Context // until Close
+	end     context.CancelFunc
 }
 
-func newSecureListener(l net.Listener, config *tls.Config) *secureListener {
-	s := &secureListener{Listener: l, config: config, ready: make(chan net.Conn), failed: make(chan error)}
+func newSecureListener(l net.Listener, config *tls.Config, timeout time.Duration) *secureListener {
+	s := &secureListener{Listener: l, config: config, timeout: timeout, ready: make(chan net.Conn), failed: make(chan error)}
 	s.open, s.end = context.WithCancel(context.Background())
 	go s.run() // until Close
 	return s
@@ -64,7 +50,7 @@ func (s *secureListener) Close() error {
 func (s *secureListener) look(c net.Conn) {
 	keep := context.AfterFunc(s.open, func() { _ = c.Close() }) // nobody serves it
 	first := make([]byte, 1)
-	err := c.SetReadDeadline(time.Now().Add(times.readHeader))
+	err := c.SetReadDeadline(time.Now().Add(s.timeout))
 	if err == nil {
 		_, err = c.Read(first)
 	}
@@ -124,28 +110,4 @@ func counted(nc net.Conn) (*conn, bool) {
 	}
 	c, ok := nc.(*conn)
 	return c, ok
-}
-
-// expiresWithin is how long before its end a certificate is an alarm.
-const expiresWithin = 14 * 24 * time.Hour
-
-// certificateAlarms are those about TLS.
-func (s *Server) certificateAlarms() (alarms []raftfsm.Alarm) {
-	raise := func(format string, args ...any) {
-		alarms = append(alarms, raftfsm.Alarm{Name: "certificate", Text: fmt.Sprintf("%s at %s ", s.node.ID(), s.advertise) + fmt.Sprintf(format, args...)})
-	}
-	if s.certificates == nil {
-		return nil
-	}
-	end, err := s.certificates.Expiry()
-	if err != nil {
-		raise("goes on with its old certificate, as the new one cannot be used: %v", err)
-	}
-	if left := time.Until(end); left < expiresWithin {
-		raise("has a certificate that ends at %s: put a new one in its place", end.UTC().Format(time.RFC3339))
-	}
-	if s.plainText != PlainRefused {
-		raise("takes connections without TLS: start it with --plain-text refuse once all members and clients have certificates")
-	}
-	return alarms
 }

@@ -17,7 +17,7 @@ func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.Sketch
 	now := s.node.Now()
 	q, err := api.SketchesFromProto(req.Msg, now)
 	if err != nil {
-		return s.connectError(err)
+		return s.errs.connectError(err)
 	}
 	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
 		return err
@@ -25,7 +25,7 @@ func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.Sketch
 	defer s.answers.leave()
 	send := func(m *dmtv1.SketchesResponse) error { return sendWithin(ctx, stream, m) }
 	var cut error
-	index, err := hold(ctx, s, false, func(ctx context.Context, _ *leaderView) (uint64, error) {
+	index, err := hold(ctx, s.forwarder, false, func(ctx context.Context) (uint64, error) {
 		checked, err := checkQuery(s, q, now)
 		if err != nil {
 			return 0, err

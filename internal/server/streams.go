@@ -10,7 +10,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -21,37 +20,34 @@ import (
 // counts each point once by what the cluster remembers of its stream, see package stream.
 
 // export has a request counted where the leader is, and holds it through an election.
-func (s *Server) export(ctx context.Context, req *dmtv1.PeerExportRequest) ([]byte, error) {
+func (s *ingester) export(ctx context.Context, req *dmtv1.PeerExportRequest) ([]byte, error) {
 	if c := callerOf(ctx); c.limited {
 		req.Token = c.name
 	}
-	res, err := hold(ctx, s, false, func(ctx context.Context, v *leaderView) (*dmtv1.PeerExportResponse, error) {
-		there := func(_ dmtv1connect.TrackerClient, ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
-			c, err := s.peers.at(v.address)
-			if err != nil {
-				return nil, err
-			}
-			return c.peer.Export(ctx, req)
-		}
-		return attempt(ctx, s, v, false, req, s.exportHere, there)
+	res, err := hold(ctx, s.forwarder, false, func(ctx context.Context) (*dmtv1.PeerExportResponse, error) {
+		return attempt(ctx, s.forwarder, false, req, s.exportHere, sendPoints)
 	})
-	return res.GetBody(), err
+	return res.GetBody(), s.errs.connectError(err)
 }
 
-// Export counts what a follower passes on.
-func (p peerService) Export(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
-	if !p.node.IsLeader() {
-		return nil, p.connectError(errNotHere)
+func sendPoints(ctx context.Context, c *peerClients, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
+	return c.peer.Export(ctx, req)
+}
+
+// ForwardedPoints counts what a follower passes on.
+func (s *ingester) ForwardedPoints(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
+	if !s.node.IsLeader() {
+		return nil, s.errs.connectError(errNotHere)
 	}
-	res, err := p.exportHere(ctx, req.Msg)
+	res, err := s.exportHere(ctx, req.Msg)
 	if err != nil {
-		return nil, p.connectError(err)
+		return nil, s.errs.connectError(err)
 	}
 	return connect.NewResponse(res), nil
 }
 
 // exportHere counts a request as the leader.
-func (s *Server) exportHere(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
+func (s *ingester) exportHere(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
 	if req.GetPrometheus() {
 		return s.countRemoteWrite(ctx, req)
 	}
@@ -77,12 +73,12 @@ type sentStream struct {
 // countPoints counts points as the leader, for the holder of a token if it is limited. What
 // the cluster remembers of each stream changes together with its values. Where another
 // request was faster, its streams are looked at again.
-func (s *Server) countPoints(ctx context.Context, token string, points []intake.Point, to report) error {
+func (s *ingester) countPoints(ctx context.Context, token string, points []intake.Point, to report) error {
 	streams := make(map[storage.MarkKey]*sentStream)
 	var order []*sentStream
 	var who *caller
 	if token != "" {
-		who = s.tokens.named(s.node.Store().Tokens(), token)
+		who = s.callerByName(token)
 	}
 	for _, p := range points {
 		if token != "" && (who == nil || who.mayWrite(string(p.Metric), p.Node) != nil) {
@@ -121,7 +117,7 @@ const maxStreamsKept = 500_000
 
 // tryStreams is one attempt. It returns the streams that another request has changed
 // meanwhile.
-func (s *Server) tryStreams(ctx context.Context, list []*sentStream, to report) (again []*sentStream, err error) {
+func (s *ingester) tryStreams(ctx context.Context, list []*sentStream, to report) (again []*sentStream, err error) {
 	if err := s.node.Admits(); err != nil {
 		return nil, err
 	}
@@ -171,7 +167,7 @@ func (s *Server) tryStreams(ctx context.Context, list []*sentStream, to report) 
 }
 
 // ingestStreams commits what streams add, and returns those that have changed meanwhile.
-func (s *Server) ingestStreams(ctx context.Context, list []*sentStream, release func(counted bool), to report) (again []*sentStream, err error) {
+func (s *ingester) ingestStreams(ctx context.Context, list []*sentStream, release func(counted bool), to report) (again []*sentStream, err error) {
 	var marked []storage.Marked
 	var sent []*sentStream
 	for _, e := range list {
@@ -251,17 +247,6 @@ func (e *sentStream) work(lim *bounds, key storage.MarkKey, now time.Time) error
 	}
 	if string(memory) != string(e.before) {
 		e.marked.Marks = []storage.Mark{{Key: key, Before: storage.MarkHash(e.before), Value: memory}}
-	}
-	return nil
-}
-
-// named returns who has the token of a name, nil for nobody.
-func (t *tokenTable) named(list []storage.Token, name string) *caller {
-	known := t.compiled(list)
-	for i := range known {
-		if known[i].Name == name {
-			return &known[i].caller
-		}
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ import (
 
 // HandInStreams says what is remembered of streams, and counts values that a salvage hands in
 // for those that are remembered as it says.
-func (s *Server) HandInStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
+func (s *ingester) HandInStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
 	if c := callerOf(ctx); c.limited {
 		return nil, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is not for all metrics and nodes, which streams take", c.name)
 	}
@@ -47,11 +47,11 @@ func (s *Server) HandInStreams(ctx context.Context, req *connect.Request[dmtv1.H
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".memory", ""), "%s.memory: not what a cluster of this version remembers of a stream", field)
 		}
 	}
-	return atLeader(ctx, s, req, s.handInStreams, dmtv1connect.TrackerClient.HandInStreams)
+	return atLeader(ctx, s.forwarder, req, s.handInStreams, dmtv1connect.TrackerClient.HandInStreams)
 }
 
 // handInStreams is HandInStreams as the leader.
-func (s *Server) handInStreams(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
+func (s *ingester) handInStreams(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
 	lim, err := s.bounds()
 	if err != nil {
 		return nil, err
@@ -91,7 +91,7 @@ func (s *Server) handInStreams(ctx context.Context, req *dmtv1.HandInStreamsRequ
 }
 
 // proposeStreams commits values that were checked, each with its mark.
-func (s *Server) proposeStreams(ctx context.Context, list []*checked, marked []storage.Marked) ([]storage.Outcome, error) {
+func (s *ingester) proposeStreams(ctx context.Context, list []*checked, marked []storage.Marked) ([]storage.Outcome, error) {
 	if len(list) == 0 {
 		return nil, nil
 	}
@@ -118,7 +118,7 @@ func (s *Server) proposeStreams(ctx context.Context, list []*checked, marked []s
 }
 
 // tellMemories adds what is remembered of the streams of which nothing was counted.
-func (s *Server) tellMemories(ctx context.Context, req *dmtv1.HandInStreamsRequest, res *dmtv1.HandInStreamsResponse) error {
+func (s *ingester) tellMemories(ctx context.Context, req *dmtv1.HandInStreamsRequest, res *dmtv1.HandInStreamsResponse) error {
 	var keys []storage.MarkKey
 	var to []*dmtv1.StreamMemory
 	for i, m := range res.Streams {

@@ -53,7 +53,7 @@ func (s *Server) grantReset(dir string) error {
 		_, err = peerService{s}.ResetToken(ctx, connect.NewRequest(ask))
 	} else {
 		var c *peerClients
-		if c, err = s.peers.at(s.leaders.view().address); err == nil {
+		if c, err = s.peers.at(s.forwarder.Leader().address); err == nil {
 			_, err = c.peer.ResetToken(ctx, connect.NewRequest(ask))
 		}
 	}
@@ -69,7 +69,7 @@ func (s *Server) grantReset(dir string) error {
 func (p peerService) ResetToken(ctx context.Context, req *connect.Request[dmtv1.PeerResetTokenRequest]) (*connect.Response[dmtv1.PeerResetTokenResponse], error) {
 	_, err := p.setToken(ctx, &dmtv1.SetTokenRequest{Token: &dmtv1.Token{Name: req.Msg.GetName(), Role: tokens.RoleAdmin}, SecretSha256: req.Msg.GetSecretSha256()}, true)
 	if err != nil {
-		return nil, p.connectError(err)
+		return nil, p.errs.connectError(err)
 	}
 	return connect.NewResponse(&dmtv1.PeerResetTokenResponse{}), nil
 }

@@ -29,10 +29,10 @@ import (
 //
 // Without one the numbers are counted once per call: a caller who retries
 // after an error may count them twice.
-func (s *Server) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
+func (s *ingester) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
 	v, err := s.checkValues(req.Msg)
 	if err != nil {
-		return nil, s.connectError(err)
+		return nil, s.errs.connectError(err)
 	}
 	if err := callerOf(ctx).mayWrite(req.Msg.GetMetric(), req.Msg.GetNode()); err != nil {
 		return nil, err
@@ -43,7 +43,7 @@ func (s *Server) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddVa
 			return connect.NewResponse(&dmtv1.AddValuesResponse{Count: v.count()}), nil
 		}
 		if !full {
-			return nil, s.connectError(err)
+			return nil, s.errs.connectError(err)
 		}
 		req.Msg.RequestId = rand.Text()
 	}
@@ -51,7 +51,7 @@ func (s *Server) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddVa
 		return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "caller", ""),
 			"caller: a member is too old to know callers, and would count a repeated call again; send a request_id, or update it first")
 	}
-	return atLeader(ctx, s, req, s.addNamed, dmtv1connect.TrackerClient.AddValues)
+	return atLeader(ctx, s.forwarder, req, s.addNamed, dmtv1connect.TrackerClient.AddValues)
 }
 
 // values is a checked AddValuesRequest.
@@ -66,7 +66,7 @@ type values struct {
 func (v *values) count() uint64 { return uint64(len(v.ints) + len(v.floats)) }
 
 // checkValues validates what does not depend on the cluster.
-func (s *Server) checkValues(req *dmtv1.AddValuesRequest) (*values, error) {
+func (s *ingester) checkValues(req *dmtv1.AddValuesRequest) (*values, error) {
 	metric, err := window.ParseMetric(req.GetMetric())
 	if err != nil {
 		return nil, err
@@ -125,7 +125,7 @@ func (v *values) batch(lim bounds) (storage.Batch, error) {
 // least its own retries through an election are counted once. After an error, full
 // says that nothing is counted, since there is no room for one more producer of this
 // member's. There is for an id.
-func (s *Server) addUnnamed(ctx context.Context, v *values) (full bool, err error) {
+func (s *ingester) addUnnamed(ctx context.Context, v *values) (full bool, err error) {
 	lim, err := s.bounds()
 	if err != nil {
 		return false, err
@@ -142,14 +142,14 @@ func (s *Server) addUnnamed(ctx context.Context, v *values) (full bool, err erro
 		Entries: []*dmtv1.Entry{{Metric: d.Metric, Node: d.Node, Start: d.Start, Sketch: d.Sketch}},
 	}}}
 	tries := 0
-	res, err := hold(ctx, s, false, func(ctx context.Context, _ *leaderView) (*dmtv1.IngestResponse, error) {
+	res, err := hold(ctx, s.forwarder, false, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
 		tries++
 		return s.ingestOnce(ctx, req, false)
 	})
-	if err != nil {
+	if err := s.errs.connectError(err); err != nil {
 		// An earlier try may be counted, and not be in the state yet that the limit goes by.
 		d, ok := api.FromError(err)
-		return ok && d.GetReason() == producerKind.reason() && tries == 1, aboutValues(err)
+		return ok && d.GetReason() == reasonMaxProducers && tries == 1, aboutValues(err)
 	}
 	settled = true
 	switch r := res.GetResults()[0]; {

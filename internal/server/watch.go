@@ -2,19 +2,12 @@ package server
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"io"
-	"net/http"
-	"sync/atomic"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/server/route"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -30,32 +23,14 @@ const (
 	// renewEvery is how long a watch relies on nothing having been counted: what
 	// expires, is deleted or leaves a window that moves shows this late.
 	renewEvery = 10 * time.Second
-
-	// sendFor is how long a consumer may take nothing before it is cut off.
-	sendFor = 30 * time.Second
 )
-
-// openStreams counts streams of one kind that are open.
-type openStreams struct{ open atomic.Int64 }
-
-// enter refuses the one that is one too many.
-func (o *openStreams) enter(most int64, what string) error {
-	if o.open.Add(1) <= most {
-		return nil
-	}
-	o.leave()
-	// Without a time to wait: another member may have room now.
-	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "", fmt.Sprint(most)), "%d %s are open on this member; ask another one", most, what)
-}
-
-func (o *openStreams) leave() { o.open.Add(-1) }
 
 // Watch answers a question whenever its answer has changed. A consumer that is
 // slower than that gets the latest answer, marked with a gap.
 func (s *Server) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequest], stream *connect.ServerStream[dmtv1.WatchResponse]) error {
 	w, err := s.newWatch(req.Msg)
 	if err != nil {
-		return s.connectError(err)
+		return s.errs.connectError(err)
 	}
 	if err := s.watches.enter(maxWatches, "watches"); err != nil {
 		return err
@@ -65,23 +40,6 @@ func (s *Server) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequ
 	defer cancel()
 	w.send = func(m *dmtv1.WatchResponse) error { return sendWithin(ctx, stream, m) }
 	return s.endOf(ctx, w.run(ctx))
-}
-
-// untilEnding returns a context for what goes on until the caller leaves: it ends
-// with the server too.
-func (s *Server) untilEnding(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(s.ending, func() { cancel(raftfsm.ErrClosed) })
-	return ctx, func() { stop(); cancel(nil) }
-}
-
-// endOf returns the error that a stream ends with. If its context was ended, that is the
-// reason, such as a token that was revoked.
-func (s *Server) endOf(ctx context.Context, err error) error {
-	if cause := context.Cause(ctx); err != nil && cause != nil {
-		err = cause
-	}
-	return s.connectError(err)
 }
 
 // watch is one question that is asked again and again.
@@ -206,61 +164,4 @@ func (w *watch) deliver(m *dmtv1.WatchResponse) error {
 		w.gap = true
 	}
 	return nil
-}
-
-// streaming frees the methods that stream of the deadlines that every request
-// has: they end when one side wants. Each message gets one of its own.
-func streaming(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if route.FromContext(r.Context()).Kind != route.ServerStream {
-			next.ServeHTTP(w, r)
-			return
-		}
-		deadlines := http.NewResponseController(w)
-		if err := deadlines.SetWriteDeadline(time.Time{}); err != nil {
-			http.Error(w, err.Error(), http.StatusInternalServerError)
-			return
-		}
-		r = r.WithContext(context.WithValue(r.Context(), deadlinesKey{}, deadlines))
-		r.Body = question{r.Body, deadlines}
-		next.ServeHTTP(w, r)
-	})
-}
-
-// question is the body of a request for a stream. It has to arrive in time, and lifts the
-// deadline when it has: net/http goes on reading, to see the client leave.
-type question struct {
-	io.ReadCloser
-	deadlines *http.ResponseController
-}
-
-func (q question) Read(p []byte) (int, error) {
-	n, err := q.ReadCloser.Read(p)
-	if errors.Is(err, io.EOF) {
-		if err := q.deadlines.SetReadDeadline(time.Time{}); err != nil {
-			return n, err
-		}
-	}
-	return n, err
-}
-
-// deadlinesKey is the context's key of the *http.ResponseController.
-type deadlinesKey struct{}
-
-// sendWithin sends one message of a stream, and fails when nobody takes it.
-func sendWithin[M any](ctx context.Context, stream *connect.ServerStream[M], m *M) error {
-	if err := callerOf(ctx).mayStill(); err != nil {
-		return err
-	}
-	deadlines, ok := ctx.Value(deadlinesKey{}).(*http.ResponseController)
-	if !ok {
-		return stream.Send(m)
-	}
-	if err := deadlines.SetWriteDeadline(time.Now().Add(sendFor)); err != nil {
-		return err
-	}
-	if err := stream.Send(m); err != nil {
-		return connect.NewError(connect.CodeCanceled, err) // nobody is left to tell
-	}
-	return deadlines.SetWriteDeadline(time.Time{})
 }

@@ -1,0 +1,34 @@
+package server
+
+import (
+	"context"
+
+	"connectrpc.com/connect"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+)
+
+// Ingest stores batches of sketches, each exactly once.
+func (s *Server) Ingest(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+	return s.ingester.Ingest(ctx, req)
+}
+
+// AddValues stores raw numbers.
+func (s *Server) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
+	return s.ingester.AddValues(ctx, req)
+}
+
+// HandInStreams resubmits metric streams that were salvaged from a stopped member.
+func (s *Server) HandInStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
+	return s.ingester.HandInStreams(ctx, req)
+}
+
+// Ingest stores batches that a follower has coalesced.
+func (p peerService) Ingest(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
+	return p.ingester.ForwardedBatches(ctx, req)
+}
+
+// Export stores points that a follower has received.
+func (p peerService) Export(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
+	return p.ingester.ForwardedPoints(ctx, req)
+}
