@@ -22,20 +22,28 @@ import (
 // does not answer, the other members are shown as this one knows them. It
 // never waits for an election: it is what people look at during one.
 func (s *Server) Status(ctx context.Context, req *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
-	res := s.wholeStatus(ctx, req)
+	if api.IsForwarded(req.Header()) {
+		return connect.NewResponse(s.status()), nil
+	}
+	return connect.NewResponse(s.visibleStatus(ctx)), nil
+}
+
+// visibleStatus returns the cluster status without the parts outside the caller's scope.
+func (s *Server) visibleStatus(ctx context.Context) *dmtv1.StatusResponse {
+	res := s.wholeStatus(ctx)
 	if callerOf(ctx).limited { // alarms and limits name what the caller may not see
 		res.AlarmDetails, res.Limits, res.Quarantines = nil, nil, 0
 	}
-	return connect.NewResponse(res), nil
+	return res
 }
 
-func (s *Server) wholeStatus(ctx context.Context, req *connect.Request[dmtv1.StatusRequest]) *dmtv1.StatusResponse {
+func (s *Server) wholeStatus(ctx context.Context) *dmtv1.StatusResponse {
 	res := s.status()
 	view := s.forwarder.Leader()
-	if api.IsForwarded(req.Header()) || view.address == "" || view.address == s.advertise {
+	if view.address == "" || view.address == s.advertise {
 		return res
 	}
-	known, err := probe(ctx, s.forwarder, view.address, req.Msg, dmtv1connect.TrackerClient.Status)
+	known, err := probe(ctx, s.forwarder, view.address, &dmtv1.StatusRequest{}, dmtv1connect.TrackerClient.Status)
 	if err != nil {
 		res.Alarms = append(res.Alarms, "unreachable")
 		res.AlarmDetails = append(res.AlarmDetails, &dmtv1.AlarmDetail{Alarm: "unreachable", Text: fmt.Sprintf(

@@ -27,14 +27,14 @@ type login struct {
 }
 
 // serveLogin shows the login form, or checks a posted token and stores it in a cookie.
-func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
+func (s *webUI) serveLogin(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodPost {
 		s.loginPage(http.StatusOK, r.URL.Query().Get("to"), "").write(w, r)
 		return
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
 	to, secret := r.FormValue("to"), strings.TrimSpace(r.FormValue("token"))
-	if err := s.auth.checkLogin(r, secret); err != nil {
+	if err := s.Auth.checkLogin(r, secret); err != nil {
 		s.loginPage(api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err)).write(w, r)
 		return
 	}
@@ -43,7 +43,7 @@ func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
 }
 
 // loginPage renders the form. It is public, so it shows nothing about the cluster.
-func (s *Server) loginPage(status int, to, problem string) *page {
+func (s *webUI) loginPage(status int, to, problem string) *page {
 	p, err := render("login.html", login{frame{Title: "Log in"}, to, problem})
 	if err != nil {
 		return s.problem(err)
@@ -65,11 +65,11 @@ func setCookie(w http.ResponseWriter, r *http.Request, secret string, maxAge int
 
 // rejectPage writes the error of a page request, or redirects to the login form
 // if a token would help.
-func (s *Server) rejectPage(w http.ResponseWriter, r *http.Request, err *connect.Error) {
+func (s *webUI) rejectPage(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	switch {
 	case !route.IsPageView(r):
 		route.WriteRPCError(w, r, err)
-	case err.Code() == connect.CodeUnauthenticated && s.auth.HasTokens():
+	case err.Code() == connect.CodeUnauthenticated && s.Auth.HasTokens():
 		http.Redirect(w, r, loginPath+"?to="+url.QueryEscape(r.URL.RequestURI()), http.StatusSeeOther)
 	default:
 		route.WriteTextError(w, r, err)

@@ -17,6 +17,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -56,8 +57,37 @@ var pageHeaders = map[string]string{
 	"X-Content-Type-Options":  "nosniff",
 }
 
+// uiReader is the part of a query.Reader that the pages use.
+type uiReader interface {
+	Now() time.Time
+	Tiers() (window.Tiers, error)
+	catchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
+	Query(context.Context, window.Query, time.Time) (window.Answer, error)
+	RankNodes(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
+	SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) ([]storage.MetricInfo, map[string]int, error)
+}
+
+// uiAuth is the part of an auth.Authorizer that the login uses.
+type uiAuth interface {
+	HasTokens() bool
+	checkLogin(r *http.Request, secret string) error
+}
+
+// webUI serves the pages. All fields are required.
+type webUI struct {
+	Reader uiReader
+	Auth   uiAuth
+	Errors errorMapper
+
+	// Status returns the cluster status, as far as the caller may see it.
+	Status func(context.Context) *dmtv1.StatusResponse
+
+	MemberID, Version string
+	ClusterID         func() string
+}
+
 // pageRoutes returns the rows of the route table for the web UI.
-func (s *Server) pageRoutes() []route.Route {
+func (s *webUI) pageRoutes() []route.Route {
 	get, post := []string{http.MethodGet}, []string{http.MethodPost}
 	view := func(pattern string, build pageBuilder) route.Route {
 		return route.Route{Pattern: pattern, Methods: get, Permission: route.Read, Kind: route.Page, Handler: s.servePage(build), WriteError: s.rejectPage}
@@ -75,7 +105,7 @@ func (s *Server) pageRoutes() []route.Route {
 // pageBuilder renders a page for the given URL parameters.
 type pageBuilder func(context.Context, url.Values) (*page, error)
 
-func (s *Server) servePage(build pageBuilder) http.HandlerFunc {
+func (s *webUI) servePage(build pageBuilder) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), pageFor)
 		defer cancel()
@@ -120,8 +150,8 @@ func render(name string, data any) (*page, error) {
 }
 
 // problem is the page for an error.
-func (s *Server) problem(err error) *page {
-	err = s.errs.connectError(err)
+func (s *webUI) problem(err error) *page {
+	err = s.Errors.connectError(err)
 	return &page{api.HTTPStatus(connect.CodeOf(err)), "text/plain; charset=utf-8", []byte(messageOf(err) + "\n")}
 }
 
@@ -143,8 +173,8 @@ type frame struct {
 	Tokens                   bool   // who sees it has one, and may log out
 }
 
-func (s *Server) frame(title string) frame {
-	return frame{title, refreshEvery, s.node.ID(), s.node.ClusterID(), s.version, "UTC", s.auth.HasTokens()}
+func (s *webUI) frame(title string) frame {
+	return frame{title, refreshEvery, s.MemberID, s.ClusterID(), s.Version, "UTC", s.Auth.HasTokens()}
 }
 
 // rest has a page that took long shown anew less often, so that one which is left open does
@@ -156,21 +186,22 @@ func (f *frame) rest(took time.Duration) {
 }
 
 // ask asks a question of a page.
-func (s *Server) ask(ctx context.Context, q *dmtv1.QueryRequest) (window.Answer, error) {
-	res, err := s.Query(ctx, connect.NewRequest(q))
+func (s *webUI) ask(ctx context.Context, q *dmtv1.QueryRequest) (window.Answer, error) {
+	now := s.Reader.Now()
+	parsed, err := api.QueryFromProto(q, now)
 	if err != nil {
 		return window.Answer{}, err
 	}
-	return api.AnswerFromProto(res.Msg)
+	return s.Reader.Query(ctx, parsed, now)
 }
 
 // plotPage is a picture alone.
-func (s *Server) plotPage(ctx context.Context, form url.Values) (*page, error) {
+func (s *webUI) plotPage(ctx context.Context, form url.Values) (*page, error) {
 	zone, err := api.LoadZone(form.Get("tz"))
 	if err != nil {
 		return nil, err
 	}
-	notice, err := s.catchUp(ctx, form.Get("read"), zone)
+	notice, err := s.Reader.catchUp(ctx, form.Get("read"), zone)
 	if err != nil {
 		return nil, err
 	}
@@ -203,13 +234,13 @@ func questionOf(form url.Values) *dmtv1.QueryRequest {
 
 // series asks for the points of a picture, with the shortest step that gives no
 // more than it has room for. Up to utcUntil, days are those of UTC.
-func (s *Server) series(ctx context.Context, q *dmtv1.QueryRequest) (series plot.Series, utcUntil int64, err error) {
+func (s *webUI) series(ctx context.Context, q *dmtv1.QueryRequest) (series plot.Series, utcUntil int64, err error) {
 	q.Quantiles = plot.Quantiles()
-	lim, err := s.ingester.bounds()
+	tiers, err := s.Reader.Tiers()
 	if err != nil {
 		return series, 0, err
 	}
-	step, err := api.QueryFromProto(q, s.node.Now())
+	step, err := api.QueryFromProto(q, s.Reader.Now())
 	if err != nil {
 		return series, 0, err
 	}
@@ -221,7 +252,7 @@ func (s *Server) series(ctx context.Context, q *dmtv1.QueryRequest) (series plot
 		if len(whole.Results) == 0 {
 			return series, 0, connect.NewError(connect.CodeNotFound, errors.New("no data in this window"))
 		}
-		step.Step = plot.Step(whole.Span, lim.tiers.Base(), plot.MaxPoints).Duration()
+		step.Step = plot.Step(whole.Span, tiers.Base(), plot.MaxPoints).Duration()
 		q.Step = window.FormatDuration(step.Step)
 	}
 	answer, err := s.ask(ctx, q)

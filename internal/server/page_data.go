@@ -45,18 +45,15 @@ type memberLine struct {
 
 // overviewPage shows what is measured and who keeps it. It answers without a
 // leader too, which is when people look at it.
-func (s *Server) overviewPage(ctx context.Context, form url.Values) (*page, error) {
+func (s *webUI) overviewPage(ctx context.Context, form url.Values) (*page, error) {
 	began := time.Now()
-	status, err := s.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
-	if err != nil {
-		return nil, err
-	}
+	status := s.Status(ctx)
 	metrics, names, err := s.findMetrics(ctx, form.Get("q"), form.Get("sort"))
 	var input *window.InputError
 	if err != nil && !errors.As(err, &input) && connect.CodeOf(err) != connect.CodeInvalidArgument {
 		return nil, err
 	}
-	data := overview{frame: s.frame("Distributed Median Tracker"), Alarms: alarmLines(status.Msg)}
+	data := overview{frame: s.frame("Distributed Median Tracker"), Alarms: alarmLines(status)}
 	data.Search, data.Sort = form.Get("q"), form.Get("sort")
 	if err != nil {
 		data.Problem = messageOf(err)
@@ -75,15 +72,15 @@ func (s *Server) overviewPage(ctx context.Context, form url.Values) (*page, erro
 			Count: strconv.FormatUint(m.Count, 10), Nodes: strconv.Itoa(m.Nodes), First: pageTime(m.Span.From, time.UTC), Last: pageTime(m.Span.To, time.UTC),
 		})
 	}
-	for _, m := range status.Msg.GetMembers() {
+	for _, m := range status.GetMembers() {
 		line := newMemberLine(m)
-		if status.Msg.GetLeaderId() == "" {
+		if status.GetLeaderId() == "" {
 			line.Skew = "-" // nobody hears the clocks of all
 		}
 		data.Members = append(data.Members, line)
 	}
 	data.CanLose = -1
-	if n := status.Msg.FailuresTolerated; n != nil {
+	if n := status.FailuresTolerated; n != nil {
 		data.CanLose = int(*n)
 	}
 	data.rest(time.Since(began))
@@ -166,7 +163,7 @@ const smallWidth, smallHeight = 420, 320
 const compareAll = "compare"
 
 // metricPage shows one metric over a window.
-func (s *Server) metricPage(ctx context.Context, form url.Values) (*page, error) {
+func (s *webUI) metricPage(ctx context.Context, form url.Values) (*page, error) {
 	switch {
 	case form.Get("from") != "" || form.Get("to") != "":
 		form.Del("last")
@@ -196,7 +193,7 @@ func (s *Server) metricPage(ctx context.Context, form url.Values) (*page, error)
 		v.PictureLink += "&read=stale"
 	}
 	status := http.StatusOK
-	switch code := connect.CodeOf(s.errs.connectError(err)); {
+	switch code := connect.CodeOf(s.Errors.connectError(err)); {
 	case err == nil:
 	case code == connect.CodeNotFound:
 		v.Problem = "No data in this window."
@@ -204,15 +201,12 @@ func (s *Server) metricPage(ctx context.Context, form url.Values) (*page, error)
 			v.Problem = "Nothing was counted here yet."
 		}
 	case code == connect.CodeInvalidArgument:
-		v.Problem, v.Refresh, status = messageOf(err), 0, http.StatusBadRequest
+		v.Problem, v.Refresh, status = messageOf(s.Errors.connectError(err)), 0, http.StatusBadRequest
 	default:
-		v.Problem, status = messageOf(s.errs.connectError(err)), api.HTTPStatus(code)
+		v.Problem, status = messageOf(s.Errors.connectError(err)), api.HTTPStatus(code)
 	}
-	health, err := s.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{})) // after an election that the page has waited for
-	if err != nil {
-		return nil, err
-	}
-	v.Alarms = health.Msg.GetAlarms()
+	health := s.Status(ctx) // after an election that the page has waited for
+	v.Alarms = health.GetAlarms()
 	p, err := render("metric.html", v)
 	if err == nil {
 		p.status = status
@@ -222,16 +216,16 @@ func (s *Server) metricPage(ctx context.Context, form url.Values) (*page, error)
 
 // fillMetric answers what the page shows: the picture over the window, and the figures
 // over the part of it that is marked, if one is.
-func (s *Server) fillMetric(ctx context.Context, v *metricView, form url.Values, compare bool) error {
+func (s *webUI) fillMetric(ctx context.Context, v *metricView, form url.Values, compare bool) error {
 	var err error
 	if v.zone, err = api.LoadZone(v.TZ); err != nil {
 		return err
 	}
 	v.Zone = v.zone.String()
-	if v.Behind, err = s.catchUp(ctx, form.Get("read"), v.zone); err != nil {
+	if v.Behind, err = s.Reader.catchUp(ctx, form.Get("read"), v.zone); err != nil {
 		return err
 	}
-	began, now := time.Now(), s.node.Now()
+	began, now := time.Now(), s.Reader.Now()
 	v.Begin, v.End = zonedTime(v.Begin, now, v.zone), zonedTime(v.End, now, v.zone)
 	asked, err := api.QueryFromProto(questionOf(form), now)
 	if err != nil {
@@ -281,7 +275,7 @@ func (s *Server) fillMetric(ctx context.Context, v *metricView, form url.Values,
 
 // fillFigures answers what is said of a part of the window as a whole, and who is in it.
 // Links are those of the form.
-func (s *Server) fillFigures(ctx context.Context, v *metricView, form url.Values, part *dmtv1.QueryRequest, compare bool) error {
+func (s *webUI) fillFigures(ctx context.Context, v *metricView, form url.Values, part *dmtv1.QueryRequest, compare bool) error {
 	part.Quantiles = []float64{0.5, 0.25, 0.75, 0.9, 0.99}
 	answer, err := s.ask(ctx, part)
 	if err != nil {

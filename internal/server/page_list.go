@@ -27,22 +27,15 @@ func finder(search string) (func(window.Metric) bool, error) {
 
 // findMetrics lists what a search finds and the caller may see, and says how many metrics
 // that are of each name. In the usual order the list ends with those that a page shows.
-func (s *Server) findMetrics(ctx context.Context, search, order string) (list []storage.MetricInfo, names map[string]int, err error) {
+func (s *webUI) findMetrics(ctx context.Context, search, order string) (list []storage.MetricInfo, names map[string]int, err error) {
 	match, err := finder(search)
 	if err != nil {
 		return nil, nil, err
 	}
-	who := callerOf(ctx)
-	ctx = storage.Visible(ctx, func(m window.Metric) bool { return (!who.limited || who.sees(m)) && match(m) })
-	if order == "" {
-		return s.node.Store().FirstMetrics(ctx, maxPageMetrics)
+	if order != "" {
+		return s.Reader.SearchMetrics(ctx, match, 0)
 	}
-	list, _, err = s.node.Metrics(ctx, window.Stale)
-	names = make(map[string]int)
-	for _, m := range list {
-		names[m.Metric.Name()]++
-	}
-	return list, names, err
+	return s.Reader.SearchMetrics(ctx, match, maxPageMetrics)
 }
 
 // sortable is a column of a table, by which it can be sorted if it compares.

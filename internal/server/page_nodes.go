@@ -73,19 +73,15 @@ type nodeLine struct {
 }
 
 // compareNodes answers how the nodes of a window differ.
-func (s *Server) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*nodesView, error) {
-	now := s.node.Now()
+func (s *webUI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*nodesView, error) {
+	now := s.Reader.Now()
 	question, err := api.OutliersFromProto(&dmtv1.OutliersRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(), Read: q.GetRead(),
 	}, now)
 	if err != nil {
 		return nil, err
 	}
-	if question, err = checkQuery(s, question, now); err != nil {
-		return nil, err
-	}
-	question.Top = math.MaxInt // to sort them all
-	o, err := s.node.Outliers(ctx, question)
+	o, err := s.Reader.RankNodes(ctx, question, now)
 	if err != nil {
 		return nil, err
 	}

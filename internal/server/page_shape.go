@@ -12,7 +12,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 const (
@@ -25,18 +24,9 @@ const (
 	pageGroups = 100
 )
 
-// query answers a stale question that is not checked.
-func (s *Server) query(ctx context.Context, q window.Query) (window.Answer, error) {
-	q, err := checkQuery(s, q, s.node.Now())
-	if err != nil {
-		return window.Answer{}, err
-	}
-	return s.node.Query(ctx, q)
-}
-
 // heatmap answers how the distribution changes over the window.
-func (s *Server) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, err error) {
-	now := s.node.Now()
+func (s *webUI) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, err error) {
+	now := s.Reader.Now()
 	q, err := api.QueryFromProto(questionOf(form), now)
 	if err != nil {
 		return h, err
@@ -44,12 +34,12 @@ func (s *Server) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, 
 	if q.Span, err = q.Span.At(now); err != nil {
 		return h, err
 	}
-	lim, err := s.ingester.bounds()
+	tiers, err := s.Reader.Tiers()
 	if err != nil {
 		return h, err
 	}
 	q.Bins = heatRows
-	answer, err := s.query(ctx, q)
+	answer, err := s.Reader.Query(ctx, q, now)
 	if err != nil {
 		return h, err
 	}
@@ -59,9 +49,9 @@ func (s *Server) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, 
 	if q.Span.IsAll() {
 		q.Span = answer.Span
 	}
-	step := plot.Step(answer.Span, lim.tiers.Base(), heatSteps)
+	step := plot.Step(answer.Span, tiers.Base(), heatSteps)
 	q.Step, q.Edges, q.Bins = step.Duration(), answer.Results[0].Histogram.Edges, 0
-	if answer, err = s.query(ctx, q); err != nil {
+	if answer, err = s.Reader.Query(ctx, q, now); err != nil {
 		return h, err
 	}
 	h, err = plot.HeatmapOf(answer, step)
@@ -70,7 +60,7 @@ func (s *Server) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, 
 
 // labelsOf leads from the page of a selector to the medians by each label that its metrics
 // have, and back from the one chosen.
-func (s *Server) labelsOf(ctx context.Context, form url.Values) []pageLink {
+func (s *webUI) labelsOf(ctx context.Context, form url.Values) []pageLink {
 	if !strings.Contains(form.Get("metric"), "{") {
 		return nil
 	}
@@ -109,7 +99,7 @@ type groupsView struct {
 }
 
 // groups answers q for each combination of the labels that the field by names.
-func (s *Server) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*groupsView, error) {
+func (s *webUI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*groupsView, error) {
 	by := strings.FieldsFunc(form.Get("by"), func(r rune) bool { return r == ',' || r == ' ' })
 	if len(by) == 0 {
 		return nil, nil

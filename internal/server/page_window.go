@@ -122,7 +122,7 @@ type foundView struct {
 
 // findData looks for the data that a window does not have, at any time and then of any
 // node. It returns nil where there is none.
-func (s *Server) findData(ctx context.Context, form url.Values, zone *time.Location) *foundView {
+func (s *webUI) findData(ctx context.Context, form url.Values, zone *time.Location) *foundView {
 	ever := url.Values{"metric": form["metric"], "node": form["node"]}
 	answer, err := s.ask(ctx, questionOf(ever))
 	if err != nil || len(answer.Results) == 0 {

@@ -18,11 +18,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
-
-// The API of Prometheus that its data source in Grafana asks, by GET or POST. Package promql
-// knows the language; here are the parameters, the answers and the errors.
 
 const (
 	promPath = "/api/v1/"
@@ -35,6 +33,22 @@ const (
 	// what it asks.
 	promVersion = "3.0.0"
 )
+
+// promReader is the part of a query.Reader that the API uses.
+type promReader interface {
+	Now() time.Time
+	Tiers() (window.Tiers, error)
+	catchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
+	Query(context.Context, window.Query, time.Time) (window.Answer, error)
+	Metrics(context.Context, freshness, *window.Selector) ([]storage.MetricInfo, uint64, error)
+	Nodes(context.Context, freshness, window.Metric) ([]storage.NodeInfo, uint64, error)
+}
+
+type promHandler struct {
+	reader promReader
+	errs   errorMapper
+	meters *meters
+}
 
 // promAnswer writes the JSON of "data", once all is known.
 type promAnswer struct {
@@ -50,7 +64,8 @@ func constantly(data string) func(*promRequest) (promAnswer, error) {
 }
 
 // promRoutes returns the rows of the route table for this API.
-func (s *Server) promRoutes() []route.Route {
+func promRoutes(reader promReader, errs errorMapper, m *meters) []route.Route {
+	s := &promHandler{reader: reader, errs: errs, meters: m}
 	var routes []route.Route
 	for path, answer := range map[string]func(*promRequest) (promAnswer, error){
 		"query":               (*promRequest).query,
@@ -72,7 +87,7 @@ func (s *Server) promRoutes() []route.Route {
 	return routes
 }
 
-func (s *Server) servePrometheus(w http.ResponseWriter, r *http.Request, path string, answer func(*promRequest) (promAnswer, error)) {
+func (s *promHandler) servePrometheus(w http.ResponseWriter, r *http.Request, path string, answer func(*promRequest) (promAnswer, error)) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(r.Context(), promFor)
 	defer cancel()
@@ -83,11 +98,11 @@ func (s *Server) servePrometheus(w http.ResponseWriter, r *http.Request, path st
 		if err := decoded(r.Context(), 0); err != nil { // the form is small, or it was refused
 			return a, err
 		}
-		notice, err := s.catchUp(ctx, r.Form.Get("read"), time.UTC)
+		notice, err := s.reader.catchUp(ctx, r.Form.Get("read"), time.UTC)
 		if err != nil {
 			return a, err
 		}
-		if a, err = answer(&promRequest{Server: s, ctx: ctx, form: r.Form, label: r.PathValue("name")}); notice != "" {
+		if a, err = answer(&promRequest{reader: s.reader, ctx: ctx, form: r.Form, label: r.PathValue("name")}); notice != "" {
 			a.warnings = append(a.warnings, notice)
 		}
 		return a, err
@@ -151,26 +166,21 @@ func refusePrometheus(w http.ResponseWriter, _ *http.Request, ce *connect.Error)
 // promRequest is one request, for which the member has caught up. It is the promql.Source of
 // its expression.
 type promRequest struct {
-	*Server
-	ctx   context.Context // of the request, which this is a part of
-	form  url.Values
-	label string // of the path
+	reader promReader
+	ctx    context.Context // of the request, which this is a part of
+	form   url.Values
+	label  string // of the path
 }
 
 // Query answers a question of an expression.
 func (p *promRequest) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	began := time.Now()
 	q.Read = window.Stale
-	answer, err := p.Server.query(ctx, q)
-	if err == nil {
-		p.meters.query(q.Read, answer.BucketsMerged, time.Since(began))
-	}
-	return answer, err
+	return p.reader.Query(ctx, q, p.reader.Now())
 }
 
 // Metrics lists what a selector selects.
 func (p *promRequest) Metrics(ctx context.Context, sel window.Selector) ([]window.Metric, error) {
-	infos, _, err := p.node.MetricsOf(ctx, window.Stale, sel)
+	infos, _, err := p.reader.Metrics(ctx, anyAge, &sel)
 	list := make([]window.Metric, len(infos))
 	for i, m := range infos {
 		list[i] = m.Metric
@@ -180,7 +190,7 @@ func (p *promRequest) Metrics(ctx context.Context, sel window.Selector) ([]windo
 
 // Nodes lists who measured a metric.
 func (p *promRequest) Nodes(ctx context.Context, m window.Metric) ([]string, error) {
-	infos, _, err := p.node.Nodes(ctx, window.Stale, m)
+	infos, _, err := p.reader.Nodes(ctx, anyAge, m)
 	list := make([]string, len(infos))
 	for i, n := range infos {
 		list[i] = n.Node
@@ -207,7 +217,7 @@ func (p *promRequest) time(name string, otherwise int64) (ms int64, err error) {
 }
 
 func (p *promRequest) query() (promAnswer, error) {
-	at, err := p.time("time", p.node.Now().UnixMilli())
+	at, err := p.time("time", p.reader.Now().UnixMilli())
 	if err != nil {
 		return promAnswer{}, err
 	}
@@ -215,7 +225,7 @@ func (p *promRequest) query() (promAnswer, error) {
 }
 
 func (p *promRequest) queryRange() (promAnswer, error) {
-	now := p.node.Now().UnixMilli()
+	now := p.reader.Now().UnixMilli()
 	from, err := p.time("start", now)
 	if err != nil {
 		return promAnswer{}, err
@@ -252,9 +262,9 @@ func (p *promRequest) answer(at promql.Instants, matrix bool) (promAnswer, error
 }
 
 func (p *promRequest) eval(expression string, at promql.Instants) (*promql.Result, error) {
-	lim, err := p.ingester.bounds()
+	tiers, err := p.reader.Tiers()
 	if err != nil {
 		return nil, err
 	}
-	return promql.Eval(p.ctx, p, promql.Clock{Now: p.node.Now(), Tiers: lim.tiers}, expression, at)
+	return promql.Eval(p.ctx, p, promql.Clock{Now: p.reader.Now(), Tiers: tiers}, expression, at)
 }

@@ -47,7 +47,7 @@ func (p *promRequest) each(byNode bool, fn func(promSeries) bool) error {
 		return err
 	}
 	within := func(s window.Span) bool { return s.From*1000 <= to && s.To*1000 > from }
-	infos, _, err := p.node.Metrics(p.ctx, window.Stale)
+	infos, _, err := p.reader.Metrics(p.ctx, anyAge, nil)
 	if err != nil {
 		return err
 	}
@@ -70,7 +70,7 @@ func (p *promRequest) each(byNode bool, fn func(promSeries) bool) error {
 				continue
 			}
 			if nodes == nil {
-				if nodes, _, err = p.node.Nodes(p.ctx, window.Stale, m.Metric); err != nil && !errors.Is(err, window.ErrUnknownMetric) {
+				if nodes, _, err = p.reader.Nodes(p.ctx, anyAge, m.Metric); err != nil && !errors.Is(err, window.ErrUnknownMetric) {
 					return err
 				}
 			}
@@ -157,7 +157,7 @@ func (p *promRequest) values() (promAnswer, error) {
 // ends lists the ends of the buckets that classic histograms have in the time asked about, an
 // hour unless the request says more: for dashboards that let one of them be chosen.
 func (p *promRequest) ends() (promAnswer, error) {
-	now := p.node.Now().UnixMilli()
+	now := p.reader.Now().UnixMilli()
 	to, err := p.time("end", now)
 	if err != nil {
 		return promAnswer{}, err

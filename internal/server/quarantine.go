@@ -12,7 +12,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Quarantine sets values aside, or lets them count again. Repeated on the way to the
@@ -40,26 +39,19 @@ func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.Quar
 
 // Quarantines lists what is in force, and what was lately.
 func (s *Server) Quarantines(ctx context.Context, req *connect.Request[dmtv1.QuarantinesRequest]) (*connect.Response[dmtv1.QuarantinesResponse], error) {
-	level, staleness, err := api.ReadFromProto(req.Msg.GetRead(), req.Msg.GetMaxStaleness())
+	fresh, err := parseFreshness(req.Msg)
 	if err != nil {
 		return nil, s.errs.connectError(err)
 	}
-	return read(ctx, s, func(ctx context.Context) (*dmtv1.QuarantinesResponse, error) {
-		if err := s.node.CheckAge(staleness); err != nil {
-			return nil, err
-		}
-		list, index, err := s.node.Quarantines(ctx, level)
-		if err != nil {
-			return nil, err
-		}
-		res := &dmtv1.QuarantinesResponse{AppliedIndex: index}
-		for i := range list {
-			if callerOf(ctx).sees(window.Metric(list[i].Metric)) {
-				res.Quarantines = append(res.Quarantines, rulingToProto(&list[i]))
-			}
-		}
-		return res, nil
-	})
+	rules, index, err := s.reader.Quarantines(ctx, fresh)
+	if err != nil {
+		return nil, s.errs.connectError(err)
+	}
+	res := &dmtv1.QuarantinesResponse{AppliedIndex: index}
+	for i := range rules {
+		res.Quarantines = append(res.Quarantines, rulingToProto(&rules[i]))
+	}
+	return connect.NewResponse(res), nil
 }
 
 func rulingToProto(r *storage.Ruling) *dmtv1.QuarantineInfo {

@@ -17,7 +17,17 @@ import (
 // routes returns the route table. The port serves no path without a row in it.
 func (s *Server) routes() []route.Route {
 	options := s.handlerOptions()
-	return slices.Concat(s.trackerRoutes(options), s.protocolRoutes(options), s.systemRoutes(options), s.promRoutes(), s.pageRoutes())
+	ui := &webUI{
+		Reader: s.reader, Auth: s.auth, Errors: s.errs, Status: s.visibleStatus,
+		MemberID: s.node.ID(), Version: s.version, ClusterID: s.node.ClusterID,
+	}
+	return slices.Concat(
+		s.trackerRoutes(options),
+		s.protocolRoutes(options),
+		s.systemRoutes(options),
+		promRoutes(s.reader, s.errs, s.meters),
+		ui.pageRoutes(),
+	)
 }
 
 // trackerRoutes lists the RPCs of the public API.

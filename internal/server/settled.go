@@ -9,7 +9,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/storage"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // maxSettledProducers bounds one question, whose answer may take 600 bytes for each.
@@ -31,21 +30,19 @@ func (s *Server) Settled(ctx context.Context, req *connect.Request[dmtv1.Settled
 		}
 		ids[i] = storage.ProducerID(id)
 	}
-	return read(ctx, s, func(ctx context.Context) (*dmtv1.SettledResponse, error) {
-		known, index, err := s.node.Settled(ctx, window.Linearizable, ids)
-		if err != nil {
-			return nil, err
-		}
-		res := &dmtv1.SettledResponse{AppliedIndex: index, ClusterId: s.node.ClusterID(), ClockMs: s.node.ClockMs()}
-		for _, id := range ids {
-			if p, ok := known[id]; ok {
-				settled := &dmtv1.SettledProducer{Producer: id[:], Low: p.Low, Ahead: p.Ahead}
-				if id.SharedByRequests() {
-					settled.Hashes = p.Hashes
-				}
-				res.Producers = append(res.Producers, settled)
+	known, index, err := s.reader.Producers(ctx, ids)
+	if err != nil {
+		return nil, s.errs.connectError(err)
+	}
+	res := &dmtv1.SettledResponse{AppliedIndex: index, ClusterId: s.node.ClusterID(), ClockMs: s.node.ClockMs()}
+	for _, id := range ids {
+		if p, ok := known[id]; ok {
+			settled := &dmtv1.SettledProducer{Producer: id[:], Low: p.Low, Ahead: p.Ahead}
+			if id.SharedByRequests() {
+				settled.Hashes = p.Hashes
 			}
+			res.Producers = append(res.Producers, settled)
 		}
-		return res, nil
-	})
+	}
+	return connect.NewResponse(res), nil
 }

@@ -1,0 +1,194 @@
+package server
+
+import (
+	"context"
+	"slices"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// maxAnswers bounds the streamed results of one member. While its client reads
+	// slowly, each holds about 8 MiB and a view of the state.
+	maxAnswers = 200
+
+	// messageNodes is the number of nodes in one message of NodesStream: about 50 KiB.
+	messageNodes = 1000
+)
+
+// Query evaluates a query on this member.
+func (s *Server) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
+	now := s.node.Now()
+	q, err := api.QueryFromProto(req.Msg, now)
+	if err != nil {
+		return nil, s.errs.connectError(err)
+	}
+	res, err := s.reader.Query(ctx, q, now)
+	if err != nil {
+		return nil, s.errs.connectError(err)
+	}
+	return connect.NewResponse(api.AnswerToProto(res)), nil
+}
+
+// Outliers ranks the nodes that move the fleet's median the most.
+func (s *Server) Outliers(ctx context.Context, req *connect.Request[dmtv1.OutliersRequest]) (*connect.Response[dmtv1.OutliersResponse], error) {
+	now := s.node.Now()
+	q, err := api.OutliersFromProto(req.Msg, now)
+	if err != nil {
+		return nil, s.errs.connectError(err)
+	}
+	res, err := s.reader.Outliers(ctx, q, now)
+	if err != nil {
+		return nil, s.errs.connectError(err)
+	}
+	return connect.NewResponse(api.OutliersAnswerToProto(res)), nil
+}
+
+// QueryStream is Query, but sends the result while it is computed. After an
+// error the final message is missing, so the client knows the result is incomplete.
+func (s *Server) QueryStream(ctx context.Context, req *connect.Request[dmtv1.QueryRequest], stream *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
+	now := s.node.Now()
+	q, err := api.QueryFromProto(req.Msg, now)
+	if err != nil {
+		return s.errs.connectError(err)
+	}
+	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
+		return err
+	}
+	defer s.answers.leave()
+	send := func(m *dmtv1.QueryStreamResponse) error { return sendWithin(ctx, stream, m) }
+	results := 0
+	err = s.reader.QueryStream(ctx, q, now, func(q window.Query, part window.Answer) error {
+		results += len(part.Results)
+		return api.PartToProto(part, q.Estimates(), send)
+	})
+	if err != nil {
+		return s.endOf(ctx, err)
+	}
+	return send(api.EndToProto(results))
+}
+
+// Sketches streams stored sketches. As in QueryStream, a final message marks success.
+func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.SketchesRequest], stream *connect.ServerStream[dmtv1.SketchesResponse]) error {
+	now := s.node.Now()
+	q, err := api.SketchesFromProto(req.Msg, now)
+	if err != nil {
+		return s.errs.connectError(err)
+	}
+	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
+		return err
+	}
+	defer s.answers.leave()
+	index, err := s.reader.Sketches(ctx, q, now, func(rows []storage.Row) error {
+		return sendWithin(ctx, stream, &dmtv1.SketchesResponse{Sketches: sketchesToProto(rows)})
+	})
+	if err != nil {
+		return s.endOf(ctx, err)
+	}
+	return sendWithin(ctx, stream, &dmtv1.SketchesResponse{AppliedIndex: index})
+}
+
+func sketchesToProto(rows []storage.Row) []*dmtv1.BucketSketch {
+	sketches := make([]*dmtv1.BucketSketch, len(rows))
+	for i, r := range rows {
+		sketches[i] = &dmtv1.BucketSketch{
+			Metric: string(r.Metric), Node: r.Node, Start: r.Bucket.Start, WidthS: uint32(r.Bucket.Width), Sketch: r.Sketch,
+		}
+	}
+	return sketches
+}
+
+// listRequest is a request for a listing.
+type listRequest interface {
+	GetRead() string
+	GetMaxStaleness() string
+}
+
+func parseFreshness(req listRequest) (f freshness, err error) {
+	f.Level, f.MaxStaleness, err = api.ReadFromProto(req.GetRead(), req.GetMaxStaleness())
+	return f, err
+}
+
+// Metrics lists the stored metrics.
+func (s *Server) Metrics(ctx context.Context, req *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
+	fresh, err := parseFreshness(req.Msg)
+	if err != nil {
+		return nil, s.errs.connectError(err)
+	}
+	var selector *window.Selector
+	if text := req.Msg.GetSelector(); text != "" {
+		sel, err := api.SelectorFromProto(text)
+		if err != nil {
+			return nil, s.errs.connectError(err)
+		}
+		selector = &sel
+	}
+	infos, index, err := s.reader.Metrics(ctx, fresh, selector)
+	if err != nil {
+		return nil, s.errs.connectError(err)
+	}
+	res := &dmtv1.MetricsResponse{AppliedIndex: index, Metrics: make([]*dmtv1.MetricInfo, len(infos))}
+	for i, m := range infos {
+		res.Metrics[i] = &dmtv1.MetricInfo{Metric: string(m.Metric), Count: m.Count, Nodes: int32(m.Nodes), Buckets: m.Buckets}
+		res.Metrics[i].First, res.Metrics[i].Last = api.SpanToProto(m.Span)
+	}
+	return connect.NewResponse(res), nil
+}
+
+// Nodes lists the nodes that have values of a metric.
+func (s *Server) Nodes(ctx context.Context, req *connect.Request[dmtv1.NodesRequest]) (*connect.Response[dmtv1.NodesResponse], error) {
+	metric, fresh, err := parseNodesRequest(req.Msg)
+	if err != nil {
+		return nil, s.errs.connectError(err)
+	}
+	nodes, index, err := s.reader.Nodes(ctx, fresh, metric)
+	if err != nil {
+		return nil, s.errs.connectError(err)
+	}
+	return connect.NewResponse(&dmtv1.NodesResponse{AppliedIndex: index, Nodes: nodesToProto(nodes)}), nil
+}
+
+// NodesStream is Nodes in parts. A slow client holds only the list, not a view of the state.
+func (s *Server) NodesStream(ctx context.Context, req *connect.Request[dmtv1.NodesRequest], stream *connect.ServerStream[dmtv1.NodesResponse]) error {
+	metric, fresh, err := parseNodesRequest(req.Msg)
+	if err != nil {
+		return s.errs.connectError(err)
+	}
+	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
+		return err
+	}
+	defer s.answers.leave()
+	nodes, index, err := s.reader.Nodes(ctx, fresh, metric)
+	if err != nil {
+		return s.errs.connectError(err)
+	}
+	for part := range slices.Chunk(nodes, messageNodes) {
+		if err := sendWithin(ctx, stream, &dmtv1.NodesResponse{Nodes: nodesToProto(part)}); err != nil {
+			return s.endOf(ctx, err)
+		}
+	}
+	return sendWithin(ctx, stream, &dmtv1.NodesResponse{AppliedIndex: index})
+}
+
+func parseNodesRequest(req *dmtv1.NodesRequest) (window.Metric, freshness, error) {
+	metric, err := window.ParseMetric(req.GetMetric())
+	if err != nil {
+		return "", freshness{}, err
+	}
+	fresh, err := parseFreshness(req)
+	return metric, fresh, err
+}
+
+func nodesToProto(infos []storage.NodeInfo) []*dmtv1.NodeInfo {
+	nodes := make([]*dmtv1.NodeInfo, len(infos))
+	for i, n := range infos {
+		nodes[i] = &dmtv1.NodeInfo{Node: n.Node, Count: n.Count, Buckets: n.Buckets}
+		nodes[i].First, nodes[i].Last = api.SpanToProto(n.Span)
+	}
+	return nodes
+}
