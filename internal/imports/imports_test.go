@@ -43,12 +43,12 @@ func TestImports_PointOneWay(t *testing.T) {
 	only("go.etcd.io/bbolt", "storage", "storage/internal/", "raftfsm", "raftfsm/internal/raftlog", "client/spool")
 	only("github.com/hashicorp/raft", "raftfsm", "raftfsm/internal/")
 	only("github.com/spf13/", "cmd/")
-	only("github.com/prometheus/", "internal/server", "internal/remotewrite/writetest")
+	only("github.com/prometheus/", "internal/server/metrics", "internal/remotewrite/writetest")
 	only("github.com/guptarohit/asciigraph", "internal/plot")
 	only("go.opentelemetry.io/", "internal/otlp")
 	only(module+"internal/server", "internal/server", "internal/server/", "cmd/", "client/clustertest")
 	only(module+"internal/api", "internal/", "client", "cmd/")
-	only(module+"raftfsm", "raftfsm", "raftfsm/internal/", "internal/server", "client/clustertest", "cmd/")
+	only(module+"raftfsm", "raftfsm", "raftfsm/internal/", "internal/server", "internal/server/", "client/clustertest", "cmd/")
 
 	for pkg, imports := range deps(t, "./window/...") {
 		for _, i := range imports {

@@ -25,7 +25,7 @@ const (
 func (s *Server) Backup(ctx context.Context, req *connect.Request[dmtv1.BackupRequest], stream *connect.ServerStream[dmtv1.BackupResponse]) error {
 	read, _, err := api.ReadFromProto(req.Msg.GetRead(), "")
 	if err != nil {
-		return s.errs.connectError(err)
+		return s.errs.Map(err)
 	}
 	if err := s.backups.enter(maxBackups, "backups"); err != nil {
 		return err
@@ -35,7 +35,7 @@ func (s *Server) Backup(ctx context.Context, req *connect.Request[dmtv1.BackupRe
 	defer cancel()
 	file, state, size, err := s.node.Backup(ctx, read)
 	if err != nil {
-		return s.errs.connectError(err)
+		return s.errs.Map(err)
 	}
 	err = sendWithin(ctx, stream, &dmtv1.BackupResponse{Head: &dmtv1.BackupHead{
 		Id: s.node.ID(), ClusterId: state.Cluster.ID, AppliedIndex: state.Index, Clock: clockToProto(state.ClockMs), Size: size,

@@ -13,6 +13,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -31,7 +34,7 @@ func (s *Server) Status(ctx context.Context, req *connect.Request[dmtv1.StatusRe
 // visibleStatus returns the cluster status without the parts outside the caller's scope.
 func (s *Server) visibleStatus(ctx context.Context) *dmtv1.StatusResponse {
 	res := s.wholeStatus(ctx)
-	if callerOf(ctx).limited { // alarms and limits name what the caller may not see
+	if auth.CallerOf(ctx).Scoped { // alarms and limits name what the caller may not see
 		res.AlarmDetails, res.Limits, res.Quarantines = nil, nil, 0
 	}
 	return res
@@ -40,14 +43,14 @@ func (s *Server) visibleStatus(ctx context.Context) *dmtv1.StatusResponse {
 func (s *Server) wholeStatus(ctx context.Context) *dmtv1.StatusResponse {
 	res := s.status()
 	view := s.forwarder.Leader()
-	if view.address == "" || view.address == s.advertise {
+	if view.Address == "" || view.Address == s.advertise {
 		return res
 	}
-	known, err := probe(ctx, s.forwarder, view.address, &dmtv1.StatusRequest{}, dmtv1connect.TrackerClient.Status)
+	known, err := forward.Probe(ctx, s.forwarder, view.Address, &dmtv1.StatusRequest{}, dmtv1connect.TrackerClient.Status)
 	if err != nil {
 		res.Alarms = append(res.Alarms, "unreachable")
 		res.AlarmDetails = append(res.AlarmDetails, &dmtv1.AlarmDetail{Alarm: "unreachable", Text: fmt.Sprintf(
-			"%s at %s leads and does not tell %s how the others are: ask again", view.id, view.address, res.GetId())})
+			"%s at %s leads and does not tell %s how the others are: ask again", view.ID, view.Address, res.GetId())})
 		return res
 	}
 	res.Members = known.Msg.GetMembers()
@@ -67,7 +70,7 @@ func (s *Server) status() *dmtv1.StatusResponse {
 		Term: st.Term, AppliedIndex: st.AppliedIndex, CommitIndex: st.CommitIndex, Clock: clockToProto(st.ClockMs),
 		Precision: uint32(st.Precision), Tiers: api.TiersToProto(st.Tiers), Members: membersToProto(st.Members),
 		Alarms: st.Alarms, AlarmDetails: alarmsToProto(st.AlarmDetails), DataBytes: st.DataBytes, HeadBytes: st.HeadBytes, Version: s.version,
-		Quarantines: uint32(st.Quarantines), HeldBack: heldBackToProto(st.HeldBack), Limits: s.caps.limitsToProto(s.node.Store()),
+		Quarantines: uint32(st.Quarantines), HeldBack: heldBackToProto(st.HeldBack), Limits: s.caps.Usage(s.node.Store()),
 	}
 	if s.certificates != nil {
 		end, _ := s.certificates.Expiry() // what is wrong is an alarm
@@ -82,7 +85,7 @@ func (s *Server) status() *dmtv1.StatusResponse {
 // nodeStatus is the status of the node with the alarms that are raised here.
 func (s *Server) nodeStatus() raftfsm.Status {
 	st := s.node.Status()
-	for _, a := range append(s.caps.alarms(s.node.Store()), s.certificateAlarms()...) {
+	for _, a := range append(s.caps.Alarms(s.node.Store()), s.certificateAlarms()...) {
 		if !slices.Contains(st.Alarms, a.Name) {
 			st.Alarms = append(st.Alarms, a.Name)
 		}
@@ -92,10 +95,10 @@ func (s *Server) nodeStatus() raftfsm.Status {
 }
 
 // scrapeState returns the state that /metrics exports.
-func (s *Server) scrapeState() *snapshot {
-	st := &snapshot{
-		status: s.nodeStatus(), stats: s.node.Stats(), Version: s.version,
-		Connections: s.listener.Stats(), Limits: s.caps.limitsToProto(s.node.Store()),
+func (s *Server) scrapeState() *metrics.State {
+	st := &metrics.State{
+		Status: s.nodeStatus(), Stats: s.node.Stats(), Version: s.version,
+		Connections: s.listener.Stats(), Limits: s.caps.Usage(s.node.Store()),
 	}
 	if s.certificates != nil {
 		st.CertificateExpiry, _ = s.certificates.Expiry() // certificateAlarms reports the error
@@ -122,7 +125,7 @@ func heldBackToProto(list []raftfsm.HeldBack) []*dmtv1.HeldBack {
 // Join makes a server a member, or tells one that it already is. An id that
 // is registered with another data directory is refused.
 func (s *Server) Join(ctx context.Context, req *connect.Request[dmtv1.JoinRequest]) (*connect.Response[dmtv1.JoinResponse], error) {
-	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, j *dmtv1.JoinRequest) (*dmtv1.JoinResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, j *dmtv1.JoinRequest) (*dmtv1.JoinResponse, error) {
 		reply, err := s.node.HandleJoin(ctx, raftfsm.Join{
 			ID: j.GetId(), UUID: j.GetUuid(), Address: j.GetAddress(), ClusterID: j.GetClusterId(), Precision: int(j.GetPrecision()), Life: j.GetLife(),
 			WasMember: j.GetWasMember(),
@@ -136,7 +139,7 @@ func (s *Server) Join(ctx context.Context, req *connect.Request[dmtv1.JoinReques
 
 // Remove takes a member out of the cluster.
 func (s *Server) Remove(ctx context.Context, req *connect.Request[dmtv1.RemoveRequest]) (*connect.Response[dmtv1.RemoveResponse], error) {
-	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.RemoveRequest) (*dmtv1.RemoveResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.RemoveRequest) (*dmtv1.RemoveResponse, error) {
 		if err := checkID(r.GetId()); err != nil {
 			return nil, err
 		}
@@ -151,7 +154,7 @@ func (s *Server) Remove(ctx context.Context, req *connect.Request[dmtv1.RemoveRe
 func (s *Server) Transfer(ctx context.Context, req *connect.Request[dmtv1.TransferRequest]) (*connect.Response[dmtv1.TransferResponse], error) {
 	since, _ := api.Repeated(req.Header())
 	asked := time.Now().Add(-since)
-	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.TransferRequest) (*dmtv1.TransferResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.TransferRequest) (*dmtv1.TransferResponse, error) {
 		if id := r.GetId(); id != "" {
 			if err := checkID(id); err != nil {
 				return nil, err
@@ -173,11 +176,11 @@ func (s *Server) Transfer(ctx context.Context, req *connect.Request[dmtv1.Transf
 func (s *Server) leadsSince(ctx context.Context) time.Time {
 	for {
 		v := s.forwarder.Leader()
-		if v.id == s.node.ID() {
-			return v.since
+		if v.ID == s.node.ID() {
+			return v.Since
 		}
 		select {
-		case <-v.changed.Done(): // it is a moment behind
+		case <-v.Changed.Done(): // it is a moment behind
 		case <-ctx.Done():
 			return time.Time{}
 		}
@@ -187,17 +190,17 @@ func (s *Server) leadsSince(ctx context.Context) time.Time {
 // nextLeader is who leads after this member has handed over, empty when that
 // does not show in time. The transfer is done either way.
 func (s *Server) nextLeader(ctx context.Context, id string) string {
-	ctx, cancel := context.WithTimeout(ctx, askLeaderFor)
+	ctx, cancel := context.WithTimeout(ctx, forward.ProbeTimeout)
 	defer cancel()
 	for {
 		v := s.forwarder.Leader()
 		// A member that has just been handed leadership by name may still see
 		// the one before.
-		if v.id != "" && (v.id == id || id == "" && v.id != s.node.ID()) {
-			return v.id
+		if v.ID != "" && (v.ID == id || id == "" && v.ID != s.node.ID()) {
+			return v.ID
 		}
 		select {
-		case <-v.changed.Done():
+		case <-v.Changed.Done():
 		case <-ctx.Done():
 			return ""
 		}

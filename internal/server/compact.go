@@ -45,12 +45,12 @@ func (s *Server) Compact(ctx context.Context, req *connect.Request[dmtv1.Compact
 	select {
 	case <-c.done:
 		if c.err != nil {
-			return nil, s.errs.connectError(c.err)
+			return nil, s.errs.Map(c.err)
 		}
 		res.Done, res.BytesBefore, res.BytesAfter, res.TookMs = true, c.result.Before, c.result.After, c.result.Took.Milliseconds()
 	case <-timer.C:
 	case <-ctx.Done():
-		return nil, s.errs.connectError(ctx.Err())
+		return nil, s.errs.Map(ctx.Err())
 	}
 	return connect.NewResponse(res), nil
 }
@@ -77,7 +77,7 @@ func (s *Server) compaction(run uint64) (*compaction, error) {
 		next = c.run + 1
 	}
 	if s.closing.Load() {
-		return nil, s.errs.connectError(fmt.Errorf("compact: %w", raftfsm.ErrClosed))
+		return nil, s.errs.Map(fmt.Errorf("compact: %w", raftfsm.ErrClosed))
 	}
 	c := &compaction{run: next, done: make(chan struct{})}
 	t.latest = c

@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
 
 // HurryTimes shortens the time-outs of servers that start from now on, for one
@@ -37,7 +38,7 @@ func Held(s *Server) (connections int, requests, bytes int64) {
 func Meters(s *Server) prometheus.Gatherer { return s.meters.Gatherer() }
 
 // HashEntries names the content of a batch, as the log keeps it.
-var HashEntries = hashEntries
+var HashEntries = validate.HashEntries
 
 // Surface is what the port answers, each path with who may ask for it: credentials as
 // TestSurface_WhoMayAsk names them.
@@ -54,7 +55,7 @@ func Surface(t *testing.T) map[string][]string {
 		route.MemberOrAdmin: {"admin", "member"},
 	}
 	paths := make(map[string][]string)
-	for _, rt := range alone(t, Limits{}).routes() {
+	for _, rt := range alone(t, validate.Limits{}).routes() {
 		paths[strings.NewReplacer("{$}", "", "{name}", "node").Replace(rt.Pattern)] = may[rt.Permission]
 	}
 	return paths

@@ -51,7 +51,7 @@ func (s *Server) ready(leader bool) error {
 	if _, address := s.node.Leader(); leader && address == "" {
 		return errors.New("no leader")
 	}
-	if leader && !s.auth.isInformed() {
+	if leader && !s.auth.TokensSynced() {
 		return errors.New("waiting to learn which tokens there are")
 	}
 	return nil

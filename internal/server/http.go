@@ -10,6 +10,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/admission"
+	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
@@ -44,9 +46,9 @@ const (
 // handlerOptions returns the options of dmt's own RPC handlers.
 func (s *Server) handlerOptions() connect.HandlerOption {
 	return connect.WithHandlerOptions(
-		connect.WithInterceptors(s.meters, s.auth.AuditInterceptor(), decodedInterceptor()),
+		connect.WithInterceptors(s.meters, s.auth.AuditInterceptor(), admission.Interceptor()),
 		connect.WithHandlerOptions(api.Codecs()...),
-		withSizeLimit(),
+		admission.WithSizeLimit(),
 		connect.WithCompressMinBytes(compressFrom),
 		connect.WithConditionalHandlerOptions(func(spec connect.Spec) []connect.HandlerOption {
 			if spec.Procedure == dmtv1connect.TrackerBackupProcedure {
@@ -55,19 +57,19 @@ func (s *Server) handlerOptions() connect.HandlerOption {
 			}
 			return nil
 		}),
-		connect.WithRecover(s.errs.recovered),
+		connect.WithRecover(s.errs.Recover),
 	)
 }
 
 // newHTTPServer puts the route table behind the middleware. DESIGN.md explains the order.
 func (s *Server) newHTTPServer() *http.Server {
-	mux := route.NewMux(s.routes(), lost, s.auth.guarded, s.listener.Wrap, s.admission.Wrap, streaming)
+	mux := route.NewMux(s.routes(), httpjson.NotFound, s.auth.Wrap, s.listener.Wrap, s.admission.Wrap, streaming)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
 	protocols.SetHTTP2(true)
 	return &http.Server{
-		Handler:           explained(mux),
+		Handler:           httpjson.Wrap(mux),
 		ConnState:         s.listener.ConnState,
 		ConnContext:       s.listener.ConnContext,
 		Protocols:         protocols,

@@ -8,6 +8,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/peer"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -23,12 +24,12 @@ func (p peerService) Hello(_ context.Context, req *connect.Request[dmtv1.HelloRe
 	h := p.node.HandleHello(raftfsm.Hello{
 		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), ClusterID: m.GetClusterId(), Empty: m.GetEmpty(),
 		JoinList: m.GetJoinList(), BootstrapExpect: int(m.GetBootstrapExpect()), Precision: int(m.GetPrecision()),
-		LeaderAddress: m.GetLeaderAddress(), History: m.GetHistory(), Life: m.GetLife(), Committed: markFrom(m.GetCommitted()), HoldsData: m.GetHoldsData(),
+		LeaderAddress: m.GetLeaderAddress(), History: m.GetHistory(), Life: m.GetLife(), Committed: peer.MarkFromProto(m.GetCommitted()), HoldsData: m.GetHoldsData(),
 	})
 	return connect.NewResponse(&dmtv1.HelloResponse{
 		Id: h.ID, Uuid: h.UUID, Address: h.Address, ClusterId: h.ClusterID, Empty: h.Empty, LeaderAddress: h.LeaderAddress,
 		JoinList: h.JoinList, BootstrapExpect: uint32(h.BootstrapExpect), Precision: uint32(h.Precision),
-		History: h.History, Life: h.Life, Committed: markToProto(h.Committed), HoldsData: h.HoldsData, Differs: h.Differs,
+		History: h.History, Life: h.Life, Committed: peer.MarkToProto(h.Committed), HoldsData: h.HoldsData, Differs: h.Differs,
 	}), nil
 }
 
@@ -41,7 +42,7 @@ func (p peerService) Heartbeat(_ context.Context, req *connect.Request[dmtv1.Hea
 		return nil, err
 	}
 	if p.closing.Load() {
-		return nil, p.errs.connectError(raftfsm.ErrClosed) // nobody is to hand anything over to this member
+		return nil, p.errs.Map(raftfsm.ErrClosed) // nobody is to hand anything over to this member
 	}
 	if req.Msg.ClockSkewMs != nil {
 		p.node.HearClockSkew(req.Msg.GetClockSkewMs())
@@ -50,7 +51,7 @@ func (p peerService) Heartbeat(_ context.Context, req *connect.Request[dmtv1.Hea
 	return connect.NewResponse(&dmtv1.HeartbeatResponse{
 		Id: h.ID, WallMs: h.WallMs, FreeDiskBytes: h.FreeDiskBytes, AppliedIndex: h.AppliedIndex, Version: h.Version,
 		FormatVersions: h.Formats, DiskStalled: h.DiskStalled, MinFreeDiskBytes: h.MinFreeDisk, AppendNs: int64(h.AppendTakes),
-		Uuid: h.UUID, History: h.History, Life: h.Life, Committed: markToProto(h.Committed),
+		Uuid: h.UUID, History: h.History, Life: h.Life, Committed: peer.MarkToProto(h.Committed),
 		Alarms: alarmsToProto(p.certificateAlarms()),
 	}), nil
 }
@@ -63,9 +64,9 @@ func (p peerService) ReadIndex(ctx context.Context, req *connect.Request[dmtv1.R
 	}
 	r, err := p.node.ReadIndex(ctx)
 	if err != nil {
-		return nil, p.errs.connectError(err)
+		return nil, p.errs.Map(err)
 	}
-	return connect.NewResponse(&dmtv1.ReadIndexResponse{Index: r.Index, Term: r.Term, LeaderId: r.LeaderID, ClockMs: r.ClockMs, Committed: markToProto(r.Committed)}), nil
+	return connect.NewResponse(&dmtv1.ReadIndexResponse{Index: r.Index, Term: r.Term, LeaderId: r.LeaderID, ClockMs: r.ClockMs, Committed: peer.MarkToProto(r.Committed)}), nil
 }
 
 // checkCluster refuses a member of another cluster, with both ids.
@@ -74,5 +75,5 @@ func (p peerService) checkCluster(theirs string) error {
 	if theirs == ours {
 		return nil
 	}
-	return p.errs.connectError(&raftfsm.ClusterIDError{Ours: ours, Theirs: theirs})
+	return p.errs.Map(&raftfsm.ClusterIDError{Ours: ours, Theirs: theirs})
 }

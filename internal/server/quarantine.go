@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -17,7 +18,7 @@ import (
 // Quarantine sets values aside, or lets them count again. Repeated on the way to the
 // leader, it tells of the try that did it.
 func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.QuarantineRequest]) (*connect.Response[dmtv1.QuarantineResponse], error) {
-	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
 		d, err := api.QuarantineFromProto(r, s.node.Now())
 		if err != nil {
 			return nil, err
@@ -41,11 +42,11 @@ func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.Quar
 func (s *Server) Quarantines(ctx context.Context, req *connect.Request[dmtv1.QuarantinesRequest]) (*connect.Response[dmtv1.QuarantinesResponse], error) {
 	fresh, err := parseFreshness(req.Msg)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	rules, index, err := s.reader.Quarantines(ctx, fresh)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	res := &dmtv1.QuarantinesResponse{AppliedIndex: index}
 	for i := range rules {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -26,11 +27,11 @@ func (s *Server) Query(ctx context.Context, req *connect.Request[dmtv1.QueryRequ
 	now := s.node.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	res, err := s.reader.Query(ctx, q, now)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	return connect.NewResponse(api.AnswerToProto(res)), nil
 }
@@ -40,11 +41,11 @@ func (s *Server) Outliers(ctx context.Context, req *connect.Request[dmtv1.Outlie
 	now := s.node.Now()
 	q, err := api.OutliersFromProto(req.Msg, now)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	res, err := s.reader.Outliers(ctx, q, now)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	return connect.NewResponse(api.OutliersAnswerToProto(res)), nil
 }
@@ -55,7 +56,7 @@ func (s *Server) QueryStream(ctx context.Context, req *connect.Request[dmtv1.Que
 	now := s.node.Now()
 	q, err := api.QueryFromProto(req.Msg, now)
 	if err != nil {
-		return s.errs.connectError(err)
+		return s.errs.Map(err)
 	}
 	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
 		return err
@@ -78,7 +79,7 @@ func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.Sketch
 	now := s.node.Now()
 	q, err := api.SketchesFromProto(req.Msg, now)
 	if err != nil {
-		return s.errs.connectError(err)
+		return s.errs.Map(err)
 	}
 	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
 		return err
@@ -109,7 +110,7 @@ type listRequest interface {
 	GetMaxStaleness() string
 }
 
-func parseFreshness(req listRequest) (f freshness, err error) {
+func parseFreshness(req listRequest) (f query.Freshness, err error) {
 	f.Level, f.MaxStaleness, err = api.ReadFromProto(req.GetRead(), req.GetMaxStaleness())
 	return f, err
 }
@@ -118,19 +119,19 @@ func parseFreshness(req listRequest) (f freshness, err error) {
 func (s *Server) Metrics(ctx context.Context, req *connect.Request[dmtv1.MetricsRequest]) (*connect.Response[dmtv1.MetricsResponse], error) {
 	fresh, err := parseFreshness(req.Msg)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	var selector *window.Selector
 	if text := req.Msg.GetSelector(); text != "" {
 		sel, err := api.SelectorFromProto(text)
 		if err != nil {
-			return nil, s.errs.connectError(err)
+			return nil, s.errs.Map(err)
 		}
 		selector = &sel
 	}
 	infos, index, err := s.reader.Metrics(ctx, fresh, selector)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	res := &dmtv1.MetricsResponse{AppliedIndex: index, Metrics: make([]*dmtv1.MetricInfo, len(infos))}
 	for i, m := range infos {
@@ -144,11 +145,11 @@ func (s *Server) Metrics(ctx context.Context, req *connect.Request[dmtv1.Metrics
 func (s *Server) Nodes(ctx context.Context, req *connect.Request[dmtv1.NodesRequest]) (*connect.Response[dmtv1.NodesResponse], error) {
 	metric, fresh, err := parseNodesRequest(req.Msg)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	nodes, index, err := s.reader.Nodes(ctx, fresh, metric)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	return connect.NewResponse(&dmtv1.NodesResponse{AppliedIndex: index, Nodes: nodesToProto(nodes)}), nil
 }
@@ -157,7 +158,7 @@ func (s *Server) Nodes(ctx context.Context, req *connect.Request[dmtv1.NodesRequ
 func (s *Server) NodesStream(ctx context.Context, req *connect.Request[dmtv1.NodesRequest], stream *connect.ServerStream[dmtv1.NodesResponse]) error {
 	metric, fresh, err := parseNodesRequest(req.Msg)
 	if err != nil {
-		return s.errs.connectError(err)
+		return s.errs.Map(err)
 	}
 	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
 		return err
@@ -165,7 +166,7 @@ func (s *Server) NodesStream(ctx context.Context, req *connect.Request[dmtv1.Nod
 	defer s.answers.leave()
 	nodes, index, err := s.reader.Nodes(ctx, fresh, metric)
 	if err != nil {
-		return s.errs.connectError(err)
+		return s.errs.Map(err)
 	}
 	for part := range slices.Chunk(nodes, messageNodes) {
 		if err := sendWithin(ctx, stream, &dmtv1.NodesResponse{Nodes: nodesToProto(part)}); err != nil {
@@ -175,10 +176,10 @@ func (s *Server) NodesStream(ctx context.Context, req *connect.Request[dmtv1.Nod
 	return sendWithin(ctx, stream, &dmtv1.NodesResponse{AppliedIndex: index})
 }
 
-func parseNodesRequest(req *dmtv1.NodesRequest) (window.Metric, freshness, error) {
+func parseNodesRequest(req *dmtv1.NodesRequest) (window.Metric, query.Freshness, error) {
 	metric, err := window.ParseMetric(req.GetMetric())
 	if err != nil {
-		return "", freshness{}, err
+		return "", query.Freshness{}, err
 	}
 	fresh, err := parseFreshness(req)
 	return metric, fresh, err

@@ -7,6 +7,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
 
 // A streaming RPC that is listed as unary would be cut off by the write timeout.
@@ -18,7 +19,7 @@ func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 	for i := range rpcs.Len() {
 		streams["/"+dmtv1connect.TrackerName+"/"+string(rpcs.Get(i).Name())] = rpcs.Get(i).IsStreamingServer()
 	}
-	for _, rt := range alone(t, Limits{}).routes() {
+	for _, rt := range alone(t, validate.Limits{}).routes() {
 		if got, want := rt.Kind == route.ServerStream, streams[rt.Pattern]; got != want {
 			t.Errorf("%s is listed as a stream: %v, want %v", rt.Pattern, got, want)
 		}

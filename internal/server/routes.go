@@ -11,13 +11,18 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/admission"
+	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
+	"github.com/distributed-median-tracker/dmt/internal/server/ingest"
+	"github.com/distributed-median-tracker/dmt/internal/server/promapi"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/webui"
 )
 
 // routes returns the route table. The port serves no path without a row in it.
 func (s *Server) routes() []route.Route {
 	options := s.handlerOptions()
-	ui := &webUI{
+	ui := &webui.UI{
 		Reader: s.reader, Auth: s.auth, Errors: s.errs, Status: s.visibleStatus,
 		MemberID: s.node.ID(), Version: s.version, ClusterID: s.node.ClusterID,
 	}
@@ -25,8 +30,8 @@ func (s *Server) routes() []route.Route {
 		s.trackerRoutes(options),
 		s.protocolRoutes(options),
 		s.systemRoutes(options),
-		promRoutes(s.reader, s.errs, s.meters),
-		ui.pageRoutes(),
+		promapi.Routes(s.reader, s.errs, s.meters),
+		ui.Routes(),
 	)
 }
 
@@ -74,11 +79,11 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 // protocolRoutes lists the ingest protocols of other systems.
 func (s *Server) protocolRoutes(options connect.HandlerOption) []route.Route {
 	return []route.Route{
-		{Pattern: otlpPath, Permission: route.Write, WriteError: route.WriteTextError,
-			Handler: wantsPost("metrics by OTLP, as an exporter of OpenTelemetry does", http.HandlerFunc(s.ingester.exportHTTP))},
-		{Pattern: otlpCall, Permission: route.Write, Handler: s.ingester.exportGRPC(options)},
-		{Pattern: writePath, Permission: route.Write, WriteError: refuseWrite,
-			Handler: wantsPost("samples by remote write 1.0, as Prometheus does with this address as url of a remote_write", http.HandlerFunc(s.ingester.remoteWrite))},
+		{Pattern: ingest.OtlpPath, Permission: route.Write, WriteError: route.WriteTextError,
+			Handler: httpjson.RequirePost("metrics by OTLP, as an exporter of OpenTelemetry does", http.HandlerFunc(s.ingester.ExportHTTP))},
+		{Pattern: ingest.OtlpCall, Permission: route.Write, Handler: s.ingester.ExportGRPC(options)},
+		{Pattern: ingest.WritePath, Permission: route.Write, WriteError: ingest.RefuseWrite,
+			Handler: httpjson.RequirePost("samples by remote write 1.0, as Prometheus does with this address as url of a remote_write", http.HandlerFunc(s.ingester.RemoteWrite))},
 	}
 }
 
@@ -97,15 +102,15 @@ func (s *Server) systemRoutes(options connect.HandlerOption) []route.Route {
 		{Pattern: "/raft", Permission: route.Member, Kind: route.Control, Handler: s.node.UpgradeHandler()},
 		{Pattern: peerPattern, Permission: route.Member, Handler: peerHandler},
 		{Pattern: profilesPath, Permission: route.Admin, Kind: route.Control, Handler: profiles()},
-		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Handler: s.meters.handler(s.log)},
+		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Handler: s.meters.Handler(s.log)},
 		{Pattern: "/" + api.ProtoFile, Methods: get, Permission: route.Public, Handler: http.HandlerFunc(serveProto)},
 		health("/healthz", s.healthz),
 		health("/readyz", s.readyz),
 		health("/-/healthy", s.healthz), // the names that Prometheus uses
 		health("/-/ready", s.readyz),
-		grpcService(grpchealth.NewHandler(s, withSizeLimit())),
-		grpcService(grpcreflect.NewHandlerV1(reflector, withSizeLimit())),
-		grpcService(grpcreflect.NewHandlerV1Alpha(reflector, withSizeLimit())), // for older tools
+		grpcService(grpchealth.NewHandler(s, admission.WithSizeLimit())),
+		grpcService(grpcreflect.NewHandlerV1(reflector, admission.WithSizeLimit())),
+		grpcService(grpcreflect.NewHandlerV1Alpha(reflector, admission.WithSizeLimit())), // for older tools
 	}
 }
 

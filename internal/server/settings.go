@@ -10,13 +10,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Retention says what is kept how long, or what another retention would hide.
 func (s *Server) Retention(ctx context.Context, req *connect.Request[dmtv1.RetentionRequest]) (*connect.Response[dmtv1.RetentionResponse], error) {
-	return atLeader(ctx, s.forwarder, req, func(_ context.Context, r *dmtv1.RetentionRequest) (*dmtv1.RetentionResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(_ context.Context, r *dmtv1.RetentionRequest) (*dmtv1.RetentionResponse, error) {
 		var tiers window.Tiers
 		if text := r.GetRetention(); text != "" {
 			var err error
@@ -30,7 +31,7 @@ func (s *Server) Retention(ctx context.Context, req *connect.Request[dmtv1.Reten
 
 // SetRetention changes what is kept how long. Repeating it changes nothing more.
 func (s *Server) SetRetention(ctx context.Context, req *connect.Request[dmtv1.SetRetentionRequest]) (*connect.Response[dmtv1.RetentionResponse], error) {
-	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.SetRetentionRequest) (*dmtv1.RetentionResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.SetRetentionRequest) (*dmtv1.RetentionResponse, error) {
 		if r.GetRetention() == "" {
 			return nil, &window.InputError{Field: "retention", Reason: api.ReasonEmpty, Message: "neither standard nor forever nor tiers"}
 		}
@@ -89,14 +90,14 @@ func keptFrom(unix int64) *timestamppb.Timestamp {
 
 // Clock says how the log clock and the members' clocks stand.
 func (s *Server) Clock(ctx context.Context, req *connect.Request[dmtv1.ClockRequest]) (*connect.Response[dmtv1.ClockResponse], error) {
-	return atLeader(ctx, s.forwarder, req, func(context.Context, *dmtv1.ClockRequest) (*dmtv1.ClockResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(context.Context, *dmtv1.ClockRequest) (*dmtv1.ClockResponse, error) {
 		return s.clock()
 	}, dmtv1connect.TrackerClient.Clock)
 }
 
 // AcceptClock lets expiry go on after a jump of the log clock.
 func (s *Server) AcceptClock(ctx context.Context, req *connect.Request[dmtv1.AcceptClockRequest]) (*connect.Response[dmtv1.ClockResponse], error) {
-	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.AcceptClockRequest) (*dmtv1.ClockResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.AcceptClockRequest) (*dmtv1.ClockResponse, error) {
 		if err := s.node.AcceptClock(ctx); err != nil {
 			return nil, err
 		}
@@ -109,11 +110,11 @@ func (s *Server) AcceptClock(ctx context.Context, req *connect.Request[dmtv1.Acc
 func (s *Server) SetClock(ctx context.Context, req *connect.Request[dmtv1.SetClockRequest]) (*connect.Response[dmtv1.ClockResponse], error) {
 	at, err := window.ParseTime(req.Msg.GetTime(), s.node.Now())
 	if err != nil {
-		return nil, s.errs.connectError(window.InField(err, "time"))
+		return nil, s.errs.Map(window.InField(err, "time"))
 	}
 	// Ages count from the clock of the member that was asked, once.
 	req.Msg.Time = time.Unix(at, 0).UTC().Format(time.RFC3339)
-	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.SetClockRequest) (*dmtv1.ClockResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.SetClockRequest) (*dmtv1.ClockResponse, error) {
 		if err := s.node.SetClock(ctx, at*1000); err != nil {
 			return nil, err
 		}

@@ -32,7 +32,7 @@ func (s *Server) Settled(ctx context.Context, req *connect.Request[dmtv1.Settled
 	}
 	known, index, err := s.reader.Producers(ctx, ids)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	res := &dmtv1.SettledResponse{AppliedIndex: index, ClusterId: s.node.ClusterID(), ClockMs: s.node.ClockMs()}
 	for _, id := range ids {

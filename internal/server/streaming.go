@@ -12,6 +12,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
@@ -48,7 +49,7 @@ func (s *Server) endOf(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); err != nil && cause != nil {
 		err = cause
 	}
-	return s.errs.connectError(err)
+	return s.errs.Map(err)
 }
 
 // streaming frees the methods that stream of the deadlines that every request
@@ -92,7 +93,7 @@ type deadlinesKey struct{}
 
 // sendWithin sends one message of a stream, and fails when nobody takes it.
 func sendWithin[M any](ctx context.Context, stream *connect.ServerStream[M], m *M) error {
-	if err := callerOf(ctx).mayStill(); err != nil {
+	if err := auth.CallerOf(ctx).Recheck(); err != nil {
 		return err
 	}
 	deadlines, ok := ctx.Value(deadlinesKey{}).(*http.ResponseController)

@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/tokens"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -27,7 +28,7 @@ const keepOld = 24 * time.Hour
 
 // Tokens lists who may do what.
 func (s *Server) Tokens(ctx context.Context, req *connect.Request[dmtv1.TokensRequest]) (*connect.Response[dmtv1.TokensResponse], error) {
-	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.TokensRequest) (*dmtv1.TokensResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.TokensRequest) (*dmtv1.TokensResponse, error) {
 		list, err := s.node.Tokens(ctx)
 		if err != nil {
 			return nil, err
@@ -43,7 +44,7 @@ func (s *Server) Tokens(ctx context.Context, req *connect.Request[dmtv1.TokensRe
 // SetToken makes a token or gives one another secret. With the same secret again it
 // changes nothing.
 func (s *Server) SetToken(ctx context.Context, req *connect.Request[dmtv1.SetTokenRequest]) (*connect.Response[dmtv1.Token], error) {
-	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.SetTokenRequest) (*dmtv1.Token, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.SetTokenRequest) (*dmtv1.Token, error) {
 		return s.setToken(ctx, r, false)
 	}, dmtv1connect.TrackerClient.SetToken)
 }
@@ -128,7 +129,7 @@ func newToken(t *dmtv1.Token, now time.Time) (storage.Token, error) {
 
 // RevokeToken ends a token.
 func (s *Server) RevokeToken(ctx context.Context, req *connect.Request[dmtv1.RevokeTokenRequest]) (*connect.Response[dmtv1.RevokeTokenResponse], error) {
-	return atLeader(ctx, s.forwarder, req, s.revokeToken, dmtv1connect.TrackerClient.RevokeToken)
+	return forward.AtLeader(ctx, s.forwarder, req, s.revokeToken, dmtv1connect.TrackerClient.RevokeToken)
 }
 
 // revokeToken is RevokeToken at the leader. A request that comes again finds no token, and

@@ -8,6 +8,8 @@ import (
 	"connectrpc.com/connect"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/peer"
 	"github.com/distributed-median-tracker/dmt/internal/tokens"
 )
 
@@ -46,15 +48,15 @@ func (s *Server) grantReset(dir string) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(s.ending, holdFor)
+	ctx, cancel := context.WithTimeout(s.ending, forward.RetryTimeout)
 	defer cancel()
 	ask := &dmtv1.PeerResetTokenRequest{Name: r.Name, SecretSha256: hash}
 	if s.node.IsLeader() {
 		_, err = peerService{s}.ResetToken(ctx, connect.NewRequest(ask))
 	} else {
-		var c *peerClients
-		if c, err = s.peers.at(s.forwarder.Leader().address); err == nil {
-			_, err = c.peer.ResetToken(ctx, connect.NewRequest(ask))
+		var c *peer.Clients
+		if c, err = s.peers.Clients(s.forwarder.Leader().Address); err == nil {
+			_, err = c.Peer.ResetToken(ctx, connect.NewRequest(ask))
 		}
 	}
 	if err != nil {
@@ -69,7 +71,7 @@ func (s *Server) grantReset(dir string) error {
 func (p peerService) ResetToken(ctx context.Context, req *connect.Request[dmtv1.PeerResetTokenRequest]) (*connect.Response[dmtv1.PeerResetTokenResponse], error) {
 	_, err := p.setToken(ctx, &dmtv1.SetTokenRequest{Token: &dmtv1.Token{Name: req.Msg.GetName(), Role: tokens.RoleAdmin}, SecretSha256: req.Msg.GetSecretSha256()}, true)
 	if err != nil {
-		return nil, p.errs.connectError(err)
+		return nil, p.errs.Map(err)
 	}
 	return connect.NewResponse(&dmtv1.PeerResetTokenResponse{}), nil
 }

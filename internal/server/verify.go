@@ -7,13 +7,15 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/peer"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Verify begins a verification on every member, or names the one that is under way.
 func (s *Server) Verify(ctx context.Context, req *connect.Request[dmtv1.VerifyRequest]) (*connect.Response[dmtv1.VerifyResponse], error) {
-	return atLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.VerifyRequest) (*dmtv1.VerifyResponse, error) {
+	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, _ *dmtv1.VerifyRequest) (*dmtv1.VerifyResponse, error) {
 		id, index, err := s.node.Verify(ctx)
 		if err != nil {
 			return nil, err
@@ -26,15 +28,15 @@ func (s *Server) Verify(ctx context.Context, req *connect.Request[dmtv1.VerifyRe
 func (s *Server) Verification(ctx context.Context, req *connect.Request[dmtv1.VerificationRequest]) (*connect.Response[dmtv1.VerificationResponse], error) {
 	id, err := verificationID(req.Msg.GetId())
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	v, err := s.node.Verification(ctx, id)
 	if err != nil {
-		return nil, s.errs.connectError(err)
+		return nil, s.errs.Map(err)
 	}
 	res := &dmtv1.VerificationResponse{Id: id.String(), Index: v.Index, Verdict: string(v.Verdict)}
 	for i := range v.Members {
-		res.Members = append(res.Members, verificationToProto(&v.Members[i]))
+		res.Members = append(res.Members, peer.VerificationToProto(&v.Members[i]))
 	}
 	return connect.NewResponse(res), nil
 }
@@ -54,8 +56,8 @@ func (p peerService) Verification(_ context.Context, req *connect.Request[dmtv1.
 	}
 	id, err := verificationID(req.Msg.GetId())
 	if err != nil {
-		return nil, p.errs.connectError(err)
+		return nil, p.errs.Map(err)
 	}
 	m := p.node.HandleVerification(id)
-	return connect.NewResponse(verificationToProto(&m)), nil
+	return connect.NewResponse(peer.VerificationToProto(&m)), nil
 }

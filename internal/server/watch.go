@@ -30,7 +30,7 @@ const (
 func (s *Server) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequest], stream *connect.ServerStream[dmtv1.WatchResponse]) error {
 	w, err := s.newWatch(req.Msg)
 	if err != nil {
-		return s.errs.connectError(err)
+		return s.errs.Map(err)
 	}
 	if err := s.watches.enter(maxWatches, "watches"); err != nil {
 		return err

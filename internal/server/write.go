@@ -10,17 +10,17 @@ import (
 
 // Ingest stores batches of sketches, each exactly once.
 func (s *Server) Ingest(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
-	return s.ingester.Ingest(ctx, req)
+	return s.ingester.Batches(ctx, req)
 }
 
 // AddValues stores raw numbers.
 func (s *Server) AddValues(ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
-	return s.ingester.AddValues(ctx, req)
+	return s.ingester.Values(ctx, req)
 }
 
 // HandInStreams resubmits metric streams that were salvaged from a stopped member.
 func (s *Server) HandInStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
-	return s.ingester.HandInStreams(ctx, req)
+	return s.ingester.SalvagedStreams(ctx, req)
 }
 
 // Ingest stores batches that a follower has coalesced.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
 
 // LimitFlags bound what clients may make a cluster remember.
@@ -15,10 +16,10 @@ type LimitFlags struct {
 // Flags declares --max-producers and the others.
 func (l *LimitFlags) Flags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.Int64Var(&l.producers, "max-producers", server.DefaultMaxProducers, "most `clients` remembered at once, each for a week; 0 is no limit, as for metrics, nodes and series")
-	f.Int64Var(&l.metrics, "max-metrics", server.DefaultMaxMetrics, "most `metrics`, every combination of labels being one")
-	f.Int64Var(&l.nodes, "max-nodes", server.DefaultMaxNodes, "most `nodes`")
-	f.Int64Var(&l.series, "max-series", server.DefaultMaxSeries, "most `pairs` of a metric and a node")
+	f.Int64Var(&l.producers, "max-producers", validate.DefaultMaxProducers, "most `clients` remembered at once, each for a week; 0 is no limit, as for metrics, nodes and series")
+	f.Int64Var(&l.metrics, "max-metrics", validate.DefaultMaxMetrics, "most `metrics`, every combination of labels being one")
+	f.Int64Var(&l.nodes, "max-nodes", validate.DefaultMaxNodes, "most `nodes`")
+	f.Int64Var(&l.series, "max-series", validate.DefaultMaxSeries, "most `pairs` of a metric and a node")
 }
 
 // Limits returns the limits, or an error if one is negative.

@@ -1,0 +1,177 @@
+// Package admission bounds the work and memory of requests in flight. It rejects
+// excess requests before their bodies are decoded.
+//
+// There are three limits: an adaptive one on large writes, fixed ones on all
+// requests and their bytes, and a semaphore on decompression.
+package admission
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+)
+
+const (
+	// maxInFlight bounds the requests being answered at once. Each holds its
+	// decoded body and a few kilobytes of stacks and buffers; more would not
+	// be answered sooner, because all of them wait for the same log.
+	maxInFlight = 4096
+
+	// maxInFlightBytes bounds the decoded bodies being held at once, as far
+	// as they can be foreseen from the headers: a body of known length counts
+	// with that, one of unknown length with more.
+	maxInFlightBytes = 256 << 20
+
+	// unknownLength is what a body without Content-Length counts. gRPC over
+	// HTTP/2 never sends one; most of its batches are smaller than this.
+	unknownLength = 256 << 10
+)
+
+// Controller refuses work before anything is read or decoded while the member
+// is full, so that memory stays bounded however many clients there are.
+type Controller struct {
+	door  *door
+	turns turns
+
+	requests atomic.Int64
+	bytes    atomic.Int64
+}
+
+// New returns an idle controller.
+func New() *Controller { return &Controller{door: newDoor(), turns: newTurns()} }
+
+// InFlight returns the number of admitted requests and the bytes charged for their bodies.
+func (a *Controller) InFlight() (requests, bytes int64) { return a.requests.Load(), a.bytes.Load() }
+
+// Wrap applies admission control to all routes except those of kind Control and Probe.
+func (a *Controller) Wrap(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch route.FromContext(r.Context()).Kind {
+		case route.Control, route.Probe:
+			next.ServeHTTP(w, r)
+		default:
+			a.serve(next, w, r)
+		}
+	})
+}
+
+func (a *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
+	if r.ContentLength > api.MaxRequestBytes {
+		skipBody(r)
+		route.Reject(w, r, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", fmt.Sprint(api.MaxRequestBytes)),
+			"request of %d bytes, at most %d are read; send it in parts", r.ContentLength, api.MaxRequestBytes))
+		return
+	}
+	r = r.WithContext(r.Context()) // net/http looks at the body of its own to end the connection in good order
+	if isGuarded(r) {
+		v, after := a.door.enter(r)
+		if v == nil {
+			skipBody(r)
+			route.Reject(w, r, api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: after.Milliseconds()},
+				"overloaded: more is written than the cluster takes in; retry in %v", after.Round(time.Millisecond)))
+			return
+		}
+		defer v.leave()
+		r.Body = v
+	}
+	b := &body{ReadCloser: http.MaxBytesReader(w, r.Body, skipped), all: a, weight: bodyWeight(r)}
+	defer func() { a.leave(b.weight) }()
+	if !a.enter(b.weight) {
+		detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: api.ShortRetryMs}
+		route.Reject(w, r, api.Error(connect.CodeResourceExhausted, detail, "overloaded: %d requests are being answered; retry later", a.requests.Load()-1))
+		return
+	}
+	if r.ContentLength != 0 {
+		r.Body = b
+	}
+	if unfolds(r) {
+		t, err := a.turns.take(r, b)
+		if err != nil {
+			route.Reject(w, r, err)
+			return
+		}
+		defer t.end()
+		r = r.WithContext(context.WithValue(r.Context(), turnKey{}, t))
+	}
+	next.ServeHTTP(w, r)
+}
+
+// body is that of a request that was let in. It counts with what has arrived, once that
+// is more than was foreseen.
+type body struct {
+	io.ReadCloser
+	all             *Controller
+	arrived, weight int64
+}
+
+func (b *body) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	b.arrived += int64(n)
+	if err := b.grow(min(b.arrived, api.MaxRequestBytes)); err != nil { // what is beyond is not kept
+		return n, err
+	}
+	var tooLarge *http.MaxBytesError
+	switch {
+	case err == nil || errors.Is(err, io.EOF) || errors.As(err, &tooLarge):
+		return n, err
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		return n, api.Error(connect.CodeDeadlineExceeded, api.ErrorDetail{Reason: api.ReasonTimeout}, "the request did not arrive in time; send it in smaller parts")
+	}
+	return n, api.Error(connect.CodeInvalidArgument, api.ErrorDetail{Field: "body"}, "body: %v", err) // no HTTP, or cut off
+}
+
+// grow lets the request count with so many bytes, if that is more than it does.
+func (b *body) grow(size int64) error {
+	more := size - b.weight
+	if more <= 0 {
+		return nil
+	}
+	b.weight += more
+	if b.all.bytes.Add(more) > maxInFlightBytes {
+		return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: api.ShortRetryMs},
+			"overloaded: too many large requests are arriving; retry later")
+	}
+	return nil
+}
+
+// skipped is how much is read of a body that is too long, since most clients read no
+// answer before they have sent all. Who sends more is cut off.
+const skipped = 8 * api.MaxRequestBytes
+
+// skipBody reads away the body of a request that is refused.
+func skipBody(r *http.Request) {
+	if r.Header.Get("Expect") == "" {
+		_, _ = io.CopyN(io.Discard, r.Body, skipped) // a broken body is refused as well
+	}
+}
+
+// enter counts a request and says whether there is room for it. It must leave in
+// any case.
+func (a *Controller) enter(weight int64) bool {
+	requests, bytes := a.requests.Add(1), a.bytes.Add(weight)
+	return requests <= maxInFlight && bytes <= maxInFlightBytes
+}
+
+func (a *Controller) leave(weight int64) {
+	a.requests.Add(-1)
+	a.bytes.Add(-weight)
+}
+
+// bodyWeight estimates the decoded size of a body from its headers.
+func bodyWeight(r *http.Request) int64 {
+	weight := r.ContentLength
+	if weight < 0 {
+		weight = unknownLength
+	}
+	return min(weight, api.MaxRequestBytes)
+}

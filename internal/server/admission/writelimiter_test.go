@@ -1,0 +1,164 @@
+package admission
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+)
+
+// slowly is a body that arrives after a time.
+type slowly struct {
+	io.Reader
+	after time.Duration
+}
+
+func (s *slowly) Read(p []byte) (int, error) {
+	time.Sleep(s.after)
+	s.after = 0
+	return s.Reader.Read(p)
+}
+
+func write(size int, after time.Duration) *http.Request {
+	r := httptest.NewRequest(http.MethodPost, dmtv1connect.TrackerIngestProcedure, &slowly{strings.NewReader(strings.Repeat("x", size)), after})
+	r.ContentLength = int64(size)
+	return r
+}
+
+// visitFor is one write that takes a time once its body is there. It returns nil, or
+// when to come back.
+func visitFor(t *testing.T, d *door, r *http.Request, work time.Duration) *time.Duration {
+	v, after := d.enter(r)
+	if v == nil {
+		return &after
+	}
+	defer v.leave()
+	if n, err := io.Copy(io.Discard, v); err != nil || n != max(r.ContentLength, n) {
+		t.Errorf("%d bytes are read, %v", n, err)
+	}
+	time.Sleep(work)
+	return nil
+}
+
+// Clients that come at once, and again when they are told to, are served as fast as a few
+// are, and hardly anybody comes twice in vain.
+func TestDoor_ACrowdIsServedInTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const clients, size, rate = 1000, 150_000, 100 // writes a second, one after the other
+		d := newDoor()
+		log := make(chan struct{}, 1) // a mutex would hold up the clock of the bubble
+		var mu sync.Mutex             // guards most and refused
+		var most int64
+		refused := 0
+		began := time.Now()
+		var all sync.WaitGroup
+		for range clients {
+			all.Go(func() {
+				for {
+					v, after := d.enter(write(size, 0))
+					if v == nil {
+						mu.Lock()
+						refused++
+						mu.Unlock()
+						time.Sleep(after)
+						continue
+					}
+					if _, err := io.Copy(io.Discard, v); err != nil {
+						t.Error(err)
+					}
+					d.mu.Lock()
+					inside := d.inside
+					d.mu.Unlock()
+					mu.Lock()
+					most = max(most, inside)
+					mu.Unlock()
+					log <- struct{}{}
+					time.Sleep(time.Second / rate)
+					<-log
+					v.leave()
+					return
+				}
+			})
+		}
+		all.Wait()
+		if took, want := time.Since(began), clients*time.Second/rate; took > want*5/4 {
+			t.Errorf("%d writes take %v, want %v", clients, took, want)
+		}
+		if refused > 4*clients {
+			t.Errorf("%d refusals for %d writes", refused, clients)
+		}
+		if most > doorMost {
+			t.Errorf("%d bytes are inside at once, want %d at most", most, doorMost)
+		}
+		if d.inside != 0 || d.waiting.Len() != 0 {
+			t.Errorf("%d bytes are inside and %d writes wait in the end", d.inside, d.waiting.Len())
+		}
+	})
+}
+
+func TestDoor_SlowClientsKeepNobodyOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDoor()
+		var slow sync.WaitGroup
+		for range 50 {
+			slow.Go(func() {
+				for visitFor(t, d, write(doorLeast, 30*time.Second), 0) != nil {
+				}
+			})
+		}
+		time.Sleep(20 * time.Second)
+		if after := visitFor(t, d, write(doorLeast, 0), 0); after != nil {
+			t.Errorf("refused for %v while others send slowly", *after)
+		}
+		slow.Wait()
+		if d.inside != 0 {
+			t.Errorf("%d bytes are inside in the end", d.inside)
+		}
+	})
+}
+
+func TestDoor_LetsFewerInWhileTheyTakeLong(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDoor()
+		for range 100 {
+			visitFor(t, d, write(100_000, 0), 10*time.Millisecond)
+		}
+		if d.room != doorMost {
+			t.Errorf("room for %d bytes when writes take 10 ms, want %d", d.room, doorMost)
+		}
+		for range 100 {
+			visitFor(t, d, write(100_000, 0), 2*doorPace)
+		}
+		if d.room != doorLeast {
+			t.Errorf("room for %d bytes when writes take a second, want %d", d.room, doorLeast)
+		}
+		if after := visitFor(t, d, write(8<<20, 0), 0); after != nil {
+			t.Error("a write that is larger than the room does not get in alone")
+		}
+	})
+}
+
+func TestIsGuarded(t *testing.T) {
+	f := func(kind route.Kind, length int64, forwarded string, want bool) {
+		t.Helper()
+		r := httptest.NewRequestWithContext(route.NewContext(t.Context(), &route.Route{Kind: kind}), http.MethodPost, "/", http.NoBody)
+		r.ContentLength = length
+		r.Header.Set(api.ForwardedHeader, forwarded)
+		if got := isGuarded(r); got != want {
+			t.Errorf("isGuarded(kind %d, %d bytes, from %q) = %v", kind, length, forwarded, got)
+		}
+	}
+	f(route.Ingest, LargeWriteBytes, "", true)
+	f(route.Ingest, LargeWriteBytes-1, "", false)
+	f(route.Ingest, -1, "", true)
+	f(route.Ingest, LargeWriteBytes, "m1", false)
+	f(route.Unary, LargeWriteBytes, "", false)
+}

@@ -1,0 +1,208 @@
+// Package forward runs requests on the leader and retries them through an
+// election, so that clients may send any request to any member.
+//
+// A request is forwarded at most once. Only the member that received it from
+// the client retries it.
+package forward
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/peer"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+)
+
+const (
+	// RetryTimeout is how long a request waits for a leader before it is refused.
+	// It outlasts an election several times over, and stays well below the
+	// export timeouts of the SDKs that would otherwise drop data (10 s).
+	RetryTimeout = 5 * time.Second
+
+	// AttemptTimeout bounds one attempt at the leader, so that one that has gone
+	// silent does not eat a caller's whole deadline.
+	AttemptTimeout = 4 * time.Second
+
+	// ProbeTimeout bounds a Probe.
+	ProbeTimeout = time.Second
+
+	backoffFirst = 5 * time.Millisecond
+	backoffMost  = 200 * time.Millisecond
+)
+
+// Node is the part of a raftfsm.Node that a Forwarder uses.
+type Node interface {
+	ID() string
+	Address() string
+	IsLeader() bool
+	Leader() (id, address string)
+	Changed() <-chan struct{}
+}
+
+// Forwarder tracks the leader and sends requests to it.
+type Forwarder struct {
+	node      Node
+	peers     *peer.Pool
+	errs      rpcerr.Mapper
+	onForward func()
+	leaders   *leaders
+}
+
+// New starts tracking the leader of node. onForward is called for each
+// attempt that goes to another member.
+func New(node Node, pool *peer.Pool, errs rpcerr.Mapper, onForward func()) *Forwarder {
+	return &Forwarder{node: node, peers: pool, errs: errs, onForward: onForward, leaders: watchLeaders(node.Leader, node.Changed)}
+}
+
+// Close stops tracking the leader and wakes all waiting requests.
+func (s *Forwarder) Close() { s.leaders.close() }
+
+// Leader returns the current view of the leader.
+func (s *Forwarder) Leader() *Leader { return s.leaders.view() }
+
+// TrackerMethod is a method expression such as dmtv1connect.TrackerClient.Status.
+type TrackerMethod[Req, Res any] = func(dmtv1connect.TrackerClient, context.Context, *connect.Request[Req]) (*connect.Response[Res], error)
+
+// AtLeader runs a request where the leader is: here by local, or there by
+// remote. It holds the request through an election. Every request that goes
+// through here may be repeated without harm: batches carry their names, cluster
+// changes are to a stated end, and the leader tells also what earlier tries did.
+func AtLeader[Req, Res any](
+	ctx context.Context, s *Forwarder, req *connect.Request[Req],
+	local func(context.Context, *Req) (*Res, error),
+	remote TrackerMethod[Req, Res],
+) (*connect.Response[Res], error) {
+	forwarded := api.IsForwarded(req.Header())
+	since, repeated := api.Repeated(req.Header())
+	began := time.Now()
+	send := func(ctx context.Context, c *peer.Clients, req *connect.Request[Req]) (*connect.Response[Res], error) {
+		if repeated {
+			api.SetRepeated(req.Header(), since+time.Since(began))
+		}
+		return remote(c.Tracker, ctx, req)
+	}
+	res, err := Retry(ctx, s, forwarded, func(ctx context.Context) (*Res, error) {
+		if repeated {
+			ctx = raftfsm.Repeated(ctx, since+time.Since(began))
+		}
+		res, err := Attempt(ctx, s, forwarded, req.Msg, local, send)
+		repeated = true
+		return res, err
+	})
+	if err != nil {
+		return nil, s.errs.Map(err)
+	}
+	return connect.NewResponse(res), nil
+}
+
+// Attempt is one try of atLeader.
+func Attempt[Req, Res any](
+	ctx context.Context, s *Forwarder, forwarded bool, req *Req,
+	local func(context.Context, *Req) (*Res, error),
+	remote func(context.Context, *peer.Clients, *connect.Request[Req]) (*connect.Response[Res], error),
+) (*Res, error) {
+	if s.node.IsLeader() {
+		return local(ctx, req)
+	}
+	v := s.Leader()
+	if forwarded || v.Address == "" || v.Address == s.node.Address() {
+		return nil, rpcerr.ErrNotLeader
+	}
+	client, err := s.peers.Clients(v.Address)
+	if err != nil {
+		return nil, err
+	}
+	s.onForward()
+	// An answer cannot come from a leader that was deposed: stop waiting
+	// for it the moment another one is known.
+	ctx, cancel := context.WithTimeout(ctx, AttemptTimeout)
+	defer cancel()
+	defer context.AfterFunc(v.Changed, cancel)()
+	res, err := remote(ctx, client, onward(ctx, s, req))
+	if err != nil {
+		return nil, rpcerr.Remote(err)
+	}
+	return res.Msg, nil
+}
+
+// Probe calls the member at address once, with a short timeout. It is for
+// information that the caller can do without.
+func Probe[Req, Res any](ctx context.Context, s *Forwarder, address string, req *Req, remote TrackerMethod[Req, Res]) (*connect.Response[Res], error) {
+	c, err := s.peers.Clients(address)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, ProbeTimeout)
+	defer cancel()
+	return remote(c.Tracker, ctx, onward(ctx, s, req))
+}
+
+type anonymousKey struct{}
+
+// WithAnonymous marks a request that was admitted without credentials, so that
+// it is forwarded with api.AnonymousHeader.
+func WithAnonymous(ctx context.Context) context.Context {
+	return context.WithValue(ctx, anonymousKey{}, true)
+}
+
+// IsAnonymous reports whether ctx was marked by WithAnonymous.
+func IsAnonymous(ctx context.Context) bool { return ctx.Value(anonymousKey{}) != nil }
+
+// onward is a request that this member passes on to the leader.
+func onward[Req any](ctx context.Context, s *Forwarder, req *Req) *connect.Request[Req] {
+	r := connect.NewRequest(req)
+	r.Header().Set(api.ForwardedHeader, s.node.ID())
+	if IsAnonymous(ctx) {
+		r.Header().Set(api.AnonymousHeader, "1")
+	}
+	return r
+}
+
+// Retry calls try until it succeeds, fails for good, or the time to hold the
+// request is over. A forwarded request is tried once: its sender holds it.
+func Retry[Res any](ctx context.Context, s *Forwarder, forwarded bool, try func(context.Context) (Res, error)) (Res, error) {
+	until := time.Now().Add(RetryTimeout)
+	if deadline, ok := ctx.Deadline(); ok {
+		// Answer while somebody listens: an error that explains is worth
+		// more than the caller's own time-out.
+		early := deadline.Add(-min(time.Until(deadline)/10, time.Second))
+		if early.Before(until) {
+			until = early
+		}
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, early)
+		defer cancel()
+	}
+	pause := backoffFirst
+	for {
+		view := s.Leader()
+		res, err := try(ctx)
+		if err == nil || forwarded || !rpcerr.Retryable(err) || !time.Now().Add(pause).Before(until) {
+			return res, err
+		}
+		// Jitter spreads the requests that an election held up.
+		wait := min(pause/2+rand.N(pause), time.Until(until))
+		if errors.Is(err, rpcerr.ErrNotLeader) {
+			// Little changes before the leader does, and that wakes us.
+			wait = min(backoffMost, time.Until(until))
+		}
+		timer := time.NewTimer(wait)
+		select {
+		case <-timer.C:
+		case <-view.Changed.Done():
+		case <-ctx.Done():
+		}
+		timer.Stop()
+		if ctx.Err() != nil {
+			return res, errors.Join(err, ctx.Err())
+		}
+		pause = min(2*pause, backoffMost)
+	}
+}

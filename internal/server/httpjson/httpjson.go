@@ -1,0 +1,219 @@
+// Package httpjson adapts the RPC API for clients without a Connect or gRPC
+// library, such as curl.
+//
+// Every error becomes one JSON object with the reason and field at the top
+// level, including errors in the path, method or content type. Streaming
+// responses become newline-delimited JSON.
+package httpjson
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/descriptorpb"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+)
+
+var (
+	callPath = "/" + dmtv1connect.TrackerName + "/"
+	methods  = dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
+)
+
+// Wrap answers calls of Tracker as next does, but for errors: see jsonError.
+func Wrap(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		contentType := r.Header.Get("Content-Type")
+		detour := strings.Contains(r.URL.Path, "/../") // http.ServeMux says where it leads
+		if detour || !strings.HasPrefix(r.URL.Path, callPath) || strings.HasPrefix(contentType, "application/grpc") || strings.HasPrefix(contentType, "application/connect") {
+			next.ServeHTTP(w, r)
+			return
+		}
+		held := &heldError{ResponseWriter: w}
+		defer held.end()
+		if err, status := checkCall(r); err != nil {
+			writeError(w, status, newJSONError(err))
+			return
+		}
+		if method := methods.ByName(protoreflect.Name(r.URL.Path[len(callPath):])); method.IsStreamingServer() {
+			inLines(next, w, r)
+			return
+		}
+		next.ServeHTTP(held, r)
+	})
+}
+
+// checkCall refuses what is no call of a method in one of the forms that it takes.
+func checkCall(r *http.Request) (err *connect.Error, status int) {
+	name := strings.TrimPrefix(r.URL.Path, callPath)
+	method := methods.ByName(protoreflect.Name(name))
+	kind, _, _ := strings.Cut(r.Header.Get("Content-Type"), ";")
+	kind = strings.ToLower(strings.TrimSpace(kind))
+	switch {
+	case method == nil:
+		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
+			"path: there is no method %.80q; there are %s", name, strings.Join(methodNames(), ", ")), http.StatusNotFound
+	case r.Method == http.MethodGet && r.URL.Query().Has("message") && asksOnly(method):
+		return nil, 0 // a question in the URL, as clients of Connect may send it
+	case r.Method != http.MethodPost:
+		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
+			"method: %.20s; send a POST with the request as JSON: curl -H 'Content-Type: application/json' -d '{}' http://%s%s", r.Method, r.Host, r.URL.Path), http.StatusMethodNotAllowed
+	case kind == "application/json":
+		r.Header.Set("Content-Type", kind) // JSON is UTF-8, whatever else is said
+	case kind != "application/proto" || method.IsStreamingServer():
+		was := "none"
+		if kind != "" {
+			was = fmt.Sprintf("%.80q", kind)
+		}
+		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonContentType, "Content-Type", "application/json"),
+			"Content-Type: %s; send the header Content-Type: application/json", was), http.StatusUnsupportedMediaType
+	}
+	return nil, 0
+}
+
+// asksOnly reports whether a method changes nothing.
+func asksOnly(method protoreflect.MethodDescriptor) bool {
+	o, ok := method.Options().(*descriptorpb.MethodOptions)
+	return ok && o.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS
+}
+
+func methodNames() []string {
+	names := make([]string, methods.Len())
+	for i := range names {
+		names[i] = string(methods.Get(i).Name())
+	}
+	slices.Sort(names)
+	return names
+}
+
+// NotFound answers requests for what is not there.
+func NotFound(w http.ResponseWriter, r *http.Request) {
+	writeError(w, http.StatusNotFound, newJSONError(api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
+		"path: nothing is served at %.80q; calls go to POST %sMETHOD, METHOD being one of %s", r.Method+" "+r.URL.Path, callPath, strings.Join(methodNames(), ", "))))
+}
+
+// RequirePost answers what is no POST where only POSTs are taken, as from somebody who looks
+// with a browser whether the address is right.
+func RequirePost(with string, next http.Handler) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPost {
+			next.ServeHTTP(w, r)
+			return
+		}
+		writeError(w, http.StatusMethodNotAllowed, newJSONError(api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
+			"method: %.20s; send a POST with %s", r.Method, with)))
+	}
+}
+
+// jsonError is the answer to a call that failed. Connect knows code, message and
+// details, and its clients read those; the others are what is in the first detail, for
+// everybody else.
+type jsonError struct {
+	Code         string       `json:"code"`
+	Message      string       `json:"message"`
+	Reason       string       `json:"reason"`
+	Field        string       `json:"field"`
+	Limit        string       `json:"limit,omitempty"`
+	Leader       string       `json:"leader,omitempty"`
+	RetryAfterMs int64        `json:"retry_after_ms,omitempty"`
+	Details      []jsonDetail `json:"details,omitempty"`
+}
+
+// jsonDetail is a detail as Connect writes it.
+type jsonDetail struct {
+	Type  string          `json:"type"`
+	Value string          `json:"value"` // base64 without padding
+	Debug json.RawMessage `json:"debug,omitempty"`
+}
+
+func newJSONError(err *connect.Error) *jsonError {
+	e := &jsonError{Code: err.Code().String(), Message: err.Message()}
+	for _, d := range err.Details() {
+		e.Details = append(e.Details, jsonDetail{Type: d.Type(), Value: base64.RawStdEncoding.EncodeToString(d.Bytes())})
+	}
+	return e
+}
+
+// explain fills in what the detail says.
+func (e *jsonError) explain() {
+	for _, detail := range e.Details {
+		d := &dmtv1.ErrorDetail{}
+		b, err := base64.RawStdEncoding.DecodeString(detail.Value)
+		if err == nil && detail.Type == string(d.ProtoReflect().Descriptor().FullName()) && proto.Unmarshal(b, d) == nil {
+			e.Reason, e.Field, e.Limit, e.Leader, e.RetryAfterMs = d.GetReason(), d.GetField(), d.GetLimit(), d.GetLeader(), d.GetRetryAfterMs()
+		}
+	}
+	if e.Reason == "" && strings.Contains(e.Message, "larger than configured max") { // what Connect says of a body without a length
+		e.Reason, e.Limit = api.ReasonTooLarge, fmt.Sprint(api.MaxRequestBytes)
+		e.Message = fmt.Sprintf("request of more than %d bytes; send it in parts", api.MaxRequestBytes)
+	}
+}
+
+func writeError(w http.ResponseWriter, status int, e *jsonError) {
+	e.explain()
+	if e.Reason == api.ReasonTooLarge && status == http.StatusTooManyRequests {
+		status = http.StatusRequestEntityTooLarge
+	}
+	var b bytes.Buffer
+	enc := json.NewEncoder(&b)
+	enc.SetEscapeHTML(false)
+	_ = enc.Encode(e) // text and numbers, and JSON that was read: cannot fail
+	h := w.Header()
+	h.Del("Content-Length")
+	h.Set("Content-Type", "application/json")
+	if status == http.StatusMethodNotAllowed {
+		h.Set("Allow", http.MethodPost)
+	}
+	w.WriteHeader(status)
+	_, _ = io.Copy(w, &b) // the caller has gone: nobody is left to tell
+}
+
+// heldError passes an answer on, but keeps an error of Connect until it is whole.
+type heldError struct {
+	http.ResponseWriter
+	status int // of the error, 0 for none
+	body   bytes.Buffer
+}
+
+func (h *heldError) WriteHeader(status int) {
+	if status >= 400 && h.status == 0 && h.Header().Get("Content-Type") == "application/json" && h.Header().Get("Content-Encoding") == "" {
+		h.status = status
+		return
+	}
+	h.ResponseWriter.WriteHeader(status)
+}
+
+func (h *heldError) Write(b []byte) (int, error) {
+	if h.status != 0 {
+		return h.body.Write(b)
+	}
+	return h.ResponseWriter.Write(b)
+}
+
+// Unwrap is for http.ResponseController.
+func (h *heldError) Unwrap() http.ResponseWriter { return h.ResponseWriter }
+
+// end writes the error.
+func (h *heldError) end() {
+	if h.status == 0 {
+		return
+	}
+	e := &jsonError{}
+	if err := json.Unmarshal(h.body.Bytes(), e); err != nil {
+		h.ResponseWriter.WriteHeader(h.status)
+		_, _ = h.body.WriteTo(h.ResponseWriter) // as it is; nobody is left to tell
+		return
+	}
+	writeError(h.ResponseWriter, h.status, e)
+}

@@ -1,0 +1,128 @@
+package httpjson
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/json"
+	"io"
+	"net/http"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+)
+
+// A stream of Connect is messages behind five bytes each, which neither curl nor a shell
+// can read. Who asks for a stream with plain JSON gets plain JSON: an object a line.
+
+// prefixBytes come before each message of Connect: its flags, and its length as u32 BE.
+const prefixBytes = 5
+
+// endFlag marks the last message, which has the error, if there is one.
+const endFlag = 2
+
+// inLines answers a request for a stream, whose body is one JSON object, in lines.
+func inLines(next http.Handler, w http.ResponseWriter, r *http.Request) {
+	if r.ContentLength < 0 {
+		writeError(w, http.StatusLengthRequired, newJSONError(api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "Content-Length", ""),
+			"Content-Length: none; send the length of the request")))
+		return
+	}
+	r = r.Clone(r.Context())
+	if r.ContentLength <= api.MaxRequestBytes { // else it is refused by its length
+		prefix := binary.BigEndian.AppendUint32([]byte{0}, uint32(r.ContentLength))
+		r.Body = struct {
+			io.Reader
+			io.Closer
+		}{io.MultiReader(bytes.NewReader(prefix), r.Body), r.Body}
+		r.ContentLength += prefixBytes
+	}
+	r.Header.Set("Content-Type", "application/connect+json")
+	next.ServeHTTP(&lineWriter{ResponseWriter: w}, r)
+}
+
+// lineWriter writes the messages of a stream as lines.
+type lineWriter struct {
+	http.ResponseWriter
+	prefix []byte // of the message that is being written
+	left   int    // bytes of it that are missing
+	end    []byte // the last message
+	begun  bool   // a line is out
+}
+
+// WriteHeader leaves it open whether the answer begins with an error.
+func (l *lineWriter) WriteHeader(status int) {
+	if status != http.StatusOK {
+		l.ResponseWriter.WriteHeader(status)
+	}
+}
+
+func (l *lineWriter) Write(b []byte) (int, error) {
+	size := len(b)
+	for len(b) > 0 {
+		if n := min(len(b), prefixBytes-len(l.prefix)); n > 0 {
+			l.prefix, b = append(l.prefix, b[:n]...), b[n:]
+			if len(l.prefix) == prefixBytes {
+				l.left = int(binary.BigEndian.Uint32(l.prefix[1:]))
+			}
+			continue
+		}
+		n := min(len(b), l.left)
+		if err := l.part(b[:n]); err != nil {
+			return size - len(b), err
+		}
+		b = b[n:]
+	}
+	return size, nil
+}
+
+// part writes a part of a message, and what comes after the last one.
+func (l *lineWriter) part(b []byte) error {
+	l.left -= len(b)
+	whole := l.left == 0
+	if l.prefix[0]&endFlag != 0 {
+		if l.end = append(l.end, b...); whole {
+			return l.finish()
+		}
+		return nil
+	}
+	if !l.begun {
+		l.begun = true
+		l.Header().Set("Content-Type", "application/x-ndjson")
+	}
+	if _, err := l.ResponseWriter.Write(b); err != nil || !whole {
+		return err
+	}
+	l.prefix = l.prefix[:0]
+	_, err := io.WriteString(l.ResponseWriter, "\n")
+	return err
+}
+
+// finish ends the answer: with the error alone when nothing came before it, else with a
+// line that has the key error.
+func (l *lineWriter) finish() error {
+	var end struct {
+		Error *jsonError `json:"error"`
+	}
+	if err := json.Unmarshal(l.end, &end); err != nil || end.Error == nil {
+		return err
+	}
+	if !l.begun {
+		var code connect.Code
+		_ = code.UnmarshalText([]byte(end.Error.Code)) // an unknown one is an internal error
+		writeError(l.ResponseWriter, api.HTTPStatus(code), end.Error)
+		return nil
+	}
+	end.Error.explain()
+	return json.NewEncoder(l.ResponseWriter).Encode(end)
+}
+
+// Unwrap is for http.ResponseController.
+func (l *lineWriter) Unwrap() http.ResponseWriter { return l.ResponseWriter }
+
+// Flush is called after each message.
+func (l *lineWriter) Flush() {
+	if l.begun {
+		_ = http.NewResponseController(l.ResponseWriter).Flush() // the caller has gone: the next message fails
+	}
+}

@@ -1,0 +1,248 @@
+package ingest
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"connectrpc.com/connect"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+)
+
+// slowLeader takes a while for each call, and remembers how many requests came in
+// each.
+type slowLeader struct {
+	takes time.Duration
+	fails func(reqs []*dmtv1.IngestRequest) []answer // nil: all is well
+
+	mu    sync.Mutex // guards what follows
+	calls []int
+}
+
+func (l *slowLeader) send(ctx context.Context, reqs []*dmtv1.IngestRequest) []answer {
+	l.mu.Lock()
+	l.calls = append(l.calls, len(reqs))
+	l.mu.Unlock()
+	select {
+	case <-time.After(l.takes):
+	case <-ctx.Done():
+		return answerAll(len(reqs), ctx.Err(), false)
+	}
+	if l.fails != nil {
+		if answers := l.fails(reqs); answers != nil {
+			return answers
+		}
+	}
+	answers := make([]answer, len(reqs))
+	for i, r := range reqs {
+		answers[i].res = &dmtv1.IngestResponse{ClockMs: 7, Results: []*dmtv1.BatchResult{{AppliedIndex: r.GetBatches()[0].GetSeq()}}}
+	}
+	return answers
+}
+
+func smallRequest(seq uint64) *dmtv1.IngestRequest {
+	return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Seq: seq, Entries: []*dmtv1.Entry{{Sketch: make([]byte, 300)}}}}}
+}
+
+// crowd sends n requests at once and returns their errors; each must be answered
+// for its own batch.
+func crowd(ctx context.Context, t *testing.T, c *coalescer, n int) []error {
+	t.Helper()
+	errs := make([]error, n)
+	var all sync.WaitGroup
+	for i := range n {
+		all.Go(func() {
+			res, err := c.ingest(ctx, smallRequest(uint64(i+1)))
+			if errs[i] = err; err != nil {
+				return
+			}
+			if got := res.GetResults(); len(got) != 1 || got[0].GetAppliedIndex() != uint64(i+1) || res.GetClockMs() != 7 {
+				t.Errorf("request %d is answered %v", i+1, res)
+			}
+		})
+	}
+	all.Wait()
+	return errs
+}
+
+func TestCoalescer_RequestsTravelTogetherAndAreAnsweredApart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &slowLeader{takes: 10 * time.Millisecond}
+		c := newCoalescer(l.send, 0)
+		defer c.close()
+		if err := errors.Join(crowd(t.Context(), t, c, 200)...); err != nil {
+			t.Fatal(err)
+		}
+		sum, most := 0, 0
+		for _, n := range l.calls {
+			sum, most = sum+n, max(most, n)
+		}
+		if sum != 200 || most > coalesceRequests || len(l.calls) > 2*coalesceCalls+4 {
+			t.Errorf("200 requests went in %d calls of %v batches", len(l.calls), l.calls)
+		}
+	})
+}
+
+func TestCoalescer_AnErrorAboutOneIsNobodyElses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []answer {
+			for _, r := range reqs {
+				if r.GetBatches()[0].GetSeq() == 33 {
+					return answerAll(len(reqs), rpcerr.ErrNotLeader, len(reqs) > 1)
+				}
+			}
+			return nil
+		}}
+		c := newCoalescer(l.send, 0)
+		defer c.close()
+		for i, err := range crowd(t.Context(), t, c, 64) {
+			if want := i+1 == 33; want != errors.Is(err, rpcerr.ErrNotLeader) || !want && err != nil {
+				t.Errorf("request %d: %v", i+1, err)
+			}
+		}
+	})
+}
+
+func TestCoalescer_AnErrorOfTheLeaderIsEverybodys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []answer {
+			return answerAll(len(reqs), rpcerr.ErrNotLeader, false)
+		}}
+		c := newCoalescer(l.send, 0)
+		defer c.close()
+		for i, err := range crowd(t.Context(), t, c, 64) {
+			if !errors.Is(err, rpcerr.ErrNotLeader) {
+				t.Errorf("request %d: %v", i+1, err)
+			}
+		}
+		if len(l.calls) > 2*coalesceCalls {
+			t.Errorf("%d calls for 64 requests to a leader that is none", len(l.calls))
+		}
+	})
+}
+
+func TestCoalescer_EndsWhatNobodyWaitsFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &slowLeader{takes: time.Hour}
+		c := newCoalescer(l.send, 0)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		began := time.Now()
+		for i, err := range crowd(ctx, t, c, 100) {
+			if !errors.Is(err, context.DeadlineExceeded) || !rpcerr.Retryable(err) {
+				t.Errorf("request %d: %v", i+1, err)
+			}
+		}
+		synctest.Wait()
+		c.mu.Lock()
+		if c.flying != 0 || len(c.waiting) != 0 {
+			t.Errorf("%d calls go on, %d requests wait", c.flying, len(c.waiting))
+		}
+		c.mu.Unlock()
+		c.close()
+		if took := time.Since(began); took > time.Second {
+			t.Errorf("it took %v", took)
+		}
+		if err := crowd(t.Context(), t, c, 1)[0]; !errors.Is(err, raftfsm.ErrClosed) {
+			t.Errorf("closed, it says %v", err)
+		}
+	})
+}
+
+// The first goes at once. While it is under way, others wait a moment for each other.
+func TestCoalescer_Lingers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &slowLeader{takes: 10 * time.Millisecond}
+		c := newCoalescer(l.send, lingerTime)
+		defer c.close()
+		began := time.Now()
+		var all sync.WaitGroup
+		for i := range 20 {
+			all.Go(func() {
+				if _, err := c.ingest(t.Context(), smallRequest(uint64(i+1))); err != nil {
+					t.Error(err)
+				}
+			})
+			time.Sleep(100 * time.Microsecond)
+		}
+		all.Wait()
+		if took := time.Since(began); l.calls[0] != 1 || len(l.calls) > 4 || took > 2*l.takes+lingerTime {
+			t.Errorf("20 requests within %v went in calls of %v batches and took %v", lingerTime, l.calls, took)
+		}
+	})
+}
+
+// Who has waited for a call takes no longer than one that has not.
+func TestCoalescer_TakesNoLongerThanATry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &slowLeader{takes: time.Hour}
+		c := newCoalescer(l.send, 0)
+		defer c.close()
+		began := time.Now()
+		for i, err := range crowd(t.Context(), t, c, 100) {
+			if !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("request %d: %v", i+1, err)
+			}
+		}
+		if took := time.Since(began); took != forward.AttemptTimeout {
+			t.Errorf("it took %v, want %v", took, forward.AttemptTimeout)
+		}
+	})
+}
+
+func TestCoalescer_APanicIsNobodyElses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []answer {
+			for _, r := range reqs {
+				if r.GetBatches()[0].GetSeq() == 33 {
+					panic("a bug")
+				}
+			}
+			return nil
+		}}
+		s := &Ingester{errs: rpcerr.Mapper{Log: slog.New(slog.DiscardHandler)}}
+		c := newCoalescer(s.safely(l.send), 0)
+		defer c.close()
+		for i, err := range crowd(t.Context(), t, c, 64) {
+			if want := i+1 == 33; want != (connect.CodeOf(err) == connect.CodeInternal) || !want && err != nil {
+				t.Errorf("request %d: %v", i+1, err)
+			}
+		}
+	})
+}
+
+// Mid-sized requests do not hold up small ones.
+func TestCoalescer_LargeRequestsAreNotInTheWay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &slowLeader{takes: 10 * time.Millisecond}
+		c := newCoalescer(l.send, 0)
+		defer c.close()
+		var all sync.WaitGroup
+		for i := range 1000 {
+			all.Go(func() {
+				large := smallRequest(uint64(i + 1))
+				large.Batches[0].Entries[0].Sketch = make([]byte, aloneFrom-1-i%2*aloneFrom/2)
+				if _, err := c.ingest(t.Context(), large); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		synctest.Wait()
+		began := time.Now()
+		if _, err := c.ingest(t.Context(), smallRequest(1)); err != nil {
+			t.Error(err)
+		}
+		if took := time.Since(began); took > 250*time.Millisecond {
+			t.Errorf("a small request behind a thousand of up to %d bytes took %v", aloneFrom, took)
+		}
+		all.Wait()
+	})
+}

@@ -1,0 +1,142 @@
+package ingest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// SalvagedStreams says what is remembered of streams, and counts values that a salvage hands in
+// for those that are remembered as it says.
+func (s *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
+	if c := auth.CallerOf(ctx); c.Scoped {
+		return nil, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is not for all metrics and nodes, which streams take", c.Name)
+	}
+	streams := req.Msg.GetStreams()
+	if slices.ContainsFunc(streams, func(e *dmtv1.SalvagedStream) bool { return len(e.GetMemory()) > 0 }) {
+		if err := auth.CallerOf(ctx).Require(route.Write); err != nil {
+			return nil, err
+		}
+	}
+	if n := len(streams); n > api.MaxSalvagedStreams {
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "streams", fmt.Sprint(api.MaxSalvagedStreams)),
+			"streams: %d in one request, at most %d are accepted", n, api.MaxSalvagedStreams)
+	}
+	for i, e := range streams {
+		field := fmt.Sprintf("streams[%d]", i)
+		if n := len(e.GetStream()); n != len(storage.MarkKey{}) {
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".stream", "16"), "%s.stream: %d bytes, want 16", field, n)
+		}
+		if n := len(e.GetMemory()); n > storage.MaxMarkBytes {
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooLarge, field+".memory", fmt.Sprint(storage.MaxMarkBytes)),
+				"%s.memory: %d bytes, at most %d are accepted", field, n, storage.MaxMarkBytes)
+		}
+		// With a memory that cannot be read, no request that has a point of the stream is counted.
+		if len(e.GetMemory()) > 0 && stream.Check(e.GetMemory()) != nil {
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".memory", ""), "%s.memory: not what a cluster of this version remembers of a stream", field)
+		}
+	}
+	return forward.AtLeader(ctx, s.forwarder, req, s.handInStreams, dmtv1connect.TrackerClient.HandInStreams)
+}
+
+// handInStreams is HandInStreams as the leader.
+func (s *Ingester) handInStreams(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
+	lim, err := s.bounds()
+	if err != nil {
+		return nil, err
+	}
+	res := &dmtv1.HandInStreamsResponse{Streams: make([]*dmtv1.StreamMemory, len(req.GetStreams())), ClusterId: lim.ClusterID}
+	var list []*validate.Batch
+	var marked []storage.Marked
+	var of []int
+	for i, e := range req.GetStreams() {
+		res.Streams[i] = &dmtv1.StreamMemory{}
+		if len(e.GetMemory()) == 0 {
+			continue
+		}
+		c, err := lim.Check(&dmtv1.Batch{Producer: e.GetStream(), ClusterId: req.GetClusterId(), Entries: e.GetEntries()}, i)
+		if err != nil {
+			return nil, err
+		}
+		c.Stream = true
+		list, of = append(list, &c), append(of, i)
+		marked = append(marked, storage.Marked{Marks: []storage.Mark{{Key: storage.MarkKey(e.GetStream()), Before: e.GetBefore(), Value: e.GetMemory()}}})
+	}
+	outcomes, err := s.proposeStreams(ctx, list, marked)
+	if err != nil {
+		return nil, err
+	}
+	for k, o := range outcomes {
+		switch o.Status {
+		case storage.Applied:
+			res.Streams[of[k]] = &dmtv1.StreamMemory{Counted: true, Refused: list[k].Refusals}
+		case storage.Moved: // maybe by an earlier try, which refused the same
+			res.Streams[of[k]].Refused = list[k].Refusals
+		default:
+			return nil, outcomeError(o, fmt.Sprintf("streams[%d]", of[k]))
+		}
+	}
+	return res, s.tellMemories(ctx, req, res)
+}
+
+// proposeStreams commits values that were checked, each with its mark.
+func (s *Ingester) proposeStreams(ctx context.Context, list []*validate.Batch, marked []storage.Marked) ([]storage.Outcome, error) {
+	if len(list) == 0 {
+		return nil, nil
+	}
+	if err := s.node.Admits(); err != nil {
+		return nil, err
+	}
+	var coarse []storage.Coarse
+	for _, c := range list {
+		coarse = append(coarse, c.Coarse...)
+	}
+	if err := s.node.Coarsen(ctx, coarse); err != nil {
+		return nil, err
+	}
+	release, err := s.caps.Reserve(s.node.Store(), list, func(i int) string { return fmt.Sprintf("streams[%d]", i) })
+	if err != nil {
+		return nil, err
+	}
+	for i, c := range list {
+		marked[i].Deltas = c.Data.Deltas
+	}
+	outcomes, err := s.node.IngestMarked(ctx, marked)
+	release(err == nil || errors.Is(err, raftfsm.ErrIndeterminate))
+	return outcomes, err
+}
+
+// tellMemories adds what is remembered of the streams of which nothing was counted.
+func (s *Ingester) tellMemories(ctx context.Context, req *dmtv1.HandInStreamsRequest, res *dmtv1.HandInStreamsResponse) error {
+	var keys []storage.MarkKey
+	var to []*dmtv1.StreamMemory
+	for i, m := range res.Streams {
+		if !m.Counted {
+			keys, to = append(keys, storage.MarkKey(req.GetStreams()[i].GetStream())), append(to, m)
+		}
+	}
+	// In this order: who is forgotten in between counts as forgotten.
+	memories, err := s.node.Store().Marks(ctx, keys)
+	if err != nil {
+		return err
+	}
+	res.KnownFromMs = s.node.Store().MarksKnownFrom()
+	for i, m := range to {
+		m.Memory = memories[i]
+	}
+	return nil
+}

@@ -1,0 +1,69 @@
+package ingest
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+
+	"connectrpc.com/connect"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+)
+
+// A member whose first try is lost on the way back from the log tries again.
+func TestAddValues_FirstAnswerOfTheLogIsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		srv := newTestIngester(t, validate.Limits{Metrics: 1})
+		log := srv.toLog.send
+		loseFirst := func(second sender) {
+			srv.toLog.send = func(ctx context.Context, reqs []*dmtv1.IngestRequest) []answer {
+				srv.toLog.send = second
+				log(ctx, reqs)
+				return answerAll(len(reqs), raftfsm.ErrIndeterminate, false)
+			}
+		}
+		f := func(metric, want string) {
+			t.Helper()
+			res, err := srv.Values(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: metric, Node: "n", Values: []int64{1}}))
+			got := "counted"
+			if err != nil {
+				got = connect.CodeOf(err).String()
+			} else if res.Msg.GetDuplicate() {
+				got = "duplicate"
+			}
+			if got != want {
+				t.Errorf("AddValues of %s = %s (%v), want %s", metric, got, err, want)
+			}
+		}
+		loseFirst(log)
+		f("m", "counted")
+		loseFirst(log)
+		f("one_too_many", "resource_exhausted")
+
+		// A limit refuses the producer of the first try, which the state does not show yet.
+		_, full := validate.NewLimiter(validate.Limits{Producers: 1}).Reserve(srv.node.Store(), []*validate.Batch{{}}, validate.BatchField)
+		srv.lanes.free = nil
+		loseFirst(func(context.Context, []*dmtv1.IngestRequest) []answer { return answerAll(1, full, false) })
+		f("m", "resource_exhausted")
+
+		named, lost := &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: "r"}, false
+		res, err := forward.AtLeader(t.Context(), srv.forwarder, connect.NewRequest(named), func(ctx context.Context, r *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
+			res, err := srv.addNamed(ctx, r)
+			if err == nil && !lost {
+				lost, err = true, raftfsm.ErrIndeterminate
+			}
+			return res, err
+		}, dmtv1connect.TrackerClient.AddValues)
+		if err != nil || !res.Msg.GetDuplicate() {
+			t.Errorf("AddValues with an id = %v, %v, want a duplicate", res, err)
+		}
+		infos, _, err := srv.node.Store().Metrics(t.Context())
+		if err != nil || len(infos) != 1 || infos[0].Count != 3 {
+			t.Errorf("the cluster has %+v, %v, want 3 values of one metric", infos, err)
+		}
+	})
+}

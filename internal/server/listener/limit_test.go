@@ -1,0 +1,155 @@
+package listener
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"testing"
+
+	"pgregory.net/rapid"
+)
+
+// fakeConn is a connection from some address.
+type fakeConn struct {
+	net.Conn
+	from   string
+	closed bool
+}
+
+func (f *fakeConn) RemoteAddr() net.Addr {
+	a, _ := net.ResolveTCPAddr("tcp", f.from) // nothing to resolve
+	return a
+}
+func (f *fakeConn) Close() error { f.closed = true; return nil }
+
+func TestHostOf(t *testing.T) {
+	f := func(addr, want string) {
+		t.Helper()
+		if got := hostOf((&fakeConn{from: addr}).RemoteAddr()); got != want {
+			t.Errorf("hostOf(%s) = %s, want %s", addr, got, want)
+		}
+	}
+	f("127.0.0.1:80", "127.0.0.1")
+	f("[::ffff:10.0.0.1]:80", "10.0.0.1")
+	f("[2001:db8:1:2:3::4]:80", "2001:db8:1:2::/64")
+	f("[2001:db8:1:2:ffff::4]:81", "2001:db8:1:2::/64")
+	if got := hostOf(&net.UnixAddr{Name: "x"}); got != "" {
+		t.Errorf("hostOf of a socket without an address = %q", got)
+	}
+}
+
+// Somebody opens connections and says nothing: he cuts his own, and everybody
+// else gets in and stays.
+func TestConns_SilentOnesCutTheirOwn(t *testing.T) {
+	s := newConns(10, -1)
+	quiet := s.admit(&fakeConn{from: "10.0.0.1:1"})
+	s.changed(quiet, http.StateIdle)
+	for i := range 100 {
+		if s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.66:%d", i+1)}) == nil {
+			t.Fatalf("connection %d is not let in", i)
+		}
+	}
+	if quiet.Conn.(*fakeConn).closed {
+		t.Error("the one connection of another address was cut")
+	}
+	if s.admit(&fakeConn{from: "10.0.0.2:1"}) == nil {
+		t.Error("a third address is not let in")
+	}
+	if got, want := s.figures(), (Stats{Clients: 10, Evicted: 92}); got != want {
+		t.Errorf("stats = %+v, want %+v", got, want)
+	}
+}
+
+// With all at work, spare ones are let in to show that they are members', and no
+// more than that.
+func TestConns_AllAtWork(t *testing.T) {
+	s := newConns(4, 3)
+	for i := range 3 {
+		c := s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.1:%d", i+1)})
+		if c == nil || c.spare {
+			t.Fatalf("connection %d is not let in", i)
+		}
+		s.changed(c, http.StateActive)
+	}
+	c := s.admit(&fakeConn{from: "10.0.0.1:9"})
+	if c == nil || !c.spare {
+		t.Errorf("a fourth of one address, of at most 3: %+v, want a spare one", c)
+	}
+	s.mu.Lock()
+	s.toMember(c)
+	s.mu.Unlock()
+	if got := s.figures(); got.Clients != 3 || got.Members != 1 || c.spare {
+		t.Errorf("%d open and %d of members, want 3 and 1", got.Clients, got.Members)
+	}
+	if err := c.Close(); err != nil {
+		t.Fatal(err)
+	}
+	for i := range spareConns {
+		c := s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.1:%d", i+100)})
+		if c == nil {
+			t.Fatalf("spare connection %d is not let in", i)
+		}
+		s.changed(c, http.StateActive)
+	}
+	if s.admit(&fakeConn{from: "10.0.0.1:9999"}) != nil {
+		t.Error("more than the spare ones are let in")
+	}
+	if got := s.figures(); got.Members != 0 || got.Rejected != 1 {
+		t.Errorf("%d of members, %d refused, want 0 and 1", got.Members, got.Rejected)
+	}
+}
+
+// Whatever happens in whatever order: the books are right.
+func TestConns_BooksAreRight(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		s := newConns(rapid.IntRange(1, 12).Draw(t, "most"), rapid.IntRange(1, 12).Draw(t, "of one"))
+		var all []*conn
+		pick := func() *conn {
+			if len(all) == 0 {
+				t.Skip()
+			}
+			return rapid.SampledFrom(all).Draw(t, "conn")
+		}
+		state := func(to http.ConnState) func(*rapid.T) {
+			return func(*rapid.T) { s.changed(pick(), to) }
+		}
+		t.Repeat(map[string]func(*rapid.T){
+			"open": func(*rapid.T) {
+				if c := s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.%d:1", rapid.IntRange(1, 4).Draw(t, "host"))}); c != nil {
+					all = append(all, c)
+				}
+			},
+			"active":   state(http.StateActive),
+			"idle":     state(http.StateIdle),
+			"hijacked": state(http.StateHijacked),
+			"closed":   state(http.StateClosed),
+			"close":    func(*rapid.T) { _ = pick().Close() },
+			"": func(*rapid.T) {
+				open, members, hosts := 0, 0, map[string]int{}
+				for _, c := range all {
+					if c.counted {
+						open++
+						hosts[c.host]++
+						if c.Conn.(*fakeConn).closed {
+							t.Fatal("a closed connection counts")
+						}
+					}
+					if c.member {
+						members++
+					}
+					if c.wait != nil && !c.counted || c.member && c.counted {
+						t.Fatalf("%+v", c)
+					}
+				}
+				if open != s.open || members != s.members || len(hosts) != len(s.hosts) || open > s.most+spareConns {
+					t.Fatalf("%d open, %d members, %d hosts, want %d, %d, %d", s.open, s.members, len(s.hosts), open, members, len(hosts))
+				}
+				for host, n := range hosts {
+					if s.hosts[host].open != n {
+						t.Fatalf("%s has %d, want %d", host, s.hosts[host].open, n)
+					}
+				}
+			},
+		})
+	})
+}

@@ -1,0 +1,169 @@
+// Package listener opens the port of a member. It refuses unsafe bind addresses,
+// limits connections, and accepts TLS and plain text on the same port.
+package listener
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/certs"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Config describes the port of a member.
+type Config struct {
+	Address     string       // host:port to bind
+	Listener    net.Listener // used instead of Address if set
+	Advertise   string       // host:port that others dial; empty means the bound address
+	AllowRemote bool         // permits addresses other than loopback
+
+	Certificates     *certs.Pair   // nil disables TLS
+	FirstByteTimeout time.Duration // with TLS, the longest wait for a new connection to speak
+
+	// For both limits, 0 selects the default and a negative number disables the limit.
+	MaxConnections, MaxConnectionsPerAddress int
+}
+
+// Listener is a net.Listener with connection limits and optional TLS. The
+// http.Server that serves it must use its ConnState, ConnContext and Wrap.
+type Listener struct {
+	net.Listener
+	advertise string
+	conns     *conns
+}
+
+// Listen opens the port.
+func Listen(ctx context.Context, o Config) (*Listener, error) {
+	bound, advertise, err := listen(ctx, o)
+	if err != nil {
+		return nil, err
+	}
+	l := &Listener{advertise: advertise, conns: newConns(o.MaxConnections, o.MaxConnectionsPerAddress)}
+	l.Listener = limitedListener{bound, l.conns}
+	if o.Certificates != nil {
+		l.Listener = newSecureListener(l.Listener, o.Certificates.Server(), o.FirstByteTimeout)
+	}
+	return l, nil
+}
+
+// Advertised returns the address that clients and members dial.
+func (l *Listener) Advertised() string { return l.advertise }
+
+// ConnState is the hook for http.Server.ConnState.
+func (l *Listener) ConnState(c net.Conn, state http.ConnState) { l.conns.changed(c, state) }
+
+// ConnContext is the hook for http.Server.ConnContext.
+func (l *Listener) ConnContext(ctx context.Context, nc net.Conn) context.Context {
+	c, _ := counted(nc)
+	return context.WithValue(ctx, connKey{}, c)
+}
+
+// Wrap exempts the connections of members from the limits, and rejects other
+// requests on connections beyond them. It must run after authorization.
+func (l *Listener) Wrap(next http.Handler) http.Handler { return l.conns.sort(next) }
+
+// Stats counts connections.
+type Stats struct {
+	Clients, Members  int    // open now
+	Evicted, Rejected uint64 // since the start
+}
+
+// Stats returns the current counts.
+func (l *Listener) Stats() Stats { return l.conns.figures() }
+
+// listen opens the listener of o and says under which address the member is
+// reached. Without TLS whoever reaches the port may write, read and remove
+// members, so an address beyond this machine must be asked for by name.
+func listen(ctx context.Context, o Config) (net.Listener, string, error) {
+	l := o.Listener
+	if l == nil {
+		if !o.AllowRemote {
+			if err := checkLoopback(ctx, o.Address); err != nil {
+				return nil, "", err
+			}
+		}
+		var err error
+		var config net.ListenConfig
+		if l, err = config.Listen(ctx, "tcp", o.Address); err != nil {
+			return nil, "", fmt.Errorf("listen on %q: %w", o.Address, err)
+		}
+	}
+	advertise, err := advertised(l.Addr(), o)
+	if err == nil && o.Certificates != nil {
+		if err = o.Certificates.CheckMember(advertise); err != nil {
+			err = &window.InputError{Field: "cert", Reason: window.ReasonRange, Message: err.Error()}
+		}
+	}
+	if err != nil {
+		// Only a listener opened here is ours to close.
+		if o.Listener == nil {
+			_ = l.Close() // nothing was accepted yet; the first error says more
+		}
+		return nil, "", err
+	}
+	return l, advertise, nil
+}
+
+// advertised returns the address that others dial, and refuses a bound
+// address that Options do not permit.
+func advertised(bound net.Addr, o Config) (string, error) {
+	tcp, ok := bound.(*net.TCPAddr)
+	if ok && !tcp.IP.IsLoopback() && !o.AllowRemote {
+		return "", notLoopback(bound.String())
+	}
+	if o.Advertise == "" {
+		if ok && tcp.IP.IsUnspecified() {
+			return "", fmt.Errorf("server: listening on every address (%s): the address that others dial must be given (advertise)", bound)
+		}
+		return bound.String(), nil
+	}
+	host, port, err := net.SplitHostPort(o.Advertise)
+	if err != nil {
+		return "", fmt.Errorf("server: advertise %q: %w", o.Advertise, err)
+	}
+	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
+		return "", fmt.Errorf("server: advertise %q: names no host that others could dial", o.Advertise)
+	}
+	if port == "0" || port == "" {
+		if !ok {
+			return "", fmt.Errorf("server: advertise %q: names no port", o.Advertise)
+		}
+		port = fmt.Sprint(tcp.Port)
+	}
+	return net.JoinHostPort(host, port), nil
+}
+
+// checkLoopback refuses an address that is, or may be, reached from another
+// machine. A name counts as loopback only if all its addresses are.
+func checkLoopback(ctx context.Context, address string) error {
+	host, _, err := net.SplitHostPort(address)
+	if err != nil {
+		return fmt.Errorf("server: listen %q: %w", address, err)
+	}
+	if host == "" {
+		return notLoopback(address)
+	}
+	if ip := net.ParseIP(host); ip != nil {
+		if !ip.IsLoopback() {
+			return notLoopback(address)
+		}
+		return nil
+	}
+	addresses, err := net.DefaultResolver.LookupIPAddr(ctx, host)
+	if err != nil {
+		return fmt.Errorf("server: listen %q: %w", address, err)
+	}
+	for _, a := range addresses {
+		if !a.IP.IsLoopback() {
+			return notLoopback(address)
+		}
+	}
+	return nil
+}
+
+func notLoopback(address string) error {
+	return fmt.Errorf("server: refusing to listen on %s: it can be reached from other machines and everybody there could read, write and remove members; give it certificates (see \"dmt cert --help\"), listen on 127.0.0.1, or ask for it with --insecure", address)
+}

@@ -1,0 +1,284 @@
+// Package metrics exports a member's own Prometheus metrics.
+//
+// Events are counted as they happen; gauges are read at each scrape. Labels
+// have a bounded set of values, and never hold the name of a stored metric or node.
+package metrics
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"regexp"
+	"strings"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Metrics are what this member tells its operator of itself on /metrics. What
+// happens is counted where it happens, by atomic counters; what is, is asked for
+// when somebody scrapes (see states). Labels have few values: never the name of
+// a metric or a node.
+type Metrics struct {
+	registry *prometheus.Registry
+
+	requests *prometheus.CounterVec // method, code
+	refusals *prometheus.CounterVec // reason
+	reasons  boundedWords
+
+	forwarded       prometheus.Counter
+	acks            prometheus.Histogram
+	batches         *prometheus.CounterVec // outcome
+	sketches        prometheus.Counter
+	values          prometheus.Counter
+	bytes           prometheus.Counter
+	refusedSketches *prometheus.CounterVec // reason
+	points          *prometheus.CounterVec // outcome
+	written         *prometheus.CounterVec // outcome
+	ignored         *prometheus.CounterVec // kind
+
+	queries    *prometheus.HistogramVec // read
+	rowsMerged prometheus.Counter
+
+	entryBatches, entryBytes, entryTimes prometheus.Histogram
+	flushTimes                           prometheus.Histogram
+}
+
+// secondsBuckets are those of every duration: a fast fsync takes 0.2 ms, an
+// election a second, and clients give up after ten.
+var secondsBuckets = []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
+
+// New returns the metrics of one member in a registry of their own.
+func New() *Metrics {
+	m := &Metrics{registry: prometheus.NewRegistry()}
+	counter := func(name, help string) prometheus.Counter {
+		c := prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
+		m.registry.MustRegister(c)
+		return c
+	}
+	counters := func(name, help string, labels ...string) *prometheus.CounterVec {
+		c := prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+		m.registry.MustRegister(c)
+		return c
+	}
+	histogram := func(name, help string, buckets []float64) prometheus.Histogram {
+		h := prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets})
+		m.registry.MustRegister(h)
+		return h
+	}
+	m.requests = counters("dmt_requests_total", "Requests answered, by method and code.", "method", "code")
+	m.refusals = counters("dmt_refusals_total", "Requests answered with an error, by the reason that its detail names.", "reason")
+	m.forwarded = counter("dmt_forwarded_requests_total", "Calls that passed requests on to the leader, every attempt; small requests share one.")
+	m.acks = histogram("dmt_ingest_ack_seconds", "From a client's request with values until its acknowledgement, on the member that was asked.", secondsBuckets)
+	m.batches = counters("dmt_ingest_batches_total", "Batches that this member has settled as the leader, by outcome.", "outcome")
+	m.sketches = counter("dmt_ingest_sketches_total", "Sketches counted by this member as the leader.")
+	m.values = counter("dmt_ingest_values_total", "Values in the sketches counted by this member as the leader.")
+	m.bytes = counter("dmt_ingest_bytes_total", "Bytes of the sketches counted by this member as the leader.")
+	m.refusedSketches = counters("dmt_ingest_refused_sketches_total", "Sketches left out of batches that were counted, by reason.", "reason")
+	m.points = counters("dmt_otlp_points_total", "Points of OpenTelemetry that this member has settled as the leader, by outcome.", "outcome")
+	m.written = counters("dmt_remote_write_histograms_total", "Native histograms of Prometheus that this member has settled as the leader, by outcome.", "outcome")
+	m.ignored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides native histograms, by kind: taken by this member as the leader, and ignored.", "kind")
+	m.queries = prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		Name: "dmt_query_seconds", Help: "Time to answer a query, by read level.", Buckets: secondsBuckets,
+	}, []string{"read"})
+	m.registry.MustRegister(m.queries)
+	m.rowsMerged = counter("dmt_query_rows_merged_total", "Stored sketches that queries merged.")
+	m.entryBatches = histogram("dmt_entry_batches", "Batches of values that share a log entry.", prometheus.ExponentialBuckets(1, 2, 11))
+	m.entryBytes = histogram("dmt_entry_bytes", "Size of log entries that this member proposed.", prometheus.ExponentialBuckets(64, 4, 10))
+	m.entryTimes = histogram("dmt_entry_commit_seconds", "From the proposal of a log entry until it is applied on the leader.", secondsBuckets)
+	m.flushTimes = histogram("dmt_store_flush_seconds", "Time of a flush: one transaction from memory into the state file.", secondsBuckets)
+	// What never happened reads 0 instead of being absent.
+	for _, s := range []string{"applied", "duplicate", "refused"} {
+		m.batches.WithLabelValues(s)
+	}
+	for _, s := range []string{"taken", "refused", "ignored"} {
+		m.points.WithLabelValues(s)
+	}
+	for _, v := range []stream.Verdict{stream.Counted, stream.Repeated, stream.Late, stream.Baseline, stream.Unheard} {
+		m.written.WithLabelValues(v.String())
+	}
+	m.written.WithLabelValues("refused")
+	for k := range remotewrite.Kinds {
+		m.ignored.WithLabelValues(k.String())
+	}
+	for _, r := range []window.Read{window.Linearizable, window.Leader, window.Stale} {
+		m.queries.WithLabelValues(r.String())
+	}
+	for _, r := range []string{api.ReasonTooOld, api.ReasonTooNew} {
+		m.refusedSketches.WithLabelValues(r)
+	}
+	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return m
+}
+
+// Handler serves /metrics, also to a scraper that is faster than its answers.
+func (m *Metrics) Handler(log *slog.Logger) http.Handler {
+	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{
+		ErrorLog: prometheusLog{log}, ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: 4, Timeout: 10 * time.Second, EnableOpenMetrics: true,
+	})
+}
+
+// Gatherer returns the registry that Handler serves.
+func (m *Metrics) Gatherer() prometheus.Gatherer { return m.registry }
+
+// ObserveForward records one attempt to forward a request to the leader.
+func (m *Metrics) ObserveForward() { m.forwarded.Inc() }
+
+// ObserveOTLP records the outcomes of the points of an OTLP export.
+func (m *Metrics) ObserveOTLP(accepted, rejected, ignored uint64) {
+	m.points.WithLabelValues("taken").Add(float64(accepted))
+	m.points.WithLabelValues("refused").Add(float64(rejected))
+	m.points.WithLabelValues("ignored").Add(float64(ignored))
+}
+
+// ObserveRemoteWrite records the outcomes of the samples of a remote write.
+func (m *Metrics) ObserveRemoteWrite(r *remotewrite.Report) {
+	for verdict, n := range r.Verdicts {
+		m.written.WithLabelValues(verdict.String()).Add(float64(n))
+	}
+	m.written.WithLabelValues("refused").Add(float64(r.Refused))
+	for kind, n := range r.Ignored {
+		m.ignored.WithLabelValues(remotewrite.Kind(kind).String()).Add(float64(n))
+	}
+}
+
+// ObserveBatches counts what became of batches that went into the log.
+func (m *Metrics) ObserveBatches(batches []storage.Batch, outcomes []storage.Outcome) {
+	var sketches, values, bytes, applied, duplicates float64
+	for i, o := range outcomes {
+		switch o.Status {
+		case storage.Applied:
+			applied++
+		case storage.Duplicate:
+			duplicates++
+			continue
+		default:
+			continue
+		}
+		sketches += float64(len(batches[i].Deltas))
+		for j := range batches[i].Deltas {
+			values += float64(batches[i].Deltas[j].Count)
+			bytes += float64(len(batches[i].Deltas[j].Sketch))
+		}
+	}
+	m.batches.WithLabelValues("applied").Add(applied)
+	m.batches.WithLabelValues("duplicate").Add(duplicates)
+	m.batches.WithLabelValues("refused").Add(float64(len(outcomes)) - applied - duplicates)
+	m.sketches.Add(sketches)
+	m.values.Add(values)
+	m.bytes.Add(bytes)
+}
+
+// ObserveRejected counts the sketches that were left out of a batch, by reason.
+func (m *Metrics) ObserveRejected(reasons map[string]int) {
+	for reason, n := range reasons {
+		m.refusedSketches.WithLabelValues(reason).Add(float64(n))
+	}
+}
+
+// ObserveQuery records a successful query that merged the given number of rows.
+func (m *Metrics) ObserveQuery(read window.Read, rows int, took time.Duration) {
+	m.queries.WithLabelValues(read.String()).Observe(took.Seconds())
+	m.rowsMerged.Add(float64(rows))
+}
+
+// ObserveFlush records a flush of the head.
+func (m *Metrics) ObserveFlush(i storage.FlushInfo) { m.flushTimes.Observe(i.Took.Seconds()) }
+
+// ObserveEntry records a log entry that this member proposed.
+func (m *Metrics) ObserveEntry(i raftfsm.EntryInfo) {
+	if i.Batches > 0 {
+		m.entryBatches.Observe(float64(i.Batches))
+	}
+	m.entryBytes.Observe(float64(i.Bytes))
+	m.entryTimes.Observe(i.Took.Seconds())
+}
+
+// ObserveRequest counts one request.
+func (m *Metrics) ObserveRequest(ctx context.Context, procedure string, forwarded bool, took time.Duration, err error) {
+	method := procedure[strings.LastIndexByte(procedure, '/')+1:]
+	code := "ok"
+	if err != nil {
+		code = connect.CodeOf(err).String()
+		reason := "other"
+		if d, ok := api.FromError(err); ok {
+			reason = m.reasons.bound(d.GetReason())
+		}
+		m.refusals.WithLabelValues(reason).Inc()
+	}
+	m.requests.WithLabelValues(method, code).Inc()
+	if err == nil && route.FromContext(ctx).Kind == route.Ingest && !forwarded {
+		m.acks.Observe(took.Seconds())
+	}
+}
+
+// WrapUnary counts requests.
+func (m *Metrics) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
+		began := time.Now()
+		res, err := next(ctx, r)
+		m.ObserveRequest(ctx, r.Spec().Procedure, api.IsForwarded(r.Header()), time.Since(began), err)
+		return res, err
+	}
+}
+
+// WrapStreamingClient changes nothing: a member is asked.
+func (m *Metrics) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+	return next
+}
+
+// WrapStreamingHandler counts streams when they end.
+func (m *Metrics) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
+		began := time.Now()
+		err := next(ctx, s)
+		m.ObserveRequest(ctx, s.Spec().Procedure, api.IsForwarded(s.RequestHeader()), time.Since(began), err)
+		return err
+	}
+}
+
+// boundedWords lets the first words pass and calls the others "other". What it is
+// given are reasons, which are constants of this program or of that of another
+// member: a broken one must not fill the memory of everybody who scrapes us.
+type boundedWords struct {
+	mu    sync.Mutex
+	known map[string]bool
+}
+
+const maxWords = 64
+
+var word = regexp.MustCompile(`^[a-z][a-z0-9_]{0,39}$`)
+
+func (b *boundedWords) bound(s string) string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.known[s] {
+		return s
+	}
+	if len(b.known) >= maxWords || !word.MatchString(s) {
+		return "other"
+	}
+	if b.known == nil {
+		b.known = make(map[string]bool)
+	}
+	b.known[s] = true
+	return s
+}
+
+// prometheusLog takes what promhttp has to say.
+type prometheusLog struct{ log *slog.Logger }
+
+// Println logs an error of a scrape.
+func (l prometheusLog) Println(v ...any) { l.log.Warn("answer to a scrape", "error", v) }

@@ -1,0 +1,106 @@
+// Package nodetest provides nodes for the tests of the server's components.
+// Everything works inside a synctest bubble and ends with the test.
+package nodetest
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"sync"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/peer"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+var discard = slog.New(slog.DiscardHandler)
+
+// Errors maps errors without logging them or naming a leader.
+var Errors = rpcerr.Mapper{Log: discard, Leader: func() (id, address string) { return "", "" }}
+
+// Open returns the leader of a new one-member cluster without a network, and its Forwarder.
+func Open(t *testing.T) (*raftfsm.Node, *forward.Forwarder) {
+	t.Helper()
+	pool := peer.NewPool(discard, func(context.Context, string) (net.Conn, error) { return nil, net.ErrClosed })
+	node, err := raftfsm.Open(raftfsm.Options{Dir: t.TempDir(), Address: "127.0.0.1:1", Peers: pool, MinFreeDisk: -1, Tiers: window.ForeverTiers()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(node.Kill)
+	pool.Attach(node)
+	if err := node.WaitReady(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	f := forward.New(node, pool, Errors, func() {})
+	t.Cleanup(f.Close)
+	return node, f
+}
+
+// Follower is a forward.Node that never leads. The test chooses its leader.
+type Follower struct {
+	mu      sync.Mutex
+	leader  string
+	changed chan struct{}
+}
+
+// LeaderAddress is the address at which Follow serves its leader.
+const LeaderAddress = "127.0.0.1:2"
+
+// Follow serves leader at LeaderAddress on an in-memory network. It returns a
+// follower that knows no leader yet, and its Forwarder.
+func Follow(t *testing.T, leader dmtv1connect.TrackerHandler) (*Follower, *forward.Forwarder) {
+	t.Helper()
+	network := new(memnet.Network)
+	l, err := network.Listen(LeaderAddress)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, handler := dmtv1connect.NewTrackerHandler(leader)
+	srv := &httptest.Server{Listener: l, Config: &http.Server{Handler: handler}}
+	srv.Start()
+	t.Cleanup(srv.Close)
+	pool := peer.NewPool(discard, network.Dial)
+	t.Cleanup(pool.Close)
+	node := &Follower{changed: make(chan struct{})}
+	f := forward.New(node, pool, Errors, func() {})
+	t.Cleanup(f.Close)
+	return node, f
+}
+
+// SetLeader announces the leader at address; "" means none.
+func (f *Follower) SetLeader(address string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	close(f.changed)
+	f.leader, f.changed = address, make(chan struct{})
+}
+
+// ID implements forward.Node.
+func (*Follower) ID() string { return "follower" }
+
+// Address implements forward.Node.
+func (*Follower) Address() string { return "127.0.0.1:1" }
+
+// IsLeader implements forward.Node.
+func (*Follower) IsLeader() bool { return false }
+
+// Leader implements forward.Node. The leader's ID is its address.
+func (f *Follower) Leader() (id, address string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.leader, f.leader
+}
+
+// Changed implements forward.Node.
+func (f *Follower) Changed() <-chan struct{} {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.changed
+}

@@ -1,0 +1,239 @@
+// Package peer is the client for calls between members. Its Pool keeps their
+// HTTP connections and implements raftfsm.Peers.
+package peer
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+)
+
+// Pool calls other members over their API. It keeps connections alive: one
+// transport for all of them, HTTP/1.1, because an attempt that times out then
+// closes its connection, while an HTTP/2 connection into a black hole would
+// swallow the attempts that follow too.
+type Pool struct {
+	log    *slog.Logger
+	http   *http.Client
+	opened chan struct{} // closed by Attach
+	local  *raftfsm.Node
+
+	mu      sync.Mutex // guards the map
+	clients map[string]*Clients
+}
+
+type Clients struct {
+	Tracker dmtv1connect.TrackerClient
+	Peer    dmtv1connect.PeerClient
+	refused string // what was logged of it; guarded by peers.mu
+}
+
+// maxPeerClients bounds the addresses remembered; members that came and went
+// under other addresses are forgotten all at once.
+const maxPeerClients = 256
+
+// NewPool returns a pool that opens connections with dial.
+func NewPool(log *slog.Logger, dial func(ctx context.Context, address string) (net.Conn, error)) *Pool {
+	transport := &http.Transport{
+		DialContext:           func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) },
+		MaxIdleConnsPerHost:   128, // as many forwarded requests at once find a warm connection
+		IdleConnTimeout:       time.Minute,
+		ResponseHeaderTimeout: 30 * time.Second,
+		// Sketches hardly compress, and members are near each other.
+		DisableCompression: true,
+	}
+	return &Pool{
+		log:     log,
+		http:    &http.Client{Transport: transport},
+		opened:  make(chan struct{}),
+		clients: make(map[string]*Clients),
+	}
+}
+
+// Attach supplies the local node, which needs the pool before it is open. Call it once.
+func (p *Pool) Attach(node *raftfsm.Node) {
+	p.local = node
+	close(p.opened)
+}
+
+// Close closes idle connections.
+func (p *Pool) Close() { p.http.CloseIdleConnections() }
+
+// Clients returns the clients of a member.
+func (p *Pool) Clients(address string) (*Clients, error) {
+	if _, _, err := net.SplitHostPort(address); err != nil {
+		return nil, fmt.Errorf("address of member %q: %w", address, err)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	c := p.clients[address]
+	if c == nil {
+		if len(p.clients) >= maxPeerClients {
+			clear(p.clients)
+		}
+		most := connect.WithReadMaxBytes(api.MaxRequestBytes)
+		c = &Clients{
+			Tracker: dmtv1connect.NewTrackerClient(p.http, "http://"+address, most),
+			Peer:    dmtv1connect.NewPeerClient(p.http, "http://"+address, most),
+		}
+		p.clients[address] = c
+	}
+	return c, nil
+}
+
+// node is this member. It begins to ask others while it is being opened.
+func (p *Pool) node(ctx context.Context) (*raftfsm.Node, error) {
+	select {
+	case <-p.opened:
+		return p.local, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// refused logs why another member does not let this one in, or is not who it should be.
+// Members ask each other again and again, so that it is said once of each.
+func (p *Pool) refused(by *Clients, err error) {
+	code := connect.CodeOf(err)
+	if code != connect.CodeUnauthenticated && code != connect.CodePermissionDenied &&
+		!errors.Is(err, http.ErrSchemeMismatch) && !errors.As(err, new(*tls.CertificateVerificationError)) && !errors.As(err, new(tls.RecordHeaderError)) {
+		return
+	}
+	text := err.Error()
+	p.mu.Lock()
+	again := by.refused == text
+	by.refused = text
+	p.mu.Unlock()
+	if !again {
+		p.log.Warn("member refused: all need certificates of one authority (--cert, --key, --ca), or none", "error", text)
+	}
+}
+
+// Hello implements raftfsm.Peers.
+func (p *Pool) Hello(ctx context.Context, address string, me raftfsm.Hello) (raftfsm.Hello, error) {
+	c, err := p.Clients(address)
+	if err != nil {
+		return raftfsm.Hello{}, err
+	}
+	res, err := c.Peer.Hello(ctx, connect.NewRequest(&dmtv1.HelloRequest{
+		Id: me.ID, Uuid: me.UUID, Address: me.Address, ClusterId: me.ClusterID, Empty: me.Empty,
+		JoinList: me.JoinList, BootstrapExpect: uint32(me.BootstrapExpect), Precision: uint32(me.Precision),
+		LeaderAddress: me.LeaderAddress, History: me.History, Life: me.Life, Committed: MarkToProto(me.Committed), HoldsData: me.HoldsData,
+	}))
+	if err != nil {
+		err = fmt.Errorf("hello to %s: %w", address, err)
+		p.refused(c, err)
+		return raftfsm.Hello{}, err
+	}
+	m := res.Msg
+	return raftfsm.Hello{
+		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), ClusterID: m.GetClusterId(), Empty: m.GetEmpty(), LeaderAddress: m.GetLeaderAddress(),
+		JoinList: m.GetJoinList(), BootstrapExpect: int(m.GetBootstrapExpect()), Precision: int(m.GetPrecision()),
+		History: m.GetHistory(), Life: m.GetLife(), Committed: MarkFromProto(m.GetCommitted()), HoldsData: m.GetHoldsData(), Differs: m.GetDiffers(),
+	}, nil
+}
+
+// Heartbeat implements raftfsm.Peers.
+func (p *Pool) Heartbeat(ctx context.Context, address string) (raftfsm.Heartbeat, error) {
+	c, err := p.Clients(address)
+	if err != nil {
+		return raftfsm.Heartbeat{}, err
+	}
+	node, err := p.node(ctx)
+	if err != nil {
+		return raftfsm.Heartbeat{}, err
+	}
+	req := &dmtv1.HeartbeatRequest{ClusterId: node.ClusterID(), FromId: node.ID(), ClockMs: node.ClockMs()}
+	if skew, known := node.ClockSkewAt(address); known && node.IsLeader() {
+		req.ClockSkewMs = &skew
+	}
+	res, err := c.Peer.Heartbeat(ctx, connect.NewRequest(req))
+	if err != nil {
+		return raftfsm.Heartbeat{}, fmt.Errorf("heartbeat to %s: %w", address, err)
+	}
+	m := res.Msg
+	var alarms []raftfsm.Alarm
+	for _, a := range m.GetAlarms() {
+		alarms = append(alarms, raftfsm.Alarm{Name: a.GetAlarm(), Text: a.GetText()})
+	}
+	return raftfsm.Heartbeat{
+		ID: m.GetId(), WallMs: m.GetWallMs(), FreeDiskBytes: m.GetFreeDiskBytes(), AppliedIndex: m.GetAppliedIndex(), Version: m.GetVersion(),
+		Formats: m.GetFormatVersions(), DiskStalled: m.GetDiskStalled(), MinFreeDisk: m.GetMinFreeDiskBytes(), AppendTakes: time.Duration(m.GetAppendNs()),
+		UUID: m.GetUuid(), History: m.GetHistory(), Life: m.GetLife(), Committed: MarkFromProto(m.GetCommitted()),
+		Alarms: alarms,
+	}, nil
+}
+
+// ReadIndex implements raftfsm.Peers.
+func (p *Pool) ReadIndex(ctx context.Context, address string) (raftfsm.ReadIndex, error) {
+	c, err := p.Clients(address)
+	if err != nil {
+		return raftfsm.ReadIndex{}, err
+	}
+	node, err := p.node(ctx)
+	if err != nil {
+		return raftfsm.ReadIndex{}, err
+	}
+	res, err := c.Peer.ReadIndex(ctx, connect.NewRequest(&dmtv1.ReadIndexRequest{ClusterId: node.ClusterID()}))
+	if err != nil {
+		return raftfsm.ReadIndex{}, fmt.Errorf("read index from %s: %w", address, err)
+	}
+	m := res.Msg
+	return raftfsm.ReadIndex{Index: m.GetIndex(), Term: m.GetTerm(), LeaderID: m.GetLeaderId(), ClockMs: m.GetClockMs(), Committed: MarkFromProto(m.GetCommitted())}, nil
+}
+
+// Join implements raftfsm.Peers.
+func (p *Pool) Join(ctx context.Context, address string, j raftfsm.Join) (raftfsm.JoinReply, error) {
+	c, err := p.Clients(address)
+	if err != nil {
+		return raftfsm.JoinReply{}, err
+	}
+	res, err := c.Tracker.Join(ctx, connect.NewRequest(&dmtv1.JoinRequest{
+		Id: j.ID, Uuid: j.UUID, Address: j.Address, ClusterId: j.ClusterID, Precision: uint32(j.Precision), Voter: true, Life: j.Life, WasMember: j.WasMember,
+	}))
+	switch d, _ := api.FromError(err); d.GetReason() {
+	case api.ReasonRunning:
+		return raftfsm.JoinReply{}, &raftfsm.RunningError{ID: j.ID, Address: d.GetLimit(), Copy: j.Address}
+	case api.ReasonHoldsData:
+		return raftfsm.JoinReply{}, &raftfsm.HoldsDataError{ID: j.ID, Address: j.Address}
+	}
+	if err != nil {
+		return raftfsm.JoinReply{}, fmt.Errorf("join at %s: %w", address, err)
+	}
+	reply := raftfsm.JoinReply{History: res.Msg.GetHistory(), ClusterID: res.Msg.GetClusterId(), Precision: int(res.Msg.GetPrecision())}
+	for _, m := range res.Msg.GetMembers() {
+		reply.Members = append(reply.Members, raftfsm.Member{ID: m.GetId(), Address: m.GetAddress(), Voter: m.GetVoter(), Leader: m.GetLeader()})
+	}
+	return reply, nil
+}
+
+// Verification implements raftfsm.Peers.
+func (p *Pool) Verification(ctx context.Context, address string, id raftfsm.VerificationID) (raftfsm.MemberVerification, error) {
+	var none raftfsm.MemberVerification
+	c, err := p.Clients(address)
+	if err != nil {
+		return none, err
+	}
+	node, err := p.node(ctx)
+	if err != nil {
+		return none, err
+	}
+	res, err := c.Peer.Verification(ctx, connect.NewRequest(&dmtv1.PeerVerificationRequest{ClusterId: node.ClusterID(), Id: id.String()}))
+	if err != nil {
+		return none, fmt.Errorf("verification at %s: %w", address, err)
+	}
+	return verificationFromProto(res.Msg), nil
+}

@@ -1,0 +1,41 @@
+package peer
+
+import (
+	"math"
+	"time"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+)
+
+func MarkToProto(m raftfsm.EntryMark) *dmtv1.EntryMark {
+	return &dmtv1.EntryMark{Index: m.Index, Term: m.Term, Sum: m.Sum}
+}
+
+func MarkFromProto(m *dmtv1.EntryMark) raftfsm.EntryMark {
+	return raftfsm.EntryMark{Index: m.GetIndex(), Term: m.GetTerm(), Sum: m.GetSum()}
+}
+
+func VerificationToProto(m *raftfsm.MemberVerification) *dmtv1.MemberVerification {
+	out := &dmtv1.MemberVerification{
+		Id: m.ID, Uuid: m.UUID, Address: m.Address, Phase: string(m.Phase), Index: m.Index, Hash: m.Hash, Differs: m.Differs,
+		Rows: m.Rows, Records: m.Records, TookMs: m.Took.Milliseconds(), Error: m.Error,
+		DamagedCount: uint64(len(m.Damaged) + m.MoreDamaged),
+	}
+	for _, d := range m.Damaged {
+		out.Damaged = append(out.Damaged, &dmtv1.DamagedRecord{Table: d.Table, Key: d.Key, Error: d.Error})
+	}
+	return out
+}
+
+func verificationFromProto(m *dmtv1.MemberVerification) raftfsm.MemberVerification {
+	out := raftfsm.MemberVerification{
+		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), Phase: raftfsm.Phase(m.GetPhase()), Index: m.GetIndex(), Hash: m.GetHash(),
+		Rows: m.GetRows(), Records: m.GetRecords(), Took: time.Duration(m.GetTookMs()) * time.Millisecond, Error: m.GetError(),
+	}
+	for _, d := range m.GetDamaged() {
+		out.Damaged = append(out.Damaged, raftfsm.Damage{Table: d.GetTable(), Key: d.GetKey(), Error: d.GetError()})
+	}
+	out.MoreDamaged = max(0, int(min(m.GetDamagedCount(), math.MaxInt32))-len(out.Damaged))
+	return out
+}

@@ -1,0 +1,226 @@
+package promapi
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// maxPromListed bounds the lists of labels, values and series: as many as Grafana asks for.
+const maxPromListed = 40_000
+
+// promSeries is a metric of a node, as the lists of the API show it.
+type promSeries struct {
+	name   string
+	labels []window.Label
+	node   string // empty where nobody asked for it
+}
+
+// each calls fn for the series that the request selects, until fn returns false: once for
+// each metric, or for each of its nodes.
+func (p *promRequest) each(byNode bool, fn func(promSeries) bool) error {
+	var selectors []promql.Selector
+	for _, text := range p.form["match[]"] {
+		sel, err := promql.ParseSelector(text)
+		if err != nil {
+			return err
+		}
+		selectors = append(selectors, sel)
+	}
+	if len(selectors) == 0 {
+		selectors = []promql.Selector{{}}
+	}
+	from, err := p.time("start", window.MinTime*1000)
+	if err != nil {
+		return err
+	}
+	to, err := p.time("end", window.MaxTime*1000)
+	if err != nil {
+		return err
+	}
+	within := func(s window.Span) bool { return s.From*1000 <= to && s.To*1000 > from }
+	infos, _, err := p.reader.Metrics(p.ctx, query.Stale, nil)
+	if err != nil {
+		return err
+	}
+	for _, m := range infos {
+		if !within(m.Span) {
+			continue
+		}
+		shown := make(map[string]bool)
+		var nodes []storage.NodeInfo
+		for _, sel := range selectors {
+			name, ofNode, ok := sel.Match(m.Metric)
+			if !ok {
+				continue
+			}
+			series := promSeries{name: name, labels: promql.ShownLabels(m.Metric)}
+			if !byNode && ofNode == nil {
+				if !fn(series) {
+					return nil
+				}
+				continue
+			}
+			if nodes == nil {
+				if nodes, _, err = p.reader.Nodes(p.ctx, query.Stale, m.Metric); err != nil && !errors.Is(err, window.ErrUnknownMetric) {
+					return err
+				}
+			}
+			for _, n := range nodes {
+				if !within(n.Span) || ofNode != nil && !ofNode(n.Node) || shown[name+"\x00"+n.Node] {
+					continue
+				}
+				shown[name+"\x00"+n.Node] = true
+				if series.node = n.Node; !fn(series) {
+					return nil
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// limit returns how long a list may be.
+func (p *promRequest) limit() int {
+	if n, err := strconv.Atoi(p.form.Get("limit")); err == nil && n > 0 {
+		return min(n, maxPromListed)
+	}
+	return maxPromListed
+}
+
+// set answers with the texts that add finds, each once and in order.
+func (p *promRequest) set(byNode bool, add func(promSeries, map[string]bool)) (promAnswer, error) {
+	found := make(map[string]bool)
+	limit := p.limit()
+	if err := p.each(byNode, func(s promSeries) bool {
+		add(s, found)
+		return len(found) <= limit
+	}); err != nil {
+		return promAnswer{}, err
+	}
+	list := slices.Sorted(maps.Keys(found))
+	if list == nil {
+		list = []string{}
+	}
+	return listed(list, limit), nil
+}
+
+// listed answers with the first items of a list, and says if there are more.
+func listed[T any](list []T, limit int) promAnswer {
+	var a promAnswer
+	if len(list) > limit {
+		list = list[:limit]
+		a.warnings = []string{"there are more than " + strconv.Itoa(limit) + ", which are not listed: narrow the selector"}
+	}
+	a.write = func(w *bufio.Writer) { _, _ = w.WriteString(jsonText(list)) } // the asker has gone: nobody is left to tell
+	return a
+}
+
+func (p *promRequest) labels() (promAnswer, error) {
+	return p.set(false, func(s promSeries, found map[string]bool) {
+		found[promql.NameLabel], found[promql.NodeLabel] = true, true
+		for _, l := range s.labels {
+			found[l.Name] = true
+		}
+	})
+}
+
+func (p *promRequest) values() (promAnswer, error) {
+	if p.label == promql.LeLabel && len(p.form["match[]"]) > 0 {
+		return p.ends()
+	}
+	return p.set(promql.IsNode(p.label, nil), func(s promSeries, found map[string]bool) {
+		switch {
+		case p.label == promql.NameLabel:
+			found[s.name] = true
+			return
+		case promql.IsNode(p.label, s.labels):
+			found[s.node] = true
+			return
+		}
+		for _, l := range s.labels {
+			if l.Name == p.label {
+				found[l.Value] = true
+			}
+		}
+	})
+}
+
+// ends lists the ends of the buckets that classic histograms have in the time asked about, an
+// hour unless the request says more: for dashboards that let one of them be chosen.
+func (p *promRequest) ends() (promAnswer, error) {
+	now := p.reader.Now().UnixMilli()
+	to, err := p.time("end", now)
+	if err != nil {
+		return promAnswer{}, err
+	}
+	to = min(to, now) // Grafana asks for a minute more
+	from, err := p.time("start", to-time.Hour.Milliseconds())
+	if err != nil {
+		return promAnswer{}, err
+	}
+	list := []string{}
+	for _, text := range p.form["match[]"] {
+		sel, err := promql.ParseSelector(text)
+		if err != nil {
+			return promAnswer{}, err
+		}
+		if !sel.OfBuckets() {
+			continue
+		}
+		r, err := p.eval(fmt.Sprintf("sum by (le) (increase(%s[%ds]))", text, max(1, (to-from)/1000)), promql.Instants{From: to, To: to})
+		if err != nil {
+			return promAnswer{}, err
+		}
+		for _, s := range r.Series {
+			for _, l := range s.Labels {
+				list = append(list, l.Value)
+			}
+		}
+	}
+	slices.Sort(list)
+	return listed(slices.Compact(list), p.limit()), nil
+}
+
+func (p *promRequest) series() (promAnswer, error) {
+	if len(p.form["match[]"]) == 0 {
+		return promAnswer{}, &promql.Error{Message: "match[]: there is no selector"}
+	}
+	list := []map[string]string{}
+	limit := p.limit()
+	err := p.each(true, func(s promSeries) bool {
+		labels := map[string]string{promql.NameLabel: s.name, promql.NodeLabel: s.node}
+		for _, l := range s.labels {
+			labels[l.Name] = l.Value
+		}
+		list = append(list, labels)
+		return len(list) <= limit
+	})
+	return listed(list, limit), err
+}
+
+func (p *promRequest) metadata() (promAnswer, error) {
+	type kind struct {
+		Type string `json:"type"`
+		Help string `json:"help"`
+		Unit string `json:"unit"`
+	}
+	list := make(map[string][]kind)
+	limit, only := p.limit(), p.form.Get("metric")
+	err := p.each(false, func(s promSeries) bool {
+		if only == "" || s.name == only {
+			list[s.name] = []kind{{Type: "histogram"}}
+		}
+		return len(list) < limit
+	})
+	return promAnswer{write: func(w *bufio.Writer) { _, _ = w.WriteString(jsonText(list)) }}, err // the asker has gone: nobody is left to tell
+}

@@ -1,0 +1,277 @@
+// Package promapi serves the query API of Prometheus, as Grafana's data source
+// uses it. It handles parameters, responses and errors; package promql
+// evaluates the expressions.
+package promapi
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/server/admission"
+	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	promPath = "/api/v1/"
+
+	// promFor bounds the work for one request. Answers have to be written before
+	// times.write is over.
+	promFor = 60 * time.Second
+
+	// promVersion is the version of Prometheus whose API this is. Grafana chooses by it
+	// what it asks.
+	promVersion = "3.0.0"
+)
+
+// Reader is the part of a query.Reader that the API uses.
+type Reader interface {
+	Now() time.Time
+	Tiers() (window.Tiers, error)
+	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
+	Query(context.Context, window.Query, time.Time) (window.Answer, error)
+	Metrics(context.Context, query.Freshness, *window.Selector) ([]storage.MetricInfo, uint64, error)
+	Nodes(context.Context, query.Freshness, window.Metric) ([]storage.NodeInfo, uint64, error)
+}
+
+type promHandler struct {
+	reader Reader
+	errs   rpcerr.Mapper
+	meters *metrics.Metrics
+}
+
+// promAnswer writes the JSON of "data", once all is known.
+type promAnswer struct {
+	warnings, infos []string
+	write           func(*bufio.Writer)
+}
+
+// constantly is an answer that does not depend on what is stored.
+func constantly(data string) func(*promRequest) (promAnswer, error) {
+	return func(*promRequest) (promAnswer, error) {
+		return promAnswer{write: func(w *bufio.Writer) { _, _ = w.WriteString(data) }}, nil // the asker has gone: nobody is left to tell
+	}
+}
+
+// Routes returns the rows of the route table for this API.
+func Routes(reader Reader, errs rpcerr.Mapper, m *metrics.Metrics) []route.Route {
+	s := &promHandler{reader: reader, errs: errs, meters: m}
+	var routes []route.Route
+	for path, answer := range map[string]func(*promRequest) (promAnswer, error){
+		"query":               (*promRequest).query,
+		"query_range":         (*promRequest).queryRange,
+		"labels":              (*promRequest).labels,
+		"label/{name}/values": (*promRequest).values,
+		"series":              (*promRequest).series,
+		"metadata":            (*promRequest).metadata,
+		"status/buildinfo":    constantly(`{"version":"` + promVersion + `"}`),
+		"query_exemplars":     constantly(`[]`),
+		"rules":               constantly(`{"groups":[]}`),
+		"alerts":              constantly(`{"alerts":[]}`),
+	} {
+		routes = append(routes, route.Route{
+			Pattern: promPath + path, Methods: []string{http.MethodGet, http.MethodPost}, Permission: route.Read, WriteError: refusePrometheus,
+			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.servePrometheus(w, r, path, answer) }),
+		})
+	}
+	return routes
+}
+
+func (s *promHandler) servePrometheus(w http.ResponseWriter, r *http.Request, path string, answer func(*promRequest) (promAnswer, error)) {
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(r.Context(), promFor)
+	defer cancel()
+	a, err := func() (a promAnswer, err error) {
+		if err := r.ParseForm(); err != nil {
+			return a, &promql.Error{Message: "parameters: " + err.Error()}
+		}
+		if err := admission.Decoded(r.Context(), 0); err != nil { // the form is small, or it was refused
+			return a, err
+		}
+		notice, err := s.reader.CatchUp(ctx, r.Form.Get("read"), time.UTC)
+		if err != nil {
+			return a, err
+		}
+		if a, err = answer(&promRequest{reader: s.reader, ctx: ctx, form: r.Form, label: r.PathValue("name")}); notice != "" {
+			a.warnings = append(a.warnings, notice)
+		}
+		return a, err
+	}()
+	var wrong *promql.Error
+	if errors.As(err, &wrong) {
+		err = connect.NewError(connect.CodeInvalidArgument, wrong)
+	}
+	err = s.errs.Map(err)
+	s.meters.ObserveRequest(r.Context(), path, false, time.Since(began), err)
+	if err != nil {
+		refusePrometheus(w, r, s.errs.ConnectError(err))
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Cache-Control", "no-store")
+	to, end := route.Compress(w, r)
+	defer end()
+	b := bufio.NewWriterSize(to, 32<<10)
+	_, _ = b.WriteString(`{"status":"success","data":`) // the asker may have gone, here and below: nobody is left to tell
+	a.write(b)
+	for name, list := range map[string][]string{"warnings": a.warnings, "infos": a.infos} {
+		if len(list) > 0 {
+			_, _ = b.WriteString(`,"` + name + `":` + jsonText(list))
+		}
+	}
+	_, _ = b.WriteString("}\n")
+	_ = b.Flush()
+}
+
+// jsonText writes texts, or lists and maps of them.
+func jsonText(v any) string {
+	b, _ := json.Marshal(v) // texts cannot fail
+	return string(b)
+}
+
+// refusePrometheus answers with a status with which Grafana shows the text of an error, which
+// it does for 400, 422 and 503 only.
+func refusePrometheus(w http.ResponseWriter, _ *http.Request, ce *connect.Error) {
+	status, kind := http.StatusServiceUnavailable, "internal"
+	switch ce.Code() {
+	case connect.CodeInvalidArgument:
+		status, kind = http.StatusBadRequest, "bad_data"
+	case connect.CodeOutOfRange, connect.CodeFailedPrecondition, connect.CodeNotFound:
+		status, kind = http.StatusUnprocessableEntity, "execution"
+	case connect.CodeUnauthenticated, connect.CodePermissionDenied:
+		status, kind = api.HTTPStatus(ce.Code()), "unauthorized"
+	case connect.CodeDeadlineExceeded, connect.CodeCanceled:
+		kind = "timeout"
+	case connect.CodeUnavailable, connect.CodeResourceExhausted:
+		kind = "unavailable"
+	}
+	if after := ce.Meta().Get("Retry-After"); after != "" {
+		w.Header().Set("Retry-After", after)
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	_, _ = fmt.Fprintf(w, `{"status":"error","errorType":%q,"error":%s}`+"\n", kind, jsonText("dmt: "+ce.Message())) // the asker has gone: nobody is left to tell
+}
+
+// promRequest is one request, for which the member has caught up. It is the promql.Source of
+// its expression.
+type promRequest struct {
+	reader Reader
+	ctx    context.Context // of the request, which this is a part of
+	form   url.Values
+	label  string // of the path
+}
+
+// Query answers a question of an expression.
+func (p *promRequest) Query(ctx context.Context, q window.Query) (window.Answer, error) {
+	q.Read = window.Stale
+	return p.reader.Query(ctx, q, p.reader.Now())
+}
+
+// Metrics lists what a selector selects.
+func (p *promRequest) Metrics(ctx context.Context, sel window.Selector) ([]window.Metric, error) {
+	infos, _, err := p.reader.Metrics(ctx, query.Stale, &sel)
+	list := make([]window.Metric, len(infos))
+	for i, m := range infos {
+		list[i] = m.Metric
+	}
+	return list, err
+}
+
+// Nodes lists who measured a metric.
+func (p *promRequest) Nodes(ctx context.Context, m window.Metric) ([]string, error) {
+	infos, _, err := p.reader.Nodes(ctx, query.Stale, m)
+	list := make([]string, len(infos))
+	for i, n := range infos {
+		list[i] = n.Node
+	}
+	return list, err
+}
+
+var _ promql.Source = (*promRequest)(nil)
+
+// time reads a parameter: unix seconds with a fraction, or RFC 3339.
+func (p *promRequest) time(name string, otherwise int64) (ms int64, err error) {
+	text := p.form.Get(name)
+	if text == "" {
+		return otherwise, nil
+	}
+	if seconds, err := strconv.ParseFloat(text, 64); err == nil && math.Abs(seconds) < float64(window.MaxTime) {
+		return int64(math.Round(seconds * 1000)), nil
+	}
+	t, err := time.Parse(time.RFC3339Nano, text)
+	if err != nil {
+		return 0, &promql.Error{Message: fmt.Sprintf("%s: %.40q is neither unix seconds nor a time like 2026-11-23T10:00:00Z", name, text)}
+	}
+	return t.UnixMilli(), nil
+}
+
+func (p *promRequest) query() (promAnswer, error) {
+	at, err := p.time("time", p.reader.Now().UnixMilli())
+	if err != nil {
+		return promAnswer{}, err
+	}
+	return p.answer(promql.Instants{From: at, To: at}, false)
+}
+
+func (p *promRequest) queryRange() (promAnswer, error) {
+	now := p.reader.Now().UnixMilli()
+	from, err := p.time("start", now)
+	if err != nil {
+		return promAnswer{}, err
+	}
+	to, err := p.time("end", now)
+	if err != nil {
+		return promAnswer{}, err
+	}
+	text := p.form.Get("step")
+	step, err := strconv.ParseFloat(text, 64)
+	if err != nil {
+		d, err := window.ParseDuration(text)
+		if err != nil {
+			return promAnswer{}, &promql.Error{Message: fmt.Sprintf("step: %.40q is neither seconds nor a duration like 1m", text)}
+		}
+		step = d.Seconds()
+	}
+	if !(step >= 0.001 && step < float64(window.MaxTime)) || to < from {
+		return promAnswer{}, &promql.Error{Message: "step has to be more than 0, and start not after end"}
+	}
+	return p.answer(promql.Instants{From: from, To: to, Step: int64(step * 1000)}, true)
+}
+
+func (p *promRequest) answer(at promql.Instants, matrix bool) (promAnswer, error) {
+	expression := p.form.Get("query")
+	if strings.TrimSpace(expression) == "" {
+		return promAnswer{}, &promql.Error{Message: "query: there is no expression"}
+	}
+	r, err := p.eval(expression, at)
+	if err != nil {
+		return promAnswer{}, err
+	}
+	return promAnswer{warnings: r.Warnings, infos: r.Infos, write: func(w *bufio.Writer) { writeResult(w, r, at, matrix) }}, nil
+}
+
+func (p *promRequest) eval(expression string, at promql.Instants) (*promql.Result, error) {
+	tiers, err := p.reader.Tiers()
+	if err != nil {
+		return nil, err
+	}
+	return promql.Eval(p.ctx, p, promql.Clock{Now: p.reader.Now(), Tiers: tiers}, expression, at)
+}

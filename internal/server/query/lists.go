@@ -1,0 +1,90 @@
+package query
+
+import (
+	"context"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Freshness states how current a listing must be.
+type Freshness struct {
+	Level        window.Read
+	MaxStaleness time.Duration // since the last contact with the leader; 0 means no limit
+}
+
+// Stale accepts the local state as it is, for example after CatchUp.
+var Stale = Freshness{Level: window.Stale}
+
+// runList reads a listing and the log index of its state.
+func runList[T any](ctx context.Context, r *Reader, f Freshness, list func(context.Context, window.Read) (T, uint64, error)) (T, uint64, error) {
+	var index uint64
+	res, err := runRead(ctx, r, func(ctx context.Context) (res T, err error) {
+		if err := r.node.CheckAge(f.MaxStaleness); err != nil {
+			return res, err
+		}
+		res, index, err = list(ctx, f.Level)
+		return res, err
+	})
+	return res, index, err
+}
+
+// Metrics lists the metrics that sel selects, or all if sel is nil. Like the
+// other listings, it also returns the log index of the state that it has read.
+func (r *Reader) Metrics(ctx context.Context, f Freshness, sel *window.Selector) ([]storage.MetricInfo, uint64, error) {
+	return runList(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.MetricInfo, uint64, error) {
+		if sel == nil {
+			return r.node.Metrics(ctx, level)
+		}
+		return r.node.MetricsOf(ctx, level, *sel)
+	})
+}
+
+// SearchMetrics lists the first limit metrics of the local state that match, and
+// counts all matches by name. A limit of 0 lists all.
+func (r *Reader) SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) (list []storage.MetricInfo, names map[string]int, err error) {
+	c := auth.CallerOf(ctx)
+	// This replaces the filter for the caller's scope, so it must include it.
+	ctx = storage.Visible(ctx, func(m window.Metric) bool { return (!c.Scoped || c.CanSee(m)) && match(m) })
+	if limit > 0 {
+		list, err = runRead(ctx, r, func(ctx context.Context) (list []storage.MetricInfo, err error) {
+			list, names, err = r.node.Store().FirstMetrics(ctx, limit)
+			return list, err
+		})
+		return list, names, err
+	}
+	list, _, err = r.Metrics(ctx, Stale, nil)
+	names = make(map[string]int)
+	for _, m := range list {
+		names[m.Metric.Name()]++
+	}
+	return list, names, err
+}
+
+// Nodes lists the nodes that have values of metric.
+func (r *Reader) Nodes(ctx context.Context, f Freshness, metric window.Metric) ([]storage.NodeInfo, uint64, error) {
+	return runList(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.NodeInfo, uint64, error) {
+		return r.node.Nodes(ctx, level, metric)
+	})
+}
+
+// Quarantines lists the current and recent quarantine rules in the caller's scope.
+func (r *Reader) Quarantines(ctx context.Context, f Freshness) (rules []storage.Ruling, index uint64, err error) {
+	all, index, err := runList(ctx, r, f, r.node.Quarantines)
+	for _, rule := range all {
+		if auth.CallerOf(ctx).CanSee(window.Metric(rule.Metric)) {
+			rules = append(rules, rule)
+		}
+	}
+	return rules, index, err
+}
+
+// Producers returns the deduplication state of the known producers among ids. The read is linearizable.
+func (r *Reader) Producers(ctx context.Context, ids []storage.ProducerID) (map[storage.ProducerID]storage.ProducerState, uint64, error) {
+	list := func(ctx context.Context, level window.Read) (map[storage.ProducerID]storage.ProducerState, uint64, error) {
+		return r.node.Settled(ctx, level, ids)
+	}
+	return runList(ctx, r, Freshness{Level: window.Linearizable}, list)
+}

@@ -1,0 +1,185 @@
+// Package query is the read path of the RPCs, the web UI and the Prometheus API.
+//
+// A Reader validates a query, waits for the requested read level, evaluates the
+// query locally and records it. Reads are never forwarded: a follower only asks
+// the leader for its commit index. Errors are those of window, storage and
+// raftfsm; package rpcerr converts them for clients.
+package query
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Reader serves reads from the local state. It is safe for concurrent use.
+type Reader struct {
+	node      *raftfsm.Node
+	forwarder *forward.Forwarder
+	observe   Observer
+}
+
+// Observer is called for each successful query that merges sketches.
+type Observer func(level window.Read, rowsMerged int, took time.Duration)
+
+// NewReader returns a Reader of node's state.
+func NewReader(node *raftfsm.Node, f *forward.Forwarder, observe Observer) *Reader {
+	return &Reader{node: node, forwarder: f, observe: observe}
+}
+
+// Now returns the wall clock of the member.
+func (r *Reader) Now() time.Time { return r.node.Now() }
+
+// Tiers returns the tiers of the cluster. It fails until the member has joined one.
+func (r *Reader) Tiers() (window.Tiers, error) {
+	cluster, ok := r.node.Store().Cluster()
+	if !ok {
+		return nil, rpcerr.ErrNotLeader
+	}
+	return cluster.Tiers, nil
+}
+
+// runRead is the path of every read. It retries read through an election, and
+// then reauthorizes the caller, because catching up may have brought the
+// cluster's first token.
+func runRead[T any](ctx context.Context, r *Reader, read func(context.Context) (T, error)) (T, error) {
+	res, err := forward.Retry(ctx, r.forwarder, false, read)
+	if err == nil {
+		err = auth.CallerOf(ctx).Recheck()
+	}
+	return res, err
+}
+
+// checkable is a query that validates itself; see window.Query.Check.
+type checkable[Q any] interface {
+	Check(now time.Time, base window.Width) (Q, error)
+}
+
+// runQuery validates q against the cluster's tiers and passes the result to read.
+func runQuery[Q checkable[Q], T any](ctx context.Context, r *Reader, q Q, now time.Time, read func(context.Context, Q) (T, error)) (T, error) {
+	return runRead(ctx, r, func(ctx context.Context) (zero T, err error) {
+		tiers, err := r.Tiers()
+		if err != nil {
+			return zero, err
+		}
+		valid, err := q.Check(now, tiers.Base())
+		if err != nil {
+			return zero, err
+		}
+		return read(ctx, valid)
+	})
+}
+
+// runStream is runQuery for a result in parts. A part that was sent cannot be
+// taken back, so errors after the first one are not retried.
+func runStream[P any](
+	ctx context.Context, r *Reader, q window.Query, now time.Time,
+	read func(context.Context, window.Query, func(P) error) error, send func(window.Query, P) error,
+) error {
+	aborted, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.Query) (aborted, err error) {
+		started := false
+		err = read(ctx, q, func(part P) error {
+			started = true
+			return send(q, part)
+		})
+		if started {
+			return err, nil
+		}
+		return nil, err
+	})
+	return cmp.Or(err, aborted)
+}
+
+// Query evaluates q. Relative times count from now.
+func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
+	began := time.Now()
+	res, err := runQuery(ctx, r, q, now, r.node.Query)
+	if err == nil {
+		r.observe(q.Read, res.BucketsMerged, time.Since(began))
+	}
+	return res, err
+}
+
+// QueryStream is Query, but passes each part of the result to send as soon as
+// it is computed, together with the validated query.
+func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time, send func(window.Query, window.Answer) error) error {
+	began, merged := time.Now(), 0
+	err := runStream(ctx, r, q, now, r.node.QueryStream, func(q window.Query, part window.Answer) error {
+		merged = part.BucketsMerged
+		return send(q, part)
+	})
+	if err == nil {
+		r.observe(q.Read, merged, time.Since(began))
+	}
+	return err
+}
+
+// Sketches passes the stored rows that q selects to send, and returns the log index of their state.
+func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, send func([]storage.Row) error) (index uint64, err error) {
+	read := func(ctx context.Context, q window.Query, send func([]storage.Row) error) (err error) {
+		index, err = r.node.Sketches(ctx, q, send)
+		return err
+	}
+	err = runStream(ctx, r, q, now, read, func(_ window.Query, rows []storage.Row) error { return send(rows) })
+	return index, err
+}
+
+// Outliers returns the q.Top nodes that move the fleet's median the most.
+func (r *Reader) Outliers(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {
+	return r.outliers(ctx, q, now, 0)
+}
+
+// RankNodes is Outliers without a limit on the number of nodes.
+func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time) (window.Outliers, error) {
+	return r.outliers(ctx, q, now, math.MaxInt)
+}
+
+func (r *Reader) outliers(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (window.Outliers, error) {
+	began := time.Now()
+	res, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
+		q.Top = max(q.Top, minTop)
+		return r.node.Outliers(ctx, q)
+	})
+	if err == nil {
+		r.observe(q.Read, res.BucketsMerged, time.Since(began))
+	}
+	return res, err
+}
+
+// catchUpFor is how long a person waits for a leader. Most elections are over by then.
+const catchUpFor = 3 * time.Second
+
+// CatchUp makes this member as fresh as read asks, for a page or a panel, whose questions
+// can then be stale. If read is empty and no leader helps, what this member has is better
+// than nothing: notice says how old that is.
+func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) (notice string, err error) {
+	level, err := window.ParseRead(read)
+	if err != nil {
+		return "", err
+	}
+	until := time.Now().Add(catchUpFor)
+	if view := r.forwarder.Leader(); view.Address == "" {
+		until = view.Since.Add(catchUpFor)
+	}
+	ctx, cancel := context.WithDeadline(ctx, until)
+	defer cancel()
+	behind := r.node.CatchUp(ctx, level)
+	if err := auth.CallerOf(ctx).Recheck(); err != nil || behind == nil || read != "" {
+		return "", cmp.Or(err, behind)
+	}
+	at := func(t time.Time) string { return t.In(zone).Format("2006-01-02 15:04:05 -0700") }
+	why := "this member is behind its leader"
+	if view := r.forwarder.Leader(); view.Address == "" {
+		why = "no leader since " + at(view.Since)
+	}
+	return fmt.Sprintf("may be out of date: %s; %s has all values up to %s", why, r.node.ID(), at(time.UnixMilli(r.node.ClockMs()))), nil
+}

@@ -1,0 +1,149 @@
+// Package rpcerr converts the errors of raftfsm, storage and other members into
+// Connect errors with a machine-readable detail, and decides which of them are
+// worth retrying.
+package rpcerr
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"runtime/debug"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Mapper converts errors to their wire form.
+type Mapper struct {
+	Log    *slog.Logger                // receives unexpected errors
+	Leader func() (id, address string) // named in errors that another member may not have
+}
+
+// Message is the text of an error without the names of packages, which say nothing to
+// who calls.
+func Message(err error) string { return packageNames.Replace(err.Error()) }
+
+var packageNames = strings.NewReplacer("raftfsm: ", "", "storage: ", "", "window: ", "", "sketch: ", "", "server: ", "")
+
+// Map turns what the packages below say into a code with a detail
+// that a program can act on. It is the one place that does.
+func (s *Mapper) Map(err error) error {
+	var (
+		wire    *connect.Error
+		remote  *remoteError
+		input   *window.InputError
+		moved   raftfsm.NotLeaderError
+		damaged *storage.DamagedError
+		clock   *raftfsm.ClockError
+	)
+	fail := func(code connect.Code, reason string, retryMs int64) error {
+		d := api.Detail(reason, "", "")
+		d.RetryAfterMs = retryMs
+		if code == connect.CodeUnavailable {
+			_, d.Leader = s.Leader()
+		}
+		return api.Error(code, d, "%s", Message(err))
+	}
+	switch {
+	case err == nil:
+		return nil
+	case errors.As(err, &remote) && remote.again && remote.err.Code() != connect.CodeResourceExhausted:
+		// The leader was asked and is gone, silent, or on its way out.
+		reason := api.ReasonNoLeader
+		if d, ok := api.FromError(remote.err); ok && d.GetReason() != "" {
+			reason = d.GetReason()
+		}
+		return fail(connect.CodeUnavailable, reason, api.ShortRetryMs)
+	case errors.As(err, &wire):
+		return wire
+	case errors.As(err, &input):
+		return api.InputError(input)
+	case errors.Is(err, window.ErrUnknownMetric):
+		return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownMetric, "metric", ""), "%s", Message(err))
+	case errors.As(err, &clock):
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClock, "time", ""), "%s", Message(err))
+	case errors.As(err, &moved), errors.Is(err, ErrNotLeader), errors.Is(err, raftfsm.ErrNoLeader), errors.Is(err, storage.ErrNotInitialised):
+		return fail(connect.CodeUnavailable, api.ReasonNoLeader, api.ShortRetryMs)
+	case errors.Is(err, raftfsm.ErrIndeterminate):
+		return fail(connect.CodeUnavailable, api.ReasonTimeout, api.ShortRetryMs)
+	case errors.Is(err, context.Canceled):
+		return fail(connect.CodeCanceled, api.ReasonTimeout, 0)
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, storage.ErrSlowReader), errors.Is(err, storage.ErrSlow):
+		return fail(connect.CodeDeadlineExceeded, api.ReasonTimeout, 0)
+	case errors.Is(err, raftfsm.ErrOverloaded):
+		return fail(connect.CodeResourceExhausted, api.ReasonOverload, api.ShortRetryMs)
+	case errors.Is(err, raftfsm.ErrDiskFull):
+		return fail(connect.CodeResourceExhausted, api.ReasonDiskFull, 10_000)
+	case errors.Is(err, raftfsm.ErrClosed), errors.Is(err, storage.ErrClosed), errors.Is(err, storage.ErrFailed):
+		return fail(connect.CodeUnavailable, api.ReasonShuttingDown, api.ShortRetryMs)
+	case errors.Is(err, raftfsm.ErrTooLarge):
+		return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "batches", ""), "%s", Message(err))
+	case errors.Is(err, raftfsm.ErrTooStale):
+		return api.Error(connect.CodeUnavailable, api.Detail(api.ReasonTooStale, "max_staleness", ""), "%s", Message(err))
+	case errors.As(err, &damaged):
+		return api.Error(connect.CodeDataLoss, api.Detail(api.ReasonDamagedRecord, damaged.Table+"/"+damaged.Key, ""), "%s", Message(err))
+	}
+	if err := memberError(err); err != nil {
+		return err
+	}
+	s.Log.Error("request failed", "error", err)
+	return fail(connect.CodeInternal, "", 0)
+}
+
+// ConnectError is connectError of an error, for who needs its code or its text.
+func (s *Mapper) ConnectError(err error) *connect.Error {
+	var wire *connect.Error
+	errors.As(s.Map(err), &wire) // it always is one
+	return wire
+}
+
+// memberError is the answer to a refused change of membership.
+func memberError(err error) error {
+	var (
+		cluster   *raftfsm.ClusterIDError
+		conflict  *raftfsm.MemberConflictError
+		precision *raftfsm.PrecisionError
+		format    *raftfsm.FormatError
+		running   *raftfsm.RunningError
+		holds     *raftfsm.HoldsDataError
+	)
+	switch {
+	case errors.As(err, &cluster):
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClusterID, "cluster_id", cluster.Ours), "%s", Message(err))
+	case errors.As(err, &conflict):
+		return api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonConflict, conflict.Field, conflict.ID), "%s", Message(err))
+	case errors.As(err, &running):
+		return api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonRunning, "id", running.Address), "%s", Message(err))
+	case errors.As(err, &holds):
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonHoldsData, "address", ""), "%s", Message(err))
+	case errors.As(err, &precision):
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonPrecision, "precision", fmt.Sprint(precision.Ours)), "%s", Message(err))
+	case errors.As(err, &format) && format.Silent:
+		return api.Error(connect.CodeUnavailable, api.Detail(api.ReasonMemberUnknown, "members", format.Member), "%s", Message(err))
+	case errors.As(err, &format):
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonMemberTooOld, "members", format.Member), "%s", Message(err))
+	case errors.Is(err, raftfsm.ErrUnknownVerification):
+		return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownVerification, "id", ""), "%s", Message(err))
+	case errors.Is(err, raftfsm.ErrNoSpace):
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonDiskFull, "", ""), "%s", Message(err))
+	case errors.Is(err, raftfsm.ErrUnknownMember):
+		return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownMember, "id", ""), "%s", Message(err))
+	case errors.Is(err, raftfsm.ErrQuorum):
+		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonNoQuorum, "id", ""), "%s", Message(err))
+	}
+	return nil
+}
+
+// Recover answers a request whose handler panicked, which is a bug of ours:
+// the operator gets the panic, the caller does not.
+func (s *Mapper) Recover(_ context.Context, spec connect.Spec, _ http.Header, p any) error {
+	s.Log.Error("panic in a request", "procedure", spec.Procedure, "panic", p, "stack", string(debug.Stack()))
+	return connect.NewError(connect.CodeInternal, errors.New("internal error, see the log of the member"))
+}

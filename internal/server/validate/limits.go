@@ -1,0 +1,330 @@
+package validate
+
+import (
+	"fmt"
+	"math"
+	"strings"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// Limits bound what clients may make the cluster remember. 0 is the default of
+// each, a negative number no limit. They are judged by the leader before the log,
+// by its own settings: members should have the same.
+//
+// What is known already goes on at the limit. A sketch of a new metric, node or
+// series is left out of its batch, with the limit as the reason, and the others are
+// counted; a batch of a new producer is refused as a whole.
+type Limits struct {
+	Producers int64 // remembered; default DefaultMaxProducers
+	Metrics   int64 // that have values; default DefaultMaxMetrics
+	Nodes     int64 // ever named; default DefaultMaxNodes
+	Series    int64 // pairs of a metric and a node; default DefaultMaxSeries
+}
+
+const (
+	// DefaultMaxProducers take 442 MiB of memory, and 2 to 4 s of each flush. Every
+	// life of a client is one for a week, and every caller that numbers its requests.
+	DefaultMaxProducers = 1_000_000
+	// DefaultMaxMetrics counts every combination of labels.
+	DefaultMaxMetrics = 100_000
+	// DefaultMaxNodes is what a cluster is meant to carry.
+	DefaultMaxNodes = 1_000_000
+	// DefaultMaxSeries is how many rows a bucket of the finest tier may have.
+	DefaultMaxSeries = 5_000_000
+)
+
+// A sketch of a few hundred bytes may say that it holds 2^40 values, and a cluster
+// holds 2^62 in its life: nobody may use them up. At valueRate they last for eight
+// years; a hundred thousand sketches a second of a hundred thousand values each are
+// less than that. valueBurst is what a leader lets through at once, for loads of
+// old data with weights; it must hold the largest batch.
+const (
+	maxBatchValues uint64 = 16 * sketch.MaxCount // 2^44
+	valueBurst     uint64 = 1 << 46
+	valueRate      uint64 = 1 << 34 // per second
+)
+
+// kind is one of the things that are limited.
+type kind int
+
+const (
+	producerKind kind = iota
+	metricKind
+	nodeKind
+	seriesKind
+	kinds
+)
+
+// kindNames are also the labels of dmt_limit.
+var kindNames = [kinds]string{"producers", "metrics", "nodes", "series"}
+
+// reason is the word for a refusal, and with a dash the flag that sets the limit.
+func (k kind) reason() string { return "max_" + kindNames[k] }
+
+// noLimit is more than there can be; sums of a few stay below 2^63.
+const noLimit = math.MaxInt64 / 4
+
+// tallies are numbers of each kind.
+type tallies [kinds]int64
+
+// Limiter keeps limits exactly, also while requests are on their way through the
+// log: what they may add is reserved until it shows in the state.
+type Limiter struct {
+	limits tallies
+	now    func() time.Time
+
+	mu     sync.Mutex // guards what follows
+	most   tallies    // reserved for batches that were not looked into, at their most
+	exact  tallies    // reserved for those that were
+	filled time.Time  // when values was brought up to date
+	values uint64     // that may be counted at once
+}
+
+// NewLimiter returns a Limiter with nothing reserved.
+func NewLimiter(l Limits) *Limiter {
+	c := &Limiter{now: time.Now, values: valueBurst}
+	c.filled = c.now()
+	for k, limit := range []struct{ set, standard int64 }{
+		{l.Producers, DefaultMaxProducers}, {l.Metrics, DefaultMaxMetrics}, {l.Nodes, DefaultMaxNodes}, {l.Series, DefaultMaxSeries},
+	} {
+		switch {
+		case limit.set == 0:
+			c.limits[k] = limit.standard
+		case limit.set < 0:
+			c.limits[k] = noLimit
+		default:
+			c.limits[k] = limit.set
+		}
+	}
+	return c
+}
+
+// State is what caps asks the state.
+type State interface {
+	Census() storage.Census
+	KnowsProducer(storage.ProducerID) bool
+	Knows(metric, node string) (m, n, series bool)
+	Labelled(name string) int
+	MostLabelled() (name string, metrics int)
+}
+
+func used(s State) tallies {
+	c := s.Census()
+	return tallies{int64(c.Producers), int64(c.Metrics), int64(c.Nodes), int64(c.Series)}
+}
+
+// Reserve reserves what batches will add, and leaves sketches out of them that would
+// go beyond a limit. field names batch i. release gives the reservation back when
+// the batches are in the state, or will not be; counted says which.
+func (c *Limiter) Reserve(state State, batches []*Batch, field func(i int) string) (release func(counted bool), err error) {
+	var values uint64
+	for i, b := range batches {
+		n := b.values()
+		if n > maxBatchValues {
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field(i)+".entries", fmt.Sprint(maxBatchValues)),
+				"%s.entries: %d values in one batch, at most %d are accepted", field(i), n, maxBatchValues)
+		}
+		values += n
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := c.takeValues(values); err != nil {
+		return nil, err
+	}
+	back := func(counted bool) {
+		if !counted {
+			c.values = min(valueBurst, c.values+values)
+		}
+	}
+	have := used(state)
+	var most tallies
+	for _, b := range batches {
+		n := int64(len(b.Data.Deltas))
+		most = most.plus(tallies{1, n, n, n})
+	}
+	if c.fits(have, most) {
+		c.most = c.most.plus(most)
+		return func(counted bool) {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.most = c.most.minus(most)
+			back(counted)
+		}, nil
+	}
+	r := round{state: state, limits: c.limits, used: have.plus(c.most).plus(c.exact), fresh: make(map[string]bool)}
+	for i, b := range batches {
+		if err := r.producer(b, field(i)); err != nil {
+			back(false)
+			return nil, err
+		}
+		b.leaveOut(r.delta)
+	}
+	c.exact = c.exact.plus(r.added)
+	return func(counted bool) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.exact = c.exact.minus(r.added)
+		back(counted)
+	}, nil
+}
+
+// fits reports whether there is so much room that nobody need look into batches
+// that add at most so much. Half of the room stays for those that are looked into.
+func (c *Limiter) fits(have, most tallies) bool {
+	for k := range kinds {
+		if have[k]+c.exact[k]+2*(c.most[k]+most[k]) > c.limits[k] {
+			return false
+		}
+	}
+	return true
+}
+
+// takeValues takes values from what may be counted at once.
+func (c *Limiter) takeValues(n uint64) error {
+	now := c.now()
+	if d := now.Sub(c.filled); d > 0 {
+		// In milliseconds, and no more of them than fill it: no overflow.
+		ms := min(uint64(d.Milliseconds()), 1000*(valueBurst/valueRate)+1)
+		c.values = min(valueBurst, c.values+ms*(valueRate/1000))
+		c.filled = c.filled.Add(time.Duration(d.Milliseconds()) * time.Millisecond)
+	}
+	if n <= c.values {
+		c.values -= n
+		return nil
+	}
+	d := api.Detail(reasonValueRate, "batches", fmt.Sprint(valueRate))
+	d.RetryAfterMs = int64(min(10_000, (n-c.values)/(valueRate/1000)+1))
+	return api.Error(connect.CodeResourceExhausted, d, "more than %d values a second: all that a cluster can count would be used up in a few years", valueRate)
+}
+
+// ReasonMaxProducers is the reason for rejecting a new producer at the limit.
+const ReasonMaxProducers = "max_producers"
+
+const reasonValueRate = "max_value_rate"
+
+func (t tallies) plus(o tallies) tallies {
+	for k := range t {
+		t[k] += o[k]
+	}
+	return t
+}
+
+func (t tallies) minus(o tallies) tallies {
+	for k := range t {
+		t[k] -= o[k]
+	}
+	return t
+}
+
+// round judges the batches of one request, near a limit.
+type round struct {
+	state  State
+	limits tallies
+	used   tallies         // by all but this request
+	added  tallies         // by this request
+	fresh  map[string]bool // what added holds, by kind and name
+}
+
+// producer refuses a batch of a producer that is one too many.
+func (r *round) producer(b *Batch, field string) error {
+	id := b.Data.Producer
+	if b.Stream || id.SharedByRequests() || r.state.KnowsProducer(id) || r.fresh["p"+string(id[:])] {
+		return nil
+	}
+	if !r.room(producerKind) {
+		who := "producers"
+		if b.Atomic {
+			who = "callers and clients"
+		} else {
+			field += ".producer"
+		}
+		d := api.Detail(ReasonMaxProducers, field, fmt.Sprint(r.limits[producerKind]))
+		d.RetryAfterMs = 10_000
+		return api.Error(connect.CodeResourceExhausted, d,
+			"%s: the cluster remembers as many %s as it may (%s: %d); those it knows go on", field, who, ReasonMaxProducers, r.limits[producerKind])
+	}
+	r.take(producerKind, "p"+string(id[:]))
+	return nil
+}
+
+// delta says why a sketch is left out, nil when it is not.
+func (r *round) delta(d *storage.Delta) *dmtv1.Refusal {
+	metric, node, series := r.state.Knows(d.Metric, d.Node)
+	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !r.fresh["m"+d.Metric] {
+		if limit := r.limits[metricKind] / 5 * mostUsed; int64(r.state.Labelled(name))+r.added[metricKind] >= limit && limit > 0 {
+			return &dmtv1.Refusal{Reason: metricKind.reason(), Message: fmt.Sprintf(
+				"the labels of %s make %d metrics, and the others of %d are kept for other names: is there a path or an id among them?", name, limit, r.limits[metricKind])}
+		}
+	}
+	isNew := [kinds]bool{metricKind: !metric, nodeKind: !node, seriesKind: !series}
+	keys := [kinds]string{metricKind: "m" + d.Metric, nodeKind: "n" + d.Node, seriesKind: "s" + d.Metric + "\x00" + d.Node}
+	for k := metricKind; k < kinds; k++ {
+		isNew[k] = isNew[k] && !r.fresh[keys[k]]
+		if isNew[k] && !r.room(k) {
+			return &dmtv1.Refusal{Reason: k.reason(), Message: fmt.Sprintf("the cluster has as many %s as it may (%s: %d); those it has go on", kindNames[k], k.reason(), r.limits[k])}
+		}
+	}
+	for k := metricKind; k < kinds; k++ {
+		if isNew[k] {
+			r.take(k, keys[k])
+		}
+	}
+	return nil
+}
+
+func (r *round) room(k kind) bool { return r.used[k]+r.added[k] < r.limits[k] }
+
+func (r *round) take(k kind, key string) {
+	r.fresh[key] = true
+	r.added[k]++
+}
+
+// IsLimit reports whether a reason is that of a limit.
+func IsLimit(reason string) bool {
+	for k := range kinds {
+		if reason == k.reason() {
+			return true
+		}
+	}
+	return false
+}
+
+// mostUsed is how much of a limit may be used, in fifths, before an alarm says so. The
+// labels of one name may not make more of the metrics either: the rest is for others.
+const mostUsed = 4
+
+// Alarms names the limits of which four fifths are used: what is new will be refused.
+func (c *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
+	for k, n := range used(s) {
+		if limit := c.limits[k]; n >= limit-limit/5*(5-mostUsed) {
+			text := fmt.Sprintf("%d %s of at most %d: new ones are refused at the limit; see --max-%s of dmt serve", n, kindNames[k], limit, kindNames[k])
+			if name, most := s.MostLabelled(); kind(k) == metricKind && most > 1 {
+				text += fmt.Sprintf("; %d of them are %s with one or other label, which \"dmt delete '%s{*}'\" takes out", most, name, name)
+			}
+			list = append(list, raftfsm.Alarm{Name: "limit", Text: text})
+		}
+	}
+	return list
+}
+
+// Usage says how far the limits are used.
+func (c *Limiter) Usage(s State) []*dmtv1.Limit {
+	have := used(s)
+	list := make([]*dmtv1.Limit, kinds)
+	for k := range kinds {
+		list[k] = &dmtv1.Limit{Name: kindNames[k], Used: uint64(have[k])}
+		if c.limits[k] < noLimit {
+			list[k].Limit = uint64(c.limits[k])
+		}
+	}
+	return list
+}

@@ -1,0 +1,258 @@
+package validate
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// fakeState is what the state machine would know.
+type fakeState struct {
+	producers      map[storage.ProducerID]bool
+	metrics, nodes map[string]bool
+	series         map[[2]string]bool
+}
+
+func newFakeState() *fakeState {
+	return &fakeState{map[storage.ProducerID]bool{}, map[string]bool{}, map[string]bool{}, map[[2]string]bool{}}
+}
+
+func (f *fakeState) Census() storage.Census {
+	return storage.Census{Producers: len(f.producers), Metrics: len(f.metrics), Nodes: len(f.nodes), Series: len(f.series)}
+}
+func (f *fakeState) KnowsProducer(id storage.ProducerID) bool { return f.producers[id] }
+func (f *fakeState) Knows(m, n string) (metric, node, series bool) {
+	return f.metrics[m], f.nodes[n], f.series[[2]string{m, n}]
+}
+
+func (f *fakeState) Labelled(name string) (n int) {
+	for m := range f.metrics {
+		if window.Metric(m).Name() == name {
+			n++
+		}
+	}
+	return n
+}
+func (f *fakeState) MostLabelled() (name string, metrics int) { return "", 0 }
+
+func (f *fakeState) apply(list []*Batch) {
+	for _, c := range list {
+		f.producers[c.Data.Producer] = true
+		for _, d := range c.Data.Deltas {
+			f.metrics[d.Metric], f.nodes[d.Node], f.series[[2]string{d.Metric, d.Node}] = true, true, true
+		}
+	}
+}
+
+func codeOf(err error) (connect.Code, string) {
+	if err == nil {
+		return 0, ""
+	}
+	d, _ := api.FromError(err)
+	return connect.CodeOf(err), d.GetReason()
+}
+
+// Requests overlap, fail and succeed in any order: no limit is ever exceeded,
+// what is known always passes, and once all is quiet there is room up to the limit.
+func TestCaps_NeverExceededAndKnownGoesOn(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		small := rapid.Int64Range(1, 12)
+		l := Limits{Producers: small.Draw(t, "producers"), Metrics: small.Draw(t, "metrics"), Nodes: small.Draw(t, "nodes"), Series: small.Draw(t, "series")}
+		c, state := NewLimiter(l), newFakeState()
+		type flight struct {
+			list    []*Batch
+			release func(bool)
+		}
+		var flights []flight
+		draw := func() []*Batch {
+			var list []*Batch
+			for range rapid.IntRange(1, 3).Draw(t, "batches") {
+				b := &Batch{Data: storage.Batch{Producer: storage.ProducerID{byte(rapid.IntRange(0, 20).Draw(t, "producer"))}}}
+				for range rapid.IntRange(0, 4).Draw(t, "deltas") {
+					b.Data.Deltas = append(b.Data.Deltas, storage.Delta{
+						Metric: fmt.Sprint("m", rapid.IntRange(0, 15).Draw(t, "metric")), Node: fmt.Sprint("n", rapid.IntRange(0, 15).Draw(t, "node")), Count: 1,
+					})
+				}
+				list = append(list, b)
+			}
+			return list
+		}
+		admit := func(list []*Batch) (func(bool), error) {
+			old := make([][]storage.Delta, len(list))
+			for i, b := range list {
+				old[i] = slices.Clone(b.Data.Deltas)
+			}
+			release, err := c.Reserve(state, list, BatchField)
+			for i, b := range list {
+				if err != nil {
+					break
+				}
+				if len(b.Data.Deltas)+int(b.Data.Refused) != len(old[i]) || len(b.Data.RefusedEntries) != int(b.Data.Refused) || !slices.IsSorted(b.Data.RefusedEntries) {
+					t.Fatalf("of %d deltas %d are left and %v refused", len(old[i]), len(b.Data.Deltas), b.Data.RefusedEntries)
+				}
+				for j, d := range old[i] {
+					refused := slices.Contains(b.Data.RefusedEntries, uint32(j))
+					if state.series[[2]string{d.Metric, d.Node}] && refused {
+						t.Fatalf("the known series %s %s is refused", d.Metric, d.Node)
+					}
+				}
+			}
+			return release, err
+		}
+		check := func() {
+			for k, n := range used(state) {
+				if n > c.limits[k] {
+					t.Fatalf("%d %s, at most %d", n, kindNames[k], c.limits[k])
+				}
+			}
+		}
+		t.Repeat(map[string]func(*rapid.T){
+			"send": func(*rapid.T) {
+				list := draw()
+				known := true
+				for _, b := range list {
+					known = known && state.producers[b.Data.Producer]
+				}
+				release, err := admit(list)
+				if err != nil {
+					if code, reason := codeOf(err); known || code != connect.CodeResourceExhausted || reason != "max_producers" {
+						t.Fatalf("admit: %v (known producers: %v)", err, known)
+					}
+					return
+				}
+				flights = append(flights, flight{list, release})
+			},
+			"land": func(*rapid.T) {
+				if len(flights) == 0 {
+					return
+				}
+				i := rapid.IntRange(0, len(flights)-1).Draw(t, "flight")
+				f := flights[i]
+				flights = slices.Delete(flights, i, i+1)
+				lands := rapid.Bool().Draw(t, "lands")
+				if lands {
+					state.apply(f.list)
+					check()
+				}
+				f.release(lands)
+			},
+		})
+		for _, f := range flights {
+			f.release(false)
+		}
+		if c.most != (tallies{}) || c.exact != (tallies{}) {
+			t.Fatalf("nothing is under way, %v and %v are reserved", c.most, c.exact)
+		}
+		// All quiet: one more of each fits exactly while there is room.
+		for i := range 40 {
+			b := &Batch{Data: storage.Batch{Producer: storage.ProducerID{200, byte(i)}, Deltas: []storage.Delta{{Metric: fmt.Sprint("x", i), Node: fmt.Sprint("y", i), Count: 1}}}}
+			have := used(state)
+			room := have[metricKind] < l.Metrics && have[nodeKind] < l.Nodes && have[seriesKind] < l.Series
+			release, err := c.Reserve(state, []*Batch{b}, BatchField)
+			if (err == nil) != (have[producerKind] < l.Producers) {
+				t.Fatalf("admit with %v of %v: %v", have, c.limits, err)
+			}
+			if err != nil {
+				break
+			}
+			if (len(b.Data.Deltas) == 1) != room {
+				t.Fatalf("admit with %v of %v leaves %d deltas", have, c.limits, len(b.Data.Deltas))
+			}
+			state.apply([]*Batch{b})
+			release(true)
+		}
+	})
+}
+
+func TestCaps_LeaveOutNamesTheClientsEntries(t *testing.T) {
+	// Of seven entries 0 and 4 were left out before.
+	c := &Batch{Data: storage.Batch{Refused: 2, RefusedEntries: []uint32{0, 4}}, Reasons: map[string]int{"too_new": 2}}
+	c.Refusals = []*dmtv1.Refusal{{Entry: 0, Reason: "too_new"}, {Entry: 4, Reason: "too_new"}}
+	for _, node := range []string{"1", "2", "3", "5", "6"} {
+		c.Data.Deltas = append(c.Data.Deltas, storage.Delta{Node: node})
+	}
+	c.leaveOut(func(d *storage.Delta) *dmtv1.Refusal {
+		if d.Node == "2" || d.Node == "6" {
+			return &dmtv1.Refusal{Reason: "max_nodes"}
+		}
+		return nil
+	})
+	if want := []uint32{0, 2, 4, 6}; !slices.Equal(c.Data.RefusedEntries, want) || c.Data.Refused != 4 {
+		t.Errorf("refused %v (%d), want %v", c.Data.RefusedEntries, c.Data.Refused, want)
+	}
+	var left string
+	for _, d := range c.Data.Deltas {
+		left += d.Node
+	}
+	if left != "135" || c.Reasons["max_nodes"] != 2 || c.Reasons["too_new"] != 2 {
+		t.Errorf("left %s, reasons %v", left, c.Reasons)
+	}
+	for i, want := range []string{"too_new", "max_nodes", "too_new", "max_nodes"} {
+		if r := c.Refusals[i]; r.Reason != want || r.Entry != uint32(2*i) {
+			t.Errorf("refusal %d = %v, want %s of entry %d", i, r, want, 2*i)
+		}
+	}
+}
+
+// Claims of many values cannot use up what a cluster can count, and numbers that
+// anybody measures never meet the limit.
+func TestCaps_ValuesLastForYears(t *testing.T) {
+	c := NewLimiter(Limits{})
+	now := time.Unix(0, 0)
+	c.now, c.filled = func() time.Time { return now }, now
+	state := newFakeState()
+	claim := func(n uint64) error {
+		b := &Batch{Data: storage.Batch{Deltas: []storage.Delta{{Metric: "m", Node: "n", Count: n}}}}
+		release, err := c.Reserve(state, []*Batch{b}, BatchField)
+		if err == nil {
+			release(true)
+		}
+		return err
+	}
+	if code, reason := codeOf(claim(maxBatchValues + 1)); code != connect.CodeInvalidArgument || reason != api.ReasonRange {
+		t.Errorf("a batch beyond the greatest: %v %s", code, reason)
+	}
+	var counted uint64
+	const day = 86_400
+	for range day {
+		for { // an attacker takes all there is, every second
+			if err := claim(maxBatchValues); err != nil {
+				if code, reason := codeOf(err); code != connect.CodeResourceExhausted || reason != reasonValueRate {
+					t.Fatalf("claim: %v %s", code, reason)
+				}
+				break
+			}
+			counted += maxBatchValues
+		}
+		now = now.Add(time.Second)
+	}
+	if years := float64(storage.MaxTotal) / float64(counted) / 365; years < 5 {
+		t.Errorf("%d values in a day: all are used up in %.1f years", counted, years)
+	}
+	// Then the largest cluster there is meant to be goes on: 100,000 sketches of 10,000 values a second.
+	for range 60 {
+		now = now.Add(time.Second)
+		if err := claim(1e9); err != nil {
+			t.Fatalf("a billion values a second after the attack: %v", err)
+		}
+	}
+	// What was not counted is given back.
+	now = now.Add(24 * time.Hour)
+	for range 1000 {
+		b := &Batch{Data: storage.Batch{Deltas: []storage.Delta{{Count: maxBatchValues}}}}
+		release, err := c.Reserve(state, []*Batch{b}, BatchField)
+		if err != nil {
+			t.Fatalf("a batch that is never counted: %v", err)
+		}
+		release(false)
+	}
+}

@@ -1,0 +1,60 @@
+package validate
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// A sum is, to the last byte, the merge of all deltas that a batch has for one
+// bucket of a metric, whatever else is in the batch and however it is ordered.
+func TestSums_AreWhatMembersWouldMerge(t *testing.T) {
+	lim := NewValidator(storage.Cluster{ID: "c", Precision: 7, Tiers: window.ForeverTiers()}, 1000_000)
+	rnd := rand.New(rand.NewPCG(1, 2))
+	for round := range 50 {
+		metrics := []string{"a", "b", `c{x="1",y="2"}`, `c{y="2",x="1"}`, "d"}[:1+round%5]
+		var entries []*dmtv1.Entry
+		for i := range rnd.IntN(600) {
+			s := sketch.New(7)
+			for range 1 + rnd.IntN(30) {
+				s.AddInt(rnd.Int64N(1000) - 100)
+			}
+			b, err := s.AppendBinary(nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			start := rnd.Int64N(3) * 10
+			if rnd.IntN(4) == 0 {
+				start = 5000 // from the future: refused
+			}
+			entries = append(entries, &dmtv1.Entry{Metric: metrics[rnd.IntN(len(metrics))], Node: fmt.Sprint("n", i), Start: start, Sketch: b})
+		}
+		c, err := lim.Check(&dmtv1.Batch{Producer: make([]byte, 16), Seq: 1, Entries: entries}, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(entries) > 3*4*5*sumFrom/2 && len(c.Data.Sums) == 0 {
+			t.Errorf("round %d: no sums of %d entries", round, len(entries))
+		}
+		for _, sum := range c.Data.Sums {
+			acc, n := sketch.NewAccumulator(7), 0
+			for _, d := range c.Data.Deltas {
+				if d.Metric == sum.Metric && d.Start == sum.Start {
+					n++
+					if err := acc.MergeBinary(d.Sketch); err != nil {
+						t.Fatal(err)
+					}
+				}
+			}
+			if want, _ := acc.AppendBinary(nil); n != sum.Deltas || !bytes.Equal(sum.Sketch, want) {
+				t.Errorf("round %d: the sum of %s at %d is of %d deltas, want %d and their merge", round, sum.Metric, sum.Start, sum.Deltas, n)
+			}
+		}
+	}
+}

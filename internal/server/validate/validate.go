@@ -1,0 +1,353 @@
+// Package validate decides which data may enter the Raft log. The state machine
+// trusts every entry, so all checks happen here, on the leader.
+//
+// A Validator checks the content of a batch. A Limiter then enforces the
+// cardinality limits of the cluster.
+package validate
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"runtime"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// checkInParallelFrom is the number of entries from which checking on several
+// cores repays its goroutines: a check takes one to six microseconds, a goroutine
+// with its wait about one.
+const checkInParallelFrom = 64
+
+// Validator is what one batch is checked against, the same for all its entries.
+type Validator struct {
+	ClusterID string
+	Precision int
+	Tiers     window.Tiers
+
+	// Accepted bucket starts, by the log clock: oldest <= start <= newest.
+	clock          int64 // unix seconds
+	Oldest, newest int64
+	ClockUnsynced  bool // the log clock may still stand where an outage stopped it
+
+	known window.Metric // of the last entry of the batch before: many share one
+}
+
+// NewValidator derives the limits from the cluster's settings and the log clock.
+func NewValidator(c storage.Cluster, clockMs int64) Validator {
+	clock := clockMs / 1000
+	return Validator{
+		ClusterID: c.ID,
+		Precision: c.Precision,
+		Tiers:     c.Tiers,
+		clock:     clock,
+		Oldest:    c.Tiers.MaxPast(clock),
+		newest:    clock + int64(window.MaxFuture/time.Second),
+	}
+}
+
+// CheckShape refuses what can be refused without knowing the cluster: it is
+// what a follower does before it passes it on.
+func CheckShape(req *dmtv1.IngestRequest) error {
+	if len(req.Batches) == 0 {
+		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "batches", ""), "batches: no batch in the request")
+	}
+	if n := len(req.Batches); n > api.MaxBatchesPerRequest {
+		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "batches", fmt.Sprint(api.MaxBatchesPerRequest)),
+			"batches: %d in one request, at most %d are accepted", n, api.MaxBatchesPerRequest)
+	}
+	for i, b := range req.Batches {
+		if n := len(b.GetProducer()); n != api.ProducerBytes {
+			field := BatchField(i) + ".producer"
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: %d bytes, want 16", field, n)
+		}
+		if b.GetSeq() == 0 {
+			field := BatchField(i) + ".seq"
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "1"), "%s: 0, batches are numbered from 1", field)
+		}
+		if n := len(b.GetEntries()); n > api.MaxBatchEntries {
+			field := BatchField(i) + ".entries"
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, field, fmt.Sprint(api.MaxBatchEntries)),
+				"%s: %d in one batch, at most %d are accepted", field, n, api.MaxBatchEntries)
+		}
+		if before := b.GetBefore(); before != nil && len(before.GetProducer()) != api.ProducerBytes {
+			field := BatchField(i) + ".before.producer"
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field, "16"), "%s: %d bytes, want 16", field, len(before.GetProducer()))
+		}
+		if n, most := b.GetSalvaged().GetRefused(), api.MaxBatchEntries-len(b.GetEntries()); int64(n) > int64(most) {
+			field := BatchField(i) + ".salvaged.refused"
+			return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, field, fmt.Sprint(most)),
+				"%s: %d beside %d entries, no batch has more than %d", field, n, len(b.GetEntries()), api.MaxBatchEntries)
+		}
+	}
+	return nil
+}
+
+// BatchField names a batch of a request in errors.
+func BatchField(i int) string { return fmt.Sprintf("batches[%d]", i) }
+
+// Check validates batch n whole: on an error nothing of it may be counted.
+// Entries outside the accepted time are left out and listed as refused.
+func (lim *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
+	if id := b.GetClusterId(); id != "" && id != lim.ClusterID {
+		field := BatchField(n) + ".cluster_id"
+		return Batch{}, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClusterID, field, lim.ClusterID),
+			"%s: batch is for cluster %s, this is cluster %s", field, id, lim.ClusterID)
+	}
+	entries := b.GetEntries()
+	deltas := make([]storage.Delta, len(entries))
+	refused := make([]*dmtv1.Refusal, len(entries))
+	sums := newSums(entries)
+	if err := inChunks(len(entries), func(from, to int) error {
+		known := lim.known
+		merged := share{sums: sums, precision: lim.Precision}
+		defer merged.end()
+		for i := from; i < to; i++ {
+			delta, refusal, err := lim.checkEntry(entries[i], known, merged.at(i))
+			if err != nil {
+				return atEntry(err, BatchField(n), i)
+			}
+			deltas[i], refused[i], known = delta, refusal, window.Metric(delta.Metric)
+		}
+		return nil
+	}); err != nil {
+		return Batch{}, err
+	}
+	if n := len(deltas); n > 0 {
+		lim.known = window.Metric(deltas[n-1].Metric)
+	}
+	c := Batch{Data: storage.Batch{
+		Producer: storage.ProducerID(b.GetProducer()),
+		Seq:      b.GetSeq(),
+		SeenMs:   b.GetSeenMs(),
+		Hash:     HashEntries(entries),
+		Sums:     sums.encoded(deltas, refused),
+		Deltas:   deltas[:0],
+	}, Acked: b.GetAcked(), PreviousIncarnation: b.GetBefore()}
+	if old := b.GetSalvaged(); old != nil {
+		c.Data.Hash, c.Data.Refused, c.RejectedEarlier = old.GetHash(), old.GetRefused(), old.GetRefused()
+	}
+	for i := range entries {
+		if refused[i] == nil {
+			c.Data.Deltas = append(c.Data.Deltas, deltas[i])
+			if w := window.Width(entries[i].GetWidthS()); w > lim.Tiers.Base() {
+				start := deltas[i].Start // two buckets, where base buckets do not begin where those do
+				c.Coarse = append(c.Coarse, storage.Coarse{Name: window.Metric(deltas[i].Metric).Name(), Width: w, Span: window.Span{From: start, To: start + int64(w)}.Outward(w)})
+			}
+			continue
+		}
+		refused[i].Entry = uint32(i)
+		c.refuse(refused[i])
+	}
+	return c, nil
+}
+
+// checking holds one for each chunk that is worked on. With more than there are cores,
+// the goroutines of Raft would have to wait for them all, and miss its heartbeats.
+var checking = make(chan struct{}, runtime.GOMAXPROCS(0))
+
+// inChunks runs f over [0, n) split among the cores, and returns the error of
+// the lowest chunk, so that the same input always names the same entry.
+func inChunks(n int, f func(from, to int) error) error {
+	if n < 2*checkInParallelFrom {
+		return f(0, n)
+	}
+	workers := min(runtime.GOMAXPROCS(0), n/checkInParallelFrom)
+	errs := make([]error, workers)
+	var wg sync.WaitGroup
+	for w := range workers {
+		wg.Go(func() {
+			checking <- struct{}{}
+			defer func() { <-checking }()
+			errs[w] = f(n*w/workers, n*(w+1)/workers)
+		})
+	}
+	wg.Wait()
+	for _, err := range errs {
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// fieldError is what is wrong with one field of an entry.
+type fieldError struct {
+	code          connect.Code
+	reason, field string
+	limit         string
+	err           error
+}
+
+func (e *fieldError) Error() string { return e.err.Error() }
+func (e *fieldError) Unwrap() error { return e.err }
+
+// atEntry names the entry an error belongs to.
+func atEntry(err error, field string, i int) error {
+	path := fmt.Sprintf("%s.entries[%d]", field, i)
+	var in *window.InputError
+	if errors.As(err, &in) {
+		here := *in
+		here.Field = path + "." + in.Field
+		return api.InputError(&here)
+	}
+	var fe *fieldError
+	if !errors.As(err, &fe) {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	return api.Error(fe.code, api.Detail(fe.reason, path+"."+fe.field, fe.limit), "%s.%s: %v", path, fe.field, fe.err)
+}
+
+// checkEntry validates one entry. A refusal comes with a valid entry only:
+// bytes that no decoder would take are an error wherever their bucket lies. known
+// is a metric that was parsed, or empty: most entries are of the one before. The
+// sketch is merged into acc, unless that is nil.
+func (lim *Validator) checkEntry(e *dmtv1.Entry, known window.Metric, acc *sketch.Accumulator) (storage.Delta, *dmtv1.Refusal, error) {
+	if e == nil {
+		return storage.Delta{}, nil, &fieldError{connect.CodeInvalidArgument, api.ReasonEmpty, "metric", "", errors.New("empty entry")}
+	}
+	metric := known
+	if e.Metric != string(known) || known == "" {
+		var err error
+		if metric, err = window.ParseMetric(e.Metric); err != nil {
+			return storage.Delta{}, nil, err
+		}
+	}
+	if err := window.CheckNode(e.Node); err != nil {
+		return storage.Delta{}, nil, err
+	}
+	count, err := lim.checkSketch(e.Sketch, acc)
+	if err != nil {
+		return storage.Delta{}, nil, err
+	}
+	refusal, err := lim.checkStart(e.Start)
+	if err != nil {
+		return storage.Delta{}, nil, err
+	}
+	if w := window.Width(e.GetWidthS()); w > window.Day {
+		return storage.Delta{}, nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "width_s", fmt.Sprint(int64(window.Day)), fmt.Errorf("%d s is more than a day", int64(w))}
+	}
+	return storage.Delta{Metric: string(metric), Node: e.Node, Start: e.Start, Sketch: e.Sketch, Count: count}, refusal, nil
+}
+
+// checkSketch decodes the sketch whole, the only time before it is merged.
+func (lim *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (count uint64, err error) {
+	fail := func(code connect.Code, reason, limit string, err error) (uint64, error) {
+		return 0, &fieldError{code, reason, "sketch", limit, err}
+	}
+	if len(b) > sketch.MaxEncodedSize {
+		return fail(connect.CodeInvalidArgument, api.ReasonTooLarge, fmt.Sprint(sketch.MaxEncodedSize),
+			fmt.Errorf("%d bytes, no sketch has more than %d", len(b), sketch.MaxEncodedSize))
+	}
+	check := sketch.Check
+	if acc != nil {
+		check = acc.Check
+	}
+	h, err := check(b)
+	if err != nil {
+		return fail(connect.CodeInvalidArgument, api.ReasonCorruptSketch, "", err)
+	}
+	if h.Precision != lim.Precision {
+		return fail(connect.CodeFailedPrecondition, api.ReasonPrecision, fmt.Sprint(lim.Precision),
+			fmt.Errorf("precision %d, this cluster keeps precision %d", h.Precision, lim.Precision))
+	}
+	if h.Count == 0 {
+		return fail(connect.CodeInvalidArgument, api.ReasonEmpty, "1", errors.New("holds no value"))
+	}
+	if h.Count > sketch.MaxCount {
+		return fail(connect.CodeInvalidArgument, api.ReasonRange, fmt.Sprint(uint64(sketch.MaxCount)),
+			fmt.Errorf("holds %d values, at most %d are accepted in one sketch", h.Count, uint64(sketch.MaxCount)))
+	}
+	return h.Count, nil
+}
+
+// checkStart judges the time of a bucket: an error for what is no bucket at
+// all, a refusal for one outside the time that is kept.
+func (lim *Validator) checkStart(start int64) (*dmtv1.Refusal, error) {
+	base := lim.Tiers.Base()
+	if start < window.MinTime || start > window.MaxTime {
+		return nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "start", "year 1 to 9999",
+			fmt.Errorf("%d is no time between the years 1 and 9999 in unix seconds%s", start, unitHint(start, lim.clock))}
+	}
+	if base.Floor(start) != start {
+		return nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "start", base.String(),
+			fmt.Errorf("%d is not the start of a %s bucket", start, base)}
+	}
+	return lim.CheckTime(start)
+}
+
+// errUnsettled is retried like the lack of a leader: what seems to come from the
+// future may be measured now, after an outage that the clock has yet to learn of.
+var errUnsettled = fmt.Errorf("%w whose clock is settled yet", raftfsm.ErrNoLeader)
+
+// CheckTime says why a bucket is refused for its time; nil when it is not.
+func (lim *Validator) CheckTime(start int64) (*dmtv1.Refusal, error) {
+	at := func(t int64) string { return time.Unix(t, 0).UTC().Format(time.RFC3339) }
+	switch {
+	case start > lim.newest && lim.ClockUnsynced:
+		return nil, errUnsettled
+	case start > lim.newest:
+		return &dmtv1.Refusal{Reason: api.ReasonTooNew, Message: fmt.Sprintf("bucket starts at %s, the cluster's clock is %s and accepts up to %s ahead%s",
+			at(start), at(lim.clock), window.MaxFuture, unitHint(start, lim.clock))}, nil
+	case start < lim.Oldest:
+		return &dmtv1.Refusal{Reason: api.ReasonTooOld, Message: fmt.Sprintf("bucket starts at %s, the oldest kept starts at %s", at(start), at(lim.Oldest))}, nil
+	}
+	return nil, nil
+}
+
+// unitHint recognises a present time in milli-, micro- or nanoseconds.
+func unitHint(start, clock int64) string {
+	const year = 366 * 24 * 3600
+	for _, unit := range []struct {
+		per  int64
+		name string
+	}{{1e3, "milliseconds"}, {1e6, "microseconds"}, {1e9, "nanoseconds"}} {
+		if d := start/unit.per - clock; d > -10*year && d < 10*year {
+			return "; it looks like " + unit.name
+		}
+	}
+	return ""
+}
+
+// HashEntries names the content of a batch: 64 bits of a SHA-256 over what
+// the client sent, before any of it is refused, so that a retry is recognised
+// whatever the clock says by then, and however the request was encoded.
+//
+//	| len | metric | len | node | start | len | sketch | …   each len a uvarint, start i64 BE
+func HashEntries(entries []*dmtv1.Entry) uint64 {
+	h := sha256.New()
+	scratch := make([]byte, 0, 256)
+	for _, e := range entries {
+		scratch = scratch[:0]
+		scratch = append(binary.AppendUvarint(scratch, uint64(len(e.GetMetric()))), e.GetMetric()...)
+		scratch = append(binary.AppendUvarint(scratch, uint64(len(e.GetNode()))), e.GetNode()...)
+		scratch = binary.BigEndian.AppendUint64(scratch, uint64(e.GetStart()))
+		scratch = binary.AppendUvarint(scratch, uint64(len(e.GetSketch())))
+		h.Write(scratch) // never fails, see hash.Hash
+		h.Write(e.GetSketch())
+	}
+	return binary.BigEndian.Uint64(h.Sum(scratch[:0]))
+}
+
+// AppendBatches appends the batches of a request, or none of them.
+func (lim *Validator) AppendBatches(list []*Batch, req *dmtv1.IngestRequest) ([]*Batch, error) {
+	before := len(list)
+	for i, b := range req.GetBatches() {
+		c, err := lim.Check(b, i)
+		if err != nil {
+			return list[:before], err
+		}
+		list = append(list, &c)
+	}
+	return list, nil
+}

@@ -1,0 +1,137 @@
+package webui
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/plot"
+)
+
+const (
+	// heatRows and heatSteps bound the heat map of a page: more cells are too small to
+	// tell apart, and each is a part of what is sent whenever the page is shown anew.
+	heatRows  = 16
+	heatSteps = 100
+
+	// pageGroups bounds the table of groups.
+	pageGroups = 100
+)
+
+// heatmap answers how the distribution changes over the window.
+func (s *UI) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, err error) {
+	now := s.Reader.Now()
+	q, err := api.QueryFromProto(questionOf(form), now)
+	if err != nil {
+		return h, err
+	}
+	if q.Span, err = q.Span.At(now); err != nil {
+		return h, err
+	}
+	tiers, err := s.Reader.Tiers()
+	if err != nil {
+		return h, err
+	}
+	q.Bins = heatRows
+	answer, err := s.Reader.Query(ctx, q, now)
+	if err != nil {
+		return h, err
+	}
+	if len(answer.Results) != 1 || answer.Results[0].Histogram == nil {
+		return h, errors.New("no histogram")
+	}
+	if q.Span.IsAll() {
+		q.Span = answer.Span
+	}
+	step := plot.Step(answer.Span, tiers.Base(), heatSteps)
+	q.Step, q.Edges, q.Bins = step.Duration(), answer.Results[0].Histogram.Edges, 0
+	if answer, err = s.Reader.Query(ctx, q, now); err != nil {
+		return h, err
+	}
+	h, err = plot.HeatmapOf(answer, step)
+	return h.In(q.Zone), err
+}
+
+// labelsOf leads from the page of a selector to the medians by each label that its metrics
+// have, and back from the one chosen.
+func (s *UI) labelsOf(ctx context.Context, form url.Values) []pageLink {
+	if !strings.Contains(form.Get("metric"), "{") {
+		return nil
+	}
+	list, _, err := s.findMetrics(ctx, form.Get("metric"), "")
+	if err != nil || len(list) < 2 {
+		return nil // the page says what is wrong
+	}
+	names := make(map[string]bool)
+	for _, m := range list {
+		for _, l := range m.Metric.Labels() {
+			names[l.Name] = true
+		}
+	}
+	var links []pageLink
+	for _, name := range slices.Sorted(maps.Keys(names)) {
+		link := pageLink{name, metricLink(form, "by", name), form.Get("by") == name}
+		if link.Chosen {
+			link.Link = metricLink(form, "by", "")
+		}
+		links = append(links, link)
+	}
+	return links
+}
+
+// groupLine is the median of the metrics that have the same values of some labels.
+type groupLine struct {
+	pageLink
+	Count, Nodes, Median, Lower, Upper string
+}
+
+// groupsView compares groups.
+type groupsView struct {
+	By    string
+	Lines []groupLine
+	Left  int
+}
+
+// groups answers q for each combination of the labels that the field by names.
+func (s *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*groupsView, error) {
+	by := strings.FieldsFunc(form.Get("by"), func(r rune) bool { return r == ',' || r == ' ' })
+	if len(by) == 0 {
+		return nil, nil
+	}
+	q.GroupBy = by
+	answer, err := s.ask(ctx, q)
+	q.GroupBy = nil
+	if err != nil {
+		return nil, err
+	}
+	v := &groupsView{By: strings.Join(by, ", "), Left: max(0, len(answer.Results)-pageGroups)}
+	for _, r := range answer.Results[:len(answer.Results)-v.Left] {
+		var labels []string
+		for _, l := range r.Labels {
+			labels = append(labels, l.Name+"="+strconv.Quote(l.Value))
+		}
+		line := groupLine{pageLink: pageLink{Text: strings.Join(labels, ","), Link: groupLink(form, labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: strconv.Itoa(r.Nodes)}
+		if e, ok := r.Quantile(0.5); ok {
+			line.Median, line.Lower, line.Upper = e.Value.Within(e.Lower, e.Upper), e.Lower.Rounded(-1), e.Upper.Rounded(1)
+		}
+		v.Lines = append(v.Lines, line)
+	}
+	return v, nil
+}
+
+// groupLink leads to one group. It is empty where no selector can be written for it by
+// adding labels to the one of the page.
+func groupLink(form url.Values, labels []string) string {
+	before, open := strings.CutSuffix(strings.TrimSpace(form.Get("metric")), "*}")
+	selector := before + strings.Join(labels, ",") + ",*}"
+	if _, err := api.SelectorFromProto(selector); err != nil || !open {
+		return ""
+	}
+	return metricLink(form, "metric", selector, "by", "")
+}

@@ -1,0 +1,144 @@
+package webui
+
+import (
+	"context"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// pageLink leads to a page, and says whether that is the one being shown.
+type pageLink struct {
+	Text, Link string
+	Chosen     bool
+}
+
+// allTime is the window of a page that has no ends.
+const allTime = "all"
+
+// pageWindows are the windows that end now, by the field last of an address.
+var pageWindows = []struct{ last, text string }{
+	{"15m", "15 minutes"}, {"1h", "hour"}, {"6h", "6 hours"}, {"1d", "day"}, {"7d", "7 days"}, {"30d", "30 days"}, {allTime, "all time"},
+}
+
+// defaultWindow is that of an address which names none.
+const defaultWindow = "1h"
+
+// changed returns a form in which some fields are others, given as names and values in
+// turn. An empty value takes a field away.
+func changed(form url.Values, changes ...string) url.Values {
+	other := make(url.Values, len(form))
+	for name, values := range form {
+		if len(values) > 0 && values[0] != "" {
+			other[name] = values
+		}
+	}
+	for i := 0; i < len(changes); i += 2 {
+		if other.Del(changes[i]); changes[i+1] != "" {
+			other.Set(changes[i], changes[i+1])
+		}
+	}
+	return other
+}
+
+// metricLink leads to the page of a form in which some fields are others.
+func metricLink(form url.Values, changes ...string) string {
+	return "/metric?" + changed(form, changes...).Encode()
+}
+
+// windowLinks leads to the windows that end now.
+func windowLinks(form url.Values) []pageLink {
+	var links []pageLink
+	for _, w := range pageWindows {
+		links = append(links, pageLink{w.text, metricLink(form, "last", w.last, "from", "", "to", "", "at", ""), w.last == form.Get("last")})
+	}
+	return links
+}
+
+// moveLinks leads from a resolved window to those beside and around it, and into its
+// middle, or into what is marked. None of them ends in the future.
+func moveLinks(form url.Values, span, marked window.Span, now int64) []pageLink {
+	length := span.Seconds()
+	middle := span.From + length/2
+	if !marked.Empty() {
+		middle = marked.From + marked.Seconds()/2
+	}
+	var links []pageLink
+	add := func(text string, from, to int64) {
+		if late := to - now; late > 0 {
+			from, to = from-late, now
+		}
+		if from >= window.MinTime && to-from > 0 && (from != span.From || to != span.To) {
+			links = append(links, pageLink{Text: text, Link: metricLink(form, "last", "", "from", addressTime(from), "to", addressTime(to))})
+		}
+	}
+	add("Earlier", span.From-length, span.From)
+	if span.To < now {
+		add("Later", span.To, span.To+length)
+	}
+	add("Zoom in", middle-length/4, middle+length/4)
+	add("Zoom out", span.From-length/2, span.To+length/2)
+	return links
+}
+
+// addressTime writes a time as an address has it.
+func addressTime(unix int64) string { return time.Unix(unix, 0).UTC().Format("2006-01-02T15:04:05Z") }
+
+// zonedTime writes a time of an address in the zone of its page, and names the offset, so
+// that it stays the same time when somebody asks for another zone. What depends on the day
+// or the present stays as it is.
+func zonedTime(text string, now time.Time, zone *time.Location) string {
+	t, form, err := window.ReadTime(text, now, zone)
+	if err != nil || form != window.TimeZoned && form != window.TimeUnix {
+		return text
+	}
+	return t.In(zone).Format("2006-01-02 15:04:05Z07:00")
+}
+
+// markedSpan reads the part of a window that the tables of a page are about, two times
+// with a slash between them. It is empty where the address has none.
+func markedSpan(form url.Values, now time.Time) (window.Span, error) {
+	text := form.Get("at")
+	if text == "" {
+		return window.Span{}, nil
+	}
+	from, to, _ := strings.Cut(text, "/")
+	marked := url.Values{"metric": form["metric"], "from": {from}, "to": {to}}
+	q, err := api.QueryFromProto(questionOf(marked), now)
+	if err != nil {
+		return window.Span{}, err
+	}
+	return q.Span.At(now)
+}
+
+// foundView says where there is data, in place of a window without.
+type foundView struct {
+	From, To string
+	Links    []pageLink
+}
+
+// findData looks for the data that a window does not have, at any time and then of any
+// node. It returns nil where there is none.
+func (s *UI) findData(ctx context.Context, form url.Values, zone *time.Location) *foundView {
+	ever := url.Values{"metric": form["metric"], "node": form["node"]}
+	answer, err := s.ask(ctx, questionOf(ever))
+	if err != nil || len(answer.Results) == 0 {
+		if form.Get("node") == "" {
+			return nil
+		}
+		delete(ever, "node")
+		if answer, err = s.ask(ctx, questionOf(ever)); err != nil || len(answer.Results) == 0 {
+			return nil
+		}
+		form = url.Values{"metric": form["metric"], "tz": form["tz"]}
+	}
+	span := answer.Span
+	from := max(span.From, span.To-int64(time.Hour/time.Second))
+	return &foundView{pageTime(span.From, zone), pageTime(span.To, zone), []pageLink{
+		{Text: "Show the newest of it", Link: metricLink(form, "last", "", "at", "", "from", addressTime(from), "to", addressTime(span.To))},
+		{Text: "Show all of it", Link: metricLink(form, "last", allTime, "at", "", "from", "", "to", "")},
+	}}
+}

@@ -1,0 +1,86 @@
+package webui
+
+import (
+	"net/http"
+	"net/url"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+)
+
+const (
+	loginPath  = "/login"
+	logoutPath = "/logout"
+
+	// maxForm is far more than a token has.
+	maxForm = 8 << 10
+)
+
+// login is the page that asks for a token.
+type login struct {
+	frame
+	To      string // where the browser goes then
+	Problem string
+}
+
+// serveLogin shows the login form, or checks a posted token and stores it in a cookie.
+func (s *UI) serveLogin(w http.ResponseWriter, r *http.Request) {
+	if r.Method != http.MethodPost {
+		s.loginPage(http.StatusOK, r.URL.Query().Get("to"), "").write(w, r)
+		return
+	}
+	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
+	to, secret := r.FormValue("to"), strings.TrimSpace(r.FormValue("token"))
+	if err := s.Auth.CheckLogin(r, secret); err != nil {
+		s.loginPage(api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err)).write(w, r)
+		return
+	}
+	setCookie(w, r, secret, 0)
+	http.Redirect(w, r, localPath(to), http.StatusSeeOther)
+}
+
+// loginPage renders the form. It is public, so it shows nothing about the cluster.
+func (s *UI) loginPage(status int, to, problem string) *page {
+	p, err := render("login.html", login{frame{Title: "Log in"}, to, problem})
+	if err != nil {
+		return s.problem(err)
+	}
+	p.status = status
+	return p
+}
+
+func serveLogout(w http.ResponseWriter, r *http.Request) {
+	setCookie(w, r, "", -1)
+	http.Redirect(w, r, loginPath, http.StatusSeeOther)
+}
+
+// setCookie keeps a token where scripts cannot read it, and only this site can use it. It
+// ends with the browser, or now.
+func setCookie(w http.ResponseWriter, r *http.Request, secret string, maxAge int) {
+	http.SetCookie(w, &http.Cookie{Name: auth.CookieName, Value: secret, Path: "/", MaxAge: maxAge, HttpOnly: true, Secure: r.TLS != nil, SameSite: http.SameSiteStrictMode})
+}
+
+// rejectPage writes the error of a page request, or redirects to the login form
+// if a token would help.
+func (s *UI) rejectPage(w http.ResponseWriter, r *http.Request, err *connect.Error) {
+	switch {
+	case !route.IsPageView(r):
+		route.WriteRPCError(w, r, err)
+	case err.Code() == connect.CodeUnauthenticated && s.Auth.HasTokens():
+		http.Redirect(w, r, loginPath+"?to="+url.QueryEscape(r.URL.RequestURI()), http.StatusSeeOther)
+	default:
+		route.WriteTextError(w, r, err)
+	}
+}
+
+// localPath returns a path of this site, whatever an address asks for.
+func localPath(to string) string {
+	if !strings.HasPrefix(to, "/") || strings.HasPrefix(to, "//") || strings.ContainsAny(to, "\\\r\n\t") {
+		return "/"
+	}
+	return to
+}

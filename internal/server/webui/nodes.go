@@ -1,0 +1,123 @@
+package webui
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// pageNodes is how many nodes a page compares without being asked to. Each costs
+	// the member a tenth of a millisecond for an hour of values, whenever the page is
+	// shown anew.
+	pageNodes = 2000
+
+	// pageNodeLines and pageMissing bound the tables.
+	pageNodeLines = 20
+	pageMissing   = 10
+)
+
+// missingView says who is missing.
+type missingView struct {
+	Missing, Expected int
+	From, To          string // where they were seen
+	Nodes             []missingLine
+	Left              int    // nodes that are not listed
+	Values            string // that they would have had; empty where that is not known
+	Lower, Upper      string // of the median whatever those are; empty where nothing bounds it
+}
+
+type missingLine struct{ Node, LastSeen string }
+
+// newMissingView returns nil where nobody is expected.
+func newMissingView(c *window.Completeness, zone *time.Location) *missingView {
+	if c == nil || c.Expected == 0 {
+		return nil
+	}
+	v := &missingView{Missing: c.Missing, Expected: c.Expected, From: pageTime(c.Before.From, zone), To: pageTime(c.Before.To, zone)}
+	for _, n := range c.MissingNodes[:min(pageMissing, len(c.MissingNodes))] {
+		v.Nodes = append(v.Nodes, missingLine{n.Node, pageTime(n.LastSeen, zone)})
+	}
+	v.Left = c.Missing - len(v.Nodes)
+	if !c.Unknown {
+		v.Values = strconv.FormatUint(c.Estimated, 10)
+	}
+	if c.Bounded {
+		v.Lower, v.Upper = c.Lower.Rounded(-1), c.Upper.Rounded(1)
+	}
+	return v
+}
+
+// nodesView compares the nodes of a window.
+type nodesView struct {
+	Link    string // to the page that compares them, where there are too many
+	Problem string // in place of what follows
+
+	Columns []column
+	Nodes   []nodeLine // the first in the order chosen
+	Left    int        // nodes that are not listed
+}
+
+// nodeLine is a node, with its own median and how far it moves that of all.
+type nodeLine struct {
+	pageLink
+	Count, Share, Median, Within, Shift, ShiftWithin, Distance string
+}
+
+// compareNodes answers how the nodes of a window differ.
+func (s *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*nodesView, error) {
+	now := s.Reader.Now()
+	question, err := api.OutliersFromProto(&dmtv1.OutliersRequest{
+		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(), Read: q.GetRead(),
+	}, now)
+	if err != nil {
+		return nil, err
+	}
+	o, err := s.Reader.RankNodes(ctx, question, now)
+	if err != nil {
+		return nil, err
+	}
+	return newNodesView(o, form), nil
+}
+
+// nodeColumns are those of the table of nodes.
+var nodeColumns = []sortable[window.Outlier]{
+	{"node", "Node", false, func(a, b window.Outlier) int { return strings.Compare(a.Node, b.Node) }},
+	{"values", "Values", true, func(a, b window.Outlier) int { return cmp.Compare(b.Count, a.Count) }},
+	{text: "Share", number: true},
+	{"median", "Its median", true, func(a, b window.Outlier) int { return b.Median.Value.Cmp(a.Median.Value) }},
+	{text: "certainly", number: true},
+	{"", "Moves the median by", true, func(a, b window.Outlier) int { return cmp.Compare(math.Abs(b.Shift.Value), math.Abs(a.Shift.Value)) }},
+	{text: "certainly", number: true},
+	{"distance", "Distance in MADs", true, func(a, b window.Outlier) int { return cmp.Compare(b.Distance, a.Distance) }},
+}
+
+func newNodesView(o window.Outliers, form url.Values) *nodesView {
+	v := &nodesView{Left: max(0, len(o.List)-pageNodeLines)}
+	v.Columns = sortTable(o.List, nodeColumns, form.Get("sort"), func(by string) string { return metricLink(form, "sort", by) })
+	for _, n := range o.List[:len(o.List)-v.Left] {
+		line := nodeLine{
+			pageLink: pageLink{Text: n.Node, Link: metricLink(form, "node", globEscaper.Replace(n.Node))},
+			Count:    strconv.FormatUint(n.Count, 10), Share: strconv.FormatFloat(100*n.Share, 'f', 2, 64) + " %",
+			Median: n.Median.Value.Within(n.Median.Lower, n.Median.Upper), Within: n.Median.Lower.Rounded(-1) + " to " + n.Median.Upper.Rounded(1),
+			Shift: "-", ShiftWithin: "-", Distance: strconv.FormatFloat(n.Distance, 'f', 1, 64),
+		}
+		if n.Shift.Defined() { // there are others
+			shift := n.Shift.Rounded()
+			line.Shift, line.ShiftWithin = shift[0], shift[1]+" to "+shift[2]
+		}
+		v.Nodes = append(v.Nodes, line)
+	}
+	return v
+}
+
+// globEscaper makes a pattern of a node that matches no other.
+var globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`)

@@ -1,0 +1,158 @@
+package webui
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// overview is the first page.
+type overview struct {
+	frame
+	Alarms  []string // with what they are about
+	Search  string
+	Sort    string
+	Problem string     // of the search
+	Names   []pageLink // to all metrics of a name that has several
+	Columns []column
+	Metrics []metricLine
+	Left    int // metrics that are not listed
+	Members []memberLine
+	CanLose int // more voters; -1 when not known
+}
+
+type metricLine struct{ Name, Link, Count, Nodes, First, Last string }
+
+type memberLine struct {
+	ID, Address, Role, Applied, FreeDisk, Skew string
+	Bad                                        bool
+}
+
+// overviewPage shows what is measured and who keeps it. It answers without a
+// leader too, which is when people look at it.
+func (s *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) {
+	began := time.Now()
+	status := s.Status(ctx)
+	metrics, names, err := s.findMetrics(ctx, form.Get("q"), form.Get("sort"))
+	var input *window.InputError
+	if err != nil && !errors.As(err, &input) && connect.CodeOf(err) != connect.CodeInvalidArgument {
+		return nil, err
+	}
+	data := overview{frame: s.frame("Distributed Median Tracker"), Alarms: alarmLines(status)}
+	data.Search, data.Sort = form.Get("q"), form.Get("sort")
+	if err != nil {
+		data.Problem = messageOf(err)
+	}
+	data.Columns = sortTable(metrics, metricColumns, data.Sort, func(by string) string { return "/?" + changed(form, "sort", by).Encode() })
+	for _, name := range slices.Sorted(maps.Keys(names)) {
+		if data.Left += names[name]; names[name] > 1 && len(data.Names) < maxPageNames {
+			data.Names = append(data.Names, pageLink{Text: name + "{*}", Link: metricLink(nil, "metric", name+"{*}")})
+		}
+	}
+	metrics = metrics[:min(len(metrics), maxPageMetrics)]
+	data.Left -= len(metrics)
+	for _, m := range metrics {
+		data.Metrics = append(data.Metrics, metricLine{
+			Name: string(m.Metric), Link: metricLink(nil, "metric", string(m.Metric)),
+			Count: strconv.FormatUint(m.Count, 10), Nodes: strconv.Itoa(m.Nodes), First: pageTime(m.Span.From, time.UTC), Last: pageTime(m.Span.To, time.UTC),
+		})
+	}
+	for _, m := range status.GetMembers() {
+		line := newMemberLine(m)
+		if status.GetLeaderId() == "" {
+			line.Skew = "-" // nobody hears the clocks of all
+		}
+		data.Members = append(data.Members, line)
+	}
+	data.CanLose = -1
+	if n := status.FailuresTolerated; n != nil {
+		data.CanLose = int(*n)
+	}
+	data.rest(time.Since(began))
+	return render("overview.html", data)
+}
+
+// alarmLines writes each alarm once for each thing it is about, or alone.
+func alarmLines(s *dmtv1.StatusResponse) []string {
+	var lines []string
+	for _, name := range s.GetAlarms() {
+		before := len(lines)
+		for _, d := range s.GetAlarmDetails() {
+			if d.GetAlarm() == name {
+				lines = append(lines, name+": "+d.GetText())
+			}
+		}
+		if len(lines) == before {
+			lines = append(lines, name)
+		}
+	}
+	return lines
+}
+
+func newMemberLine(m *dmtv1.Member) memberLine {
+	line := memberLine{
+		ID: m.GetId(), Address: m.GetAddress(), Role: "voter", Applied: strconv.FormatUint(m.GetAppliedIndex(), 10),
+		FreeDisk: fmt.Sprintf("%.1f GiB", float64(m.GetFreeDiskBytes())/(1<<30)),
+		Skew:     (time.Duration(m.GetClockSkewMs()) * time.Millisecond).String(),
+	}
+	switch {
+	case !m.GetReachable():
+		line.Role, line.Bad = "not reachable", true
+		line.Applied, line.FreeDisk, line.Skew = "-", "-", "-"
+	case m.GetLeader():
+		line.Role = "leader"
+	case !m.GetVoter():
+		line.Role = "catching up"
+	}
+	return line
+}
+
+// finder returns what a search finds: the metrics that a selector with braces selects, or
+// those whose names contain every word, in any case.
+func finder(search string) (func(window.Metric) bool, error) {
+	if strings.Contains(search, "{") {
+		sel, err := api.SelectorFromProto(strings.TrimSpace(search))
+		return sel.Match, err
+	}
+	words := strings.Fields(strings.ToLower(search))
+	return func(m window.Metric) bool {
+		name := strings.ToLower(string(m))
+		return !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(name, w) })
+	}, nil
+}
+
+// findMetrics lists what a search finds and the caller may see, and says how many metrics
+// that are of each name. In the usual order the list ends with those that a page shows.
+func (s *UI) findMetrics(ctx context.Context, search, order string) (list []storage.MetricInfo, names map[string]int, err error) {
+	match, err := finder(search)
+	if err != nil {
+		return nil, nil, err
+	}
+	if order != "" {
+		return s.Reader.SearchMetrics(ctx, match, 0)
+	}
+	return s.Reader.SearchMetrics(ctx, match, maxPageMetrics)
+}
+
+// metricColumns are those of the list of metrics.
+var metricColumns = []sortable[storage.MetricInfo]{
+	{"", "Metric", false, func(a, b storage.MetricInfo) int { return strings.Compare(string(a.Metric), string(b.Metric)) }},
+	{"values", "Values", true, func(a, b storage.MetricInfo) int { return cmp.Compare(b.Count, a.Count) }},
+	{"nodes", "Nodes", true, func(a, b storage.MetricInfo) int { return cmp.Compare(b.Nodes, a.Nodes) }},
+	{"first", "First", false, func(a, b storage.MetricInfo) int { return cmp.Compare(a.Span.From, b.Span.From) }},
+	{"last", "Last", false, func(a, b storage.MetricInfo) int { return cmp.Compare(b.Span.To, a.Span.To) }},
+}

@@ -1,0 +1,271 @@
+// Package webui serves the pages for browsers: the overview, the page of a
+// metric, its plot and the login.
+//
+// Pages load nothing from other sites and escape every name. They work without
+// JavaScript, which only makes them update faster.
+package webui
+
+import (
+	"bytes"
+	"context"
+	"embed"
+	"errors"
+	"html/template"
+	"net/http"
+	"net/url"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/plot"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// pages are what a browser sees: nothing fetched from elsewhere, every name escaped.
+// They work without the script, which shows the same pages with less waiting.
+//
+//go:embed pages
+var pages embed.FS
+
+var pageTemplates = template.Must(template.ParseFS(pages, "pages/*.html"))
+
+const (
+	// pageFor bounds the work for one page.
+	pageFor = 15 * time.Second
+
+	// refreshEvery is how often a page that is open is shown anew, in seconds.
+	refreshEvery = 10
+
+	// maxRefresh is the same for a page that takes long.
+	maxRefresh = 60
+
+	// scriptPath is where the script of the pages is.
+	scriptPath = "/page.js"
+
+	// maxPageMetrics is how many metrics the first page lists.
+	maxPageMetrics = 200
+
+	// maxPageNames is how many names it lists that have several metrics.
+	maxPageNames = 30
+)
+
+// pageHeaders keep a page from being anything but what we wrote.
+var pageHeaders = map[string]string{
+	"Cache-Control":           "no-store",
+	"Content-Security-Policy": "default-src 'none'; script-src 'self'; connect-src 'self'; style-src 'unsafe-inline'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+	"Referrer-Policy":         "no-referrer",
+	"X-Content-Type-Options":  "nosniff",
+}
+
+// Reader is the part of a query.Reader that the pages use.
+type Reader interface {
+	Now() time.Time
+	Tiers() (window.Tiers, error)
+	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
+	Query(context.Context, window.Query, time.Time) (window.Answer, error)
+	RankNodes(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
+	SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) ([]storage.MetricInfo, map[string]int, error)
+}
+
+// Authenticator is the part of an auth.Authorizer that the login uses.
+type Authenticator interface {
+	HasTokens() bool
+	CheckLogin(r *http.Request, secret string) error
+}
+
+// UI serves the pages. All fields are required.
+type UI struct {
+	Reader Reader
+	Auth   Authenticator
+	Errors rpcerr.Mapper
+
+	// Status returns the cluster status, as far as the caller may see it.
+	Status func(context.Context) *dmtv1.StatusResponse
+
+	MemberID, Version string
+	ClusterID         func() string
+}
+
+// Routes returns the rows of the route table for the web UI.
+func (s *UI) Routes() []route.Route {
+	get, post := []string{http.MethodGet}, []string{http.MethodPost}
+	view := func(pattern string, build pageBuilder) route.Route {
+		return route.Route{Pattern: pattern, Methods: get, Permission: route.Read, Kind: route.Page, Handler: s.servePage(build), WriteError: s.rejectPage}
+	}
+	return []route.Route{
+		view("/{$}", s.overviewPage),
+		view("/metric", s.metricPage),
+		view("/plot.svg", s.plotPage),
+		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: s.servePage(script)}, // the login page loads it too
+		{Pattern: loginPath, Methods: slices.Concat(get, post), Permission: route.Public, Handler: http.HandlerFunc(s.serveLogin)},
+		{Pattern: logoutPath, Methods: post, Permission: route.Public, Handler: http.HandlerFunc(serveLogout)},
+	}
+}
+
+// pageBuilder renders a page for the given URL parameters.
+type pageBuilder func(context.Context, url.Values) (*page, error)
+
+func (s *UI) servePage(build pageBuilder) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), pageFor)
+		defer cancel()
+		p, err := build(ctx, r.URL.Query())
+		if err != nil {
+			p = s.problem(err)
+		}
+		p.write(w, r)
+	}
+}
+
+func script(context.Context, url.Values) (*page, error) {
+	body, err := pages.ReadFile("pages/page.js")
+	return &page{http.StatusOK, "text/javascript; charset=utf-8", body}, err
+}
+
+// page is an answer to a browser.
+type page struct {
+	status      int
+	contentType string
+	body        []byte
+}
+
+func (p *page) write(w http.ResponseWriter, r *http.Request) {
+	for name, value := range pageHeaders {
+		w.Header().Set(name, value)
+	}
+	w.Header().Set("Content-Type", p.contentType)
+	to, end := route.Compress(w, r)
+	defer end()
+	w.WriteHeader(p.status)
+	_, _ = to.Write(p.body) // the asker has gone: nobody is left to tell
+}
+
+// render fills in a template.
+func render(name string, data any) (*page, error) {
+	var b bytes.Buffer
+	if err := pageTemplates.ExecuteTemplate(&b, name, data); err != nil {
+		return nil, err
+	}
+	return &page{http.StatusOK, "text/html; charset=utf-8", b.Bytes()}, nil
+}
+
+// problem is the page for an error.
+func (s *UI) problem(err error) *page {
+	err = s.Errors.Map(err)
+	return &page{api.HTTPStatus(connect.CodeOf(err)), "text/plain; charset=utf-8", []byte(messageOf(err) + "\n")}
+}
+
+// messageOf is the text of an error without its code.
+func messageOf(err error) string {
+	var ce *connect.Error
+	if errors.As(err, &ce) {
+		return ce.Message()
+	}
+	return rpcerr.Message(err)
+}
+
+// frame is what every page has around it.
+type frame struct {
+	Title                    string
+	Refresh                  int
+	Member, Cluster, Version string
+	Zone                     string // of times and days
+	Tokens                   bool   // who sees it has one, and may log out
+}
+
+func (s *UI) frame(title string) frame {
+	return frame{title, refreshEvery, s.MemberID, s.ClusterID(), s.Version, "UTC", s.Auth.HasTokens()}
+}
+
+// rest has a page that took long shown anew less often, so that one which is left open does
+// not keep the member busy.
+func (f *frame) rest(took time.Duration) {
+	if f.Refresh > 0 {
+		f.Refresh = min(max(f.Refresh, int(10*took.Seconds())), maxRefresh)
+	}
+}
+
+// ask asks a question of a page.
+func (s *UI) ask(ctx context.Context, q *dmtv1.QueryRequest) (window.Answer, error) {
+	now := s.Reader.Now()
+	parsed, err := api.QueryFromProto(q, now)
+	if err != nil {
+		return window.Answer{}, err
+	}
+	return s.Reader.Query(ctx, parsed, now)
+}
+
+// plotPage is a picture alone.
+func (s *UI) plotPage(ctx context.Context, form url.Values) (*page, error) {
+	zone, err := api.LoadZone(form.Get("tz"))
+	if err != nil {
+		return nil, err
+	}
+	notice, err := s.Reader.CatchUp(ctx, form.Get("read"), zone)
+	if err != nil {
+		return nil, err
+	}
+	if notice != "" { // which a picture that is passed on does not say
+		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address for a picture of these`))
+	}
+	series, _, err := s.series(ctx, questionOf(form))
+	if err != nil {
+		return nil, err
+	}
+	return &page{http.StatusOK, "image/svg+xml", series.SVG(plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"})}, nil
+}
+
+// questionOf reads what a page is about from its address. The member has caught up before.
+func questionOf(form url.Values) *dmtv1.QueryRequest {
+	q := &dmtv1.QueryRequest{
+		Metric: form.Get("metric"), Last: form.Get("last"), From: form.Get("from"), To: form.Get("to"),
+		Step: form.Get("step"), Read: window.Stale.String(), Tz: form.Get("tz"),
+	}
+	if q.Last == allTime {
+		q.Last = ""
+	}
+	for _, node := range form["node"] {
+		if node != "" {
+			q.Nodes = append(q.Nodes, node)
+		}
+	}
+	return q
+}
+
+// series asks for the points of a picture, with the shortest step that gives no
+// more than it has room for. Up to utcUntil, days are those of UTC.
+func (s *UI) series(ctx context.Context, q *dmtv1.QueryRequest) (series plot.Series, utcUntil int64, err error) {
+	q.Quantiles = plot.Quantiles()
+	tiers, err := s.Reader.Tiers()
+	if err != nil {
+		return series, 0, err
+	}
+	step, err := api.QueryFromProto(q, s.Reader.Now())
+	if err != nil {
+		return series, 0, err
+	}
+	if step.Step == 0 {
+		whole, err := s.ask(ctx, q)
+		if err != nil {
+			return series, 0, err
+		}
+		if len(whole.Results) == 0 {
+			return series, 0, connect.NewError(connect.CodeNotFound, errors.New("no data in this window"))
+		}
+		step.Step = plot.Step(whole.Span, tiers.Base(), plot.MaxPoints).Duration()
+		q.Step = window.FormatDuration(step.Step)
+	}
+	answer, err := s.ask(ctx, q)
+	if err != nil {
+		return series, 0, err
+	}
+	series, err = plot.FromAnswer(answer, window.Width(step.Step/time.Second))
+	series.Zone = step.Zone
+	return series, answer.UTCUntil, err
+}
