@@ -27,11 +27,11 @@ func (s *Server) Backup(ctx context.Context, req *connect.Request[dmtv1.BackupRe
 	if err != nil {
 		return s.errs.Map(err)
 	}
-	if err := s.backups.enter(maxBackups, "backups"); err != nil {
+	if err := s.backups.acquire(maxBackups, "backups"); err != nil {
 		return err
 	}
-	defer s.backups.leave()
-	ctx, cancel := s.untilEnding(ctx)
+	defer s.backups.release()
+	ctx, cancel := s.untilShutdown(ctx)
 	defer cancel()
 	file, state, size, err := s.node.Backup(ctx, read)
 	if err != nil {
@@ -43,7 +43,7 @@ func (s *Server) Backup(ctx context.Context, req *connect.Request[dmtv1.BackupRe
 	if err == nil {
 		err = sendFile(file, func(m *dmtv1.BackupResponse) error { return sendWithin(ctx, stream, m) })
 	}
-	return s.endOf(ctx, errors.Join(err, file.Close()))
+	return s.streamError(ctx, errors.Join(err, file.Close()))
 }
 
 // sendFile sends everything behind the head.

@@ -26,22 +26,22 @@ import (
 // never waits for an election: it is what people look at during one.
 func (s *Server) Status(ctx context.Context, req *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
 	if api.IsForwarded(req.Header()) {
-		return connect.NewResponse(s.status()), nil
+		return connect.NewResponse(s.localStatus()), nil
 	}
 	return connect.NewResponse(s.visibleStatus(ctx)), nil
 }
 
 // visibleStatus returns the cluster status without the parts outside the caller's scope.
 func (s *Server) visibleStatus(ctx context.Context) *dmtv1.StatusResponse {
-	res := s.wholeStatus(ctx)
+	res := s.clusterStatus(ctx)
 	if auth.CallerOf(ctx).Scoped { // alarms and limits name what the caller may not see
 		res.AlarmDetails, res.Limits, res.Quarantines = nil, nil, 0
 	}
 	return res
 }
 
-func (s *Server) wholeStatus(ctx context.Context) *dmtv1.StatusResponse {
-	res := s.status()
+func (s *Server) clusterStatus(ctx context.Context) *dmtv1.StatusResponse {
+	res := s.localStatus()
 	view := s.forwarder.Leader()
 	if view.Address == "" || view.Address == s.advertise {
 		return res
@@ -61,8 +61,8 @@ func (s *Server) wholeStatus(ctx context.Context) *dmtv1.StatusResponse {
 	return res
 }
 
-// status is what this member knows by itself.
-func (s *Server) status() *dmtv1.StatusResponse {
+// localStatus is what this member knows by itself.
+func (s *Server) localStatus() *dmtv1.StatusResponse {
 	st := s.nodeStatus()
 	res := &dmtv1.StatusResponse{
 		ClusterId: st.ClusterID, History: st.History, Id: st.ID, Uuid: s.node.Identity().UUID, Address: st.Address,
@@ -70,7 +70,7 @@ func (s *Server) status() *dmtv1.StatusResponse {
 		Term: st.Term, AppliedIndex: st.AppliedIndex, CommitIndex: st.CommitIndex, Clock: clockToProto(st.ClockMs),
 		Precision: uint32(st.Precision), Tiers: api.TiersToProto(st.Tiers), Members: membersToProto(st.Members),
 		Alarms: st.Alarms, AlarmDetails: alarmsToProto(st.AlarmDetails), DataBytes: st.DataBytes, HeadBytes: st.HeadBytes, Version: s.version,
-		Quarantines: uint32(st.Quarantines), HeldBack: heldBackToProto(st.HeldBack), Limits: s.caps.Usage(s.node.Store()),
+		Quarantines: uint32(st.Quarantines), HeldBack: heldBackToProto(st.HeldBack), Limits: s.limiter.Usage(s.node.Store()),
 	}
 	if s.certificates != nil {
 		end, _ := s.certificates.Expiry() // what is wrong is an alarm
@@ -85,7 +85,7 @@ func (s *Server) status() *dmtv1.StatusResponse {
 // nodeStatus is the status of the node with the alarms that are raised here.
 func (s *Server) nodeStatus() raftfsm.Status {
 	st := s.node.Status()
-	for _, a := range append(s.caps.Alarms(s.node.Store()), s.certificateAlarms()...) {
+	for _, a := range append(s.limiter.Alarms(s.node.Store()), s.certificateAlarms()...) {
 		if !slices.Contains(st.Alarms, a.Name) {
 			st.Alarms = append(st.Alarms, a.Name)
 		}
@@ -98,7 +98,7 @@ func (s *Server) nodeStatus() raftfsm.Status {
 func (s *Server) scrapeState() *metrics.State {
 	st := &metrics.State{
 		Status: s.nodeStatus(), Stats: s.node.Stats(), Version: s.version,
-		Connections: s.listener.Stats(), Limits: s.caps.Usage(s.node.Store()),
+		Connections: s.listener.Stats(), Limits: s.limiter.Usage(s.node.Store()),
 	}
 	if s.certificates != nil {
 		st.CertificateExpiry, _ = s.certificates.Expiry() // certificateAlarms reports the error

@@ -35,7 +35,7 @@ func Held(s *Server) (connections int, requests, bytes int64) {
 }
 
 // Meters is what a server answers on /metrics.
-func Meters(s *Server) prometheus.Gatherer { return s.meters.Gatherer() }
+func Meters(s *Server) prometheus.Gatherer { return s.metrics.Gatherer() }
 
 // HashEntries names the content of a batch, as the log keeps it.
 var HashEntries = validate.HashEntries
@@ -55,7 +55,7 @@ func Surface(t *testing.T) map[string][]string {
 		route.MemberOrAdmin: {"admin", "member"},
 	}
 	paths := make(map[string][]string)
-	for _, rt := range alone(t, validate.Limits{}).routes() {
+	for _, rt := range startSingle(t, validate.Limits{}).routes() {
 		paths[strings.NewReplacer("{$}", "", "{name}", "node").Replace(rt.Pattern)] = may[rt.Permission]
 	}
 	return paths

@@ -46,7 +46,7 @@ const (
 // handlerOptions returns the options of dmt's own RPC handlers.
 func (s *Server) handlerOptions() connect.HandlerOption {
 	return connect.WithHandlerOptions(
-		connect.WithInterceptors(s.meters, s.auth.AuditInterceptor(), admission.Interceptor()),
+		connect.WithInterceptors(s.metrics, s.auth.AuditInterceptor(), admission.Interceptor()),
 		connect.WithHandlerOptions(api.Codecs()...),
 		admission.WithSizeLimit(),
 		connect.WithCompressMinBytes(compressFrom),
@@ -63,7 +63,7 @@ func (s *Server) handlerOptions() connect.HandlerOption {
 
 // newHTTPServer puts the route table behind the middleware. DESIGN.md explains the order.
 func (s *Server) newHTTPServer() *http.Server {
-	mux := route.NewMux(s.routes(), httpjson.NotFound, s.auth.Wrap, s.listener.Wrap, s.admission.Wrap, streaming)
+	mux := route.NewMux(s.routes(), httpjson.NotFound, s.auth.Wrap, s.listener.Wrap, s.admission.Wrap, withStreamDeadlines)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)

@@ -24,12 +24,12 @@ func (p peerService) Hello(_ context.Context, req *connect.Request[dmtv1.HelloRe
 	h := p.node.HandleHello(raftfsm.Hello{
 		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), ClusterID: m.GetClusterId(), Empty: m.GetEmpty(),
 		JoinList: m.GetJoinList(), BootstrapExpect: int(m.GetBootstrapExpect()), Precision: int(m.GetPrecision()),
-		LeaderAddress: m.GetLeaderAddress(), History: m.GetHistory(), Life: m.GetLife(), Committed: peer.MarkFromProto(m.GetCommitted()), HoldsData: m.GetHoldsData(),
+		LeaderAddress: m.GetLeaderAddress(), History: m.GetHistory(), Life: m.GetLife(), Committed: peer.FingerprintFromProto(m.GetCommitted()), HoldsData: m.GetHoldsData(),
 	})
 	return connect.NewResponse(&dmtv1.HelloResponse{
 		Id: h.ID, Uuid: h.UUID, Address: h.Address, ClusterId: h.ClusterID, Empty: h.Empty, LeaderAddress: h.LeaderAddress,
 		JoinList: h.JoinList, BootstrapExpect: uint32(h.BootstrapExpect), Precision: uint32(h.Precision),
-		History: h.History, Life: h.Life, Committed: peer.MarkToProto(h.Committed), HoldsData: h.HoldsData, Differs: h.Differs,
+		History: h.History, Life: h.Life, Committed: peer.FingerprintToProto(h.Committed), HoldsData: h.HoldsData, Differs: h.Differs,
 	}), nil
 }
 
@@ -51,7 +51,7 @@ func (p peerService) Heartbeat(_ context.Context, req *connect.Request[dmtv1.Hea
 	return connect.NewResponse(&dmtv1.HeartbeatResponse{
 		Id: h.ID, WallMs: h.WallMs, FreeDiskBytes: h.FreeDiskBytes, AppliedIndex: h.AppliedIndex, Version: h.Version,
 		FormatVersions: h.Formats, DiskStalled: h.DiskStalled, MinFreeDiskBytes: h.MinFreeDisk, AppendNs: int64(h.AppendTakes),
-		Uuid: h.UUID, History: h.History, Life: h.Life, Committed: peer.MarkToProto(h.Committed),
+		Uuid: h.UUID, History: h.History, Life: h.Life, Committed: peer.FingerprintToProto(h.Committed),
 		Alarms: alarmsToProto(p.certificateAlarms()),
 	}), nil
 }
@@ -66,7 +66,7 @@ func (p peerService) ReadIndex(ctx context.Context, req *connect.Request[dmtv1.R
 	if err != nil {
 		return nil, p.errs.Map(err)
 	}
-	return connect.NewResponse(&dmtv1.ReadIndexResponse{Index: r.Index, Term: r.Term, LeaderId: r.LeaderID, ClockMs: r.ClockMs, Committed: peer.MarkToProto(r.Committed)}), nil
+	return connect.NewResponse(&dmtv1.ReadIndexResponse{Index: r.Index, Term: r.Term, LeaderId: r.LeaderID, ClockMs: r.ClockMs, Committed: peer.FingerprintToProto(r.Committed)}), nil
 }
 
 // checkCluster refuses a member of another cluster, with both ids.

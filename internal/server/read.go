@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// maxAnswers bounds the streamed results of one member. While its client reads
+	// maxStreamedResults bounds the streamed results of one member. While its client reads
 	// slowly, each holds about 8 MiB and a view of the state.
-	maxAnswers = 200
+	maxStreamedResults = 200
 
 	// messageNodes is the number of nodes in one message of NodesStream: about 50 KiB.
 	messageNodes = 1000
@@ -58,10 +58,10 @@ func (s *Server) QueryStream(ctx context.Context, req *connect.Request[dmtv1.Que
 	if err != nil {
 		return s.errs.Map(err)
 	}
-	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
+	if err := s.results.acquire(maxStreamedResults, "answers"); err != nil {
 		return err
 	}
-	defer s.answers.leave()
+	defer s.results.release()
 	send := func(m *dmtv1.QueryStreamResponse) error { return sendWithin(ctx, stream, m) }
 	results := 0
 	err = s.reader.QueryStream(ctx, q, now, func(q window.Query, part window.Answer) error {
@@ -69,7 +69,7 @@ func (s *Server) QueryStream(ctx context.Context, req *connect.Request[dmtv1.Que
 		return api.PartToProto(part, q.Estimates(), send)
 	})
 	if err != nil {
-		return s.endOf(ctx, err)
+		return s.streamError(ctx, err)
 	}
 	return send(api.EndToProto(results))
 }
@@ -81,15 +81,15 @@ func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.Sketch
 	if err != nil {
 		return s.errs.Map(err)
 	}
-	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
+	if err := s.results.acquire(maxStreamedResults, "answers"); err != nil {
 		return err
 	}
-	defer s.answers.leave()
+	defer s.results.release()
 	index, err := s.reader.Sketches(ctx, q, now, func(rows []storage.Row) error {
 		return sendWithin(ctx, stream, &dmtv1.SketchesResponse{Sketches: sketchesToProto(rows)})
 	})
 	if err != nil {
-		return s.endOf(ctx, err)
+		return s.streamError(ctx, err)
 	}
 	return sendWithin(ctx, stream, &dmtv1.SketchesResponse{AppliedIndex: index})
 }
@@ -160,17 +160,17 @@ func (s *Server) NodesStream(ctx context.Context, req *connect.Request[dmtv1.Nod
 	if err != nil {
 		return s.errs.Map(err)
 	}
-	if err := s.answers.enter(maxAnswers, "answers"); err != nil {
+	if err := s.results.acquire(maxStreamedResults, "answers"); err != nil {
 		return err
 	}
-	defer s.answers.leave()
+	defer s.results.release()
 	nodes, index, err := s.reader.Nodes(ctx, fresh, metric)
 	if err != nil {
 		return s.errs.Map(err)
 	}
 	for part := range slices.Chunk(nodes, messageNodes) {
 		if err := sendWithin(ctx, stream, &dmtv1.NodesResponse{Nodes: nodesToProto(part)}); err != nil {
-			return s.endOf(ctx, err)
+			return s.streamError(ctx, err)
 		}
 	}
 	return sendWithin(ctx, stream, &dmtv1.NodesResponse{AppliedIndex: index})

@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// alone starts a cluster of one member.
-func alone(t *testing.T, l validate.Limits) *Server {
+// startSingle starts a cluster of one member.
+func startSingle(t *testing.T, l validate.Limits) *Server {
 	t.Helper()
 	srv, err := Start(t.Context(), Options{Listen: "127.0.0.1:0", Limits: l, Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1, Tiers: window.ForeverTiers()}})
 	if err != nil {
@@ -28,7 +28,7 @@ func alone(t *testing.T, l validate.Limits) *Server {
 // The first try may have been another leader's.
 func TestRevokeToken_SecondTryFindsNone(t *testing.T) {
 	t.Parallel()
-	srv := alone(t, validate.Limits{})
+	srv := startSingle(t, validate.Limits{})
 	gone := &dmtv1.RevokeTokenRequest{Name: "gone"}
 	if _, err := srv.revokeToken(t.Context(), gone); connect.CodeOf(srv.errs.Map(err)) != connect.CodeNotFound {
 		t.Errorf("RevokeToken of no token = %v, want not_found", err)

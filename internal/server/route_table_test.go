@@ -19,7 +19,7 @@ func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 	for i := range rpcs.Len() {
 		streams["/"+dmtv1connect.TrackerName+"/"+string(rpcs.Get(i).Name())] = rpcs.Get(i).IsStreamingServer()
 	}
-	for _, rt := range alone(t, validate.Limits{}).routes() {
+	for _, rt := range startSingle(t, validate.Limits{}).routes() {
 		if got, want := rt.Kind == route.ServerStream, streams[rt.Pattern]; got != want {
 			t.Errorf("%s is listed as a stream: %v, want %v", rt.Pattern, got, want)
 		}

@@ -30,7 +30,7 @@ func (s *Server) routes() []route.Route {
 		s.trackerRoutes(options),
 		s.protocolRoutes(options),
 		s.systemRoutes(options),
-		promapi.Routes(s.reader, s.errs, s.meters),
+		promapi.Routes(s.reader, s.errs, s.metrics),
 		ui.Routes(),
 	)
 }
@@ -102,7 +102,7 @@ func (s *Server) systemRoutes(options connect.HandlerOption) []route.Route {
 		{Pattern: "/raft", Permission: route.Member, Kind: route.Control, Handler: s.node.UpgradeHandler()},
 		{Pattern: peerPattern, Permission: route.Member, Handler: peerHandler},
 		{Pattern: profilesPath, Permission: route.Admin, Kind: route.Control, Handler: profiles()},
-		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Handler: s.meters.Handler(s.log)},
+		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Handler: s.metrics.Handler(s.log)},
 		{Pattern: "/" + api.ProtoFile, Methods: get, Permission: route.Public, Handler: http.HandlerFunc(serveProto)},
 		health("/healthz", s.healthz),
 		health("/readyz", s.readyz),

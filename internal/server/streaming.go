@@ -17,44 +17,44 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// sendFor is how long a client may leave a message of a stream unread before it is disconnected.
-const sendFor = 30 * time.Second
+// sendTimeout is how long a client may leave a message of a stream unread before it is disconnected.
+const sendTimeout = 30 * time.Second
 
-// openStreams counts streams of one kind that are open.
-type openStreams struct{ open atomic.Int64 }
+// streamLimiter counts streams of one kind that are open.
+type streamLimiter struct{ open atomic.Int64 }
 
-// enter refuses the one that is one too many.
-func (o *openStreams) enter(most int64, what string) error {
-	if o.open.Add(1) <= most {
+// acquire refuses the one that is one too many.
+func (l *streamLimiter) acquire(limit int64, noun string) error {
+	if l.open.Add(1) <= limit {
 		return nil
 	}
-	o.leave()
+	l.release()
 	// Without a time to wait: another member may have room now.
-	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "", fmt.Sprint(most)), "%d %s are open on this member; ask another one", most, what)
+	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "", fmt.Sprint(limit)), "%d %s are open on this member; ask another one", limit, noun)
 }
 
-func (o *openStreams) leave() { o.open.Add(-1) }
+func (l *streamLimiter) release() { l.open.Add(-1) }
 
-// untilEnding returns a context for what goes on until the caller leaves: it ends
+// untilShutdown returns a context for what goes on until the caller leaves: it ends
 // with the server too.
-func (s *Server) untilEnding(ctx context.Context) (context.Context, context.CancelFunc) {
+func (s *Server) untilShutdown(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(s.ending, func() { cancel(raftfsm.ErrClosed) })
 	return ctx, func() { stop(); cancel(nil) }
 }
 
-// endOf returns the error that a stream ends with. If its context was ended, that is the
+// streamError returns the error that a stream ends with. If its context was ended, that is the
 // reason, such as a token that was revoked.
-func (s *Server) endOf(ctx context.Context, err error) error {
+func (s *Server) streamError(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); err != nil && cause != nil {
 		err = cause
 	}
 	return s.errs.Map(err)
 }
 
-// streaming frees the methods that stream of the deadlines that every request
+// withStreamDeadlines frees the methods that stream of the deadlines that every request
 // has: they end when one side wants. Each message gets one of its own.
-func streaming(next http.Handler) http.Handler {
+func withStreamDeadlines(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if route.FromContext(r.Context()).Kind != route.ServerStream {
 			next.ServeHTTP(w, r)
@@ -66,22 +66,22 @@ func streaming(next http.Handler) http.Handler {
 			return
 		}
 		r = r.WithContext(context.WithValue(r.Context(), deadlinesKey{}, deadlines))
-		r.Body = question{r.Body, deadlines}
+		r.Body = streamRequestBody{r.Body, deadlines}
 		next.ServeHTTP(w, r)
 	})
 }
 
-// question is the body of a request for a stream. It has to arrive in time, and lifts the
+// streamRequestBody is the body of a request for a stream. It has to arrive in time, and lifts the
 // deadline when it has: net/http goes on reading, to see the client leave.
-type question struct {
+type streamRequestBody struct {
 	io.ReadCloser
 	deadlines *http.ResponseController
 }
 
-func (q question) Read(p []byte) (int, error) {
-	n, err := q.ReadCloser.Read(p)
+func (b streamRequestBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
 	if errors.Is(err, io.EOF) {
-		if err := q.deadlines.SetReadDeadline(time.Time{}); err != nil {
+		if err := b.deadlines.SetReadDeadline(time.Time{}); err != nil {
 			return n, err
 		}
 	}
@@ -100,7 +100,7 @@ func sendWithin[M any](ctx context.Context, stream *connect.ServerStream[M], m *
 	if !ok {
 		return stream.Send(m)
 	}
-	if err := deadlines.SetWriteDeadline(time.Now().Add(sendFor)); err != nil {
+	if err := deadlines.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
 		return err
 	}
 	if err := stream.Send(m); err != nil {

@@ -19,8 +19,8 @@ const (
 	PlainDialed   PlainText = "dial"   // it goes to others without, too
 )
 
-// expiresWithin is how long before its end a certificate is an alarm.
-const expiresWithin = 14 * 24 * time.Hour
+// certificateAlarmLead is how long before its end a certificate is an alarm.
+const certificateAlarmLead = 14 * 24 * time.Hour
 
 // certificateAlarms are those about TLS.
 func (s *Server) certificateAlarms() (alarms []raftfsm.Alarm) {
@@ -34,7 +34,7 @@ func (s *Server) certificateAlarms() (alarms []raftfsm.Alarm) {
 	if err != nil {
 		raise("goes on with its old certificate, as the new one cannot be used: %v", err)
 	}
-	if left := time.Until(end); left < expiresWithin {
+	if left := time.Until(end); left < certificateAlarmLead {
 		raise("has a certificate that ends at %s: put a new one in its place", end.UTC().Format(time.RFC3339))
 	}
 	if s.plainText != PlainRefused {
@@ -43,8 +43,8 @@ func (s *Server) certificateAlarms() (alarms []raftfsm.Alarm) {
 	return alarms
 }
 
-// open reports whether others than this machine may connect: only those that are known,
+// allowsRemote reports whether others than this machine may connect: only those that are known,
 // unless it is asked for.
-func (o *Options) open() bool {
+func (o *Options) allowsRemote() bool {
 	return o.Insecure || o.Certificates != nil && o.PlainText == PlainRefused
 }

@@ -32,14 +32,14 @@ func (s *Server) Watch(ctx context.Context, req *connect.Request[dmtv1.WatchRequ
 	if err != nil {
 		return s.errs.Map(err)
 	}
-	if err := s.watches.enter(maxWatches, "watches"); err != nil {
+	if err := s.watches.acquire(maxWatches, "watches"); err != nil {
 		return err
 	}
-	defer s.watches.leave()
-	ctx, cancel := s.untilEnding(ctx)
+	defer s.watches.release()
+	ctx, cancel := s.untilShutdown(ctx)
 	defer cancel()
 	w.send = func(m *dmtv1.WatchResponse) error { return sendWithin(ctx, stream, m) }
-	return s.endOf(ctx, w.run(ctx))
+	return s.streamError(ctx, w.run(ctx))
 }
 
 // watch is one question that is asked again and again.

@@ -36,17 +36,17 @@ func TestWatch_MarksTheGapBehindASlowConsumer(t *testing.T) {
 }
 
 func TestWatches_AreBounded(t *testing.T) {
-	var w openStreams
+	var w streamLimiter
 	for range maxWatches {
-		if err := w.enter(maxWatches, "watches"); err != nil {
+		if err := w.acquire(maxWatches, "watches"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if w.enter(maxWatches, "watches") == nil {
+	if w.acquire(maxWatches, "watches") == nil {
 		t.Errorf("%d watches are open, want at most %d", maxWatches+1, maxWatches)
 	}
-	w.leave()
-	if err := w.enter(maxWatches, "watches"); err != nil {
+	w.release()
+	if err := w.acquire(maxWatches, "watches"); err != nil {
 		t.Errorf("after one has left: %v", err)
 	}
 }

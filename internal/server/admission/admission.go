@@ -40,81 +40,81 @@ const (
 // Controller refuses work before anything is read or decoded while the member
 // is full, so that memory stays bounded however many clients there are.
 type Controller struct {
-	door  *door
-	turns turns
+	writes        *writeLimiter
+	decompression semaphore
 
 	requests atomic.Int64
 	bytes    atomic.Int64
 }
 
 // New returns an idle controller.
-func New() *Controller { return &Controller{door: newDoor(), turns: newTurns()} }
+func New() *Controller { return &Controller{writes: newWriteLimiter(), decompression: newSemaphore()} }
 
 // InFlight returns the number of admitted requests and the bytes charged for their bodies.
-func (a *Controller) InFlight() (requests, bytes int64) { return a.requests.Load(), a.bytes.Load() }
+func (c *Controller) InFlight() (requests, bytes int64) { return c.requests.Load(), c.bytes.Load() }
 
 // Wrap applies admission control to all routes except those of kind Control and Probe.
-func (a *Controller) Wrap(next http.Handler) http.Handler {
+func (c *Controller) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch route.FromContext(r.Context()).Kind {
 		case route.Control, route.Probe:
 			next.ServeHTTP(w, r)
 		default:
-			a.serve(next, w, r)
+			c.serve(next, w, r)
 		}
 	})
 }
 
-func (a *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
+func (c *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	if r.ContentLength > api.MaxRequestBytes {
-		skipBody(r)
+		drainBody(r)
 		route.Reject(w, r, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", fmt.Sprint(api.MaxRequestBytes)),
 			"request of %d bytes, at most %d are read; send it in parts", r.ContentLength, api.MaxRequestBytes))
 		return
 	}
 	r = r.WithContext(r.Context()) // net/http looks at the body of its own to end the connection in good order
-	if isGuarded(r) {
-		v, after := a.door.enter(r)
-		if v == nil {
-			skipBody(r)
+	if isLargeWrite(r) {
+		t, after := c.writes.acquire(r)
+		if t == nil {
+			drainBody(r)
 			route.Reject(w, r, api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: after.Milliseconds()},
 				"overloaded: more is written than the cluster takes in; retry in %v", after.Round(time.Millisecond)))
 			return
 		}
-		defer v.leave()
-		r.Body = v
+		defer t.release()
+		r.Body = t
 	}
-	b := &body{ReadCloser: http.MaxBytesReader(w, r.Body, skipped), all: a, weight: bodyWeight(r)}
-	defer func() { a.leave(b.weight) }()
-	if !a.enter(b.weight) {
+	b := &meteredBody{ReadCloser: http.MaxBytesReader(w, r.Body, maxDrainBytes), controller: c, weight: bodyWeight(r)}
+	defer func() { c.release(b.weight) }()
+	if !c.acquire(b.weight) {
 		detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: api.ShortRetryMs}
-		route.Reject(w, r, api.Error(connect.CodeResourceExhausted, detail, "overloaded: %d requests are being answered; retry later", a.requests.Load()-1))
+		route.Reject(w, r, api.Error(connect.CodeResourceExhausted, detail, "overloaded: %d requests are being answered; retry later", c.requests.Load()-1))
 		return
 	}
 	if r.ContentLength != 0 {
 		r.Body = b
 	}
-	if unfolds(r) {
-		t, err := a.turns.take(r, b)
+	if needsSlot(r) {
+		t, err := c.decompression.acquire(r, b)
 		if err != nil {
 			route.Reject(w, r, err)
 			return
 		}
-		defer t.end()
-		r = r.WithContext(context.WithValue(r.Context(), turnKey{}, t))
+		defer t.release()
+		r = r.WithContext(context.WithValue(r.Context(), slotKey{}, t))
 	}
 	next.ServeHTTP(w, r)
 }
 
-// body is that of a request that was let in. It counts with what has arrived, once that
+// meteredBody is that of a request that was let in. It counts with what has arrived, once that
 // is more than was foreseen.
-type body struct {
+type meteredBody struct {
 	io.ReadCloser
-	all             *Controller
+	controller      *Controller
 	arrived, weight int64
 }
 
-func (b *body) Read(p []byte) (int, error) {
+func (b *meteredBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	b.arrived += int64(n)
 	if err := b.grow(min(b.arrived, api.MaxRequestBytes)); err != nil { // what is beyond is not kept
@@ -131,40 +131,40 @@ func (b *body) Read(p []byte) (int, error) {
 }
 
 // grow lets the request count with so many bytes, if that is more than it does.
-func (b *body) grow(size int64) error {
+func (b *meteredBody) grow(size int64) error {
 	more := size - b.weight
 	if more <= 0 {
 		return nil
 	}
 	b.weight += more
-	if b.all.bytes.Add(more) > maxInFlightBytes {
+	if b.controller.bytes.Add(more) > maxInFlightBytes {
 		return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: api.ShortRetryMs},
 			"overloaded: too many large requests are arriving; retry later")
 	}
 	return nil
 }
 
-// skipped is how much is read of a body that is too long, since most clients read no
+// maxDrainBytes is how much is read of a body that is too long, since most clients read no
 // answer before they have sent all. Who sends more is cut off.
-const skipped = 8 * api.MaxRequestBytes
+const maxDrainBytes = 8 * api.MaxRequestBytes
 
-// skipBody reads away the body of a request that is refused.
-func skipBody(r *http.Request) {
+// drainBody reads away the body of a request that is refused.
+func drainBody(r *http.Request) {
 	if r.Header.Get("Expect") == "" {
-		_, _ = io.CopyN(io.Discard, r.Body, skipped) // a broken body is refused as well
+		_, _ = io.CopyN(io.Discard, r.Body, maxDrainBytes) // a broken body is refused as well
 	}
 }
 
-// enter counts a request and says whether there is room for it. It must leave in
+// acquire counts a request and says whether there is room for it. It must leave in
 // any case.
-func (a *Controller) enter(weight int64) bool {
-	requests, bytes := a.requests.Add(1), a.bytes.Add(weight)
+func (c *Controller) acquire(weight int64) bool {
+	requests, bytes := c.requests.Add(1), c.bytes.Add(weight)
 	return requests <= maxInFlight && bytes <= maxInFlightBytes
 }
 
-func (a *Controller) leave(weight int64) {
-	a.requests.Add(-1)
-	a.bytes.Add(-weight)
+func (c *Controller) release(weight int64) {
+	c.requests.Add(-1)
+	c.bytes.Add(-weight)
 }
 
 // bodyWeight estimates the decoded size of a body from its headers.

@@ -10,7 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-func TestAdmission_RefusesWhileFullAndRecovers(t *testing.T) {
+func TestController_RejectsWhileFullAndRecovers(t *testing.T) {
 	var answered int
 	a := New()
 	next := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { answered++ })
@@ -47,7 +47,7 @@ func TestAdmission_RefusesWhileFullAndRecovers(t *testing.T) {
 }
 
 // A body without Content-Length counts with what arrives.
-func TestAdmission_CountsWhatArrives(t *testing.T) {
+func TestController_ChargesBytesAsTheyArrive(t *testing.T) {
 	const size = 4 * unknownLength
 	var inside int64
 	var got error

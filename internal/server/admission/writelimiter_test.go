@@ -15,32 +15,32 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-// slowly is a body that arrives after a time.
-type slowly struct {
+// delayedBody is a body that arrives after a time.
+type delayedBody struct {
 	io.Reader
 	after time.Duration
 }
 
-func (s *slowly) Read(p []byte) (int, error) {
+func (s *delayedBody) Read(p []byte) (int, error) {
 	time.Sleep(s.after)
 	s.after = 0
 	return s.Reader.Read(p)
 }
 
 func write(size int, after time.Duration) *http.Request {
-	r := httptest.NewRequest(http.MethodPost, dmtv1connect.TrackerIngestProcedure, &slowly{strings.NewReader(strings.Repeat("x", size)), after})
+	r := httptest.NewRequest(http.MethodPost, dmtv1connect.TrackerIngestProcedure, &delayedBody{strings.NewReader(strings.Repeat("x", size)), after})
 	r.ContentLength = int64(size)
 	return r
 }
 
-// visitFor is one write that takes a time once its body is there. It returns nil, or
+// runWrite is one write that takes a time once its body is there. It returns nil, or
 // when to come back.
-func visitFor(t *testing.T, d *door, r *http.Request, work time.Duration) *time.Duration {
-	v, after := d.enter(r)
+func runWrite(t *testing.T, l *writeLimiter, r *http.Request, work time.Duration) *time.Duration {
+	v, after := l.acquire(r)
 	if v == nil {
 		return &after
 	}
-	defer v.leave()
+	defer v.release()
 	if n, err := io.Copy(io.Discard, v); err != nil || n != max(r.ContentLength, n) {
 		t.Errorf("%d bytes are read, %v", n, err)
 	}
@@ -50,10 +50,10 @@ func visitFor(t *testing.T, d *door, r *http.Request, work time.Duration) *time.
 
 // Clients that come at once, and again when they are told to, are served as fast as a few
 // are, and hardly anybody comes twice in vain.
-func TestDoor_ACrowdIsServedInTurn(t *testing.T) {
+func TestWriteLimiter_ServesABurstInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const clients, size, rate = 1000, 150_000, 100 // writes a second, one after the other
-		d := newDoor()
+		l := newWriteLimiter()
 		log := make(chan struct{}, 1) // a mutex would hold up the clock of the bubble
 		var mu sync.Mutex             // guards most and refused
 		var most int64
@@ -63,7 +63,7 @@ func TestDoor_ACrowdIsServedInTurn(t *testing.T) {
 		for range clients {
 			all.Go(func() {
 				for {
-					v, after := d.enter(write(size, 0))
+					v, after := l.acquire(write(size, 0))
 					if v == nil {
 						mu.Lock()
 						refused++
@@ -74,16 +74,16 @@ func TestDoor_ACrowdIsServedInTurn(t *testing.T) {
 					if _, err := io.Copy(io.Discard, v); err != nil {
 						t.Error(err)
 					}
-					d.mu.Lock()
-					inside := d.inside
-					d.mu.Unlock()
+					l.mu.Lock()
+					inside := l.inFlight
+					l.mu.Unlock()
 					mu.Lock()
 					most = max(most, inside)
 					mu.Unlock()
 					log <- struct{}{}
 					time.Sleep(time.Second / rate)
 					<-log
-					v.leave()
+					v.release()
 					return
 				}
 			})
@@ -95,64 +95,64 @@ func TestDoor_ACrowdIsServedInTurn(t *testing.T) {
 		if refused > 4*clients {
 			t.Errorf("%d refusals for %d writes", refused, clients)
 		}
-		if most > doorMost {
-			t.Errorf("%d bytes are inside at once, want %d at most", most, doorMost)
+		if most > maxWriteCapacity {
+			t.Errorf("%d bytes are inside at once, want %d at most", most, maxWriteCapacity)
 		}
-		if d.inside != 0 || d.waiting.Len() != 0 {
-			t.Errorf("%d bytes are inside and %d writes wait in the end", d.inside, d.waiting.Len())
+		if l.inFlight != 0 || l.queue.Len() != 0 {
+			t.Errorf("%d bytes are inside and %d writes wait in the end", l.inFlight, l.queue.Len())
 		}
 	})
 }
 
-func TestDoor_SlowClientsKeepNobodyOut(t *testing.T) {
+func TestWriteLimiter_SlowClientsDoNotBlockOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDoor()
+		l := newWriteLimiter()
 		var slow sync.WaitGroup
 		for range 50 {
 			slow.Go(func() {
-				for visitFor(t, d, write(doorLeast, 30*time.Second), 0) != nil {
+				for runWrite(t, l, write(minWriteCapacity, 30*time.Second), 0) != nil {
 				}
 			})
 		}
 		time.Sleep(20 * time.Second)
-		if after := visitFor(t, d, write(doorLeast, 0), 0); after != nil {
+		if after := runWrite(t, l, write(minWriteCapacity, 0), 0); after != nil {
 			t.Errorf("refused for %v while others send slowly", *after)
 		}
 		slow.Wait()
-		if d.inside != 0 {
-			t.Errorf("%d bytes are inside in the end", d.inside)
+		if l.inFlight != 0 {
+			t.Errorf("%d bytes are inside in the end", l.inFlight)
 		}
 	})
 }
 
-func TestDoor_LetsFewerInWhileTheyTakeLong(t *testing.T) {
+func TestWriteLimiter_CapacityFollowsLatency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDoor()
+		l := newWriteLimiter()
 		for range 100 {
-			visitFor(t, d, write(100_000, 0), 10*time.Millisecond)
+			runWrite(t, l, write(100_000, 0), 10*time.Millisecond)
 		}
-		if d.room != doorMost {
-			t.Errorf("room for %d bytes when writes take 10 ms, want %d", d.room, doorMost)
+		if l.capacity != maxWriteCapacity {
+			t.Errorf("room for %d bytes when writes take 10 ms, want %d", l.capacity, maxWriteCapacity)
 		}
 		for range 100 {
-			visitFor(t, d, write(100_000, 0), 2*doorPace)
+			runWrite(t, l, write(100_000, 0), 2*targetWriteLatency)
 		}
-		if d.room != doorLeast {
-			t.Errorf("room for %d bytes when writes take a second, want %d", d.room, doorLeast)
+		if l.capacity != minWriteCapacity {
+			t.Errorf("room for %d bytes when writes take a second, want %d", l.capacity, minWriteCapacity)
 		}
-		if after := visitFor(t, d, write(8<<20, 0), 0); after != nil {
+		if after := runWrite(t, l, write(8<<20, 0), 0); after != nil {
 			t.Error("a write that is larger than the room does not get in alone")
 		}
 	})
 }
 
-func TestIsGuarded(t *testing.T) {
+func TestIsLargeWrite(t *testing.T) {
 	f := func(kind route.Kind, length int64, forwarded string, want bool) {
 		t.Helper()
 		r := httptest.NewRequestWithContext(route.NewContext(t.Context(), &route.Route{Kind: kind}), http.MethodPost, "/", http.NoBody)
 		r.ContentLength = length
 		r.Header.Set(api.ForwardedHeader, forwarded)
-		if got := isGuarded(r); got != want {
+		if got := isLargeWrite(r); got != want {
 			t.Errorf("isGuarded(kind %d, %d bytes, from %q) = %v", kind, length, forwarded, got)
 		}
 	}

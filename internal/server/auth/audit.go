@@ -19,38 +19,38 @@ import (
 )
 
 const (
-	// maxRefusals is how many refused requests are written down in a second. The others
+	// maxDenialsPerSecond is how many refused requests are written down in a second. The others
 	// are counted with the next one.
-	maxRefusals = 10
+	maxDenialsPerSecond = 10
 
 	maxAuditBytes = 2 << 10 // of a request
 )
 
-// audit writes down who changed what, and who was refused: on the member that was asked,
+// auditLog writes down who changed what, and who was refused: on the member that was asked,
 // a line each. No line has a secret: requests have them in headers and in the form of the
 // login, of which nothing is written down.
-type audit struct {
+type auditLog struct {
 	log *slog.Logger
 
-	mu      sync.Mutex // guards what follows
-	second  int64
-	written int
-	left    int // refusals that were not written down
+	mu         sync.Mutex // guards what follows
+	second     int64
+	written    int
+	suppressed int // refusals that were not written down
 }
 
-// refused writes down that a request was refused, c being who asked, if that is known.
-func (a *audit) refused(r *http.Request, c *Caller, err error) {
+// logDenial writes down that a request was refused, c being who asked, if that is known.
+func (a *auditLog) logDenial(r *http.Request, c *Caller, err error) {
 	a.mu.Lock()
 	if now := time.Now().Unix(); now != a.second {
 		a.second, a.written = now, 0
 	}
-	if a.written++; a.written > maxRefusals {
-		a.left++
+	if a.written++; a.written > maxDenialsPerSecond {
+		a.suppressed++
 		a.mu.Unlock()
 		return
 	}
-	left := a.left
-	a.left = 0
+	suppressed := a.suppressed
+	a.suppressed = 0
 	a.mu.Unlock()
 	d, _ := api.FromError(err)
 	who := ""
@@ -58,14 +58,14 @@ func (a *audit) refused(r *http.Request, c *Caller, err error) {
 		who = c.Name
 	}
 	args := []any{"who", who, "from", r.RemoteAddr, "what", r.Method + " " + r.URL.Path, "outcome", connect.CodeOf(err).String(), "reason", d.GetReason()}
-	if left > 0 {
-		args = append(args, "more_refused_before", left)
+	if suppressed > 0 {
+		args = append(args, "more_refused_before", suppressed)
 	}
 	a.log.Warn("refused", args...)
 }
 
-// done writes down an action of an operator.
-func (a *audit) done(ctx context.Context, from, what string, req any, err error) {
+// logAction writes down an action of an operator.
+func (a *auditLog) logAction(ctx context.Context, from, procedure string, req any, err error) {
 	outcome, request := "ok", any(nil)
 	if err != nil {
 		outcome = connect.CodeOf(err).String()
@@ -79,7 +79,7 @@ func (a *audit) done(ctx context.Context, from, what string, req any, err error)
 			request = string(b[:maxAuditBytes])
 		}
 	}
-	a.log.Info("action", "who", CallerOf(ctx).Name, "from", from, "what", what, "request", request, "outcome", outcome)
+	a.log.Info("action", "who", CallerOf(ctx).Name, "from", from, "what", procedure, "request", request, "outcome", outcome)
 }
 
 // isAction reports whether a call is written down: what changes more than values, and
@@ -90,27 +90,27 @@ func isAction(ctx context.Context, spec connect.Spec, header http.Header) bool {
 }
 
 // WrapUnary writes down calls.
-func (a *audit) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+func (a *auditLog) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		res, err := next(ctx, r)
 		if isAction(ctx, r.Spec(), r.Header()) {
-			a.done(ctx, r.Peer().Addr, r.Spec().Procedure, r.Any(), err)
+			a.logAction(ctx, r.Peer().Addr, r.Spec().Procedure, r.Any(), err)
 		}
 		return res, err
 	}
 }
 
 // WrapStreamingClient changes nothing: a member is asked.
-func (a *audit) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+func (a *auditLog) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
 	return next
 }
 
 // WrapStreamingHandler writes down streams when they end.
-func (a *audit) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+func (a *auditLog) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
 		err := next(ctx, s)
 		if isAction(ctx, s.Spec(), s.RequestHeader()) {
-			a.done(ctx, s.Peer().Addr, s.Spec().Procedure, nil, err)
+			a.logAction(ctx, s.Peer().Addr, s.Spec().Procedure, nil, err)
 		}
 		return err
 	}

@@ -34,13 +34,13 @@ const (
 	// CookieName names the cookie that holds the token of a browser. It is valid for page views only.
 	CookieName = "dmt_token"
 
-	// silentFor is how long a member relies on its tokens without word from the leader:
+	// maxTokenStaleness is how long a member relies on its tokens without word from the leader:
 	// one may have been revoked since.
-	silentFor = 10 * time.Second
+	maxTokenStaleness = 10 * time.Second
 
-	// lookAgain is how often it is looked at again who has a stream: the token may have been
+	// recheckInterval is how often it is looked at again who has a stream: the token may have been
 	// revoked, or the first one been made.
-	lookAgain = 250 * time.Millisecond
+	recheckInterval = 250 * time.Millisecond
 )
 
 // Store is the part of the replicated state that authorization reads.
@@ -73,37 +73,37 @@ type Config struct {
 // Authorizer identifies callers and enforces the permissions of routes.
 type Authorizer struct {
 	cfg         Config
-	audit       *audit
+	audit       *auditLog
 	tokens      tokenTable
 	crossOrigin http.CrossOriginProtection
-	informed    chan struct{} // closed by SyncTokens
+	synced      chan struct{} // closed by SyncTokens
 }
 
 // New returns an Authorizer. The caller must run its SyncTokens.
 func New(cfg Config) *Authorizer {
-	return &Authorizer{cfg: cfg, audit: &audit{log: cfg.Audit}, informed: make(chan struct{})}
+	return &Authorizer{cfg: cfg, audit: &auditLog{log: cfg.Audit}, synced: make(chan struct{})}
 }
 
 // AuditInterceptor returns an interceptor that logs administrative RPCs.
-func (s *Authorizer) AuditInterceptor() connect.Interceptor { return s.audit }
+func (a *Authorizer) AuditInterceptor() connect.Interceptor { return a.audit }
 
 // HasTokens reports whether this member knows any tokens.
-func (s *Authorizer) HasTokens() bool { return len(s.cfg.Store.Tokens()) > 0 }
+func (a *Authorizer) HasTokens() bool { return len(a.cfg.Store.Tokens()) > 0 }
 
 // CallerByName returns the holder of the named token, or nil if there is none.
-func (s *Authorizer) CallerByName(name string) *Caller {
-	return s.tokens.named(s.cfg.Store.Tokens(), name)
+func (a *Authorizer) CallerByName(name string) *Caller {
+	return a.tokens.byName(a.cfg.Store.Tokens(), name)
 }
 
 // Wrap lets requests pass that their callers have the right to make.
-func (s *Authorizer) Wrap(next http.Handler) http.Handler {
+func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		rt := route.FromContext(r.Context())
-		c, err := s.admit(r, rt.Permission)
+		c, err := a.authorize(r, rt.Permission)
 		if err != nil {
-			ce := s.cfg.Errors.ConnectError(err)
+			ce := a.cfg.Errors.ConnectError(err)
 			if ce.Code() != connect.CodeUnavailable { // else it is not known who may do what
-				s.audit.refused(r, c, err)
+				a.audit.logDenial(r, c, err)
 			}
 			if d, _ := api.FromError(err); d.GetReason() == api.ReasonNeedsTLS {
 				w.Header().Set("Connection", "close")
@@ -115,7 +115,7 @@ func (s *Authorizer) Wrap(next http.Handler) http.Handler {
 			return
 		}
 		ctx := context.WithValue(r.Context(), callerKey{}, c)
-		if c.open != nil {
+		if c.stillOpen != nil {
 			ctx = forward.WithAnonymous(ctx)
 		}
 		if c.Scoped {
@@ -125,22 +125,22 @@ func (s *Authorizer) Wrap(next http.Handler) http.Handler {
 			var cancel context.CancelCauseFunc
 			ctx, cancel = context.WithCancelCause(ctx)
 			defer cancel(nil)
-			go s.whileAdmitted(ctx, r.Clone(ctx), rt.Permission, cancel)
+			go a.reauthorizeStream(ctx, r.Clone(ctx), rt.Permission, cancel)
 		}
 		next.ServeHTTP(w, r.WithContext(ctx))
 	})
 }
 
-// whileAdmitted ends a stream when its caller has lost the right to it.
-func (s *Authorizer) whileAdmitted(ctx context.Context, r *http.Request, need route.Permission, cancel context.CancelCauseFunc) {
-	tick := time.NewTicker(lookAgain)
+// reauthorizeStream ends a stream when its caller has lost the right to it.
+func (a *Authorizer) reauthorizeStream(ctx context.Context, r *http.Request, permission route.Permission, cancel context.CancelCauseFunc) {
+	tick := time.NewTicker(recheckInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			if _, err := s.admit(r, need); err != nil {
+			if _, err := a.authorize(r, permission); err != nil {
 				cancel(err)
 				return
 			}
@@ -148,65 +148,65 @@ func (s *Authorizer) whileAdmitted(ctx context.Context, r *http.Request, need ro
 	}
 }
 
-// admit finds out who asks and whether they may. It returns who asks also where they may
+// authorize finds out who asks and whether they may. It returns who asks also where they may
 // not, as far as that is known.
-func (s *Authorizer) admit(r *http.Request, need route.Permission) (*Caller, error) {
+func (a *Authorizer) authorize(r *http.Request, permission route.Permission) (*Caller, error) {
 	encrypted := r.TLS != nil
-	if s.cfg.RequireTLS && !encrypted {
+	if a.cfg.RequireTLS && !encrypted {
 		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsTLS, "", ""),
 			"this port speaks TLS: use https://%s, and trust the cluster's authority (dmt: --ca or DMT_CA, with a token, or with --cert and --key)", r.Host)
 	}
-	asMember := need == route.Member || api.IsForwarded(r.Header) || need == route.MemberOrAdmin && !encrypted
-	if err := s.checkOrigin(r, asMember); err != nil {
+	asMember := permission == route.Member || api.IsForwarded(r.Header) || permission == route.MemberOrAdmin && !encrypted
+	if err := a.checkOrigin(r, asMember); err != nil {
 		return nil, err
 	}
-	if need == route.Public {
+	if permission == route.Public {
 		return &Caller{}, nil
 	}
-	certificate, shown := "", encrypted && len(r.TLS.PeerCertificates) > 0
-	if shown {
+	certificate, hasCertificate := "", encrypted && len(r.TLS.PeerCertificates) > 0
+	if hasCertificate {
 		certificate = r.TLS.PeerCertificates[0].Subject.CommonName
 	}
 	member := certs.IsMember(r)
-	list, secret := s.cfg.Store.Tokens(), secretOf(r)
+	list, secret := a.cfg.Store.Tokens(), secretOf(r)
 	if asMember {
 		if encrypted && !member {
 			return &Caller{Name: certificate}, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonNotMember, "", ""),
 				"only members may ask for this, and the certificate of %.100q is that of a client; \"dmt cert member\" makes one for a member", certificate)
 		}
 		if r.Header.Get(api.AnonymousHeader) != "" && len(list) > 0 {
-			return nil, errUninformed()
+			return nil, errTokensNotSynced()
 		}
 		return &Caller{Name: certificate, role: tokens.RoleAdmin}, nil
 	}
 	if member && secret == "" {
 		return &Caller{Name: certificate, role: tokens.RoleAdmin}, nil
 	}
-	mayBeOpen := shown || !encrypted
-	if len(list) > 0 || need != route.AnyRole || !mayBeOpen { // else Status says what this member knows by itself
+	mayBeOpen := hasCertificate || !encrypted
+	if len(list) > 0 || permission != route.AnyRole || !mayBeOpen { // else Status says what this member knows by itself
 		var err error
-		if list, err = s.learned(r); err != nil {
+		if list, err = a.waitTokens(r); err != nil {
 			return nil, err
 		}
 	}
 	switch {
 	case len(list) == 0 && mayBeOpen:
-		return &Caller{Name: certificate, role: tokens.RoleAdmin, open: func() bool { return !s.HasTokens() }}, nil
+		return &Caller{Name: certificate, role: tokens.RoleAdmin, stillOpen: func() bool { return !a.HasTokens() }}, nil
 	case secret == "" || len(list) == 0:
-		return nil, needsCredentials(list)
+		return nil, errNoCredentials(list)
 	}
-	if err := s.cfg.Node.CheckAge(silentFor); errors.Is(err, raftfsm.ErrTooStale) {
+	if err := a.cfg.Node.CheckAge(maxTokenStaleness); errors.Is(err, raftfsm.ErrTooStale) {
 		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
-			"this member has not heard the leader for %v and cannot know which tokens are revoked: ask another one", silentFor)
+			"this member has not heard the leader for %v and cannot know which tokens are revoked: ask another one", maxTokenStaleness)
 	}
-	c := s.tokens.find(list, secret, s.cfg.Node.Now())
+	c := a.tokens.bySecret(list, secret, a.cfg.Node.Now())
 	if c == nil {
 		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonBadToken, "", ""), "the token is not valid: it was never made, has expired or was revoked")
 	}
-	return c, c.Require(need)
+	return c, c.Require(permission)
 }
 
-func needsCredentials(list []storage.Token) error {
+func errNoCredentials(list []storage.Token) error {
 	or := ""
 	if len(list) == 0 {
 		or = " or connect with a certificate of its authority"
@@ -230,18 +230,18 @@ func secretOf(r *http.Request) string {
 // checkOrigin refuses what a page of somebody else makes a browser ask: changes, and where
 // the member asks for no credentials, also questions under a name that leads here. Without
 // TLS a page could say to be a member, which takes none.
-func (s *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
-	if err := s.crossOrigin.Check(r); err != nil {
+func (a *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
+	if err := a.crossOrigin.Check(r); err != nil {
 		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "asked for by a page of another site: %v", err)
 	}
-	if s.cfg.AnyHost || !asMember && s.HasTokens() {
+	if a.cfg.AnyHost || !asMember && a.HasTokens() {
 		return nil // no answer without credentials, which the page does not have
 	}
 	host := r.Host
 	if h, _, err := net.SplitHostPort(host); err == nil {
 		host = h
 	}
-	if host == "" || !strings.Contains(host, ".") || strings.HasSuffix(host, ".localhost") || net.ParseIP(strings.Trim(host, "[]")) != nil || slices.Contains(s.cfg.Hosts, host) {
+	if host == "" || !strings.Contains(host, ".") || strings.HasSuffix(host, ".localhost") || net.ParseIP(strings.Trim(host, "[]")) != nil || slices.Contains(a.cfg.Hosts, host) {
 		return nil
 	}
 	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""),
@@ -249,12 +249,12 @@ func (s *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
 }
 
 // CheckLogin returns an error unless secret grants read access. It audits failures.
-func (s *Authorizer) CheckLogin(r *http.Request, secret string) error {
+func (a *Authorizer) CheckLogin(r *http.Request, secret string) error {
 	withToken := r.Clone(r.Context())
 	withToken.Header.Set("Authorization", "Bearer "+secret)
-	_, err := s.admit(withToken, route.Read)
+	_, err := a.authorize(withToken, route.Read)
 	if err != nil {
-		s.audit.refused(r, nil, err)
+		a.audit.logDenial(r, nil, err)
 	}
 	return err
 }

@@ -18,13 +18,13 @@ import (
 type Caller struct {
 	Name           string // of the token or the certificate, for logs
 	role           string
-	open           func() bool // who may do everything as this member knows of no tokens: whether that is still so
+	stillOpen      func() bool // who may do everything as this member knows of no tokens: whether that is still so
 	Scoped         bool        // to some metrics or nodes
 	metrics, nodes window.NodeMatcher
 }
 
-// everybody is who asks while there are no tokens.
-var everybody = &Caller{role: tokens.RoleAdmin}
+// internalCaller is who asks while there are no tokens.
+var internalCaller = &Caller{role: tokens.RoleAdmin}
 
 // callerKey is the context's key of the *caller.
 type callerKey struct{}
@@ -34,7 +34,7 @@ func CallerOf(ctx context.Context) *Caller {
 	if c, ok := ctx.Value(callerKey{}).(*Caller); ok {
 		return c
 	}
-	return everybody
+	return internalCaller
 }
 
 // grants says which roles have a right. An admin has all but those of members.
@@ -47,11 +47,11 @@ var grants = map[route.Permission][]string{
 }
 
 // Require refuses what takes another role.
-func (c *Caller) Require(need route.Permission) error {
-	if c.role == tokens.RoleAdmin || slices.Contains(grants[need], c.role) {
+func (c *Caller) Require(permission route.Permission) error {
+	if c.role == tokens.RoleAdmin || slices.Contains(grants[permission], c.role) {
 		return nil
 	}
-	want := append(slices.Clone(grants[need]), tokens.RoleAdmin)
+	want := append(slices.Clone(grants[permission]), tokens.RoleAdmin)
 	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonRole, "", strings.Join(want, ", ")),
 		"the token %q has the role %s, this takes %s", c.Name, c.role, strings.Join(want, " or "))
 }
@@ -83,8 +83,8 @@ func (c *Caller) CheckBatches(req *dmtv1.IngestRequest) error {
 // Recheck refuses an answer to who was let in without a token by a member that was cut off,
 // and has learned of the tokens since.
 func (c *Caller) Recheck() error {
-	if c.open != nil && !c.open() {
-		return errUninformed()
+	if c.stillOpen != nil && !c.stillOpen() {
+		return errTokensNotSynced()
 	}
 	return nil
 }

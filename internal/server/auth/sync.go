@@ -21,52 +21,52 @@ import (
 // nobody by them until it has caught up with the leader, or the leader says that there are none.
 
 // SyncTokens closes informed once this member knows the tokens, or returns when the server ends.
-func (s *Authorizer) SyncTokens(ctx context.Context) {
+func (a *Authorizer) SyncTokens(ctx context.Context) {
 	for {
-		view := s.cfg.Forwarder.Leader()
-		if view.Address != "" && (s.hasNoTokens(ctx, view.Address) || s.cfg.Node.CatchUp(ctx, window.Linearizable) == nil) {
-			close(s.informed)
+		view := a.cfg.Forwarder.Leader()
+		if view.Address != "" && (a.leaderHasNoTokens(ctx, view.Address) || a.cfg.Node.CatchUp(ctx, window.Linearizable) == nil) {
+			close(a.synced)
 			return
 		}
 		select {
 		case <-view.Changed.Done():
-		case <-time.After(lookAgain):
+		case <-time.After(recheckInterval):
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// hasNoTokens asks the leader whether the cluster has no tokens, as this member has none. Catching up
+// leaderHasNoTokens asks the leader whether the cluster has no tokens, as this member has none. Catching up
 // may take long, and a cluster without tokens need not wait for it.
-func (s *Authorizer) hasNoTokens(ctx context.Context, leader string) bool {
-	if leader == s.cfg.Node.Address() || s.HasTokens() {
+func (a *Authorizer) leaderHasNoTokens(ctx context.Context, leader string) bool {
+	if leader == a.cfg.Node.Address() || a.HasTokens() {
 		return false
 	}
-	res, err := forward.Probe(ctx, s.cfg.Forwarder, leader, &dmtv1.TokensRequest{}, dmtv1connect.TrackerClient.Tokens)
+	res, err := forward.Probe(ctx, a.cfg.Forwarder, leader, &dmtv1.TokensRequest{}, dmtv1connect.TrackerClient.Tokens)
 	return err == nil && len(res.Msg.GetTokens()) == 0 || connect.CodeOf(err) == connect.CodeUnimplemented // it is from before there were any
 }
 
-func (s *Authorizer) TokensSynced() bool {
+func (a *Authorizer) TokensSynced() bool {
 	select {
-	case <-s.informed:
+	case <-a.synced:
 		return true
 	default:
 		return false
 	}
 }
 
-// isAlone reports whether nobody can tell this member of tokens: it finds no leader. It goes by
+// isIsolated reports whether nobody can tell this member of tokens: it finds no leader. It goes by
 // those that it has then.
-func (s *Authorizer) isAlone() bool {
-	v := s.cfg.Forwarder.Leader()
-	_, formed := s.cfg.Store.Cluster()
-	return formed && v.Address == "" && time.Since(v.Since) > silentFor
+func (a *Authorizer) isIsolated() bool {
+	v := a.cfg.Forwarder.Leader()
+	_, formed := a.cfg.Store.Cluster()
+	return formed && v.Address == "" && time.Since(v.Since) > maxTokenStaleness
 }
 
-// learned returns the tokens of the cluster, and holds a request until this member knows them.
-func (s *Authorizer) learned(r *http.Request) ([]storage.Token, error) {
-	if !s.TokensSynced() && !s.isAlone() {
+// waitTokens returns the tokens of the cluster, and holds a request until this member knows them.
+func (a *Authorizer) waitTokens(r *http.Request) ([]storage.Token, error) {
+	if !a.TokensSynced() && !a.isIsolated() {
 		wait := forward.RetryTimeout
 		if ms, err := strconv.ParseInt(r.Header.Get("Connect-Timeout-Ms"), 10, 64); err == nil && ms < wait.Milliseconds() {
 			wait = time.Duration(ms) * time.Millisecond * 9 / 10 // an error that explains is worth more than the caller's time-out
@@ -74,15 +74,15 @@ func (s *Authorizer) learned(r *http.Request) ([]storage.Token, error) {
 		ctx, cancel := context.WithTimeout(r.Context(), wait)
 		defer cancel()
 		select {
-		case <-s.informed:
+		case <-a.synced:
 		case <-ctx.Done():
-			return nil, errUninformed()
+			return nil, errTokensNotSynced()
 		}
 	}
-	return s.cfg.Store.Tokens(), nil
+	return a.cfg.Store.Tokens(), nil
 }
 
-func errUninformed() error {
+func errTokensNotSynced() error {
 	return api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
 		"the member that was asked has not caught up with the cluster, and cannot know yet who may do what: ask again, or ask another one")
 }

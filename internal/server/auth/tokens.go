@@ -10,26 +10,26 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// knownToken is a token whose patterns are compiled.
-type knownToken struct {
+// compiledToken is a token whose patterns are compiled.
+type compiledToken struct {
 	storage.Token
 	caller Caller
 }
 
 // tokenTable is the tokens of the state, compiled when they change.
 type tokenTable struct {
-	mu    sync.Mutex // guards what follows
-	of    []storage.Token
-	known []knownToken
+	mu     sync.Mutex // guards what follows
+	source []storage.Token
+	cache  []compiledToken
 }
 
-func (t *tokenTable) compiled(list []storage.Token) []knownToken {
+func (t *tokenTable) compile(list []storage.Token) []compiledToken {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(list) == len(t.of) && (len(list) == 0 || &list[0] == &t.of[0]) {
-		return t.known
+	if len(list) == len(t.source) && (len(list) == 0 || &list[0] == &t.source[0]) {
+		return t.cache
 	}
-	t.of, t.known = list, make([]knownToken, len(list))
+	t.source, t.cache = list, make([]compiledToken, len(list))
 	for i, token := range list {
 		c := Caller{Name: token.Name, role: token.Role, Scoped: len(token.Metrics)+len(token.Nodes) > 0}
 		var err, err2 error
@@ -38,16 +38,16 @@ func (t *tokenTable) compiled(list []storage.Token) []knownToken {
 		if err != nil || err2 != nil {
 			c.role = "" // Token.Check has refused it
 		}
-		t.known[i] = knownToken{token, c}
+		t.cache[i] = compiledToken{token, c}
 	}
-	return t.known
+	return t.cache
 }
 
-// find returns who has a secret, nil for nobody.
-func (t *tokenTable) find(list []storage.Token, secret string, now time.Time) *Caller {
+// bySecret returns who has a secret, nil for nobody.
+func (t *tokenTable) bySecret(list []storage.Token, secret string, now time.Time) *Caller {
 	hash, ms := tokens.Hash(secret), now.UnixMilli()
 	valid := func(expiresMs int64) bool { return expiresMs == 0 || ms < expiresMs }
-	known := t.compiled(list)
+	known := t.compile(list)
 	for i := range known {
 		for _, s := range known[i].Secrets {
 			if subtle.ConstantTimeCompare(s.Hash[:], hash[:]) == 1 && valid(s.ExpiresMs) && valid(known[i].ExpiresMs) {
@@ -58,9 +58,9 @@ func (t *tokenTable) find(list []storage.Token, secret string, now time.Time) *C
 	return nil
 }
 
-// named returns who has the token of a name, nil for nobody.
-func (t *tokenTable) named(list []storage.Token, name string) *Caller {
-	known := t.compiled(list)
+// byName returns who has the token of a name, nil for nobody.
+func (t *tokenTable) byName(list []storage.Token, name string) *Caller {
+	known := t.compile(list)
 	for i := range known {
 		if known[i].Name == name {
 			return &known[i].caller

@@ -33,8 +33,8 @@ const (
 	// ProbeTimeout bounds a Probe.
 	ProbeTimeout = time.Second
 
-	backoffFirst = 5 * time.Millisecond
-	backoffMost  = 200 * time.Millisecond
+	minBackoff = 5 * time.Millisecond
+	maxBackoff = 200 * time.Millisecond
 )
 
 // Node is the part of a raftfsm.Node that a Forwarder uses.
@@ -52,20 +52,20 @@ type Forwarder struct {
 	peers     *peer.Pool
 	errs      rpcerr.Mapper
 	onForward func()
-	leaders   *leaders
+	tracker   *leaderTracker
 }
 
 // New starts tracking the leader of node. onForward is called for each
 // attempt that goes to another member.
 func New(node Node, pool *peer.Pool, errs rpcerr.Mapper, onForward func()) *Forwarder {
-	return &Forwarder{node: node, peers: pool, errs: errs, onForward: onForward, leaders: watchLeaders(node.Leader, node.Changed)}
+	return &Forwarder{node: node, peers: pool, errs: errs, onForward: onForward, tracker: trackLeader(node.Leader, node.Changed)}
 }
 
 // Close stops tracking the leader and wakes all waiting requests.
-func (s *Forwarder) Close() { s.leaders.close() }
+func (f *Forwarder) Close() { f.tracker.close() }
 
 // Leader returns the current view of the leader.
-func (s *Forwarder) Leader() *Leader { return s.leaders.view() }
+func (f *Forwarder) Leader() *Leader { return f.tracker.view() }
 
 // TrackerMethod is a method expression such as dmtv1connect.TrackerClient.Status.
 type TrackerMethod[Req, Res any] = func(dmtv1connect.TrackerClient, context.Context, *connect.Request[Req]) (*connect.Response[Res], error)
@@ -75,7 +75,7 @@ type TrackerMethod[Req, Res any] = func(dmtv1connect.TrackerClient, context.Cont
 // through here may be repeated without harm: batches carry their names, cluster
 // changes are to a stated end, and the leader tells also what earlier tries did.
 func AtLeader[Req, Res any](
-	ctx context.Context, s *Forwarder, req *connect.Request[Req],
+	ctx context.Context, f *Forwarder, req *connect.Request[Req],
 	local func(context.Context, *Req) (*Res, error),
 	remote TrackerMethod[Req, Res],
 ) (*connect.Response[Res], error) {
@@ -88,44 +88,44 @@ func AtLeader[Req, Res any](
 		}
 		return remote(c.Tracker, ctx, req)
 	}
-	res, err := Retry(ctx, s, forwarded, func(ctx context.Context) (*Res, error) {
+	res, err := Retry(ctx, f, forwarded, func(ctx context.Context) (*Res, error) {
 		if repeated {
 			ctx = raftfsm.Repeated(ctx, since+time.Since(began))
 		}
-		res, err := Attempt(ctx, s, forwarded, req.Msg, local, send)
+		res, err := Attempt(ctx, f, forwarded, req.Msg, local, send)
 		repeated = true
 		return res, err
 	})
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, f.errs.Map(err)
 	}
 	return connect.NewResponse(res), nil
 }
 
 // Attempt is one try of atLeader.
 func Attempt[Req, Res any](
-	ctx context.Context, s *Forwarder, forwarded bool, req *Req,
+	ctx context.Context, f *Forwarder, forwarded bool, req *Req,
 	local func(context.Context, *Req) (*Res, error),
 	remote func(context.Context, *peer.Clients, *connect.Request[Req]) (*connect.Response[Res], error),
 ) (*Res, error) {
-	if s.node.IsLeader() {
+	if f.node.IsLeader() {
 		return local(ctx, req)
 	}
-	v := s.Leader()
-	if forwarded || v.Address == "" || v.Address == s.node.Address() {
+	v := f.Leader()
+	if forwarded || v.Address == "" || v.Address == f.node.Address() {
 		return nil, rpcerr.ErrNotLeader
 	}
-	client, err := s.peers.Clients(v.Address)
+	client, err := f.peers.Clients(v.Address)
 	if err != nil {
 		return nil, err
 	}
-	s.onForward()
+	f.onForward()
 	// An answer cannot come from a leader that was deposed: stop waiting
 	// for it the moment another one is known.
 	ctx, cancel := context.WithTimeout(ctx, AttemptTimeout)
 	defer cancel()
 	defer context.AfterFunc(v.Changed, cancel)()
-	res, err := remote(ctx, client, onward(ctx, s, req))
+	res, err := remote(ctx, client, newRequest(ctx, f, req))
 	if err != nil {
 		return nil, rpcerr.Remote(err)
 	}
@@ -134,14 +134,14 @@ func Attempt[Req, Res any](
 
 // Probe calls the member at address once, with a short timeout. It is for
 // information that the caller can do without.
-func Probe[Req, Res any](ctx context.Context, s *Forwarder, address string, req *Req, remote TrackerMethod[Req, Res]) (*connect.Response[Res], error) {
-	c, err := s.peers.Clients(address)
+func Probe[Req, Res any](ctx context.Context, f *Forwarder, address string, req *Req, remote TrackerMethod[Req, Res]) (*connect.Response[Res], error) {
+	c, err := f.peers.Clients(address)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, ProbeTimeout)
 	defer cancel()
-	return remote(c.Tracker, ctx, onward(ctx, s, req))
+	return remote(c.Tracker, ctx, newRequest(ctx, f, req))
 }
 
 type anonymousKey struct{}
@@ -155,10 +155,10 @@ func WithAnonymous(ctx context.Context) context.Context {
 // IsAnonymous reports whether ctx was marked by WithAnonymous.
 func IsAnonymous(ctx context.Context) bool { return ctx.Value(anonymousKey{}) != nil }
 
-// onward is a request that this member passes on to the leader.
-func onward[Req any](ctx context.Context, s *Forwarder, req *Req) *connect.Request[Req] {
+// newRequest is a request that this member passes on to the leader.
+func newRequest[Req any](ctx context.Context, f *Forwarder, req *Req) *connect.Request[Req] {
 	r := connect.NewRequest(req)
-	r.Header().Set(api.ForwardedHeader, s.node.ID())
+	r.Header().Set(api.ForwardedHeader, f.node.ID())
 	if IsAnonymous(ctx) {
 		r.Header().Set(api.AnonymousHeader, "1")
 	}
@@ -167,7 +167,7 @@ func onward[Req any](ctx context.Context, s *Forwarder, req *Req) *connect.Reque
 
 // Retry calls try until it succeeds, fails for good, or the time to hold the
 // request is over. A forwarded request is tried once: its sender holds it.
-func Retry[Res any](ctx context.Context, s *Forwarder, forwarded bool, try func(context.Context) (Res, error)) (Res, error) {
+func Retry[Res any](ctx context.Context, f *Forwarder, forwarded bool, try func(context.Context) (Res, error)) (Res, error) {
 	until := time.Now().Add(RetryTimeout)
 	if deadline, ok := ctx.Deadline(); ok {
 		// Answer while somebody listens: an error that explains is worth
@@ -180,18 +180,18 @@ func Retry[Res any](ctx context.Context, s *Forwarder, forwarded bool, try func(
 		ctx, cancel = context.WithDeadline(ctx, early)
 		defer cancel()
 	}
-	pause := backoffFirst
+	backoff := minBackoff
 	for {
-		view := s.Leader()
+		view := f.Leader()
 		res, err := try(ctx)
-		if err == nil || forwarded || !rpcerr.Retryable(err) || !time.Now().Add(pause).Before(until) {
+		if err == nil || forwarded || !rpcerr.Retryable(err) || !time.Now().Add(backoff).Before(until) {
 			return res, err
 		}
 		// Jitter spreads the requests that an election held up.
-		wait := min(pause/2+rand.N(pause), time.Until(until))
+		wait := min(backoff/2+rand.N(backoff), time.Until(until))
 		if errors.Is(err, rpcerr.ErrNotLeader) {
 			// Little changes before the leader does, and that wakes us.
-			wait = min(backoffMost, time.Until(until))
+			wait = min(maxBackoff, time.Until(until))
 		}
 		timer := time.NewTimer(wait)
 		select {
@@ -203,6 +203,6 @@ func Retry[Res any](ctx context.Context, s *Forwarder, forwarded bool, try func(
 		if ctx.Err() != nil {
 			return res, errors.Join(err, ctx.Err())
 		}
-		pause = min(2*pause, backoffMost)
+		backoff = min(2*backoff, maxBackoff)
 	}
 }

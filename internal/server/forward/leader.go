@@ -17,24 +17,24 @@ type Leader struct {
 	expire  context.CancelFunc
 }
 
-// leaders tells requests that wait for a leader, or for an answer from one,
+// leaderTracker tells requests that wait for a leader, or for an answer from one,
 // when the leader changes.
-type leaders struct {
+type leaderTracker struct {
 	current atomic.Pointer[Leader]
 	stop    context.CancelFunc
 	done    sync.WaitGroup
 }
 
-// watchLeaders starts to follow ask, which says who leads now. Changed returns a
+// trackLeader starts to follow ask, which says who leads now. Changed returns a
 // channel that is closed when that may be another one than it was before the call.
-func watchLeaders(ask func() (id, address string), changed func() <-chan struct{}) *leaders {
+func trackLeader(leader func() (id, address string), changed func() <-chan struct{}) *leaderTracker {
 	ctx, stop := context.WithCancel(context.Background())
-	l := &leaders{stop: stop}
-	l.set(ask())
+	l := &leaderTracker{stop: stop}
+	l.set(leader())
 	l.done.Go(func() {
 		for {
 			next := changed()
-			id, address := ask()
+			id, address := leader()
 			if v := l.view(); id != v.ID || address != v.Address {
 				l.set(id, address)
 			}
@@ -48,9 +48,9 @@ func watchLeaders(ask func() (id, address string), changed func() <-chan struct{
 	return l
 }
 
-func (l *leaders) view() *Leader { return l.current.Load() }
+func (l *leaderTracker) view() *Leader { return l.current.Load() }
 
-func (l *leaders) set(id, address string) {
+func (l *leaderTracker) set(id, address string) {
 	v := &Leader{ID: id, Address: address, Since: time.Now()}
 	v.Changed, v.expire = context.WithCancel(context.Background())
 	if old := l.current.Swap(v); old != nil {
@@ -59,7 +59,7 @@ func (l *leaders) set(id, address string) {
 }
 
 // close wakes everybody who waits and stops looking.
-func (l *leaders) close() {
+func (l *leaderTracker) close() {
 	l.stop()
 	l.done.Wait()
 	l.view().expire()

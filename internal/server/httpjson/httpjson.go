@@ -35,22 +35,22 @@ var (
 func Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		contentType := r.Header.Get("Content-Type")
-		detour := strings.Contains(r.URL.Path, "/../") // http.ServeMux says where it leads
-		if detour || !strings.HasPrefix(r.URL.Path, callPath) || strings.HasPrefix(contentType, "application/grpc") || strings.HasPrefix(contentType, "application/connect") {
+		unclean := strings.Contains(r.URL.Path, "/../") // http.ServeMux says where it leads
+		if unclean || !strings.HasPrefix(r.URL.Path, callPath) || strings.HasPrefix(contentType, "application/grpc") || strings.HasPrefix(contentType, "application/connect") {
 			next.ServeHTTP(w, r)
 			return
 		}
-		held := &heldError{ResponseWriter: w}
-		defer held.end()
+		buffer := &errorBuffer{ResponseWriter: w}
+		defer buffer.flush()
 		if err, status := checkCall(r); err != nil {
 			writeError(w, status, newJSONError(err))
 			return
 		}
 		if method := methods.ByName(protoreflect.Name(r.URL.Path[len(callPath):])); method.IsStreamingServer() {
-			inLines(next, w, r)
+			serveNDJSON(next, w, r)
 			return
 		}
-		next.ServeHTTP(held, r)
+		next.ServeHTTP(buffer, r)
 	})
 }
 
@@ -64,7 +64,7 @@ func checkCall(r *http.Request) (err *connect.Error, status int) {
 	case method == nil:
 		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
 			"path: there is no method %.80q; there are %s", name, strings.Join(methodNames(), ", ")), http.StatusNotFound
-	case r.Method == http.MethodGet && r.URL.Query().Has("message") && asksOnly(method):
+	case r.Method == http.MethodGet && r.URL.Query().Has("message") && isReadOnly(method):
 		return nil, 0 // a question in the URL, as clients of Connect may send it
 	case r.Method != http.MethodPost:
 		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
@@ -82,8 +82,8 @@ func checkCall(r *http.Request) (err *connect.Error, status int) {
 	return nil, 0
 }
 
-// asksOnly reports whether a method changes nothing.
-func asksOnly(method protoreflect.MethodDescriptor) bool {
+// isReadOnly reports whether a method changes nothing.
+func isReadOnly(method protoreflect.MethodDescriptor) bool {
 	o, ok := method.Options().(*descriptorpb.MethodOptions)
 	return ok && o.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS
 }
@@ -105,14 +105,14 @@ func NotFound(w http.ResponseWriter, r *http.Request) {
 
 // RequirePost answers what is no POST where only POSTs are taken, as from somebody who looks
 // with a browser whether the address is right.
-func RequirePost(with string, next http.Handler) http.HandlerFunc {
+func RequirePost(payload string, next http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
 			next.ServeHTTP(w, r)
 			return
 		}
 		writeError(w, http.StatusMethodNotAllowed, newJSONError(api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
-			"method: %.20s; send a POST with %s", r.Method, with)))
+			"method: %.20s; send a POST with %s", r.Method, payload)))
 	}
 }
 
@@ -145,8 +145,8 @@ func newJSONError(err *connect.Error) *jsonError {
 	return e
 }
 
-// explain fills in what the detail says.
-func (e *jsonError) explain() {
+// promoteDetail fills in what the detail says.
+func (e *jsonError) promoteDetail() {
 	for _, detail := range e.Details {
 		d := &dmtv1.ErrorDetail{}
 		b, err := base64.RawStdEncoding.DecodeString(detail.Value)
@@ -161,7 +161,7 @@ func (e *jsonError) explain() {
 }
 
 func writeError(w http.ResponseWriter, status int, e *jsonError) {
-	e.explain()
+	e.promoteDetail()
 	if e.Reason == api.ReasonTooLarge && status == http.StatusTooManyRequests {
 		status = http.StatusRequestEntityTooLarge
 	}
@@ -179,14 +179,14 @@ func writeError(w http.ResponseWriter, status int, e *jsonError) {
 	_, _ = io.Copy(w, &b) // the caller has gone: nobody is left to tell
 }
 
-// heldError passes an answer on, but keeps an error of Connect until it is whole.
-type heldError struct {
+// errorBuffer passes an answer on, but keeps an error of Connect until it is whole.
+type errorBuffer struct {
 	http.ResponseWriter
 	status int // of the error, 0 for none
 	body   bytes.Buffer
 }
 
-func (h *heldError) WriteHeader(status int) {
+func (h *errorBuffer) WriteHeader(status int) {
 	if status >= 400 && h.status == 0 && h.Header().Get("Content-Type") == "application/json" && h.Header().Get("Content-Encoding") == "" {
 		h.status = status
 		return
@@ -194,7 +194,7 @@ func (h *heldError) WriteHeader(status int) {
 	h.ResponseWriter.WriteHeader(status)
 }
 
-func (h *heldError) Write(b []byte) (int, error) {
+func (h *errorBuffer) Write(b []byte) (int, error) {
 	if h.status != 0 {
 		return h.body.Write(b)
 	}
@@ -202,10 +202,10 @@ func (h *heldError) Write(b []byte) (int, error) {
 }
 
 // Unwrap is for http.ResponseController.
-func (h *heldError) Unwrap() http.ResponseWriter { return h.ResponseWriter }
+func (h *errorBuffer) Unwrap() http.ResponseWriter { return h.ResponseWriter }
 
-// end writes the error.
-func (h *heldError) end() {
+// flush writes the error.
+func (h *errorBuffer) flush() {
 	if h.status == 0 {
 		return
 	}

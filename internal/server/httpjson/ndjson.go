@@ -21,8 +21,8 @@ const prefixBytes = 5
 // endFlag marks the last message, which has the error, if there is one.
 const endFlag = 2
 
-// inLines answers a request for a stream, whose body is one JSON object, in lines.
-func inLines(next http.Handler, w http.ResponseWriter, r *http.Request) {
+// serveNDJSON answers a request for a stream, whose body is one JSON object, in lines.
+func serveNDJSON(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	if r.ContentLength < 0 {
 		writeError(w, http.StatusLengthRequired, newJSONError(api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "Content-Length", ""),
 			"Content-Length: none; send the length of the request")))
@@ -44,10 +44,10 @@ func inLines(next http.Handler, w http.ResponseWriter, r *http.Request) {
 // lineWriter writes the messages of a stream as lines.
 type lineWriter struct {
 	http.ResponseWriter
-	prefix []byte // of the message that is being written
-	left   int    // bytes of it that are missing
-	end    []byte // the last message
-	begun  bool   // a line is out
+	prefix    []byte // of the message that is being written
+	remaining int    // bytes of it that are missing
+	end       []byte // the last message
+	started   bool   // a line is out
 }
 
 // WriteHeader leaves it open whether the answer begins with an error.
@@ -63,12 +63,12 @@ func (l *lineWriter) Write(b []byte) (int, error) {
 		if n := min(len(b), prefixBytes-len(l.prefix)); n > 0 {
 			l.prefix, b = append(l.prefix, b[:n]...), b[n:]
 			if len(l.prefix) == prefixBytes {
-				l.left = int(binary.BigEndian.Uint32(l.prefix[1:]))
+				l.remaining = int(binary.BigEndian.Uint32(l.prefix[1:]))
 			}
 			continue
 		}
-		n := min(len(b), l.left)
-		if err := l.part(b[:n]); err != nil {
+		n := min(len(b), l.remaining)
+		if err := l.writeChunk(b[:n]); err != nil {
 			return size - len(b), err
 		}
 		b = b[n:]
@@ -76,18 +76,18 @@ func (l *lineWriter) Write(b []byte) (int, error) {
 	return size, nil
 }
 
-// part writes a part of a message, and what comes after the last one.
-func (l *lineWriter) part(b []byte) error {
-	l.left -= len(b)
-	whole := l.left == 0
+// writeChunk writes a part of a message, and what comes after the last one.
+func (l *lineWriter) writeChunk(b []byte) error {
+	l.remaining -= len(b)
+	whole := l.remaining == 0
 	if l.prefix[0]&endFlag != 0 {
 		if l.end = append(l.end, b...); whole {
 			return l.finish()
 		}
 		return nil
 	}
-	if !l.begun {
-		l.begun = true
+	if !l.started {
+		l.started = true
 		l.Header().Set("Content-Type", "application/x-ndjson")
 	}
 	if _, err := l.ResponseWriter.Write(b); err != nil || !whole {
@@ -107,13 +107,13 @@ func (l *lineWriter) finish() error {
 	if err := json.Unmarshal(l.end, &end); err != nil || end.Error == nil {
 		return err
 	}
-	if !l.begun {
+	if !l.started {
 		var code connect.Code
 		_ = code.UnmarshalText([]byte(end.Error.Code)) // an unknown one is an internal error
 		writeError(l.ResponseWriter, api.HTTPStatus(code), end.Error)
 		return nil
 	}
-	end.Error.explain()
+	end.Error.promoteDetail()
 	return json.NewEncoder(l.ResponseWriter).Encode(end)
 }
 
@@ -122,7 +122,7 @@ func (l *lineWriter) Unwrap() http.ResponseWriter { return l.ResponseWriter }
 
 // Flush is called after each message.
 func (l *lineWriter) Flush() {
-	if l.begun {
+	if l.started {
 		_ = http.NewResponseController(l.ResponseWriter).Flush() // the caller has gone: the next message fails
 	}
 }

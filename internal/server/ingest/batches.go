@@ -22,7 +22,7 @@ import (
 // one batch (unavailable, overload) leaves it open which of them are counted:
 // the caller sends the same batches again and each is counted once. An error
 // about a batch names it, and says nothing about the others of the request.
-func (s *Ingester) Batches(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+func (in *Ingester) Batches(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
 	if err := validate.CheckShape(req.Msg); err != nil {
 		return nil, err
 	}
@@ -30,73 +30,73 @@ func (s *Ingester) Batches(ctx context.Context, req *connect.Request[dmtv1.Inges
 		return nil, err
 	}
 	forwarded := api.IsForwarded(req.Header())
-	res, err := forward.Retry(ctx, s.forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
-		return s.ingestOnce(ctx, req.Msg, forwarded)
+	res, err := forward.Retry(ctx, in.forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
+		return in.submit(ctx, req.Msg, forwarded)
 	})
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, in.errs.Map(err)
 	}
 	return connect.NewResponse(res), nil
 }
 
-// ingestOnce is one attempt, together with other callers.
-func (s *Ingester) ingestOnce(ctx context.Context, req *dmtv1.IngestRequest, forwarded bool) (*dmtv1.IngestResponse, error) {
-	to := s.toLeader
+// submit is one attempt, together with other callers.
+func (in *Ingester) submit(ctx context.Context, req *dmtv1.IngestRequest, forwarded bool) (*dmtv1.IngestResponse, error) {
+	to := in.toLeader
 	switch {
-	case s.node.IsLeader():
-		to = s.toLog
+	case in.node.IsLeader():
+		to = in.toLog
 	case forwarded:
 		return nil, rpcerr.ErrNotLeader
 	}
 	return to.ingest(ctx, req)
 }
 
-// ingest checks every byte of the batches and proposes them. Leader only.
-func (s *Ingester) ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
-	a := s.ingestAll(ctx, []*dmtv1.IngestRequest{req})[0]
+// commitRequest checks every byte of the batches and proposes them. Leader only.
+func (in *Ingester) commitRequest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
+	a := in.commitRequests(ctx, []*dmtv1.IngestRequest{req})[0]
 	return a.res, a.err
 }
 
-// ingestAll is ingest of several requests in one log entry. What is wrong with one
+// commitRequests is ingest of several requests in one log entry. What is wrong with one
 // is nothing to the others.
-func (s *Ingester) ingestAll(ctx context.Context, reqs []*dmtv1.IngestRequest) []answer {
-	if err := s.node.Admits(); err != nil {
-		return answerAll(len(reqs), err, false)
+func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
+	if err := in.node.Admits(); err != nil {
+		return failAll(len(reqs), err, false)
 	}
-	lim, err := s.bounds()
+	validator, err := in.newValidator()
 	if err != nil {
-		return answerAll(len(reqs), err, false)
+		return failAll(len(reqs), err, false)
 	}
-	answers := make([]answer, len(reqs))
+	results := make([]result, len(reqs))
 	batches := make([]*validate.Batch, 0, len(reqs))
 	for i, req := range reqs {
-		if batches, err = lim.AppendBatches(batches, req); err != nil {
-			answers[i].err = err
+		if batches, err = validator.AppendBatches(batches, req); err != nil {
+			results[i].err = err
 		}
 	}
-	outcomes, err := s.propose(ctx, batches, validate.BatchField)
+	outcomes, err := in.commit(ctx, batches, validate.BatchField)
 	for i, req := range reqs {
 		switch n := len(req.GetBatches()); {
-		case answers[i].err != nil:
+		case results[i].err != nil:
 		case err != nil:
-			answers[i] = answer{err: err, alone: len(reqs) > 1 && aboutBatch(err)}
+			results[i] = result{err: err, retryAlone: len(reqs) > 1 && isBatchError(err)}
 		default:
-			answers[i].res, answers[i].err = s.settled(&lim, req, batches[:n], outcomes[:n])
+			results[i].res, results[i].err = in.ingestResponse(&validator, req, batches[:n], outcomes[:n])
 			batches, outcomes = batches[n:], outcomes[n:]
 		}
 	}
-	return answers
+	return results
 }
 
-// settled is the answer to a request whose batches went through the log.
-func (s *Ingester) settled(lim *validate.Validator, req *dmtv1.IngestRequest, batches []*validate.Batch, outcomes []storage.Outcome) (*dmtv1.IngestResponse, error) {
+// ingestResponse is the answer to a request whose batches went through the log.
+func (in *Ingester) ingestResponse(validator *validate.Validator, req *dmtv1.IngestRequest, batches []*validate.Batch, outcomes []storage.Outcome) (*dmtv1.IngestResponse, error) {
 	results := make([]*dmtv1.BatchResult, len(batches))
 	for i, o := range outcomes {
 		r := &dmtv1.BatchResult{Status: dmtv1.BatchResult_APPLIED, Refused: batches[i].Refusals, RefusedCount: uint64(o.Refused), AppliedIndex: o.Index}
 		r.Accepted = uint64(len(req.Batches[i].GetEntries())) + uint64(batches[i].RejectedEarlier) - r.RefusedCount
 		switch o.Status {
 		case storage.Applied:
-			s.meters.ObserveRejected(batches[i].Reasons)
+			in.metrics.ObserveRejected(batches[i].Reasons)
 		case storage.Duplicate:
 			// What was refused is what was refused the first time, when the
 			// clock stood elsewhere: only the count is known now.
@@ -108,31 +108,31 @@ func (s *Ingester) settled(lim *validate.Validator, req *dmtv1.IngestRequest, ba
 	}
 	return &dmtv1.IngestResponse{
 		Results:   results,
-		ClockMs:   s.node.ClockMs(),
-		Precision: uint32(lim.Precision),
-		ClusterId: lim.ClusterID,
+		ClockMs:   in.node.ClockMs(),
+		Precision: uint32(validator.Precision),
+		ClusterId: validator.ClusterID,
 	}, nil
 }
 
-// aboutBatch says whether an error of propose is about a batch. Those about the
+// isBatchError says whether an error of propose is about a batch. Those about the
 // leader are everybody's.
-func aboutBatch(err error) bool {
+func isBatchError(err error) bool {
 	var wire *connect.Error
 	return errors.As(err, &wire)
 }
 
-// propose commits batches that were checked, as far as limits admit them; field
+// commit commits batches that were checked, as far as limits admit them; field
 // names batch i in errors. Leader only.
-func (s *Ingester) propose(ctx context.Context, list []*validate.Batch, field func(i int) string) ([]storage.Outcome, error) {
+func (in *Ingester) commit(ctx context.Context, list []*validate.Batch, field func(i int) string) ([]storage.Outcome, error) {
 	var coarse []storage.Coarse
 	for _, c := range list {
 		coarse = append(coarse, c.Coarse...)
 	}
 	// A member that does not know of it answers as it always did.
-	if err := s.node.Coarsen(ctx, coarse); err != nil && !errors.As(err, new(*raftfsm.FormatError)) {
+	if err := in.node.Coarsen(ctx, coarse); err != nil && !errors.As(err, new(*raftfsm.FormatError)) {
 		return nil, err
 	}
-	release, err := s.caps.Reserve(s.node.Store(), list, field)
+	release, err := in.limiter.Reserve(in.node.Store(), list, field)
 	if err != nil {
 		return nil, err
 	}
@@ -140,32 +140,32 @@ func (s *Ingester) propose(ctx context.Context, list []*validate.Batch, field fu
 	for i, c := range list {
 		if c.Atomic && len(c.Refusals) > 0 {
 			release(false)
-			return nil, refusedValues(c.Refusals[0])
+			return nil, rejectedValuesError(c.Refusals[0])
 		}
 		batches[i] = c.Data
 		if c.RejectedEarlier > 0 {
 			batches[i].RefusedEntries = nil // it is known of some only
 		}
 	}
-	outcomes, err := s.node.Ingest(ctx, batches)
+	outcomes, err := in.node.Ingest(ctx, batches)
 	if err == nil {
-		s.meters.ObserveBatches(batches, outcomes)
-		s.compareAcknowledged(list, outcomes)
+		in.metrics.ObserveBatches(batches, outcomes)
+		in.detectLostWrites(list, outcomes)
 	}
 	release(errors.Is(err, raftfsm.ErrIndeterminate) || slices.ContainsFunc(outcomes, func(o storage.Outcome) bool { return o.Status == storage.Applied }))
 	return outcomes, err
 }
 
-// compareAcknowledged compares what producers say was acknowledged to them with the state,
+// detectLostWrites compares what producers say was acknowledged to them with the state,
 // which by now holds all that ever was.
-func (s *Ingester) compareAcknowledged(list []*validate.Batch, outcomes []storage.Outcome) {
+func (in *Ingester) detectLostWrites(list []*validate.Batch, outcomes []storage.Outcome) {
 	for i, c := range list {
 		// A producer that is forgotten for its age misses nothing.
 		if c.Acked > 0 && outcomes[i].Status != storage.TooOldToDeduplicate {
-			s.node.Acknowledged(c.Data.Producer, c.Acked)
+			in.node.Acknowledged(c.Data.Producer, c.Acked)
 		}
 		if b := c.PreviousIncarnation; b.GetUpTo() > 0 {
-			s.node.Acknowledged(storage.ProducerID(b.GetProducer()), b.GetUpTo())
+			in.node.Acknowledged(storage.ProducerID(b.GetProducer()), b.GetUpTo())
 		}
 	}
 }
@@ -173,8 +173,8 @@ func (s *Ingester) compareAcknowledged(list []*validate.Batch, outcomes []storag
 // outcomeError is the answer about a batch that the state machine did not
 // count, and never will count under this name.
 func outcomeError(o storage.Outcome, field string) error {
-	fail := func(code connect.Code, reason, what string) error {
-		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, what)
+	fail := func(code connect.Code, reason, message string) error {
+		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, message)
 	}
 	switch o.Status {
 	case storage.Applied, storage.Duplicate:

@@ -14,18 +14,18 @@ import (
 )
 
 const (
-	// coalesceCalls are under way at once. What comes while all are travels together
+	// maxConcurrentCalls are under way at once. What comes while all are travels together
 	// with the next. Fewer share more and wait longer: a call takes as long as the
 	// log does, and the mean wait is that divided by their number.
-	coalesceCalls = 4
+	maxConcurrentCalls = 4
 
-	// coalesceBytes and coalesceRequests bound what travels together.
-	coalesceBytes    = 256 << 10
-	coalesceRequests = 512
+	// maxGroupBytes and coalesceRequests bound what travels together.
+	maxGroupBytes    = 256 << 10
+	maxGroupRequests = 512
 
-	// aloneFrom is the size from which a request goes on its own: sharing makes it
+	// maxCoalescedBytes is the size from which a request goes on its own: sharing makes it
 	// little cheaper, and many of them would be in the way of the small ones.
-	aloneFrom = admission.LargeWriteBytes
+	maxCoalescedBytes = admission.LargeWriteBytes
 
 	// lingerTime is how long the leader waits for more while other calls are under
 	// way. Each becomes a log entry: longer costs latency, and saves an fsync of
@@ -45,14 +45,14 @@ type coalescer struct {
 	mu        sync.Mutex // guards what follows
 	waiting   []*waiter
 	gathering bool // a call is about to take what waits
-	flying    int  // calls with that one, at most coalesceCalls
+	inFlight  int  // calls with that one, at most coalesceCalls
 	closed    bool
 
 	calls sync.WaitGroup
 }
 
 // sender ingests requests, and answers each.
-type sender func(context.Context, []*dmtv1.IngestRequest) []answer
+type sender func(context.Context, []*dmtv1.IngestRequest) []result
 
 // waiter is a caller with a request, or a follower with those of many.
 type waiter struct {
@@ -60,20 +60,20 @@ type waiter struct {
 	size      int // of all, in bytes
 	since     time.Time
 	anonymous bool
-	gone      <-chan struct{} // closed when it does not wait any more
-	done      chan []answer   // buffered, answered once
+	canceled  <-chan struct{} // closed when it does not wait any more
+	done      chan []result   // buffered, answered once
 }
 
-// answer is what became of one request of several.
-type answer struct {
-	res   *dmtv1.IngestResponse
-	err   error
-	alone bool // the error may be about another one: it is to be sent again on its own
+// result is what became of one request of several.
+type result struct {
+	res        *dmtv1.IngestResponse
+	err        error
+	retryAlone bool // the error may be about another one: it is to be sent again on its own
 }
 
-// answerAll gives n requests the same error.
-func answerAll(n int, err error, alone bool) []answer {
-	return slices.Repeat([]answer{{err: err, alone: alone}}, n)
+// failAll gives n requests the same error.
+func failAll(n int, err error, retryAlone bool) []result {
+	return slices.Repeat([]result{{err: err, retryAlone: retryAlone}}, n)
 }
 
 func newCoalescer(send sender, linger time.Duration) *coalescer {
@@ -93,8 +93,8 @@ func (c *coalescer) close() {
 // ingest is one try to have a request counted. It takes no longer than tryFor.
 func (c *coalescer) ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	began, reqs := time.Now(), []*dmtv1.IngestRequest{req}
-	if size := ingestSize(req); size < aloneFrom {
-		if got := c.join(ctx, &waiter{reqs: reqs, size: size, since: began})[0]; !got.alone {
+	if size := ingestSize(req); size < maxCoalescedBytes {
+		if got := c.join(ctx, &waiter{reqs: reqs, size: size, since: began})[0]; !got.retryAlone {
 			return got.res, got.err
 		}
 	}
@@ -105,7 +105,7 @@ func (c *coalescer) ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv
 }
 
 // ingestMany is ingest of the requests that a follower has brought together.
-func (c *coalescer) ingestMany(ctx context.Context, reqs []*dmtv1.IngestRequest) []answer {
+func (c *coalescer) ingestMany(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
 	w := &waiter{reqs: reqs, since: time.Now()}
 	for _, r := range reqs {
 		w.size += ingestSize(r)
@@ -114,16 +114,16 @@ func (c *coalescer) ingestMany(ctx context.Context, reqs []*dmtv1.IngestRequest)
 }
 
 // join waits for the answers of the call that takes w along.
-func (c *coalescer) join(ctx context.Context, w *waiter) []answer {
-	w.anonymous, w.gone, w.done = forward.IsAnonymous(ctx), ctx.Done(), make(chan []answer, 1)
+func (c *coalescer) join(ctx context.Context, w *waiter) []result {
+	w.anonymous, w.canceled, w.done = forward.IsAnonymous(ctx), ctx.Done(), make(chan []result, 1)
 	if !c.enqueue(w) {
-		return answerAll(len(w.reqs), raftfsm.ErrClosed, false)
+		return failAll(len(w.reqs), raftfsm.ErrClosed, false)
 	}
 	select {
 	case got := <-w.done:
 		return got
 	case <-ctx.Done():
-		return answerAll(len(w.reqs), fmt.Errorf("%w: %w", raftfsm.ErrIndeterminate, ctx.Err()), false)
+		return failAll(len(w.reqs), fmt.Errorf("%w: %w", raftfsm.ErrIndeterminate, ctx.Err()), false)
 	}
 }
 
@@ -154,47 +154,47 @@ func (c *coalescer) enqueue(w *waiter) bool {
 // start begins a call for what waits, if none is about to take it and there is one to
 // spare. mu is held.
 func (c *coalescer) start() {
-	if len(c.waiting) > 0 && !c.gathering && c.flying < coalesceCalls {
+	if len(c.waiting) > 0 && !c.gathering && c.inFlight < maxConcurrentCalls {
 		c.gathering = true
-		c.flying++
+		c.inFlight++
 		c.calls.Go(c.run)
 	}
 }
 
 // run makes one call.
 func (c *coalescer) run() {
-	if c.linger > 0 && c.others() {
+	if c.linger > 0 && c.othersInFlight() {
 		time.Sleep(c.linger)
 	}
-	if group := c.take(); group != nil {
+	if group := c.nextGroup(); group != nil {
 		c.call(group)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.flying--
+	c.inFlight--
 	c.start()
 }
 
-// others says whether other calls are under way.
-func (c *coalescer) others() bool {
+// othersInFlight says whether other calls are under way.
+func (c *coalescer) othersInFlight() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.flying > 1
+	return c.inFlight > 1
 }
 
-// take returns the next that go together, nil when nobody waits any more.
-func (c *coalescer) take() (group []*waiter) {
+// nextGroup returns the next that go together, nil when nobody waits any more.
+func (c *coalescer) nextGroup() (group []*waiter) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	requests, size := 0, 0
 	for len(c.waiting) > 0 {
 		w := c.waiting[0]
-		if len(group) > 0 && (size+w.size > coalesceBytes || requests+len(w.reqs) > coalesceRequests) {
+		if len(group) > 0 && (size+w.size > maxGroupBytes || requests+len(w.reqs) > maxGroupRequests) {
 			break
 		}
 		c.waiting[0], c.waiting = nil, c.waiting[1:]
 		select {
-		case <-w.gone:
+		case <-w.canceled:
 			continue
 		default:
 		}
@@ -220,7 +220,7 @@ func (c *coalescer) call(group []*waiter) {
 	watch.Go(func() { // until the call ends, or everybody has gone and nobody needs it
 		for _, w := range group {
 			select {
-			case <-w.gone:
+			case <-w.canceled:
 			case <-ended:
 				return
 			}
@@ -234,10 +234,10 @@ func (c *coalescer) call(group []*waiter) {
 	if slices.ContainsFunc(group, func(w *waiter) bool { return w.anonymous }) { // then all are, but for a moment
 		ctx = forward.WithAnonymous(ctx)
 	}
-	answers := c.send(ctx, reqs)
+	results := c.send(ctx, reqs)
 	for _, w := range group {
 		n := len(w.reqs)
-		w.done <- answers[:n:n]
-		answers = answers[n:]
+		w.done <- results[:n:n]
+		results = results[n:]
 	}
 }

@@ -21,40 +21,40 @@ import (
 // each.
 type slowLeader struct {
 	takes time.Duration
-	fails func(reqs []*dmtv1.IngestRequest) []answer // nil: all is well
+	fails func(reqs []*dmtv1.IngestRequest) []result // nil: all is well
 
 	mu    sync.Mutex // guards what follows
 	calls []int
 }
 
-func (l *slowLeader) send(ctx context.Context, reqs []*dmtv1.IngestRequest) []answer {
+func (l *slowLeader) send(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
 	l.mu.Lock()
 	l.calls = append(l.calls, len(reqs))
 	l.mu.Unlock()
 	select {
 	case <-time.After(l.takes):
 	case <-ctx.Done():
-		return answerAll(len(reqs), ctx.Err(), false)
+		return failAll(len(reqs), ctx.Err(), false)
 	}
 	if l.fails != nil {
-		if answers := l.fails(reqs); answers != nil {
-			return answers
+		if results := l.fails(reqs); results != nil {
+			return results
 		}
 	}
-	answers := make([]answer, len(reqs))
+	results := make([]result, len(reqs))
 	for i, r := range reqs {
-		answers[i].res = &dmtv1.IngestResponse{ClockMs: 7, Results: []*dmtv1.BatchResult{{AppliedIndex: r.GetBatches()[0].GetSeq()}}}
+		results[i].res = &dmtv1.IngestResponse{ClockMs: 7, Results: []*dmtv1.BatchResult{{AppliedIndex: r.GetBatches()[0].GetSeq()}}}
 	}
-	return answers
+	return results
 }
 
 func smallRequest(seq uint64) *dmtv1.IngestRequest {
 	return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Seq: seq, Entries: []*dmtv1.Entry{{Sketch: make([]byte, 300)}}}}}
 }
 
-// crowd sends n requests at once and returns their errors; each must be answered
+// sendBurst sends n requests at once and returns their errors; each must be answered
 // for its own batch.
-func crowd(ctx context.Context, t *testing.T, c *coalescer, n int) []error {
+func sendBurst(ctx context.Context, t *testing.T, c *coalescer, n int) []error {
 	t.Helper()
 	errs := make([]error, n)
 	var all sync.WaitGroup
@@ -73,37 +73,37 @@ func crowd(ctx context.Context, t *testing.T, c *coalescer, n int) []error {
 	return errs
 }
 
-func TestCoalescer_RequestsTravelTogetherAndAreAnsweredApart(t *testing.T) {
+func TestCoalescer_GroupsRequestsAndSplitsResults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &slowLeader{takes: 10 * time.Millisecond}
 		c := newCoalescer(l.send, 0)
 		defer c.close()
-		if err := errors.Join(crowd(t.Context(), t, c, 200)...); err != nil {
+		if err := errors.Join(sendBurst(t.Context(), t, c, 200)...); err != nil {
 			t.Fatal(err)
 		}
 		sum, most := 0, 0
 		for _, n := range l.calls {
 			sum, most = sum+n, max(most, n)
 		}
-		if sum != 200 || most > coalesceRequests || len(l.calls) > 2*coalesceCalls+4 {
+		if sum != 200 || most > maxGroupRequests || len(l.calls) > 2*maxConcurrentCalls+4 {
 			t.Errorf("200 requests went in %d calls of %v batches", len(l.calls), l.calls)
 		}
 	})
 }
 
-func TestCoalescer_AnErrorAboutOneIsNobodyElses(t *testing.T) {
+func TestCoalescer_IsolatesRequestErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []answer {
+		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []result {
 			for _, r := range reqs {
 				if r.GetBatches()[0].GetSeq() == 33 {
-					return answerAll(len(reqs), rpcerr.ErrNotLeader, len(reqs) > 1)
+					return failAll(len(reqs), rpcerr.ErrNotLeader, len(reqs) > 1)
 				}
 			}
 			return nil
 		}}
 		c := newCoalescer(l.send, 0)
 		defer c.close()
-		for i, err := range crowd(t.Context(), t, c, 64) {
+		for i, err := range sendBurst(t.Context(), t, c, 64) {
 			if want := i+1 == 33; want != errors.Is(err, rpcerr.ErrNotLeader) || !want && err != nil {
 				t.Errorf("request %d: %v", i+1, err)
 			}
@@ -111,47 +111,47 @@ func TestCoalescer_AnErrorAboutOneIsNobodyElses(t *testing.T) {
 	})
 }
 
-func TestCoalescer_AnErrorOfTheLeaderIsEverybodys(t *testing.T) {
+func TestCoalescer_SharesLeaderErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []answer {
-			return answerAll(len(reqs), rpcerr.ErrNotLeader, false)
+		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []result {
+			return failAll(len(reqs), rpcerr.ErrNotLeader, false)
 		}}
 		c := newCoalescer(l.send, 0)
 		defer c.close()
-		for i, err := range crowd(t.Context(), t, c, 64) {
+		for i, err := range sendBurst(t.Context(), t, c, 64) {
 			if !errors.Is(err, rpcerr.ErrNotLeader) {
 				t.Errorf("request %d: %v", i+1, err)
 			}
 		}
-		if len(l.calls) > 2*coalesceCalls {
+		if len(l.calls) > 2*maxConcurrentCalls {
 			t.Errorf("%d calls for 64 requests to a leader that is none", len(l.calls))
 		}
 	})
 }
 
-func TestCoalescer_EndsWhatNobodyWaitsFor(t *testing.T) {
+func TestCoalescer_CancelsAbandonedCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &slowLeader{takes: time.Hour}
 		c := newCoalescer(l.send, 0)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began := time.Now()
-		for i, err := range crowd(ctx, t, c, 100) {
+		for i, err := range sendBurst(ctx, t, c, 100) {
 			if !errors.Is(err, context.DeadlineExceeded) || !rpcerr.Retryable(err) {
 				t.Errorf("request %d: %v", i+1, err)
 			}
 		}
 		synctest.Wait()
 		c.mu.Lock()
-		if c.flying != 0 || len(c.waiting) != 0 {
-			t.Errorf("%d calls go on, %d requests wait", c.flying, len(c.waiting))
+		if c.inFlight != 0 || len(c.waiting) != 0 {
+			t.Errorf("%d calls go on, %d requests wait", c.inFlight, len(c.waiting))
 		}
 		c.mu.Unlock()
 		c.close()
 		if took := time.Since(began); took > time.Second {
 			t.Errorf("it took %v", took)
 		}
-		if err := crowd(t.Context(), t, c, 1)[0]; !errors.Is(err, raftfsm.ErrClosed) {
+		if err := sendBurst(t.Context(), t, c, 1)[0]; !errors.Is(err, raftfsm.ErrClosed) {
 			t.Errorf("closed, it says %v", err)
 		}
 	})
@@ -187,7 +187,7 @@ func TestCoalescer_TakesNoLongerThanATry(t *testing.T) {
 		c := newCoalescer(l.send, 0)
 		defer c.close()
 		began := time.Now()
-		for i, err := range crowd(t.Context(), t, c, 100) {
+		for i, err := range sendBurst(t.Context(), t, c, 100) {
 			if !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("request %d: %v", i+1, err)
 			}
@@ -198,9 +198,9 @@ func TestCoalescer_TakesNoLongerThanATry(t *testing.T) {
 	})
 }
 
-func TestCoalescer_APanicIsNobodyElses(t *testing.T) {
+func TestCoalescer_IsolatesPanics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []answer {
+		l := &slowLeader{takes: time.Millisecond, fails: func(reqs []*dmtv1.IngestRequest) []result {
 			for _, r := range reqs {
 				if r.GetBatches()[0].GetSeq() == 33 {
 					panic("a bug")
@@ -209,9 +209,9 @@ func TestCoalescer_APanicIsNobodyElses(t *testing.T) {
 			return nil
 		}}
 		s := &Ingester{errs: rpcerr.Mapper{Log: slog.New(slog.DiscardHandler)}}
-		c := newCoalescer(s.safely(l.send), 0)
+		c := newCoalescer(s.withRecover(l.send), 0)
 		defer c.close()
-		for i, err := range crowd(t.Context(), t, c, 64) {
+		for i, err := range sendBurst(t.Context(), t, c, 64) {
 			if want := i+1 == 33; want != (connect.CodeOf(err) == connect.CodeInternal) || !want && err != nil {
 				t.Errorf("request %d: %v", i+1, err)
 			}
@@ -229,7 +229,7 @@ func TestCoalescer_LargeRequestsAreNotInTheWay(t *testing.T) {
 		for i := range 1000 {
 			all.Go(func() {
 				large := smallRequest(uint64(i + 1))
-				large.Batches[0].Entries[0].Sketch = make([]byte, aloneFrom-1-i%2*aloneFrom/2)
+				large.Batches[0].Entries[0].Sketch = make([]byte, maxCoalescedBytes-1-i%2*maxCoalescedBytes/2)
 				if _, err := c.ingest(t.Context(), large); err != nil {
 					t.Error(err)
 				}
@@ -241,7 +241,7 @@ func TestCoalescer_LargeRequestsAreNotInTheWay(t *testing.T) {
 			t.Error(err)
 		}
 		if took := time.Since(began); took > 250*time.Millisecond {
-			t.Errorf("a small request behind a thousand of up to %d bytes took %v", aloneFrom, took)
+			t.Errorf("a small request behind a thousand of up to %d bytes took %v", maxCoalescedBytes, took)
 		}
 		all.Wait()
 	})

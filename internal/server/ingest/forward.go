@@ -16,27 +16,27 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
 
-// passOn brings requests to the leader in one call, and each its own answer.
-func (s *Ingester) passOn(ctx context.Context, reqs []*dmtv1.IngestRequest) []answer {
+// forwardRequests brings requests to the leader in one call, and each its own answer.
+func (in *Ingester) forwardRequests(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
 	if len(reqs) == 1 {
-		res, err := forward.Attempt(ctx, s.forwarder, false, reqs[0], s.ingest, sendRequest)
-		return []answer{{res: res, err: err}}
+		res, err := forward.Attempt(ctx, in.forwarder, false, reqs[0], in.commitRequest, sendRequest)
+		return []result{{res: res, err: err}}
 	}
 	here := func(context.Context, *dmtv1.PeerIngestRequest) (*dmtv1.PeerIngestResponse, error) {
 		return nil, rpcerr.ErrNotLeader // this member has just begun to lead: the next attempt goes to its log
 	}
-	res, err := forward.Attempt(ctx, s.forwarder, false, &dmtv1.PeerIngestRequest{Requests: reqs}, here, sendGroup)
+	res, err := forward.Attempt(ctx, in.forwarder, false, &dmtv1.PeerIngestRequest{Requests: reqs}, here, sendGroup)
 	if err == nil && len(res.GetAnswers()) != len(reqs) {
-		err = errShortAnswer
+		err = errResultCount
 	}
 	if err != nil {
-		return answerAll(len(reqs), err, false)
+		return failAll(len(reqs), err, false)
 	}
-	answers := make([]answer, len(reqs))
+	results := make([]result, len(reqs))
 	for i, a := range res.GetAnswers() {
-		answers[i] = answerFromProto(a)
+		results[i] = resultFromProto(a)
 	}
-	return answers
+	return results
 }
 
 func sendRequest(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
@@ -47,41 +47,41 @@ func sendGroup(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.
 	return c.Peer.Ingest(ctx, req)
 }
 
-var errShortAnswer = connect.NewError(connect.CodeInternal, errors.New("the leader answered another number of requests than it was sent"))
+var errResultCount = connect.NewError(connect.CodeInternal, errors.New("the leader answered another number of requests than it was sent"))
 
 // ForwardedBatches counts what a follower passes on.
-func (s *Ingester) ForwardedBatches(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
+func (in *Ingester) ForwardedBatches(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
 	reqs := req.Msg.GetRequests()
-	if n := len(reqs); n > coalesceRequests {
-		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "requests", fmt.Sprint(coalesceRequests)), "requests: %d", n)
+	if n := len(reqs); n > maxGroupRequests {
+		return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooManyEntries, "requests", fmt.Sprint(maxGroupRequests)), "requests: %d", n)
 	}
 	for _, r := range reqs {
 		if err := validate.CheckShape(r); err != nil {
 			return nil, err // a member has seen to it
 		}
 	}
-	if !s.node.IsLeader() {
-		return nil, s.errs.Map(rpcerr.ErrNotLeader)
+	if !in.node.IsLeader() {
+		return nil, in.errs.Map(rpcerr.ErrNotLeader)
 	}
 	res := &dmtv1.PeerIngestResponse{}
-	for _, a := range s.toLog.ingestMany(ctx, reqs) {
-		res.Answers = append(res.Answers, s.answerToProto(a))
+	for _, a := range in.toLog.ingestMany(ctx, reqs) {
+		res.Answers = append(res.Answers, in.resultToProto(a))
 	}
 	return connect.NewResponse(res), nil
 }
 
-func (s *Ingester) answerToProto(a answer) *dmtv1.PeerIngestAnswer {
+func (in *Ingester) resultToProto(a result) *dmtv1.PeerIngestAnswer {
 	if a.err == nil {
 		return &dmtv1.PeerIngestAnswer{Response: a.res}
 	}
-	err := s.errs.ConnectError(a.err)
+	err := in.errs.ConnectError(a.err)
 	detail, _ := api.FromError(err) // nil where there is none
-	return &dmtv1.PeerIngestAnswer{Code: uint32(err.Code()), Message: err.Message(), Detail: detail, Alone: a.alone}
+	return &dmtv1.PeerIngestAnswer{Code: uint32(err.Code()), Message: err.Message(), Detail: detail, Alone: a.retryAlone}
 }
 
-func answerFromProto(a *dmtv1.PeerIngestAnswer) answer {
+func resultFromProto(a *dmtv1.PeerIngestAnswer) result {
 	if a.GetResponse() != nil {
-		return answer{res: a.GetResponse()}
+		return result{res: a.GetResponse()}
 	}
 	err := connect.NewWireError(connect.Code(a.GetCode()), errors.New(a.GetMessage()))
 	if a.GetDetail() != nil {
@@ -89,17 +89,17 @@ func answerFromProto(a *dmtv1.PeerIngestAnswer) answer {
 			err.AddDetail(d)
 		}
 	}
-	return answer{err: rpcerr.Remote(err), alone: a.GetAlone()}
+	return result{err: rpcerr.Remote(err), retryAlone: a.GetAlone()}
 }
 
-// safely answers where a sender panics, which is a bug of ours: the operator gets the
+// withRecover answers where a sender panics, which is a bug of ours: the operator gets the
 // panic, and only the one whose request brings it about an error.
-func (s *Ingester) safely(send sender) sender {
-	return func(ctx context.Context, reqs []*dmtv1.IngestRequest) (answers []answer) {
+func (in *Ingester) withRecover(send sender) sender {
+	return func(ctx context.Context, reqs []*dmtv1.IngestRequest) (results []result) {
 		defer func() {
 			if p := recover(); p != nil {
-				err := s.errs.Recover(ctx, connect.Spec{Procedure: dmtv1connect.TrackerIngestProcedure}, nil, p)
-				answers = answerAll(len(reqs), err, len(reqs) > 1)
+				err := in.errs.Recover(ctx, connect.Spec{Procedure: dmtv1connect.TrackerIngestProcedure}, nil, p)
+				results = failAll(len(reqs), err, len(reqs) > 1)
 			}
 		}()
 		return send(ctx, reqs)

@@ -28,8 +28,8 @@ import (
 // A cluster that ids have filled takes callers, clients and requests without a name as
 // before, and the other way round.
 
-// checkName validates what names a request.
-func checkName(req *dmtv1.AddValuesRequest) error {
+// checkIdempotencyKey validates what names a request.
+func checkIdempotencyKey(req *dmtv1.AddValuesRequest) error {
 	for _, f := range []struct{ name, value string }{{"request_id", req.GetRequestId()}, {"caller", req.GetCaller()}} {
 		if n := len(f.value); n > api.MaxRequestIDBytes {
 			return &window.InputError{Field: f.name, Reason: api.ReasonTooLong, Message: fmt.Sprintf("%d bytes", n), Limit: fmt.Sprint(api.MaxRequestIDBytes)}
@@ -46,31 +46,31 @@ func checkName(req *dmtv1.AddValuesRequest) error {
 	return nil
 }
 
-// addNamed counts a request under its own name. Leader only.
-func (s *Ingester) addNamed(ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
-	v, err := s.checkValues(req)
+// addWithKey counts a request under its own name. Leader only.
+func (in *Ingester) addWithKey(ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
+	v, err := in.checkValues(req)
 	if err != nil {
 		return nil, err
 	}
-	lim, err := s.bounds()
+	validator, err := in.newValidator()
 	if err != nil {
 		return nil, err
 	}
-	b, err := v.batch(lim)
+	b, err := v.batch(validator)
 	if err != nil {
 		return nil, err
 	}
-	refusal, err := lim.CheckTime(b.Deltas[0].Start)
+	refusal, err := validator.CheckTime(b.Deltas[0].Start)
 	if err != nil {
 		return nil, err
 	}
 	if refusal != nil {
 		return nil, &window.InputError{Field: "at", Reason: refusal.Reason, Message: refusal.Message}
 	}
-	b.SeenMs = s.node.ClockMs()
-	count := s.addNumbered
-	if req.GetCaller() == "" && !s.hasOwnProducer(req) {
-		count = s.addPlaced
+	b.SeenMs = in.node.ClockMs()
+	count := in.addNumbered
+	if req.GetCaller() == "" && !in.hasOwnProducer(req) {
+		count = in.addInSlot
 	}
 	status, err := count(ctx, req, b)
 	if err != nil {
@@ -81,46 +81,46 @@ func (s *Ingester) addNamed(ctx context.Context, req *dmtv1.AddValuesRequest) (*
 
 // hasOwnProducer reports whether a request with an id is to be a producer of its own, as
 // each was once: where it was counted so, and while a member may lead that looks there only.
-func (s *Ingester) hasOwnProducer(req *dmtv1.AddValuesRequest) bool {
-	return s.node.Store().KnowsProducer(ownProducer(req)) || !s.node.SharesRequests()
+func (in *Ingester) hasOwnProducer(req *dmtv1.AddValuesRequest) bool {
+	return in.node.Store().KnowsProducer(ownProducer(req)) || !in.node.SharesRequests()
 }
 
 // addNumbered counts a request under a number of its caller.
-func (s *Ingester) addNumbered(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
+func (in *Ingester) addNumbered(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	who, field := "caller", "number"
 	if b.Producer, b.Seq, b.Hash = callerProducer(req), req.GetNumber(), hashCall(req); req.GetCaller() == "" {
 		b.Producer, b.Seq, b.Hash, who, field = ownProducer(req), 1, hashValues(req), "request_id", "request_id"
 	}
-	outcomes, err := s.propose(ctx, []*validate.Batch{{Data: b, Atomic: true}}, func(int) string { return who })
+	outcomes, err := in.commit(ctx, []*validate.Batch{{Data: b, Atomic: true}}, func(int) string { return who })
 	if err != nil {
 		return 0, err
 	}
 	return outcomes[0].Status, requestError(outcomes[0], field)
 }
 
-// addPlaced counts a request at a place that is free.
-func (s *Ingester) addPlaced(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
+// addInSlot counts a request at a place that is free.
+func (in *Ingester) addInSlot(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	field := func(int) string { return "request_id" }
 	id := sha256.Sum256(appendTexts(nil, req.GetRequestId(), req.GetMetric(), req.GetNode()))
 	name := storage.NameRequest(binary.BigEndian.Uint64(id[:]), hashValues(req))
 	for first := true; ; first = false {
-		place := s.node.Store().PlaceRequest(name)
-		switch place.Status {
+		slot := in.node.Store().PlaceRequest(name)
+		switch slot.Status {
 		case storage.Applied:
-			if first && !s.shares.take(req.GetNode(), b.SeenMs) {
-				return 0, tooManyRequests("this node", maxShare)
+			if first && !in.quota.allow(req.GetNode(), b.SeenMs) {
+				return 0, tooManyRequests("this node", maxIDsPerNode)
 			}
 		case storage.SeqWindow:
 			return 0, tooManyRequests("all nodes", storage.MaxRequests)
 		default:
-			return place.Status, requestError(storage.Outcome{Status: place.Status}, "request_id")
+			return slot.Status, requestError(storage.Outcome{Status: slot.Status}, "request_id")
 		}
-		list := make([]*validate.Batch, len(place.Settle))
-		for i := range place.Settle {
-			list[i] = &validate.Batch{Data: place.Settle[i], Atomic: true}
+		list := make([]*validate.Batch, len(slot.Settle))
+		for i := range slot.Settle {
+			list[i] = &validate.Batch{Data: slot.Settle[i], Atomic: true}
 		}
 		list[len(list)-1].Data.Deltas = b.Deltas
-		outcomes, err := s.propose(ctx, list, field)
+		outcomes, err := in.commit(ctx, list, field)
 		if err != nil {
 			return 0, err
 		}
@@ -145,19 +145,19 @@ func tooManyRequests(whose string, limit int) error {
 		"request_id: more than %d new ids of %s within %v; name the caller and number its calls instead", limit, whose, storage.RequestMemory)
 }
 
-// maxShare is how many new ids one node may have in storage.RequestMemory, so that a
+// maxIDsPerNode is how many new ids one node may have in storage.RequestMemory, so that a
 // program that runs wild leaves room for the others. A leader counts from its election on.
-const maxShare = storage.MaxRequests / 4
+const maxIDsPerNode = storage.MaxRequests / 4
 
-// shares counts the new ids of nodes. Two nodes may share a count: one pair in 16,384.
-type shares struct {
+// nodeQuota counts the new ids of nodes. Two nodes may share a count: one pair in 16,384.
+type nodeQuota struct {
 	mu     sync.Mutex // guards what follows
 	fromMs int64      // log clock when counting began
 	counts [1 << 14]int32
 }
 
-// take counts an id of a node, and says no when it has its share.
-func (s *shares) take(node string, clockMs int64) bool {
+// allow counts an id of a node, and says no when it has its share.
+func (s *nodeQuota) allow(node string, clockMs int64) bool {
 	i := sha256.Sum256([]byte(node))
 	n := &s.counts[binary.BigEndian.Uint16(i[:])%uint16(len(s.counts))]
 	s.mu.Lock()
@@ -165,7 +165,7 @@ func (s *shares) take(node string, clockMs int64) bool {
 	if clockMs < s.fromMs || clockMs-s.fromMs >= storage.RequestMemory.Milliseconds() {
 		s.fromMs, s.counts = clockMs, [len(s.counts)]int32{}
 	}
-	if *n >= maxShare {
+	if *n >= maxIDsPerNode {
 		return false
 	}
 	*n++
@@ -174,8 +174,8 @@ func (s *shares) take(node string, clockMs int64) bool {
 
 // requestError is the answer about a named request that is not counted under its name.
 func requestError(o storage.Outcome, field string) error {
-	fail := func(code connect.Code, reason, what string) error {
-		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, what)
+	fail := func(code connect.Code, reason, message string) error {
+		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, message)
 	}
 	switch o.Status {
 	case storage.Conflict:

@@ -6,12 +6,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-func TestShares_OneNodeLeavesRoomForTheOthers(t *testing.T) {
-	var s shares
+func TestNodeQuota_LimitsEachNodeSeparately(t *testing.T) {
+	var s nodeQuota
 	f := func(node string, clockMs int64, want int) {
 		t.Helper()
 		n := 0
-		for n <= storage.MaxRequests && s.take(node, clockMs) {
+		for n <= storage.MaxRequests && s.allow(node, clockMs) {
 			n++
 		}
 		if n != want {
@@ -19,9 +19,9 @@ func TestShares_OneNodeLeavesRoomForTheOthers(t *testing.T) {
 		}
 	}
 	later := storage.RequestMemory.Milliseconds()
-	f("wild", 1e12, maxShare)
+	f("wild", 1e12, maxIDsPerNode)
 	f("wild", 1e12+later-1, 0)
-	f("quiet", 1e12+later-1, maxShare)
-	f("wild", 1e12+later, maxShare)
-	f("wild", 1e12, maxShare) // the clock was put back
+	f("quiet", 1e12+later-1, maxIDsPerNode)
+	f("wild", 1e12+later, maxIDsPerNode)
+	f("wild", 1e12, maxIDsPerNode) // the clock was put back
 }

@@ -36,51 +36,51 @@ type Config struct {
 type Ingester struct {
 	node         *raftfsm.Node
 	forwarder    *forward.Forwarder
-	caps         *validate.Limiter
-	meters       *metrics.Metrics
+	limiter      *validate.Limiter
+	metrics      *metrics.Metrics
 	errs         rpcerr.Mapper
 	callerByName func(name string) *auth.Caller
 
 	log        *slog.Logger
 	otlp       otlp.Options
 	prometheus remotewrite.Options
-	seldom     seldom
+	seldom     logLimiter
 
-	toLeader *coalescer // used while following
-	toLog    *coalescer // used while leading
-	lanes    lanes
-	shares   shares
+	toLeader  *coalescer // used while following
+	toLog     *coalescer // used while leading
+	producers producerPool
+	quota     nodeQuota
 }
 
 // New returns an Ingester, which the caller must close.
 func New(cfg Config) *Ingester {
-	s := &Ingester{
-		node: cfg.Node, forwarder: cfg.Forwarder, caps: cfg.Limiter, meters: cfg.Metrics, errs: cfg.Errors, callerByName: cfg.CallerByName,
+	in := &Ingester{
+		node: cfg.Node, forwarder: cfg.Forwarder, limiter: cfg.Limiter, metrics: cfg.Metrics, errs: cfg.Errors, callerByName: cfg.CallerByName,
 		log: cfg.Log, otlp: cfg.OTLP, prometheus: cfg.RemoteWrite,
-		lanes: lanes{now: cfg.Node.Now},
+		producers: producerPool{now: cfg.Node.Now},
 	}
-	s.toLeader = newCoalescer(s.safely(s.passOn), 0)
-	s.toLog = newCoalescer(s.safely(s.ingestAll), lingerTime)
-	return s
+	in.toLeader = newCoalescer(in.withRecover(in.forwardRequests), 0)
+	in.toLog = newCoalescer(in.withRecover(in.commitRequests), lingerTime)
+	return in
 }
 
 // Close cancels coalesced calls and waits for them.
-func (s *Ingester) Close() {
-	s.toLeader.close()
-	s.toLog.close()
+func (in *Ingester) Close() {
+	in.toLeader.close()
+	in.toLog.close()
 }
 
-// bounds are the limits for batches that arrive now.
-func (s *Ingester) bounds() (validate.Validator, error) {
-	cluster, ok := s.node.Store().Cluster()
+// newValidator are the limits for batches that arrive now.
+func (in *Ingester) newValidator() (validate.Validator, error) {
+	cluster, ok := in.node.Store().Cluster()
 	if !ok {
 		return validate.Validator{}, rpcerr.ErrNotLeader
 	}
 	// Asked before the clock is read: once settled it stays so for the term.
-	unsettled := !s.node.ClockSettled()
-	lim := validate.NewValidator(cluster, s.node.ClockMs())
+	unsettled := !in.node.ClockSettled()
+	validator := validate.NewValidator(cluster, in.node.ClockMs())
 	// A longer retention brings nothing back, nor does a clock that was put back.
-	lim.Oldest = max(lim.Oldest, s.node.Store().KeptFrom())
-	lim.ClockUnsynced = unsettled
-	return lim, nil
+	validator.Oldest = max(validator.Oldest, in.node.Store().KeptFrom())
+	validator.ClockUnsynced = unsettled
+	return validator, nil
 }

@@ -24,10 +24,10 @@ const (
 )
 
 // ExportGRPC serves OTLP over gRPC.
-func (s *Ingester) ExportGRPC(options ...connect.HandlerOption) http.Handler {
+func (in *Ingester) ExportGRPC(options ...connect.HandlerOption) http.Handler {
 	// An empty message keeps what it does not know, which is all there is, as it came.
 	return connect.NewUnaryHandler(OtlpCall, func(ctx context.Context, r *connect.Request[emptypb.Empty]) (*connect.Response[emptypb.Empty], error) {
-		answer, err := s.export(ctx, &dmtv1.PeerExportRequest{Body: r.Msg.ProtoReflect().GetUnknown()})
+		answer, err := in.export(ctx, &dmtv1.PeerExportRequest{Body: r.Msg.ProtoReflect().GetUnknown()})
 		if err != nil {
 			return nil, err
 		}
@@ -39,7 +39,7 @@ func (s *Ingester) ExportGRPC(options ...connect.HandlerOption) http.Handler {
 
 // ExportHTTP answers as the specification of OTLP wants it: senders give up on everything but
 // 429, 502, 503 and 504.
-func (s *Ingester) ExportHTTP(w http.ResponseWriter, r *http.Request) {
+func (in *Ingester) ExportHTTP(w http.ResponseWriter, r *http.Request) {
 	began := time.Now()
 	format, known := otlp.FormatOf(r.Header.Get("Content-Type"))
 	answer, err := func() ([]byte, error) {
@@ -51,12 +51,12 @@ func (s *Ingester) ExportHTTP(w http.ResponseWriter, r *http.Request) {
 		if err != nil {
 			return nil, err
 		}
-		return s.export(r.Context(), &dmtv1.PeerExportRequest{Body: body, Json: format == otlp.JSON})
+		return in.export(r.Context(), &dmtv1.PeerExportRequest{Body: body, Json: format == otlp.JSON})
 	}()
-	s.meters.ObserveRequest(r.Context(), OtlpCall, false, time.Since(began), err)
+	in.metrics.ObserveRequest(r.Context(), OtlpCall, false, time.Since(began), err)
 	w.Header().Set("Content-Type", format.ContentType())
 	if err != nil {
-		ce := s.errs.ConnectError(err)
+		ce := in.errs.ConnectError(err)
 		route.WriteErrorHeader(w, ce)
 		answer = otlp.EncodeStatus(format, uint32(ce.Code()), ce.Message())
 	}
@@ -88,19 +88,19 @@ func readExport(r *http.Request) ([]byte, error) {
 }
 
 // countOTLP counts an export as the leader.
-func (s *Ingester) countOTLP(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
+func (in *Ingester) countOTLP(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
 	format := otlp.Protobuf
 	if req.GetJson() {
 		format = otlp.JSON
 	}
-	points, answer, err := otlp.Decode(req.GetBody(), format, s.otlp)
+	points, answer, err := otlp.Decode(req.GetBody(), format, in.otlp)
 	if err != nil {
 		return nil, api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), "%v", err)
 	}
 	refused := answer.Rejected()
-	if err := s.countPoints(ctx, req.GetToken(), points, answer); err != nil {
+	if err := in.countPoints(ctx, req.GetToken(), points, answer); err != nil {
 		return nil, err
 	}
-	s.meters.ObserveOTLP(uint64(len(points))+refused-answer.Rejected(), answer.Rejected(), answer.Ignored)
+	in.metrics.ObserveOTLP(uint64(len(points))+refused-answer.Rejected(), answer.Rejected(), answer.Ignored)
 	return &dmtv1.PeerExportResponse{Body: answer.Encode(format)}, nil
 }

@@ -25,14 +25,14 @@ import (
 // counts each point once by what the cluster remembers of its stream, see package stream.
 
 // export has a request counted where the leader is, and holds it through an election.
-func (s *Ingester) export(ctx context.Context, req *dmtv1.PeerExportRequest) ([]byte, error) {
+func (in *Ingester) export(ctx context.Context, req *dmtv1.PeerExportRequest) ([]byte, error) {
 	if c := auth.CallerOf(ctx); c.Scoped {
 		req.Token = c.Name
 	}
-	res, err := forward.Retry(ctx, s.forwarder, false, func(ctx context.Context) (*dmtv1.PeerExportResponse, error) {
-		return forward.Attempt(ctx, s.forwarder, false, req, s.exportHere, sendPoints)
+	res, err := forward.Retry(ctx, in.forwarder, false, func(ctx context.Context) (*dmtv1.PeerExportResponse, error) {
+		return forward.Attempt(ctx, in.forwarder, false, req, in.exportHere, sendPoints)
 	})
-	return res.GetBody(), s.errs.Map(err)
+	return res.GetBody(), in.errs.Map(err)
 }
 
 func sendPoints(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
@@ -40,23 +40,23 @@ func sendPoints(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1
 }
 
 // ForwardedPoints counts what a follower passes on.
-func (s *Ingester) ForwardedPoints(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
-	if !s.node.IsLeader() {
-		return nil, s.errs.Map(rpcerr.ErrNotLeader)
+func (in *Ingester) ForwardedPoints(ctx context.Context, req *connect.Request[dmtv1.PeerExportRequest]) (*connect.Response[dmtv1.PeerExportResponse], error) {
+	if !in.node.IsLeader() {
+		return nil, in.errs.Map(rpcerr.ErrNotLeader)
 	}
-	res, err := s.exportHere(ctx, req.Msg)
+	res, err := in.exportHere(ctx, req.Msg)
 	if err != nil {
-		return nil, s.errs.Map(err)
+		return nil, in.errs.Map(err)
 	}
 	return connect.NewResponse(res), nil
 }
 
 // exportHere counts a request as the leader.
-func (s *Ingester) exportHere(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
+func (in *Ingester) exportHere(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
 	if req.GetPrometheus() {
-		return s.countRemoteWrite(ctx, req)
+		return in.countRemoteWrite(ctx, req)
 	}
-	return s.countOTLP(ctx, req)
+	return in.countOTLP(ctx, req)
 }
 
 // report learns what becomes of points. Each is told once.
@@ -78,12 +78,12 @@ type sentStream struct {
 // countPoints counts points as the leader, for the holder of a token if it is limited. What
 // the cluster remembers of each stream changes together with its values. Where another
 // request was faster, its streams are looked at again.
-func (s *Ingester) countPoints(ctx context.Context, token string, points []intake.Point, to report) error {
+func (in *Ingester) countPoints(ctx context.Context, token string, points []intake.Point, to report) error {
 	streams := make(map[storage.MarkKey]*sentStream)
 	var order []*sentStream
 	var who *auth.Caller
 	if token != "" {
-		who = s.callerByName(token)
+		who = in.callerByName(token)
 	}
 	for _, p := range points {
 		if token != "" && (who == nil || who.CheckWrite(string(p.Metric), p.Node) != nil) {
@@ -100,7 +100,7 @@ func (s *Ingester) countPoints(ctx context.Context, token string, points []intak
 	}
 	for len(order) > 0 {
 		var err error
-		if order, err = s.tryStreams(ctx, order, to); err != nil {
+		if order, err = in.tryStreams(ctx, order, to); err != nil {
 			return err
 		}
 	}
@@ -122,11 +122,11 @@ const maxStreamsKept = 500_000
 
 // tryStreams is one attempt. It returns the streams that another request has changed
 // meanwhile.
-func (s *Ingester) tryStreams(ctx context.Context, list []*sentStream, to report) (again []*sentStream, err error) {
-	if err := s.node.Admits(); err != nil {
+func (in *Ingester) tryStreams(ctx context.Context, list []*sentStream, to report) (again []*sentStream, err error) {
+	if err := in.node.Admits(); err != nil {
 		return nil, err
 	}
-	lim, err := s.bounds()
+	validator, err := in.newValidator()
 	if err != nil {
 		return nil, err
 	}
@@ -134,11 +134,11 @@ func (s *Ingester) tryStreams(ctx context.Context, list []*sentStream, to report
 	for i, e := range list {
 		keys[i] = e.points[0].Stream
 	}
-	remembered, err := s.node.Store().Marks(ctx, keys)
+	remembered, err := in.node.Store().Marks(ctx, keys)
 	if err != nil {
 		return nil, err
 	}
-	room := maxStreamsKept - s.node.Store().MarkCount()
+	room := maxStreamsKept - in.node.Store().MarkCount()
 	all := &validate.Batch{Stream: true} // so that the limits of metrics, nodes and series hold
 	var of []*sentStream
 	for i, e := range list {
@@ -149,7 +149,7 @@ func (s *Ingester) tryStreams(ctx context.Context, list []*sentStream, to report
 				continue
 			}
 		}
-		if err := e.work(&lim, keys[i], s.node.Now()); err != nil {
+		if err := e.work(&validator, keys[i], in.node.Now()); err != nil {
 			return nil, err
 		}
 		for range e.marked.Deltas {
@@ -157,7 +157,7 @@ func (s *Ingester) tryStreams(ctx context.Context, list []*sentStream, to report
 		}
 		all.Data.Deltas = append(all.Data.Deltas, e.marked.Deltas...)
 	}
-	release, err := s.caps.Reserve(s.node.Store(), []*validate.Batch{all}, func(int) string { return "body" })
+	release, err := in.limiter.Reserve(in.node.Store(), []*validate.Batch{all}, func(int) string { return "body" })
 	if err != nil {
 		return nil, err
 	}
@@ -168,11 +168,11 @@ func (s *Ingester) tryStreams(ctx context.Context, list []*sentStream, to report
 			e.refuse(to, intake.NewRefusal(r.Reason, r.Message))
 		}
 	}
-	return s.ingestStreams(ctx, list, release, to)
+	return in.ingestStreams(ctx, list, release, to)
 }
 
 // ingestStreams commits what streams add, and returns those that have changed meanwhile.
-func (s *Ingester) ingestStreams(ctx context.Context, list []*sentStream, release func(counted bool), to report) (again []*sentStream, err error) {
+func (in *Ingester) ingestStreams(ctx context.Context, list []*sentStream, release func(counted bool), to report) (again []*sentStream, err error) {
 	var marked []storage.Marked
 	var sent []*sentStream
 	for _, e := range list {
@@ -182,7 +182,7 @@ func (s *Ingester) ingestStreams(ctx context.Context, list []*sentStream, releas
 		}
 		e.told(to) // nothing changes by it
 	}
-	outcomes, err := s.node.IngestMarked(ctx, marked)
+	outcomes, err := in.node.IngestMarked(ctx, marked)
 	release(err == nil || errors.Is(err, raftfsm.ErrIndeterminate))
 	if format := (*raftfsm.FormatError)(nil); errors.As(err, &format) {
 		// Senders give up on what cannot pass, and this can once the member is updated.
@@ -217,17 +217,17 @@ func (e *sentStream) refuse(to report, why *intake.Refusal) {
 }
 
 // work finds out what the points of a stream add to what is remembered of it.
-func (e *sentStream) work(lim *validate.Validator, key storage.MarkKey, now time.Time) error {
+func (e *sentStream) work(validator *validate.Validator, key storage.MarkKey, now time.Time) error {
 	memory := e.before
 	for _, p := range e.points {
-		adds, next, what, err := stream.Next(memory, p.Point, now)
+		adds, next, message, err := stream.Next(memory, p.Point, now)
 		if errors.Is(err, stream.ErrCorrupt) {
 			return err
 		}
 		if adds != nil && err == nil {
 			// The last bucket that the point reaches into: its end belongs to it.
-			start := lim.Tiers.Base().Floor((p.At - 1) / int64(time.Second))
-			refusal, err := lim.CheckTime(start)
+			start := validator.Tiers.Base().Floor((p.At - 1) / int64(time.Second))
+			refusal, err := validator.CheckTime(start)
 			if err != nil {
 				return err
 			}
@@ -236,7 +236,7 @@ func (e *sentStream) work(lim *validate.Validator, key storage.MarkKey, now time
 				e.say = append(e.say, func(to report) { to.Refuse(p, why) })
 				continue
 			}
-			adds.Coarsen(lim.Precision)
+			adds.Coarsen(validator.Precision)
 			bytes, err := adds.MarshalBinary()
 			if err != nil {
 				return err
@@ -244,7 +244,7 @@ func (e *sentStream) work(lim *validate.Validator, key storage.MarkKey, now time
 			e.marked.Deltas = append(e.marked.Deltas, storage.Delta{Metric: string(p.Metric), Node: p.Node, Start: start, Sketch: bytes, Count: adds.Count()})
 		}
 		memory = next
-		e.say = append(e.say, func(to report) { to.Say(p, what, err) })
+		e.say = append(e.say, func(to report) { to.Say(p, message, err) })
 	}
 	if len(memory) > storage.MaxMarkBytes {
 		e.marked, e.say = storage.Marked{}, []func(report){func(to report) { e.refuse(to, errLargeStream) }}

@@ -5,26 +5,26 @@ import (
 	"time"
 )
 
-func TestLanes(t *testing.T) {
+func TestProducerPool(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
-	l := lanes{now: func() time.Time { return now }}
-	a, b := l.take(), l.take()
-	if a.producer == b.producer || a.next != 1 {
+	l := producerPool{now: func() time.Time { return now }}
+	a, b := l.get(), l.get()
+	if a.id == b.id || a.next != 1 {
 		t.Fatalf("two requests at once share a name: %v, %v", a, b)
 	}
-	l.give(a, true)
-	again := l.take()
-	if again.producer != a.producer || again.next != 2 {
-		t.Errorf("take = %v, want the free lane %v with number 2", again, a.producer)
+	l.put(a, true)
+	again := l.get()
+	if again.id != a.id || again.next != 2 {
+		t.Errorf("take = %v, want the free lane %v with number 2", again, a.id)
 	}
 	// The fate of 2 is unknown: nothing may follow under this name.
-	l.give(again, false)
-	if c := l.take(); c.producer == a.producer || c.next != 1 {
+	l.put(again, false)
+	if c := l.get(); c.id == a.id || c.next != 1 {
 		t.Errorf("take = %v after an unsettled number, want another lane", c)
 	}
-	l.give(b, true)
-	now = now.Add(laneLife)
-	if c := l.take(); c.producer == b.producer {
+	l.put(b, true)
+	now = now.Add(producerIdleTime)
+	if c := l.get(); c.id == b.id {
 		t.Error("a lane is used an hour later")
 	}
 	if len(l.free) != 0 {

@@ -23,7 +23,7 @@ import (
 const WritePath = "/api/v1/write"
 
 // RemoteWrite takes what Prometheus sends by remote write 1.0.
-func (s *Ingester) RemoteWrite(w http.ResponseWriter, r *http.Request) {
+func (in *Ingester) RemoteWrite(w http.ResponseWriter, r *http.Request) {
 	began := time.Now()
 	refused, err := func() ([]byte, error) {
 		if err := checkWrite(r.Header); err != nil {
@@ -33,17 +33,17 @@ func (s *Ingester) RemoteWrite(w http.ResponseWriter, r *http.Request) {
 		if err != nil {
 			return nil, err
 		}
-		return s.export(r.Context(), &dmtv1.PeerExportRequest{Body: body, Prometheus: true})
+		return in.export(r.Context(), &dmtv1.PeerExportRequest{Body: body, Prometheus: true})
 	}()
 	if err == nil && len(refused) > 0 {
 		err = api.Error(connect.CodeInvalidArgument, api.Detail("refused_histograms", "", ""), "%s", refused)
 	}
-	s.meters.ObserveRequest(r.Context(), "RemoteWrite", false, time.Since(began), err)
+	in.metrics.ObserveRequest(r.Context(), "RemoteWrite", false, time.Since(began), err)
 	if err == nil {
 		w.WriteHeader(http.StatusNoContent)
 		return
 	}
-	RefuseWrite(w, r, s.errs.ConnectError(err))
+	RefuseWrite(w, r, in.errs.ConnectError(err))
 }
 
 // RefuseWrite answers a remote write with an error. Prometheus drops a request for good that
@@ -113,48 +113,48 @@ func errWriteTooLarge() error {
 }
 
 // countRemoteWrite counts a remote write as the leader.
-func (s *Ingester) countRemoteWrite(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
-	points, report, err := remotewrite.Decode(req.GetBody(), s.prometheus)
+func (in *Ingester) countRemoteWrite(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
+	points, report, err := remotewrite.Decode(req.GetBody(), in.prometheus)
 	if errors.Is(err, remotewrite.ErrTooLarge) {
 		return nil, errWriteTooLarge()
 	}
 	if err != nil {
 		return nil, api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), "%v", err)
 	}
-	if err := s.countPoints(ctx, req.GetToken(), points, report); err != nil {
+	if err := in.countPoints(ctx, req.GetToken(), points, report); err != nil {
 		return nil, err
 	}
-	s.meters.ObserveRemoteWrite(report)
+	in.metrics.ObserveRemoteWrite(report)
 	for kind, n := range report.Ignored {
 		kind := remotewrite.Kind(kind)
-		if n > 0 && kind != remotewrite.Metadata && s.seldom.allows(kind.String(), time.Hour) {
-			s.log.Info("ignored what Prometheus sends besides native histograms; write_relabel_configs can keep it from being sent", "kind", kind)
+		if n > 0 && kind != remotewrite.Metadata && in.seldom.allow(kind.String(), time.Hour) {
+			in.log.Info("ignored what Prometheus sends besides native histograms; write_relabel_configs can keep it from being sent", "kind", kind)
 		}
 	}
 	text := report.Text()
-	if text != "" && s.seldom.allows("refused", 10*time.Second) {
-		s.log.Warn("refused histograms of Prometheus", "why", text)
+	if text != "" && in.seldom.allow("refused", 10*time.Second) {
+		in.log.Warn("refused histograms of Prometheus", "why", text)
 	}
 	return &dmtv1.PeerExportResponse{Body: []byte(text)}, nil
 }
 
-// seldom keeps what happens all the time from filling the log.
-type seldom struct {
+// logLimiter keeps what happens all the time from filling the log.
+type logLimiter struct {
 	mu   sync.Mutex // guards next
 	next map[string]time.Time
 }
 
-// allows reports whether something may be logged, which is then not allowed for a while.
-func (s *seldom) allows(what string, again time.Duration) bool {
+// allow reports whether something may be logged, which is then not allowed for a while.
+func (s *logLimiter) allow(message string, again time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	if now.Before(s.next[what]) {
+	if now.Before(s.next[message]) {
 		return false
 	}
 	if s.next == nil {
 		s.next = make(map[string]time.Time)
 	}
-	s.next[what] = now.Add(again)
+	s.next[message] = now.Add(again)
 	return true
 }

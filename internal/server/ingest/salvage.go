@@ -22,7 +22,7 @@ import (
 
 // SalvagedStreams says what is remembered of streams, and counts values that a salvage hands in
 // for those that are remembered as it says.
-func (s *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
+func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
 	if c := auth.CallerOf(ctx); c.Scoped {
 		return nil, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is not for all metrics and nodes, which streams take", c.Name)
 	}
@@ -50,16 +50,16 @@ func (s *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dmt
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".memory", ""), "%s.memory: not what a cluster of this version remembers of a stream", field)
 		}
 	}
-	return forward.AtLeader(ctx, s.forwarder, req, s.handInStreams, dmtv1connect.TrackerClient.HandInStreams)
+	return forward.AtLeader(ctx, in.forwarder, req, in.commitSalvaged, dmtv1connect.TrackerClient.HandInStreams)
 }
 
-// handInStreams is HandInStreams as the leader.
-func (s *Ingester) handInStreams(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
-	lim, err := s.bounds()
+// commitSalvaged is HandInStreams as the leader.
+func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
+	validator, err := in.newValidator()
 	if err != nil {
 		return nil, err
 	}
-	res := &dmtv1.HandInStreamsResponse{Streams: make([]*dmtv1.StreamMemory, len(req.GetStreams())), ClusterId: lim.ClusterID}
+	res := &dmtv1.HandInStreamsResponse{Streams: make([]*dmtv1.StreamMemory, len(req.GetStreams())), ClusterId: validator.ClusterID}
 	var list []*validate.Batch
 	var marked []storage.Marked
 	var of []int
@@ -68,7 +68,7 @@ func (s *Ingester) handInStreams(ctx context.Context, req *dmtv1.HandInStreamsRe
 		if len(e.GetMemory()) == 0 {
 			continue
 		}
-		c, err := lim.Check(&dmtv1.Batch{Producer: e.GetStream(), ClusterId: req.GetClusterId(), Entries: e.GetEntries()}, i)
+		c, err := validator.Check(&dmtv1.Batch{Producer: e.GetStream(), ClusterId: req.GetClusterId(), Entries: e.GetEntries()}, i)
 		if err != nil {
 			return nil, err
 		}
@@ -76,7 +76,7 @@ func (s *Ingester) handInStreams(ctx context.Context, req *dmtv1.HandInStreamsRe
 		list, of = append(list, &c), append(of, i)
 		marked = append(marked, storage.Marked{Marks: []storage.Mark{{Key: storage.MarkKey(e.GetStream()), Before: e.GetBefore(), Value: e.GetMemory()}}})
 	}
-	outcomes, err := s.proposeStreams(ctx, list, marked)
+	outcomes, err := in.proposeStreams(ctx, list, marked)
 	if err != nil {
 		return nil, err
 	}
@@ -90,38 +90,38 @@ func (s *Ingester) handInStreams(ctx context.Context, req *dmtv1.HandInStreamsRe
 			return nil, outcomeError(o, fmt.Sprintf("streams[%d]", of[k]))
 		}
 	}
-	return res, s.tellMemories(ctx, req, res)
+	return res, in.addCheckpoints(ctx, req, res)
 }
 
 // proposeStreams commits values that were checked, each with its mark.
-func (s *Ingester) proposeStreams(ctx context.Context, list []*validate.Batch, marked []storage.Marked) ([]storage.Outcome, error) {
+func (in *Ingester) proposeStreams(ctx context.Context, list []*validate.Batch, marked []storage.Marked) ([]storage.Outcome, error) {
 	if len(list) == 0 {
 		return nil, nil
 	}
-	if err := s.node.Admits(); err != nil {
+	if err := in.node.Admits(); err != nil {
 		return nil, err
 	}
 	var coarse []storage.Coarse
 	for _, c := range list {
 		coarse = append(coarse, c.Coarse...)
 	}
-	if err := s.node.Coarsen(ctx, coarse); err != nil {
+	if err := in.node.Coarsen(ctx, coarse); err != nil {
 		return nil, err
 	}
-	release, err := s.caps.Reserve(s.node.Store(), list, func(i int) string { return fmt.Sprintf("streams[%d]", i) })
+	release, err := in.limiter.Reserve(in.node.Store(), list, func(i int) string { return fmt.Sprintf("streams[%d]", i) })
 	if err != nil {
 		return nil, err
 	}
 	for i, c := range list {
 		marked[i].Deltas = c.Data.Deltas
 	}
-	outcomes, err := s.node.IngestMarked(ctx, marked)
+	outcomes, err := in.node.IngestMarked(ctx, marked)
 	release(err == nil || errors.Is(err, raftfsm.ErrIndeterminate))
 	return outcomes, err
 }
 
-// tellMemories adds what is remembered of the streams of which nothing was counted.
-func (s *Ingester) tellMemories(ctx context.Context, req *dmtv1.HandInStreamsRequest, res *dmtv1.HandInStreamsResponse) error {
+// addCheckpoints adds what is remembered of the streams of which nothing was counted.
+func (in *Ingester) addCheckpoints(ctx context.Context, req *dmtv1.HandInStreamsRequest, res *dmtv1.HandInStreamsResponse) error {
 	var keys []storage.MarkKey
 	var to []*dmtv1.StreamMemory
 	for i, m := range res.Streams {
@@ -130,13 +130,13 @@ func (s *Ingester) tellMemories(ctx context.Context, req *dmtv1.HandInStreamsReq
 		}
 	}
 	// In this order: who is forgotten in between counts as forgotten.
-	memories, err := s.node.Store().Marks(ctx, keys)
+	checkpoints, err := in.node.Store().Marks(ctx, keys)
 	if err != nil {
 		return err
 	}
-	res.KnownFromMs = s.node.Store().MarksKnownFrom()
+	res.KnownFromMs = in.node.Store().MarksKnownFrom()
 	for i, m := range to {
-		m.Memory = memories[i]
+		m.Memory = checkpoints[i]
 	}
 	return nil
 }

@@ -15,15 +15,15 @@ import (
 )
 
 // A member whose first try is lost on the way back from the log tries again.
-func TestAddValues_FirstAnswerOfTheLogIsLost(t *testing.T) {
+func TestValues_FirstResponseIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newTestIngester(t, validate.Limits{Metrics: 1})
 		log := srv.toLog.send
 		loseFirst := func(second sender) {
-			srv.toLog.send = func(ctx context.Context, reqs []*dmtv1.IngestRequest) []answer {
+			srv.toLog.send = func(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
 				srv.toLog.send = second
 				log(ctx, reqs)
-				return answerAll(len(reqs), raftfsm.ErrIndeterminate, false)
+				return failAll(len(reqs), raftfsm.ErrIndeterminate, false)
 			}
 		}
 		f := func(metric, want string) {
@@ -46,13 +46,13 @@ func TestAddValues_FirstAnswerOfTheLogIsLost(t *testing.T) {
 
 		// A limit refuses the producer of the first try, which the state does not show yet.
 		_, full := validate.NewLimiter(validate.Limits{Producers: 1}).Reserve(srv.node.Store(), []*validate.Batch{{}}, validate.BatchField)
-		srv.lanes.free = nil
-		loseFirst(func(context.Context, []*dmtv1.IngestRequest) []answer { return answerAll(1, full, false) })
+		srv.producers.free = nil
+		loseFirst(func(context.Context, []*dmtv1.IngestRequest) []result { return failAll(1, full, false) })
 		f("m", "resource_exhausted")
 
 		named, lost := &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: "r"}, false
 		res, err := forward.AtLeader(t.Context(), srv.forwarder, connect.NewRequest(named), func(ctx context.Context, r *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
-			res, err := srv.addNamed(ctx, r)
+			res, err := srv.addWithKey(ctx, r)
 			if err == nil && !lost {
 				lost, err = true, raftfsm.ErrIndeterminate
 			}

@@ -29,7 +29,7 @@ const (
 	spareConns = 64
 )
 
-// conns bounds the connections of one member, all together and from one address.
+// connLimiter bounds the connections of one member, all together and from one address.
 // A new one takes the place of one that waits, for its first or its next request:
 // the one that has waited longest of the address with the most. So who opens
 // connections and is silent cuts his own, and everybody else gets in. Where nobody
@@ -37,61 +37,61 @@ const (
 //
 // Connections of members are outside of all that: Raft must not depend on how many
 // clients there are.
-type conns struct {
-	most, mostOfOne int
+type connLimiter struct {
+	limit, hostLimit int
 
-	mu      sync.Mutex // guards what follows
-	open    int        // all that count
-	members int
-	hosts   map[string]*hostConns
-	cut     uint64 // for others to get in
-	refused uint64
+	mu       sync.Mutex // guards what follows
+	open     int        // all that count
+	members  int
+	hosts    map[string]*hostConns
+	evicted  uint64 // for others to get in
+	rejected uint64
 }
 
 // hostConns are those from one address.
 type hostConns struct {
-	open    int
-	waiting *list.List // of *conn, the one that has waited longest first
+	open int
+	idle *list.List // of *conn, the one that has waited longest first
 }
 
 // conn is a connection that counts.
 type conn struct {
 	net.Conn
-	all  *conns
-	host string
+	limiter *connLimiter
+	host    string
 
 	// conns.mu guards what follows.
-	wait    *list.Element // while it waits for a request
-	counted bool
-	member  bool
-	spare   bool // beyond the limit: it may only turn out to be a member's
+	idleElem *list.Element // while it waits for a request
+	counted  bool
+	member   bool
+	spare    bool // beyond the limit: it may only turn out to be a member's
 }
 
-// newConns takes the limits of Options: 0 is the default, negative is none.
-func newConns(most, mostOfOne int) *conns {
+// newConnLimiter takes the limits of Options: 0 is the default, negative is none.
+func newConnLimiter(limit, hostLimit int) *connLimiter {
 	const none = 1 << 30
-	if most == 0 {
-		most = DefaultMaxConnections
-		if files := maxFiles(); files > 0 {
-			most = min(most, max(64, files/2))
+	if limit == 0 {
+		limit = DefaultMaxConnections
+		if files := maxOpenFiles(); files > 0 {
+			limit = min(limit, max(64, files/2))
 		}
 	}
-	if most < 0 {
-		most = none
+	if limit < 0 {
+		limit = none
 	}
-	if mostOfOne == 0 {
-		mostOfOne = max(1, most/2)
+	if hostLimit == 0 {
+		hostLimit = max(1, limit/2)
 	}
-	if mostOfOne < 0 {
-		mostOfOne = none
+	if hostLimit < 0 {
+		hostLimit = none
 	}
-	return &conns{most: most, mostOfOne: mostOfOne, hosts: make(map[string]*hostConns)}
+	return &connLimiter{limit: limit, hostLimit: hostLimit, hosts: make(map[string]*hostConns)}
 }
 
 // limitedListener accepts what conns lets in.
 type limitedListener struct {
 	net.Listener
-	all *conns
+	limiter *connLimiter
 }
 
 // Accept returns the next connection that is let in.
@@ -101,7 +101,7 @@ func (l limitedListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if c := l.all.admit(nc); c != nil {
+		if c := l.limiter.admit(nc); c != nil {
 			return c, nil
 		}
 		_ = nc.Close() // nothing was read from it
@@ -126,31 +126,31 @@ func hostOf(addr net.Addr) string {
 
 // admit counts a new connection, cutting another one where need be. Nil: it is
 // not let in.
-func (s *conns) admit(nc net.Conn) *conn {
-	c := &conn{Conn: nc, all: s, host: hostOf(nc.RemoteAddr()), counted: true}
-	s.mu.Lock()
+func (l *connLimiter) admit(nc net.Conn) *conn {
+	c := &conn{Conn: nc, limiter: l, host: hostOf(nc.RemoteAddr()), counted: true}
+	l.mu.Lock()
 	var victim *conn
-	if h := s.hosts[c.host]; h != nil && h.open >= s.mostOfOne {
-		victim = s.evict(h)
+	if h := l.hosts[c.host]; h != nil && h.open >= l.hostLimit {
+		victim = l.evict(h)
 		c.spare = victim == nil
-	} else if s.open >= s.most {
-		victim = s.evict(s.heaviest())
+	} else if l.open >= l.limit {
+		victim = l.evict(l.largestIdleHost())
 		c.spare = victim == nil
 	}
-	if c.spare && !s.hasSpare(c.host) {
-		s.refused++
-		s.mu.Unlock()
+	if c.spare && !l.hasSpare(c.host) {
+		l.rejected++
+		l.mu.Unlock()
 		return nil
 	}
-	h := s.hosts[c.host]
+	h := l.hosts[c.host]
 	if h == nil {
-		h = &hostConns{waiting: list.New()}
-		s.hosts[c.host] = h
+		h = &hostConns{idle: list.New()}
+		l.hosts[c.host] = h
 	}
 	h.open++
-	s.open++
-	c.wait = h.waiting.PushBack(c)
-	s.mu.Unlock()
+	l.open++
+	c.idleElem = h.idle.PushBack(c)
+	l.mu.Unlock()
 	if victim != nil {
 		_ = victim.Conn.Close() // its goroutine finds out and ends
 	}
@@ -158,116 +158,116 @@ func (s *conns) admit(nc net.Conn) *conn {
 }
 
 // hasSpare reports whether one more may be let in beyond the limits. mu is held.
-func (s *conns) hasSpare(host string) bool {
-	h := s.hosts[host]
-	return s.open < s.most+spareConns && (h == nil || h.open < s.mostOfOne+spareConns)
+func (l *connLimiter) hasSpare(host string) bool {
+	h := l.hosts[host]
+	return l.open < l.limit+spareConns && (h == nil || h.open < l.hostLimit+spareConns)
 }
 
 // evict stops counting the connection of a host that has waited longest, which
 // the caller closes; nil when none waits. mu is held.
-func (s *conns) evict(h *hostConns) *conn {
-	if h == nil || h.waiting.Len() == 0 {
+func (l *connLimiter) evict(h *hostConns) *conn {
+	if h == nil || h.idle.Len() == 0 {
 		return nil
 	}
-	c := h.waiting.Front().Value.(*conn)
-	s.forget(c)
-	s.cut++
+	c := h.idle.Front().Value.(*conn)
+	l.untrack(c)
+	l.evicted++
 	return c
 }
 
-// heaviest is the host with the most connections of those where one waits; nil
+// largestIdleHost is the host with the most connections of those where one waits; nil
 // when none does. mu is held.
-func (s *conns) heaviest() *hostConns {
-	var most *hostConns
-	for _, h := range s.hosts {
-		if h.waiting.Len() > 0 && (most == nil || h.open > most.open) {
-			most = h
+func (l *connLimiter) largestIdleHost() *hostConns {
+	var largest *hostConns
+	for _, h := range l.hosts {
+		if h.idle.Len() > 0 && (largest == nil || h.open > largest.open) {
+			largest = h
 		}
 	}
-	return most
+	return largest
 }
 
-// forget stops counting a connection. mu is held.
-func (s *conns) forget(c *conn) {
+// untrack stops counting a connection. mu is held.
+func (l *connLimiter) untrack(c *conn) {
 	if c.member {
 		c.member = false
-		s.members--
+		l.members--
 	}
 	if !c.counted {
 		return
 	}
 	c.counted = false
-	h := s.hosts[c.host]
-	if c.wait != nil {
-		h.waiting.Remove(c.wait)
-		c.wait = nil
+	h := l.hosts[c.host]
+	if c.idleElem != nil {
+		h.idle.Remove(c.idleElem)
+		c.idleElem = nil
 	}
-	s.open--
+	l.open--
 	if h.open--; h.open == 0 {
-		delete(s.hosts, c.host)
+		delete(l.hosts, c.host)
 	}
 }
 
 // Close stops counting and closes.
 func (c *conn) Close() error {
-	c.all.mu.Lock()
-	c.all.forget(c)
-	c.all.mu.Unlock()
+	c.limiter.mu.Lock()
+	c.limiter.untrack(c)
+	c.limiter.mu.Unlock()
 	return c.Conn.Close()
 }
 
-// changed follows what net/http makes of a connection.
-func (s *conns) changed(nc net.Conn, state http.ConnState) {
-	c, ok := counted(nc)
+// setState follows what net/http makes of a connection.
+func (l *connLimiter) setState(nc net.Conn, state http.ConnState) {
+	c, ok := unwrapConn(nc)
 	if !ok {
 		return
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	switch state {
 	case http.StateActive:
-		s.toWork(c)
+		l.markActive(c)
 	case http.StateIdle:
-		s.toWait(c)
+		l.markIdle(c)
 	case http.StateHijacked: // by Raft, the only one that does; it closes what it owns
-		s.toMember(c)
+		l.markMember(c)
 	case http.StateClosed:
-		s.forget(c)
+		l.untrack(c)
 	}
 }
 
-// toWork takes a connection off those that wait. mu is held.
-func (s *conns) toWork(c *conn) {
-	if c.wait != nil {
-		s.hosts[c.host].waiting.Remove(c.wait)
-		c.wait = nil
+// markActive takes a connection off those that wait. mu is held.
+func (l *connLimiter) markActive(c *conn) {
+	if c.idleElem != nil {
+		l.hosts[c.host].idle.Remove(c.idleElem)
+		c.idleElem = nil
 	}
 }
 
-// toWait puts it among them again. mu is held.
-func (s *conns) toWait(c *conn) {
-	if c.counted && c.wait == nil {
-		c.wait = s.hosts[c.host].waiting.PushBack(c)
+// markIdle puts it among them again. mu is held.
+func (l *connLimiter) markIdle(c *conn) {
+	if c.counted && c.idleElem == nil {
+		c.idleElem = l.hosts[c.host].idle.PushBack(c)
 	}
 }
 
-// toMember takes a connection out of the limits, if there are not too many such
+// markMember takes a connection out of the limits, if there are not too many such
 // already. mu is held.
-func (s *conns) toMember(c *conn) {
-	if c.member || s.members >= maxMemberConns {
+func (l *connLimiter) markMember(c *conn) {
+	if c.member || l.members >= maxMemberConns {
 		return
 	}
-	s.forget(c)
+	l.untrack(c)
 	c.member, c.spare = true, false
-	s.members++
+	l.members++
 }
 
 // connKey is where requests find their *conn.
 type connKey struct{}
 
-// sort tells members' requests from others, and ends connections that were let in
+// wrap tells members' requests from others, and ends connections that were let in
 // only because they might have been a member's.
-func (s *conns) sort(next http.Handler) http.Handler {
+func (l *connLimiter) wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c, _ := r.Context().Value(connKey{}).(*conn)
 		if c == nil {
@@ -275,19 +275,19 @@ func (s *conns) sort(next http.Handler) http.Handler {
 			return
 		}
 		rt := route.FromContext(r.Context())
-		s.mu.Lock()
+		l.mu.Lock()
 		if !c.member && (rt.Permission == route.Member || api.IsForwarded(r.Header)) {
-			s.toMember(c)
+			l.markMember(c)
 		}
-		if h := s.hosts[c.host]; c.spare && c.counted && s.open <= s.most && h.open <= s.mostOfOne {
+		if h := l.hosts[c.host]; c.spare && c.counted && l.open <= l.limit && h.open <= l.hostLimit {
 			c.spare = false // others have left meanwhile
 		}
 		spare := c.spare
 		reject := spare && rt.Kind != route.Probe
 		if reject {
-			s.refused++
+			l.rejected++
 		}
-		s.mu.Unlock()
+		l.mu.Unlock()
 		if spare {
 			w.Header().Set("Connection", "close")
 		}
@@ -300,8 +300,8 @@ func (s *conns) sort(next http.Handler) http.Handler {
 	})
 }
 
-func (s *conns) figures() Stats {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return Stats{Clients: s.open, Members: s.members, Evicted: s.cut, Rejected: s.refused}
+func (l *connLimiter) stats() Stats {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return Stats{Clients: l.open, Members: l.members, Evicted: l.evicted, Rejected: l.rejected}
 }

@@ -40,10 +40,10 @@ func TestHostOf(t *testing.T) {
 
 // Somebody opens connections and says nothing: he cuts his own, and everybody
 // else gets in and stays.
-func TestConns_SilentOnesCutTheirOwn(t *testing.T) {
-	s := newConns(10, -1)
+func TestConnLimiter_IdleHostEvictsItself(t *testing.T) {
+	s := newConnLimiter(10, -1)
 	quiet := s.admit(&fakeConn{from: "10.0.0.1:1"})
-	s.changed(quiet, http.StateIdle)
+	s.setState(quiet, http.StateIdle)
 	for i := range 100 {
 		if s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.66:%d", i+1)}) == nil {
 			t.Fatalf("connection %d is not let in", i)
@@ -55,30 +55,30 @@ func TestConns_SilentOnesCutTheirOwn(t *testing.T) {
 	if s.admit(&fakeConn{from: "10.0.0.2:1"}) == nil {
 		t.Error("a third address is not let in")
 	}
-	if got, want := s.figures(), (Stats{Clients: 10, Evicted: 92}); got != want {
+	if got, want := s.stats(), (Stats{Clients: 10, Evicted: 92}); got != want {
 		t.Errorf("stats = %+v, want %+v", got, want)
 	}
 }
 
 // With all at work, spare ones are let in to show that they are members', and no
 // more than that.
-func TestConns_AllAtWork(t *testing.T) {
-	s := newConns(4, 3)
+func TestConnLimiter_AdmitsSparesWhenAllAreActive(t *testing.T) {
+	s := newConnLimiter(4, 3)
 	for i := range 3 {
 		c := s.admit(&fakeConn{from: fmt.Sprintf("10.0.0.1:%d", i+1)})
 		if c == nil || c.spare {
 			t.Fatalf("connection %d is not let in", i)
 		}
-		s.changed(c, http.StateActive)
+		s.setState(c, http.StateActive)
 	}
 	c := s.admit(&fakeConn{from: "10.0.0.1:9"})
 	if c == nil || !c.spare {
 		t.Errorf("a fourth of one address, of at most 3: %+v, want a spare one", c)
 	}
 	s.mu.Lock()
-	s.toMember(c)
+	s.markMember(c)
 	s.mu.Unlock()
-	if got := s.figures(); got.Clients != 3 || got.Members != 1 || c.spare {
+	if got := s.stats(); got.Clients != 3 || got.Members != 1 || c.spare {
 		t.Errorf("%d open and %d of members, want 3 and 1", got.Clients, got.Members)
 	}
 	if err := c.Close(); err != nil {
@@ -89,20 +89,20 @@ func TestConns_AllAtWork(t *testing.T) {
 		if c == nil {
 			t.Fatalf("spare connection %d is not let in", i)
 		}
-		s.changed(c, http.StateActive)
+		s.setState(c, http.StateActive)
 	}
 	if s.admit(&fakeConn{from: "10.0.0.1:9999"}) != nil {
 		t.Error("more than the spare ones are let in")
 	}
-	if got := s.figures(); got.Members != 0 || got.Rejected != 1 {
+	if got := s.stats(); got.Members != 0 || got.Rejected != 1 {
 		t.Errorf("%d of members, %d refused, want 0 and 1", got.Members, got.Rejected)
 	}
 }
 
 // Whatever happens in whatever order: the books are right.
-func TestConns_BooksAreRight(t *testing.T) {
+func TestConnLimiter_CountsStayConsistent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := newConns(rapid.IntRange(1, 12).Draw(t, "most"), rapid.IntRange(1, 12).Draw(t, "of one"))
+		s := newConnLimiter(rapid.IntRange(1, 12).Draw(t, "most"), rapid.IntRange(1, 12).Draw(t, "of one"))
 		var all []*conn
 		pick := func() *conn {
 			if len(all) == 0 {
@@ -111,7 +111,7 @@ func TestConns_BooksAreRight(t *testing.T) {
 			return rapid.SampledFrom(all).Draw(t, "conn")
 		}
 		state := func(to http.ConnState) func(*rapid.T) {
-			return func(*rapid.T) { s.changed(pick(), to) }
+			return func(*rapid.T) { s.setState(pick(), to) }
 		}
 		t.Repeat(map[string]func(*rapid.T){
 			"open": func(*rapid.T) {
@@ -137,11 +137,11 @@ func TestConns_BooksAreRight(t *testing.T) {
 					if c.member {
 						members++
 					}
-					if c.wait != nil && !c.counted || c.member && c.counted {
+					if c.idleElem != nil && !c.counted || c.member && c.counted {
 						t.Fatalf("%+v", c)
 					}
 				}
-				if open != s.open || members != s.members || len(hosts) != len(s.hosts) || open > s.most+spareConns {
+				if open != s.open || members != s.members || len(hosts) != len(s.hosts) || open > s.limit+spareConns {
 					t.Fatalf("%d open, %d members, %d hosts, want %d, %d, %d", s.open, s.members, len(s.hosts), open, members, len(hosts))
 				}
 				for host, n := range hosts {

@@ -32,19 +32,19 @@ type Config struct {
 type Listener struct {
 	net.Listener
 	advertise string
-	conns     *conns
+	conns     *connLimiter
 }
 
 // Listen opens the port.
-func Listen(ctx context.Context, o Config) (*Listener, error) {
-	bound, advertise, err := listen(ctx, o)
+func Listen(ctx context.Context, cfg Config) (*Listener, error) {
+	bound, advertise, err := bind(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}
-	l := &Listener{advertise: advertise, conns: newConns(o.MaxConnections, o.MaxConnectionsPerAddress)}
+	l := &Listener{advertise: advertise, conns: newConnLimiter(cfg.MaxConnections, cfg.MaxConnectionsPerAddress)}
 	l.Listener = limitedListener{bound, l.conns}
-	if o.Certificates != nil {
-		l.Listener = newSecureListener(l.Listener, o.Certificates.Server(), o.FirstByteTimeout)
+	if cfg.Certificates != nil {
+		l.Listener = newSniffListener(l.Listener, cfg.Certificates.Server(), cfg.FirstByteTimeout)
 	}
 	return l, nil
 }
@@ -53,17 +53,17 @@ func Listen(ctx context.Context, o Config) (*Listener, error) {
 func (l *Listener) Advertised() string { return l.advertise }
 
 // ConnState is the hook for http.Server.ConnState.
-func (l *Listener) ConnState(c net.Conn, state http.ConnState) { l.conns.changed(c, state) }
+func (l *Listener) ConnState(c net.Conn, state http.ConnState) { l.conns.setState(c, state) }
 
 // ConnContext is the hook for http.Server.ConnContext.
 func (l *Listener) ConnContext(ctx context.Context, nc net.Conn) context.Context {
-	c, _ := counted(nc)
+	c, _ := unwrapConn(nc)
 	return context.WithValue(ctx, connKey{}, c)
 }
 
 // Wrap exempts the connections of members from the limits, and rejects other
 // requests on connections beyond them. It must run after authorization.
-func (l *Listener) Wrap(next http.Handler) http.Handler { return l.conns.sort(next) }
+func (l *Listener) Wrap(next http.Handler) http.Handler { return l.conns.wrap(next) }
 
 // Stats counts connections.
 type Stats struct {
@@ -72,34 +72,34 @@ type Stats struct {
 }
 
 // Stats returns the current counts.
-func (l *Listener) Stats() Stats { return l.conns.figures() }
+func (l *Listener) Stats() Stats { return l.conns.stats() }
 
-// listen opens the listener of o and says under which address the member is
+// bind opens the listener of o and says under which address the member is
 // reached. Without TLS whoever reaches the port may write, read and remove
 // members, so an address beyond this machine must be asked for by name.
-func listen(ctx context.Context, o Config) (net.Listener, string, error) {
-	l := o.Listener
+func bind(ctx context.Context, cfg Config) (net.Listener, string, error) {
+	l := cfg.Listener
 	if l == nil {
-		if !o.AllowRemote {
-			if err := checkLoopback(ctx, o.Address); err != nil {
+		if !cfg.AllowRemote {
+			if err := checkLoopback(ctx, cfg.Address); err != nil {
 				return nil, "", err
 			}
 		}
 		var err error
 		var config net.ListenConfig
-		if l, err = config.Listen(ctx, "tcp", o.Address); err != nil {
-			return nil, "", fmt.Errorf("listen on %q: %w", o.Address, err)
+		if l, err = config.Listen(ctx, "tcp", cfg.Address); err != nil {
+			return nil, "", fmt.Errorf("listen on %q: %w", cfg.Address, err)
 		}
 	}
-	advertise, err := advertised(l.Addr(), o)
-	if err == nil && o.Certificates != nil {
-		if err = o.Certificates.CheckMember(advertise); err != nil {
+	advertise, err := advertised(l.Addr(), cfg)
+	if err == nil && cfg.Certificates != nil {
+		if err = cfg.Certificates.CheckMember(advertise); err != nil {
 			err = &window.InputError{Field: "cert", Reason: window.ReasonRange, Message: err.Error()}
 		}
 	}
 	if err != nil {
 		// Only a listener opened here is ours to close.
-		if o.Listener == nil {
+		if cfg.Listener == nil {
 			_ = l.Close() // nothing was accepted yet; the first error says more
 		}
 		return nil, "", err
@@ -109,27 +109,27 @@ func listen(ctx context.Context, o Config) (net.Listener, string, error) {
 
 // advertised returns the address that others dial, and refuses a bound
 // address that Options do not permit.
-func advertised(bound net.Addr, o Config) (string, error) {
+func advertised(bound net.Addr, cfg Config) (string, error) {
 	tcp, ok := bound.(*net.TCPAddr)
-	if ok && !tcp.IP.IsLoopback() && !o.AllowRemote {
+	if ok && !tcp.IP.IsLoopback() && !cfg.AllowRemote {
 		return "", notLoopback(bound.String())
 	}
-	if o.Advertise == "" {
+	if cfg.Advertise == "" {
 		if ok && tcp.IP.IsUnspecified() {
 			return "", fmt.Errorf("server: listening on every address (%s): the address that others dial must be given (advertise)", bound)
 		}
 		return bound.String(), nil
 	}
-	host, port, err := net.SplitHostPort(o.Advertise)
+	host, port, err := net.SplitHostPort(cfg.Advertise)
 	if err != nil {
-		return "", fmt.Errorf("server: advertise %q: %w", o.Advertise, err)
+		return "", fmt.Errorf("server: advertise %q: %w", cfg.Advertise, err)
 	}
 	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-		return "", fmt.Errorf("server: advertise %q: names no host that others could dial", o.Advertise)
+		return "", fmt.Errorf("server: advertise %q: names no host that others could dial", cfg.Advertise)
 	}
 	if port == "0" || port == "" {
 		if !ok {
-			return "", fmt.Errorf("server: advertise %q: names no port", o.Advertise)
+			return "", fmt.Errorf("server: advertise %q: names no port", cfg.Advertise)
 		}
 		port = fmt.Sprint(tcp.Port)
 	}

@@ -8,18 +8,18 @@ import (
 )
 
 func TestListen_OnlyLoopbackUnlessInsecure(t *testing.T) {
-	f := func(o Config, want string) {
+	f := func(cfg Config, want string) {
 		t.Helper()
-		l, advertise, err := listen(context.Background(), o)
+		l, advertise, err := bind(context.Background(), cfg)
 		if err == nil {
 			defer l.Close()
 			if host, _, _ := net.SplitHostPort(advertise); host != want {
-				t.Errorf("listen(%+v) advertises %s, want host %s", o, advertise, want)
+				t.Errorf("listen(%+v) advertises %s, want host %s", cfg, advertise, want)
 			}
 			return
 		}
 		if !strings.Contains(err.Error(), want) {
-			t.Errorf("listen(%+v) = %v, want %q", o, err, want)
+			t.Errorf("listen(%+v) = %v, want %q", cfg, err, want)
 		}
 	}
 	f(Config{Address: "127.0.0.1:0"}, "127.0.0.1")

@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// maxFiles is how many files this process may have open, 0 when that is not known.
-func maxFiles() int {
+// maxOpenFiles is how many files this process may have open, 0 when that is not known.
+func maxOpenFiles() int {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
 		return 0

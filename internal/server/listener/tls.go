@@ -7,48 +7,48 @@ import (
 	"time"
 )
 
-// secureListener tells TLS from plain text by the first byte that a client sends.
-type secureListener struct {
+// sniffListener tells TLS from plain text by the first byte that a client sends.
+type sniffListener struct {
 	net.Listener
 	config  *tls.Config
 	timeout time.Duration // for the first byte
 	ready   chan net.Conn
 	failed  chan error      // for the caller of Accept, who knows which errors pass
-	open    context.Context // until Close
-	end     context.CancelFunc
+	ctx     context.Context // until Close
+	cancel  context.CancelFunc
 }
 
-func newSecureListener(l net.Listener, config *tls.Config, timeout time.Duration) *secureListener {
-	s := &secureListener{Listener: l, config: config, timeout: timeout, ready: make(chan net.Conn), failed: make(chan error)}
-	s.open, s.end = context.WithCancel(context.Background())
+func newSniffListener(l net.Listener, config *tls.Config, timeout time.Duration) *sniffListener {
+	s := &sniffListener{Listener: l, config: config, timeout: timeout, ready: make(chan net.Conn), failed: make(chan error)}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
 	go s.run() // until Close
 	return s
 }
 
-func (s *secureListener) run() {
+func (s *sniffListener) run() {
 	for {
 		c, err := s.Listener.Accept()
 		if err == nil {
-			go s.look(c)
+			go s.sniff(c)
 			continue
 		}
 		select {
 		case s.failed <- err:
-		case <-s.open.Done():
+		case <-s.ctx.Done():
 			return
 		}
 	}
 }
 
 // Close also cuts connections that have said nothing yet.
-func (s *secureListener) Close() error {
-	s.end()
+func (s *sniffListener) Close() error {
+	s.cancel()
 	return s.Listener.Close()
 }
 
-// look waits for the first byte, no longer than for a header.
-func (s *secureListener) look(c net.Conn) {
-	keep := context.AfterFunc(s.open, func() { _ = c.Close() }) // nobody serves it
+// sniff waits for the first byte, no longer than for a header.
+func (s *sniffListener) sniff(c net.Conn) {
+	keep := context.AfterFunc(s.ctx, func() { _ = c.Close() }) // nobody serves it
 	first := make([]byte, 1)
 	err := c.SetReadDeadline(time.Now().Add(s.timeout))
 	if err == nil {
@@ -62,36 +62,36 @@ func (s *secureListener) look(c net.Conn) {
 		return
 	}
 	const handshake = 0x16 // RFC 8446, 5.1
-	var next net.Conn = &begunConn{Conn: c, first: first}
+	var next net.Conn = &peekedConn{Conn: c, first: first}
 	if first[0] == handshake {
 		next = tls.Server(next, s.config)
 	}
 	select {
 	case s.ready <- next:
-	case <-s.open.Done():
+	case <-s.ctx.Done():
 		_ = c.Close() // nobody serves it
 	}
 }
 
 // Accept returns a *tls.Conn, or what is not encrypted.
-func (s *secureListener) Accept() (net.Conn, error) {
+func (s *sniffListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-s.ready:
 		return c, nil
 	case err := <-s.failed:
 		return nil, err
-	case <-s.open.Done():
+	case <-s.ctx.Done():
 		return nil, net.ErrClosed
 	}
 }
 
-// begunConn is a connection of which the first byte was read.
-type begunConn struct {
+// peekedConn is a connection of which the first byte was read.
+type peekedConn struct {
 	net.Conn
 	first []byte
 }
 
-func (c *begunConn) Read(p []byte) (int, error) {
+func (c *peekedConn) Read(p []byte) (int, error) {
 	if len(c.first) > 0 && len(p) > 0 {
 		n := copy(p, c.first)
 		c.first = c.first[n:]
@@ -100,12 +100,12 @@ func (c *begunConn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// counted returns the connection below TLS that conns counts.
-func counted(nc net.Conn) (*conn, bool) {
+// unwrapConn returns the connection below TLS that conns counts.
+func unwrapConn(nc net.Conn) (*conn, bool) {
 	if t, ok := nc.(*tls.Conn); ok {
 		nc = t.NetConn()
 	}
-	if b, ok := nc.(*begunConn); ok {
+	if b, ok := nc.(*peekedConn); ok {
 		nc = b.Conn
 	}
 	c, ok := nc.(*conn)

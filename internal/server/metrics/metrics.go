@@ -36,18 +36,18 @@ type Metrics struct {
 
 	requests *prometheus.CounterVec // method, code
 	refusals *prometheus.CounterVec // reason
-	reasons  boundedWords
+	reasons  boundedLabels
 
-	forwarded       prometheus.Counter
-	acks            prometheus.Histogram
-	batches         *prometheus.CounterVec // outcome
-	sketches        prometheus.Counter
-	values          prometheus.Counter
-	bytes           prometheus.Counter
-	refusedSketches *prometheus.CounterVec // reason
-	points          *prometheus.CounterVec // outcome
-	written         *prometheus.CounterVec // outcome
-	ignored         *prometheus.CounterVec // kind
+	forwarded             prometheus.Counter
+	acks                  prometheus.Histogram
+	batches               *prometheus.CounterVec // outcome
+	sketches              prometheus.Counter
+	values                prometheus.Counter
+	bytes                 prometheus.Counter
+	refusedSketches       *prometheus.CounterVec // reason
+	otlpPoints            *prometheus.CounterVec // outcome
+	remoteWriteHistograms *prometheus.CounterVec // outcome
+	remoteWriteIgnored    *prometheus.CounterVec // kind
 
 	queries    *prometheus.HistogramVec // read
 	rowsMerged prometheus.Counter
@@ -87,9 +87,9 @@ func New() *Metrics {
 	m.values = counter("dmt_ingest_values_total", "Values in the sketches counted by this member as the leader.")
 	m.bytes = counter("dmt_ingest_bytes_total", "Bytes of the sketches counted by this member as the leader.")
 	m.refusedSketches = counters("dmt_ingest_refused_sketches_total", "Sketches left out of batches that were counted, by reason.", "reason")
-	m.points = counters("dmt_otlp_points_total", "Points of OpenTelemetry that this member has settled as the leader, by outcome.", "outcome")
-	m.written = counters("dmt_remote_write_histograms_total", "Native histograms of Prometheus that this member has settled as the leader, by outcome.", "outcome")
-	m.ignored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides native histograms, by kind: taken by this member as the leader, and ignored.", "kind")
+	m.otlpPoints = counters("dmt_otlp_points_total", "Points of OpenTelemetry that this member has settled as the leader, by outcome.", "outcome")
+	m.remoteWriteHistograms = counters("dmt_remote_write_histograms_total", "Native histograms of Prometheus that this member has settled as the leader, by outcome.", "outcome")
+	m.remoteWriteIgnored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides native histograms, by kind: taken by this member as the leader, and ignored.", "kind")
 	m.queries = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name: "dmt_query_seconds", Help: "Time to answer a query, by read level.", Buckets: secondsBuckets,
 	}, []string{"read"})
@@ -104,14 +104,14 @@ func New() *Metrics {
 		m.batches.WithLabelValues(s)
 	}
 	for _, s := range []string{"taken", "refused", "ignored"} {
-		m.points.WithLabelValues(s)
+		m.otlpPoints.WithLabelValues(s)
 	}
 	for _, v := range []stream.Verdict{stream.Counted, stream.Repeated, stream.Late, stream.Baseline, stream.Unheard} {
-		m.written.WithLabelValues(v.String())
+		m.remoteWriteHistograms.WithLabelValues(v.String())
 	}
-	m.written.WithLabelValues("refused")
+	m.remoteWriteHistograms.WithLabelValues("refused")
 	for k := range remotewrite.Kinds {
-		m.ignored.WithLabelValues(k.String())
+		m.remoteWriteIgnored.WithLabelValues(k.String())
 	}
 	for _, r := range []window.Read{window.Linearizable, window.Leader, window.Stale} {
 		m.queries.WithLabelValues(r.String())
@@ -138,19 +138,19 @@ func (m *Metrics) ObserveForward() { m.forwarded.Inc() }
 
 // ObserveOTLP records the outcomes of the points of an OTLP export.
 func (m *Metrics) ObserveOTLP(accepted, rejected, ignored uint64) {
-	m.points.WithLabelValues("taken").Add(float64(accepted))
-	m.points.WithLabelValues("refused").Add(float64(rejected))
-	m.points.WithLabelValues("ignored").Add(float64(ignored))
+	m.otlpPoints.WithLabelValues("taken").Add(float64(accepted))
+	m.otlpPoints.WithLabelValues("refused").Add(float64(rejected))
+	m.otlpPoints.WithLabelValues("ignored").Add(float64(ignored))
 }
 
 // ObserveRemoteWrite records the outcomes of the samples of a remote write.
 func (m *Metrics) ObserveRemoteWrite(r *remotewrite.Report) {
 	for verdict, n := range r.Verdicts {
-		m.written.WithLabelValues(verdict.String()).Add(float64(n))
+		m.remoteWriteHistograms.WithLabelValues(verdict.String()).Add(float64(n))
 	}
-	m.written.WithLabelValues("refused").Add(float64(r.Refused))
+	m.remoteWriteHistograms.WithLabelValues("refused").Add(float64(r.Refused))
 	for kind, n := range r.Ignored {
-		m.ignored.WithLabelValues(remotewrite.Kind(kind).String()).Add(float64(n))
+		m.remoteWriteIgnored.WithLabelValues(remotewrite.Kind(kind).String()).Add(float64(n))
 	}
 }
 
@@ -249,25 +249,25 @@ func (m *Metrics) WrapStreamingHandler(next connect.StreamingHandlerFunc) connec
 	}
 }
 
-// boundedWords lets the first words pass and calls the others "other". What it is
+// boundedLabels lets the first words pass and calls the others "other". What it is
 // given are reasons, which are constants of this program or of that of another
 // member: a broken one must not fill the memory of everybody who scrapes us.
-type boundedWords struct {
+type boundedLabels struct {
 	mu    sync.Mutex
 	known map[string]bool
 }
 
-const maxWords = 64
+const maxLabelValues = 64
 
-var word = regexp.MustCompile(`^[a-z][a-z0-9_]{0,39}$`)
+var labelPattern = regexp.MustCompile(`^[a-z][a-z0-9_]{0,39}$`)
 
-func (b *boundedWords) bound(s string) string {
+func (b *boundedLabels) bound(s string) string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.known[s] {
 		return s
 	}
-	if len(b.known) >= maxWords || !word.MatchString(s) {
+	if len(b.known) >= maxLabelValues || !labelPattern.MatchString(s) {
 		return "other"
 	}
 	if b.known == nil {

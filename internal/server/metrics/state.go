@@ -30,20 +30,20 @@ type State struct {
 	Limits            []*dmtv1.Limit
 }
 
-// states reads figures off a member.
-type states struct {
+// stateCollector reads figures off a member.
+type stateCollector struct {
 	read func() *State
 	list []gauge
 
-	certificate, build, lastContact, alarm, sealed, limit, connections, cut, unconnected *prometheus.Desc
-	memberReachable, memberLag, memberSkew, memberDisk, skew, tolerated                  *prometheus.Desc
+	certificate, build, lastContact, alarm, rolledUp, limit, connections, evicted, rejected *prometheus.Desc
+	memberReachable, memberLag, memberSkew, memberDisk, skew, tolerated                     *prometheus.Desc
 }
 
 // RegisterState exports the gauges of the member. Each scrape calls read once.
-func (m *Metrics) RegisterState(read func() *State) { m.registry.MustRegister(newStates(read)) }
+func (m *Metrics) RegisterState(read func() *State) { m.registry.MustRegister(newStateCollector(read)) }
 
-func newStates(read func() *State) *states {
-	st := &states{read: read}
+func newStateCollector(read func() *State) *stateCollector {
+	st := &stateCollector{read: read}
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
@@ -52,17 +52,17 @@ func newStates(read func() *State) *states {
 			st.list = append(st.list, gauge{desc(name, help), kind, read})
 		}
 	}
-	st.raft(add(prometheus.GaugeValue), add(prometheus.CounterValue))
-	st.store(add(prometheus.GaugeValue), add(prometheus.CounterValue))
+	st.addRaft(add(prometheus.GaugeValue), add(prometheus.CounterValue))
+	st.addStore(add(prometheus.GaugeValue), add(prometheus.CounterValue))
 	st.build = desc("dmt_build_info", "1, with the version of the program.", "version", "go")
 	st.lastContact = desc("dmt_raft_last_contact_seconds", "Since this member heard from a leader, 0 on the leader; absent before the first time.")
 	st.alarm = desc("dmt_alarm", "1 while an operator should look: see the alarms of dmt status.", "alarm")
 	st.certificate = desc("dmt_certificate_expiry_seconds", "When the certificate of this member ends, as a Unix time; absent without TLS.")
 	st.limit = desc("dmt_limit", "How many there may be, by the settings of this member; absent without a limit.", "limit")
 	st.connections = desc("dmt_connections", "Open connections, of other members and of everybody else.", "of")
-	st.cut = desc("dmt_connections_cut_total", "Connections that waited for a request and were cut for others to get in.")
-	st.unconnected = desc("dmt_connections_refused_total", "Connections that were not let in.")
-	st.sealed = desc("dmt_store_sealed_timestamp_seconds", "Up to when the buckets of a tier are rolled up.", "tier")
+	st.evicted = desc("dmt_connections_cut_total", "Connections that waited for a request and were cut for others to get in.")
+	st.rejected = desc("dmt_connections_refused_total", "Connections that were not let in.")
+	st.rolledUp = desc("dmt_store_sealed_timestamp_seconds", "Up to when the buckets of a tier are rolled up.", "tier")
 	st.tolerated = desc("dmt_raft_failures_tolerated", "How many more voters may fail while the cluster goes on; on the leader only.")
 	st.skew = desc("dmt_clock_skew_seconds", "Wall clock of this member minus the median one of a quorum; absent while no leader is heard.")
 	st.memberReachable = desc("dmt_member_reachable", "1 for members that the leader hears from; on the leader only.", "member")
@@ -72,9 +72,9 @@ func newStates(read func() *State) *states {
 	return st
 }
 
-func (st *states) raft(gauge, counter func(name, help string, read func(*State) float64)) {
-	gauge("dmt_raft_leader", "1 while this member leads.", func(s *State) float64 { return one(s.Status.State == "leader") })
-	gauge("dmt_raft_leader_known", "1 while a leader is known.", func(s *State) float64 { return one(s.Status.LeaderID != "") })
+func (st *stateCollector) addRaft(gauge, counter func(name, help string, read func(*State) float64)) {
+	gauge("dmt_raft_leader", "1 while this member leads.", func(s *State) float64 { return boolValue(s.Status.State == "leader") })
+	gauge("dmt_raft_leader_known", "1 while a leader is known.", func(s *State) float64 { return boolValue(s.Status.LeaderID != "") })
 	gauge("dmt_raft_term", "Term of Raft.", func(s *State) float64 { return float64(s.Status.Term) })
 	gauge("dmt_raft_last_index", "Index of the last entry in the log.", func(s *State) float64 { return float64(s.Status.LastIndex) })
 	gauge("dmt_raft_commit_index", "Index up to which the log is known to be on a quorum.", func(s *State) float64 { return float64(s.Status.CommitIndex) })
@@ -104,10 +104,10 @@ func (st *states) raft(gauge, counter func(name, help string, read func(*State) 
 	counter("dmt_raft_snapshots_sent_total", "Snapshots that this member began to send.", func(s *State) float64 { return float64(s.Stats.SnapshotsSent) })
 }
 
-func (st *states) store(gauge, counter func(name, help string, read func(*State) float64)) {
+func (st *stateCollector) addStore(gauge, counter func(name, help string, read func(*State) float64)) {
 	gauge("dmt_clock_timestamp_seconds", "Log clock.", func(s *State) float64 { return seconds(s.Stats.Storage.ClockMs) })
 	gauge("dmt_clock_expiry_timestamp_seconds", "Clock that expiry goes by: the log clock, or where it stood before a jump.", func(s *State) float64 { return seconds(s.Stats.Storage.ExpiryMs) })
-	gauge("dmt_clock_held", "1 while expiry waits for a jump of the log clock to be accepted.", func(s *State) float64 { return one(s.Stats.Storage.ClockHeld) })
+	gauge("dmt_clock_held", "1 while expiry waits for a jump of the log clock to be accepted.", func(s *State) float64 { return boolValue(s.Stats.Storage.ClockHeld) })
 	gauge("dmt_disk_free_bytes", "Free bytes of the file system of the data directory.", func(s *State) float64 { return float64(s.Status.FreeDiskBytes) })
 	gauge("dmt_store_metrics", "Metrics ever named.", func(s *State) float64 { return float64(s.Stats.Storage.Metrics) })
 	gauge("dmt_store_nodes", "Nodes ever named.", func(s *State) float64 { return float64(s.Stats.Storage.Nodes) })
@@ -122,7 +122,7 @@ func (st *states) store(gauge, counter func(name, help string, read func(*State)
 	gauge("dmt_store_head_bytes", "Bytes in memory that no flush has begun to write.", func(s *State) float64 { return float64(s.Stats.Storage.HeadBytes) })
 	gauge("dmt_store_head_limit_bytes", "Bytes in memory that ask for a flush; at twice as many, values are refused while one runs.", func(s *State) float64 { return float64(s.Stats.Storage.HeadLimit) })
 	gauge("dmt_store_flushed_index", "Index up to which the state file has the log.", func(s *State) float64 { return float64(s.Stats.Storage.FlushedIndex) })
-	gauge("dmt_store_flushing", "1 while a flush runs.", func(s *State) float64 { return one(s.Stats.Storage.Flushing) })
+	gauge("dmt_store_flushing", "1 while a flush runs.", func(s *State) float64 { return boolValue(s.Stats.Storage.Flushing) })
 	gauge("dmt_store_views", "Read transactions of queries that are open.", func(s *State) float64 { return float64(s.Stats.Storage.Views) })
 	gauge("dmt_store_oldest_view_seconds", "Age of the oldest open read transaction: the file grows while it keeps old pages.", func(s *State) float64 { return s.Stats.Storage.OldestView.Seconds() })
 	gauge("dmt_store_streams", "Snapshots and backups on their way out.", func(s *State) float64 { return float64(s.Stats.Storage.Streams) })
@@ -134,17 +134,17 @@ func (st *states) store(gauge, counter func(name, help string, read func(*State)
 }
 
 // Describe implements prometheus.Collector.
-func (st *states) Describe(ch chan<- *prometheus.Desc) {
+func (st *stateCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, g := range st.list {
 		ch <- g.desc
 	}
-	for _, d := range []*prometheus.Desc{st.certificate, st.build, st.lastContact, st.alarm, st.limit, st.connections, st.cut, st.unconnected, st.sealed, st.skew, st.tolerated, st.memberReachable, st.memberLag, st.memberSkew, st.memberDisk} {
+	for _, d := range []*prometheus.Desc{st.certificate, st.build, st.lastContact, st.alarm, st.limit, st.connections, st.evicted, st.rejected, st.rolledUp, st.skew, st.tolerated, st.memberReachable, st.memberLag, st.memberSkew, st.memberDisk} {
 		ch <- d
 	}
 }
 
 // Collect implements prometheus.Collector.
-func (st *states) Collect(ch chan<- prometheus.Metric) {
+func (st *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	s := st.read()
 	put := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
@@ -157,15 +157,15 @@ func (st *states) Collect(ch chan<- prometheus.Metric) {
 		put(st.lastContact, s.Stats.SinceLeader.Seconds())
 	}
 	for _, name := range raftfsm.AlarmNames() {
-		put(st.alarm, one(slices.Contains(s.Status.Alarms, name)), name)
+		put(st.alarm, boolValue(slices.Contains(s.Status.Alarms, name)), name)
 	}
 	if !s.CertificateExpiry.IsZero() {
 		put(st.certificate, float64(s.CertificateExpiry.Unix()))
 	}
 	put(st.connections, float64(s.Connections.Clients), "clients")
 	put(st.connections, float64(s.Connections.Members), "members")
-	ch <- prometheus.MustNewConstMetric(st.cut, prometheus.CounterValue, float64(s.Connections.Evicted))
-	ch <- prometheus.MustNewConstMetric(st.unconnected, prometheus.CounterValue, float64(s.Connections.Rejected))
+	ch <- prometheus.MustNewConstMetric(st.evicted, prometheus.CounterValue, float64(s.Connections.Evicted))
+	ch <- prometheus.MustNewConstMetric(st.rejected, prometheus.CounterValue, float64(s.Connections.Rejected))
 	for _, l := range s.Limits {
 		if l.GetLimit() > 0 {
 			put(st.limit, float64(l.GetLimit()), l.GetName())
@@ -173,7 +173,7 @@ func (st *states) Collect(ch chan<- prometheus.Metric) {
 	}
 	for _, tier := range s.Stats.Storage.Sealed {
 		if tier.Upto > window.MinTime { // else nothing is rolled up yet
-			put(st.sealed, float64(tier.Upto), tier.Width)
+			put(st.rolledUp, float64(tier.Upto), tier.Width)
 		}
 	}
 	if s.Status.FailuresTolerated >= 0 {
@@ -186,7 +186,7 @@ func (st *states) Collect(ch chan<- prometheus.Metric) {
 		if s.Status.State != "leader" {
 			continue
 		}
-		put(st.memberReachable, one(m.Reachable), m.ID)
+		put(st.memberReachable, boolValue(m.Reachable), m.ID)
 		if m.Reachable {
 			put(st.memberLag, lag(s.Status.CommitIndex, m.AppliedIndex), m.ID)
 			if m.ClockKnown {
@@ -197,7 +197,7 @@ func (st *states) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-func one(b bool) float64 {
+func boolValue(b bool) float64 {
 	if b {
 		return 1
 	}

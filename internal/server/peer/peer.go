@@ -26,24 +26,24 @@ import (
 // closes its connection, while an HTTP/2 connection into a black hole would
 // swallow the attempts that follow too.
 type Pool struct {
-	log    *slog.Logger
-	http   *http.Client
-	opened chan struct{} // closed by Attach
-	local  *raftfsm.Node
+	log      *slog.Logger
+	http     *http.Client
+	attached chan struct{} // closed by Attach
+	local    *raftfsm.Node
 
 	mu      sync.Mutex // guards the map
 	clients map[string]*Clients
 }
 
 type Clients struct {
-	Tracker dmtv1connect.TrackerClient
-	Peer    dmtv1connect.PeerClient
-	refused string // what was logged of it; guarded by peers.mu
+	Tracker         dmtv1connect.TrackerClient
+	Peer            dmtv1connect.PeerClient
+	lastAuthFailure string // what was logged of it; guarded by peers.mu
 }
 
-// maxPeerClients bounds the addresses remembered; members that came and went
+// maxClients bounds the addresses remembered; members that came and went
 // under other addresses are forgotten all at once.
-const maxPeerClients = 256
+const maxClients = 256
 
 // NewPool returns a pool that opens connections with dial.
 func NewPool(log *slog.Logger, dial func(ctx context.Context, address string) (net.Conn, error)) *Pool {
@@ -56,17 +56,17 @@ func NewPool(log *slog.Logger, dial func(ctx context.Context, address string) (n
 		DisableCompression: true,
 	}
 	return &Pool{
-		log:     log,
-		http:    &http.Client{Transport: transport},
-		opened:  make(chan struct{}),
-		clients: make(map[string]*Clients),
+		log:      log,
+		http:     &http.Client{Transport: transport},
+		attached: make(chan struct{}),
+		clients:  make(map[string]*Clients),
 	}
 }
 
 // Attach supplies the local node, which needs the pool before it is open. Call it once.
 func (p *Pool) Attach(node *raftfsm.Node) {
 	p.local = node
-	close(p.opened)
+	close(p.attached)
 }
 
 // Close closes idle connections.
@@ -81,32 +81,32 @@ func (p *Pool) Clients(address string) (*Clients, error) {
 	defer p.mu.Unlock()
 	c := p.clients[address]
 	if c == nil {
-		if len(p.clients) >= maxPeerClients {
+		if len(p.clients) >= maxClients {
 			clear(p.clients)
 		}
-		most := connect.WithReadMaxBytes(api.MaxRequestBytes)
+		readLimit := connect.WithReadMaxBytes(api.MaxRequestBytes)
 		c = &Clients{
-			Tracker: dmtv1connect.NewTrackerClient(p.http, "http://"+address, most),
-			Peer:    dmtv1connect.NewPeerClient(p.http, "http://"+address, most),
+			Tracker: dmtv1connect.NewTrackerClient(p.http, "http://"+address, readLimit),
+			Peer:    dmtv1connect.NewPeerClient(p.http, "http://"+address, readLimit),
 		}
 		p.clients[address] = c
 	}
 	return c, nil
 }
 
-// node is this member. It begins to ask others while it is being opened.
-func (p *Pool) node(ctx context.Context) (*raftfsm.Node, error) {
+// waitNode is this member. It begins to ask others while it is being opened.
+func (p *Pool) waitNode(ctx context.Context) (*raftfsm.Node, error) {
 	select {
-	case <-p.opened:
+	case <-p.attached:
 		return p.local, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-// refused logs why another member does not let this one in, or is not who it should be.
+// logAuthFailure logs why another member does not let this one in, or is not who it should be.
 // Members ask each other again and again, so that it is said once of each.
-func (p *Pool) refused(by *Clients, err error) {
+func (p *Pool) logAuthFailure(c *Clients, err error) {
 	code := connect.CodeOf(err)
 	if code != connect.CodeUnauthenticated && code != connect.CodePermissionDenied &&
 		!errors.Is(err, http.ErrSchemeMismatch) && !errors.As(err, new(*tls.CertificateVerificationError)) && !errors.As(err, new(tls.RecordHeaderError)) {
@@ -114,10 +114,10 @@ func (p *Pool) refused(by *Clients, err error) {
 	}
 	text := err.Error()
 	p.mu.Lock()
-	again := by.refused == text
-	by.refused = text
+	repeated := c.lastAuthFailure == text
+	c.lastAuthFailure = text
 	p.mu.Unlock()
-	if !again {
+	if !repeated {
 		p.log.Warn("member refused: all need certificates of one authority (--cert, --key, --ca), or none", "error", text)
 	}
 }
@@ -131,18 +131,18 @@ func (p *Pool) Hello(ctx context.Context, address string, me raftfsm.Hello) (raf
 	res, err := c.Peer.Hello(ctx, connect.NewRequest(&dmtv1.HelloRequest{
 		Id: me.ID, Uuid: me.UUID, Address: me.Address, ClusterId: me.ClusterID, Empty: me.Empty,
 		JoinList: me.JoinList, BootstrapExpect: uint32(me.BootstrapExpect), Precision: uint32(me.Precision),
-		LeaderAddress: me.LeaderAddress, History: me.History, Life: me.Life, Committed: MarkToProto(me.Committed), HoldsData: me.HoldsData,
+		LeaderAddress: me.LeaderAddress, History: me.History, Life: me.Life, Committed: FingerprintToProto(me.Committed), HoldsData: me.HoldsData,
 	}))
 	if err != nil {
 		err = fmt.Errorf("hello to %s: %w", address, err)
-		p.refused(c, err)
+		p.logAuthFailure(c, err)
 		return raftfsm.Hello{}, err
 	}
 	m := res.Msg
 	return raftfsm.Hello{
 		ID: m.GetId(), UUID: m.GetUuid(), Address: m.GetAddress(), ClusterID: m.GetClusterId(), Empty: m.GetEmpty(), LeaderAddress: m.GetLeaderAddress(),
 		JoinList: m.GetJoinList(), BootstrapExpect: int(m.GetBootstrapExpect()), Precision: int(m.GetPrecision()),
-		History: m.GetHistory(), Life: m.GetLife(), Committed: MarkFromProto(m.GetCommitted()), HoldsData: m.GetHoldsData(), Differs: m.GetDiffers(),
+		History: m.GetHistory(), Life: m.GetLife(), Committed: FingerprintFromProto(m.GetCommitted()), HoldsData: m.GetHoldsData(), Differs: m.GetDiffers(),
 	}, nil
 }
 
@@ -152,7 +152,7 @@ func (p *Pool) Heartbeat(ctx context.Context, address string) (raftfsm.Heartbeat
 	if err != nil {
 		return raftfsm.Heartbeat{}, err
 	}
-	node, err := p.node(ctx)
+	node, err := p.waitNode(ctx)
 	if err != nil {
 		return raftfsm.Heartbeat{}, err
 	}
@@ -172,7 +172,7 @@ func (p *Pool) Heartbeat(ctx context.Context, address string) (raftfsm.Heartbeat
 	return raftfsm.Heartbeat{
 		ID: m.GetId(), WallMs: m.GetWallMs(), FreeDiskBytes: m.GetFreeDiskBytes(), AppliedIndex: m.GetAppliedIndex(), Version: m.GetVersion(),
 		Formats: m.GetFormatVersions(), DiskStalled: m.GetDiskStalled(), MinFreeDisk: m.GetMinFreeDiskBytes(), AppendTakes: time.Duration(m.GetAppendNs()),
-		UUID: m.GetUuid(), History: m.GetHistory(), Life: m.GetLife(), Committed: MarkFromProto(m.GetCommitted()),
+		UUID: m.GetUuid(), History: m.GetHistory(), Life: m.GetLife(), Committed: FingerprintFromProto(m.GetCommitted()),
 		Alarms: alarms,
 	}, nil
 }
@@ -183,7 +183,7 @@ func (p *Pool) ReadIndex(ctx context.Context, address string) (raftfsm.ReadIndex
 	if err != nil {
 		return raftfsm.ReadIndex{}, err
 	}
-	node, err := p.node(ctx)
+	node, err := p.waitNode(ctx)
 	if err != nil {
 		return raftfsm.ReadIndex{}, err
 	}
@@ -192,7 +192,7 @@ func (p *Pool) ReadIndex(ctx context.Context, address string) (raftfsm.ReadIndex
 		return raftfsm.ReadIndex{}, fmt.Errorf("read index from %s: %w", address, err)
 	}
 	m := res.Msg
-	return raftfsm.ReadIndex{Index: m.GetIndex(), Term: m.GetTerm(), LeaderID: m.GetLeaderId(), ClockMs: m.GetClockMs(), Committed: MarkFromProto(m.GetCommitted())}, nil
+	return raftfsm.ReadIndex{Index: m.GetIndex(), Term: m.GetTerm(), LeaderID: m.GetLeaderId(), ClockMs: m.GetClockMs(), Committed: FingerprintFromProto(m.GetCommitted())}, nil
 }
 
 // Join implements raftfsm.Peers.
@@ -227,7 +227,7 @@ func (p *Pool) Verification(ctx context.Context, address string, id raftfsm.Veri
 	if err != nil {
 		return none, err
 	}
-	node, err := p.node(ctx)
+	node, err := p.waitNode(ctx)
 	if err != nil {
 		return none, err
 	}

@@ -8,11 +8,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-func MarkToProto(m raftfsm.EntryMark) *dmtv1.EntryMark {
+func FingerprintToProto(m raftfsm.EntryMark) *dmtv1.EntryMark {
 	return &dmtv1.EntryMark{Index: m.Index, Term: m.Term, Sum: m.Sum}
 }
 
-func MarkFromProto(m *dmtv1.EntryMark) raftfsm.EntryMark {
+func FingerprintFromProto(m *dmtv1.EntryMark) raftfsm.EntryMark {
 	return raftfsm.EntryMark{Index: m.GetIndex(), Term: m.GetTerm(), Sum: m.GetSum()}
 }
 

@@ -15,19 +15,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// maxPromListed bounds the lists of labels, values and series: as many as Grafana asks for.
-const maxPromListed = 40_000
+// maxListed bounds the lists of labels, values and series: as many as Grafana asks for.
+const maxListed = 40_000
 
-// promSeries is a metric of a node, as the lists of the API show it.
-type promSeries struct {
+// listedSeries is a metric of a node, as the lists of the API show it.
+type listedSeries struct {
 	name   string
 	labels []window.Label
 	node   string // empty where nobody asked for it
 }
 
-// each calls fn for the series that the request selects, until fn returns false: once for
+// forEachSeries calls fn for the series that the request selects, until fn returns false: once for
 // each metric, or for each of its nodes.
-func (p *promRequest) each(byNode bool, fn func(promSeries) bool) error {
+func (p *request) forEachSeries(byNode bool, fn func(listedSeries) bool) error {
 	var selectors []promql.Selector
 	for _, text := range p.form["match[]"] {
 		sel, err := promql.ParseSelector(text)
@@ -39,11 +39,11 @@ func (p *promRequest) each(byNode bool, fn func(promSeries) bool) error {
 	if len(selectors) == 0 {
 		selectors = []promql.Selector{{}}
 	}
-	from, err := p.time("start", window.MinTime*1000)
+	from, err := p.timeParam("start", window.MinTime*1000)
 	if err != nil {
 		return err
 	}
-	to, err := p.time("end", window.MaxTime*1000)
+	to, err := p.timeParam("end", window.MaxTime*1000)
 	if err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func (p *promRequest) each(byNode bool, fn func(promSeries) bool) error {
 			if !ok {
 				continue
 			}
-			series := promSeries{name: name, labels: promql.ShownLabels(m.Metric)}
+			series := listedSeries{name: name, labels: promql.ShownLabels(m.Metric)}
 			if !byNode && ofNode == nil {
 				if !fn(series) {
 					return nil
@@ -90,43 +90,43 @@ func (p *promRequest) each(byNode bool, fn func(promSeries) bool) error {
 }
 
 // limit returns how long a list may be.
-func (p *promRequest) limit() int {
+func (p *request) limit() int {
 	if n, err := strconv.Atoi(p.form.Get("limit")); err == nil && n > 0 {
-		return min(n, maxPromListed)
+		return min(n, maxListed)
 	}
-	return maxPromListed
+	return maxListed
 }
 
-// set answers with the texts that add finds, each once and in order.
-func (p *promRequest) set(byNode bool, add func(promSeries, map[string]bool)) (promAnswer, error) {
+// distinct answers with the texts that add finds, each once and in order.
+func (p *request) distinct(byNode bool, add func(listedSeries, map[string]bool)) (response, error) {
 	found := make(map[string]bool)
 	limit := p.limit()
-	if err := p.each(byNode, func(s promSeries) bool {
+	if err := p.forEachSeries(byNode, func(s listedSeries) bool {
 		add(s, found)
 		return len(found) <= limit
 	}); err != nil {
-		return promAnswer{}, err
+		return response{}, err
 	}
 	list := slices.Sorted(maps.Keys(found))
 	if list == nil {
 		list = []string{}
 	}
-	return listed(list, limit), nil
+	return listResponse(list, limit), nil
 }
 
-// listed answers with the first items of a list, and says if there are more.
-func listed[T any](list []T, limit int) promAnswer {
-	var a promAnswer
+// listResponse answers with the first items of a list, and says if there are more.
+func listResponse[T any](list []T, limit int) response {
+	var res response
 	if len(list) > limit {
 		list = list[:limit]
-		a.warnings = []string{"there are more than " + strconv.Itoa(limit) + ", which are not listed: narrow the selector"}
+		res.warnings = []string{"there are more than " + strconv.Itoa(limit) + ", which are not listed: narrow the selector"}
 	}
-	a.write = func(w *bufio.Writer) { _, _ = w.WriteString(jsonText(list)) } // the asker has gone: nobody is left to tell
-	return a
+	res.write = func(w *bufio.Writer) { _, _ = w.WriteString(jsonText(list)) } // the asker has gone: nobody is left to tell
+	return res
 }
 
-func (p *promRequest) labels() (promAnswer, error) {
-	return p.set(false, func(s promSeries, found map[string]bool) {
+func (p *request) labelNames() (response, error) {
+	return p.distinct(false, func(s listedSeries, found map[string]bool) {
 		found[promql.NameLabel], found[promql.NodeLabel] = true, true
 		for _, l := range s.labels {
 			found[l.Name] = true
@@ -134,11 +134,11 @@ func (p *promRequest) labels() (promAnswer, error) {
 	})
 }
 
-func (p *promRequest) values() (promAnswer, error) {
+func (p *request) labelValues() (response, error) {
 	if p.label == promql.LeLabel && len(p.form["match[]"]) > 0 {
-		return p.ends()
+		return p.bucketBounds()
 	}
-	return p.set(promql.IsNode(p.label, nil), func(s promSeries, found map[string]bool) {
+	return p.distinct(promql.IsNode(p.label, nil), func(s listedSeries, found map[string]bool) {
 		switch {
 		case p.label == promql.NameLabel:
 			found[s.name] = true
@@ -155,31 +155,31 @@ func (p *promRequest) values() (promAnswer, error) {
 	})
 }
 
-// ends lists the ends of the buckets that classic histograms have in the time asked about, an
+// bucketBounds lists the ends of the buckets that classic histograms have in the time asked about, an
 // hour unless the request says more: for dashboards that let one of them be chosen.
-func (p *promRequest) ends() (promAnswer, error) {
+func (p *request) bucketBounds() (response, error) {
 	now := p.reader.Now().UnixMilli()
-	to, err := p.time("end", now)
+	to, err := p.timeParam("end", now)
 	if err != nil {
-		return promAnswer{}, err
+		return response{}, err
 	}
 	to = min(to, now) // Grafana asks for a minute more
-	from, err := p.time("start", to-time.Hour.Milliseconds())
+	from, err := p.timeParam("start", to-time.Hour.Milliseconds())
 	if err != nil {
-		return promAnswer{}, err
+		return response{}, err
 	}
 	list := []string{}
 	for _, text := range p.form["match[]"] {
 		sel, err := promql.ParseSelector(text)
 		if err != nil {
-			return promAnswer{}, err
+			return response{}, err
 		}
 		if !sel.OfBuckets() {
 			continue
 		}
 		r, err := p.eval(fmt.Sprintf("sum by (le) (increase(%s[%ds]))", text, max(1, (to-from)/1000)), promql.Instants{From: to, To: to})
 		if err != nil {
-			return promAnswer{}, err
+			return response{}, err
 		}
 		for _, s := range r.Series {
 			for _, l := range s.Labels {
@@ -188,16 +188,16 @@ func (p *promRequest) ends() (promAnswer, error) {
 		}
 	}
 	slices.Sort(list)
-	return listed(slices.Compact(list), p.limit()), nil
+	return listResponse(slices.Compact(list), p.limit()), nil
 }
 
-func (p *promRequest) series() (promAnswer, error) {
+func (p *request) series() (response, error) {
 	if len(p.form["match[]"]) == 0 {
-		return promAnswer{}, &promql.Error{Message: "match[]: there is no selector"}
+		return response{}, &promql.Error{Message: "match[]: there is no selector"}
 	}
 	list := []map[string]string{}
 	limit := p.limit()
-	err := p.each(true, func(s promSeries) bool {
+	err := p.forEachSeries(true, func(s listedSeries) bool {
 		labels := map[string]string{promql.NameLabel: s.name, promql.NodeLabel: s.node}
 		for _, l := range s.labels {
 			labels[l.Name] = l.Value
@@ -205,10 +205,10 @@ func (p *promRequest) series() (promAnswer, error) {
 		list = append(list, labels)
 		return len(list) <= limit
 	})
-	return listed(list, limit), err
+	return listResponse(list, limit), err
 }
 
-func (p *promRequest) metadata() (promAnswer, error) {
+func (p *request) metadata() (response, error) {
 	type kind struct {
 		Type string `json:"type"`
 		Help string `json:"help"`
@@ -216,11 +216,11 @@ func (p *promRequest) metadata() (promAnswer, error) {
 	}
 	list := make(map[string][]kind)
 	limit, only := p.limit(), p.form.Get("metric")
-	err := p.each(false, func(s promSeries) bool {
+	err := p.forEachSeries(false, func(s listedSeries) bool {
 		if only == "" || s.name == only {
 			list[s.name] = []kind{{Type: "histogram"}}
 		}
 		return len(list) < limit
 	})
-	return promAnswer{write: func(w *bufio.Writer) { _, _ = w.WriteString(jsonText(list)) }}, err // the asker has gone: nobody is left to tell
+	return response{write: func(w *bufio.Writer) { _, _ = w.WriteString(jsonText(list)) }}, err // the asker has gone: nobody is left to tell
 }

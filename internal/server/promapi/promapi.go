@@ -30,15 +30,15 @@ import (
 )
 
 const (
-	promPath = "/api/v1/"
+	pathPrefix = "/api/v1/"
 
-	// promFor bounds the work for one request. Answers have to be written before
+	// requestTimeout bounds the work for one request. Answers have to be written before
 	// times.write is over.
-	promFor = 60 * time.Second
+	requestTimeout = 60 * time.Second
 
-	// promVersion is the version of Prometheus whose API this is. Grafana chooses by it
+	// apiVersion is the version of Prometheus whose API this is. Grafana chooses by it
 	// what it asks.
-	promVersion = "3.0.0"
+	apiVersion = "3.0.0"
 )
 
 // Reader is the part of a query.Reader that the API uses.
@@ -51,77 +51,77 @@ type Reader interface {
 	Nodes(context.Context, query.Freshness, window.Metric) ([]storage.NodeInfo, uint64, error)
 }
 
-type promHandler struct {
-	reader Reader
-	errs   rpcerr.Mapper
-	meters *metrics.Metrics
+type handler struct {
+	reader  Reader
+	errs    rpcerr.Mapper
+	metrics *metrics.Metrics
 }
 
-// promAnswer writes the JSON of "data", once all is known.
-type promAnswer struct {
+// response writes the JSON of "data", once all is known.
+type response struct {
 	warnings, infos []string
 	write           func(*bufio.Writer)
 }
 
-// constantly is an answer that does not depend on what is stored.
-func constantly(data string) func(*promRequest) (promAnswer, error) {
-	return func(*promRequest) (promAnswer, error) {
-		return promAnswer{write: func(w *bufio.Writer) { _, _ = w.WriteString(data) }}, nil // the asker has gone: nobody is left to tell
+// staticResponse is an answer that does not depend on what is stored.
+func staticResponse(data string) func(*request) (response, error) {
+	return func(*request) (response, error) {
+		return response{write: func(w *bufio.Writer) { _, _ = w.WriteString(data) }}, nil // the asker has gone: nobody is left to tell
 	}
 }
 
 // Routes returns the rows of the route table for this API.
 func Routes(reader Reader, errs rpcerr.Mapper, m *metrics.Metrics) []route.Route {
-	s := &promHandler{reader: reader, errs: errs, meters: m}
+	h := &handler{reader: reader, errs: errs, metrics: m}
 	var routes []route.Route
-	for path, answer := range map[string]func(*promRequest) (promAnswer, error){
-		"query":               (*promRequest).query,
-		"query_range":         (*promRequest).queryRange,
-		"labels":              (*promRequest).labels,
-		"label/{name}/values": (*promRequest).values,
-		"series":              (*promRequest).series,
-		"metadata":            (*promRequest).metadata,
-		"status/buildinfo":    constantly(`{"version":"` + promVersion + `"}`),
-		"query_exemplars":     constantly(`[]`),
-		"rules":               constantly(`{"groups":[]}`),
-		"alerts":              constantly(`{"alerts":[]}`),
+	for path, endpoint := range map[string]func(*request) (response, error){
+		"query":               (*request).query,
+		"query_range":         (*request).queryRange,
+		"labels":              (*request).labelNames,
+		"label/{name}/values": (*request).labelValues,
+		"series":              (*request).series,
+		"metadata":            (*request).metadata,
+		"status/buildinfo":    staticResponse(`{"version":"` + apiVersion + `"}`),
+		"query_exemplars":     staticResponse(`[]`),
+		"rules":               staticResponse(`{"groups":[]}`),
+		"alerts":              staticResponse(`{"alerts":[]}`),
 	} {
 		routes = append(routes, route.Route{
-			Pattern: promPath + path, Methods: []string{http.MethodGet, http.MethodPost}, Permission: route.Read, WriteError: refusePrometheus,
-			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.servePrometheus(w, r, path, answer) }),
+			Pattern: pathPrefix + path, Methods: []string{http.MethodGet, http.MethodPost}, Permission: route.Read, WriteError: writeError,
+			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(w, r, path, endpoint) }),
 		})
 	}
 	return routes
 }
 
-func (s *promHandler) servePrometheus(w http.ResponseWriter, r *http.Request, path string, answer func(*promRequest) (promAnswer, error)) {
+func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, endpoint func(*request) (response, error)) {
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(r.Context(), promFor)
+	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 	defer cancel()
-	a, err := func() (a promAnswer, err error) {
+	res, err := func() (res response, err error) {
 		if err := r.ParseForm(); err != nil {
-			return a, &promql.Error{Message: "parameters: " + err.Error()}
+			return res, &promql.Error{Message: "parameters: " + err.Error()}
 		}
 		if err := admission.Decoded(r.Context(), 0); err != nil { // the form is small, or it was refused
-			return a, err
+			return res, err
 		}
-		notice, err := s.reader.CatchUp(ctx, r.Form.Get("read"), time.UTC)
+		notice, err := h.reader.CatchUp(ctx, r.Form.Get("read"), time.UTC)
 		if err != nil {
-			return a, err
+			return res, err
 		}
-		if a, err = answer(&promRequest{reader: s.reader, ctx: ctx, form: r.Form, label: r.PathValue("name")}); notice != "" {
-			a.warnings = append(a.warnings, notice)
+		if res, err = endpoint(&request{reader: h.reader, ctx: ctx, form: r.Form, label: r.PathValue("name")}); notice != "" {
+			res.warnings = append(res.warnings, notice)
 		}
-		return a, err
+		return res, err
 	}()
-	var wrong *promql.Error
-	if errors.As(err, &wrong) {
-		err = connect.NewError(connect.CodeInvalidArgument, wrong)
+	var invalid *promql.Error
+	if errors.As(err, &invalid) {
+		err = connect.NewError(connect.CodeInvalidArgument, invalid)
 	}
-	err = s.errs.Map(err)
-	s.meters.ObserveRequest(r.Context(), path, false, time.Since(began), err)
+	err = h.errs.Map(err)
+	h.metrics.ObserveRequest(r.Context(), path, false, time.Since(began), err)
 	if err != nil {
-		refusePrometheus(w, r, s.errs.ConnectError(err))
+		writeError(w, r, h.errs.ConnectError(err))
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
@@ -130,8 +130,8 @@ func (s *promHandler) servePrometheus(w http.ResponseWriter, r *http.Request, pa
 	defer end()
 	b := bufio.NewWriterSize(to, 32<<10)
 	_, _ = b.WriteString(`{"status":"success","data":`) // the asker may have gone, here and below: nobody is left to tell
-	a.write(b)
-	for name, list := range map[string][]string{"warnings": a.warnings, "infos": a.infos} {
+	res.write(b)
+	for name, list := range map[string][]string{"warnings": res.warnings, "infos": res.infos} {
 		if len(list) > 0 {
 			_, _ = b.WriteString(`,"` + name + `":` + jsonText(list))
 		}
@@ -146,9 +146,9 @@ func jsonText(v any) string {
 	return string(b)
 }
 
-// refusePrometheus answers with a status with which Grafana shows the text of an error, which
+// writeError answers with a status with which Grafana shows the text of an error, which
 // it does for 400, 422 and 503 only.
-func refusePrometheus(w http.ResponseWriter, _ *http.Request, ce *connect.Error) {
+func writeError(w http.ResponseWriter, _ *http.Request, ce *connect.Error) {
 	status, kind := http.StatusServiceUnavailable, "internal"
 	switch ce.Code() {
 	case connect.CodeInvalidArgument:
@@ -170,9 +170,9 @@ func refusePrometheus(w http.ResponseWriter, _ *http.Request, ce *connect.Error)
 	_, _ = fmt.Fprintf(w, `{"status":"error","errorType":%q,"error":%s}`+"\n", kind, jsonText("dmt: "+ce.Message())) // the asker has gone: nobody is left to tell
 }
 
-// promRequest is one request, for which the member has caught up. It is the promql.Source of
+// request is one request, for which the member has caught up. It is the promql.Source of
 // its expression.
-type promRequest struct {
+type request struct {
 	reader Reader
 	ctx    context.Context // of the request, which this is a part of
 	form   url.Values
@@ -180,13 +180,13 @@ type promRequest struct {
 }
 
 // Query answers a question of an expression.
-func (p *promRequest) Query(ctx context.Context, q window.Query) (window.Answer, error) {
+func (p *request) Query(ctx context.Context, q window.Query) (window.Answer, error) {
 	q.Read = window.Stale
 	return p.reader.Query(ctx, q, p.reader.Now())
 }
 
 // Metrics lists what a selector selects.
-func (p *promRequest) Metrics(ctx context.Context, sel window.Selector) ([]window.Metric, error) {
+func (p *request) Metrics(ctx context.Context, sel window.Selector) ([]window.Metric, error) {
 	infos, _, err := p.reader.Metrics(ctx, query.Stale, &sel)
 	list := make([]window.Metric, len(infos))
 	for i, m := range infos {
@@ -196,7 +196,7 @@ func (p *promRequest) Metrics(ctx context.Context, sel window.Selector) ([]windo
 }
 
 // Nodes lists who measured a metric.
-func (p *promRequest) Nodes(ctx context.Context, m window.Metric) ([]string, error) {
+func (p *request) Nodes(ctx context.Context, m window.Metric) ([]string, error) {
 	infos, _, err := p.reader.Nodes(ctx, query.Stale, m)
 	list := make([]string, len(infos))
 	for i, n := range infos {
@@ -205,13 +205,13 @@ func (p *promRequest) Nodes(ctx context.Context, m window.Metric) ([]string, err
 	return list, err
 }
 
-var _ promql.Source = (*promRequest)(nil)
+var _ promql.Source = (*request)(nil)
 
-// time reads a parameter: unix seconds with a fraction, or RFC 3339.
-func (p *promRequest) time(name string, otherwise int64) (ms int64, err error) {
+// timeParam reads a parameter: unix seconds with a fraction, or RFC 3339.
+func (p *request) timeParam(name string, fallback int64) (ms int64, err error) {
 	text := p.form.Get(name)
 	if text == "" {
-		return otherwise, nil
+		return fallback, nil
 	}
 	if seconds, err := strconv.ParseFloat(text, 64); err == nil && math.Abs(seconds) < float64(window.MaxTime) {
 		return int64(math.Round(seconds * 1000)), nil
@@ -223,52 +223,52 @@ func (p *promRequest) time(name string, otherwise int64) (ms int64, err error) {
 	return t.UnixMilli(), nil
 }
 
-func (p *promRequest) query() (promAnswer, error) {
-	at, err := p.time("time", p.reader.Now().UnixMilli())
+func (p *request) query() (response, error) {
+	at, err := p.timeParam("time", p.reader.Now().UnixMilli())
 	if err != nil {
-		return promAnswer{}, err
+		return response{}, err
 	}
-	return p.answer(promql.Instants{From: at, To: at}, false)
+	return p.evalQueryParam(promql.Instants{From: at, To: at}, false)
 }
 
-func (p *promRequest) queryRange() (promAnswer, error) {
+func (p *request) queryRange() (response, error) {
 	now := p.reader.Now().UnixMilli()
-	from, err := p.time("start", now)
+	from, err := p.timeParam("start", now)
 	if err != nil {
-		return promAnswer{}, err
+		return response{}, err
 	}
-	to, err := p.time("end", now)
+	to, err := p.timeParam("end", now)
 	if err != nil {
-		return promAnswer{}, err
+		return response{}, err
 	}
 	text := p.form.Get("step")
 	step, err := strconv.ParseFloat(text, 64)
 	if err != nil {
 		d, err := window.ParseDuration(text)
 		if err != nil {
-			return promAnswer{}, &promql.Error{Message: fmt.Sprintf("step: %.40q is neither seconds nor a duration like 1m", text)}
+			return response{}, &promql.Error{Message: fmt.Sprintf("step: %.40q is neither seconds nor a duration like 1m", text)}
 		}
 		step = d.Seconds()
 	}
 	if !(step >= 0.001 && step < float64(window.MaxTime)) || to < from {
-		return promAnswer{}, &promql.Error{Message: "step has to be more than 0, and start not after end"}
+		return response{}, &promql.Error{Message: "step has to be more than 0, and start not after end"}
 	}
-	return p.answer(promql.Instants{From: from, To: to, Step: int64(step * 1000)}, true)
+	return p.evalQueryParam(promql.Instants{From: from, To: to, Step: int64(step * 1000)}, true)
 }
 
-func (p *promRequest) answer(at promql.Instants, matrix bool) (promAnswer, error) {
+func (p *request) evalQueryParam(at promql.Instants, matrix bool) (response, error) {
 	expression := p.form.Get("query")
 	if strings.TrimSpace(expression) == "" {
-		return promAnswer{}, &promql.Error{Message: "query: there is no expression"}
+		return response{}, &promql.Error{Message: "query: there is no expression"}
 	}
 	r, err := p.eval(expression, at)
 	if err != nil {
-		return promAnswer{}, err
+		return response{}, err
 	}
-	return promAnswer{warnings: r.Warnings, infos: r.Infos, write: func(w *bufio.Writer) { writeResult(w, r, at, matrix) }}, nil
+	return response{warnings: r.Warnings, infos: r.Infos, write: func(w *bufio.Writer) { writeResult(w, r, at, matrix) }}, nil
 }
 
-func (p *promRequest) eval(expression string, at promql.Instants) (*promql.Result, error) {
+func (p *request) eval(expression string, at promql.Instants) (*promql.Result, error) {
 	tiers, err := p.reader.Tiers()
 	if err != nil {
 		return nil, err

@@ -103,7 +103,7 @@ func (w *resultWriter) time(i int) {
 
 func (w *resultWriter) number(f float64) {
 	form := byte('f')
-	if a := math.Abs(f); a != 0 && (a < 1e-6 || a >= 1e21) {
+	if abs := math.Abs(f); abs != 0 && (abs < 1e-6 || abs >= 1e21) {
 		form = 'e'
 	}
 	w.scratch = strconv.AppendFloat(append(w.scratch[:0], '"'), f, form, -1, 64)

@@ -155,8 +155,8 @@ func (r *Reader) outliers(ctx context.Context, q window.OutliersQuery, now time.
 	return res, err
 }
 
-// catchUpFor is how long a person waits for a leader. Most elections are over by then.
-const catchUpFor = 3 * time.Second
+// catchUpTimeout is how long a person waits for a leader. Most elections are over by then.
+const catchUpTimeout = 3 * time.Second
 
 // CatchUp makes this member as fresh as read asks, for a page or a panel, whose questions
 // can then be stale. If read is empty and no leader helps, what this member has is better
@@ -166,15 +166,15 @@ func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) 
 	if err != nil {
 		return "", err
 	}
-	until := time.Now().Add(catchUpFor)
+	until := time.Now().Add(catchUpTimeout)
 	if view := r.forwarder.Leader(); view.Address == "" {
-		until = view.Since.Add(catchUpFor)
+		until = view.Since.Add(catchUpTimeout)
 	}
 	ctx, cancel := context.WithDeadline(ctx, until)
 	defer cancel()
-	behind := r.node.CatchUp(ctx, level)
-	if err := auth.CallerOf(ctx).Recheck(); err != nil || behind == nil || read != "" {
-		return "", cmp.Or(err, behind)
+	lagErr := r.node.CatchUp(ctx, level)
+	if err := auth.CallerOf(ctx).Recheck(); err != nil || lagErr == nil || read != "" {
+		return "", cmp.Or(err, lagErr)
 	}
 	at := func(t time.Time) string { return t.In(zone).Format("2006-01-02 15:04:05 -0700") }
 	why := "this member is behind its leader"

@@ -14,8 +14,8 @@ var ErrNotLeader = errors.New("this member does not lead and knows nobody who do
 
 // remoteError is what a leader answered, or what became of the way to it.
 type remoteError struct {
-	err   *connect.Error
-	again bool // another attempt may go better
+	err       *connect.Error
+	retryable bool // another attempt may go better
 }
 
 func (e *remoteError) Error() string { return e.err.Error() }
@@ -30,29 +30,29 @@ func Remote(err error) error {
 	if !errors.As(err, &ce) {
 		ce = connect.NewError(connect.CodeUnavailable, err)
 	}
-	again := !connect.IsWireError(err)
+	retryable := !connect.IsWireError(err)
 	detail, _ := api.FromError(err)
 	switch ce.Code() {
 	case connect.CodeUnimplemented: // unavailable for the caller, since senders give up on what cannot pass
-		ce, again = api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonMemberTooOld, RetryAfterMs: api.ShortRetryMs}, "the leader is too old for this: update it first"), false
+		ce, retryable = api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonMemberTooOld, RetryAfterMs: api.ShortRetryMs}, "the leader is too old for this: update it first"), false
 	case connect.CodeUnavailable:
-		again = detail.GetReason() != api.ReasonDiskFull
+		retryable = detail.GetReason() != api.ReasonDiskFull
 	case connect.CodeResourceExhausted:
-		again = detail.GetReason() == api.ReasonOverload
+		retryable = detail.GetReason() == api.ReasonOverload
 	}
-	return &remoteError{ce, again}
+	return &remoteError{ce, retryable}
 }
 
 // Retryable says whether the same request may go better in a moment, here or
 // at another member, while it is certain or harmless that this attempt
 // counted.
 func Retryable(err error) bool {
-	var moved raftfsm.NotLeaderError
+	var notLeader raftfsm.NotLeaderError
 	var remote *remoteError
 	switch {
 	case errors.As(err, &remote):
-		return remote.again
-	case errors.As(err, &moved):
+		return remote.retryable
+	case errors.As(err, &notLeader):
 		return true
 	}
 	return errors.Is(err, ErrNotLeader) || errors.Is(err, raftfsm.ErrNoLeader) || errors.Is(err, raftfsm.ErrIndeterminate) || errors.Is(err, raftfsm.ErrOverloaded)

@@ -34,27 +34,27 @@ var packageNames = strings.NewReplacer("raftfsm: ", "", "storage: ", "", "window
 
 // Map turns what the packages below say into a code with a detail
 // that a program can act on. It is the one place that does.
-func (s *Mapper) Map(err error) error {
+func (m *Mapper) Map(err error) error {
 	var (
-		wire    *connect.Error
-		remote  *remoteError
-		input   *window.InputError
-		moved   raftfsm.NotLeaderError
-		damaged *storage.DamagedError
-		clock   *raftfsm.ClockError
+		wire      *connect.Error
+		remote    *remoteError
+		input     *window.InputError
+		notLeader raftfsm.NotLeaderError
+		damaged   *storage.DamagedError
+		clock     *raftfsm.ClockError
 	)
 	fail := func(code connect.Code, reason string, retryMs int64) error {
 		d := api.Detail(reason, "", "")
 		d.RetryAfterMs = retryMs
 		if code == connect.CodeUnavailable {
-			_, d.Leader = s.Leader()
+			_, d.Leader = m.Leader()
 		}
 		return api.Error(code, d, "%s", Message(err))
 	}
 	switch {
 	case err == nil:
 		return nil
-	case errors.As(err, &remote) && remote.again && remote.err.Code() != connect.CodeResourceExhausted:
+	case errors.As(err, &remote) && remote.retryable && remote.err.Code() != connect.CodeResourceExhausted:
 		// The leader was asked and is gone, silent, or on its way out.
 		reason := api.ReasonNoLeader
 		if d, ok := api.FromError(remote.err); ok && d.GetReason() != "" {
@@ -69,7 +69,7 @@ func (s *Mapper) Map(err error) error {
 		return api.Error(connect.CodeNotFound, api.Detail(api.ReasonUnknownMetric, "metric", ""), "%s", Message(err))
 	case errors.As(err, &clock):
 		return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClock, "time", ""), "%s", Message(err))
-	case errors.As(err, &moved), errors.Is(err, ErrNotLeader), errors.Is(err, raftfsm.ErrNoLeader), errors.Is(err, storage.ErrNotInitialised):
+	case errors.As(err, &notLeader), errors.Is(err, ErrNotLeader), errors.Is(err, raftfsm.ErrNoLeader), errors.Is(err, storage.ErrNotInitialised):
 		return fail(connect.CodeUnavailable, api.ReasonNoLeader, api.ShortRetryMs)
 	case errors.Is(err, raftfsm.ErrIndeterminate):
 		return fail(connect.CodeUnavailable, api.ReasonTimeout, api.ShortRetryMs)
@@ -90,22 +90,22 @@ func (s *Mapper) Map(err error) error {
 	case errors.As(err, &damaged):
 		return api.Error(connect.CodeDataLoss, api.Detail(api.ReasonDamagedRecord, damaged.Table+"/"+damaged.Key, ""), "%s", Message(err))
 	}
-	if err := memberError(err); err != nil {
+	if err := membershipError(err); err != nil {
 		return err
 	}
-	s.Log.Error("request failed", "error", err)
+	m.Log.Error("request failed", "error", err)
 	return fail(connect.CodeInternal, "", 0)
 }
 
 // ConnectError is connectError of an error, for who needs its code or its text.
-func (s *Mapper) ConnectError(err error) *connect.Error {
+func (m *Mapper) ConnectError(err error) *connect.Error {
 	var wire *connect.Error
-	errors.As(s.Map(err), &wire) // it always is one
+	errors.As(m.Map(err), &wire) // it always is one
 	return wire
 }
 
-// memberError is the answer to a refused change of membership.
-func memberError(err error) error {
+// membershipError is the answer to a refused change of membership.
+func membershipError(err error) error {
 	var (
 		cluster   *raftfsm.ClusterIDError
 		conflict  *raftfsm.MemberConflictError
@@ -143,7 +143,7 @@ func memberError(err error) error {
 
 // Recover answers a request whose handler panicked, which is a bug of ours:
 // the operator gets the panic, the caller does not.
-func (s *Mapper) Recover(_ context.Context, spec connect.Spec, _ http.Header, p any) error {
-	s.Log.Error("panic in a request", "procedure", spec.Procedure, "panic", p, "stack", string(debug.Stack()))
+func (m *Mapper) Recover(_ context.Context, spec connect.Spec, _ http.Header, p any) error {
+	m.Log.Error("panic in a request", "procedure", spec.Procedure, "panic", p, "stack", string(debug.Stack()))
 	return connect.NewError(connect.CodeInternal, errors.New("internal error, see the log of the member"))
 }

@@ -25,52 +25,52 @@ type Batch struct {
 	PreviousIncarnation *dmtv1.Acknowledged
 }
 
-// values are how many a batch holds, those left out aside.
-func (c *Batch) values() uint64 {
+// ValueCount are how many a batch holds, those left out aside.
+func (b *Batch) ValueCount() uint64 {
 	var n uint64 // at most 10,000 times 2^40
-	for i := range c.Data.Deltas {
-		n += c.Data.Deltas[i].Count
+	for i := range b.Data.Deltas {
+		n += b.Data.Deltas[i].Count
 	}
 	return n
 }
 
-// leaveOut takes the sketches out of a batch for which judge has a refusal, and
+// filter takes the sketches out of a batch for which judge has a refusal, and
 // lists them beside those that were left out before.
-func (c *Batch) leaveOut(judge func(*storage.Delta) *dmtv1.Refusal) {
-	before := c.Data.RefusedEntries
-	kept := c.Data.Deltas[:0]
+func (b *Batch) filter(check func(*storage.Delta) *dmtv1.Refusal) {
+	before := b.Data.RefusedEntries
+	kept := b.Data.Deltas[:0]
 	var entry uint32 // index of the delta in the client's batch
-	for i := range c.Data.Deltas {
+	for i := range b.Data.Deltas {
 		for len(before) > 0 && before[0] == entry {
 			before, entry = before[1:], entry+1
 		}
-		d := c.Data.Deltas[i]
-		if refusal := judge(&d); refusal != nil {
+		d := b.Data.Deltas[i]
+		if refusal := check(&d); refusal != nil {
 			refusal.Entry = entry
-			c.refuse(refusal)
+			b.reject(refusal)
 		} else {
 			kept = append(kept, d)
 		}
 		entry++
 	}
-	if len(kept) == len(c.Data.Deltas) {
+	if len(kept) == len(b.Data.Deltas) {
 		return
 	}
-	c.Data.Deltas = kept
-	slices.Sort(c.Data.RefusedEntries)
-	slices.SortFunc(c.Refusals, func(a, b *dmtv1.Refusal) int { return cmp.Compare(a.Entry, b.Entry) })
+	b.Data.Deltas = kept
+	slices.Sort(b.Data.RefusedEntries)
+	slices.SortFunc(b.Refusals, func(a, b *dmtv1.Refusal) int { return cmp.Compare(a.Entry, b.Entry) })
 }
 
-// refuse lists an entry as left out. The first ones say more than the reason.
-func (c *Batch) refuse(r *dmtv1.Refusal) {
-	if c.Reasons == nil {
-		c.Reasons = make(map[string]int)
+// reject lists an entry as left out. The first ones say more than the reason.
+func (b *Batch) reject(r *dmtv1.Refusal) {
+	if b.Reasons == nil {
+		b.Reasons = make(map[string]int)
 	}
-	c.Reasons[r.Reason]++
-	c.Data.Refused++
-	c.Data.RefusedEntries = append(c.Data.RefusedEntries, r.Entry)
-	if len(c.Refusals) >= api.MaxRefusalsExplained {
+	b.Reasons[r.Reason]++
+	b.Data.Refused++
+	b.Data.RefusedEntries = append(b.Data.RefusedEntries, r.Entry)
+	if len(b.Refusals) >= api.MaxRefusalsExplained {
 		r.Message = "" // the reason is enough: there may be ten thousand
 	}
-	c.Refusals = append(c.Refusals, r)
+	b.Refusals = append(b.Refusals, r)
 }

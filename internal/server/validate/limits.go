@@ -73,39 +73,39 @@ func (k kind) reason() string { return "max_" + kindNames[k] }
 // noLimit is more than there can be; sums of a few stay below 2^63.
 const noLimit = math.MaxInt64 / 4
 
-// tallies are numbers of each kind.
-type tallies [kinds]int64
+// counts are numbers of each kind.
+type counts [kinds]int64
 
 // Limiter keeps limits exactly, also while requests are on their way through the
 // log: what they may add is reserved until it shows in the state.
 type Limiter struct {
-	limits tallies
+	limits counts
 	now    func() time.Time
 
-	mu     sync.Mutex // guards what follows
-	most   tallies    // reserved for batches that were not looked into, at their most
-	exact  tallies    // reserved for those that were
-	filled time.Time  // when values was brought up to date
-	values uint64     // that may be counted at once
+	mu          sync.Mutex // guards what follows
+	estimated   counts     // reserved for batches that were not looked into, at their most
+	exact       counts     // reserved for those that were
+	refilled    time.Time  // when values was brought up to date
+	valueTokens uint64     // that may be counted at once
 }
 
 // NewLimiter returns a Limiter with nothing reserved.
-func NewLimiter(l Limits) *Limiter {
-	c := &Limiter{now: time.Now, values: valueBurst}
-	c.filled = c.now()
+func NewLimiter(limits Limits) *Limiter {
+	l := &Limiter{now: time.Now, valueTokens: valueBurst}
+	l.refilled = l.now()
 	for k, limit := range []struct{ set, standard int64 }{
-		{l.Producers, DefaultMaxProducers}, {l.Metrics, DefaultMaxMetrics}, {l.Nodes, DefaultMaxNodes}, {l.Series, DefaultMaxSeries},
+		{limits.Producers, DefaultMaxProducers}, {limits.Metrics, DefaultMaxMetrics}, {limits.Nodes, DefaultMaxNodes}, {limits.Series, DefaultMaxSeries},
 	} {
 		switch {
 		case limit.set == 0:
-			c.limits[k] = limit.standard
+			l.limits[k] = limit.standard
 		case limit.set < 0:
-			c.limits[k] = noLimit
+			l.limits[k] = noLimit
 		default:
-			c.limits[k] = limit.set
+			l.limits[k] = limit.set
 		}
 	}
-	return c
+	return l
 }
 
 // State is what caps asks the state.
@@ -117,71 +117,71 @@ type State interface {
 	MostLabelled() (name string, metrics int)
 }
 
-func used(s State) tallies {
+func used(s State) counts {
 	c := s.Census()
-	return tallies{int64(c.Producers), int64(c.Metrics), int64(c.Nodes), int64(c.Series)}
+	return counts{int64(c.Producers), int64(c.Metrics), int64(c.Nodes), int64(c.Series)}
 }
 
 // Reserve reserves what batches will add, and leaves sketches out of them that would
 // go beyond a limit. field names batch i. release gives the reservation back when
 // the batches are in the state, or will not be; counted says which.
-func (c *Limiter) Reserve(state State, batches []*Batch, field func(i int) string) (release func(counted bool), err error) {
+func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) string) (release func(counted bool), err error) {
 	var values uint64
 	for i, b := range batches {
-		n := b.values()
+		n := b.ValueCount()
 		if n > maxBatchValues {
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field(i)+".entries", fmt.Sprint(maxBatchValues)),
 				"%s.entries: %d values in one batch, at most %d are accepted", field(i), n, maxBatchValues)
 		}
 		values += n
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if err := c.takeValues(values); err != nil {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.takeValues(values); err != nil {
 		return nil, err
 	}
-	back := func(counted bool) {
+	refund := func(counted bool) {
 		if !counted {
-			c.values = min(valueBurst, c.values+values)
+			l.valueTokens = min(valueBurst, l.valueTokens+values)
 		}
 	}
 	have := used(state)
-	var most tallies
+	var upper counts
 	for _, b := range batches {
 		n := int64(len(b.Data.Deltas))
-		most = most.plus(tallies{1, n, n, n})
+		upper = upper.plus(counts{1, n, n, n})
 	}
-	if c.fits(have, most) {
-		c.most = c.most.plus(most)
+	if l.fits(have, upper) {
+		l.estimated = l.estimated.plus(upper)
 		return func(counted bool) {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			c.most = c.most.minus(most)
-			back(counted)
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			l.estimated = l.estimated.minus(upper)
+			refund(counted)
 		}, nil
 	}
-	r := round{state: state, limits: c.limits, used: have.plus(c.most).plus(c.exact), fresh: make(map[string]bool)}
+	r := exactCheck{state: state, limits: l.limits, used: have.plus(l.estimated).plus(l.exact), seen: make(map[string]bool)}
 	for i, b := range batches {
-		if err := r.producer(b, field(i)); err != nil {
-			back(false)
+		if err := r.checkProducer(b, field(i)); err != nil {
+			refund(false)
 			return nil, err
 		}
-		b.leaveOut(r.delta)
+		b.filter(r.checkDelta)
 	}
-	c.exact = c.exact.plus(r.added)
+	l.exact = l.exact.plus(r.added)
 	return func(counted bool) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.exact = c.exact.minus(r.added)
-		back(counted)
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.exact = l.exact.minus(r.added)
+		refund(counted)
 	}, nil
 }
 
 // fits reports whether there is so much room that nobody need look into batches
 // that add at most so much. Half of the room stays for those that are looked into.
-func (c *Limiter) fits(have, most tallies) bool {
+func (l *Limiter) fits(have, upper counts) bool {
 	for k := range kinds {
-		if have[k]+c.exact[k]+2*(c.most[k]+most[k]) > c.limits[k] {
+		if have[k]+l.exact[k]+2*(l.estimated[k]+upper[k]) > l.limits[k] {
 			return false
 		}
 	}
@@ -189,20 +189,20 @@ func (c *Limiter) fits(have, most tallies) bool {
 }
 
 // takeValues takes values from what may be counted at once.
-func (c *Limiter) takeValues(n uint64) error {
-	now := c.now()
-	if d := now.Sub(c.filled); d > 0 {
+func (l *Limiter) takeValues(n uint64) error {
+	now := l.now()
+	if d := now.Sub(l.refilled); d > 0 {
 		// In milliseconds, and no more of them than fill it: no overflow.
 		ms := min(uint64(d.Milliseconds()), 1000*(valueBurst/valueRate)+1)
-		c.values = min(valueBurst, c.values+ms*(valueRate/1000))
-		c.filled = c.filled.Add(time.Duration(d.Milliseconds()) * time.Millisecond)
+		l.valueTokens = min(valueBurst, l.valueTokens+ms*(valueRate/1000))
+		l.refilled = l.refilled.Add(time.Duration(d.Milliseconds()) * time.Millisecond)
 	}
-	if n <= c.values {
-		c.values -= n
+	if n <= l.valueTokens {
+		l.valueTokens -= n
 		return nil
 	}
 	d := api.Detail(reasonValueRate, "batches", fmt.Sprint(valueRate))
-	d.RetryAfterMs = int64(min(10_000, (n-c.values)/(valueRate/1000)+1))
+	d.RetryAfterMs = int64(min(10_000, (n-l.valueTokens)/(valueRate/1000)+1))
 	return api.Error(connect.CodeResourceExhausted, d, "more than %d values a second: all that a cluster can count would be used up in a few years", valueRate)
 }
 
@@ -211,36 +211,36 @@ const ReasonMaxProducers = "max_producers"
 
 const reasonValueRate = "max_value_rate"
 
-func (t tallies) plus(o tallies) tallies {
+func (t counts) plus(o counts) counts {
 	for k := range t {
 		t[k] += o[k]
 	}
 	return t
 }
 
-func (t tallies) minus(o tallies) tallies {
+func (t counts) minus(o counts) counts {
 	for k := range t {
 		t[k] -= o[k]
 	}
 	return t
 }
 
-// round judges the batches of one request, near a limit.
-type round struct {
+// exactCheck judges the batches of one request, near a limit.
+type exactCheck struct {
 	state  State
-	limits tallies
-	used   tallies         // by all but this request
-	added  tallies         // by this request
-	fresh  map[string]bool // what added holds, by kind and name
+	limits counts
+	used   counts          // by all but this request
+	added  counts          // by this request
+	seen   map[string]bool // what added holds, by kind and name
 }
 
-// producer refuses a batch of a producer that is one too many.
-func (r *round) producer(b *Batch, field string) error {
+// checkProducer refuses a batch of a producer that is one too many.
+func (r *exactCheck) checkProducer(b *Batch, field string) error {
 	id := b.Data.Producer
-	if b.Stream || id.SharedByRequests() || r.state.KnowsProducer(id) || r.fresh["p"+string(id[:])] {
+	if b.Stream || id.SharedByRequests() || r.state.KnowsProducer(id) || r.seen["p"+string(id[:])] {
 		return nil
 	}
-	if !r.room(producerKind) {
+	if !r.hasRoom(producerKind) {
 		who := "producers"
 		if b.Atomic {
 			who = "callers and clients"
@@ -252,15 +252,15 @@ func (r *round) producer(b *Batch, field string) error {
 		return api.Error(connect.CodeResourceExhausted, d,
 			"%s: the cluster remembers as many %s as it may (%s: %d); those it knows go on", field, who, ReasonMaxProducers, r.limits[producerKind])
 	}
-	r.take(producerKind, "p"+string(id[:]))
+	r.add(producerKind, "p"+string(id[:]))
 	return nil
 }
 
-// delta says why a sketch is left out, nil when it is not.
-func (r *round) delta(d *storage.Delta) *dmtv1.Refusal {
+// checkDelta says why a sketch is left out, nil when it is not.
+func (r *exactCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
 	metric, node, series := r.state.Knows(d.Metric, d.Node)
-	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !r.fresh["m"+d.Metric] {
-		if limit := r.limits[metricKind] / 5 * mostUsed; int64(r.state.Labelled(name))+r.added[metricKind] >= limit && limit > 0 {
+	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !r.seen["m"+d.Metric] {
+		if limit := r.limits[metricKind] / 5 * alarmFifths; int64(r.state.Labelled(name))+r.added[metricKind] >= limit && limit > 0 {
 			return &dmtv1.Refusal{Reason: metricKind.reason(), Message: fmt.Sprintf(
 				"the labels of %s make %d metrics, and the others of %d are kept for other names: is there a path or an id among them?", name, limit, r.limits[metricKind])}
 		}
@@ -268,23 +268,23 @@ func (r *round) delta(d *storage.Delta) *dmtv1.Refusal {
 	isNew := [kinds]bool{metricKind: !metric, nodeKind: !node, seriesKind: !series}
 	keys := [kinds]string{metricKind: "m" + d.Metric, nodeKind: "n" + d.Node, seriesKind: "s" + d.Metric + "\x00" + d.Node}
 	for k := metricKind; k < kinds; k++ {
-		isNew[k] = isNew[k] && !r.fresh[keys[k]]
-		if isNew[k] && !r.room(k) {
+		isNew[k] = isNew[k] && !r.seen[keys[k]]
+		if isNew[k] && !r.hasRoom(k) {
 			return &dmtv1.Refusal{Reason: k.reason(), Message: fmt.Sprintf("the cluster has as many %s as it may (%s: %d); those it has go on", kindNames[k], k.reason(), r.limits[k])}
 		}
 	}
 	for k := metricKind; k < kinds; k++ {
 		if isNew[k] {
-			r.take(k, keys[k])
+			r.add(k, keys[k])
 		}
 	}
 	return nil
 }
 
-func (r *round) room(k kind) bool { return r.used[k]+r.added[k] < r.limits[k] }
+func (r *exactCheck) hasRoom(k kind) bool { return r.used[k]+r.added[k] < r.limits[k] }
 
-func (r *round) take(k kind, key string) {
-	r.fresh[key] = true
+func (r *exactCheck) add(k kind, key string) {
+	r.seen[key] = true
 	r.added[k]++
 }
 
@@ -298,17 +298,17 @@ func IsLimit(reason string) bool {
 	return false
 }
 
-// mostUsed is how much of a limit may be used, in fifths, before an alarm says so. The
+// alarmFifths is how much of a limit may be used, in fifths, before an alarm says so. The
 // labels of one name may not make more of the metrics either: the rest is for others.
-const mostUsed = 4
+const alarmFifths = 4
 
 // Alarms names the limits of which four fifths are used: what is new will be refused.
-func (c *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
+func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 	for k, n := range used(s) {
-		if limit := c.limits[k]; n >= limit-limit/5*(5-mostUsed) {
+		if limit := l.limits[k]; n >= limit-limit/5*(5-alarmFifths) {
 			text := fmt.Sprintf("%d %s of at most %d: new ones are refused at the limit; see --max-%s of dmt serve", n, kindNames[k], limit, kindNames[k])
-			if name, most := s.MostLabelled(); kind(k) == metricKind && most > 1 {
-				text += fmt.Sprintf("; %d of them are %s with one or other label, which \"dmt delete '%s{*}'\" takes out", most, name, name)
+			if name, labelSets := s.MostLabelled(); kind(k) == metricKind && labelSets > 1 {
+				text += fmt.Sprintf("; %d of them are %s with one or other label, which \"dmt delete '%s{*}'\" takes out", labelSets, name, name)
 			}
 			list = append(list, raftfsm.Alarm{Name: "limit", Text: text})
 		}
@@ -317,13 +317,13 @@ func (c *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 }
 
 // Usage says how far the limits are used.
-func (c *Limiter) Usage(s State) []*dmtv1.Limit {
+func (l *Limiter) Usage(s State) []*dmtv1.Limit {
 	have := used(s)
 	list := make([]*dmtv1.Limit, kinds)
 	for k := range kinds {
 		list[k] = &dmtv1.Limit{Name: kindNames[k], Used: uint64(have[k])}
-		if c.limits[k] < noLimit {
-			list[k].Limit = uint64(c.limits[k])
+		if l.limits[k] < noLimit {
+			list[k].Limit = uint64(l.limits[k])
 		}
 	}
 	return list

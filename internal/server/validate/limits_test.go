@@ -63,7 +63,7 @@ func codeOf(err error) (connect.Code, string) {
 
 // Requests overlap, fail and succeed in any order: no limit is ever exceeded,
 // what is known always passes, and once all is quiet there is room up to the limit.
-func TestCaps_NeverExceededAndKnownGoesOn(t *testing.T) {
+func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		small := rapid.Int64Range(1, 12)
 		l := Limits{Producers: small.Draw(t, "producers"), Metrics: small.Draw(t, "metrics"), Nodes: small.Draw(t, "nodes"), Series: small.Draw(t, "series")}
@@ -149,8 +149,8 @@ func TestCaps_NeverExceededAndKnownGoesOn(t *testing.T) {
 		for _, f := range flights {
 			f.release(false)
 		}
-		if c.most != (tallies{}) || c.exact != (tallies{}) {
-			t.Fatalf("nothing is under way, %v and %v are reserved", c.most, c.exact)
+		if c.estimated != (counts{}) || c.exact != (counts{}) {
+			t.Fatalf("nothing is under way, %v and %v are reserved", c.estimated, c.exact)
 		}
 		// All quiet: one more of each fits exactly while there is room.
 		for i := range 40 {
@@ -173,14 +173,14 @@ func TestCaps_NeverExceededAndKnownGoesOn(t *testing.T) {
 	})
 }
 
-func TestCaps_LeaveOutNamesTheClientsEntries(t *testing.T) {
+func TestBatch_FilterKeepsClientIndexes(t *testing.T) {
 	// Of seven entries 0 and 4 were left out before.
 	c := &Batch{Data: storage.Batch{Refused: 2, RefusedEntries: []uint32{0, 4}}, Reasons: map[string]int{"too_new": 2}}
 	c.Refusals = []*dmtv1.Refusal{{Entry: 0, Reason: "too_new"}, {Entry: 4, Reason: "too_new"}}
 	for _, node := range []string{"1", "2", "3", "5", "6"} {
 		c.Data.Deltas = append(c.Data.Deltas, storage.Delta{Node: node})
 	}
-	c.leaveOut(func(d *storage.Delta) *dmtv1.Refusal {
+	c.filter(func(d *storage.Delta) *dmtv1.Refusal {
 		if d.Node == "2" || d.Node == "6" {
 			return &dmtv1.Refusal{Reason: "max_nodes"}
 		}
@@ -205,10 +205,10 @@ func TestCaps_LeaveOutNamesTheClientsEntries(t *testing.T) {
 
 // Claims of many values cannot use up what a cluster can count, and numbers that
 // anybody measures never meet the limit.
-func TestCaps_ValuesLastForYears(t *testing.T) {
+func TestLimiter_ValueBudgetLastsForYears(t *testing.T) {
 	c := NewLimiter(Limits{})
 	now := time.Unix(0, 0)
-	c.now, c.filled = func() time.Time { return now }, now
+	c.now, c.refilled = func() time.Time { return now }, now
 	state := newFakeState()
 	claim := func(n uint64) error {
 		b := &Batch{Data: storage.Batch{Deltas: []storage.Delta{{Metric: "m", Node: "n", Count: n}}}}

@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// sumFrom is how many sketches of a bucket make it worth to merge them here,
+	// minSumEntries is how many sketches of a bucket make it worth to merge them here,
 	// where each is read anyway, instead of on every member: the merge is encoded
 	// here and read there, which takes as long as some ten sketches do.
-	sumFrom = 32
+	minSumEntries = 32
 
 	// maxSums bounds the memory that one batch takes for them.
 	maxSums = 8
@@ -20,7 +20,7 @@ const (
 
 // sums merge the sketches of a batch, bucket by bucket, while they are checked.
 type sums struct {
-	of []int8 // by entry: which of all, -1 for none
+	index []int8 // by entry: which of all, -1 for none
 
 	mu  sync.Mutex // guards all
 	all []batchSum
@@ -41,7 +41,7 @@ func newAccumulator(precision int) *sketch.Accumulator {
 
 // newSums finds the buckets that are worth it; nil when there are none.
 func newSums(entries []*dmtv1.Entry) *sums {
-	if len(entries) < sumFrom {
+	if len(entries) < minSumEntries {
 		return nil
 	}
 	type bucket struct {
@@ -56,17 +56,17 @@ func newSums(entries []*dmtv1.Entry) *sums {
 		}
 		found[b].entries++
 	}
-	s := &sums{of: make([]int8, len(entries))}
+	s := &sums{index: make([]int8, len(entries))}
 	for i, e := range entries {
 		b := found[bucket{e.GetMetric(), e.GetStart()}]
-		s.of[i] = -1
+		s.index[i] = -1
 		switch {
-		case b.entries < sumFrom || b.first == i && len(s.all) == maxSums:
+		case b.entries < minSumEntries || b.first == i && len(s.all) == maxSums:
 		case b.first == i:
-			s.of[i] = int8(len(s.all))
+			s.index[i] = int8(len(s.all))
 			s.all = append(s.all, *b)
 		default:
-			s.of[i] = s.of[b.first]
+			s.index[i] = s.index[b.first]
 		}
 	}
 	if len(s.all) == 0 {
@@ -75,27 +75,27 @@ func newSums(entries []*dmtv1.Entry) *sums {
 	return s
 }
 
-// share is what one goroutine has merged.
-type share struct {
+// partialSums is what one goroutine has merged.
+type partialSums struct {
 	*sums
 	precision int
 	accs      [maxSums]*sketch.Accumulator
 }
 
-// at returns what the sketch of an entry is to be merged into, nil for nothing.
-func (s *share) at(entry int) *sketch.Accumulator {
-	if s.sums == nil || s.of[entry] < 0 {
+// accumulator returns what the sketch of an entry is to be merged into, nil for nothing.
+func (s *partialSums) accumulator(entry int) *sketch.Accumulator {
+	if s.sums == nil || s.index[entry] < 0 {
 		return nil
 	}
-	acc := &s.accs[s.of[entry]]
+	acc := &s.accs[s.index[entry]]
 	if *acc == nil {
 		*acc = newAccumulator(s.precision)
 	}
 	return *acc
 }
 
-// end adds the share to the sums.
-func (s *share) end() {
+// merge adds the share to the sums.
+func (s *partialSums) merge() {
 	if s.sums == nil {
 		return
 	}
@@ -113,9 +113,9 @@ func (s *share) end() {
 	}
 }
 
-// encoded returns the sums for the log, without those of refused entries, and of
+// encode returns the sums for the log, without those of refused entries, and of
 // metrics that some entries write in another way.
-func (s *sums) encoded(deltas []storage.Delta, refused []*dmtv1.Refusal) (list []storage.Sum) {
+func (s *sums) encode(deltas []storage.Delta, refused []*dmtv1.Refusal) (list []storage.Sum) {
 	if s == nil {
 		return nil
 	}

@@ -14,8 +14,8 @@ import (
 
 // A sum is, to the last byte, the merge of all deltas that a batch has for one
 // bucket of a metric, whatever else is in the batch and however it is ordered.
-func TestSums_AreWhatMembersWouldMerge(t *testing.T) {
-	lim := NewValidator(storage.Cluster{ID: "c", Precision: 7, Tiers: window.ForeverTiers()}, 1000_000)
+func TestSums_EqualTheMergedDeltas(t *testing.T) {
+	v := NewValidator(storage.Cluster{ID: "c", Precision: 7, Tiers: window.ForeverTiers()}, 1000_000)
 	rnd := rand.New(rand.NewPCG(1, 2))
 	for round := range 50 {
 		metrics := []string{"a", "b", `c{x="1",y="2"}`, `c{y="2",x="1"}`, "d"}[:1+round%5]
@@ -35,11 +35,11 @@ func TestSums_AreWhatMembersWouldMerge(t *testing.T) {
 			}
 			entries = append(entries, &dmtv1.Entry{Metric: metrics[rnd.IntN(len(metrics))], Node: fmt.Sprint("n", i), Start: start, Sketch: b})
 		}
-		c, err := lim.Check(&dmtv1.Batch{Producer: make([]byte, 16), Seq: 1, Entries: entries}, 0)
+		c, err := v.Check(&dmtv1.Batch{Producer: make([]byte, 16), Seq: 1, Entries: entries}, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(entries) > 3*4*5*sumFrom/2 && len(c.Data.Sums) == 0 {
+		if len(entries) > 3*4*5*minSumEntries/2 && len(c.Data.Sums) == 0 {
 			t.Errorf("round %d: no sums of %d entries", round, len(entries))
 		}
 		for _, sum := range c.Data.Sums {

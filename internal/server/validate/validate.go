@@ -24,10 +24,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// checkInParallelFrom is the number of entries from which checking on several
+// minEntriesPerWorker is the number of entries from which checking on several
 // cores repays its goroutines: a check takes one to six microseconds, a goroutine
 // with its wait about one.
-const checkInParallelFrom = 64
+const minEntriesPerWorker = 64
 
 // Validator is what one batch is checked against, the same for all its entries.
 type Validator struct {
@@ -40,7 +40,7 @@ type Validator struct {
 	Oldest, newest int64
 	ClockUnsynced  bool // the log clock may still stand where an outage stopped it
 
-	known window.Metric // of the last entry of the batch before: many share one
+	lastMetric window.Metric // of the last entry of the batch before: many share one
 }
 
 // NewValidator derives the limits from the cluster's settings and the log clock.
@@ -98,22 +98,22 @@ func BatchField(i int) string { return fmt.Sprintf("batches[%d]", i) }
 
 // Check validates batch n whole: on an error nothing of it may be counted.
 // Entries outside the accepted time are left out and listed as refused.
-func (lim *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
-	if id := b.GetClusterId(); id != "" && id != lim.ClusterID {
+func (v *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
+	if id := b.GetClusterId(); id != "" && id != v.ClusterID {
 		field := BatchField(n) + ".cluster_id"
-		return Batch{}, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClusterID, field, lim.ClusterID),
-			"%s: batch is for cluster %s, this is cluster %s", field, id, lim.ClusterID)
+		return Batch{}, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClusterID, field, v.ClusterID),
+			"%s: batch is for cluster %s, this is cluster %s", field, id, v.ClusterID)
 	}
 	entries := b.GetEntries()
 	deltas := make([]storage.Delta, len(entries))
 	refused := make([]*dmtv1.Refusal, len(entries))
 	sums := newSums(entries)
 	if err := inChunks(len(entries), func(from, to int) error {
-		known := lim.known
-		merged := share{sums: sums, precision: lim.Precision}
-		defer merged.end()
+		known := v.lastMetric
+		merged := partialSums{sums: sums, precision: v.Precision}
+		defer merged.merge()
 		for i := from; i < to; i++ {
-			delta, refusal, err := lim.checkEntry(entries[i], known, merged.at(i))
+			delta, refusal, err := v.checkEntry(entries[i], known, merged.accumulator(i))
 			if err != nil {
 				return atEntry(err, BatchField(n), i)
 			}
@@ -124,14 +124,14 @@ func (lim *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
 		return Batch{}, err
 	}
 	if n := len(deltas); n > 0 {
-		lim.known = window.Metric(deltas[n-1].Metric)
+		v.lastMetric = window.Metric(deltas[n-1].Metric)
 	}
 	c := Batch{Data: storage.Batch{
 		Producer: storage.ProducerID(b.GetProducer()),
 		Seq:      b.GetSeq(),
 		SeenMs:   b.GetSeenMs(),
 		Hash:     HashEntries(entries),
-		Sums:     sums.encoded(deltas, refused),
+		Sums:     sums.encode(deltas, refused),
 		Deltas:   deltas[:0],
 	}, Acked: b.GetAcked(), PreviousIncarnation: b.GetBefore()}
 	if old := b.GetSalvaged(); old != nil {
@@ -140,35 +140,35 @@ func (lim *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
 	for i := range entries {
 		if refused[i] == nil {
 			c.Data.Deltas = append(c.Data.Deltas, deltas[i])
-			if w := window.Width(entries[i].GetWidthS()); w > lim.Tiers.Base() {
+			if w := window.Width(entries[i].GetWidthS()); w > v.Tiers.Base() {
 				start := deltas[i].Start // two buckets, where base buckets do not begin where those do
 				c.Coarse = append(c.Coarse, storage.Coarse{Name: window.Metric(deltas[i].Metric).Name(), Width: w, Span: window.Span{From: start, To: start + int64(w)}.Outward(w)})
 			}
 			continue
 		}
 		refused[i].Entry = uint32(i)
-		c.refuse(refused[i])
+		c.reject(refused[i])
 	}
 	return c, nil
 }
 
-// checking holds one for each chunk that is worked on. With more than there are cores,
+// workerSlots holds one for each chunk that is worked on. With more than there are cores,
 // the goroutines of Raft would have to wait for them all, and miss its heartbeats.
-var checking = make(chan struct{}, runtime.GOMAXPROCS(0))
+var workerSlots = make(chan struct{}, runtime.GOMAXPROCS(0))
 
 // inChunks runs f over [0, n) split among the cores, and returns the error of
 // the lowest chunk, so that the same input always names the same entry.
 func inChunks(n int, f func(from, to int) error) error {
-	if n < 2*checkInParallelFrom {
+	if n < 2*minEntriesPerWorker {
 		return f(0, n)
 	}
-	workers := min(runtime.GOMAXPROCS(0), n/checkInParallelFrom)
+	workers := min(runtime.GOMAXPROCS(0), n/minEntriesPerWorker)
 	errs := make([]error, workers)
 	var wg sync.WaitGroup
 	for w := range workers {
 		wg.Go(func() {
-			checking <- struct{}{}
-			defer func() { <-checking }()
+			workerSlots <- struct{}{}
+			defer func() { <-workerSlots }()
 			errs[w] = f(n*w/workers, n*(w+1)/workers)
 		})
 	}
@@ -212,7 +212,7 @@ func atEntry(err error, field string, i int) error {
 // bytes that no decoder would take are an error wherever their bucket lies. known
 // is a metric that was parsed, or empty: most entries are of the one before. The
 // sketch is merged into acc, unless that is nil.
-func (lim *Validator) checkEntry(e *dmtv1.Entry, known window.Metric, acc *sketch.Accumulator) (storage.Delta, *dmtv1.Refusal, error) {
+func (v *Validator) checkEntry(e *dmtv1.Entry, known window.Metric, acc *sketch.Accumulator) (storage.Delta, *dmtv1.Refusal, error) {
 	if e == nil {
 		return storage.Delta{}, nil, &fieldError{connect.CodeInvalidArgument, api.ReasonEmpty, "metric", "", errors.New("empty entry")}
 	}
@@ -226,11 +226,11 @@ func (lim *Validator) checkEntry(e *dmtv1.Entry, known window.Metric, acc *sketc
 	if err := window.CheckNode(e.Node); err != nil {
 		return storage.Delta{}, nil, err
 	}
-	count, err := lim.checkSketch(e.Sketch, acc)
+	count, err := v.checkSketch(e.Sketch, acc)
 	if err != nil {
 		return storage.Delta{}, nil, err
 	}
-	refusal, err := lim.checkStart(e.Start)
+	refusal, err := v.checkStart(e.Start)
 	if err != nil {
 		return storage.Delta{}, nil, err
 	}
@@ -241,7 +241,7 @@ func (lim *Validator) checkEntry(e *dmtv1.Entry, known window.Metric, acc *sketc
 }
 
 // checkSketch decodes the sketch whole, the only time before it is merged.
-func (lim *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (count uint64, err error) {
+func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (count uint64, err error) {
 	fail := func(code connect.Code, reason, limit string, err error) (uint64, error) {
 		return 0, &fieldError{code, reason, "sketch", limit, err}
 	}
@@ -257,9 +257,9 @@ func (lim *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (count uint
 	if err != nil {
 		return fail(connect.CodeInvalidArgument, api.ReasonCorruptSketch, "", err)
 	}
-	if h.Precision != lim.Precision {
-		return fail(connect.CodeFailedPrecondition, api.ReasonPrecision, fmt.Sprint(lim.Precision),
-			fmt.Errorf("precision %d, this cluster keeps precision %d", h.Precision, lim.Precision))
+	if h.Precision != v.Precision {
+		return fail(connect.CodeFailedPrecondition, api.ReasonPrecision, fmt.Sprint(v.Precision),
+			fmt.Errorf("precision %d, this cluster keeps precision %d", h.Precision, v.Precision))
 	}
 	if h.Count == 0 {
 		return fail(connect.CodeInvalidArgument, api.ReasonEmpty, "1", errors.New("holds no value"))
@@ -273,34 +273,34 @@ func (lim *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (count uint
 
 // checkStart judges the time of a bucket: an error for what is no bucket at
 // all, a refusal for one outside the time that is kept.
-func (lim *Validator) checkStart(start int64) (*dmtv1.Refusal, error) {
-	base := lim.Tiers.Base()
+func (v *Validator) checkStart(start int64) (*dmtv1.Refusal, error) {
+	base := v.Tiers.Base()
 	if start < window.MinTime || start > window.MaxTime {
 		return nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "start", "year 1 to 9999",
-			fmt.Errorf("%d is no time between the years 1 and 9999 in unix seconds%s", start, unitHint(start, lim.clock))}
+			fmt.Errorf("%d is no time between the years 1 and 9999 in unix seconds%s", start, unitHint(start, v.clock))}
 	}
 	if base.Floor(start) != start {
 		return nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "start", base.String(),
 			fmt.Errorf("%d is not the start of a %s bucket", start, base)}
 	}
-	return lim.CheckTime(start)
+	return v.CheckTime(start)
 }
 
-// errUnsettled is retried like the lack of a leader: what seems to come from the
+// errClockUnsynced is retried like the lack of a leader: what seems to come from the
 // future may be measured now, after an outage that the clock has yet to learn of.
-var errUnsettled = fmt.Errorf("%w whose clock is settled yet", raftfsm.ErrNoLeader)
+var errClockUnsynced = fmt.Errorf("%w whose clock is settled yet", raftfsm.ErrNoLeader)
 
 // CheckTime says why a bucket is refused for its time; nil when it is not.
-func (lim *Validator) CheckTime(start int64) (*dmtv1.Refusal, error) {
+func (v *Validator) CheckTime(start int64) (*dmtv1.Refusal, error) {
 	at := func(t int64) string { return time.Unix(t, 0).UTC().Format(time.RFC3339) }
 	switch {
-	case start > lim.newest && lim.ClockUnsynced:
-		return nil, errUnsettled
-	case start > lim.newest:
+	case start > v.newest && v.ClockUnsynced:
+		return nil, errClockUnsynced
+	case start > v.newest:
 		return &dmtv1.Refusal{Reason: api.ReasonTooNew, Message: fmt.Sprintf("bucket starts at %s, the cluster's clock is %s and accepts up to %s ahead%s",
-			at(start), at(lim.clock), window.MaxFuture, unitHint(start, lim.clock))}, nil
-	case start < lim.Oldest:
-		return &dmtv1.Refusal{Reason: api.ReasonTooOld, Message: fmt.Sprintf("bucket starts at %s, the oldest kept starts at %s", at(start), at(lim.Oldest))}, nil
+			at(start), at(v.clock), window.MaxFuture, unitHint(start, v.clock))}, nil
+	case start < v.Oldest:
+		return &dmtv1.Refusal{Reason: api.ReasonTooOld, Message: fmt.Sprintf("bucket starts at %s, the oldest kept starts at %s", at(start), at(v.Oldest))}, nil
 	}
 	return nil, nil
 }
@@ -340,10 +340,10 @@ func HashEntries(entries []*dmtv1.Entry) uint64 {
 }
 
 // AppendBatches appends the batches of a request, or none of them.
-func (lim *Validator) AppendBatches(list []*Batch, req *dmtv1.IngestRequest) ([]*Batch, error) {
+func (v *Validator) AppendBatches(list []*Batch, req *dmtv1.IngestRequest) ([]*Batch, error) {
 	before := len(list)
 	for i, b := range req.GetBatches() {
-		c, err := lim.Check(b, i)
+		c, err := v.Check(b, i)
 		if err != nil {
 			return list[:before], err
 		}

@@ -39,13 +39,13 @@ func TestHashEntries_NamesTheContent(t *testing.T) {
 
 // The lowest wrong entry is named, however many cores look at the batch.
 func TestCheck_NamesTheFirstWrongEntry(t *testing.T) {
-	lim := NewValidator(storage.Cluster{ID: "c", Precision: 7, Tiers: window.ForeverTiers()}, 0)
+	v := NewValidator(storage.Cluster{ID: "c", Precision: 7, Tiers: window.ForeverTiers()}, 0)
 	for range 20 {
 		entries := make([]*dmtv1.Entry, 1000)
 		for i := range entries {
 			entries[i] = &dmtv1.Entry{Metric: "m", Node: "a"}
 		}
-		_, err := lim.Check(&dmtv1.Batch{Producer: make([]byte, 16), Seq: 1, Entries: entries}, 3)
+		_, err := v.Check(&dmtv1.Batch{Producer: make([]byte, 16), Seq: 1, Entries: entries}, 3)
 		if err == nil || err.Error() != "invalid_argument: batches[3].entries[0].sketch: sketch: corrupt encoding: too short" {
 			t.Fatalf("check = %v", err)
 		}

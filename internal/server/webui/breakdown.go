@@ -20,51 +20,51 @@ const (
 	heatRows  = 16
 	heatSteps = 100
 
-	// pageGroups bounds the table of groups.
-	pageGroups = 100
+	// maxGroupRows bounds the table of groups.
+	maxGroupRows = 100
 )
 
 // heatmap answers how the distribution changes over the window.
-func (s *UI) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, err error) {
-	now := s.Reader.Now()
-	q, err := api.QueryFromProto(questionOf(form), now)
+func (ui *UI) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, err error) {
+	now := ui.Reader.Now()
+	q, err := api.QueryFromProto(queryOf(form), now)
 	if err != nil {
 		return h, err
 	}
 	if q.Span, err = q.Span.At(now); err != nil {
 		return h, err
 	}
-	tiers, err := s.Reader.Tiers()
+	tiers, err := ui.Reader.Tiers()
 	if err != nil {
 		return h, err
 	}
 	q.Bins = heatRows
-	answer, err := s.Reader.Query(ctx, q, now)
+	res, err := ui.Reader.Query(ctx, q, now)
 	if err != nil {
 		return h, err
 	}
-	if len(answer.Results) != 1 || answer.Results[0].Histogram == nil {
+	if len(res.Results) != 1 || res.Results[0].Histogram == nil {
 		return h, errors.New("no histogram")
 	}
 	if q.Span.IsAll() {
-		q.Span = answer.Span
+		q.Span = res.Span
 	}
-	step := plot.Step(answer.Span, tiers.Base(), heatSteps)
-	q.Step, q.Edges, q.Bins = step.Duration(), answer.Results[0].Histogram.Edges, 0
-	if answer, err = s.Reader.Query(ctx, q, now); err != nil {
+	step := plot.Step(res.Span, tiers.Base(), heatSteps)
+	q.Step, q.Edges, q.Bins = step.Duration(), res.Results[0].Histogram.Edges, 0
+	if res, err = ui.Reader.Query(ctx, q, now); err != nil {
 		return h, err
 	}
-	h, err = plot.HeatmapOf(answer, step)
+	h, err = plot.HeatmapOf(res, step)
 	return h.In(q.Zone), err
 }
 
 // labelsOf leads from the page of a selector to the medians by each label that its metrics
 // have, and back from the one chosen.
-func (s *UI) labelsOf(ctx context.Context, form url.Values) []pageLink {
+func (ui *UI) labelsOf(ctx context.Context, form url.Values) []pageLink {
 	if !strings.Contains(form.Get("metric"), "{") {
 		return nil
 	}
-	list, _, err := s.findMetrics(ctx, form.Get("metric"), "")
+	list, _, err := ui.findMetrics(ctx, form.Get("metric"), "")
 	if err != nil || len(list) < 2 {
 		return nil // the page says what is wrong
 	}
@@ -99,19 +99,19 @@ type groupsView struct {
 }
 
 // groups answers q for each combination of the labels that the field by names.
-func (s *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*groupsView, error) {
+func (ui *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*groupsView, error) {
 	by := strings.FieldsFunc(form.Get("by"), func(r rune) bool { return r == ',' || r == ' ' })
 	if len(by) == 0 {
 		return nil, nil
 	}
 	q.GroupBy = by
-	answer, err := s.ask(ctx, q)
+	res, err := ui.query(ctx, q)
 	q.GroupBy = nil
 	if err != nil {
 		return nil, err
 	}
-	v := &groupsView{By: strings.Join(by, ", "), Left: max(0, len(answer.Results)-pageGroups)}
-	for _, r := range answer.Results[:len(answer.Results)-v.Left] {
+	v := &groupsView{By: strings.Join(by, ", "), Left: max(0, len(res.Results)-maxGroupRows)}
+	for _, r := range res.Results[:len(res.Results)-v.Left] {
 		var labels []string
 		for _, l := range r.Labels {
 			labels = append(labels, l.Name+"="+strconv.Quote(l.Value))

@@ -27,9 +27,9 @@ var pageWindows = []struct{ last, text string }{
 // defaultWindow is that of an address which names none.
 const defaultWindow = "1h"
 
-// changed returns a form in which some fields are others, given as names and values in
+// withParams returns a form in which some fields are others, given as names and values in
 // turn. An empty value takes a field away.
-func changed(form url.Values, changes ...string) url.Values {
+func withParams(form url.Values, changes ...string) url.Values {
 	other := make(url.Values, len(form))
 	for name, values := range form {
 		if len(values) > 0 && values[0] != "" {
@@ -46,7 +46,7 @@ func changed(form url.Values, changes ...string) url.Values {
 
 // metricLink leads to the page of a form in which some fields are others.
 func metricLink(form url.Values, changes ...string) string {
-	return "/metric?" + changed(form, changes...).Encode()
+	return "/metric?" + withParams(form, changes...).Encode()
 }
 
 // windowLinks leads to the windows that end now.
@@ -72,7 +72,7 @@ func moveLinks(form url.Values, span, marked window.Span, now int64) []pageLink 
 			from, to = from-late, now
 		}
 		if from >= window.MinTime && to-from > 0 && (from != span.From || to != span.To) {
-			links = append(links, pageLink{Text: text, Link: metricLink(form, "last", "", "from", addressTime(from), "to", addressTime(to))})
+			links = append(links, pageLink{Text: text, Link: metricLink(form, "last", "", "from", urlTime(from), "to", urlTime(to))})
 		}
 	}
 	add("Earlier", span.From-length, span.From)
@@ -84,8 +84,8 @@ func moveLinks(form url.Values, span, marked window.Span, now int64) []pageLink 
 	return links
 }
 
-// addressTime writes a time as an address has it.
-func addressTime(unix int64) string { return time.Unix(unix, 0).UTC().Format("2006-01-02T15:04:05Z") }
+// urlTime writes a time as an address has it.
+func urlTime(unix int64) string { return time.Unix(unix, 0).UTC().Format("2006-01-02T15:04:05Z") }
 
 // zonedTime writes a time of an address in the zone of its page, and names the offset, so
 // that it stays the same time when somebody asks for another zone. What depends on the day
@@ -107,7 +107,7 @@ func markedSpan(form url.Values, now time.Time) (window.Span, error) {
 	}
 	from, to, _ := strings.Cut(text, "/")
 	marked := url.Values{"metric": form["metric"], "from": {from}, "to": {to}}
-	q, err := api.QueryFromProto(questionOf(marked), now)
+	q, err := api.QueryFromProto(queryOf(marked), now)
 	if err != nil {
 		return window.Span{}, err
 	}
@@ -122,23 +122,23 @@ type foundView struct {
 
 // findData looks for the data that a window does not have, at any time and then of any
 // node. It returns nil where there is none.
-func (s *UI) findData(ctx context.Context, form url.Values, zone *time.Location) *foundView {
+func (ui *UI) findData(ctx context.Context, form url.Values, zone *time.Location) *foundView {
 	ever := url.Values{"metric": form["metric"], "node": form["node"]}
-	answer, err := s.ask(ctx, questionOf(ever))
-	if err != nil || len(answer.Results) == 0 {
+	res, err := ui.query(ctx, queryOf(ever))
+	if err != nil || len(res.Results) == 0 {
 		if form.Get("node") == "" {
 			return nil
 		}
 		delete(ever, "node")
-		if answer, err = s.ask(ctx, questionOf(ever)); err != nil || len(answer.Results) == 0 {
+		if res, err = ui.query(ctx, queryOf(ever)); err != nil || len(res.Results) == 0 {
 			return nil
 		}
 		form = url.Values{"metric": form["metric"], "tz": form["tz"]}
 	}
-	span := answer.Span
+	span := res.Span
 	from := max(span.From, span.To-int64(time.Hour/time.Second))
 	return &foundView{pageTime(span.From, zone), pageTime(span.To, zone), []pageLink{
-		{Text: "Show the newest of it", Link: metricLink(form, "last", "", "at", "", "from", addressTime(from), "to", addressTime(span.To))},
+		{Text: "Show the newest of it", Link: metricLink(form, "last", "", "at", "", "from", urlTime(from), "to", urlTime(span.To))},
 		{Text: "Show all of it", Link: metricLink(form, "last", allTime, "at", "", "from", "", "to", "")},
 	}}
 }

@@ -22,21 +22,21 @@ const (
 
 // login is the page that asks for a token.
 type login struct {
-	frame
+	layout
 	To      string // where the browser goes then
 	Problem string
 }
 
 // serveLogin shows the login form, or checks a posted token and stores it in a cookie.
-func (s *UI) serveLogin(w http.ResponseWriter, r *http.Request) {
+func (ui *UI) serveLogin(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodPost {
-		s.loginPage(http.StatusOK, r.URL.Query().Get("to"), "").write(w, r)
+		ui.loginPage(http.StatusOK, r.URL.Query().Get("to"), "").write(w, r)
 		return
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
 	to, secret := r.FormValue("to"), strings.TrimSpace(r.FormValue("token"))
-	if err := s.Auth.CheckLogin(r, secret); err != nil {
-		s.loginPage(api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err)).write(w, r)
+	if err := ui.Auth.CheckLogin(r, secret); err != nil {
+		ui.loginPage(api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err)).write(w, r)
 		return
 	}
 	setCookie(w, r, secret, 0)
@@ -44,10 +44,10 @@ func (s *UI) serveLogin(w http.ResponseWriter, r *http.Request) {
 }
 
 // loginPage renders the form. It is public, so it shows nothing about the cluster.
-func (s *UI) loginPage(status int, to, problem string) *page {
-	p, err := render("login.html", login{frame{Title: "Log in"}, to, problem})
+func (ui *UI) loginPage(status int, to, problem string) *page {
+	p, err := render("login.html", login{layout{Title: "Log in"}, to, problem})
 	if err != nil {
-		return s.problem(err)
+		return ui.errorPage(err)
 	}
 	p.status = status
 	return p
@@ -66,11 +66,11 @@ func setCookie(w http.ResponseWriter, r *http.Request, secret string, maxAge int
 
 // rejectPage writes the error of a page request, or redirects to the login form
 // if a token would help.
-func (s *UI) rejectPage(w http.ResponseWriter, r *http.Request, err *connect.Error) {
+func (ui *UI) rejectPage(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	switch {
 	case !route.IsPageView(r):
 		route.WriteRPCError(w, r, err)
-	case err.Code() == connect.CodeUnauthenticated && s.Auth.HasTokens():
+	case err.Code() == connect.CodeUnauthenticated && ui.Auth.HasTokens():
 		http.Redirect(w, r, loginPath+"?to="+url.QueryEscape(r.URL.RequestURI()), http.StatusSeeOther)
 	default:
 		route.WriteTextError(w, r, err)

@@ -21,7 +21,7 @@ import (
 
 // metricView is the page of one metric, or of those that a selector selects.
 type metricView struct {
-	frame
+	layout
 	Alarms            []string // their names; the first page says more
 	Metric, Nodes, TZ string
 	Last, Begin, End  string    // of the window, as the address has them but in the zone of the page
@@ -60,7 +60,7 @@ const smallWidth, smallHeight = 420, 320
 const compareAll = "compare"
 
 // metricPage shows one metric over a window.
-func (s *UI) metricPage(ctx context.Context, form url.Values) (*page, error) {
+func (ui *UI) metricPage(ctx context.Context, form url.Values) (*page, error) {
 	switch {
 	case form.Get("from") != "" || form.Get("to") != "":
 		form.Del("last")
@@ -68,7 +68,7 @@ func (s *UI) metricPage(ctx context.Context, form url.Values) (*page, error) {
 		form.Set("last", defaultWindow)
 	}
 	v := &metricView{
-		frame: s.frame(form.Get("metric")), Metric: form.Get("metric"), Nodes: form.Get("node"), TZ: form.Get("tz"),
+		layout: ui.newLayout(form.Get("metric")), Metric: form.Get("metric"), Nodes: form.Get("node"), TZ: form.Get("tz"),
 		Last: form.Get("last"), Begin: form.Get("from"), End: form.Get("to"), P99: form.Get("p99"), By: form.Get("by"),
 	}
 	form.Del("step")
@@ -80,29 +80,29 @@ func (s *UI) metricPage(ctx context.Context, form url.Values) (*page, error) {
 	}
 	if v.P99 == "" {
 		v.Tail = pageLink{Text: "Show p99", Link: metricLink(form, "p99", "on")}
-		v.PictureLink = "/plot.svg?" + changed(form, "p99", "off").Encode()
+		v.PictureLink = "/plot.svg?" + withParams(form, "p99", "off").Encode()
 	} else {
 		v.Tail = pageLink{Text: "Hide p99", Link: metricLink(form, "p99", "")}
-		v.PictureLink = "/plot.svg?" + changed(form, "p99", "").Encode()
+		v.PictureLink = "/plot.svg?" + withParams(form, "p99", "").Encode()
 	}
-	err := s.fillMetric(ctx, v, form, compare)
+	err := ui.fillMetric(ctx, v, form, compare)
 	if v.Behind != "" {
 		v.PictureLink += "&read=stale"
 	}
 	status := http.StatusOK
-	switch code := connect.CodeOf(s.Errors.Map(err)); {
+	switch code := connect.CodeOf(ui.Errors.Map(err)); {
 	case err == nil:
 	case code == connect.CodeNotFound:
 		v.Problem = "No data in this window."
-		if v.Found = s.findData(ctx, form, v.zone); v.Found == nil {
+		if v.Found = ui.findData(ctx, form, v.zone); v.Found == nil {
 			v.Problem = "Nothing was counted here yet."
 		}
 	case code == connect.CodeInvalidArgument:
-		v.Problem, v.Refresh, status = messageOf(s.Errors.Map(err)), 0, http.StatusBadRequest
+		v.Problem, v.Refresh, status = messageOf(ui.Errors.Map(err)), 0, http.StatusBadRequest
 	default:
-		v.Problem, status = messageOf(s.Errors.Map(err)), api.HTTPStatus(code)
+		v.Problem, status = messageOf(ui.Errors.Map(err)), api.HTTPStatus(code)
 	}
-	health := s.Status(ctx) // after an election that the page has waited for
+	health := ui.Status(ctx) // after an election that the page has waited for
 	v.Alarms = health.GetAlarms()
 	p, err := render("metric.html", v)
 	if err == nil {
@@ -113,22 +113,22 @@ func (s *UI) metricPage(ctx context.Context, form url.Values) (*page, error) {
 
 // fillMetric answers what the page shows: the picture over the window, and the figures
 // over the part of it that is marked, if one is.
-func (s *UI) fillMetric(ctx context.Context, v *metricView, form url.Values, compare bool) error {
+func (ui *UI) fillMetric(ctx context.Context, v *metricView, form url.Values, compare bool) error {
 	var err error
 	if v.zone, err = api.LoadZone(v.TZ); err != nil {
 		return err
 	}
 	v.Zone = v.zone.String()
-	if v.Behind, err = s.Reader.CatchUp(ctx, form.Get("read"), v.zone); err != nil {
+	if v.Behind, err = ui.Reader.CatchUp(ctx, form.Get("read"), v.zone); err != nil {
 		return err
 	}
-	began, now := time.Now(), s.Reader.Now()
+	began, now := time.Now(), ui.Reader.Now()
 	v.Begin, v.End = zonedTime(v.Begin, now, v.zone), zonedTime(v.End, now, v.zone)
-	asked, err := api.QueryFromProto(questionOf(form), now)
+	parsed, err := api.QueryFromProto(queryOf(form), now)
 	if err != nil {
 		return err
 	}
-	span, err := asked.Span.At(now)
+	span, err := parsed.Span.At(now)
 	if err != nil {
 		return err
 	}
@@ -139,7 +139,7 @@ func (s *UI) fillMetric(ctx context.Context, v *metricView, form url.Values, com
 	if !span.IsAll() {
 		v.Moves = moveLinks(form, span, marked, now.Unix())
 	}
-	series, utcUntil, err := s.series(ctx, questionOf(form))
+	series, utcUntil, err := ui.series(ctx, queryOf(form))
 	if err != nil {
 		return err
 	}
@@ -149,39 +149,39 @@ func (s *UI) fillMetric(ctx context.Context, v *metricView, form url.Values, com
 	if utcUntil != 0 {
 		v.UTCUntil = pageTime(utcUntil, v.zone)
 	}
-	look := plot.SVGOptions{Zone: v.zone, Steps: true, Marked: marked, NoTail: v.P99 == "", Labels: len("1,000,000")}
-	v.Picture = template.HTML(series.SVG(look)) // our own renderer, which escapes
-	small := look
+	options := plot.SVGOptions{Zone: v.zone, Steps: true, Marked: marked, NoTail: v.P99 == "", Labels: len("1,000,000")}
+	v.Picture = template.HTML(series.SVG(options)) // our own renderer, which escapes
+	small := options
 	small.Width, small.Height, small.ID = smallWidth, smallHeight, "small"
 	v.SmallPicture = template.HTML(series.SVG(small))
-	if heat, err := s.heatmap(ctx, form); err == nil { // else the rest is of use without it
-		look.Height, look.ID, small.ID = smallHeight, "heat", "small-heat"
-		v.Heat, v.SmallHeat = template.HTML(heat.SVG(look)), template.HTML(heat.SVG(small))
+	if heat, err := ui.heatmap(ctx, form); err == nil { // else the rest is of use without it
+		options.Height, options.ID, small.ID = smallHeight, "heat", "small-heat"
+		v.Heat, v.SmallHeat = template.HTML(heat.SVG(options)), template.HTML(heat.SVG(small))
 	}
-	part := questionOf(form)
+	part := queryOf(form)
 	if !marked.Empty() {
 		v.Marked = &pageLink{Text: "Back to the whole window", Link: metricLink(form, "at", "")}
-		part.Last, part.From, part.To = "", addressTime(marked.From), addressTime(marked.To)
+		part.Last, part.From, part.To = "", urlTime(marked.From), urlTime(marked.To)
 	}
-	if err := s.fillFigures(ctx, v, form, part, compare); err != nil {
+	if err := ui.fillSummary(ctx, v, form, part, compare); err != nil {
 		return err
 	}
-	v.rest(time.Since(began))
+	v.throttleRefresh(time.Since(began))
 	return nil
 }
 
-// fillFigures answers what is said of a part of the window as a whole, and who is in it.
+// fillSummary answers what is said of a part of the window as a whole, and who is in it.
 // Links are those of the form.
-func (s *UI) fillFigures(ctx context.Context, v *metricView, form url.Values, part *dmtv1.QueryRequest, compare bool) error {
+func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, part *dmtv1.QueryRequest, compare bool) error {
 	part.Quantiles = []float64{0.5, 0.25, 0.75, 0.9, 0.99}
-	answer, err := s.ask(ctx, part)
+	res, err := ui.query(ctx, part)
 	if err != nil {
 		return err
 	}
-	if len(answer.Results) != 1 {
-		return connect.NewError(connect.CodeNotFound, fmt.Errorf("%d results", len(answer.Results)))
+	if len(res.Results) != 1 {
+		return connect.NewError(connect.CodeNotFound, fmt.Errorf("%d results", len(res.Results)))
 	}
-	r := answer.Results[0]
+	r := res.Results[0]
 	v.Count, v.NodeCount = strconv.FormatUint(r.Count, 10), strconv.Itoa(r.Nodes)
 	v.From, v.To, v.Min, v.Max = pageTime(r.Span.From, v.zone), pageTime(r.Span.To, v.zone), r.Min.Rounded(-1), r.Max.Rounded(1)
 	for _, e := range r.Estimates {
@@ -191,20 +191,20 @@ func (s *UI) fillFigures(ctx context.Context, v *metricView, form url.Values, pa
 		}
 		v.Estimates = append(v.Estimates, estimateLine{name, e.Value.Within(e.Lower, e.Upper), e.Lower.Rounded(-1), e.Upper.Rounded(1)})
 	}
-	v.Missing = newMissingView(answer.Completeness, v.zone)
-	v.Labels = s.labelsOf(ctx, form)
-	if v.Groups, err = s.groups(ctx, form, part); err != nil {
+	v.Missing = newMissingView(res.Completeness, v.zone)
+	v.Labels = ui.labelsOf(ctx, form)
+	if v.Groups, err = ui.groups(ctx, form, part); err != nil {
 		return err
 	}
-	if r.Nodes > pageNodes {
+	if r.Nodes > maxAutoCompareNodes {
 		if !compare {
 			v.Compared = &nodesView{Link: "/metric?" + compareAll + "&" + form.Encode()}
 			return nil
 		}
 		v.Refresh = 0 // once is enough
-		form = changed(form, compareAll, "on")
+		form = withParams(form, compareAll, "on")
 	}
-	v.Compared, err = s.compareNodes(ctx, form, part)
+	v.Compared, err = ui.compareNodes(ctx, form, part)
 	var tooMany *window.InputError
 	if errors.As(err, &tooMany) && tooMany.Reason == window.ReasonTooMany {
 		v.Compared, err = &nodesView{Problem: tooMany.Message}, nil

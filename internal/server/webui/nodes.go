@@ -15,14 +15,14 @@ import (
 )
 
 const (
-	// pageNodes is how many nodes a page compares without being asked to. Each costs
+	// maxAutoCompareNodes is how many nodes a page compares without being asked to. Each costs
 	// the member a tenth of a millisecond for an hour of values, whenever the page is
 	// shown anew.
-	pageNodes = 2000
+	maxAutoCompareNodes = 2000
 
-	// pageNodeLines and pageMissing bound the tables.
-	pageNodeLines = 20
-	pageMissing   = 10
+	// maxNodeRows and pageMissing bound the tables.
+	maxNodeRows    = 20
+	maxMissingRows = 10
 )
 
 // missingView says who is missing.
@@ -43,7 +43,7 @@ func newMissingView(c *window.Completeness, zone *time.Location) *missingView {
 		return nil
 	}
 	v := &missingView{Missing: c.Missing, Expected: c.Expected, From: pageTime(c.Before.From, zone), To: pageTime(c.Before.To, zone)}
-	for _, n := range c.MissingNodes[:min(pageMissing, len(c.MissingNodes))] {
+	for _, n := range c.MissingNodes[:min(maxMissingRows, len(c.MissingNodes))] {
 		v.Nodes = append(v.Nodes, missingLine{n.Node, pageTime(n.LastSeen, zone)})
 	}
 	v.Left = c.Missing - len(v.Nodes)
@@ -73,15 +73,15 @@ type nodeLine struct {
 }
 
 // compareNodes answers how the nodes of a window differ.
-func (s *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*nodesView, error) {
-	now := s.Reader.Now()
-	question, err := api.OutliersFromProto(&dmtv1.OutliersRequest{
+func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*nodesView, error) {
+	now := ui.Reader.Now()
+	parsed, err := api.OutliersFromProto(&dmtv1.OutliersRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(), Read: q.GetRead(),
 	}, now)
 	if err != nil {
 		return nil, err
 	}
-	o, err := s.Reader.RankNodes(ctx, question, now)
+	o, err := ui.Reader.RankNodes(ctx, parsed, now)
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +101,7 @@ var nodeColumns = []sortable[window.Outlier]{
 }
 
 func newNodesView(o window.Outliers, form url.Values) *nodesView {
-	v := &nodesView{Left: max(0, len(o.List)-pageNodeLines)}
+	v := &nodesView{Left: max(0, len(o.List)-maxNodeRows)}
 	v.Columns = sortTable(o.List, nodeColumns, form.Get("sort"), func(by string) string { return metricLink(form, "sort", by) })
 	for _, n := range o.List[:len(o.List)-v.Left] {
 		line := nodeLine{

@@ -22,7 +22,7 @@ import (
 
 // overview is the first page.
 type overview struct {
-	frame
+	layout
 	Alarms  []string // with what they are about
 	Search  string
 	Sort    string
@@ -44,20 +44,20 @@ type memberLine struct {
 
 // overviewPage shows what is measured and who keeps it. It answers without a
 // leader too, which is when people look at it.
-func (s *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) {
+func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) {
 	began := time.Now()
-	status := s.Status(ctx)
-	metrics, names, err := s.findMetrics(ctx, form.Get("q"), form.Get("sort"))
+	status := ui.Status(ctx)
+	metrics, names, err := ui.findMetrics(ctx, form.Get("q"), form.Get("sort"))
 	var input *window.InputError
 	if err != nil && !errors.As(err, &input) && connect.CodeOf(err) != connect.CodeInvalidArgument {
 		return nil, err
 	}
-	data := overview{frame: s.frame("Distributed Median Tracker"), Alarms: alarmLines(status)}
+	data := overview{layout: ui.newLayout("Distributed Median Tracker"), Alarms: alarmLines(status)}
 	data.Search, data.Sort = form.Get("q"), form.Get("sort")
 	if err != nil {
 		data.Problem = messageOf(err)
 	}
-	data.Columns = sortTable(metrics, metricColumns, data.Sort, func(by string) string { return "/?" + changed(form, "sort", by).Encode() })
+	data.Columns = sortTable(metrics, metricColumns, data.Sort, func(by string) string { return "/?" + withParams(form, "sort", by).Encode() })
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		if data.Left += names[name]; names[name] > 1 && len(data.Names) < maxPageNames {
 			data.Names = append(data.Names, pageLink{Text: name + "{*}", Link: metricLink(nil, "metric", name+"{*}")})
@@ -82,7 +82,7 @@ func (s *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) {
 	if n := status.FailuresTolerated; n != nil {
 		data.CanLose = int(*n)
 	}
-	data.rest(time.Since(began))
+	data.throttleRefresh(time.Since(began))
 	return render("overview.html", data)
 }
 
@@ -121,9 +121,9 @@ func newMemberLine(m *dmtv1.Member) memberLine {
 	return line
 }
 
-// finder returns what a search finds: the metrics that a selector with braces selects, or
+// newMatcher returns what a search finds: the metrics that a selector with braces selects, or
 // those whose names contain every word, in any case.
-func finder(search string) (func(window.Metric) bool, error) {
+func newMatcher(search string) (func(window.Metric) bool, error) {
 	if strings.Contains(search, "{") {
 		sel, err := api.SelectorFromProto(strings.TrimSpace(search))
 		return sel.Match, err
@@ -137,15 +137,15 @@ func finder(search string) (func(window.Metric) bool, error) {
 
 // findMetrics lists what a search finds and the caller may see, and says how many metrics
 // that are of each name. In the usual order the list ends with those that a page shows.
-func (s *UI) findMetrics(ctx context.Context, search, order string) (list []storage.MetricInfo, names map[string]int, err error) {
-	match, err := finder(search)
+func (ui *UI) findMetrics(ctx context.Context, search, order string) (list []storage.MetricInfo, names map[string]int, err error) {
+	match, err := newMatcher(search)
 	if err != nil {
 		return nil, nil, err
 	}
 	if order != "" {
-		return s.Reader.SearchMetrics(ctx, match, 0)
+		return ui.Reader.SearchMetrics(ctx, match, 0)
 	}
-	return s.Reader.SearchMetrics(ctx, match, maxPageMetrics)
+	return ui.Reader.SearchMetrics(ctx, match, maxPageMetrics)
 }
 
 // metricColumns are those of the list of metrics.

@@ -22,27 +22,27 @@ type column struct {
 // sortTable sorts a list by the column that an address names, backwards after a minus, and
 // returns the heads.
 func sortTable[T any](list []T, columns []sortable[T], by string, link func(by string) string) []column {
-	by, back := strings.CutPrefix(by, "-")
-	heads := make([]column, len(columns))
+	by, reverse := strings.CutPrefix(by, "-")
+	headers := make([]column, len(columns))
 	for i, c := range columns {
-		heads[i] = column{pageLink{Text: c.text}, c.number}
+		headers[i] = column{pageLink{Text: c.text}, c.number}
 		if c.compare == nil {
 			continue
 		}
-		heads[i].Link, heads[i].Chosen = link(c.name), c.name == by
-		if !heads[i].Chosen {
+		headers[i].Link, headers[i].Chosen = link(c.name), c.name == by
+		if !headers[i].Chosen {
 			continue
 		}
-		if !back {
-			heads[i].Link = link("-" + c.name)
+		if !reverse {
+			headers[i].Link = link("-" + c.name)
 		}
-		heads[i].Text += map[bool]string{false: "\u00a0↓", true: "\u00a0↑"}[back]
+		headers[i].Text += map[bool]string{false: "\u00a0↓", true: "\u00a0↑"}[reverse]
 		slices.SortStableFunc(list, func(a, b T) int {
-			if back {
+			if reverse {
 				a, b = b, a
 			}
 			return c.compare(a, b)
 		})
 	}
-	return heads
+	return headers
 }

@@ -36,14 +36,14 @@ var pages embed.FS
 var pageTemplates = template.Must(template.ParseFS(pages, "pages/*.html"))
 
 const (
-	// pageFor bounds the work for one page.
-	pageFor = 15 * time.Second
+	// pageTimeout bounds the work for one page.
+	pageTimeout = 15 * time.Second
 
-	// refreshEvery is how often a page that is open is shown anew, in seconds.
-	refreshEvery = 10
+	// refreshSeconds is how often a page that is open is shown anew, in seconds.
+	refreshSeconds = 10
 
-	// maxRefresh is the same for a page that takes long.
-	maxRefresh = 60
+	// maxRefreshSeconds is the same for a page that takes long.
+	maxRefreshSeconds = 60
 
 	// scriptPath is where the script of the pages is.
 	scriptPath = "/page.js"
@@ -93,17 +93,17 @@ type UI struct {
 }
 
 // Routes returns the rows of the route table for the web UI.
-func (s *UI) Routes() []route.Route {
+func (ui *UI) Routes() []route.Route {
 	get, post := []string{http.MethodGet}, []string{http.MethodPost}
 	view := func(pattern string, build pageBuilder) route.Route {
-		return route.Route{Pattern: pattern, Methods: get, Permission: route.Read, Kind: route.Page, Handler: s.servePage(build), WriteError: s.rejectPage}
+		return route.Route{Pattern: pattern, Methods: get, Permission: route.Read, Kind: route.Page, Handler: ui.servePage(build), WriteError: ui.rejectPage}
 	}
 	return []route.Route{
-		view("/{$}", s.overviewPage),
-		view("/metric", s.metricPage),
-		view("/plot.svg", s.plotPage),
-		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: s.servePage(script)}, // the login page loads it too
-		{Pattern: loginPath, Methods: slices.Concat(get, post), Permission: route.Public, Handler: http.HandlerFunc(s.serveLogin)},
+		view("/{$}", ui.overviewPage),
+		view("/metric", ui.metricPage),
+		view("/plot.svg", ui.plotPage),
+		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage(script)}, // the login page loads it too
+		{Pattern: loginPath, Methods: slices.Concat(get, post), Permission: route.Public, Handler: http.HandlerFunc(ui.serveLogin)},
 		{Pattern: logoutPath, Methods: post, Permission: route.Public, Handler: http.HandlerFunc(serveLogout)},
 	}
 }
@@ -111,13 +111,13 @@ func (s *UI) Routes() []route.Route {
 // pageBuilder renders a page for the given URL parameters.
 type pageBuilder func(context.Context, url.Values) (*page, error)
 
-func (s *UI) servePage(build pageBuilder) http.HandlerFunc {
+func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), pageFor)
+		ctx, cancel := context.WithTimeout(r.Context(), pageTimeout)
 		defer cancel()
 		p, err := build(ctx, r.URL.Query())
 		if err != nil {
-			p = s.problem(err)
+			p = ui.errorPage(err)
 		}
 		p.write(w, r)
 	}
@@ -155,9 +155,9 @@ func render(name string, data any) (*page, error) {
 	return &page{http.StatusOK, "text/html; charset=utf-8", b.Bytes()}, nil
 }
 
-// problem is the page for an error.
-func (s *UI) problem(err error) *page {
-	err = s.Errors.Map(err)
+// errorPage is the page for an error.
+func (ui *UI) errorPage(err error) *page {
+	err = ui.Errors.Map(err)
 	return &page{api.HTTPStatus(connect.CodeOf(err)), "text/plain; charset=utf-8", []byte(messageOf(err) + "\n")}
 }
 
@@ -170,8 +170,8 @@ func messageOf(err error) string {
 	return rpcerr.Message(err)
 }
 
-// frame is what every page has around it.
-type frame struct {
+// layout is what every page has around it.
+type layout struct {
 	Title                    string
 	Refresh                  int
 	Member, Cluster, Version string
@@ -179,50 +179,50 @@ type frame struct {
 	Tokens                   bool   // who sees it has one, and may log out
 }
 
-func (s *UI) frame(title string) frame {
-	return frame{title, refreshEvery, s.MemberID, s.ClusterID(), s.Version, "UTC", s.Auth.HasTokens()}
+func (ui *UI) newLayout(title string) layout {
+	return layout{title, refreshSeconds, ui.MemberID, ui.ClusterID(), ui.Version, "UTC", ui.Auth.HasTokens()}
 }
 
-// rest has a page that took long shown anew less often, so that one which is left open does
+// throttleRefresh has a page that took long shown anew less often, so that one which is left open does
 // not keep the member busy.
-func (f *frame) rest(took time.Duration) {
+func (f *layout) throttleRefresh(took time.Duration) {
 	if f.Refresh > 0 {
-		f.Refresh = min(max(f.Refresh, int(10*took.Seconds())), maxRefresh)
+		f.Refresh = min(max(f.Refresh, int(10*took.Seconds())), maxRefreshSeconds)
 	}
 }
 
-// ask asks a question of a page.
-func (s *UI) ask(ctx context.Context, q *dmtv1.QueryRequest) (window.Answer, error) {
-	now := s.Reader.Now()
+// query asks a question of a page.
+func (ui *UI) query(ctx context.Context, q *dmtv1.QueryRequest) (window.Answer, error) {
+	now := ui.Reader.Now()
 	parsed, err := api.QueryFromProto(q, now)
 	if err != nil {
 		return window.Answer{}, err
 	}
-	return s.Reader.Query(ctx, parsed, now)
+	return ui.Reader.Query(ctx, parsed, now)
 }
 
 // plotPage is a picture alone.
-func (s *UI) plotPage(ctx context.Context, form url.Values) (*page, error) {
+func (ui *UI) plotPage(ctx context.Context, form url.Values) (*page, error) {
 	zone, err := api.LoadZone(form.Get("tz"))
 	if err != nil {
 		return nil, err
 	}
-	notice, err := s.Reader.CatchUp(ctx, form.Get("read"), zone)
+	notice, err := ui.Reader.CatchUp(ctx, form.Get("read"), zone)
 	if err != nil {
 		return nil, err
 	}
 	if notice != "" { // which a picture that is passed on does not say
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address for a picture of these`))
 	}
-	series, _, err := s.series(ctx, questionOf(form))
+	series, _, err := ui.series(ctx, queryOf(form))
 	if err != nil {
 		return nil, err
 	}
 	return &page{http.StatusOK, "image/svg+xml", series.SVG(plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"})}, nil
 }
 
-// questionOf reads what a page is about from its address. The member has caught up before.
-func questionOf(form url.Values) *dmtv1.QueryRequest {
+// queryOf reads what a page is about from its address. The member has caught up before.
+func queryOf(form url.Values) *dmtv1.QueryRequest {
 	q := &dmtv1.QueryRequest{
 		Metric: form.Get("metric"), Last: form.Get("last"), From: form.Get("from"), To: form.Get("to"),
 		Step: form.Get("step"), Read: window.Stale.String(), Tz: form.Get("tz"),
@@ -240,18 +240,18 @@ func questionOf(form url.Values) *dmtv1.QueryRequest {
 
 // series asks for the points of a picture, with the shortest step that gives no
 // more than it has room for. Up to utcUntil, days are those of UTC.
-func (s *UI) series(ctx context.Context, q *dmtv1.QueryRequest) (series plot.Series, utcUntil int64, err error) {
+func (ui *UI) series(ctx context.Context, q *dmtv1.QueryRequest) (series plot.Series, utcUntil int64, err error) {
 	q.Quantiles = plot.Quantiles()
-	tiers, err := s.Reader.Tiers()
+	tiers, err := ui.Reader.Tiers()
 	if err != nil {
 		return series, 0, err
 	}
-	step, err := api.QueryFromProto(q, s.Reader.Now())
+	step, err := api.QueryFromProto(q, ui.Reader.Now())
 	if err != nil {
 		return series, 0, err
 	}
 	if step.Step == 0 {
-		whole, err := s.ask(ctx, q)
+		whole, err := ui.query(ctx, q)
 		if err != nil {
 			return series, 0, err
 		}
@@ -261,11 +261,11 @@ func (s *UI) series(ctx context.Context, q *dmtv1.QueryRequest) (series plot.Ser
 		step.Step = plot.Step(whole.Span, tiers.Base(), plot.MaxPoints).Duration()
 		q.Step = window.FormatDuration(step.Step)
 	}
-	answer, err := s.ask(ctx, q)
+	res, err := ui.query(ctx, q)
 	if err != nil {
 		return series, 0, err
 	}
-	series, err = plot.FromAnswer(answer, window.Width(step.Step/time.Second))
+	series, err = plot.FromAnswer(res, window.Width(step.Step/time.Second))
 	series.Zone = step.Zone
-	return series, answer.UTCUntil, err
+	return series, res.UTCUntil, err
 }
