@@ -98,7 +98,7 @@ func (s *Server) nodeStatus() raftfsm.Status {
 func (s *Server) scrapeState() *metrics.State {
 	st := &metrics.State{
 		Status: s.nodeStatus(), Stats: s.node.Stats(), Version: s.version,
-		Connections: s.listener.Stats(), Limits: s.limiter.Usage(s.node.Store()),
+		Connections: s.listener.Stats(), Limits: s.limiter.Usage(s.node.Store()), MetricStreams: s.node.Store().MarkCount(),
 	}
 	if s.certificates != nil {
 		st.CertificateExpiry, _ = s.certificates.Expiry() // certificateAlarms reports the error

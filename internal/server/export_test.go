@@ -55,7 +55,7 @@ func Surface(t *testing.T) map[string][]string {
 		route.MemberOrAdmin: {"admin", "member"},
 	}
 	paths := make(map[string][]string)
-	for _, rt := range startSingle(t, validate.Limits{}).routes() {
+	for _, rt := range startSingle(t, validate.Limits{}).routes(Options{}) {
 		paths[strings.NewReplacer("{$}", "", "{name}", "node").Replace(rt.Pattern)] = may[rt.Permission]
 	}
 	return paths

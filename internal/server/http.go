@@ -62,8 +62,8 @@ func (s *Server) handlerOptions() connect.HandlerOption {
 }
 
 // newHTTPServer puts the route table behind the middleware. DESIGN.md explains the order.
-func (s *Server) newHTTPServer() *http.Server {
-	mux := route.NewMux(s.routes(), httpjson.NotFound, s.auth.Wrap, s.listener.Wrap, s.admission.Wrap, withStreamDeadlines)
+func (s *Server) newHTTPServer(o Options) *http.Server {
+	mux := route.NewMux(s.routes(o), httpjson.NotFound, s.auth.Wrap, s.listener.Wrap, s.admission.Wrap, withStreamDeadlines)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)

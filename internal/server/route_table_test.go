@@ -1,7 +1,6 @@
 package server
 
 import (
-	"strings"
 	"testing"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -19,11 +18,11 @@ func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 	for i := range rpcs.Len() {
 		streams["/"+dmtv1connect.TrackerName+"/"+string(rpcs.Get(i).Name())] = rpcs.Get(i).IsStreamingServer()
 	}
-	for _, rt := range startSingle(t, validate.Limits{}).routes() {
+	for _, rt := range startSingle(t, validate.Limits{}).routes(Options{}) {
 		if got, want := rt.Kind == route.ServerStream, streams[rt.Pattern]; got != want {
 			t.Errorf("%s is listed as a stream: %v, want %v", rt.Pattern, got, want)
 		}
-		writes := rt.Permission == route.Write && strings.HasPrefix(rt.Pattern, "/dmt.")
+		writes := rt.Permission == route.Write || rt.Permission == route.ReadOrWrite
 		if got := rt.Kind == route.Ingest; got != writes {
 			t.Errorf("%s is listed as a write: %v, want %v", rt.Pattern, got, writes)
 		}

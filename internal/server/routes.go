@@ -20,7 +20,7 @@ import (
 )
 
 // routes returns the route table. The port serves no path without a row in it.
-func (s *Server) routes() []route.Route {
+func (s *Server) routes(o Options) []route.Route {
 	options := s.handlerOptions()
 	ui := &webui.UI{
 		Reader: s.reader, Auth: s.auth, Errors: s.errs, Status: s.visibleStatus,
@@ -28,7 +28,7 @@ func (s *Server) routes() []route.Route {
 	}
 	return slices.Concat(
 		s.trackerRoutes(options),
-		s.protocolRoutes(options),
+		s.protocolRoutes(o, options),
 		s.systemRoutes(options),
 		promapi.Routes(s.reader, s.errs, s.metrics),
 		ui.Routes(),
@@ -44,8 +44,8 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 	return []route.Route{
 		rpc(dmtv1connect.TrackerIngestProcedure, route.Write, route.Ingest),
 		rpc(dmtv1connect.TrackerAddValuesProcedure, route.Write, route.Ingest),
-		rpc(dmtv1connect.TrackerHandInStreamsProcedure, route.ReadOrWrite, route.Unary), // requires Write if it carries values
-		rpc(dmtv1connect.TrackerSettledProcedure, route.AnyRole, route.Unary),           // only producers know their own IDs
+		rpc(dmtv1connect.TrackerHandInStreamsProcedure, route.ReadOrWrite, route.Ingest), // requires Write if it carries values
+		rpc(dmtv1connect.TrackerSettledProcedure, route.AnyRole, route.Unary),            // only producers know their own IDs
 		rpc(dmtv1connect.TrackerStatusProcedure, route.AnyRole, route.Unary),
 		rpc(dmtv1connect.TrackerQueryProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerQueryStreamProcedure, route.Read, route.ServerStream),
@@ -77,13 +77,19 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 }
 
 // protocolRoutes lists the ingest protocols of other systems.
-func (s *Server) protocolRoutes(options connect.HandlerOption) []route.Route {
+func (s *Server) protocolRoutes(o Options, options connect.HandlerOption) []route.Route {
+	const otlpProcedure = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export"
+	otlp := ingest.OTLP(o.OTLP, s.metrics)
+	remoteWrite := ingest.RemoteWrite(o.RemoteWrite, s.metrics, s.log)
+	post := func(pattern string, p ingest.Protocol, writeError route.ErrorWriter, payload string) route.Route {
+		h := httpjson.RequirePost(payload, s.ingester.HTTPHandler(p))
+		return route.Route{Pattern: pattern, Permission: route.Write, Kind: route.Ingest, Handler: h, WriteError: writeError}
+	}
 	return []route.Route{
-		{Pattern: ingest.OtlpPath, Permission: route.Write, WriteError: route.WriteTextError,
-			Handler: httpjson.RequirePost("metrics by OTLP, as an exporter of OpenTelemetry does", http.HandlerFunc(s.ingester.ExportHTTP))},
-		{Pattern: ingest.OtlpCall, Permission: route.Write, Handler: s.ingester.ExportGRPC(options)},
-		{Pattern: ingest.WritePath, Permission: route.Write, WriteError: ingest.RefuseWrite,
-			Handler: httpjson.RequirePost("samples by remote write 1.0, as Prometheus does with this address as url of a remote_write", http.HandlerFunc(s.ingester.RemoteWrite))},
+		{Pattern: otlpProcedure, Permission: route.Write, Kind: route.Ingest, Handler: s.ingester.GRPCHandler(otlp, otlpProcedure, options)},
+		post("/v1/metrics", otlp, route.WriteTextError, "metrics by OTLP, as an exporter of OpenTelemetry does"),
+		post("/api/v1/write", remoteWrite, remoteWrite.WriteError,
+			"samples by remote write 1.0, as Prometheus does with this address as url of a remote_write"),
 	}
 }
 

@@ -3,8 +3,6 @@ package ingest
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
 
 	"connectrpc.com/connect"
 
@@ -14,7 +12,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -96,7 +93,6 @@ func (in *Ingester) ingestResponse(validator *validate.Validator, req *dmtv1.Ing
 		r.Accepted = uint64(len(req.Batches[i].GetEntries())) + uint64(batches[i].RejectedEarlier) - r.RefusedCount
 		switch o.Status {
 		case storage.Applied:
-			in.metrics.ObserveRejected(batches[i].Reasons)
 		case storage.Duplicate:
 			// What was refused is what was refused the first time, when the
 			// clock stood elsewhere: only the count is known now.
@@ -119,74 +115,4 @@ func (in *Ingester) ingestResponse(validator *validate.Validator, req *dmtv1.Ing
 func isBatchError(err error) bool {
 	var wire *connect.Error
 	return errors.As(err, &wire)
-}
-
-// commit commits batches that were checked, as far as limits admit them; field
-// names batch i in errors. Leader only.
-func (in *Ingester) commit(ctx context.Context, list []*validate.Batch, field func(i int) string) ([]storage.Outcome, error) {
-	var coarse []storage.Coarse
-	for _, c := range list {
-		coarse = append(coarse, c.Coarse...)
-	}
-	// A member that does not know of it answers as it always did.
-	if err := in.node.Coarsen(ctx, coarse); err != nil && !errors.As(err, new(*raftfsm.FormatError)) {
-		return nil, err
-	}
-	release, err := in.limiter.Reserve(in.node.Store(), list, field)
-	if err != nil {
-		return nil, err
-	}
-	batches := make([]storage.Batch, len(list))
-	for i, c := range list {
-		if c.Atomic && len(c.Refusals) > 0 {
-			release(false)
-			return nil, rejectedValuesError(c.Refusals[0])
-		}
-		batches[i] = c.Data
-		if c.RejectedEarlier > 0 {
-			batches[i].RefusedEntries = nil // it is known of some only
-		}
-	}
-	outcomes, err := in.node.Ingest(ctx, batches)
-	if err == nil {
-		in.metrics.ObserveBatches(batches, outcomes)
-		in.detectLostWrites(list, outcomes)
-	}
-	release(errors.Is(err, raftfsm.ErrIndeterminate) || slices.ContainsFunc(outcomes, func(o storage.Outcome) bool { return o.Status == storage.Applied }))
-	return outcomes, err
-}
-
-// detectLostWrites compares what producers say was acknowledged to them with the state,
-// which by now holds all that ever was.
-func (in *Ingester) detectLostWrites(list []*validate.Batch, outcomes []storage.Outcome) {
-	for i, c := range list {
-		// A producer that is forgotten for its age misses nothing.
-		if c.Acked > 0 && outcomes[i].Status != storage.TooOldToDeduplicate {
-			in.node.Acknowledged(c.Data.Producer, c.Acked)
-		}
-		if b := c.PreviousIncarnation; b.GetUpTo() > 0 {
-			in.node.Acknowledged(storage.ProducerID(b.GetProducer()), b.GetUpTo())
-		}
-	}
-}
-
-// outcomeError is the answer about a batch that the state machine did not
-// count, and never will count under this name.
-func outcomeError(o storage.Outcome, field string) error {
-	fail := func(code connect.Code, reason, message string) error {
-		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, message)
-	}
-	switch o.Status {
-	case storage.Applied, storage.Duplicate:
-		return nil
-	case storage.Conflict:
-		return fail(connect.CodeAlreadyExists, api.ReasonConflict, "another batch with other content was counted under this producer and sequence")
-	case storage.TooOldToDeduplicate:
-		return fail(connect.CodeFailedPrecondition, api.ReasonTooOldToDeduplicate, "numbered so long ago that it may have been counted and forgotten; it is not counted now")
-	case storage.SeqWindow:
-		return fail(connect.CodeFailedPrecondition, api.ReasonWindow, "more than 63 batches ahead of the oldest one that is not settled; settle that first")
-	case storage.TotalOverflow:
-		return fail(connect.CodeResourceExhausted, api.ReasonTotalOverflow, "the cluster would hold more than 2^62 values")
-	}
-	return fail(connect.CodeInternal, "", fmt.Sprintf("unknown outcome %d", o.Status))
 }

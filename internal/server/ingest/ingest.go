@@ -4,10 +4,6 @@
 package ingest
 
 import (
-	"log/slog"
-
-	"github.com/distributed-median-tracker/dmt/internal/otlp"
-	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
@@ -26,10 +22,6 @@ type Config struct {
 
 	// CallerByName returns the holder of the named token, or nil.
 	CallerByName func(name string) *auth.Caller
-
-	Log         *slog.Logger
-	OTLP        otlp.Options
-	RemoteWrite remotewrite.Options
 }
 
 // Ingester accepts writes on any member. It is safe for concurrent use.
@@ -40,11 +32,7 @@ type Ingester struct {
 	metrics      *metrics.Metrics
 	errs         rpcerr.Mapper
 	callerByName func(name string) *auth.Caller
-
-	log        *slog.Logger
-	otlp       otlp.Options
-	prometheus remotewrite.Options
-	seldom     logLimiter
+	protocols    map[string]Protocol // by name; read-only while serving
 
 	toLeader  *coalescer // used while following
 	toLog     *coalescer // used while leading
@@ -56,7 +44,7 @@ type Ingester struct {
 func New(cfg Config) *Ingester {
 	in := &Ingester{
 		node: cfg.Node, forwarder: cfg.Forwarder, limiter: cfg.Limiter, metrics: cfg.Metrics, errs: cfg.Errors, callerByName: cfg.CallerByName,
-		log: cfg.Log, otlp: cfg.OTLP, prometheus: cfg.RemoteWrite,
+		protocols: make(map[string]Protocol),
 		producers: producerPool{now: cfg.Node.Now},
 	}
 	in.toLeader = newCoalescer(in.withRecover(in.forwardRequests), 0)

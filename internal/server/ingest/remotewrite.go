@@ -1,10 +1,10 @@
 package ingest
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"mime"
 	"net/http"
 	"strings"
@@ -14,42 +14,46 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
-	"github.com/distributed-median-tracker/dmt/internal/server/admission"
+	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 )
 
-// WritePath is where Prometheus itself takes remote writes.
-const WritePath = "/api/v1/write"
+const remoteWriteName = "remote_write"
 
-// RemoteWrite takes what Prometheus sends by remote write 1.0.
-func (in *Ingester) RemoteWrite(w http.ResponseWriter, r *http.Request) {
-	began := time.Now()
-	refused, err := func() ([]byte, error) {
-		if err := checkWrite(r.Header); err != nil {
-			return nil, err
-		}
-		body, err := readWrite(r)
-		if err != nil {
-			return nil, err
-		}
-		return in.export(r.Context(), &dmtv1.PeerExportRequest{Body: body, Prometheus: true})
-	}()
-	if err == nil && len(refused) > 0 {
-		err = api.Error(connect.CodeInvalidArgument, api.Detail("refused_histograms", "", ""), "%s", refused)
+// RemoteWrite returns version 1.0 of the remote write protocol of Prometheus.
+func RemoteWrite(o remotewrite.Options, m *metrics.Metrics, log *slog.Logger) Protocol {
+	logLimit := &logLimiter{}
+	return Protocol{
+		Name: remoteWriteName, Method: "RemoteWrite",
+		Read: readRemoteWrite, Respond: respondRemoteWrite, WriteError: writeRemoteWriteError,
+		Decode: func(p Payload) ([]intake.Point, Report, error) {
+			points, report, err := remotewrite.Decode(p.Body, o)
+			switch {
+			case errors.Is(err, remotewrite.ErrTooLarge):
+				return nil, nil, errWriteTooLarge()
+			case err != nil:
+				return nil, nil, invalidBody("%v", err)
+			}
+			return points, &remoteWriteReport{Report: report, metrics: m, log: log, logLimit: logLimit}, nil
+		},
 	}
-	in.metrics.ObserveRequest(r.Context(), "RemoteWrite", false, time.Since(began), err)
-	if err == nil {
-		w.WriteHeader(http.StatusNoContent)
-		return
-	}
-	RefuseWrite(w, r, in.errs.ConnectError(err))
 }
 
-// RefuseWrite answers a remote write with an error. Prometheus drops a request for good that
+// respondRemoteWrite turns rejected histograms into an error, because the
+// protocol has no partial success.
+func respondRemoteWrite(w http.ResponseWriter, _ *http.Request, rejected []byte) error {
+	if len(rejected) > 0 {
+		return api.Error(connect.CodeInvalidArgument, api.Detail("refused_histograms", "", ""), "%s", rejected)
+	}
+	w.WriteHeader(http.StatusNoContent)
+	return nil
+}
+
+// writeRemoteWriteError answers a remote write with an error. Prometheus drops a request for good that
 // is answered by any 4xx, 429 included, and repeats it after every 5xx. So a 4xx is only for
 // what cannot succeed.
-func RefuseWrite(w http.ResponseWriter, _ *http.Request, err *connect.Error) {
+func writeRemoteWriteError(w http.ResponseWriter, _ *http.Request, err *connect.Error) {
 	status, reason := http.StatusServiceUnavailable, ""
 	if d, ok := api.FromError(err); ok {
 		reason = d.GetReason()
@@ -73,8 +77,8 @@ func RefuseWrite(w http.ResponseWriter, _ *http.Request, err *connect.Error) {
 	_, _ = io.WriteString(w, err.Message()) // Prometheus has gone: nobody is left to tell
 }
 
-// checkWrite refuses other versions and forms.
-func checkWrite(h http.Header) error {
+// checkRemoteWriteHeaders refuses other versions and forms.
+func checkRemoteWriteHeaders(h http.Header) error {
 	fail := func(field, want, format string, args ...any) error {
 		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, field, want), format, args...)
 	}
@@ -91,20 +95,23 @@ func checkWrite(h http.Header) error {
 	return nil
 }
 
-// readWrite reads a body and unfolds it.
-func readWrite(r *http.Request) ([]byte, error) {
-	folded, err := io.ReadAll(io.LimitReader(r.Body, api.MaxRequestBytes+1))
+// readRemoteWrite reads a snappy-compressed body.
+func readRemoteWrite(r *http.Request) (Payload, error) {
+	if err := checkRemoteWriteHeaders(r.Header); err != nil {
+		return Payload{}, err
+	}
+	compressed, err := io.ReadAll(io.LimitReader(r.Body, api.MaxRequestBytes+1))
 	if err != nil {
-		return nil, err
+		return Payload{}, err
 	}
-	body, err := remotewrite.Unfold(folded, api.MaxRequestBytes)
+	body, err := remotewrite.Unfold(compressed, api.MaxRequestBytes)
 	switch {
-	case errors.Is(err, remotewrite.ErrTooLarge), len(folded) > api.MaxRequestBytes:
-		return nil, errWriteTooLarge()
+	case errors.Is(err, remotewrite.ErrTooLarge), len(compressed) > api.MaxRequestBytes:
+		return Payload{}, errWriteTooLarge()
 	case err != nil:
-		return nil, api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), "body: %v", err)
+		return Payload{}, invalidBody("body: %v", err)
 	}
-	return body, admission.Decoded(r.Context(), len(body))
+	return Payload{Body: body}, nil
 }
 
 func errWriteTooLarge() error {
@@ -112,30 +119,27 @@ func errWriteTooLarge() error {
 		"the request is too large; lower max_samples_per_send in the queue_config of this remote_write")
 }
 
-// countRemoteWrite counts a remote write as the leader.
-func (in *Ingester) countRemoteWrite(ctx context.Context, req *dmtv1.PeerExportRequest) (*dmtv1.PeerExportResponse, error) {
-	points, report, err := remotewrite.Decode(req.GetBody(), in.prometheus)
-	if errors.Is(err, remotewrite.ErrTooLarge) {
-		return nil, errWriteTooLarge()
-	}
-	if err != nil {
-		return nil, api.Error(connect.CodeInvalidArgument, api.Detail("", "body", ""), "%v", err)
-	}
-	if err := in.countPoints(ctx, req.GetToken(), points, report); err != nil {
-		return nil, err
-	}
-	in.metrics.ObserveRemoteWrite(report)
-	for kind, n := range report.Ignored {
+type remoteWriteReport struct {
+	*remotewrite.Report
+	metrics  *metrics.Metrics
+	log      *slog.Logger
+	logLimit *logLimiter
+}
+
+// Finish returns the description of the rejected histograms, if any.
+func (r *remoteWriteReport) Finish() []byte {
+	r.metrics.ObserveRemoteWrite(r.Report)
+	for kind, n := range r.Ignored {
 		kind := remotewrite.Kind(kind)
-		if n > 0 && kind != remotewrite.Metadata && in.seldom.allow(kind.String(), time.Hour) {
-			in.log.Info("ignored what Prometheus sends besides native histograms; write_relabel_configs can keep it from being sent", "kind", kind)
+		if n > 0 && kind != remotewrite.Metadata && r.logLimit.allow(kind.String(), time.Hour) {
+			r.log.Info("ignored what Prometheus sends besides native histograms; write_relabel_configs can keep it from being sent", "kind", kind)
 		}
 	}
-	text := report.Text()
-	if text != "" && in.seldom.allow("refused", 10*time.Second) {
-		in.log.Warn("refused histograms of Prometheus", "why", text)
+	text := r.Text()
+	if text != "" && r.logLimit.allow("refused", 10*time.Second) {
+		r.log.Warn("refused histograms of Prometheus", "why", text)
 	}
-	return &dmtv1.PeerExportResponse{Body: []byte(text)}, nil
+	return []byte(text)
 }
 
 // logLimiter keeps what happens all the time from filling the log.
@@ -145,7 +149,7 @@ type logLimiter struct {
 }
 
 // allow reports whether something may be logged, which is then not allowed for a while.
-func (s *logLimiter) allow(message string, again time.Duration) bool {
+func (s *logLimiter) allow(message string, interval time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
@@ -155,6 +159,6 @@ func (s *logLimiter) allow(message string, again time.Duration) bool {
 	if s.next == nil {
 		s.next = make(map[string]time.Time)
 	}
-	s.next[message] = now.Add(again)
+	s.next[message] = now.Add(interval)
 	return true
 }

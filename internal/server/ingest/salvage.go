@@ -2,7 +2,6 @@ package ingest
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -16,7 +15,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -37,7 +35,7 @@ func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dm
 			"streams: %d in one request, at most %d are accepted", n, api.MaxSalvagedStreams)
 	}
 	for i, e := range streams {
-		field := fmt.Sprintf("streams[%d]", i)
+		field := streamField(i)
 		if n := len(e.GetStream()); n != len(storage.MarkKey{}) {
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".stream", "16"), "%s.stream: %d bytes, want 16", field, n)
 		}
@@ -61,8 +59,7 @@ func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreams
 	}
 	res := &dmtv1.HandInStreamsResponse{Streams: make([]*dmtv1.StreamMemory, len(req.GetStreams())), ClusterId: validator.ClusterID}
 	var list []*validate.Batch
-	var marked []storage.Marked
-	var of []int
+	var indexes []int
 	for i, e := range req.GetStreams() {
 		res.Streams[i] = &dmtv1.StreamMemory{}
 		if len(e.GetMemory()) == 0 {
@@ -73,51 +70,24 @@ func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreams
 			return nil, err
 		}
 		c.Stream = true
-		list, of = append(list, &c), append(of, i)
-		marked = append(marked, storage.Marked{Marks: []storage.Mark{{Key: storage.MarkKey(e.GetStream()), Before: e.GetBefore(), Value: e.GetMemory()}}})
+		c.Checkpoints = []storage.Mark{{Key: storage.MarkKey(e.GetStream()), Before: e.GetBefore(), Value: e.GetMemory()}}
+		list, indexes = append(list, &c), append(indexes, i)
 	}
-	outcomes, err := in.proposeStreams(ctx, list, marked)
+	outcomes, err := in.commit(ctx, list, func(k int) string { return streamField(indexes[k]) })
 	if err != nil {
 		return nil, err
 	}
 	for k, o := range outcomes {
 		switch o.Status {
 		case storage.Applied:
-			res.Streams[of[k]] = &dmtv1.StreamMemory{Counted: true, Refused: list[k].Refusals}
+			res.Streams[indexes[k]] = &dmtv1.StreamMemory{Counted: true, Refused: list[k].Refusals}
 		case storage.Moved: // maybe by an earlier try, which refused the same
-			res.Streams[of[k]].Refused = list[k].Refusals
+			res.Streams[indexes[k]].Refused = list[k].Refusals
 		default:
-			return nil, outcomeError(o, fmt.Sprintf("streams[%d]", of[k]))
+			return nil, outcomeError(o, streamField(indexes[k]))
 		}
 	}
 	return res, in.addCheckpoints(ctx, req, res)
-}
-
-// proposeStreams commits values that were checked, each with its mark.
-func (in *Ingester) proposeStreams(ctx context.Context, list []*validate.Batch, marked []storage.Marked) ([]storage.Outcome, error) {
-	if len(list) == 0 {
-		return nil, nil
-	}
-	if err := in.node.Admits(); err != nil {
-		return nil, err
-	}
-	var coarse []storage.Coarse
-	for _, c := range list {
-		coarse = append(coarse, c.Coarse...)
-	}
-	if err := in.node.Coarsen(ctx, coarse); err != nil {
-		return nil, err
-	}
-	release, err := in.limiter.Reserve(in.node.Store(), list, func(i int) string { return fmt.Sprintf("streams[%d]", i) })
-	if err != nil {
-		return nil, err
-	}
-	for i, c := range list {
-		marked[i].Deltas = c.Data.Deltas
-	}
-	outcomes, err := in.node.IngestMarked(ctx, marked)
-	release(err == nil || errors.Is(err, raftfsm.ErrIndeterminate))
-	return outcomes, err
 }
 
 // addCheckpoints adds what is remembered of the streams of which nothing was counted.
@@ -140,3 +110,5 @@ func (in *Ingester) addCheckpoints(ctx context.Context, req *dmtv1.HandInStreams
 	}
 	return nil
 }
+
+func streamField(i int) string { return fmt.Sprintf("streams[%d]", i) }

@@ -82,11 +82,11 @@ func New() *Metrics {
 	m.refusals = counters("dmt_refusals_total", "Requests answered with an error, by the reason that its detail names.", "reason")
 	m.forwarded = counter("dmt_forwarded_requests_total", "Calls that passed requests on to the leader, every attempt; small requests share one.")
 	m.acks = histogram("dmt_ingest_ack_seconds", "From a client's request with values until its acknowledgement, on the member that was asked.", secondsBuckets)
-	m.batches = counters("dmt_ingest_batches_total", "Batches that this member has settled as the leader, by outcome.", "outcome")
+	m.batches = counters("dmt_ingest_batches_total", "Batches that this member has processed as the leader, by outcome. The points of one metric stream in one request are a batch.", "outcome")
 	m.sketches = counter("dmt_ingest_sketches_total", "Sketches counted by this member as the leader.")
 	m.values = counter("dmt_ingest_values_total", "Values in the sketches counted by this member as the leader.")
 	m.bytes = counter("dmt_ingest_bytes_total", "Bytes of the sketches counted by this member as the leader.")
-	m.refusedSketches = counters("dmt_ingest_refused_sketches_total", "Sketches left out of batches that were counted, by reason.", "reason")
+	m.refusedSketches = counters("dmt_ingest_refused_sketches_total", "Sketches and points rejected for their time or by a limit, by reason.", "reason")
 	m.otlpPoints = counters("dmt_otlp_points_total", "Points of OpenTelemetry that this member has settled as the leader, by outcome.", "outcome")
 	m.remoteWriteHistograms = counters("dmt_remote_write_histograms_total", "Native histograms of Prometheus that this member has settled as the leader, by outcome.", "outcome")
 	m.remoteWriteIgnored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides native histograms, by kind: taken by this member as the leader, and ignored.", "kind")
@@ -154,31 +154,23 @@ func (m *Metrics) ObserveRemoteWrite(r *remotewrite.Report) {
 	}
 }
 
-// ObserveBatches counts what became of batches that went into the log.
-func (m *Metrics) ObserveBatches(batches []storage.Batch, outcomes []storage.Outcome) {
-	var sketches, values, bytes, applied, duplicates float64
-	for i, o := range outcomes {
-		switch o.Status {
-		case storage.Applied:
-			applied++
-		case storage.Duplicate:
-			duplicates++
-			continue
-		default:
-			continue
-		}
-		sketches += float64(len(batches[i].Deltas))
-		for j := range batches[i].Deltas {
-			values += float64(batches[i].Deltas[j].Count)
-			bytes += float64(len(batches[i].Deltas[j].Sketch))
-		}
-	}
-	m.batches.WithLabelValues("applied").Add(applied)
-	m.batches.WithLabelValues("duplicate").Add(duplicates)
-	m.batches.WithLabelValues("refused").Add(float64(len(outcomes)) - applied - duplicates)
-	m.sketches.Add(sketches)
-	m.values.Add(values)
-	m.bytes.Add(bytes)
+// Commit summarizes one commit of batches.
+type Commit struct {
+	Applied, Duplicate, Rejected int // batches by outcome
+
+	// These count the content of the applied batches.
+	Sketches, Bytes int
+	Values          uint64
+}
+
+// ObserveCommit records a commit on the leader.
+func (m *Metrics) ObserveCommit(c Commit) {
+	m.batches.WithLabelValues("applied").Add(float64(c.Applied))
+	m.batches.WithLabelValues("duplicate").Add(float64(c.Duplicate))
+	m.batches.WithLabelValues("refused").Add(float64(c.Rejected))
+	m.sketches.Add(float64(c.Sketches))
+	m.values.Add(float64(c.Values))
+	m.bytes.Add(float64(c.Bytes))
 }
 
 // ObserveRejected counts the sketches that were left out of a batch, by reason.

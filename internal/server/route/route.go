@@ -63,8 +63,11 @@ type Route struct {
 	Kind       Kind
 	Handler    http.Handler
 	// WriteError formats the errors of middleware. Nil means WriteRPCError.
-	WriteError func(http.ResponseWriter, *http.Request, *connect.Error)
+	WriteError ErrorWriter
 }
+
+// ErrorWriter writes an error response in the format of one protocol.
+type ErrorWriter func(http.ResponseWriter, *http.Request, *connect.Error)
 
 func (rt *Route) accepts(method string) bool {
 	if method == http.MethodHead {

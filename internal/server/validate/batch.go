@@ -9,20 +9,52 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Batch is a batch that may enter the log, and what was refused of it.
+// Batch is validated data that may enter the log, with the entries rejected from it.
 type Batch struct {
-	Data            storage.Batch
-	Refusals        []*dmtv1.Refusal // by entry; the first MaxRefusalsExplained with a message
-	Reasons         map[string]int   // of all of them; nil without any
-	RejectedEarlier uint32           // refused when the batch was first counted, and not sent again
-	Atomic          bool             // nothing is counted where something is refused
-	Stream          bool             // it is what came by streams, which have no producer
-	Coarse          []storage.Coarse // of which deltas less is known of their time
+	Data   storage.Batch
+	Coarse []storage.Coarse // spans in which deltas are wider than a base bucket
 
-	// What the producer says was acknowledged to it, and to its life before: 0 and nil
-	// for nothing.
+	Refusals        []*dmtv1.Refusal // sorted by entry; the first api.MaxRefusalsExplained have a message
+	Reasons         map[string]int   // number of rejected sketches by reason
+	RejectedEarlier uint32           // entries of a salvaged batch that its first commit rejected
+
+	// Atomic means that rejecting one entry rejects the whole batch.
+	Atomic bool
+
+	// Stream means that the batch belongs to a metric stream. It is deduplicated
+	// by a compare-and-swap of Checkpoints instead of a producer's sequence number.
+	Stream      bool
+	Checkpoints []storage.Mark
+
+	// Acked is the sequence number up to which the producer has seen
+	// acknowledgements, or 0. PreviousIncarnation is the same for its earlier ID.
 	Acked               uint64
 	PreviousIncarnation *dmtv1.Acknowledged
+}
+
+// Rejected reports whether nothing of the batch may be committed.
+func (b *Batch) Rejected() bool { return b.Atomic && len(b.Refusals) > 0 }
+
+// RejectAll rejects every delta of an atomic batch. A batch without deltas,
+// such as the baseline of a stream, counts as one.
+func (b *Batch) RejectAll(reason, message string) {
+	for i := range max(1, len(b.Data.Deltas)) {
+		b.reject(&dmtv1.Refusal{Entry: uint32(i), Reason: reason, Message: message})
+	}
+	b.Data.Deltas = nil
+}
+
+// CountRejected adds one sketch to Reasons.
+func (b *Batch) CountRejected(reason string) {
+	if b.Reasons == nil {
+		b.Reasons = make(map[string]int)
+	}
+	b.Reasons[reason]++
+}
+
+// startsStream reports whether the batch stores the first checkpoint of a metric stream.
+func (b *Batch) startsStream() bool {
+	return len(b.Checkpoints) > 0 && b.Checkpoints[0].Before == storage.MarkHash(nil)
 }
 
 // ValueCount are how many a batch holds, those left out aside.
@@ -63,10 +95,7 @@ func (b *Batch) filter(check func(*storage.Delta) *dmtv1.Refusal) {
 
 // reject lists an entry as left out. The first ones say more than the reason.
 func (b *Batch) reject(r *dmtv1.Refusal) {
-	if b.Reasons == nil {
-		b.Reasons = make(map[string]int)
-	}
-	b.Reasons[r.Reason]++
+	b.CountRejected(r.Reason)
 	b.Data.Refused++
 	b.Data.RefusedEntries = append(b.Data.RefusedEntries, r.Entry)
 	if len(b.Refusals) >= api.MaxRefusalsExplained {

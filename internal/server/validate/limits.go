@@ -28,6 +28,7 @@ type Limits struct {
 	Metrics   int64 // that have values; default DefaultMaxMetrics
 	Nodes     int64 // ever named; default DefaultMaxNodes
 	Series    int64 // pairs of a metric and a node; default DefaultMaxSeries
+	Streams   int64 // metric streams with a checkpoint
 }
 
 const (
@@ -40,6 +41,10 @@ const (
 	DefaultMaxNodes = 1_000_000
 	// DefaultMaxSeries is how many rows a bucket of the finest tier may have.
 	DefaultMaxSeries = 5_000_000
+	// DefaultMaxStreams bounds the checkpoints that a flush writes. All change with
+	// every export: 49 MB every 5 s at one export a minute, 228 MB at one every ten
+	// seconds (BenchmarkMarked in storage).
+	DefaultMaxStreams = 500_000
 )
 
 // A sketch of a few hundred bytes may say that it holds 2^40 values, and a cluster
@@ -61,11 +66,12 @@ const (
 	metricKind
 	nodeKind
 	seriesKind
+	streamKind
 	kinds
 )
 
 // kindNames are also the labels of dmt_limit.
-var kindNames = [kinds]string{"producers", "metrics", "nodes", "series"}
+var kindNames = [kinds]string{"producers", "metrics", "nodes", "series", "streams"}
 
 // reason is the word for a refusal, and with a dash the flag that sets the limit.
 func (k kind) reason() string { return "max_" + kindNames[k] }
@@ -94,7 +100,8 @@ func NewLimiter(limits Limits) *Limiter {
 	l := &Limiter{now: time.Now, valueTokens: valueBurst}
 	l.refilled = l.now()
 	for k, limit := range []struct{ set, standard int64 }{
-		{limits.Producers, DefaultMaxProducers}, {limits.Metrics, DefaultMaxMetrics}, {limits.Nodes, DefaultMaxNodes}, {limits.Series, DefaultMaxSeries},
+		{limits.Producers, DefaultMaxProducers}, {limits.Metrics, DefaultMaxMetrics}, {limits.Nodes, DefaultMaxNodes},
+		{limits.Series, DefaultMaxSeries}, {limits.Streams, DefaultMaxStreams},
 	} {
 		switch {
 		case limit.set == 0:
@@ -111,6 +118,7 @@ func NewLimiter(limits Limits) *Limiter {
 // State is what caps asks the state.
 type State interface {
 	Census() storage.Census
+	MarkCount() int
 	KnowsProducer(storage.ProducerID) bool
 	Knows(metric, node string) (m, n, series bool)
 	Labelled(name string) int
@@ -119,7 +127,7 @@ type State interface {
 
 func used(s State) counts {
 	c := s.Census()
-	return counts{int64(c.Producers), int64(c.Metrics), int64(c.Nodes), int64(c.Series)}
+	return counts{int64(c.Producers), int64(c.Metrics), int64(c.Nodes), int64(c.Series), int64(s.MarkCount())}
 }
 
 // Reserve reserves what batches will add, and leaves sketches out of them that would
@@ -130,8 +138,7 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 	for i, b := range batches {
 		n := b.ValueCount()
 		if n > maxBatchValues {
-			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field(i)+".entries", fmt.Sprint(maxBatchValues)),
-				"%s.entries: %d values in one batch, at most %d are accepted", field(i), n, maxBatchValues)
+			return nil, CheckValueCount(n, field(i))
 		}
 		values += n
 	}
@@ -149,7 +156,13 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 	var upper counts
 	for _, b := range batches {
 		n := int64(len(b.Data.Deltas))
-		upper = upper.plus(counts{1, n, n, n})
+		upper = upper.plus(counts{metricKind: n, nodeKind: n, seriesKind: n})
+		switch {
+		case !b.Stream:
+			upper[producerKind]++
+		case b.startsStream():
+			upper[streamKind]++
+		}
 	}
 	if l.fits(have, upper) {
 		l.estimated = l.estimated.plus(upper)
@@ -162,11 +175,10 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 	}
 	r := exactCheck{state: state, limits: l.limits, used: have.plus(l.estimated).plus(l.exact), seen: make(map[string]bool)}
 	for i, b := range batches {
-		if err := r.checkProducer(b, field(i)); err != nil {
+		if err := r.checkBatch(b, field(i)); err != nil {
 			refund(false)
 			return nil, err
 		}
-		b.filter(r.checkDelta)
 	}
 	l.exact = l.exact.plus(r.added)
 	return func(counted bool) {
@@ -177,11 +189,20 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 	}, nil
 }
 
+// CheckValueCount returns an error if n values are more than one batch may hold.
+func CheckValueCount(n uint64, field string) error {
+	if n <= maxBatchValues {
+		return nil
+	}
+	return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".entries", fmt.Sprint(maxBatchValues)),
+		"%s.entries: %d values in one batch, at most %d are accepted", field, n, maxBatchValues)
+}
+
 // fits reports whether there is so much room that nobody need look into batches
 // that add at most so much. Half of the room stays for those that are looked into.
 func (l *Limiter) fits(have, upper counts) bool {
 	for k := range kinds {
-		if have[k]+l.exact[k]+2*(l.estimated[k]+upper[k]) > l.limits[k] {
+		if upper[k] > 0 && have[k]+l.exact[k]+2*(l.estimated[k]+upper[k]) > l.limits[k] {
 			return false
 		}
 	}
@@ -234,6 +255,32 @@ type exactCheck struct {
 	seen   map[string]bool // what added holds, by kind and name
 }
 
+// checkBatch applies all limits to b. A new metric stream at the limit rejects
+// an atomic batch. For other batches it is an error, like a new producer.
+func (r *exactCheck) checkBatch(b *Batch, field string) error {
+	if err := r.checkProducer(b, field); err != nil {
+		return err
+	}
+	if b.startsStream() && !r.hasRoom(streamKind) {
+		refusal := r.atLimit(streamKind)
+		if !b.Atomic {
+			return api.Error(connect.CodeResourceExhausted, api.Detail(refusal.Reason, field, fmt.Sprint(r.limits[streamKind])), "%s: %s", field, refusal.Message)
+		}
+		b.RejectAll(refusal.Reason, refusal.Message)
+		return nil
+	}
+	b.filter(r.checkDelta)
+	if b.startsStream() && !b.Rejected() {
+		r.added[streamKind]++
+	}
+	return nil
+}
+
+func (r *exactCheck) atLimit(k kind) *dmtv1.Refusal {
+	return &dmtv1.Refusal{Reason: k.reason(), Message: fmt.Sprintf(
+		"the cluster has as many %s as it may (%s: %d); those it has go on", kindNames[k], k.reason(), r.limits[k])}
+}
+
 // checkProducer refuses a batch of a producer that is one too many.
 func (r *exactCheck) checkProducer(b *Batch, field string) error {
 	id := b.Data.Producer
@@ -267,13 +314,13 @@ func (r *exactCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
 	}
 	isNew := [kinds]bool{metricKind: !metric, nodeKind: !node, seriesKind: !series}
 	keys := [kinds]string{metricKind: "m" + d.Metric, nodeKind: "n" + d.Node, seriesKind: "s" + d.Metric + "\x00" + d.Node}
-	for k := metricKind; k < kinds; k++ {
+	for k := metricKind; k <= seriesKind; k++ {
 		isNew[k] = isNew[k] && !r.seen[keys[k]]
 		if isNew[k] && !r.hasRoom(k) {
-			return &dmtv1.Refusal{Reason: k.reason(), Message: fmt.Sprintf("the cluster has as many %s as it may (%s: %d); those it has go on", kindNames[k], k.reason(), r.limits[k])}
+			return r.atLimit(k)
 		}
 	}
-	for k := metricKind; k < kinds; k++ {
+	for k := metricKind; k <= seriesKind; k++ {
 		if isNew[k] {
 			r.add(k, keys[k])
 		}

@@ -20,15 +20,17 @@ type fakeState struct {
 	producers      map[storage.ProducerID]bool
 	metrics, nodes map[string]bool
 	series         map[[2]string]bool
+	streams        int
 }
 
 func newFakeState() *fakeState {
-	return &fakeState{map[storage.ProducerID]bool{}, map[string]bool{}, map[string]bool{}, map[[2]string]bool{}}
+	return &fakeState{map[storage.ProducerID]bool{}, map[string]bool{}, map[string]bool{}, map[[2]string]bool{}, 0}
 }
 
 func (f *fakeState) Census() storage.Census {
 	return storage.Census{Producers: len(f.producers), Metrics: len(f.metrics), Nodes: len(f.nodes), Series: len(f.series)}
 }
+func (f *fakeState) MarkCount() int                           { return f.streams }
 func (f *fakeState) KnowsProducer(id storage.ProducerID) bool { return f.producers[id] }
 func (f *fakeState) Knows(m, n string) (metric, node, series bool) {
 	return f.metrics[m], f.nodes[n], f.series[[2]string{m, n}]

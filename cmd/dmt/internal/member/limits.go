@@ -10,7 +10,7 @@ import (
 
 // LimitFlags bound what clients may make a cluster remember.
 type LimitFlags struct {
-	producers, metrics, nodes, series int64
+	producers, metrics, nodes, series, streams int64
 }
 
 // Flags declares --max-producers and the others.
@@ -20,6 +20,7 @@ func (l *LimitFlags) Flags(cmd *cobra.Command) {
 	f.Int64Var(&l.metrics, "max-metrics", validate.DefaultMaxMetrics, "most `metrics`, every combination of labels being one")
 	f.Int64Var(&l.nodes, "max-nodes", validate.DefaultMaxNodes, "most `nodes`")
 	f.Int64Var(&l.series, "max-series", validate.DefaultMaxSeries, "most `pairs` of a metric and a node")
+	f.Int64Var(&l.streams, "max-streams", validate.DefaultMaxStreams, "most metric `streams` of OTLP and remote write, each kept for a week; 0 is no limit")
 }
 
 // Limits returns the limits, or an error if one is negative.
@@ -31,7 +32,7 @@ func (l *LimitFlags) Limits() (server.Limits, error) {
 		to   *int64
 	}{
 		{"max-producers", l.producers, &o.Producers}, {"max-metrics", l.metrics, &o.Metrics},
-		{"max-nodes", l.nodes, &o.Nodes}, {"max-series", l.series, &o.Series},
+		{"max-nodes", l.nodes, &o.Nodes}, {"max-series", l.series, &o.Series}, {"max-streams", l.streams, &o.Streams},
 	} {
 		switch {
 		case limit.from < 0:

@@ -5200,7 +5200,7 @@ func (x *HeldBack) GetMembers() []string {
 
 type Limit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "producers", "metrics", "nodes" or "series".
+	// "producers", "metrics", "nodes", "series" or "streams".
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Used uint64 `protobuf:"varint,2,opt,name=used,proto3" json:"used,omitempty"`
 	// 0 is no limit.
@@ -6131,8 +6131,11 @@ type PeerExportRequest struct {
 	Body []byte `protobuf:"bytes,1,opt,name=body,proto3" json:"body,omitempty"`
 	Json bool   `protobuf:"varint,2,opt,name=json,proto3" json:"json,omitempty"`
 	// Name of the token of who sent it, if it is limited to some metrics or nodes.
-	Token         string `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
-	Prometheus    bool   `protobuf:"varint,4,opt,name=prometheus,proto3" json:"prometheus,omitempty"`
+	Token string `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
+	// Set for "remote_write", because older members do not read protocol.
+	Prometheus bool `protobuf:"varint,4,opt,name=prometheus,proto3" json:"prometheus,omitempty"`
+	// "otlp" or "remote_write". Older members leave it empty.
+	Protocol      string `protobuf:"bytes,5,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6193,6 +6196,13 @@ func (x *PeerExportRequest) GetPrometheus() bool {
 		return x.Prometheus
 	}
 	return false
+}
+
+func (x *PeerExportRequest) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
 }
 
 type PeerExportResponse struct {
@@ -9235,14 +9245,15 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x12RevokeTokenRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\bR\x04last\"\x15\n" +
-	"\x13RevokeTokenResponse\"q\n" +
+	"\x13RevokeTokenResponse\"\x8d\x01\n" +
 	"\x11PeerExportRequest\x12\x12\n" +
 	"\x04body\x18\x01 \x01(\fR\x04body\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\bR\x04json\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\tR\x05token\x12\x1e\n" +
 	"\n" +
 	"prometheus\x18\x04 \x01(\bR\n" +
-	"prometheus\"(\n" +
+	"prometheus\x12\x1a\n" +
+	"\bprotocol\x18\x05 \x01(\tR\bprotocol\"(\n" +
 	"\x12PeerExportResponse\x12\x12\n" +
 	"\x04body\x18\x01 \x01(\fR\x04body\"P\n" +
 	"\x15PeerResetTokenRequest\x12\x12\n" +
