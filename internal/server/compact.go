@@ -19,7 +19,7 @@ const compactFor = 3 * time.Second
 
 // compactions are those of this process, of which one runs at a time.
 type compactions struct {
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	latest *compaction
 	work   sync.WaitGroup
 }

@@ -31,7 +31,7 @@ func writeHealth(w http.ResponseWriter, err error) {
 	w.Header().Set("Cache-Control", "no-store")
 	if err != nil {
 		w.WriteHeader(http.StatusServiceUnavailable)
-		_, _ = fmt.Fprintln(w, err) // the asker has gone: nobody is left to tell
+		_, _ = fmt.Fprintln(w, err) // fails only if the client has disconnected
 		return
 	}
 	_, _ = fmt.Fprintln(w, "ok") // likewise

@@ -15,18 +15,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-// times bound what one client may keep busy. None of them touches a Raft
-// connection: net/http clears the deadlines of what is hijacked. A variable
-// for tests only.
+// times holds the HTTP timeouts. They do not affect Raft connections, because
+// net/http clears the deadlines of hijacked connections. Only tests modify it.
 var times = struct{ readHeader, read, write, idle time.Duration }{
-	// How long a client may take to say what it wants.
+	// The request header.
 	readHeader: 5 * time.Second,
-	// Header and body. 8 MiB in it are 140 KB/s.
+	// Header and body: a request of 8 MiB needs 140 KB/s.
 	read: 60 * time.Second,
-	// From the header to the end of the answer; the slowest questions, over
-	// everything, take seconds.
+	// From the header to the end of the response. The slowest queries take seconds.
 	write: 90 * time.Second,
-	// Until a connection that nobody uses is closed.
+	// An unused keep-alive connection.
 	idle: 2 * time.Minute,
 }
 
@@ -34,12 +32,12 @@ const (
 	// maxHeaderBytes is far more than any client sends.
 	maxHeaderBytes = 64 << 10
 
-	// compressFrom is the size from which answers are compressed for those who
-	// ask. Compressing every acknowledgement, of 50 bytes, was a quarter of
-	// the work of taking in a small batch (BenchmarkIngest, sketches=1).
+	// compressFrom is the smallest response that is compressed. Compressing
+	// acknowledgements of 50 bytes takes a quarter of the CPU time of a small batch
+	// (BenchmarkIngest, sketches=1).
 	compressFrom = 4 << 10
 
-	// maxStreams bounds the requests of one HTTP/2 connection at once.
+	// maxStreams bounds the concurrent requests of one HTTP/2 connection.
 	maxStreams = 250
 )
 
@@ -79,7 +77,7 @@ func (s *Server) newHTTPServer(o Options) *http.Server {
 		IdleTimeout:       times.idle,
 		MaxHeaderBytes:    maxHeaderBytes,
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, WriteByteTimeout: times.write},
-		// What scanners send is not for operators.
+		// These errors mostly come from port scanners.
 		ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 	}
 }

@@ -20,31 +20,30 @@ import (
 // sendTimeout is how long a client may leave a message of a stream unread before it is disconnected.
 const sendTimeout = 30 * time.Second
 
-// streamLimiter counts streams of one kind that are open.
+// streamLimiter counts the open streaming RPCs of one kind.
 type streamLimiter struct{ open atomic.Int64 }
 
-// acquire refuses the one that is one too many.
+// acquire fails if limit streams are open. noun names them in the error.
 func (l *streamLimiter) acquire(limit int64, noun string) error {
 	if l.open.Add(1) <= limit {
 		return nil
 	}
 	l.release()
-	// Without a time to wait: another member may have room now.
+	// No retry delay: another member may have capacity now.
 	return api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooMany, "", fmt.Sprint(limit)), "%d %s are open on this member; ask another one", limit, noun)
 }
 
 func (l *streamLimiter) release() { l.open.Add(-1) }
 
-// untilShutdown returns a context for what goes on until the caller leaves: it ends
-// with the server too.
+// untilShutdown returns a context that also ends when the server shuts down.
 func (s *Server) untilShutdown(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(s.ending, func() { cancel(raftfsm.ErrClosed) })
 	return ctx, func() { stop(); cancel(nil) }
 }
 
-// streamError returns the error that a stream ends with. If its context was ended, that is the
-// reason, such as a token that was revoked.
+// streamError returns the final error of a stream. The cause of a canceled context,
+// such as a revoked token, takes precedence.
 func (s *Server) streamError(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); err != nil && cause != nil {
 		err = cause
@@ -52,8 +51,8 @@ func (s *Server) streamError(ctx context.Context, err error) error {
 	return s.errs.Map(err)
 }
 
-// withStreamDeadlines frees the methods that stream of the deadlines that every request
-// has: they end when one side wants. Each message gets one of its own.
+// withStreamDeadlines lifts the request deadlines of streaming RPCs, which may run
+// indefinitely. sendWithin sets a deadline per message instead.
 func withStreamDeadlines(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if route.FromContext(r.Context()).Kind != route.ServerStream {
@@ -71,8 +70,8 @@ func withStreamDeadlines(next http.Handler) http.Handler {
 	})
 }
 
-// streamRequestBody is the body of a request for a stream. It has to arrive in time, and lifts the
-// deadline when it has: net/http goes on reading, to see the client leave.
+// streamRequestBody lifts the read deadline once the request has arrived. net/http
+// keeps reading to detect a disconnect, and would otherwise time out.
 type streamRequestBody struct {
 	io.ReadCloser
 	deadlines *http.ResponseController
@@ -91,7 +90,8 @@ func (b streamRequestBody) Read(p []byte) (int, error) {
 // deadlinesKey is the context's key of the *http.ResponseController.
 type deadlinesKey struct{}
 
-// sendWithin sends one message of a stream, and fails when nobody takes it.
+// sendWithin sends one message of a stream. It fails if the client does not read it
+// within sendTimeout.
 func sendWithin[M any](ctx context.Context, stream *connect.ServerStream[M], m *M) error {
 	if err := auth.CallerOf(ctx).Recheck(); err != nil {
 		return err
@@ -104,7 +104,7 @@ func sendWithin[M any](ctx context.Context, stream *connect.ServerStream[M], m *
 		return err
 	}
 	if err := stream.Send(m); err != nil {
-		return connect.NewError(connect.CodeCanceled, err) // nobody is left to tell
+		return connect.NewError(connect.CodeCanceled, err) // the client has disconnected
 	}
 	return deadlines.SetWriteDeadline(time.Time{})
 }

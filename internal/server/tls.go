@@ -7,22 +7,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// PlainText is what a member with certificates does with connections that are not
-// encrypted. A running cluster is moved to TLS by three rounds of restarts: with
-// PlainDialed, then with PlainAccepted, then with PlainRefused.
+// PlainText is the policy of a member with certificates for unencrypted connections.
+// A running cluster moves to TLS in three rolling restarts: with PlainDialed,
+// PlainAccepted and PlainRefused.
 type PlainText string
 
-// What there is for Options.PlainText.
+// Values of Options.PlainText.
 const (
 	PlainRefused  PlainText = "refuse" // the default
-	PlainAccepted PlainText = "accept" // others may come without TLS; this member does not
-	PlainDialed   PlainText = "dial"   // it goes to others without, too
+	PlainAccepted PlainText = "accept" // accept plain text, dial with TLS
+	PlainDialed   PlainText = "dial"   // accept and dial plain text
 )
 
-// certificateAlarmLead is how long before its end a certificate is an alarm.
+// certificateAlarmLead is how long before its expiry a certificate raises an alarm.
 const certificateAlarmLead = 14 * 24 * time.Hour
 
-// certificateAlarms are those about TLS.
+// certificateAlarms returns the alarms about TLS.
 func (s *Server) certificateAlarms() (alarms []raftfsm.Alarm) {
 	raise := func(format string, args ...any) {
 		alarms = append(alarms, raftfsm.Alarm{Name: "certificate", Text: fmt.Sprintf("%s at %s ", s.node.ID(), s.advertise) + fmt.Sprintf(format, args...)})
@@ -43,8 +43,8 @@ func (s *Server) certificateAlarms() (alarms []raftfsm.Alarm) {
 	return alarms
 }
 
-// allowsRemote reports whether others than this machine may connect: only those that are known,
-// unless it is asked for.
+// allowsRemote reports whether other machines may connect: TLS must be required, or
+// Insecure set.
 func (o *Options) allowsRemote() bool {
 	return o.Insecure || o.Certificates != nil && o.PlainText == PlainRefused
 }

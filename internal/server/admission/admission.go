@@ -22,23 +22,22 @@ import (
 )
 
 const (
-	// maxInFlight bounds the requests being answered at once. Each holds its
-	// decoded body and a few kilobytes of stacks and buffers; more would not
-	// be answered sooner, because all of them wait for the same log.
+	// maxInFlight bounds concurrent requests. Each holds its decoded body and a few
+	// kilobytes of stack and buffers. A higher limit adds no throughput, because all
+	// writes wait for the same log.
 	maxInFlight = 4096
 
-	// maxInFlightBytes bounds the decoded bodies being held at once, as far
-	// as they can be foreseen from the headers: a body of known length counts
-	// with that, one of unknown length with more.
+	// maxInFlightBytes bounds the total size of their bodies. A body is first charged by
+	// its Content-Length, and later by its actual size if that is larger.
 	maxInFlightBytes = 256 << 20
 
-	// unknownLength is what a body without Content-Length counts. gRPC over
-	// HTTP/2 never sends one; most of its batches are smaller than this.
+	// unknownLength is the initial charge of a body without Content-Length. gRPC never
+	// sends that header, and most of its batches are smaller than this.
 	unknownLength = 256 << 10
 )
 
-// Controller refuses work before anything is read or decoded while the member
-// is full, so that memory stays bounded however many clients there are.
+// Controller rejects requests while the member is at capacity, so that memory stays
+// bounded for any number of clients.
 type Controller struct {
 	writes        *writeLimiter
 	decompression semaphore
@@ -72,7 +71,7 @@ func (c *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Req
 			"request of %d bytes, at most %d are read; send it in parts", r.ContentLength, api.MaxRequestBytes))
 		return
 	}
-	r = r.WithContext(r.Context()) // net/http looks at the body of its own to end the connection in good order
+	r = r.WithContext(r.Context()) // a copy, because net/http needs the original body to close the connection cleanly
 	if isLargeWrite(r) {
 		t, after := c.writes.acquire(r)
 		if t == nil {
@@ -106,8 +105,8 @@ func (c *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Req
 	next.ServeHTTP(w, r)
 }
 
-// meteredBody is that of a request that was let in. It counts with what has arrived, once that
-// is more than was foreseen.
+// meteredBody is the body of an admitted request. Its charge grows if more bytes
+// arrive than were estimated.
 type meteredBody struct {
 	io.ReadCloser
 	controller      *Controller
@@ -117,7 +116,7 @@ type meteredBody struct {
 func (b *meteredBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	b.arrived += int64(n)
-	if err := b.grow(min(b.arrived, api.MaxRequestBytes)); err != nil { // what is beyond is not kept
+	if err := b.grow(min(b.arrived, api.MaxRequestBytes)); err != nil { // bytes beyond the limit are discarded
 		return n, err
 	}
 	var tooLarge *http.MaxBytesError
@@ -127,10 +126,11 @@ func (b *meteredBody) Read(p []byte) (int, error) {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return n, api.Error(connect.CodeDeadlineExceeded, api.ErrorDetail{Reason: api.ReasonTimeout}, "the request did not arrive in time; send it in smaller parts")
 	}
-	return n, api.Error(connect.CodeInvalidArgument, api.ErrorDetail{Field: "body"}, "body: %v", err) // no HTTP, or cut off
+	return n, api.Error(connect.CodeInvalidArgument, api.ErrorDetail{Field: "body"}, "body: %v", err) // malformed or truncated
 }
 
-// grow lets the request count with so many bytes, if that is more than it does.
+// grow raises the charge to size. It fails if the total then exceeds
+// maxInFlightBytes.
 func (b *meteredBody) grow(size int64) error {
 	more := size - b.weight
 	if more <= 0 {
@@ -144,19 +144,20 @@ func (b *meteredBody) grow(size int64) error {
 	return nil
 }
 
-// maxDrainBytes is how much is read of a body that is too long, since most clients read no
-// answer before they have sent all. Who sends more is cut off.
+// maxDrainBytes bounds the bytes read from a rejected body. Most clients read the
+// response only after sending the whole request. Those that send more are
+// disconnected.
 const maxDrainBytes = 8 * api.MaxRequestBytes
 
-// drainBody reads away the body of a request that is refused.
+// drainBody discards the body of a rejected request.
 func drainBody(r *http.Request) {
 	if r.Header.Get("Expect") == "" {
-		_, _ = io.CopyN(io.Discard, r.Body, maxDrainBytes) // a broken body is refused as well
+		_, _ = io.CopyN(io.Discard, r.Body, maxDrainBytes) // the request is rejected either way
 	}
 }
 
-// acquire counts a request and says whether there is room for it. It must leave in
-// any case.
+// acquire charges a request and reports whether it fits. The caller must call
+// release in both cases.
 func (c *Controller) acquire(weight int64) bool {
 	requests, bytes := c.requests.Add(1), c.bytes.Add(weight)
 	return requests <= maxInFlight && bytes <= maxInFlightBytes

@@ -46,7 +46,7 @@ func TestController_RejectsWhileFullAndRecovers(t *testing.T) {
 	f("idle again", "application/json", 200, "")
 }
 
-// A body without Content-Length counts with what arrives.
+// A body without Content-Length is charged by its actual size.
 func TestController_ChargesBytesAsTheyArrive(t *testing.T) {
 	const size = 4 * unknownLength
 	var inside int64

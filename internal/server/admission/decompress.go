@@ -16,42 +16,41 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-// A small body may unfold to the largest that a request may have, and nothing but
-// unfolding it tells. So compressed requests take turns until they are decoded, and count
-// with what they are from then on.
+// A small compressed body can expand to the maximum request size, and only
+// decompression reveals that. A compressed request therefore holds one of a few
+// slots until it is decoded, and is then charged by its decoded size.
 
-// decompressTimeout is how long a compressed request waits for its turn. It takes some ten
-// milliseconds to unfold the largest one.
+// decompressTimeout bounds the wait for a slot. Decompressing the largest request
+// takes tens of milliseconds.
 const decompressTimeout = 5 * time.Second
 
-// semaphore are as many requests as are unfolded at once.
+// semaphore limits concurrent decompression.
 type semaphore chan struct{}
 
 func newSemaphore() semaphore { return make(semaphore, 2*runtime.GOMAXPROCS(0)) }
 
-// slot is that of one request.
+// slot is one request's hold on the semaphore.
 type slot struct {
 	body *meteredBody
 	sem  semaphore
 	once sync.Once
 }
 
-// slotKey is the context's key of the *turn.
 type slotKey struct{}
 
-// needsSlot reports whether a request takes a turn: a compressed one that ends before it is
-// answered, as all calls do but those of gRPC's own services.
+// needsSlot reports whether r is compressed and its body can be read before the
+// response.
 func needsSlot(r *http.Request) bool {
 	encodings := r.Header.Get("Content-Encoding") + r.Header.Get("Grpc-Encoding") + r.Header.Get("Connect-Content-Encoding")
 	return r.ContentLength != 0 && encodings != "" && encodings != "identity" && route.FromContext(r.Context()).Kind != route.BidiStream
 }
 
-// acquire waits until a request is there, so that nobody has to wait for one that comes slowly,
-// and then for its turn.
+// acquire reads the whole body before taking a slot, so a slow client cannot hold
+// one.
 func (s semaphore) acquire(r *http.Request, b *meteredBody) (*slot, *connect.Error) {
 	compressed, err := io.ReadAll(io.LimitReader(r.Body, api.MaxRequestBytes))
 	if err != nil {
-		r.Body = failedBody{err} // which whoever decodes it tells
+		r.Body = failedBody{err} // the decoder reports it
 		return &slot{body: b}, nil
 	}
 	r.Body = struct {
@@ -70,20 +69,21 @@ func (s semaphore) acquire(r *http.Request, b *meteredBody) (*slot, *connect.Err
 		"overloaded: too many compressed requests; retry later, or send them uncompressed")
 }
 
-// failedBody is a body that could not be read.
+// failedBody replays a read error.
 type failedBody struct{ err error }
 
 func (f failedBody) Read([]byte) (int, error) { return 0, f.err }
 func (f failedBody) Close() error             { return nil }
 
-// release gives the turn to another request. It may be called again.
+// release frees the slot. It is idempotent.
 func (s *slot) release() {
 	if s.sem != nil {
 		s.once.Do(func() { <-s.sem })
 	}
 }
 
-// Decoded ends the turn of a request, if it has one, and says how large it is.
+// Decoded releases the request's decompression slot, if it has one, and charges the
+// decoded size. Handlers call it as soon as they have decompressed the body.
 func Decoded(ctx context.Context, size int) error {
 	s, ok := ctx.Value(slotKey{}).(*slot)
 	if !ok {
@@ -129,10 +129,10 @@ func (decodedInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc
 	}
 }
 
-// decodedConn ends the turn with the request of a stream.
+// decodedConn calls Decoded after receiving the request of a streaming RPC.
 type decodedConn struct {
 	connect.StreamingHandlerConn
-	ctx context.Context //nolint:containedctx // that of the call
+	ctx context.Context //nolint:containedctx // scoped to one RPC
 }
 
 func (c decodedConn) Receive(m any) error {

@@ -10,13 +10,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// ErrTooLarge ends the decompression of a body that is larger than any request.
+// ErrTooLarge means that a body decompresses to more than api.MaxRequestBytes.
 var ErrTooLarge = errors.New("more bytes than a request may have")
 
-// boundedGzip stops decompressing where the request is too large. Connect's
-// own goes on to the end to say how large it would have been: the eight
-// megabytes that a request may have can unfold to eight gigabytes, which keep
-// a core busy for more than a second.
+// boundedGzip stops decompressing at the size limit. Connect's own reader continues
+// to the end to report the full size, but 8 MB can expand to 8 GB and occupy a core
+// for more than a second.
 type boundedGzip struct {
 	gzip.Reader
 	left int
@@ -41,8 +40,8 @@ func (g *boundedGzip) Read(p []byte) (int, error) {
 }
 
 func (g *boundedGzip) Reset(r io.Reader) error {
-	// One byte beyond is what tells too large from just large enough, one more
-	// is what finds the end of a body of that length.
+	// One extra byte shows that a body exceeds the limit. A second lets the reader reach
+	// the end of a body that exceeds it by exactly one.
 	g.left = api.MaxRequestBytes + 2
 	return g.Reader.Reset(r)
 }

@@ -13,78 +13,77 @@ import (
 )
 
 const (
-	// maxWriteCapacity and doorLeast bound the bytes of large writes that a member works on at
-	// once. More fills the cores with batches whose turn in the log comes late, so that
-	// members miss each other's heartbeats; less leaves the log without work.
+	// maxWriteCapacity and minWriteCapacity bound the bytes of large writes in progress.
+	// With more, validation occupies the cores and members miss heartbeats. With less,
+	// the log idles.
 	maxWriteCapacity = 4 << 20
 	minWriteCapacity = 256 << 10
 
-	// LargeWriteBytes is the size from which a write is large. Smaller ones share what they
-	// cost, see coalescer.
+	// LargeWriteBytes is the size from which a write passes the write limiter. Smaller
+	// batches are coalesced instead.
 	LargeWriteBytes = 16 << 10
 
-	// writeQueueTimeout is how long a write waits to be let in before it is refused. It makes up
-	// for callers that come back a little early, and slows down those that come back at
-	// once. It is well below the time-outs of callers.
+	// writeQueueTimeout bounds the wait for capacity. It absorbs clients that retry
+	// slightly early and slows those that retry at once. It is well below the timeouts
+	// of clients.
 	writeQueueTimeout = time.Second
 
-	// targetWriteLatency is how long a write may take once it is let in. The member works on fewer
-	// at once while they take longer.
+	// targetWriteLatency is the longest that an admitted write should take. Slower
+	// writes reduce the capacity.
 	targetWriteLatency = 500 * time.Millisecond
 
-	// slowBodyTimeout is how long a body may take to arrive before others are let in instead.
+	// slowBodyTimeout is how long an admitted write may hold capacity while its body is
+	// still arriving.
 	slowBodyTimeout = 100 * time.Millisecond
 
-	// maxRetryDelay bounds the time after which refused callers are asked to come back.
+	// maxRetryDelay bounds the Retry-After of rejected writes.
 	maxRetryDelay = 30 * time.Second
 )
 
-// writeLimiter lets in as many large writes as the log takes in doorPace. The others wait
-// outside, with their bodies unread. Who has waited for too long is refused, and told
-// when there is room for him: each caller another time.
+// writeLimiter limits concurrent large writes to the amount that the Raft log
+// commits within targetWriteLatency. Other writes queue with their bodies unread.
+// Those that time out are rejected with staggered retry delays.
 //
-// Every member has a door for its own clients. What it passes on is not stopped again
-// at the leader's.
+// Each member limits its own clients. The leader does not limit forwarded writes
+// again.
 type writeLimiter struct {
-	mu        sync.Mutex // guards what follows, and the visits
-	capacity  int64      // bytes that may be inside
+	mu        sync.Mutex // guards the fields below and those of all tickets
+	capacity  int64      // limit of inFlight, in bytes
 	inFlight  int64
-	latency   time.Duration // by the writes that were let in, smoothed
-	queue     list.List     // of *visit, in the order in which they came
-	nextRetry time.Time     // when those that were refused will have had their turns
+	latency   time.Duration // moving average over admitted writes
+	queue     list.List     // of *ticket, in order of arrival
+	nextRetry time.Time     // latest retry time given to a rejected write
 }
 
 func newWriteLimiter() *writeLimiter {
 	return &writeLimiter{capacity: minWriteCapacity, latency: targetWriteLatency / 10}
 }
 
-// ticket is one write at the door, and its body.
+// ticket is a queued or admitted write. It wraps the request body.
 type ticket struct {
 	io.ReadCloser
-	read int64 // of the body; the reader's own
+	read int64 // bytes read so far; used by the reading goroutine only
 
 	limiter   *writeLimiter
-	size      int64         // of the body, as far as it is known
-	admitted  chan struct{} // closed when it is let in
-	charged   bool          // is part of door.inside
-	slowTimer *time.Timer   // runs from then on until the body is there
-	arrived   time.Time     // when it was
+	size      int64         // body size, -1 while unknown
+	admitted  chan struct{} // closed on admission
+	charged   bool          // size is included in limiter.inFlight
+	slowTimer *time.Timer   // fires slowBodyTimeout after admission
+	arrived   time.Time     // when the body was complete
 }
 
-// isLargeWrite says whether the door is for a request: a large write of a client, or one
-// of which nobody knows how large it is.
+// isLargeWrite reports whether r is a client's write of large or unknown size.
 func isLargeWrite(r *http.Request) bool {
 	return route.FromContext(r.Context()).Kind == route.Ingest && !api.IsForwarded(r.Header) &&
 		(r.ContentLength < 0 || r.ContentLength >= LargeWriteBytes)
 }
 
-// acquire waits until a write is let in, and returns its visit, through which its body has
-// to be read and which the caller ends by leave. If there is none the write is refused,
-// and may come back after a time.
+// acquire waits for capacity. The caller must read the body through the returned
+// ticket and then release it. A rejected write gets a nil ticket and a retry delay.
 func (l *writeLimiter) acquire(r *http.Request) (*ticket, time.Duration) {
 	t := &ticket{ReadCloser: r.Body, limiter: l, size: r.ContentLength, admitted: make(chan struct{})}
 	if t.size < 0 {
-		return t, 0 // it counts once it is there
+		return t, 0 // charged once the body has arrived
 	}
 	l.mu.Lock()
 	e := l.queue.PushBack(t)
@@ -101,17 +100,17 @@ func (l *writeLimiter) acquire(r *http.Request) (*ticket, time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	select {
-	case <-t.admitted: // in this very moment
+	case <-t.admitted: // admitted just as the wait ended
 		return t, 0
 	default:
 	}
 	l.queue.Remove(e)
-	l.admitQueued() // one behind it may be smaller
+	l.admitQueued() // the next write may be small enough
 	return nil, l.retryDelay(t.size)
 }
 
-// admitQueued lets in who is next, as far as there is room. A write that is larger than the
-// room is let in alone. mu is held.
+// admitQueued admits queued writes in order while they fit. A write larger than the
+// capacity is admitted alone. mu is held.
 func (l *writeLimiter) admitQueued() {
 	for e := l.queue.Front(); e != nil; e = l.queue.Front() {
 		t := e.Value.(*ticket)
@@ -125,7 +124,7 @@ func (l *writeLimiter) admitQueued() {
 	}
 }
 
-// setCharged makes a visit part of what is inside, or no longer. mu is held.
+// setCharged adds t to inFlight or removes it. mu is held.
 func (l *writeLimiter) setCharged(t *ticket, charged bool) {
 	switch {
 	case charged && !t.charged:
@@ -136,8 +135,8 @@ func (l *writeLimiter) setCharged(t *ticket, charged bool) {
 	t.charged = charged
 }
 
-// retryDelay returns when a refused write should come back. All get times one after the
-// other, at the rate at which writes are done. mu is held.
+// retryDelay schedules the retry of a rejected write. Retries are spaced at the
+// current throughput. mu is held.
 func (l *writeLimiter) retryDelay(size int64) time.Duration {
 	now := time.Now()
 	if l.nextRetry.Before(now) {
@@ -151,7 +150,7 @@ func (l *writeLimiter) retryDelay(size int64) time.Duration {
 	return max(l.nextRetry.Sub(now), api.ShortRetryMs*time.Millisecond)
 }
 
-// Read reads the body. The work on it begins when it has ended.
+// Read reads the body. The write's latency is measured from its end.
 func (t *ticket) Read(p []byte) (int, error) {
 	n, err := t.ReadCloser.Read(p)
 	t.read += int64(n)
@@ -161,7 +160,7 @@ func (t *ticket) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// onSlowBody gives the place of a write whose client is slow to others.
+// onSlowBody frees the capacity of a write whose body has not arrived yet.
 func (t *ticket) onSlowBody() {
 	t.limiter.mu.Lock()
 	defer t.limiter.mu.Unlock()
@@ -180,11 +179,11 @@ func (t *ticket) onBodyRead() {
 	t.arrived = time.Now()
 	if !t.charged && t.read >= LargeWriteBytes {
 		t.size = t.read
-		t.limiter.setCharged(t, true) // beyond the room, maybe: it is in memory already
+		t.limiter.setCharged(t, true) // even beyond the capacity: the body is already in memory
 	}
 }
 
-// release ends the visit.
+// release frees the ticket's capacity and adapts the limit to its latency.
 func (t *ticket) release() {
 	l := t.limiter
 	l.mu.Lock()
@@ -203,7 +202,7 @@ func (t *ticket) release() {
 	}
 	l.setCharged(t, false)
 	if t.arrived.IsZero() {
-		t.arrived = time.Now() // isLate may be about to run
+		t.arrived = time.Now() // disarms an onSlowBody that has already fired
 	}
 	l.admitQueued()
 }

@@ -33,8 +33,8 @@ func write(size int, after time.Duration) *http.Request {
 	return r
 }
 
-// runWrite is one write that takes a time once its body is there. It returns nil, or
-// when to come back.
+// runWrite performs a write that takes the duration work. It returns the retry delay
+// if the write is rejected.
 func runWrite(t *testing.T, l *writeLimiter, r *http.Request, work time.Duration) *time.Duration {
 	v, after := l.acquire(r)
 	if v == nil {
@@ -48,11 +48,11 @@ func runWrite(t *testing.T, l *writeLimiter, r *http.Request, work time.Duration
 	return nil
 }
 
-// Clients that come at once, and again when they are told to, are served as fast as a few
-// are, and hardly anybody comes twice in vain.
+// A burst of clients that honor Retry-After gets the full throughput with few
+// rejections.
 func TestWriteLimiter_ServesABurstInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const clients, size, rate = 1000, 150_000, 100 // writes a second, one after the other
+		const clients, size, rate = 1000, 150_000, 100 // rate is in writes per second
 		l := newWriteLimiter()
 		log := make(chan struct{}, 1) // a mutex would hold up the clock of the bubble
 		var mu sync.Mutex             // guards most and refused

@@ -19,26 +19,26 @@ import (
 )
 
 const (
-	// maxDenialsPerSecond is how many refused requests are written down in a second. The others
-	// are counted with the next one.
+	// maxDenialsPerSecond bounds the denials that are logged. The next line reports how
+	// many were suppressed.
 	maxDenialsPerSecond = 10
 
-	maxAuditBytes = 2 << 10 // of a request
+	maxAuditBytes = 2 << 10 // longer requests are truncated
 )
 
-// auditLog writes down who changed what, and who was refused: on the member that was asked,
-// a line each. No line has a secret: requests have them in headers and in the form of the
-// login, of which nothing is written down.
+// auditLog logs administrative actions and denied requests on the member that
+// received them. It never logs a secret: those appear only in headers and in the
+// login form.
 type auditLog struct {
 	log *slog.Logger
 
-	mu         sync.Mutex // guards what follows
+	mu         sync.Mutex // guards the fields below
 	second     int64
 	written    int
-	suppressed int // refusals that were not written down
+	suppressed int // denials not logged since the last line
 }
 
-// logDenial writes down that a request was refused, c being who asked, if that is known.
+// logDenial logs a denied request. c is nil if the caller is unknown.
 func (a *auditLog) logDenial(r *http.Request, c *Caller, err error) {
 	a.mu.Lock()
 	if now := time.Now().Unix(); now != a.second {
@@ -64,17 +64,17 @@ func (a *auditLog) logDenial(r *http.Request, c *Caller, err error) {
 	a.log.Warn("refused", args...)
 }
 
-// logAction writes down an action of an operator.
+// logAction logs an administrative RPC and its outcome.
 func (a *auditLog) logAction(ctx context.Context, from, procedure string, req any, err error) {
 	outcome, request := "ok", any(nil)
 	if err != nil {
 		outcome = connect.CodeOf(err).String()
 	}
 	if set, ok := req.(*dmtv1.SetTokenRequest); ok {
-		req = set.GetToken() // not the hash of its secret
+		req = set.GetToken() // omit the hash of the secret
 	}
 	if m, ok := req.(proto.Message); ok {
-		b, _ := protojson.Marshal(m) // text that is not UTF-8 was refused
+		b, _ := protojson.Marshal(m) // fails only for invalid UTF-8, which the codec has rejected
 		if request = json.RawMessage(b); len(b) > maxAuditBytes {
 			request = string(b[:maxAuditBytes])
 		}
@@ -82,14 +82,14 @@ func (a *auditLog) logAction(ctx context.Context, from, procedure string, req an
 	a.log.Info("action", "who", CallerOf(ctx).Name, "from", from, "what", procedure, "request", request, "outcome", outcome)
 }
 
-// isAction reports whether a call is written down: what changes more than values, and
-// backups, which hold everything. A call that a member passed on was written down there.
+// isAction reports whether an RPC is audited: administrative changes are, and so are
+// backups, which expose all data. A forwarded RPC is audited by the follower.
 func isAction(ctx context.Context, spec connect.Spec, header http.Header) bool {
 	n := route.FromContext(ctx).Permission
 	return (n == route.Admin || n == route.MemberOrAdmin) && !api.IsForwarded(header) && (spec.IdempotencyLevel != connect.IdempotencyNoSideEffects || spec.Procedure == dmtv1connect.TrackerBackupProcedure)
 }
 
-// WrapUnary writes down calls.
+// WrapUnary implements connect.Interceptor.
 func (a *auditLog) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		res, err := next(ctx, r)
@@ -100,12 +100,13 @@ func (a *auditLog) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	}
 }
 
-// WrapStreamingClient changes nothing: a member is asked.
+// WrapStreamingClient implements connect.Interceptor.
 func (a *auditLog) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
 	return next
 }
 
-// WrapStreamingHandler writes down streams when they end.
+// WrapStreamingHandler implements connect.Interceptor. It logs a stream when it
+// ends.
 func (a *auditLog) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
 		err := next(ctx, s)

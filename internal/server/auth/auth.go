@@ -34,12 +34,12 @@ const (
 	// CookieName names the cookie that holds the token of a browser. It is valid for page views only.
 	CookieName = "dmt_token"
 
-	// maxTokenStaleness is how long a member relies on its tokens without word from the leader:
-	// one may have been revoked since.
+	// maxTokenStaleness is how long a member trusts its tokens without hearing from the
+	// leader, which may have revoked one.
 	maxTokenStaleness = 10 * time.Second
 
-	// recheckInterval is how often it is looked at again who has a stream: the token may have been
-	// revoked, or the first one been made.
+	// recheckInterval is how often a streaming RPC is reauthorized. Its token may have
+	// been revoked, or the cluster may have got its first token.
 	recheckInterval = 250 * time.Millisecond
 )
 
@@ -95,14 +95,15 @@ func (a *Authorizer) CallerByName(name string) *Caller {
 	return a.tokens.byName(a.cfg.Store.Tokens(), name)
 }
 
-// Wrap lets requests pass that their callers have the right to make.
+// Wrap rejects requests that lack the permission of their route. It makes the caller
+// of the others available through CallerOf.
 func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		rt := route.FromContext(r.Context())
 		c, err := a.authorize(r, rt.Permission)
 		if err != nil {
 			ce := a.cfg.Errors.ConnectError(err)
-			if ce.Code() != connect.CodeUnavailable { // else it is not known who may do what
+			if ce.Code() != connect.CodeUnavailable { // unavailable means undecided, not denied
 				a.audit.logDenial(r, c, err)
 			}
 			if d, _ := api.FromError(err); d.GetReason() == api.ReasonNeedsTLS {
@@ -121,7 +122,7 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 		if c.Scoped {
 			ctx = storage.Visible(ctx, c.CanSee)
 		}
-		if rt.Kind == route.ServerStream { // with a copy of the request, since whoever answers changes its header
+		if rt.Kind == route.ServerStream { // the goroutine gets a clone, because handlers modify the header
 			var cancel context.CancelCauseFunc
 			ctx, cancel = context.WithCancelCause(ctx)
 			defer cancel(nil)
@@ -131,7 +132,7 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 	})
 }
 
-// reauthorizeStream ends a stream when its caller has lost the right to it.
+// reauthorizeStream cancels a streaming RPC when its caller loses the permission.
 func (a *Authorizer) reauthorizeStream(ctx context.Context, r *http.Request, permission route.Permission, cancel context.CancelCauseFunc) {
 	tick := time.NewTicker(recheckInterval)
 	defer tick.Stop()
@@ -148,8 +149,8 @@ func (a *Authorizer) reauthorizeStream(ctx context.Context, r *http.Request, per
 	}
 }
 
-// authorize finds out who asks and whether they may. It returns who asks also where they may
-// not, as far as that is known.
+// authorize identifies the caller and checks the permission. It returns a known
+// caller even with an error, for the audit log.
 func (a *Authorizer) authorize(r *http.Request, permission route.Permission) (*Caller, error) {
 	encrypted := r.TLS != nil
 	if a.cfg.RequireTLS && !encrypted {
@@ -183,7 +184,7 @@ func (a *Authorizer) authorize(r *http.Request, permission route.Permission) (*C
 		return &Caller{Name: certificate, role: tokens.RoleAdmin}, nil
 	}
 	mayBeOpen := hasCertificate || !encrypted
-	if len(list) > 0 || permission != route.AnyRole || !mayBeOpen { // else Status says what this member knows by itself
+	if len(list) > 0 || permission != route.AnyRole || !mayBeOpen { // Status must work before the tokens are synced
 		var err error
 		if list, err = a.waitTokens(r); err != nil {
 			return nil, err
@@ -215,8 +216,8 @@ func errNoCredentials(list []storage.Token) error {
 		"who are you? Send a token of this cluster (dmt: DMT_TOKEN_FILE or DMT_TOKEN; HTTP: \"Authorization: Bearer TOKEN\")%s", or)
 }
 
-// secretOf returns the secret that a request sends. Pages have it in a cookie, which
-// counts for nothing else, so that no other page can use it.
+// secretOf returns the token secret of a request. The cookie is valid for page views
+// only, so another site cannot use it to call the API.
 func secretOf(r *http.Request) string {
 	if scheme, secret, ok := strings.Cut(r.Header.Get("Authorization"), " "); ok && strings.EqualFold(scheme, "Bearer") {
 		return strings.TrimSpace(secret)
@@ -227,15 +228,16 @@ func secretOf(r *http.Request) string {
 	return ""
 }
 
-// checkOrigin refuses what a page of somebody else makes a browser ask: changes, and where
-// the member asks for no credentials, also questions under a name that leads here. Without
-// TLS a page could say to be a member, which takes none.
+// checkOrigin guards against other sites open in the user's browser. It rejects
+// cross-origin changes (CSRF). Where no credentials are needed, it also rejects
+// unknown host names (DNS rebinding). That includes member requests, which need none
+// without TLS.
 func (a *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
 	if err := a.crossOrigin.Check(r); err != nil {
 		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "asked for by a page of another site: %v", err)
 	}
 	if a.cfg.AnyHost || !asMember && a.HasTokens() {
-		return nil // no answer without credentials, which the page does not have
+		return nil // credentials are required, and the other site has none
 	}
 	host := r.Host
 	if h, _, err := net.SplitHostPort(host); err == nil {

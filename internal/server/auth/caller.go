@@ -14,22 +14,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Caller is who asks.
+// Caller is the identity behind a request. It is shared and must not be modified.
 type Caller struct {
-	Name           string // of the token or the certificate, for logs
+	Name           string // token name, or common name of the certificate
 	role           string
-	stillOpen      func() bool // who may do everything as this member knows of no tokens: whether that is still so
-	Scoped         bool        // to some metrics or nodes
+	stillOpen      func() bool // set for anonymous callers; reports whether there are still no tokens
+	Scoped         bool        // the token is limited to some metrics or nodes
 	metrics, nodes window.NodeMatcher
 }
 
-// internalCaller is who asks while there are no tokens.
+// internalCaller is the identity of calls from within the process.
 var internalCaller = &Caller{role: tokens.RoleAdmin}
 
-// callerKey is the context's key of the *caller.
 type callerKey struct{}
 
-// CallerOf returns who asks. What the server asks itself is asked by everybody.
+// CallerOf returns the caller of a request. Calls from within the process are an
+// admin's.
 func CallerOf(ctx context.Context) *Caller {
 	if c, ok := ctx.Value(callerKey{}).(*Caller); ok {
 		return c
@@ -37,7 +37,8 @@ func CallerOf(ctx context.Context) *Caller {
 	return internalCaller
 }
 
-// grants says which roles have a right. An admin has all but those of members.
+// grants lists the roles that have each permission. An admin has all except
+// route.Member.
 var grants = map[route.Permission][]string{
 	route.AnyRole:     {tokens.RoleRead, tokens.RoleWrite, tokens.RoleMetrics},
 	route.Read:        {tokens.RoleRead},
@@ -46,7 +47,7 @@ var grants = map[route.Permission][]string{
 	route.Monitor:     {tokens.RoleMetrics},
 }
 
-// Require refuses what takes another role.
+// Require returns an error unless the caller's role has the permission.
 func (c *Caller) Require(permission route.Permission) error {
 	if c.role == tokens.RoleAdmin || slices.Contains(grants[permission], c.role) {
 		return nil
@@ -56,9 +57,10 @@ func (c *Caller) Require(permission route.Permission) error {
 		"the token %q has the role %s, this takes %s", c.Name, c.role, strings.Join(want, " or "))
 }
 
+// CanSee reports whether m is in the caller's scope.
 func (c *Caller) CanSee(m window.Metric) bool { return c.metrics.Match(m.Name()) }
 
-// CheckWrite refuses values for metrics and nodes that the caller's token is not for.
+// CheckWrite returns an error if the metric or node is outside the caller's scope.
 func (c *Caller) CheckWrite(metric, node string) error {
 	if !c.Scoped || c.CanSee(window.Metric(metric)) && c.nodes.Match(node) {
 		return nil
@@ -66,6 +68,7 @@ func (c *Caller) CheckWrite(metric, node string) error {
 	return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is not for metric %.300q of node %.300q", c.Name, metric, node)
 }
 
+// CheckBatches is CheckWrite for every entry of req.
 func (c *Caller) CheckBatches(req *dmtv1.IngestRequest) error {
 	if !c.Scoped {
 		return nil
@@ -80,8 +83,8 @@ func (c *Caller) CheckBatches(req *dmtv1.IngestRequest) error {
 	return nil
 }
 
-// Recheck refuses an answer to who was let in without a token by a member that was cut off,
-// and has learned of the tokens since.
+// Recheck returns an error if the caller was admitted anonymously and the member has
+// since learned of tokens, for example after a partition.
 func (c *Caller) Recheck() error {
 	if c.stillOpen != nil && !c.stillOpen() {
 		return errTokensNotSynced()

@@ -16,11 +16,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A member that was just started cannot know which tokens the cluster has: it joins, or some
-// were made or revoked while it was down, or the log that says so is not applied yet. It judges
-// nobody by them until it has caught up with the leader, or the leader says that there are none.
+// A member that has just started does not know the current tokens: it may be
+// joining, may have missed changes, or may not have applied its log yet. It holds
+// requests until it has caught up with the leader, or the leader reports that there
+// are no tokens.
 
-// SyncTokens closes informed once this member knows the tokens, or returns when the server ends.
+// SyncTokens returns when this member knows the cluster's tokens, or ctx ends.
 func (a *Authorizer) SyncTokens(ctx context.Context) {
 	for {
 		view := a.cfg.Forwarder.Leader()
@@ -37,16 +38,17 @@ func (a *Authorizer) SyncTokens(ctx context.Context) {
 	}
 }
 
-// leaderHasNoTokens asks the leader whether the cluster has no tokens, as this member has none. Catching up
-// may take long, and a cluster without tokens need not wait for it.
+// leaderHasNoTokens reports whether neither this member nor the leader has tokens.
+// Catching up can take long, and a cluster without tokens need not wait for it.
 func (a *Authorizer) leaderHasNoTokens(ctx context.Context, leader string) bool {
 	if leader == a.cfg.Node.Address() || a.HasTokens() {
 		return false
 	}
 	res, err := forward.Probe(ctx, a.cfg.Forwarder, leader, &dmtv1.TokensRequest{}, dmtv1connect.TrackerClient.Tokens)
-	return err == nil && len(res.Msg.GetTokens()) == 0 || connect.CodeOf(err) == connect.CodeUnimplemented // it is from before there were any
+	return err == nil && len(res.Msg.GetTokens()) == 0 || connect.CodeOf(err) == connect.CodeUnimplemented // the leader's version has no tokens
 }
 
+// TokensSynced reports whether this member knows the cluster's tokens.
 func (a *Authorizer) TokensSynced() bool {
 	select {
 	case <-a.synced:
@@ -56,20 +58,20 @@ func (a *Authorizer) TokensSynced() bool {
 	}
 }
 
-// isIsolated reports whether nobody can tell this member of tokens: it finds no leader. It goes by
-// those that it has then.
+// isIsolated reports whether the member has had no leader for so long that it falls
+// back on its local tokens.
 func (a *Authorizer) isIsolated() bool {
 	v := a.cfg.Forwarder.Leader()
 	_, formed := a.cfg.Store.Cluster()
 	return formed && v.Address == "" && time.Since(v.Since) > maxTokenStaleness
 }
 
-// waitTokens returns the tokens of the cluster, and holds a request until this member knows them.
+// waitTokens waits until the tokens are synced and returns them.
 func (a *Authorizer) waitTokens(r *http.Request) ([]storage.Token, error) {
 	if !a.TokensSynced() && !a.isIsolated() {
 		wait := forward.RetryTimeout
 		if ms, err := strconv.ParseInt(r.Header.Get("Connect-Timeout-Ms"), 10, 64); err == nil && ms < wait.Milliseconds() {
-			wait = time.Duration(ms) * time.Millisecond * 9 / 10 // an error that explains is worth more than the caller's time-out
+			wait = time.Duration(ms) * time.Millisecond * 9 / 10 // respond with the cause before the client times out
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), wait)
 		defer cancel()

@@ -16,9 +16,9 @@ type compiledToken struct {
 	caller Caller
 }
 
-// tokenTable is the tokens of the state, compiled when they change.
+// tokenTable caches the compiled tokens until the stored list changes.
 type tokenTable struct {
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	source []storage.Token
 	cache  []compiledToken
 }
@@ -36,14 +36,14 @@ func (t *tokenTable) compile(list []storage.Token) []compiledToken {
 		c.metrics, err = window.CompileNodes(token.Metrics)
 		c.nodes, err2 = window.CompileNodes(token.Nodes)
 		if err != nil || err2 != nil {
-			c.role = "" // Token.Check has refused it
+			c.role = "" // unreachable after Token.Check; grants nothing
 		}
 		t.cache[i] = compiledToken{token, c}
 	}
 	return t.cache
 }
 
-// bySecret returns who has a secret, nil for nobody.
+// bySecret returns the holder of a valid secret, or nil.
 func (t *tokenTable) bySecret(list []storage.Token, secret string, now time.Time) *Caller {
 	hash, ms := tokens.Hash(secret), now.UnixMilli()
 	valid := func(expiresMs int64) bool { return expiresMs == 0 || ms < expiresMs }
@@ -58,7 +58,7 @@ func (t *tokenTable) bySecret(list []storage.Token, secret string, now time.Time
 	return nil
 }
 
-// byName returns who has the token of a name, nil for nobody.
+// byName returns the holder of the named token, or nil.
 func (t *tokenTable) byName(list []storage.Token, name string) *Caller {
 	known := t.compile(list)
 	for i := range known {

@@ -21,13 +21,13 @@ import (
 )
 
 const (
-	// RetryTimeout is how long a request waits for a leader before it is refused.
-	// It outlasts an election several times over, and stays well below the
-	// export timeouts of the SDKs that would otherwise drop data (10 s).
+	// RetryTimeout is how long a request waits for a leader. It covers several
+	// elections, and stays well below the 10 s after which OpenTelemetry SDKs drop an
+	// export.
 	RetryTimeout = 5 * time.Second
 
-	// AttemptTimeout bounds one attempt at the leader, so that one that has gone
-	// silent does not eat a caller's whole deadline.
+	// AttemptTimeout bounds one attempt, so that an unresponsive leader does not use up
+	// the caller's deadline.
 	AttemptTimeout = 4 * time.Second
 
 	// ProbeTimeout bounds a Probe.
@@ -70,10 +70,11 @@ func (f *Forwarder) Leader() *Leader { return f.tracker.view() }
 // TrackerMethod is a method expression such as dmtv1connect.TrackerClient.Status.
 type TrackerMethod[Req, Res any] = func(dmtv1connect.TrackerClient, context.Context, *connect.Request[Req]) (*connect.Response[Res], error)
 
-// AtLeader runs a request where the leader is: here by local, or there by
-// remote. It holds the request through an election. Every request that goes
-// through here may be repeated without harm: batches carry their names, cluster
-// changes are to a stated end, and the leader tells also what earlier tries did.
+// AtLeader runs req on the leader, by local if this member leads and by remote
+// otherwise. It retries through an election and returns errors in wire form.
+//
+// The request must be safe to repeat. Retries are marked, so that the leader can
+// report the effect of an earlier attempt.
 func AtLeader[Req, Res any](
 	ctx context.Context, f *Forwarder, req *connect.Request[Req],
 	local func(context.Context, *Req) (*Res, error),
@@ -102,7 +103,8 @@ func AtLeader[Req, Res any](
 	return connect.NewResponse(res), nil
 }
 
-// Attempt is one try of atLeader.
+// Attempt runs req on the leader once. A request that is already forwarded fails
+// unless this member leads.
 func Attempt[Req, Res any](
 	ctx context.Context, f *Forwarder, forwarded bool, req *Req,
 	local func(context.Context, *Req) (*Res, error),
@@ -120,8 +122,7 @@ func Attempt[Req, Res any](
 		return nil, err
 	}
 	f.onForward()
-	// An answer cannot come from a leader that was deposed: stop waiting
-	// for it the moment another one is known.
+	// A deposed leader cannot commit, so stop waiting when the leader changes.
 	ctx, cancel := context.WithTimeout(ctx, AttemptTimeout)
 	defer cancel()
 	defer context.AfterFunc(v.Changed, cancel)()
@@ -155,7 +156,7 @@ func WithAnonymous(ctx context.Context) context.Context {
 // IsAnonymous reports whether ctx was marked by WithAnonymous.
 func IsAnonymous(ctx context.Context) bool { return ctx.Value(anonymousKey{}) != nil }
 
-// newRequest is a request that this member passes on to the leader.
+// newRequest wraps req with the headers of a forwarded request.
 func newRequest[Req any](ctx context.Context, f *Forwarder, req *Req) *connect.Request[Req] {
 	r := connect.NewRequest(req)
 	r.Header().Set(api.ForwardedHeader, f.node.ID())
@@ -165,13 +166,12 @@ func newRequest[Req any](ctx context.Context, f *Forwarder, req *Req) *connect.R
 	return r
 }
 
-// Retry calls try until it succeeds, fails for good, or the time to hold the
-// request is over. A forwarded request is tried once: its sender holds it.
+// Retry calls try until it succeeds, fails permanently, or RetryTimeout has passed.
+// A forwarded request is tried once, because its sender retries.
 func Retry[Res any](ctx context.Context, f *Forwarder, forwarded bool, try func(context.Context) (Res, error)) (Res, error) {
 	until := time.Now().Add(RetryTimeout)
 	if deadline, ok := ctx.Deadline(); ok {
-		// Answer while somebody listens: an error that explains is worth
-		// more than the caller's own time-out.
+		// Respond with the cause shortly before the client times out.
 		early := deadline.Add(-min(time.Until(deadline)/10, time.Second))
 		if early.Before(until) {
 			until = early
@@ -190,7 +190,7 @@ func Retry[Res any](ctx context.Context, f *Forwarder, forwarded bool, try func(
 		// Jitter spreads the requests that an election held up.
 		wait := min(backoff/2+rand.N(backoff), time.Until(until))
 		if errors.Is(err, rpcerr.ErrNotLeader) {
-			// Little changes before the leader does, and that wakes us.
+			// Only a new leader helps, and that ends the wait early.
 			wait = min(maxBackoff, time.Until(until))
 		}
 		timer := time.NewTimer(wait)

@@ -7,26 +7,26 @@ import (
 	"time"
 )
 
-// Leader is who leads, as long as that is so.
+// Leader is an immutable view of the leader. ID and Address are empty while there is
+// none.
 type Leader struct {
 	ID, Address string
 	Since       time.Time
 
-	// Changed ends when another view has taken the place of this one.
+	// Changed is canceled when a newer view replaces this one.
 	Changed context.Context
 	expire  context.CancelFunc
 }
 
-// leaderTracker tells requests that wait for a leader, or for an answer from one,
-// when the leader changes.
+// leaderTracker publishes the current Leader.
 type leaderTracker struct {
 	current atomic.Pointer[Leader]
 	stop    context.CancelFunc
 	done    sync.WaitGroup
 }
 
-// trackLeader starts to follow ask, which says who leads now. Changed returns a
-// channel that is closed when that may be another one than it was before the call.
+// trackLeader follows the result of leader. changed returns a channel that is closed
+// at the next possible change.
 func trackLeader(leader func() (id, address string), changed func() <-chan struct{}) *leaderTracker {
 	ctx, stop := context.WithCancel(context.Background())
 	l := &leaderTracker{stop: stop}
@@ -58,7 +58,7 @@ func (l *leaderTracker) set(id, address string) {
 	}
 }
 
-// close wakes everybody who waits and stops looking.
+// close stops tracking and wakes all waiters.
 func (l *leaderTracker) close() {
 	l.stop()
 	l.done.Wait()

@@ -31,11 +31,12 @@ var (
 	methods  = dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
 )
 
-// Wrap answers calls of Tracker as next does, but for errors: see jsonError.
+// Wrap adapts plain HTTP calls of the Tracker service. Other requests pass
+// unchanged.
 func Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		contentType := r.Header.Get("Content-Type")
-		unclean := strings.Contains(r.URL.Path, "/../") // http.ServeMux says where it leads
+		unclean := strings.Contains(r.URL.Path, "/../") // http.ServeMux redirects it
 		if unclean || !strings.HasPrefix(r.URL.Path, callPath) || strings.HasPrefix(contentType, "application/grpc") || strings.HasPrefix(contentType, "application/connect") {
 			next.ServeHTTP(w, r)
 			return
@@ -54,7 +55,8 @@ func Wrap(next http.Handler) http.Handler {
 	})
 }
 
-// checkCall refuses what is no call of a method in one of the forms that it takes.
+// checkCall rejects an unknown RPC, a wrong HTTP method or an unsupported content
+// type.
 func checkCall(r *http.Request) (err *connect.Error, status int) {
 	name := strings.TrimPrefix(r.URL.Path, callPath)
 	method := methods.ByName(protoreflect.Name(name))
@@ -65,12 +67,12 @@ func checkCall(r *http.Request) (err *connect.Error, status int) {
 		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
 			"path: there is no method %.80q; there are %s", name, strings.Join(methodNames(), ", ")), http.StatusNotFound
 	case r.Method == http.MethodGet && r.URL.Query().Has("message") && isReadOnly(method):
-		return nil, 0 // a question in the URL, as clients of Connect may send it
+		return nil, 0 // a Connect GET request
 	case r.Method != http.MethodPost:
 		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
 			"method: %.20s; send a POST with the request as JSON: curl -H 'Content-Type: application/json' -d '{}' http://%s%s", r.Method, r.Host, r.URL.Path), http.StatusMethodNotAllowed
 	case kind == "application/json":
-		r.Header.Set("Content-Type", kind) // JSON is UTF-8, whatever else is said
+		r.Header.Set("Content-Type", kind) // drop any charset: JSON is always UTF-8
 	case kind != "application/proto" || method.IsStreamingServer():
 		was := "none"
 		if kind != "" {
@@ -97,14 +99,14 @@ func methodNames() []string {
 	return names
 }
 
-// NotFound answers requests for what is not there.
+// NotFound responds with 404 and the list of RPCs.
 func NotFound(w http.ResponseWriter, r *http.Request) {
 	writeError(w, http.StatusNotFound, newJSONError(api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
 		"path: nothing is served at %.80q; calls go to POST %sMETHOD, METHOD being one of %s", r.Method+" "+r.URL.Path, callPath, strings.Join(methodNames(), ", "))))
 }
 
-// RequirePost answers what is no POST where only POSTs are taken, as from somebody who looks
-// with a browser whether the address is right.
+// RequirePost rejects methods other than POST. The error describes the expected
+// payload, for users who try the URL in a browser.
 func RequirePost(payload string, next http.Handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
@@ -116,9 +118,8 @@ func RequirePost(payload string, next http.Handler) http.HandlerFunc {
 	}
 }
 
-// jsonError is the answer to a call that failed. Connect knows code, message and
-// details, and its clients read those; the others are what is in the first detail, for
-// everybody else.
+// jsonError is the body of an error response. Connect clients read code, message and
+// details. The other fields repeat the detail for plain HTTP clients.
 type jsonError struct {
 	Code         string       `json:"code"`
 	Message      string       `json:"message"`
@@ -145,7 +146,7 @@ func newJSONError(err *connect.Error) *jsonError {
 	return e
 }
 
-// promoteDetail fills in what the detail says.
+// promoteDetail copies the ErrorDetail into the top-level fields.
 func (e *jsonError) promoteDetail() {
 	for _, detail := range e.Details {
 		d := &dmtv1.ErrorDetail{}
@@ -154,7 +155,7 @@ func (e *jsonError) promoteDetail() {
 			e.Reason, e.Field, e.Limit, e.Leader, e.RetryAfterMs = d.GetReason(), d.GetField(), d.GetLimit(), d.GetLeader(), d.GetRetryAfterMs()
 		}
 	}
-	if e.Reason == "" && strings.Contains(e.Message, "larger than configured max") { // what Connect says of a body without a length
+	if e.Reason == "" && strings.Contains(e.Message, "larger than configured max") { // Connect's error for an oversized body of unknown length
 		e.Reason, e.Limit = api.ReasonTooLarge, fmt.Sprint(api.MaxRequestBytes)
 		e.Message = fmt.Sprintf("request of more than %d bytes; send it in parts", api.MaxRequestBytes)
 	}
@@ -168,7 +169,7 @@ func writeError(w http.ResponseWriter, status int, e *jsonError) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
-	_ = enc.Encode(e) // text and numbers, and JSON that was read: cannot fail
+	_ = enc.Encode(e) // strings, numbers and parsed JSON cannot fail
 	h := w.Header()
 	h.Del("Content-Length")
 	h.Set("Content-Type", "application/json")
@@ -176,13 +177,14 @@ func writeError(w http.ResponseWriter, status int, e *jsonError) {
 		h.Set("Allow", http.MethodPost)
 	}
 	w.WriteHeader(status)
-	_, _ = io.Copy(w, &b) // the caller has gone: nobody is left to tell
+	_, _ = io.Copy(w, &b) // fails only if the client has disconnected
 }
 
-// errorBuffer passes an answer on, but keeps an error of Connect until it is whole.
+// errorBuffer passes a response through, but buffers a Connect error so that it can
+// be rewritten.
 type errorBuffer struct {
 	http.ResponseWriter
-	status int // of the error, 0 for none
+	status int // status of the buffered error, or 0
 	body   bytes.Buffer
 }
 
@@ -204,7 +206,7 @@ func (h *errorBuffer) Write(b []byte) (int, error) {
 // Unwrap is for http.ResponseController.
 func (h *errorBuffer) Unwrap() http.ResponseWriter { return h.ResponseWriter }
 
-// flush writes the error.
+// flush writes the buffered error, if any.
 func (h *errorBuffer) flush() {
 	if h.status == 0 {
 		return
@@ -212,7 +214,7 @@ func (h *errorBuffer) flush() {
 	e := &jsonError{}
 	if err := json.Unmarshal(h.body.Bytes(), e); err != nil {
 		h.ResponseWriter.WriteHeader(h.status)
-		_, _ = h.body.WriteTo(h.ResponseWriter) // as it is; nobody is left to tell
+		_, _ = h.body.WriteTo(h.ResponseWriter) // fails only if the client has disconnected
 		return
 	}
 	writeError(h.ResponseWriter, h.status, e)

@@ -12,16 +12,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// A stream of Connect is messages behind five bytes each, which neither curl nor a shell
-// can read. Who asks for a stream with plain JSON gets plain JSON: an object a line.
+// Connect frames each message of a stream with a binary prefix, which shell tools
+// cannot parse. A client that sends plain JSON therefore gets one JSON object per
+// line.
 
-// prefixBytes come before each message of Connect: its flags, and its length as u32 BE.
+// prefixBytes is the size of the prefix: one byte of flags and a big-endian uint32
+// length.
 const prefixBytes = 5
 
 // endFlag marks the last message, which has the error, if there is one.
 const endFlag = 2
 
-// serveNDJSON answers a request for a stream, whose body is one JSON object, in lines.
+// serveNDJSON serves a streaming RPC whose request is plain JSON.
 func serveNDJSON(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	if r.ContentLength < 0 {
 		writeError(w, http.StatusLengthRequired, newJSONError(api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "Content-Length", ""),
@@ -29,7 +31,7 @@ func serveNDJSON(next http.Handler, w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	r = r.Clone(r.Context())
-	if r.ContentLength <= api.MaxRequestBytes { // else it is refused by its length
+	if r.ContentLength <= api.MaxRequestBytes { // admission control rejects larger bodies
 		prefix := binary.BigEndian.AppendUint32([]byte{0}, uint32(r.ContentLength))
 		r.Body = struct {
 			io.Reader
@@ -44,13 +46,13 @@ func serveNDJSON(next http.Handler, w http.ResponseWriter, r *http.Request) {
 // lineWriter writes the messages of a stream as lines.
 type lineWriter struct {
 	http.ResponseWriter
-	prefix    []byte // of the message that is being written
-	remaining int    // bytes of it that are missing
+	prefix    []byte // prefix of the current message
+	remaining int    // bytes of the current message still to come
 	end       []byte // the last message
-	started   bool   // a line is out
+	started   bool   // part of a line has been written
 }
 
-// WriteHeader leaves it open whether the answer begins with an error.
+// WriteHeader defers status 200, because the stream may still begin with an error.
 func (l *lineWriter) WriteHeader(status int) {
 	if status != http.StatusOK {
 		l.ResponseWriter.WriteHeader(status)
@@ -76,7 +78,7 @@ func (l *lineWriter) Write(b []byte) (int, error) {
 	return size, nil
 }
 
-// writeChunk writes a part of a message, and what comes after the last one.
+// writeChunk writes part of a message, and a newline once the message is complete.
 func (l *lineWriter) writeChunk(b []byte) error {
 	l.remaining -= len(b)
 	whole := l.remaining == 0
@@ -98,8 +100,8 @@ func (l *lineWriter) writeChunk(b []byte) error {
 	return err
 }
 
-// finish ends the answer: with the error alone when nothing came before it, else with a
-// line that has the key error.
+// finish reports the stream's error: as an error response if nothing was sent yet,
+// otherwise as a last line with the key "error".
 func (l *lineWriter) finish() error {
 	var end struct {
 		Error *jsonError `json:"error"`
@@ -109,7 +111,7 @@ func (l *lineWriter) finish() error {
 	}
 	if !l.started {
 		var code connect.Code
-		_ = code.UnmarshalText([]byte(end.Error.Code)) // an unknown one is an internal error
+		_ = code.UnmarshalText([]byte(end.Error.Code)) // an unknown code becomes status 500
 		writeError(l.ResponseWriter, api.HTTPStatus(code), end.Error)
 		return nil
 	}
@@ -123,6 +125,6 @@ func (l *lineWriter) Unwrap() http.ResponseWriter { return l.ResponseWriter }
 // Flush is called after each message.
 func (l *lineWriter) Flush() {
 	if l.started {
-		_ = http.NewResponseController(l.ResponseWriter).Flush() // the caller has gone: the next message fails
+		_ = http.NewResponseController(l.ResponseWriter).Flush() // if the client has disconnected, the next write fails
 	}
 }

@@ -15,10 +15,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Batches counts batches, each exactly once. An error that is no word about
-// one batch (unavailable, overload) leaves it open which of them are counted:
-// the caller sends the same batches again and each is counted once. An error
-// about a batch names it, and says nothing about the others of the request.
+// Batches stores batches of sketches, each exactly once. After a general error
+// (unavailable, overload) any of them may be stored, and the client resends them
+// all. An error that names a batch says nothing about the others.
 func (in *Ingester) Batches(ctx context.Context, req *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
 	if err := validate.CheckShape(req.Msg); err != nil {
 		return nil, err
@@ -36,7 +35,7 @@ func (in *Ingester) Batches(ctx context.Context, req *connect.Request[dmtv1.Inge
 	return connect.NewResponse(res), nil
 }
 
-// submit is one attempt, together with other callers.
+// submit makes one attempt, coalesced with concurrent requests.
 func (in *Ingester) submit(ctx context.Context, req *dmtv1.IngestRequest, forwarded bool) (*dmtv1.IngestResponse, error) {
 	to := in.toLeader
 	switch {
@@ -48,14 +47,14 @@ func (in *Ingester) submit(ctx context.Context, req *dmtv1.IngestRequest, forwar
 	return to.ingest(ctx, req)
 }
 
-// commitRequest checks every byte of the batches and proposes them. Leader only.
+// commitRequest is commitRequests for a single request.
 func (in *Ingester) commitRequest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	a := in.commitRequests(ctx, []*dmtv1.IngestRequest{req})[0]
 	return a.res, a.err
 }
 
-// commitRequests is ingest of several requests in one log entry. What is wrong with one
-// is nothing to the others.
+// commitRequests validates requests and commits them in one log entry. An invalid
+// request does not affect the others. It runs on the leader.
 func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
 	if err := in.node.Admits(); err != nil {
 		return failAll(len(reqs), err, false)
@@ -85,7 +84,7 @@ func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequ
 	return results
 }
 
-// ingestResponse is the answer to a request whose batches went through the log.
+// ingestResponse builds the response from the outcomes of a request's batches.
 func (in *Ingester) ingestResponse(validator *validate.Validator, req *dmtv1.IngestRequest, batches []*validate.Batch, outcomes []storage.Outcome) (*dmtv1.IngestResponse, error) {
 	results := make([]*dmtv1.BatchResult, len(batches))
 	for i, o := range outcomes {
@@ -94,8 +93,8 @@ func (in *Ingester) ingestResponse(validator *validate.Validator, req *dmtv1.Ing
 		switch o.Status {
 		case storage.Applied:
 		case storage.Duplicate:
-			// What was refused is what was refused the first time, when the
-			// clock stood elsewhere: only the count is known now.
+			// The first commit decided which entries to reject, at another time. Only their
+			// number is stored.
 			r.Status, r.Refused = dmtv1.BatchResult_DUPLICATE, nil
 		default:
 			return nil, outcomeError(o, validate.BatchField(i))
@@ -110,8 +109,8 @@ func (in *Ingester) ingestResponse(validator *validate.Validator, req *dmtv1.Ing
 	}, nil
 }
 
-// isBatchError says whether an error of propose is about a batch. Those about the
-// leader are everybody's.
+// isBatchError reports whether an error of commit concerns one batch rather than the
+// leader.
 func isBatchError(err error) bool {
 	var wire *connect.Error
 	return errors.As(err, &wire)

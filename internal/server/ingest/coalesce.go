@@ -14,61 +14,60 @@ import (
 )
 
 const (
-	// maxConcurrentCalls are under way at once. What comes while all are travels together
-	// with the next. Fewer share more and wait longer: a call takes as long as the
-	// log does, and the mean wait is that divided by their number.
+	// maxConcurrentCalls bounds the calls in flight. Requests that arrive meanwhile
+	// share the next call. Fewer calls make larger groups and longer waits: the mean
+	// wait is the commit latency divided by this number.
 	maxConcurrentCalls = 4
 
-	// maxGroupBytes and coalesceRequests bound what travels together.
+	// maxGroupBytes and maxGroupRequests bound one call.
 	maxGroupBytes    = 256 << 10
 	maxGroupRequests = 512
 
-	// maxCoalescedBytes is the size from which a request goes on its own: sharing makes it
-	// little cheaper, and many of them would be in the way of the small ones.
+	// maxCoalescedBytes is the size from which a request is sent alone. Coalescing would
+	// save little, and such requests would delay small ones.
 	maxCoalescedBytes = admission.LargeWriteBytes
 
-	// lingerTime is how long the leader waits for more while other calls are under
-	// way. Each becomes a log entry: longer costs latency, and saves an fsync of
-	// every member.
+	// lingerTime is how long the leader collects requests while other calls are in
+	// flight. Each call becomes a log entry, so a longer time adds latency and saves
+	// fsyncs on every member.
 	lingerTime = time.Millisecond
 )
 
-// coalescer brings the small requests to ingest of many callers together into one
-// call. What a call costs, between members and on the way into the log, it costs for
-// one batch as for hundreds.
+// coalescer groups small concurrent requests into one call. Forwarding and proposing
+// cost nearly the same for hundreds of batches as for one.
 type coalescer struct {
 	send   sender
 	linger time.Duration
-	ctx    context.Context // ends with the server
+	ctx    context.Context // canceled by close
 	stop   context.CancelFunc
 
-	mu        sync.Mutex // guards what follows
+	mu        sync.Mutex // guards the fields below
 	waiting   []*waiter
-	gathering bool // a call is about to take what waits
-	inFlight  int  // calls with that one, at most coalesceCalls
+	gathering bool // a call has started and will take the waiting requests
+	inFlight  int  // calls, including a gathering one
 	closed    bool
 
 	calls sync.WaitGroup
 }
 
-// sender ingests requests, and answers each.
+// sender ingests requests and returns one result for each.
 type sender func(context.Context, []*dmtv1.IngestRequest) []result
 
-// waiter is a caller with a request, or a follower with those of many.
+// waiter holds the request of a client, or a group from a follower.
 type waiter struct {
 	reqs      []*dmtv1.IngestRequest
-	size      int // of all, in bytes
+	size      int // total bytes
 	since     time.Time
 	anonymous bool
-	canceled  <-chan struct{} // closed when it does not wait any more
-	done      chan []result   // buffered, answered once
+	canceled  <-chan struct{} // closed when the caller stops waiting
+	done      chan []result   // buffered; receives once
 }
 
-// result is what became of one request of several.
+// result is the outcome of one request of a group.
 type result struct {
 	res        *dmtv1.IngestResponse
 	err        error
-	retryAlone bool // the error may be about another one: it is to be sent again on its own
+	retryAlone bool // another request may have caused err, so resend this one alone
 }
 
 // failAll gives n requests the same error.
@@ -90,7 +89,7 @@ func (c *coalescer) close() {
 	c.calls.Wait()
 }
 
-// ingest is one try to have a request counted. It takes no longer than tryFor.
+// ingest makes one attempt for req, within forward.AttemptTimeout.
 func (c *coalescer) ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	began, reqs := time.Now(), []*dmtv1.IngestRequest{req}
 	if size := ingestSize(req); size < maxCoalescedBytes {
@@ -104,7 +103,7 @@ func (c *coalescer) ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv
 	return got.res, got.err
 }
 
-// ingestMany is ingest of the requests that a follower has brought together.
+// ingestMany is ingest for a group that a follower has coalesced.
 func (c *coalescer) ingestMany(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
 	w := &waiter{reqs: reqs, since: time.Now()}
 	for _, r := range reqs {
@@ -113,7 +112,7 @@ func (c *coalescer) ingestMany(ctx context.Context, reqs []*dmtv1.IngestRequest)
 	return c.join(ctx, w)
 }
 
-// join waits for the answers of the call that takes w along.
+// join queues w and waits for its results.
 func (c *coalescer) join(ctx context.Context, w *waiter) []result {
 	w.anonymous, w.canceled, w.done = forward.IsAnonymous(ctx), ctx.Done(), make(chan []result, 1)
 	if !c.enqueue(w) {
@@ -127,7 +126,7 @@ func (c *coalescer) join(ctx context.Context, w *waiter) []result {
 	}
 }
 
-// ingestSize is about the size of a request.
+// ingestSize estimates the encoded size of a request.
 func ingestSize(req *dmtv1.IngestRequest) (n int) {
 	for _, b := range req.GetBatches() {
 		n += 64
@@ -138,8 +137,7 @@ func ingestSize(req *dmtv1.IngestRequest) (n int) {
 	return n
 }
 
-// enqueue hands w over, and starts a call if there is one to spare. It says no when
-// it is closed.
+// enqueue queues w and starts a call if possible. It returns false after close.
 func (c *coalescer) enqueue(w *waiter) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -151,8 +149,8 @@ func (c *coalescer) enqueue(w *waiter) bool {
 	return true
 }
 
-// start begins a call for what waits, if none is about to take it and there is one to
-// spare. mu is held.
+// start begins a call for the waiting requests, unless one is gathering or the limit
+// is reached. mu is held.
 func (c *coalescer) start() {
 	if len(c.waiting) > 0 && !c.gathering && c.inFlight < maxConcurrentCalls {
 		c.gathering = true
@@ -175,14 +173,14 @@ func (c *coalescer) run() {
 	c.start()
 }
 
-// othersInFlight says whether other calls are under way.
 func (c *coalescer) othersInFlight() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.inFlight > 1
 }
 
-// nextGroup returns the next that go together, nil when nobody waits any more.
+// nextGroup removes the next group from the queue. It returns nil if no caller is
+// still waiting.
 func (c *coalescer) nextGroup() (group []*waiter) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -202,22 +200,22 @@ func (c *coalescer) nextGroup() (group []*waiter) {
 		requests, size = requests+len(w.reqs), size+w.size
 	}
 	if len(c.waiting) == 0 {
-		c.waiting = nil // it may hold the memory of a crowd
+		c.waiting = nil // free the array after a burst
 	}
 	c.gathering = false
 	c.start()
 	return group
 }
 
-// call sends a group and deals out what comes back.
+// call sends a group and distributes the results.
 func (c *coalescer) call(group []*waiter) {
-	ctx, cancel := context.WithDeadline(c.ctx, group[0].since.Add(forward.AttemptTimeout)) // who has waited longest
+	ctx, cancel := context.WithDeadline(c.ctx, group[0].since.Add(forward.AttemptTimeout)) // the oldest waiter
 	defer cancel()
 	ended := make(chan struct{})
 	var watch sync.WaitGroup
 	defer watch.Wait()
 	defer close(ended)
-	watch.Go(func() { // until the call ends, or everybody has gone and nobody needs it
+	watch.Go(func() { // cancels the call once all waiters have left
 		for _, w := range group {
 			select {
 			case <-w.canceled:
@@ -231,7 +229,7 @@ func (c *coalescer) call(group []*waiter) {
 	for _, w := range group {
 		reqs = append(reqs, w.reqs...)
 	}
-	if slices.ContainsFunc(group, func(w *waiter) bool { return w.anonymous }) { // then all are, but for a moment
+	if slices.ContainsFunc(group, func(w *waiter) bool { return w.anonymous }) { // groups are mixed only while the first token arrives
 		ctx = forward.WithAnonymous(ctx)
 	}
 	results := c.send(ctx, reqs)

@@ -21,9 +21,9 @@ import (
 // each.
 type slowLeader struct {
 	takes time.Duration
-	fails func(reqs []*dmtv1.IngestRequest) []result // nil: all is well
+	fails func(reqs []*dmtv1.IngestRequest) []result // optional
 
-	mu    sync.Mutex // guards what follows
+	mu    sync.Mutex // guards the fields below
 	calls []int
 }
 
@@ -52,8 +52,8 @@ func smallRequest(seq uint64) *dmtv1.IngestRequest {
 	return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Seq: seq, Entries: []*dmtv1.Entry{{Sketch: make([]byte, 300)}}}}}
 }
 
-// sendBurst sends n requests at once and returns their errors; each must be answered
-// for its own batch.
+// sendBurst sends n concurrent requests, checks that each gets its own result, and
+// returns their errors.
 func sendBurst(ctx context.Context, t *testing.T, c *coalescer, n int) []error {
 	t.Helper()
 	errs := make([]error, n)
@@ -157,7 +157,8 @@ func TestCoalescer_CancelsAbandonedCalls(t *testing.T) {
 	})
 }
 
-// The first goes at once. While it is under way, others wait a moment for each other.
+// The first request is sent at once. While it is in flight, later ones linger to
+// form groups.
 func TestCoalescer_Lingers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &slowLeader{takes: 10 * time.Millisecond}
@@ -180,7 +181,7 @@ func TestCoalescer_Lingers(t *testing.T) {
 	})
 }
 
-// Who has waited for a call takes no longer than one that has not.
+// Time in the queue counts against the timeout of the attempt.
 func TestCoalescer_TakesNoLongerThanATry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &slowLeader{takes: time.Hour}

@@ -122,11 +122,11 @@ func (in *Ingester) record(batches []*validate.Batch, outcomes []storage.Outcome
 	in.metrics.ObserveCommit(c)
 }
 
-// detectLostWrites compares what producers say was acknowledged to them with the state,
-// which by now holds all that ever was.
+// detectLostWrites has the node compare the acknowledgements that producers have
+// seen with the state. After a commit, the state must contain all of them.
 func (in *Ingester) detectLostWrites(list []*validate.Batch, outcomes []storage.Outcome) {
 	for i, c := range list {
-		// A producer that is forgotten for its age misses nothing.
+		// An expired producer has lost nothing.
 		if c.Acked > 0 && outcomes[i].Status != storage.TooOldToDeduplicate {
 			in.node.Acknowledged(c.Data.Producer, c.Acked)
 		}
@@ -136,8 +136,8 @@ func (in *Ingester) detectLostWrites(list []*validate.Batch, outcomes []storage.
 	}
 }
 
-// outcomeError is the answer about a batch that the state machine did not
-// count, and never will count under this name.
+// outcomeError returns the error for a batch that the state machine has permanently
+// rejected, or nil.
 func outcomeError(o storage.Outcome, field string) error {
 	fail := func(code connect.Code, reason, message string) error {
 		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, message)

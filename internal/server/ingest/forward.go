@@ -16,14 +16,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
 
-// forwardRequests brings requests to the leader in one call, and each its own answer.
+// forwardRequests sends requests to the leader in one call.
 func (in *Ingester) forwardRequests(ctx context.Context, reqs []*dmtv1.IngestRequest) []result {
 	if len(reqs) == 1 {
 		res, err := forward.Attempt(ctx, in.forwarder, false, reqs[0], in.commitRequest, sendRequest)
 		return []result{{res: res, err: err}}
 	}
 	here := func(context.Context, *dmtv1.PeerIngestRequest) (*dmtv1.PeerIngestResponse, error) {
-		return nil, rpcerr.ErrNotLeader // this member has just begun to lead: the next attempt goes to its log
+		return nil, rpcerr.ErrNotLeader // this member has just become the leader; the next attempt commits locally
 	}
 	res, err := forward.Attempt(ctx, in.forwarder, false, &dmtv1.PeerIngestRequest{Requests: reqs}, here, sendGroup)
 	if err == nil && len(res.GetAnswers()) != len(reqs) {
@@ -49,7 +49,7 @@ func sendGroup(ctx context.Context, c *peer.Clients, req *connect.Request[dmtv1.
 
 var errResultCount = connect.NewError(connect.CodeInternal, errors.New("the leader answered another number of requests than it was sent"))
 
-// ForwardedBatches counts what a follower passes on.
+// ForwardedBatches ingests requests that a follower has coalesced.
 func (in *Ingester) ForwardedBatches(ctx context.Context, req *connect.Request[dmtv1.PeerIngestRequest]) (*connect.Response[dmtv1.PeerIngestResponse], error) {
 	reqs := req.Msg.GetRequests()
 	if n := len(reqs); n > maxGroupRequests {
@@ -57,7 +57,7 @@ func (in *Ingester) ForwardedBatches(ctx context.Context, req *connect.Request[d
 	}
 	for _, r := range reqs {
 		if err := validate.CheckShape(r); err != nil {
-			return nil, err // a member has seen to it
+			return nil, err // the follower should have rejected it
 		}
 	}
 	if !in.node.IsLeader() {
@@ -75,7 +75,7 @@ func (in *Ingester) resultToProto(a result) *dmtv1.PeerIngestAnswer {
 		return &dmtv1.PeerIngestAnswer{Response: a.res}
 	}
 	err := in.errs.ConnectError(a.err)
-	detail, _ := api.FromError(err) // nil where there is none
+	detail, _ := api.FromError(err) // nil if there is none
 	return &dmtv1.PeerIngestAnswer{Code: uint32(err.Code()), Message: err.Message(), Detail: detail, Alone: a.retryAlone}
 }
 
@@ -85,15 +85,15 @@ func resultFromProto(a *dmtv1.PeerIngestAnswer) result {
 	}
 	err := connect.NewWireError(connect.Code(a.GetCode()), errors.New(a.GetMessage()))
 	if a.GetDetail() != nil {
-		if d, derr := connect.NewErrorDetail(a.GetDetail()); derr == nil { // else the rest says enough
+		if d, derr := connect.NewErrorDetail(a.GetDetail()); derr == nil { // otherwise code and message suffice
 			err.AddDetail(d)
 		}
 	}
 	return result{err: rpcerr.Remote(err), retryAlone: a.GetAlone()}
 }
 
-// withRecover answers where a sender panics, which is a bug of ours: the operator gets the
-// panic, and only the one whose request brings it about an error.
+// withRecover logs a panic in send and returns an error. Coalesced requests are
+// retried singly, so only the offending one fails.
 func (in *Ingester) withRecover(send sender) sender {
 	return func(ctx context.Context, reqs []*dmtv1.IngestRequest) (results []result) {
 		defer func() {

@@ -17,18 +17,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A request of AddValues is named in one of two ways, so that a retry of it is counted
-// once:
+// An AddValues request can carry one of two idempotency keys.
 //
-//   - By an id. All ids share a bounded part of what the cluster remembers, see
-//     storage.PlaceRequest: ten minutes at least.
-//   - By a caller and a number. The caller is a producer, as a client that sends batches
-//     is, and is remembered for a week after its last call.
+// A request ID takes a slot in a bounded table that all IDs share, for at least ten
+// minutes; see storage.PlaceRequest. A caller with a sequence number is a producer
+// like any client, and is kept for a week after its last call.
 //
-// A cluster that ids have filled takes callers, clients and requests without a name as
-// before, and the other way round.
+// The two have separate limits, so exhausting one does not block the other.
 
-// checkIdempotencyKey validates what names a request.
+// checkIdempotencyKey validates request_id, caller and number.
 func checkIdempotencyKey(req *dmtv1.AddValuesRequest) error {
 	for _, f := range []struct{ name, value string }{{"request_id", req.GetRequestId()}, {"caller", req.GetCaller()}} {
 		if n := len(f.value); n > api.MaxRequestIDBytes {
@@ -46,7 +43,7 @@ func checkIdempotencyKey(req *dmtv1.AddValuesRequest) error {
 	return nil
 }
 
-// addWithKey counts a request under its own name. Leader only.
+// addWithKey commits a request that has an idempotency key. It runs on the leader.
 func (in *Ingester) addWithKey(ctx context.Context, req *dmtv1.AddValuesRequest) (*dmtv1.AddValuesResponse, error) {
 	v, err := in.checkValues(req)
 	if err != nil {
@@ -79,13 +76,13 @@ func (in *Ingester) addWithKey(ctx context.Context, req *dmtv1.AddValuesRequest)
 	return &dmtv1.AddValuesResponse{Count: v.count(), Duplicate: status == storage.Duplicate}, nil
 }
 
-// hasOwnProducer reports whether a request with an id is to be a producer of its own, as
-// each was once: where it was counted so, and while a member may lead that looks there only.
+// hasOwnProducer reports whether a request ID needs the legacy scheme of one
+// producer per ID: either it is already stored that way, or a member knows no other.
 func (in *Ingester) hasOwnProducer(req *dmtv1.AddValuesRequest) bool {
 	return in.node.Store().KnowsProducer(ownProducer(req)) || !in.node.SharesRequests()
 }
 
-// addNumbered counts a request under a number of its caller.
+// addNumbered commits a request as a numbered batch of a producer.
 func (in *Ingester) addNumbered(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	who, field := "caller", "number"
 	if b.Producer, b.Seq, b.Hash = callerProducer(req), req.GetNumber(), hashCall(req); req.GetCaller() == "" {
@@ -98,7 +95,7 @@ func (in *Ingester) addNumbered(ctx context.Context, req *dmtv1.AddValuesRequest
 	return outcomes[0].Status, requestError(outcomes[0], field)
 }
 
-// addInSlot counts a request at a place that is free.
+// addInSlot commits a request in a free slot of the table of request IDs.
 func (in *Ingester) addInSlot(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	field := func(int) string { return "request_id" }
 	id := sha256.Sum256(appendTexts(nil, req.GetRequestId(), req.GetMetric(), req.GetNode()))
@@ -128,14 +125,15 @@ func (in *Ingester) addInSlot(ctx context.Context, req *dmtv1.AddValuesRequest, 
 		case storage.Applied, storage.Duplicate, storage.TotalOverflow:
 			return o.Status, requestError(o, "request_id")
 		}
-		// Another request has the place, or it is forgotten: the state here says so by now.
+		// The slot was taken or has expired. The local state now shows that, so try again.
 		if err := ctx.Err(); err != nil {
 			return 0, err
 		}
 	}
 }
 
-// reasonMaxRequests is a request with an id beyond storage.MaxRequests or maxShare.
+// reasonMaxRequests rejects a request ID beyond storage.MaxRequests or
+// maxIDsPerNode.
 const reasonMaxRequests = "max_requests"
 
 func tooManyRequests(whose string, limit int) error {
@@ -145,18 +143,19 @@ func tooManyRequests(whose string, limit int) error {
 		"request_id: more than %d new ids of %s within %v; name the caller and number its calls instead", limit, whose, storage.RequestMemory)
 }
 
-// maxIDsPerNode is how many new ids one node may have in storage.RequestMemory, so that a
-// program that runs wild leaves room for the others. A leader counts from its election on.
+// maxIDsPerNode bounds the new request IDs of one node within storage.RequestMemory,
+// so that a runaway client cannot fill the table. Each leader counts separately.
 const maxIDsPerNode = storage.MaxRequests / 4
 
-// nodeQuota counts the new ids of nodes. Two nodes may share a count: one pair in 16,384.
+// nodeQuota counts new request IDs by a hash of the node. One pair of nodes in
+// 16,384 shares a counter.
 type nodeQuota struct {
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	fromMs int64      // log clock when counting began
 	counts [1 << 14]int32
 }
 
-// allow counts an id of a node, and says no when it has its share.
+// allow counts one ID, or returns false if the node has used its quota.
 func (s *nodeQuota) allow(node string, clockMs int64) bool {
 	i := sha256.Sum256([]byte(node))
 	n := &s.counts[binary.BigEndian.Uint16(i[:])%uint16(len(s.counts))]
@@ -172,7 +171,7 @@ func (s *nodeQuota) allow(node string, clockMs int64) bool {
 	return true
 }
 
-// requestError is the answer about a named request that is not counted under its name.
+// requestError is outcomeError in the terms of AddValues.
 func requestError(o storage.Outcome, field string) error {
 	fail := func(code connect.Code, reason, message string) error {
 		return api.Error(code, api.Detail(reason, field, ""), "%s: %s", field, message)
@@ -189,8 +188,8 @@ func requestError(o storage.Outcome, field string) error {
 	return outcomeError(o, field)
 }
 
-// appendTexts appends texts, each behind its length, so that no two different lists give
-// the same bytes.
+// appendTexts appends length-prefixed strings, so that different lists never encode
+// alike.
 func appendTexts(b []byte, texts ...string) []byte {
 	for _, s := range texts {
 		b = append(binary.AppendUvarint(b, uint64(len(s))), s...)
@@ -198,25 +197,26 @@ func appendTexts(b []byte, texts ...string) []byte {
 	return b
 }
 
-// ownProducer is what a request with an id was before ids shared producers.
+// ownProducer returns the producer of a request ID in the legacy scheme.
 func ownProducer(req *dmtv1.AddValuesRequest) storage.ProducerID {
 	sum := sha256.Sum256(appendTexts(nil, req.GetRequestId(), req.GetMetric(), req.GetNode()))
 	return storage.ProducerID(sum[:])
 }
 
-// callerProducer is the producer that a caller is. Four texts are no request with an id.
+// callerProducer returns the producer of a caller. It hashes four strings, so it
+// cannot collide with ownProducer.
 func callerProducer(req *dmtv1.AddValuesRequest) storage.ProducerID {
 	sum := sha256.Sum256(appendTexts(nil, req.GetCaller(), "", "", "caller"))
 	return storage.ProducerID(sum[:])
 }
 
-// hashValues names the content of a request as the client wrote it: the
-// bucket is left out, because without `at` it follows the time of arrival.
+// hashValues hashes the content of a request as sent. It omits the bucket, which
+// depends on the time of arrival unless the request sets "at".
 func hashValues(req *dmtv1.AddValuesRequest) uint64 {
 	return hashOf(appendValues(make([]byte, 0, 8*(len(req.GetValues())+len(req.GetFloats()))+64), req))
 }
 
-// hashCall is hashValues for a name that does not hold metric and node.
+// hashCall is hashValues for a key that does not include metric and node.
 func hashCall(req *dmtv1.AddValuesRequest) uint64 {
 	return hashOf(appendValues(appendTexts(nil, req.GetMetric(), req.GetNode()), req))
 }

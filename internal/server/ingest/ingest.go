@@ -58,16 +58,16 @@ func (in *Ingester) Close() {
 	in.toLog.close()
 }
 
-// newValidator are the limits for batches that arrive now.
+// newValidator returns a Validator for the current settings and log clock.
 func (in *Ingester) newValidator() (validate.Validator, error) {
 	cluster, ok := in.node.Store().Cluster()
 	if !ok {
 		return validate.Validator{}, rpcerr.ErrNotLeader
 	}
-	// Asked before the clock is read: once settled it stays so for the term.
+	// Check this before reading the clock: once synchronized, it stays so for the term.
 	unsettled := !in.node.ClockSettled()
 	validator := validate.NewValidator(cluster, in.node.ClockMs())
-	// A longer retention brings nothing back, nor does a clock that was put back.
+	// Expired buckets stay closed after the retention grows or the clock is set back.
 	validator.Oldest = max(validator.Oldest, in.node.Store().KeptFrom())
 	validator.ClockUnsynced = unsettled
 	return validator, nil

@@ -8,19 +8,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// pooledProducer is a producer of this member's own that one request uses at a time.
+// pooledProducer is a producer owned by this member. One request uses it at a time.
 type pooledProducer struct {
 	id   storage.ProducerID
 	next uint64
 	used time.Time
 }
 
-// producerIdleTime is how long an unused lane is kept: far below the seven days after
-// which the cluster forgets a producer and would refuse its next number.
+// producerIdleTime is how long an unused producer is kept. It is far below the seven
+// days after which the cluster forgets the producer and rejects its next number.
 const producerIdleTime = time.Hour
 
-// producerPool keeps the free ones, the last used on top, so that there are only as
-// many producers as there were requests at once.
+// producerPool is a stack of idle producers, so there are only as many as there were
+// concurrent requests.
 type producerPool struct {
 	now func() time.Time
 
@@ -44,8 +44,8 @@ func (p *producerPool) get() *pooledProducer {
 	return fresh
 }
 
-// put returns a lane whose number is settled. One whose fate is unknown is
-// never used again: its number may still be counted.
+// put returns a producer to the pool. If the outcome of its batch is unknown, the
+// producer is discarded, because that sequence number may still be committed.
 func (p *producerPool) put(used *pooledProducer, resolved bool) {
 	if !resolved {
 		return

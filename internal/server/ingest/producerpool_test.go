@@ -17,7 +17,7 @@ func TestProducerPool(t *testing.T) {
 	if again.id != a.id || again.next != 2 {
 		t.Errorf("take = %v, want the free lane %v with number 2", again, a.id)
 	}
-	// The fate of 2 is unknown: nothing may follow under this name.
+	// The outcome of 2 is unknown, so the producer must not be reused.
 	l.put(again, false)
 	if c := l.get(); c.id == a.id || c.next != 1 {
 		t.Errorf("take = %v after an unsettled number, want another lane", c)

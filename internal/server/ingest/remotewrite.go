@@ -50,9 +50,9 @@ func respondRemoteWrite(w http.ResponseWriter, _ *http.Request, rejected []byte)
 	return nil
 }
 
-// writeRemoteWriteError answers a remote write with an error. Prometheus drops a request for good that
-// is answered by any 4xx, 429 included, and repeats it after every 5xx. So a 4xx is only for
-// what cannot succeed.
+// writeRemoteWriteError writes err for Prometheus, which retries after any 5xx and
+// drops the data after any 4xx, including 429. A 4xx is therefore used for permanent
+// errors only.
 func writeRemoteWriteError(w http.ResponseWriter, _ *http.Request, err *connect.Error) {
 	status, reason := http.StatusServiceUnavailable, ""
 	if d, ok := api.FromError(err); ok {
@@ -74,10 +74,10 @@ func writeRemoteWriteError(w http.ResponseWriter, _ *http.Request, err *connect.
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.WriteHeader(status)
-	_, _ = io.WriteString(w, err.Message()) // Prometheus has gone: nobody is left to tell
+	_, _ = io.WriteString(w, err.Message()) // fails only if the client has disconnected
 }
 
-// checkRemoteWriteHeaders refuses other versions and forms.
+// checkRemoteWriteHeaders rejects other protocol versions and encodings.
 func checkRemoteWriteHeaders(h http.Header) error {
 	fail := func(field, want, format string, args ...any) error {
 		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, field, want), format, args...)
@@ -142,13 +142,14 @@ func (r *remoteWriteReport) Finish() []byte {
 	return []byte(text)
 }
 
-// logLimiter keeps what happens all the time from filling the log.
+// logLimiter limits how often each kind of message is logged.
 type logLimiter struct {
 	mu   sync.Mutex // guards next
 	next map[string]time.Time
 }
 
-// allow reports whether something may be logged, which is then not allowed for a while.
+// allow reports whether message may be logged now. If so, it blocks the message for
+// interval.
 func (s *logLimiter) allow(message string, interval time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -18,8 +18,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// SalvagedStreams says what is remembered of streams, and counts values that a salvage hands in
-// for those that are remembered as it says.
+// SalvagedStreams resubmits salvaged metric streams. It commits the values of those
+// whose checkpoint matches, and returns the current checkpoint of the others.
 func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dmtv1.HandInStreamsRequest]) (*connect.Response[dmtv1.HandInStreamsResponse], error) {
 	if c := auth.CallerOf(ctx); c.Scoped {
 		return nil, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is not for all metrics and nodes, which streams take", c.Name)
@@ -43,7 +43,8 @@ func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dm
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooLarge, field+".memory", fmt.Sprint(storage.MaxMarkBytes)),
 				"%s.memory: %d bytes, at most %d are accepted", field, n, storage.MaxMarkBytes)
 		}
-		// With a memory that cannot be read, no request that has a point of the stream is counted.
+		// An unreadable checkpoint would fail every later request with a point of this
+		// stream.
 		if len(e.GetMemory()) > 0 && stream.Check(e.GetMemory()) != nil {
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".memory", ""), "%s.memory: not what a cluster of this version remembers of a stream", field)
 		}
@@ -51,7 +52,7 @@ func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dm
 	return forward.AtLeader(ctx, in.forwarder, req, in.commitSalvaged, dmtv1connect.TrackerClient.HandInStreams)
 }
 
-// commitSalvaged is HandInStreams as the leader.
+// commitSalvaged is the leader's part of SalvagedStreams.
 func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error) {
 	validator, err := in.newValidator()
 	if err != nil {
@@ -81,7 +82,7 @@ func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreams
 		switch o.Status {
 		case storage.Applied:
 			res.Streams[indexes[k]] = &dmtv1.StreamMemory{Counted: true, Refused: list[k].Refusals}
-		case storage.Moved: // maybe by an earlier try, which refused the same
+		case storage.Moved: // possibly by an earlier attempt, which rejected the same entries
 			res.Streams[indexes[k]].Refused = list[k].Refusals
 		default:
 			return nil, outcomeError(o, streamField(indexes[k]))
@@ -90,7 +91,7 @@ func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreams
 	return res, in.addCheckpoints(ctx, req, res)
 }
 
-// addCheckpoints adds what is remembered of the streams of which nothing was counted.
+// addCheckpoints adds the current checkpoint of each stream that was not committed.
 func (in *Ingester) addCheckpoints(ctx context.Context, req *dmtv1.HandInStreamsRequest, res *dmtv1.HandInStreamsResponse) error {
 	var keys []storage.MarkKey
 	var to []*dmtv1.StreamMemory
@@ -99,7 +100,7 @@ func (in *Ingester) addCheckpoints(ctx context.Context, req *dmtv1.HandInStreams
 			keys, to = append(keys, storage.MarkKey(req.GetStreams()[i].GetStream())), append(to, m)
 		}
 	}
-	// In this order: who is forgotten in between counts as forgotten.
+	// Read the cutoff last, so that it covers a stream that expires in between.
 	checkpoints, err := in.node.Store().Marks(ctx, keys)
 	if err != nil {
 		return err

@@ -21,15 +21,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Values counts raw numbers, which are sketched here and never enter the
-// log.
+// Values stores raw numbers. Only their sketch enters the log.
 //
-// A request with a name is counted once, whatever bucket a retry of it would fall
-// into, see requests.go. The whole request goes to the leader, because only the one
-// that decides knows the content to compare with.
-//
-// Without one the numbers are counted once per call: a caller who retries
-// after an error may count them twice.
+// A request with an idempotency key is stored once, even if a retry falls into
+// another bucket. It is forwarded whole, because the leader compares its content
+// with that of the first attempt. Without a key, a client that retries after an
+// error may store the values twice.
 func (in *Ingester) Values(ctx context.Context, req *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
 	v, err := in.checkValues(req.Msg)
 	if err != nil {
@@ -55,7 +52,7 @@ func (in *Ingester) Values(ctx context.Context, req *connect.Request[dmtv1.AddVa
 	return forward.AtLeader(ctx, in.forwarder, req, in.addWithKey, dmtv1connect.TrackerClient.AddValues)
 }
 
-// values is a checked AddValuesRequest.
+// values is a validated AddValuesRequest.
 type values struct {
 	metric window.Metric
 	node   string
@@ -66,7 +63,7 @@ type values struct {
 
 func (v *values) count() uint64 { return uint64(len(v.ints) + len(v.floats)) }
 
-// checkValues validates what does not depend on the cluster.
+// checkValues performs the checks that do not depend on the cluster.
 func (in *Ingester) checkValues(req *dmtv1.AddValuesRequest) (*values, error) {
 	metric, err := window.ParseMetric(req.GetMetric())
 	if err != nil {
@@ -101,9 +98,8 @@ func (in *Ingester) checkValues(req *dmtv1.AddValuesRequest) (*values, error) {
 	return v, nil
 }
 
-// batch sketches the values at the cluster's precision into one batch without
-// a name. A time outside what the cluster keeps is an error here, because it
-// concerns everything there is.
+// batch sketches the values at the cluster's precision into a batch without a
+// producer.
 func (v *values) batch(validator validate.Validator) (storage.Batch, error) {
 	start := validator.Tiers.Base().Floor(v.at)
 	sk := sketch.New(validator.Precision)
@@ -122,10 +118,9 @@ func (v *values) batch(validator validate.Validator) (storage.Batch, error) {
 	return storage.Batch{Deltas: []storage.Delta{{Metric: string(v.metric), Node: v.node, Start: start, Sketch: b, Count: sk.Count()}}}, nil
 }
 
-// addWithoutKey counts values under a name of this member's own, so that at
-// least its own retries through an election are counted once. After an error, full
-// says that nothing is counted, since there is no room for one more producer of this
-// member's. There is for an id.
+// addWithoutKey stores values under a pooled producer, so that this member's own
+// retries are deduplicated. With an error, full means that the producer limit is
+// reached and nothing was stored; a request ID would still be accepted.
 func (in *Ingester) addWithoutKey(ctx context.Context, v *values) (full bool, err error) {
 	validator, err := in.newValidator()
 	if err != nil {
@@ -148,7 +143,7 @@ func (in *Ingester) addWithoutKey(ctx context.Context, v *values) (full bool, er
 		return in.submit(ctx, req, false)
 	})
 	if err := in.errs.Map(err); err != nil {
-		// An earlier try may be counted, and not be in the state yet that the limit goes by.
+		// An earlier attempt may be committed without being visible to the limiter yet.
 		d, ok := api.FromError(err)
 		return ok && d.GetReason() == validate.ReasonMaxProducers && tries == 1, asValuesError(err)
 	}
@@ -156,27 +151,27 @@ func (in *Ingester) addWithoutKey(ctx context.Context, v *values) (full bool, er
 	switch r := res.GetResults()[0]; {
 	case len(r.GetRefused()) > 0:
 		return false, rejectedValuesError(r.GetRefused()[0])
-	case r.GetRefusedCount() > 0: // by an earlier try, whose answer with the reason is lost
+	case r.GetRefusedCount() > 0: // rejected in an earlier attempt whose response was lost; resend to get the reason
 		return in.addWithoutKey(ctx, v)
 	}
 	return false, nil
 }
 
-// asValuesError turns an error about a batch, which the caller has not sent, into one
-// about the values.
+// asValuesError rewords an error about the internal batch, which the client has
+// never seen.
 func asValuesError(err error) error {
 	d, ok := api.FromError(err)
 	if !ok || !strings.HasPrefix(d.GetField(), "batches") {
 		return err
 	}
 	var wire *connect.Error
-	errors.As(err, &wire) // it has a detail
+	errors.As(err, &wire) // true of every error with a detail
 	message := strings.ReplaceAll(strings.TrimPrefix(wire.Message(), d.GetField()+": "), "producers", "clients")
 	return api.Error(wire.Code(), api.ErrorDetail{Reason: d.GetReason(), Field: "values", Limit: d.GetLimit(), Leader: d.GetLeader(), RetryAfterMs: d.GetRetryAfterMs()},
 		"values: %s", message)
 }
 
-// rejectedValuesError is the answer about values whose sketch was left out.
+// rejectedValuesError returns the error for values whose sketch was rejected.
 func rejectedValuesError(r *dmtv1.Refusal) error {
 	if validate.IsLimit(r.GetReason()) {
 		return api.Error(connect.CodeResourceExhausted, api.Detail(r.GetReason(), "", ""), "%s", r.GetMessage())

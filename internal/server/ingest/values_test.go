@@ -14,7 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// A member whose first try is lost on the way back from the log tries again.
+// A retry after a lost response neither stores twice nor hides a rejection.
 func TestValues_FirstResponseIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := newTestIngester(t, validate.Limits{Metrics: 1})
@@ -44,7 +44,8 @@ func TestValues_FirstResponseIsLost(t *testing.T) {
 		loseFirst(log)
 		f("one_too_many", "resource_exhausted")
 
-		// A limit refuses the producer of the first try, which the state does not show yet.
+		// The limit rejects the producer of the first attempt, which the state does not show
+		// yet.
 		_, full := validate.NewLimiter(validate.Limits{Producers: 1}).Reserve(srv.node.Store(), []*validate.Batch{{}}, validate.BatchField)
 		srv.producers.free = nil
 		loseFirst(func(context.Context, []*dmtv1.IngestRequest) []result { return failAll(1, full, false) })

@@ -14,60 +14,58 @@ import (
 )
 
 const (
-	// DefaultMaxConnections at some 20 KiB each, read and write buffers and stacks,
-	// are 160 MiB. It is half of the files that the process may open where that is
-	// less.
+	// DefaultMaxConnections take 160 MiB, at about 20 KiB of buffers and stack each. The
+	// default is lowered to half the limit on open files if that is less.
 	DefaultMaxConnections = 8192
 
-	// maxMemberConns of other members count for no limit. Each of them keeps at most
-	// 128 for requests and a few for Raft. Without TLS everybody can say to be a
-	// member, so that more than these count as others do.
+	// maxMemberConns bounds the connections of members that are exempt from the limits.
+	// A member needs at most 128 for requests and a few for Raft. The bound exists
+	// because anyone can claim to be a member without TLS.
 	maxMemberConns = 1024
 
-	// spareConns are let in beyond the limit, to show with their first request
-	// whether they are a member's.
+	// spareConns are accepted beyond the limit, so that their first request can show
+	// whether they come from a member.
 	spareConns = 64
 )
 
-// connLimiter bounds the connections of one member, all together and from one address.
-// A new one takes the place of one that waits, for its first or its next request:
-// the one that has waited longest of the address with the most. So who opens
-// connections and is silent cuts his own, and everybody else gets in. Where nobody
-// waits, a new one is refused.
+// connLimiter limits connections in total and per host. At a limit, a new connection
+// evicts the longest-idle one of the host that has the most. A host that opens many
+// silent connections thus evicts only its own. If none is idle, the new connection
+// becomes a spare or is rejected.
 //
-// Connections of members are outside of all that: Raft must not depend on how many
-// clients there are.
+// Connections of members are exempt: Raft must not depend on the number of clients.
 type connLimiter struct {
 	limit, hostLimit int
 
-	mu       sync.Mutex // guards what follows
-	open     int        // all that count
+	mu       sync.Mutex // guards the fields below
+	open     int        // excludes members
 	members  int
 	hosts    map[string]*hostConns
-	evicted  uint64 // for others to get in
+	evicted  uint64
 	rejected uint64
 }
 
-// hostConns are those from one address.
+// hostConns holds the connections of one host.
 type hostConns struct {
 	open int
-	idle *list.List // of *conn, the one that has waited longest first
+	idle *list.List // of *conn, longest idle first
 }
 
-// conn is a connection that counts.
+// conn is a tracked connection.
 type conn struct {
 	net.Conn
 	limiter *connLimiter
 	host    string
 
-	// conns.mu guards what follows.
-	idleElem *list.Element // while it waits for a request
+	// limiter.mu guards the fields below.
+	idleElem *list.Element // non-nil while waiting for a request
 	counted  bool
 	member   bool
-	spare    bool // beyond the limit: it may only turn out to be a member's
+	spare    bool // accepted beyond the limit; see spareConns
 }
 
-// newConnLimiter takes the limits of Options: 0 is the default, negative is none.
+// newConnLimiter takes the limits of Config: 0 is the default, negative is
+// unlimited.
 func newConnLimiter(limit, hostLimit int) *connLimiter {
 	const none = 1 << 30
 	if limit == 0 {
@@ -88,13 +86,13 @@ func newConnLimiter(limit, hostLimit int) *connLimiter {
 	return &connLimiter{limit: limit, hostLimit: hostLimit, hosts: make(map[string]*hostConns)}
 }
 
-// limitedListener accepts what conns lets in.
+// limitedListener passes new connections through a connLimiter.
 type limitedListener struct {
 	net.Listener
 	limiter *connLimiter
 }
 
-// Accept returns the next connection that is let in.
+// Accept returns the next admitted connection.
 func (l limitedListener) Accept() (net.Conn, error) {
 	for {
 		nc, err := l.Listener.Accept()
@@ -108,12 +106,12 @@ func (l limitedListener) Accept() (net.Conn, error) {
 	}
 }
 
-// hostOf is the address that a connection counts for: of IPv6 the /64, which is
-// what one household has.
+// hostOf returns the key for the per-host limit. For IPv6 that is the /64, which one
+// subscriber usually owns.
 func hostOf(addr net.Addr) string {
 	ap, err := netip.ParseAddrPort(addr.String())
 	if err != nil {
-		return "" // not TCP: all such together
+		return "" // all addresses other than TCP share one key
 	}
 	ip := ap.Addr().Unmap().WithZone("")
 	if ip.Is6() {
@@ -124,8 +122,8 @@ func hostOf(addr net.Addr) string {
 	return ip.String()
 }
 
-// admit counts a new connection, cutting another one where need be. Nil: it is
-// not let in.
+// admit tracks a new connection and evicts another if necessary. It returns nil to
+// reject it.
 func (l *connLimiter) admit(nc net.Conn) *conn {
 	c := &conn{Conn: nc, limiter: l, host: hostOf(nc.RemoteAddr()), counted: true}
 	l.mu.Lock()
@@ -152,19 +150,19 @@ func (l *connLimiter) admit(nc net.Conn) *conn {
 	c.idleElem = h.idle.PushBack(c)
 	l.mu.Unlock()
 	if victim != nil {
-		_ = victim.Conn.Close() // its goroutine finds out and ends
+		_ = victim.Conn.Close() // its goroutine exits on the next read
 	}
 	return c
 }
 
-// hasSpare reports whether one more may be let in beyond the limits. mu is held.
+// hasSpare reports whether host may open a spare connection. mu is held.
 func (l *connLimiter) hasSpare(host string) bool {
 	h := l.hosts[host]
 	return l.open < l.limit+spareConns && (h == nil || h.open < l.hostLimit+spareConns)
 }
 
-// evict stops counting the connection of a host that has waited longest, which
-// the caller closes; nil when none waits. mu is held.
+// evict untracks and returns the longest-idle connection of h, or nil. The caller
+// closes it. mu is held.
 func (l *connLimiter) evict(h *hostConns) *conn {
 	if h == nil || h.idle.Len() == 0 {
 		return nil
@@ -175,8 +173,8 @@ func (l *connLimiter) evict(h *hostConns) *conn {
 	return c
 }
 
-// largestIdleHost is the host with the most connections of those where one waits; nil
-// when none does. mu is held.
+// largestIdleHost returns the host with the most connections among those with an
+// idle one, or nil. mu is held.
 func (l *connLimiter) largestIdleHost() *hostConns {
 	var largest *hostConns
 	for _, h := range l.hosts {
@@ -216,7 +214,7 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// setState follows what net/http makes of a connection.
+// setState applies a state change reported by net/http.
 func (l *connLimiter) setState(nc net.Conn, state http.ConnState) {
 	c, ok := unwrapConn(nc)
 	if !ok {
@@ -229,14 +227,14 @@ func (l *connLimiter) setState(nc net.Conn, state http.ConnState) {
 		l.markActive(c)
 	case http.StateIdle:
 		l.markIdle(c)
-	case http.StateHijacked: // by Raft, the only one that does; it closes what it owns
+	case http.StateHijacked: // only Raft hijacks connections, and it closes them itself
 		l.markMember(c)
 	case http.StateClosed:
 		l.untrack(c)
 	}
 }
 
-// markActive takes a connection off those that wait. mu is held.
+// markActive removes c from the idle list. mu is held.
 func (l *connLimiter) markActive(c *conn) {
 	if c.idleElem != nil {
 		l.hosts[c.host].idle.Remove(c.idleElem)
@@ -244,15 +242,14 @@ func (l *connLimiter) markActive(c *conn) {
 	}
 }
 
-// markIdle puts it among them again. mu is held.
+// markIdle appends c to the idle list. mu is held.
 func (l *connLimiter) markIdle(c *conn) {
 	if c.counted && c.idleElem == nil {
 		c.idleElem = l.hosts[c.host].idle.PushBack(c)
 	}
 }
 
-// markMember takes a connection out of the limits, if there are not too many such
-// already. mu is held.
+// markMember exempts c from the limits, up to maxMemberConns. mu is held.
 func (l *connLimiter) markMember(c *conn) {
 	if c.member || l.members >= maxMemberConns {
 		return
@@ -262,11 +259,10 @@ func (l *connLimiter) markMember(c *conn) {
 	l.members++
 }
 
-// connKey is where requests find their *conn.
+// connKey is the context key of a request's *conn.
 type connKey struct{}
 
-// wrap tells members' requests from others, and ends connections that were let in
-// only because they might have been a member's.
+// wrap implements Listener.Wrap.
 func (l *connLimiter) wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c, _ := r.Context().Value(connKey{}).(*conn)
@@ -280,7 +276,7 @@ func (l *connLimiter) wrap(next http.Handler) http.Handler {
 			l.markMember(c)
 		}
 		if h := l.hosts[c.host]; c.spare && c.counted && l.open <= l.limit && h.open <= l.hostLimit {
-			c.spare = false // others have left meanwhile
+			c.spare = false // capacity has become free
 		}
 		spare := c.spare
 		reject := spare && rt.Kind != route.Probe

@@ -38,8 +38,7 @@ func TestHostOf(t *testing.T) {
 	}
 }
 
-// Somebody opens connections and says nothing: he cuts his own, and everybody
-// else gets in and stays.
+// A host that opens silent connections does not displace other hosts.
 func TestConnLimiter_IdleHostEvictsItself(t *testing.T) {
 	s := newConnLimiter(10, -1)
 	quiet := s.admit(&fakeConn{from: "10.0.0.1:1"})
@@ -60,8 +59,6 @@ func TestConnLimiter_IdleHostEvictsItself(t *testing.T) {
 	}
 }
 
-// With all at work, spare ones are let in to show that they are members', and no
-// more than that.
 func TestConnLimiter_AdmitsSparesWhenAllAreActive(t *testing.T) {
 	s := newConnLimiter(4, 3)
 	for i := range 3 {
@@ -99,7 +96,6 @@ func TestConnLimiter_AdmitsSparesWhenAllAreActive(t *testing.T) {
 	}
 }
 
-// Whatever happens in whatever order: the books are right.
 func TestConnLimiter_CountsStayConsistent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := newConnLimiter(rapid.IntRange(1, 12).Draw(t, "most"), rapid.IntRange(1, 12).Draw(t, "of one"))

@@ -74,9 +74,9 @@ type Stats struct {
 // Stats returns the current counts.
 func (l *Listener) Stats() Stats { return l.conns.stats() }
 
-// bind opens the listener of o and says under which address the member is
-// reached. Without TLS whoever reaches the port may write, read and remove
-// members, so an address beyond this machine must be asked for by name.
+// bind opens the socket and returns the address to advertise. Without TLS, anyone
+// who reaches the port has full access, so addresses other than loopback require
+// AllowRemote.
 func bind(ctx context.Context, cfg Config) (net.Listener, string, error) {
 	l := cfg.Listener
 	if l == nil {
@@ -107,8 +107,8 @@ func bind(ctx context.Context, cfg Config) (net.Listener, string, error) {
 	return l, advertise, nil
 }
 
-// advertised returns the address that others dial, and refuses a bound
-// address that Options do not permit.
+// advertised returns the address that others dial. It rejects a bound address that
+// cfg does not permit.
 func advertised(bound net.Addr, cfg Config) (string, error) {
 	tcp, ok := bound.(*net.TCPAddr)
 	if ok && !tcp.IP.IsLoopback() && !cfg.AllowRemote {

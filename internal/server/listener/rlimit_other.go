@@ -2,5 +2,5 @@
 
 package server
 
-// maxFiles is not known here.
+// maxOpenFiles returns 0: the limit is unknown on this platform.
 func maxFiles() int { return 0 }

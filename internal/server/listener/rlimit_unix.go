@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// maxOpenFiles is how many files this process may have open, 0 when that is not known.
+// maxOpenFiles returns the limit on open files, or 0 if it is unknown.
 func maxOpenFiles() int {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {

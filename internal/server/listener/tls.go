@@ -13,8 +13,8 @@ type sniffListener struct {
 	config  *tls.Config
 	timeout time.Duration // for the first byte
 	ready   chan net.Conn
-	failed  chan error      // for the caller of Accept, who knows which errors pass
-	ctx     context.Context // until Close
+	failed  chan error      // accept errors; the caller of Accept decides which are temporary
+	ctx     context.Context // canceled by Close
 	cancel  context.CancelFunc
 }
 
@@ -40,15 +40,15 @@ func (s *sniffListener) run() {
 	}
 }
 
-// Close also cuts connections that have said nothing yet.
+// Close also closes connections that have not sent their first byte.
 func (s *sniffListener) Close() error {
 	s.cancel()
 	return s.Listener.Close()
 }
 
-// sniff waits for the first byte, no longer than for a header.
+// sniff reads the first byte of c and passes c on to Accept.
 func (s *sniffListener) sniff(c net.Conn) {
-	keep := context.AfterFunc(s.ctx, func() { _ = c.Close() }) // nobody serves it
+	keep := context.AfterFunc(s.ctx, func() { _ = c.Close() }) // never served
 	first := make([]byte, 1)
 	err := c.SetReadDeadline(time.Now().Add(s.timeout))
 	if err == nil {
@@ -58,7 +58,7 @@ func (s *sniffListener) sniff(c net.Conn) {
 		err = c.SetReadDeadline(time.Time{})
 	}
 	if !keep() || err != nil {
-		_ = c.Close() // it has said nothing
+		_ = c.Close() // never served
 		return
 	}
 	const handshake = 0x16 // RFC 8446, 5.1
@@ -69,11 +69,11 @@ func (s *sniffListener) sniff(c net.Conn) {
 	select {
 	case s.ready <- next:
 	case <-s.ctx.Done():
-		_ = c.Close() // nobody serves it
+		_ = c.Close() // never served
 	}
 }
 
-// Accept returns a *tls.Conn, or what is not encrypted.
+// Accept returns a *tls.Conn or a plain-text connection.
 func (s *sniffListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-s.ready:
@@ -85,7 +85,7 @@ func (s *sniffListener) Accept() (net.Conn, error) {
 	}
 }
 
-// peekedConn is a connection of which the first byte was read.
+// peekedConn replays the byte that sniff has read.
 type peekedConn struct {
 	net.Conn
 	first []byte
@@ -100,7 +100,7 @@ func (c *peekedConn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// unwrapConn returns the connection below TLS that conns counts.
+// unwrapConn returns the tracked connection beneath nc.
 func unwrapConn(nc net.Conn) (*conn, bool) {
 	if t, ok := nc.(*tls.Conn); ok {
 		nc = t.NetConn()

@@ -27,10 +27,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Metrics are what this member tells its operator of itself on /metrics. What
-// happens is counted where it happens, by atomic counters; what is, is asked for
-// when somebody scrapes (see states). Labels have few values: never the name of
-// a metric or a node.
+// Metrics holds the collectors of one member. It is also a connect.Interceptor that
+// records every RPC.
 type Metrics struct {
 	registry *prometheus.Registry
 
@@ -56,7 +54,7 @@ type Metrics struct {
 	flushTimes                           prometheus.Histogram
 }
 
-// secondsBuckets are those of every duration: a fast fsync takes 0.2 ms, an
+// secondsBuckets serve all duration histograms: a fast fsync takes 0.2 ms, an
 // election a second, and clients give up after ten.
 var secondsBuckets = []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 
@@ -99,7 +97,7 @@ func New() *Metrics {
 	m.entryBytes = histogram("dmt_entry_bytes", "Size of log entries that this member proposed.", prometheus.ExponentialBuckets(64, 4, 10))
 	m.entryTimes = histogram("dmt_entry_commit_seconds", "From the proposal of a log entry until it is applied on the leader.", secondsBuckets)
 	m.flushTimes = histogram("dmt_store_flush_seconds", "Time of a flush: one transaction from memory into the state file.", secondsBuckets)
-	// What never happened reads 0 instead of being absent.
+	// Initialize the known label values, so that their series start at 0.
 	for _, s := range []string{"applied", "duplicate", "refused"} {
 		m.batches.WithLabelValues(s)
 	}
@@ -123,7 +121,7 @@ func New() *Metrics {
 	return m
 }
 
-// Handler serves /metrics, also to a scraper that is faster than its answers.
+// Handler serves /metrics, with a limit on concurrent scrapes.
 func (m *Metrics) Handler(log *slog.Logger) http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{
 		ErrorLog: prometheusLog{log}, ErrorHandling: promhttp.ContinueOnError, MaxRequestsInFlight: 4, Timeout: 10 * time.Second, EnableOpenMetrics: true,
@@ -173,7 +171,7 @@ func (m *Metrics) ObserveCommit(c Commit) {
 	m.bytes.Add(float64(c.Bytes))
 }
 
-// ObserveRejected counts the sketches that were left out of a batch, by reason.
+// ObserveRejected records rejected sketches by reason.
 func (m *Metrics) ObserveRejected(reasons map[string]int) {
 	for reason, n := range reasons {
 		m.refusedSketches.WithLabelValues(reason).Add(float64(n))
@@ -198,7 +196,8 @@ func (m *Metrics) ObserveEntry(i raftfsm.EntryInfo) {
 	m.entryTimes.Observe(i.Took.Seconds())
 }
 
-// ObserveRequest counts one request.
+// ObserveRequest records a finished request. For a successful write of a client, it
+// also records the latency.
 func (m *Metrics) ObserveRequest(ctx context.Context, procedure string, forwarded bool, took time.Duration, err error) {
 	method := procedure[strings.LastIndexByte(procedure, '/')+1:]
 	code := "ok"
@@ -226,7 +225,7 @@ func (m *Metrics) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	}
 }
 
-// WrapStreamingClient changes nothing: a member is asked.
+// WrapStreamingClient implements connect.Interceptor.
 func (m *Metrics) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
 	return next
 }
@@ -241,9 +240,9 @@ func (m *Metrics) WrapStreamingHandler(next connect.StreamingHandlerFunc) connec
 	}
 }
 
-// boundedLabels lets the first words pass and calls the others "other". What it is
-// given are reasons, which are constants of this program or of that of another
-// member: a broken one must not fill the memory of everybody who scrapes us.
+// boundedLabels passes the first maxLabelValues label values and maps the rest to
+// "other". Error reasons can come from another member, and a faulty one must not
+// create unbounded series.
 type boundedLabels struct {
 	mu    sync.Mutex
 	known map[string]bool
@@ -269,7 +268,7 @@ func (b *boundedLabels) bound(s string) string {
 	return s
 }
 
-// prometheusLog takes what promhttp has to say.
+// prometheusLog adapts slog to promhttp.Logger.
 type prometheusLog struct{ log *slog.Logger }
 
 // Println logs an error of a scrape.

@@ -13,14 +13,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// gauge is one figure that is read off the member when it is scraped.
+// gauge is an unlabeled metric that is read from State.
 type gauge struct {
 	desc *prometheus.Desc
 	kind prometheus.ValueType
 	read func(*State) float64
 }
 
-// State is what a member says of itself at one scrape.
+// State is a snapshot of the member for one scrape.
 type State struct {
 	Status            raftfsm.Status
 	Stats             raftfsm.Stats
@@ -31,7 +31,7 @@ type State struct {
 	MetricStreams     int
 }
 
-// stateCollector reads figures off a member.
+// stateCollector exports State.
 type stateCollector struct {
 	read func() *State
 	list []gauge
@@ -208,5 +208,5 @@ func boolValue(b bool) float64 {
 
 func seconds(ms int64) float64 { return float64(ms) / 1000 }
 
-// lag is how far behind a member is. Its index may have been read after the other.
+// lag returns commit - applied, or 0 if applied was read later and is ahead.
 func lag(commit, applied uint64) float64 { return float64(commit - min(commit, applied)) }

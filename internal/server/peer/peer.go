@@ -21,10 +21,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// Pool calls other members over their API. It keeps connections alive: one
-// transport for all of them, HTTP/1.1, because an attempt that times out then
-// closes its connection, while an HTTP/2 connection into a black hole would
-// swallow the attempts that follow too.
+// Pool holds the clients of other members, which share one keep-alive transport. It
+// uses HTTP/1.1, where a timeout closes the connection. A black-holed HTTP/2
+// connection would swallow later attempts too.
 type Pool struct {
 	log      *slog.Logger
 	http     *http.Client
@@ -35,21 +34,22 @@ type Pool struct {
 	clients map[string]*Clients
 }
 
+// Clients holds the RPC clients of one member.
 type Clients struct {
 	Tracker         dmtv1connect.TrackerClient
 	Peer            dmtv1connect.PeerClient
-	lastAuthFailure string // what was logged of it; guarded by peers.mu
+	lastAuthFailure string // last error logged; guarded by Pool.mu
 }
 
-// maxClients bounds the addresses remembered; members that came and went
-// under other addresses are forgotten all at once.
+// maxClients bounds the cached addresses. A full cache is cleared, which drops
+// former members.
 const maxClients = 256
 
 // NewPool returns a pool that opens connections with dial.
 func NewPool(log *slog.Logger, dial func(ctx context.Context, address string) (net.Conn, error)) *Pool {
 	transport := &http.Transport{
 		DialContext:           func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) },
-		MaxIdleConnsPerHost:   128, // as many forwarded requests at once find a warm connection
+		MaxIdleConnsPerHost:   128, // warm connections for concurrent forwarded requests
 		IdleConnTimeout:       time.Minute,
 		ResponseHeaderTimeout: 30 * time.Second,
 		// Sketches hardly compress, and members are near each other.
@@ -94,7 +94,8 @@ func (p *Pool) Clients(address string) (*Clients, error) {
 	return c, nil
 }
 
-// waitNode is this member. It begins to ask others while it is being opened.
+// waitNode waits for Attach. The node starts calling its peers before raftfsm.Open
+// returns.
 func (p *Pool) waitNode(ctx context.Context) (*raftfsm.Node, error) {
 	select {
 	case <-p.attached:
@@ -104,8 +105,8 @@ func (p *Pool) waitNode(ctx context.Context) (*raftfsm.Node, error) {
 	}
 }
 
-// logAuthFailure logs why another member does not let this one in, or is not who it should be.
-// Members ask each other again and again, so that it is said once of each.
+// logAuthFailure logs a TLS or authorization error. Members retry constantly, so it
+// skips repetitions.
 func (p *Pool) logAuthFailure(c *Clients, err error) {
 	code := connect.CodeOf(err)
 	if code != connect.CodeUnauthenticated && code != connect.CodePermissionDenied &&

@@ -8,14 +8,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
+// FingerprintToProto converts the fingerprint of a log entry to its message.
 func FingerprintToProto(m raftfsm.EntryMark) *dmtv1.EntryMark {
 	return &dmtv1.EntryMark{Index: m.Index, Term: m.Term, Sum: m.Sum}
 }
 
+// FingerprintFromProto is the inverse of FingerprintToProto.
 func FingerprintFromProto(m *dmtv1.EntryMark) raftfsm.EntryMark {
 	return raftfsm.EntryMark{Index: m.GetIndex(), Term: m.GetTerm(), Sum: m.GetSum()}
 }
 
+// VerificationToProto converts a member's verification result to its message.
 func VerificationToProto(m *raftfsm.MemberVerification) *dmtv1.MemberVerification {
 	out := &dmtv1.MemberVerification{
 		Id: m.ID, Uuid: m.UUID, Address: m.Address, Phase: string(m.Phase), Index: m.Index, Hash: m.Hash, Differs: m.Differs,

@@ -22,7 +22,7 @@ const maxListed = 40_000
 type listedSeries struct {
 	name   string
 	labels []window.Label
-	node   string // empty where nobody asked for it
+	node   string // empty unless the request needs nodes
 }
 
 // forEachSeries calls fn for the series that the request selects, until fn returns false: once for
@@ -89,7 +89,7 @@ func (p *request) forEachSeries(byNode bool, fn func(listedSeries) bool) error {
 	return nil
 }
 
-// limit returns how long a list may be.
+// limit returns the maximum length of the list.
 func (p *request) limit() int {
 	if n, err := strconv.Atoi(p.form.Get("limit")); err == nil && n > 0 {
 		return min(n, maxListed)
@@ -97,7 +97,7 @@ func (p *request) limit() int {
 	return maxListed
 }
 
-// distinct answers with the texts that add finds, each once and in order.
+// distinct responds with the sorted set of strings that add collects.
 func (p *request) distinct(byNode bool, add func(listedSeries, map[string]bool)) (response, error) {
 	found := make(map[string]bool)
 	limit := p.limit()
@@ -114,14 +114,14 @@ func (p *request) distinct(byNode bool, add func(listedSeries, map[string]bool))
 	return listResponse(list, limit), nil
 }
 
-// listResponse answers with the first items of a list, and says if there are more.
+// listResponse responds with the first limit items, and warns if there are more.
 func listResponse[T any](list []T, limit int) response {
 	var res response
 	if len(list) > limit {
 		list = list[:limit]
 		res.warnings = []string{"there are more than " + strconv.Itoa(limit) + ", which are not listed: narrow the selector"}
 	}
-	res.write = func(w *bufio.Writer) { _, _ = w.WriteString(jsonText(list)) } // the asker has gone: nobody is left to tell
+	res.write = func(w *bufio.Writer) { _, _ = w.WriteString(jsonText(list)) } // fails only if the client has disconnected
 	return res
 }
 
@@ -155,15 +155,15 @@ func (p *request) labelValues() (response, error) {
 	})
 }
 
-// bucketBounds lists the ends of the buckets that classic histograms have in the time asked about, an
-// hour unless the request says more: for dashboards that let one of them be chosen.
+// bucketBounds lists the values of the label le in the requested range, by default
+// the last hour. Dashboards offer them in variables.
 func (p *request) bucketBounds() (response, error) {
 	now := p.reader.Now().UnixMilli()
 	to, err := p.timeParam("end", now)
 	if err != nil {
 		return response{}, err
 	}
-	to = min(to, now) // Grafana asks for a minute more
+	to = min(to, now) // Grafana rounds the end up by a minute
 	from, err := p.timeParam("start", to-time.Hour.Milliseconds())
 	if err != nil {
 		return response{}, err
@@ -222,5 +222,5 @@ func (p *request) metadata() (response, error) {
 		}
 		return len(list) < limit
 	})
-	return response{write: func(w *bufio.Writer) { _, _ = w.WriteString(jsonText(list)) }}, err // the asker has gone: nobody is left to tell
+	return response{write: func(w *bufio.Writer) { _, _ = w.WriteString(jsonText(list)) }}, err // fails only if the client has disconnected
 }

@@ -32,12 +32,12 @@ import (
 const (
 	pathPrefix = "/api/v1/"
 
-	// requestTimeout bounds the work for one request. Answers have to be written before
-	// times.write is over.
+	// requestTimeout bounds one request. It leaves time to respond within the server's
+	// write timeout.
 	requestTimeout = 60 * time.Second
 
-	// apiVersion is the version of Prometheus whose API this is. Grafana chooses by it
-	// what it asks.
+	// apiVersion is the reported version of Prometheus. Grafana selects its requests by
+	// it.
 	apiVersion = "3.0.0"
 )
 
@@ -57,16 +57,16 @@ type handler struct {
 	metrics *metrics.Metrics
 }
 
-// response writes the JSON of "data", once all is known.
+// response is a successful result. Its write function encodes the field "data".
 type response struct {
 	warnings, infos []string
 	write           func(*bufio.Writer)
 }
 
-// staticResponse is an answer that does not depend on what is stored.
+// staticResponse returns an endpoint with constant data.
 func staticResponse(data string) func(*request) (response, error) {
 	return func(*request) (response, error) {
-		return response{write: func(w *bufio.Writer) { _, _ = w.WriteString(data) }}, nil // the asker has gone: nobody is left to tell
+		return response{write: func(w *bufio.Writer) { _, _ = w.WriteString(data) }}, nil // fails only if the client has disconnected
 	}
 }
 
@@ -102,7 +102,7 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, end
 		if err := r.ParseForm(); err != nil {
 			return res, &promql.Error{Message: "parameters: " + err.Error()}
 		}
-		if err := admission.Decoded(r.Context(), 0); err != nil { // the form is small, or it was refused
+		if err := admission.Decoded(r.Context(), 0); err != nil { // ParseForm has bounded the size
 			return res, err
 		}
 		notice, err := h.reader.CatchUp(ctx, r.Form.Get("read"), time.UTC)
@@ -129,7 +129,7 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, end
 	to, end := route.Compress(w, r)
 	defer end()
 	b := bufio.NewWriterSize(to, 32<<10)
-	_, _ = b.WriteString(`{"status":"success","data":`) // the asker may have gone, here and below: nobody is left to tell
+	_, _ = b.WriteString(`{"status":"success","data":`) // here and below, writes fail only if the client has disconnected
 	res.write(b)
 	for name, list := range map[string][]string{"warnings": res.warnings, "infos": res.infos} {
 		if len(list) > 0 {
@@ -140,14 +140,14 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, end
 	_ = b.Flush()
 }
 
-// jsonText writes texts, or lists and maps of them.
+// jsonText encodes strings, and slices and maps of them.
 func jsonText(v any) string {
-	b, _ := json.Marshal(v) // texts cannot fail
+	b, _ := json.Marshal(v) // cannot fail for these types
 	return string(b)
 }
 
-// writeError answers with a status with which Grafana shows the text of an error, which
-// it does for 400, 422 and 503 only.
+// writeError writes err in the format of Prometheus. Grafana shows the message only
+// for status 400, 422 and 503.
 func writeError(w http.ResponseWriter, _ *http.Request, ce *connect.Error) {
 	status, kind := http.StatusServiceUnavailable, "internal"
 	switch ce.Code() {
@@ -167,25 +167,25 @@ func writeError(w http.ResponseWriter, _ *http.Request, ce *connect.Error) {
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_, _ = fmt.Fprintf(w, `{"status":"error","errorType":%q,"error":%s}`+"\n", kind, jsonText("dmt: "+ce.Message())) // the asker has gone: nobody is left to tell
+	_, _ = fmt.Fprintf(w, `{"status":"error","errorType":%q,"error":%s}`+"\n", kind, jsonText("dmt: "+ce.Message())) // fails only if the client has disconnected
 }
 
-// request is one request, for which the member has caught up. It is the promql.Source of
-// its expression.
+// request is one API call, and the promql.Source of its expression. The member has
+// already caught up, so all of its reads are stale reads.
 type request struct {
 	reader Reader
-	ctx    context.Context // of the request, which this is a part of
+	ctx    context.Context // scoped to the HTTP request
 	form   url.Values
-	label  string // of the path
+	label  string // label name in the path
 }
 
-// Query answers a question of an expression.
+// Query implements promql.Source.
 func (p *request) Query(ctx context.Context, q window.Query) (window.Answer, error) {
 	q.Read = window.Stale
 	return p.reader.Query(ctx, q, p.reader.Now())
 }
 
-// Metrics lists what a selector selects.
+// Metrics implements promql.Source.
 func (p *request) Metrics(ctx context.Context, sel window.Selector) ([]window.Metric, error) {
 	infos, _, err := p.reader.Metrics(ctx, query.Stale, &sel)
 	list := make([]window.Metric, len(infos))
@@ -195,7 +195,7 @@ func (p *request) Metrics(ctx context.Context, sel window.Selector) ([]window.Me
 	return list, err
 }
 
-// Nodes lists who measured a metric.
+// Nodes implements promql.Source.
 func (p *request) Nodes(ctx context.Context, m window.Metric) ([]string, error) {
 	infos, _, err := p.reader.Nodes(ctx, query.Stale, m)
 	list := make([]string, len(infos))

@@ -10,7 +10,7 @@ import (
 )
 
 // writeResult writes the value of an expression: a matrix for a range, otherwise a scalar or
-// a vector. Times are numbers and values are texts; Grafana takes nothing else.
+// a vector. Times are numbers and values are strings, as Grafana requires.
 //
 //	{"resultType":"matrix","result":[{"metric":{"node":"a"},"values":[[1790000000,"1.5"]]}]}
 //	{"resultType":"vector","result":[{"metric":{"node":"a"},"value":[1790000000.123,"1.5"]}]}
@@ -53,7 +53,7 @@ type resultWriter struct {
 	scratch []byte
 }
 
-func (w *resultWriter) text(s string) { _, _ = w.WriteString(s) } // the asker has gone: nobody is left to tell
+func (w *resultWriter) text(s string) { _, _ = w.WriteString(s) } // fails only if the client has disconnected
 
 func (w *resultWriter) series(s promql.Series, matrix bool) {
 	w.text(`{"metric":`)
@@ -98,7 +98,7 @@ func (w *resultWriter) metric(labels []window.Label) {
 
 func (w *resultWriter) time(i int) {
 	w.scratch = strconv.AppendFloat(append(w.scratch[:0], '['), float64(w.at.At(i))/1000, 'f', -1, 64)
-	_, _ = w.Write(append(w.scratch, ',')) // like text
+	_, _ = w.Write(append(w.scratch, ',')) // see text
 }
 
 func (w *resultWriter) number(f float64) {
@@ -107,7 +107,7 @@ func (w *resultWriter) number(f float64) {
 		form = 'e'
 	}
 	w.scratch = strconv.AppendFloat(append(w.scratch[:0], '"'), f, form, -1, 64)
-	_, _ = w.Write(append(w.scratch, '"')) // like text
+	_, _ = w.Write(append(w.scratch, '"')) // see text
 }
 
 func (w *resultWriter) value(i int, f float64) {
@@ -116,8 +116,9 @@ func (w *resultWriter) value(i int, f float64) {
 	w.text("]")
 }
 
-// histogram writes one as [time,{"count":"6","sum":"12.5","buckets":[[1,"1","2","2"]]}]. The 1
-// says that a bucket has its left end and not its right one.
+// histogram writes h as
+// [time,{"count":"6","sum":"12.5","buckets":[[1,"1","2","2"]]}]. The 1 means that a
+// bucket is closed on the left and open on the right.
 func (w *resultWriter) histogram(i int, h *promql.Histogram) {
 	w.time(i)
 	w.text(`{"count":`)

@@ -155,12 +155,13 @@ func (r *Reader) outliers(ctx context.Context, q window.OutliersQuery, now time.
 	return res, err
 }
 
-// catchUpTimeout is how long a person waits for a leader. Most elections are over by then.
+// catchUpTimeout is how long a page or dashboard waits for a leader. It covers most
+// elections.
 const catchUpTimeout = 3 * time.Second
 
-// CatchUp makes this member as fresh as read asks, for a page or a panel, whose questions
-// can then be stale. If read is empty and no leader helps, what this member has is better
-// than nothing: notice says how old that is.
+// CatchUp waits until the local state meets the level read, so that the many queries
+// of one page or panel can be stale reads. If read is empty and the member cannot
+// catch up, CatchUp succeeds with a notice that states the age of the data.
 func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) (notice string, err error) {
 	level, err := window.ParseRead(read)
 	if err != nil {

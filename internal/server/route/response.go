@@ -60,6 +60,6 @@ func Compress(w http.ResponseWriter, r *http.Request) (to io.Writer, end func())
 		return w, func() {}
 	}
 	w.Header().Set("Content-Encoding", "gzip")
-	z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // the level exists
+	z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // fails only for an invalid level
 	return z, func() { _ = z.Close() }             // fails only if the client has disconnected
 }

@@ -9,22 +9,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// ErrNotLeader is an attempt that found no leader to send to.
+// ErrNotLeader means that this member neither leads nor can forward the request.
 var ErrNotLeader = errors.New("this member does not lead and knows nobody who does")
 
-// remoteError is what a leader answered, or what became of the way to it.
+// remoteError is an error from the leader or from the connection to it.
 type remoteError struct {
 	err       *connect.Error
-	retryable bool // another attempt may go better
+	retryable bool
 }
 
 func (e *remoteError) Error() string { return e.err.Error() }
 
 func (e *remoteError) Unwrap() error { return e.err }
 
-// Remote sorts the error of a forwarded request. What a leader decided goes
-// to the caller as it is; a leader that moved, vanished or was too slow is
-// asked again.
+// Remote classifies the error of a forwarded request. The leader's decisions are
+// final. Its loss, a timeout and overload are retryable.
 func Remote(err error) error {
 	var ce *connect.Error
 	if !errors.As(err, &ce) {
@@ -33,7 +32,7 @@ func Remote(err error) error {
 	retryable := !connect.IsWireError(err)
 	detail, _ := api.FromError(err)
 	switch ce.Code() {
-	case connect.CodeUnimplemented: // unavailable for the caller, since senders give up on what cannot pass
+	case connect.CodeUnimplemented: // reported as unavailable, because senders drop data after a permanent error
 		ce, retryable = api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonMemberTooOld, RetryAfterMs: api.ShortRetryMs}, "the leader is too old for this: update it first"), false
 	case connect.CodeUnavailable:
 		retryable = detail.GetReason() != api.ReasonDiskFull
@@ -43,9 +42,8 @@ func Remote(err error) error {
 	return &remoteError{ce, retryable}
 }
 
-// Retryable says whether the same request may go better in a moment, here or
-// at another member, while it is certain or harmless that this attempt
-// counted.
+// Retryable reports whether an idempotent request may succeed if it is repeated
+// shortly, on this member or another.
 func Retryable(err error) bool {
 	var notLeader raftfsm.NotLeaderError
 	var remote *remoteError

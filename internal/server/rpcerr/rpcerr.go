@@ -26,14 +26,14 @@ type Mapper struct {
 	Leader func() (id, address string) // named in errors that another member may not have
 }
 
-// Message is the text of an error without the names of packages, which say nothing to
-// who calls.
+// Message returns the text of err without package prefixes, which mean nothing to
+// clients.
 func Message(err error) string { return packageNames.Replace(err.Error()) }
 
 var packageNames = strings.NewReplacer("raftfsm: ", "", "storage: ", "", "window: ", "", "sketch: ", "", "server: ", "")
 
-// Map turns what the packages below say into a code with a detail
-// that a program can act on. It is the one place that does.
+// Map converts err to a *connect.Error with a code and a detail. It returns nil for
+// nil.
 func (m *Mapper) Map(err error) error {
 	var (
 		wire      *connect.Error
@@ -55,7 +55,7 @@ func (m *Mapper) Map(err error) error {
 	case err == nil:
 		return nil
 	case errors.As(err, &remote) && remote.retryable && remote.err.Code() != connect.CodeResourceExhausted:
-		// The leader was asked and is gone, silent, or on its way out.
+		// The leader is unreachable, unresponsive or stepping down.
 		reason := api.ReasonNoLeader
 		if d, ok := api.FromError(remote.err); ok && d.GetReason() != "" {
 			reason = d.GetReason()
@@ -97,14 +97,15 @@ func (m *Mapper) Map(err error) error {
 	return fail(connect.CodeInternal, "", 0)
 }
 
-// ConnectError is connectError of an error, for who needs its code or its text.
+// ConnectError is Map with a concrete result type.
 func (m *Mapper) ConnectError(err error) *connect.Error {
 	var wire *connect.Error
-	errors.As(m.Map(err), &wire) // it always is one
+	errors.As(m.Map(err), &wire) // Map returns no other type
 	return wire
 }
 
-// membershipError is the answer to a refused change of membership.
+// membershipError maps the errors of membership and maintenance operations. It
+// returns nil for others.
 func membershipError(err error) error {
 	var (
 		cluster   *raftfsm.ClusterIDError
@@ -141,8 +142,8 @@ func membershipError(err error) error {
 	return nil
 }
 
-// Recover answers a request whose handler panicked, which is a bug of ours:
-// the operator gets the panic, the caller does not.
+// Recover logs a panic of a handler and returns an error that hides it from the
+// client. It fits connect.WithRecover.
 func (m *Mapper) Recover(_ context.Context, spec connect.Spec, _ http.Header, p any) error {
 	m.Log.Error("panic in a request", "procedure", spec.Procedure, "panic", p, "stack", string(debug.Stack()))
 	return connect.NewError(connect.CodeInternal, errors.New("internal error, see the log of the member"))

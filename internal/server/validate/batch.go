@@ -57,7 +57,7 @@ func (b *Batch) startsStream() bool {
 	return len(b.Checkpoints) > 0 && b.Checkpoints[0].Before == storage.MarkHash(nil)
 }
 
-// ValueCount are how many a batch holds, those left out aside.
+// ValueCount returns the number of values in the accepted entries.
 func (b *Batch) ValueCount() uint64 {
 	var n uint64 // at most 10,000 times 2^40
 	for i := range b.Data.Deltas {
@@ -66,8 +66,7 @@ func (b *Batch) ValueCount() uint64 {
 	return n
 }
 
-// filter takes the sketches out of a batch for which judge has a refusal, and
-// lists them beside those that were left out before.
+// filter rejects the deltas for which check returns a refusal.
 func (b *Batch) filter(check func(*storage.Delta) *dmtv1.Refusal) {
 	before := b.Data.RefusedEntries
 	kept := b.Data.Deltas[:0]
@@ -93,13 +92,13 @@ func (b *Batch) filter(check func(*storage.Delta) *dmtv1.Refusal) {
 	slices.SortFunc(b.Refusals, func(a, b *dmtv1.Refusal) int { return cmp.Compare(a.Entry, b.Entry) })
 }
 
-// reject lists an entry as left out. The first ones say more than the reason.
+// reject records a rejected entry.
 func (b *Batch) reject(r *dmtv1.Refusal) {
 	b.CountRejected(r.Reason)
 	b.Data.Refused++
 	b.Data.RefusedEntries = append(b.Data.RefusedEntries, r.Entry)
 	if len(b.Refusals) >= api.MaxRefusalsExplained {
-		r.Message = "" // the reason is enough: there may be ten thousand
+		r.Message = "" // keeps the response small for ten thousand refusals
 	}
 	b.Refusals = append(b.Refusals, r)
 }

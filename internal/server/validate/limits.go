@@ -16,28 +16,28 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Limits bound what clients may make the cluster remember. 0 is the default of
-// each, a negative number no limit. They are judged by the leader before the log,
-// by its own settings: members should have the same.
+// Limits bound the cardinality of the cluster's state. 0 selects the default, and a
+// negative number disables the limit. The leader enforces its own settings, so all
+// members should have the same.
 //
-// What is known already goes on at the limit. A sketch of a new metric, node or
-// series is left out of its batch, with the limit as the reason, and the others are
-// counted; a batch of a new producer is refused as a whole.
+// At a limit, existing series continue. A sketch of a new metric, node or series is
+// rejected and the rest of its batch is stored. A batch of a new producer or metric
+// stream is rejected whole.
 type Limits struct {
-	Producers int64 // remembered; default DefaultMaxProducers
-	Metrics   int64 // that have values; default DefaultMaxMetrics
-	Nodes     int64 // ever named; default DefaultMaxNodes
-	Series    int64 // pairs of a metric and a node; default DefaultMaxSeries
+	Producers int64 // entries of the deduplication table
+	Metrics   int64 // metrics that have values
+	Nodes     int64 // nodes ever seen
+	Series    int64 // pairs of a metric and a node
 	Streams   int64 // metric streams with a checkpoint
 }
 
 const (
-	// DefaultMaxProducers take 442 MiB of memory, and 2 to 4 s of each flush. Every
-	// life of a client is one for a week, and every caller that numbers its requests.
+	// DefaultMaxProducers take 442 MiB of memory, and 2 to 4 s of each flush. Each
+	// client incarnation and each numbering caller is a producer for a week.
 	DefaultMaxProducers = 1_000_000
 	// DefaultMaxMetrics counts every combination of labels.
 	DefaultMaxMetrics = 100_000
-	// DefaultMaxNodes is what a cluster is meant to carry.
+	// DefaultMaxNodes is the largest fleet that a cluster is designed for.
 	DefaultMaxNodes = 1_000_000
 	// DefaultMaxSeries is how many rows a bucket of the finest tier may have.
 	DefaultMaxSeries = 5_000_000
@@ -47,18 +47,18 @@ const (
 	DefaultMaxStreams = 500_000
 )
 
-// A sketch of a few hundred bytes may say that it holds 2^40 values, and a cluster
-// holds 2^62 in its life: nobody may use them up. At valueRate they last for eight
-// years; a hundred thousand sketches a second of a hundred thousand values each are
-// less than that. valueBurst is what a leader lets through at once, for loads of
-// old data with weights; it must hold the largest batch.
+// A sketch of a few hundred bytes can claim 2^40 values, and a cluster can count
+// 2^62 in its lifetime. A token bucket keeps clients from exhausting that: at
+// valueRate it lasts eight years. The rate exceeds 100,000 sketches a second of
+// 100,000 values each. valueBurst permits weighted backfills, and must hold the
+// largest batch.
 const (
 	maxBatchValues uint64 = 16 * sketch.MaxCount // 2^44
 	valueBurst     uint64 = 1 << 46
 	valueRate      uint64 = 1 << 34 // per second
 )
 
-// kind is one of the things that are limited.
+// kind identifies a limit.
 type kind int
 
 const (
@@ -73,26 +73,28 @@ const (
 // kindNames are also the labels of dmt_limit.
 var kindNames = [kinds]string{"producers", "metrics", "nodes", "series", "streams"}
 
-// reason is the word for a refusal, and with a dash the flag that sets the limit.
+// reason returns the error reason. With a dash for the underscore, it is also the
+// name of the flag.
 func (k kind) reason() string { return "max_" + kindNames[k] }
 
-// noLimit is more than there can be; sums of a few stay below 2^63.
+// noLimit is unreachable, yet small enough that a few can be added without overflow.
 const noLimit = math.MaxInt64 / 4
 
-// counts are numbers of each kind.
+// counts holds a number for each kind.
 type counts [kinds]int64
 
-// Limiter keeps limits exactly, also while requests are on their way through the
-// log: what they may add is reserved until it shows in the state.
+// Limiter enforces Limits. Concurrent requests cannot exceed them, because each
+// reserves its additions until they appear in the state. It is safe for concurrent
+// use.
 type Limiter struct {
 	limits counts
 	now    func() time.Time
 
-	mu          sync.Mutex // guards what follows
-	estimated   counts     // reserved for batches that were not looked into, at their most
-	exact       counts     // reserved for those that were
-	refilled    time.Time  // when values was brought up to date
-	valueTokens uint64     // that may be counted at once
+	mu          sync.Mutex // guards the fields below
+	estimated   counts     // upper bounds reserved far from the limits
+	exact       counts     // exact additions reserved near a limit
+	refilled    time.Time  // last refill of valueTokens
+	valueTokens uint64     // see valueRate
 }
 
 // NewLimiter returns a Limiter with nothing reserved.
@@ -115,7 +117,7 @@ func NewLimiter(limits Limits) *Limiter {
 	return l
 }
 
-// State is what caps asks the state.
+// State is the part of a storage.DB that a Limiter reads.
 type State interface {
 	Census() storage.Census
 	MarkCount() int
@@ -130,9 +132,9 @@ func used(s State) counts {
 	return counts{int64(c.Producers), int64(c.Metrics), int64(c.Nodes), int64(c.Series), int64(s.MarkCount())}
 }
 
-// Reserve reserves what batches will add, and leaves sketches out of them that would
-// go beyond a limit. field names batch i. release gives the reservation back when
-// the batches are in the state, or will not be; counted says which.
+// Reserve reserves the additions of batches, and rejects their entries that would
+// exceed a limit. field names batch i in errors. The caller must call release after
+// the commit, with counted false if it certainly stored nothing.
 func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) string) (release func(counted bool), err error) {
 	var values uint64
 	for i, b := range batches {
@@ -198,8 +200,8 @@ func CheckValueCount(n uint64, field string) error {
 		"%s.entries: %d values in one batch, at most %d are accepted", field, n, maxBatchValues)
 }
 
-// fits reports whether there is so much room that nobody need look into batches
-// that add at most so much. Half of the room stays for those that are looked into.
+// fits reports whether additions of at most upper can skip the exact check. Half of
+// the free capacity stays available for exact reservations. mu is held.
 func (l *Limiter) fits(have, upper counts) bool {
 	for k := range kinds {
 		if upper[k] > 0 && have[k]+l.exact[k]+2*(l.estimated[k]+upper[k]) > l.limits[k] {
@@ -209,11 +211,11 @@ func (l *Limiter) fits(have, upper counts) bool {
 	return true
 }
 
-// takeValues takes values from what may be counted at once.
+// takeValues takes n tokens from the bucket. mu is held.
 func (l *Limiter) takeValues(n uint64) error {
 	now := l.now()
 	if d := now.Sub(l.refilled); d > 0 {
-		// In milliseconds, and no more of them than fill it: no overflow.
+		// Cap the time at a full refill, to avoid overflow.
 		ms := min(uint64(d.Milliseconds()), 1000*(valueBurst/valueRate)+1)
 		l.valueTokens = min(valueBurst, l.valueTokens+ms*(valueRate/1000))
 		l.refilled = l.refilled.Add(time.Duration(d.Milliseconds()) * time.Millisecond)
@@ -246,13 +248,13 @@ func (t counts) minus(o counts) counts {
 	return t
 }
 
-// exactCheck judges the batches of one request, near a limit.
+// exactCheck looks up every entry of one request. It is used near a limit.
 type exactCheck struct {
 	state  State
 	limits counts
-	used   counts          // by all but this request
-	added  counts          // by this request
-	seen   map[string]bool // what added holds, by kind and name
+	used   counts          // stored, or reserved by other requests
+	added  counts          // added by this request
+	seen   map[string]bool // the items in added, by kind and name
 }
 
 // checkBatch applies all limits to b. A new metric stream at the limit rejects
@@ -281,7 +283,7 @@ func (r *exactCheck) atLimit(k kind) *dmtv1.Refusal {
 		"the cluster has as many %s as it may (%s: %d); those it has go on", kindNames[k], k.reason(), r.limits[k])}
 }
 
-// checkProducer refuses a batch of a producer that is one too many.
+// checkProducer rejects a new producer at the limit.
 func (r *exactCheck) checkProducer(b *Batch, field string) error {
 	id := b.Data.Producer
 	if b.Stream || id.SharedByRequests() || r.state.KnowsProducer(id) || r.seen["p"+string(id[:])] {
@@ -303,7 +305,7 @@ func (r *exactCheck) checkProducer(b *Batch, field string) error {
 	return nil
 }
 
-// checkDelta says why a sketch is left out, nil when it is not.
+// checkDelta returns the reason for rejecting d, or nil.
 func (r *exactCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
 	metric, node, series := r.state.Knows(d.Metric, d.Node)
 	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !r.seen["m"+d.Metric] {
@@ -335,7 +337,7 @@ func (r *exactCheck) add(k kind, key string) {
 	r.added[k]++
 }
 
-// IsLimit reports whether a reason is that of a limit.
+// IsLimit reports whether reason names a cardinality limit.
 func IsLimit(reason string) bool {
 	for k := range kinds {
 		if reason == k.reason() {
@@ -345,11 +347,11 @@ func IsLimit(reason string) bool {
 	return false
 }
 
-// alarmFifths is how much of a limit may be used, in fifths, before an alarm says so. The
-// labels of one name may not make more of the metrics either: the rest is for others.
+// alarmFifths is the usage of a limit, in fifths, that raises an alarm. It also
+// bounds the share of all metrics that the label sets of one name may take.
 const alarmFifths = 4
 
-// Alarms names the limits of which four fifths are used: what is new will be refused.
+// Alarms returns an alarm for each limit that is nearly reached.
 func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 	for k, n := range used(s) {
 		if limit := l.limits[k]; n >= limit-limit/5*(5-alarmFifths) {
@@ -363,7 +365,7 @@ func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 	return list
 }
 
-// Usage says how far the limits are used.
+// Usage returns each limit with its current usage. A disabled limit is 0.
 func (l *Limiter) Usage(s State) []*dmtv1.Limit {
 	have := used(s)
 	list := make([]*dmtv1.Limit, kinds)

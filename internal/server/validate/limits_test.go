@@ -15,7 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// fakeState is what the state machine would know.
+// fakeState is an in-memory State.
 type fakeState struct {
 	producers      map[storage.ProducerID]bool
 	metrics, nodes map[string]bool
@@ -63,8 +63,8 @@ func codeOf(err error) (connect.Code, string) {
 	return connect.CodeOf(err), d.GetReason()
 }
 
-// Requests overlap, fail and succeed in any order: no limit is ever exceeded,
-// what is known always passes, and once all is quiet there is room up to the limit.
+// Requests overlap, fail and succeed in any order. No limit is exceeded, known
+// series always pass, and no reservation leaks.
 func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		small := rapid.Int64Range(1, 12)
@@ -154,7 +154,7 @@ func TestLimiter_NeverExceedsAndAcceptsKnownSeries(t *testing.T) {
 		if c.estimated != (counts{}) || c.exact != (counts{}) {
 			t.Fatalf("nothing is under way, %v and %v are reserved", c.estimated, c.exact)
 		}
-		// All quiet: one more of each fits exactly while there is room.
+		// With nothing in flight, each limit can be filled exactly.
 		for i := range 40 {
 			b := &Batch{Data: storage.Batch{Producer: storage.ProducerID{200, byte(i)}, Deltas: []storage.Delta{{Metric: fmt.Sprint("x", i), Node: fmt.Sprint("y", i), Count: 1}}}}
 			have := used(state)
@@ -205,8 +205,8 @@ func TestBatch_FilterKeepsClientIndexes(t *testing.T) {
 	}
 }
 
-// Claims of many values cannot use up what a cluster can count, and numbers that
-// anybody measures never meet the limit.
+// Forged counts cannot exhaust the cluster's total, and realistic ones never reach
+// the rate limit.
 func TestLimiter_ValueBudgetLastsForYears(t *testing.T) {
 	c := NewLimiter(Limits{})
 	now := time.Unix(0, 0)
@@ -240,14 +240,14 @@ func TestLimiter_ValueBudgetLastsForYears(t *testing.T) {
 	if years := float64(storage.MaxTotal) / float64(counted) / 365; years < 5 {
 		t.Errorf("%d values in a day: all are used up in %.1f years", counted, years)
 	}
-	// Then the largest cluster there is meant to be goes on: 100,000 sketches of 10,000 values a second.
+	// The largest supported load continues: 100,000 sketches of 10,000 values a second.
 	for range 60 {
 		now = now.Add(time.Second)
 		if err := claim(1e9); err != nil {
 			t.Fatalf("a billion values a second after the attack: %v", err)
 		}
 	}
-	// What was not counted is given back.
+	// A failed commit refunds its tokens.
 	now = now.Add(24 * time.Hour)
 	for range 1000 {
 		b := &Batch{Data: storage.Batch{Deltas: []storage.Delta{{Count: maxBatchValues}}}}

@@ -9,18 +9,18 @@ import (
 )
 
 const (
-	// minSumEntries is how many sketches of a bucket make it worth to merge them here,
-	// where each is read anyway, instead of on every member: the merge is encoded
-	// here and read there, which takes as long as some ten sketches do.
+	// minSumEntries is the number of sketches of one bucket from which the leader merges
+	// them during validation, saving every member that work. Encoding and decoding the
+	// sum costs about as much as ten sketches.
 	minSumEntries = 32
 
-	// maxSums bounds the memory that one batch takes for them.
+	// maxSums bounds the accumulators, and thus the memory, of one batch.
 	maxSums = 8
 )
 
-// sums merge the sketches of a batch, bucket by bucket, while they are checked.
+// sums merges the sketches of a batch by bucket while they are validated.
 type sums struct {
-	index []int8 // by entry: which of all, -1 for none
+	index []int8 // for each entry, its index in all, or -1
 
 	mu  sync.Mutex // guards all
 	all []batchSum
@@ -28,7 +28,7 @@ type sums struct {
 
 type batchSum struct {
 	first, entries int
-	acc            *sketch.Accumulator // nil before the first share
+	acc            *sketch.Accumulator // nil until a worker has finished
 }
 
 var accumulators = sync.Pool{New: func() any { return new(sketch.Accumulator) }}
@@ -39,7 +39,8 @@ func newAccumulator(precision int) *sketch.Accumulator {
 	return acc
 }
 
-// newSums finds the buckets that are worth it; nil when there are none.
+// newSums selects the buckets with at least minSumEntries. It returns nil if there
+// are none.
 func newSums(entries []*dmtv1.Entry) *sums {
 	if len(entries) < minSumEntries {
 		return nil
@@ -75,14 +76,14 @@ func newSums(entries []*dmtv1.Entry) *sums {
 	return s
 }
 
-// partialSums is what one goroutine has merged.
+// partialSums holds the sums of one worker.
 type partialSums struct {
 	*sums
 	precision int
 	accs      [maxSums]*sketch.Accumulator
 }
 
-// accumulator returns what the sketch of an entry is to be merged into, nil for nothing.
+// accumulator returns the accumulator for an entry, or nil if its bucket has no sum.
 func (s *partialSums) accumulator(entry int) *sketch.Accumulator {
 	if s.sums == nil || s.index[entry] < 0 {
 		return nil
@@ -94,7 +95,7 @@ func (s *partialSums) accumulator(entry int) *sketch.Accumulator {
 	return *acc
 }
 
-// merge adds the share to the sums.
+// merge adds the worker's sums to the batch's.
 func (s *partialSums) merge() {
 	if s.sums == nil {
 		return
@@ -113,8 +114,8 @@ func (s *partialSums) merge() {
 	}
 }
 
-// encode returns the sums for the log, without those of refused entries, and of
-// metrics that some entries write in another way.
+// encode returns the sums for the log. It omits those of rejected buckets, and those
+// that are incomplete because entries spell the metric differently.
 func (s *sums) encode(deltas []storage.Delta, refused []*dmtv1.Refusal) (list []storage.Sum) {
 	if s == nil {
 		return nil
@@ -126,7 +127,7 @@ func (s *sums) encode(deltas []storage.Delta, refused []*dmtv1.Refusal) (list []
 				n++
 			}
 		}
-		if n == sum.entries && refused[sum.first] == nil { // nor is any other of the bucket
+		if n == sum.entries && refused[sum.first] == nil { // entries of one bucket are rejected together
 			b, _ := sum.acc.AppendBinary(nil) // its error is always nil
 			list = append(list, storage.Sum{Metric: first.Metric, Start: first.Start, Deltas: n, Sketch: b})
 		}

@@ -24,26 +24,26 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// minEntriesPerWorker is the number of entries from which checking on several
-// cores repays its goroutines: a check takes one to six microseconds, a goroutine
-// with its wait about one.
+// minEntriesPerWorker is the smallest chunk worth a goroutine: validating an entry
+// takes one to six microseconds, starting and awaiting a goroutine about one.
 const minEntriesPerWorker = 64
 
-// Validator is what one batch is checked against, the same for all its entries.
+// Validator checks batches against a snapshot of the cluster's settings and log
+// clock. It is not safe for concurrent use.
 type Validator struct {
 	ClusterID string
 	Precision int
 	Tiers     window.Tiers
 
-	// Accepted bucket starts, by the log clock: oldest <= start <= newest.
+	// A bucket is accepted if Oldest <= start <= newest.
 	clock          int64 // unix seconds
 	Oldest, newest int64
-	ClockUnsynced  bool // the log clock may still stand where an outage stopped it
+	ClockUnsynced  bool // the log clock may not have advanced past an outage yet
 
-	lastMetric window.Metric // of the last entry of the batch before: many share one
+	lastMetric window.Metric // saves parsing, as consecutive batches often share a metric
 }
 
-// NewValidator derives the limits from the cluster's settings and the log clock.
+// NewValidator returns a Validator for the cluster's settings and log clock.
 func NewValidator(c storage.Cluster, clockMs int64) Validator {
 	clock := clockMs / 1000
 	return Validator{
@@ -56,8 +56,8 @@ func NewValidator(c storage.Cluster, clockMs int64) Validator {
 	}
 }
 
-// CheckShape refuses what can be refused without knowing the cluster: it is
-// what a follower does before it passes it on.
+// CheckShape performs the checks that do not depend on the cluster. Followers call
+// it before forwarding.
 func CheckShape(req *dmtv1.IngestRequest) error {
 	if len(req.Batches) == 0 {
 		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "batches", ""), "batches: no batch in the request")
@@ -96,8 +96,8 @@ func CheckShape(req *dmtv1.IngestRequest) error {
 // BatchField names a batch of a request in errors.
 func BatchField(i int) string { return fmt.Sprintf("batches[%d]", i) }
 
-// Check validates batch n whole: on an error nothing of it may be counted.
-// Entries outside the accepted time are left out and listed as refused.
+// Check validates b, which is batch n of its request. An error rejects the whole
+// batch. Entries outside the accepted time range are only listed in Refusals.
 func (v *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
 	if id := b.GetClusterId(); id != "" && id != v.ClusterID {
 		field := BatchField(n) + ".cluster_id"
@@ -141,7 +141,7 @@ func (v *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
 		if refused[i] == nil {
 			c.Data.Deltas = append(c.Data.Deltas, deltas[i])
 			if w := window.Width(entries[i].GetWidthS()); w > v.Tiers.Base() {
-				start := deltas[i].Start // two buckets, where base buckets do not begin where those do
+				start := deltas[i].Start // if it is not aligned to w, the span covers two buckets
 				c.Coarse = append(c.Coarse, storage.Coarse{Name: window.Metric(deltas[i].Metric).Name(), Width: w, Span: window.Span{From: start, To: start + int64(w)}.Outward(w)})
 			}
 			continue
@@ -152,8 +152,8 @@ func (v *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
 	return c, nil
 }
 
-// workerSlots holds one for each chunk that is worked on. With more than there are cores,
-// the goroutines of Raft would have to wait for them all, and miss its heartbeats.
+// workerSlots limits the workers of all requests to the number of cores. More would
+// delay Raft's goroutines and cause missed heartbeats.
 var workerSlots = make(chan struct{}, runtime.GOMAXPROCS(0))
 
 // inChunks runs f over [0, n) split among the cores, and returns the error of
@@ -181,7 +181,7 @@ func inChunks(n int, f func(from, to int) error) error {
 	return nil
 }
 
-// fieldError is what is wrong with one field of an entry.
+// fieldError describes an invalid field of an entry.
 type fieldError struct {
 	code          connect.Code
 	reason, field string
@@ -192,7 +192,7 @@ type fieldError struct {
 func (e *fieldError) Error() string { return e.err.Error() }
 func (e *fieldError) Unwrap() error { return e.err }
 
-// atEntry names the entry an error belongs to.
+// atEntry adds the path of entry i to err.
 func atEntry(err error, field string, i int) error {
 	path := fmt.Sprintf("%s.entries[%d]", field, i)
 	var in *window.InputError
@@ -208,10 +208,9 @@ func atEntry(err error, field string, i int) error {
 	return api.Error(fe.code, api.Detail(fe.reason, path+"."+fe.field, fe.limit), "%s.%s: %v", path, fe.field, fe.err)
 }
 
-// checkEntry validates one entry. A refusal comes with a valid entry only:
-// bytes that no decoder would take are an error wherever their bucket lies. known
-// is a metric that was parsed, or empty: most entries are of the one before. The
-// sketch is merged into acc, unless that is nil.
+// checkEntry validates one entry. A malformed entry is an error even if its time
+// would be rejected. known is an already parsed metric, usually that of the previous
+// entry, or empty. The sketch is merged into acc unless that is nil.
 func (v *Validator) checkEntry(e *dmtv1.Entry, known window.Metric, acc *sketch.Accumulator) (storage.Delta, *dmtv1.Refusal, error) {
 	if e == nil {
 		return storage.Delta{}, nil, &fieldError{connect.CodeInvalidArgument, api.ReasonEmpty, "metric", "", errors.New("empty entry")}
@@ -240,7 +239,7 @@ func (v *Validator) checkEntry(e *dmtv1.Entry, known window.Metric, acc *sketch.
 	return storage.Delta{Metric: string(metric), Node: e.Node, Start: e.Start, Sketch: e.Sketch, Count: count}, refusal, nil
 }
 
-// checkSketch decodes the sketch whole, the only time before it is merged.
+// checkSketch fully decodes a sketch. No later stage validates it.
 func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (count uint64, err error) {
 	fail := func(code connect.Code, reason, limit string, err error) (uint64, error) {
 		return 0, &fieldError{code, reason, "sketch", limit, err}
@@ -271,8 +270,8 @@ func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (count uint64
 	return h.Count, nil
 }
 
-// checkStart judges the time of a bucket: an error for what is no bucket at
-// all, a refusal for one outside the time that is kept.
+// checkStart returns an error if start is not the start of a bucket, and a refusal
+// if the bucket is outside the accepted range.
 func (v *Validator) checkStart(start int64) (*dmtv1.Refusal, error) {
 	base := v.Tiers.Base()
 	if start < window.MinTime || start > window.MaxTime {
@@ -286,11 +285,12 @@ func (v *Validator) checkStart(start int64) (*dmtv1.Refusal, error) {
 	return v.CheckTime(start)
 }
 
-// errClockUnsynced is retried like the lack of a leader: what seems to come from the
-// future may be measured now, after an outage that the clock has yet to learn of.
+// errClockUnsynced is retried like a missing leader. After an outage, current data
+// appears to be from the future until the log clock has advanced.
 var errClockUnsynced = fmt.Errorf("%w whose clock is settled yet", raftfsm.ErrNoLeader)
 
-// CheckTime says why a bucket is refused for its time; nil when it is not.
+// CheckTime returns a refusal if the bucket at start is too old or too new, and nil
+// otherwise.
 func (v *Validator) CheckTime(start int64) (*dmtv1.Refusal, error) {
 	at := func(t int64) string { return time.Unix(t, 0).UTC().Format(time.RFC3339) }
 	switch {
@@ -319,9 +319,8 @@ func unitHint(start, clock int64) string {
 	return ""
 }
 
-// HashEntries names the content of a batch: 64 bits of a SHA-256 over what
-// the client sent, before any of it is refused, so that a retry is recognised
-// whatever the clock says by then, and however the request was encoded.
+// HashEntries returns 64 bits of a SHA-256 of the entries as sent, including
+// rejected ones. A retry thus has the same hash at any time and in any encoding.
 //
 //	| len | metric | len | node | start | len | sketch | …   each len a uvarint, start i64 BE
 func HashEntries(entries []*dmtv1.Entry) uint64 {
@@ -339,7 +338,8 @@ func HashEntries(entries []*dmtv1.Entry) uint64 {
 	return binary.BigEndian.Uint64(h.Sum(scratch[:0]))
 }
 
-// AppendBatches appends the batches of a request, or none of them.
+// AppendBatches validates the batches of req and appends them to list. On an error
+// it appends none.
 func (v *Validator) AppendBatches(list []*Batch, req *dmtv1.IngestRequest) ([]*Batch, error) {
 	before := len(list)
 	for i, b := range req.GetBatches() {

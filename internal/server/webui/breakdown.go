@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// heatRows and heatSteps bound the heat map of a page: more cells are too small to
-	// tell apart, and each is a part of what is sent whenever the page is shown anew.
+	// heatRows and heatSteps bound the heat map. More cells are too small to
+	// distinguish, and enlarge every refresh.
 	heatRows  = 16
 	heatSteps = 100
 
@@ -24,7 +24,7 @@ const (
 	maxGroupRows = 100
 )
 
-// heatmap answers how the distribution changes over the window.
+// heatmap queries the distribution over time.
 func (ui *UI) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, err error) {
 	now := ui.Reader.Now()
 	q, err := api.QueryFromProto(queryOf(form), now)
@@ -58,15 +58,15 @@ func (ui *UI) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, err
 	return h.In(q.Zone), err
 }
 
-// labelsOf leads from the page of a selector to the medians by each label that its metrics
-// have, and back from the one chosen.
+// labelsOf returns a group-by link for each label of the selected metrics. The link
+// of the active label removes the grouping.
 func (ui *UI) labelsOf(ctx context.Context, form url.Values) []pageLink {
 	if !strings.Contains(form.Get("metric"), "{") {
 		return nil
 	}
 	list, _, err := ui.findMetrics(ctx, form.Get("metric"), "")
 	if err != nil || len(list) < 2 {
-		return nil // the page says what is wrong
+		return nil // the page's main query reports the error
 	}
 	names := make(map[string]bool)
 	for _, m := range list {
@@ -85,20 +85,20 @@ func (ui *UI) labelsOf(ctx context.Context, form url.Values) []pageLink {
 	return links
 }
 
-// groupLine is the median of the metrics that have the same values of some labels.
+// groupLine is a row of the table of groups.
 type groupLine struct {
 	pageLink
 	Count, Nodes, Median, Lower, Upper string
 }
 
-// groupsView compares groups.
+// groupsView is the table of groups.
 type groupsView struct {
 	By    string
 	Lines []groupLine
 	Left  int
 }
 
-// groups answers q for each combination of the labels that the field by names.
+// groups evaluates q grouped by the labels in the parameter "by".
 func (ui *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*groupsView, error) {
 	by := strings.FieldsFunc(form.Get("by"), func(r rune) bool { return r == ',' || r == ' ' })
 	if len(by) == 0 {
@@ -125,8 +125,8 @@ func (ui *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest
 	return v, nil
 }
 
-// groupLink leads to one group. It is empty where no selector can be written for it by
-// adding labels to the one of the page.
+// groupLink returns the URL of one group, or "" if the page's selector cannot be
+// extended by its labels.
 func groupLink(form url.Values, labels []string) string {
 	before, open := strings.CutSuffix(strings.TrimSpace(form.Get("metric")), "*}")
 	selector := before + strings.Join(labels, ",") + ",*}"

@@ -10,25 +10,25 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// pageLink leads to a page, and says whether that is the one being shown.
+// pageLink is a hyperlink. Chosen marks the link to the current page.
 type pageLink struct {
 	Text, Link string
 	Chosen     bool
 }
 
-// allTime is the window of a page that has no ends.
+// allTime is the value of "last" for an unbounded window.
 const allTime = "all"
 
-// pageWindows are the windows that end now, by the field last of an address.
+// pageWindows are the preset windows, by the parameter "last".
 var pageWindows = []struct{ last, text string }{
 	{"15m", "15 minutes"}, {"1h", "hour"}, {"6h", "6 hours"}, {"1d", "day"}, {"7d", "7 days"}, {"30d", "30 days"}, {allTime, "all time"},
 }
 
-// defaultWindow is that of an address which names none.
+// defaultWindow applies if the URL has no window.
 const defaultWindow = "1h"
 
-// withParams returns a form in which some fields are others, given as names and values in
-// turn. An empty value takes a field away.
+// withParams returns a copy of form with changes, given as pairs of name and value.
+// An empty value removes the parameter.
 func withParams(form url.Values, changes ...string) url.Values {
 	other := make(url.Values, len(form))
 	for name, values := range form {
@@ -44,12 +44,12 @@ func withParams(form url.Values, changes ...string) url.Values {
 	return other
 }
 
-// metricLink leads to the page of a form in which some fields are others.
+// metricLink returns the URL of the metric page for form with changes.
 func metricLink(form url.Values, changes ...string) string {
 	return "/metric?" + withParams(form, changes...).Encode()
 }
 
-// windowLinks leads to the windows that end now.
+// windowLinks returns the links to the preset windows.
 func windowLinks(form url.Values) []pageLink {
 	var links []pageLink
 	for _, w := range pageWindows {
@@ -58,8 +58,8 @@ func windowLinks(form url.Values) []pageLink {
 	return links
 }
 
-// moveLinks leads from a resolved window to those beside and around it, and into its
-// middle, or into what is marked. None of them ends in the future.
+// moveLinks returns the links that pan and zoom span. Zooming in centers on the
+// marked span, if any. No window ends in the future.
 func moveLinks(form url.Values, span, marked window.Span, now int64) []pageLink {
 	length := span.Seconds()
 	middle := span.From + length/2
@@ -84,12 +84,11 @@ func moveLinks(form url.Values, span, marked window.Span, now int64) []pageLink 
 	return links
 }
 
-// urlTime writes a time as an address has it.
+// urlTime formats a time for a URL.
 func urlTime(unix int64) string { return time.Unix(unix, 0).UTC().Format("2006-01-02T15:04:05Z") }
 
-// zonedTime writes a time of an address in the zone of its page, and names the offset, so
-// that it stays the same time when somebody asks for another zone. What depends on the day
-// or the present stays as it is.
+// zonedTime reformats an absolute time in zone. It includes the offset, so that the
+// instant survives a change of zone. Relative and local times stay unchanged.
 func zonedTime(text string, now time.Time, zone *time.Location) string {
 	t, form, err := window.ReadTime(text, now, zone)
 	if err != nil || form != window.TimeZoned && form != window.TimeUnix {
@@ -98,8 +97,8 @@ func zonedTime(text string, now time.Time, zone *time.Location) string {
 	return t.In(zone).Format("2006-01-02 15:04:05Z07:00")
 }
 
-// markedSpan reads the part of a window that the tables of a page are about, two times
-// with a slash between them. It is empty where the address has none.
+// markedSpan parses the parameter "at", written from/to, which restricts the tables
+// to a part of the window. The span is empty without it.
 func markedSpan(form url.Values, now time.Time) (window.Span, error) {
 	text := form.Get("at")
 	if text == "" {
@@ -114,14 +113,14 @@ func markedSpan(form url.Values, now time.Time) (window.Span, error) {
 	return q.Span.At(now)
 }
 
-// foundView says where there is data, in place of a window without.
+// foundView points to existing data when the window is empty.
 type foundView struct {
 	From, To string
 	Links    []pageLink
 }
 
-// findData looks for the data that a window does not have, at any time and then of any
-// node. It returns nil where there is none.
+// findData looks for data of the metric at any time, and then of any node. It
+// returns nil if there is none.
 func (ui *UI) findData(ctx context.Context, form url.Values, zone *time.Location) *foundView {
 	ever := url.Values{"metric": form["metric"], "node": form["node"]}
 	res, err := ui.query(ctx, queryOf(ever))

@@ -16,14 +16,14 @@ const (
 	loginPath  = "/login"
 	logoutPath = "/logout"
 
-	// maxForm is far more than a token has.
+	// maxForm bounds the login form, far above the size of a token.
 	maxForm = 8 << 10
 )
 
 // login is the page that asks for a token.
 type login struct {
 	layout
-	To      string // where the browser goes then
+	To      string // redirect target after the login
 	Problem string
 }
 
@@ -58,8 +58,8 @@ func serveLogout(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, loginPath, http.StatusSeeOther)
 }
 
-// setCookie keeps a token where scripts cannot read it, and only this site can use it. It
-// ends with the browser, or now.
+// setCookie stores a token in a same-site session cookie that scripts cannot read. A
+// negative maxAge deletes it.
 func setCookie(w http.ResponseWriter, r *http.Request, secret string, maxAge int) {
 	http.SetCookie(w, &http.Cookie{Name: auth.CookieName, Value: secret, Path: "/", MaxAge: maxAge, HttpOnly: true, Secure: r.TLS != nil, SameSite: http.SameSiteStrictMode})
 }
@@ -77,7 +77,8 @@ func (ui *UI) rejectPage(w http.ResponseWriter, r *http.Request, err *connect.Er
 	}
 }
 
-// localPath returns a path of this site, whatever an address asks for.
+// localPath returns to if it is a path on this site, and "/" otherwise, to prevent
+// open redirects.
 func localPath(to string) string {
 	if !strings.HasPrefix(to, "/") || strings.HasPrefix(to, "//") || strings.ContainsAny(to, "\\\r\n\t") {
 		return "/"

@@ -19,44 +19,43 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// metricView is the page of one metric, or of those that a selector selects.
+// metricView is the template data for a metric or selector.
 type metricView struct {
 	layout
-	Alarms            []string // their names; the first page says more
+	Alarms            []string // names only; the overview has the details
 	Metric, Nodes, TZ string
-	Last, Begin, End  string    // of the window, as the address has them but in the zone of the page
-	Whole             *pageLink // to all metrics of the name, where the page is about some
+	Last, Begin, End  string    // the window from the URL, in the page's zone
+	Whole             *pageLink // widens a selector to all metrics of its name
 	P99               string
-	Tail              pageLink // to the same picture with p99 or without
+	Tail              pageLink // toggles p99 in the plot
 	zone              *time.Location
 	Windows, Moves    []pageLink
 
-	Behind  string     // how old what follows is, where that is not the present
-	Problem string     // in place of what follows
-	Found   *foundView // where there is data instead
+	Behind  string     // notice that the data may be stale
+	Problem string     // error shown instead of the data
+	Found   *foundView // set if only the window is empty
 
 	Count, NodeCount, From, To, Min, Max string
-	Marked                               *pageLink // back to the whole window, where a part of it is marked
+	Marked                               *pageLink // clears the marked span, if there is one
 	Estimates                            []estimateLine
-	Missing                              *missingView // nil where nobody is expected
+	Missing                              *missingView // nil if no nodes are expected
 	Compared                             *nodesView
 	Picture, SmallPicture                template.HTML
-	Heat, SmallHeat                      template.HTML // empty where there is no histogram
-	By                                   string        // labels, as the address has them
+	Heat, SmallHeat                      template.HTML // empty without a histogram
+	By                                   string        // group-by labels from the URL
 	Labels                               []pageLink
 	Groups                               *groupsView
-	UTCUntil                             string // days of the picture are those of UTC up to then, if not empty
+	UTCUntil                             string // if set, the plot uses UTC days up to this time
 	PictureLink                          string
 }
 
 type estimateLine struct{ Name, Value, Lower, Upper string }
 
-// smallWidth and smallHeight are those of the picture for phones, whose labels would be
-// too small to read if they shrank with it.
+// smallWidth and smallHeight size the plot for phones. Scaling down the large one
+// would make its labels unreadable.
 const smallWidth, smallHeight = 420, 320
 
-// compareAll is the field of a page's address that asks to compare nodes however many
-// there are.
+// compareAll is the URL parameter that compares nodes beyond maxAutoCompareNodes.
 const compareAll = "compare"
 
 // metricPage shows one metric over a window.
@@ -102,7 +101,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*page, error) {
 	default:
 		v.Problem, status = messageOf(ui.Errors.Map(err)), api.HTTPStatus(code)
 	}
-	health := ui.Status(ctx) // after an election that the page has waited for
+	health := ui.Status(ctx) // last, because the queries may have waited for an election
 	v.Alarms = health.GetAlarms()
 	p, err := render("metric.html", v)
 	if err == nil {
@@ -111,8 +110,8 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*page, error) {
 	return p, err
 }
 
-// fillMetric answers what the page shows: the picture over the window, and the figures
-// over the part of it that is marked, if one is.
+// fillMetric runs the page's queries: the plots cover the window, and the summary
+// covers the marked span, if any.
 func (ui *UI) fillMetric(ctx context.Context, v *metricView, form url.Values, compare bool) error {
 	var err error
 	if v.zone, err = api.LoadZone(v.TZ); err != nil {
@@ -154,7 +153,7 @@ func (ui *UI) fillMetric(ctx context.Context, v *metricView, form url.Values, co
 	small := options
 	small.Width, small.Height, small.ID = smallWidth, smallHeight, "small"
 	v.SmallPicture = template.HTML(series.SVG(small))
-	if heat, err := ui.heatmap(ctx, form); err == nil { // else the rest is of use without it
+	if heat, err := ui.heatmap(ctx, form); err == nil { // the page is useful without the heat map
 		options.Height, options.ID, small.ID = smallHeight, "heat", "small-heat"
 		v.Heat, v.SmallHeat = template.HTML(heat.SVG(options)), template.HTML(heat.SVG(small))
 	}
@@ -170,8 +169,8 @@ func (ui *UI) fillMetric(ctx context.Context, v *metricView, form url.Values, co
 	return nil
 }
 
-// fillSummary answers what is said of a part of the window as a whole, and who is in it.
-// Links are those of the form.
+// fillSummary fills in the quantiles, groups and nodes for part. Links are based on
+// form.
 func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, part *dmtv1.QueryRequest, compare bool) error {
 	part.Quantiles = []float64{0.5, 0.25, 0.75, 0.9, 0.99}
 	res, err := ui.query(ctx, part)
@@ -201,7 +200,7 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, p
 			v.Compared = &nodesView{Link: "/metric?" + compareAll + "&" + form.Encode()}
 			return nil
 		}
-		v.Refresh = 0 // once is enough
+		v.Refresh = 0 // too expensive to repeat
 		form = withParams(form, compareAll, "on")
 	}
 	v.Compared, err = ui.compareNodes(ctx, form, part)

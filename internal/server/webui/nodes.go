@@ -15,29 +15,28 @@ import (
 )
 
 const (
-	// maxAutoCompareNodes is how many nodes a page compares without being asked to. Each costs
-	// the member a tenth of a millisecond for an hour of values, whenever the page is
-	// shown anew.
+	// maxAutoCompareNodes is the most nodes that a page compares by default. On every
+	// refresh, each costs 0.1 ms per hour of data.
 	maxAutoCompareNodes = 2000
 
-	// maxNodeRows and pageMissing bound the tables.
+	// maxNodeRows and maxMissingRows bound the tables.
 	maxNodeRows    = 20
 	maxMissingRows = 10
 )
 
-// missingView says who is missing.
+// missingView lists the nodes that are missing from the window.
 type missingView struct {
 	Missing, Expected int
-	From, To          string // where they were seen
+	From, To          string // the earlier span in which they reported
 	Nodes             []missingLine
 	Left              int    // nodes that are not listed
-	Values            string // that they would have had; empty where that is not known
-	Lower, Upper      string // of the median whatever those are; empty where nothing bounds it
+	Values            string // estimated number of missing values; empty if unknown
+	Lower, Upper      string // bounds of the median for any missing values; empty if unbounded
 }
 
 type missingLine struct{ Node, LastSeen string }
 
-// newMissingView returns nil where nobody is expected.
+// newMissingView returns nil if no nodes are expected.
 func newMissingView(c *window.Completeness, zone *time.Location) *missingView {
 	if c == nil || c.Expected == 0 {
 		return nil
@@ -58,21 +57,21 @@ func newMissingView(c *window.Completeness, zone *time.Location) *missingView {
 
 // nodesView compares the nodes of a window.
 type nodesView struct {
-	Link    string // to the page that compares them, where there are too many
-	Problem string // in place of what follows
+	Link    string // requests the comparison if there are too many nodes
+	Problem string // error shown instead of the table
 
 	Columns []column
-	Nodes   []nodeLine // the first in the order chosen
+	Nodes   []nodeLine // the first rows in the selected order
 	Left    int        // nodes that are not listed
 }
 
-// nodeLine is a node, with its own median and how far it moves that of all.
+// nodeLine is a node with its median and its effect on the fleet's median.
 type nodeLine struct {
 	pageLink
 	Count, Share, Median, Within, Shift, ShiftWithin, Distance string
 }
 
-// compareNodes answers how the nodes of a window differ.
+// compareNodes builds the table of nodes for q.
 func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryRequest) (*nodesView, error) {
 	now := ui.Reader.Now()
 	parsed, err := api.OutliersFromProto(&dmtv1.OutliersRequest{
@@ -88,7 +87,6 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	return newNodesView(o, form), nil
 }
 
-// nodeColumns are those of the table of nodes.
 var nodeColumns = []sortable[window.Outlier]{
 	{"node", "Node", false, func(a, b window.Outlier) int { return strings.Compare(a.Node, b.Node) }},
 	{"values", "Values", true, func(a, b window.Outlier) int { return cmp.Compare(b.Count, a.Count) }},
@@ -110,7 +108,7 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 			Median: n.Median.Value.Within(n.Median.Lower, n.Median.Upper), Within: n.Median.Lower.Rounded(-1) + " to " + n.Median.Upper.Rounded(1),
 			Shift: "-", ShiftWithin: "-", Distance: strconv.FormatFloat(n.Distance, 'f', 1, 64),
 		}
-		if n.Shift.Defined() { // there are others
+		if n.Shift.Defined() { // undefined for a single node
 			shift := n.Shift.Rounded()
 			line.Shift, line.ShiftWithin = shift[0], shift[1]+" to "+shift[2]
 		}
@@ -119,5 +117,5 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 	return v
 }
 
-// globEscaper makes a pattern of a node that matches no other.
+// globEscaper escapes a node name so that it matches only itself.
 var globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`)

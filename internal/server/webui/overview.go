@@ -20,19 +20,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// overview is the first page.
+// overview is the template data of the start page.
 type overview struct {
 	layout
-	Alarms  []string // with what they are about
+	Alarms  []string // with details
 	Search  string
 	Sort    string
-	Problem string     // of the search
-	Names   []pageLink // to all metrics of a name that has several
+	Problem string     // error in the search
+	Names   []pageLink // links for names with several label sets
 	Columns []column
 	Metrics []metricLine
 	Left    int // metrics that are not listed
 	Members []memberLine
-	CanLose int // more voters; -1 when not known
+	CanLose int // voter failures tolerated; -1 if unknown
 }
 
 type metricLine struct{ Name, Link, Count, Nodes, First, Last string }
@@ -42,8 +42,8 @@ type memberLine struct {
 	Bad                                        bool
 }
 
-// overviewPage shows what is measured and who keeps it. It answers without a
-// leader too, which is when people look at it.
+// overviewPage lists metrics and members. It works without a leader, when operators
+// need it most.
 func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) {
 	began := time.Now()
 	status := ui.Status(ctx)
@@ -74,7 +74,7 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) 
 	for _, m := range status.GetMembers() {
 		line := newMemberLine(m)
 		if status.GetLeaderId() == "" {
-			line.Skew = "-" // nobody hears the clocks of all
+			line.Skew = "-" // only a leader measures skew
 		}
 		data.Members = append(data.Members, line)
 	}
@@ -86,7 +86,8 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) 
 	return render("overview.html", data)
 }
 
-// alarmLines writes each alarm once for each thing it is about, or alone.
+// alarmLines returns one line for each detail of an alarm, or its name if it has
+// none.
 func alarmLines(s *dmtv1.StatusResponse) []string {
 	var lines []string
 	for _, name := range s.GetAlarms() {
@@ -121,8 +122,8 @@ func newMemberLine(m *dmtv1.Member) memberLine {
 	return line
 }
 
-// newMatcher returns what a search finds: the metrics that a selector with braces selects, or
-// those whose names contain every word, in any case.
+// newMatcher compiles a search. Text with braces is a selector. Otherwise a metric
+// must contain every word, ignoring case.
 func newMatcher(search string) (func(window.Metric) bool, error) {
 	if strings.Contains(search, "{") {
 		sel, err := api.SelectorFromProto(strings.TrimSpace(search))
@@ -135,8 +136,8 @@ func newMatcher(search string) (func(window.Metric) bool, error) {
 	}, nil
 }
 
-// findMetrics lists what a search finds and the caller may see, and says how many metrics
-// that are of each name. In the usual order the list ends with those that a page shows.
+// findMetrics lists the matching metrics and counts them by name. In the default
+// order it reads only those that fit on the page.
 func (ui *UI) findMetrics(ctx context.Context, search, order string) (list []storage.MetricInfo, names map[string]int, err error) {
 	match, err := newMatcher(search)
 	if err != nil {
@@ -148,7 +149,6 @@ func (ui *UI) findMetrics(ctx context.Context, search, order string) (list []sto
 	return ui.Reader.SearchMetrics(ctx, match, maxPageMetrics)
 }
 
-// metricColumns are those of the list of metrics.
 var metricColumns = []sortable[storage.MetricInfo]{
 	{"", "Metric", false, func(a, b storage.MetricInfo) int { return strings.Compare(string(a.Metric), string(b.Metric)) }},
 	{"values", "Values", true, func(a, b storage.MetricInfo) int { return cmp.Compare(b.Count, a.Count) }},

@@ -5,22 +5,22 @@ import (
 	"strings"
 )
 
-// sortable is a column of a table, by which it can be sorted if it compares.
+// sortable defines a table column.
 type sortable[T any] struct {
-	name, text string // the name is that in an address
+	name, text string // name is the value of the parameter "sort"
 	number     bool
-	compare    func(a, b T) int // of which one comes first
+	compare    func(a, b T) int // nil if the column cannot be sorted
 }
 
-// column is the head of a column. Its link, if it has one, leads to the page sorted by it,
-// or the other way round where it is by now.
+// column is a column header. Its link sorts by the column, or reverses the current
+// order.
 type column struct {
 	pageLink
 	Number bool
 }
 
-// sortTable sorts a list by the column that an address names, backwards after a minus, and
-// returns the heads.
+// sortTable sorts list by the named column, in reverse if by starts with a minus,
+// and returns the headers.
 func sortTable[T any](list []T, columns []sortable[T], by string, link func(by string) string) []column {
 	by, reverse := strings.CutPrefix(by, "-")
 	headers := make([]column, len(columns))

@@ -27,8 +27,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// pages are what a browser sees: nothing fetched from elsewhere, every name escaped.
-// They work without the script, which shows the same pages with less waiting.
+// pages holds the templates and the script.
 //
 //go:embed pages
 var pages embed.FS
@@ -39,23 +38,22 @@ const (
 	// pageTimeout bounds the work for one page.
 	pageTimeout = 15 * time.Second
 
-	// refreshSeconds is how often a page that is open is shown anew, in seconds.
+	// refreshSeconds is the refresh interval of an open page.
 	refreshSeconds = 10
 
-	// maxRefreshSeconds is the same for a page that takes long.
+	// maxRefreshSeconds is the longest interval, for slow pages.
 	maxRefreshSeconds = 60
 
-	// scriptPath is where the script of the pages is.
 	scriptPath = "/page.js"
 
-	// maxPageMetrics is how many metrics the first page lists.
+	// maxPageMetrics bounds the metrics on the overview.
 	maxPageMetrics = 200
 
-	// maxPageNames is how many names it lists that have several metrics.
+	// maxPageNames bounds its links to names with several label sets.
 	maxPageNames = 30
 )
 
-// pageHeaders keep a page from being anything but what we wrote.
+// pageHeaders forbid caching, framing and content from other sites.
 var pageHeaders = map[string]string{
 	"Cache-Control":           "no-store",
 	"Content-Security-Policy": "default-src 'none'; script-src 'self'; connect-src 'self'; style-src 'unsafe-inline'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
@@ -128,7 +126,7 @@ func script(context.Context, url.Values) (*page, error) {
 	return &page{http.StatusOK, "text/javascript; charset=utf-8", body}, err
 }
 
-// page is an answer to a browser.
+// page is a rendered response.
 type page struct {
 	status      int
 	contentType string
@@ -143,7 +141,7 @@ func (p *page) write(w http.ResponseWriter, r *http.Request) {
 	to, end := route.Compress(w, r)
 	defer end()
 	w.WriteHeader(p.status)
-	_, _ = to.Write(p.body) // the asker has gone: nobody is left to tell
+	_, _ = to.Write(p.body) // fails only if the client has disconnected
 }
 
 // render fills in a template.
@@ -170,28 +168,28 @@ func messageOf(err error) string {
 	return rpcerr.Message(err)
 }
 
-// layout is what every page has around it.
+// layout is the template data that all pages share.
 type layout struct {
 	Title                    string
 	Refresh                  int
 	Member, Cluster, Version string
-	Zone                     string // of times and days
-	Tokens                   bool   // who sees it has one, and may log out
+	Zone                     string // time zone
+	Tokens                   bool   // the cluster has tokens, so offer a logout
 }
 
 func (ui *UI) newLayout(title string) layout {
 	return layout{title, refreshSeconds, ui.MemberID, ui.ClusterID(), ui.Version, "UTC", ui.Auth.HasTokens()}
 }
 
-// throttleRefresh has a page that took long shown anew less often, so that one which is left open does
-// not keep the member busy.
+// throttleRefresh lengthens the refresh interval of a slow page, so that an open tab
+// cannot keep the member busy.
 func (f *layout) throttleRefresh(took time.Duration) {
 	if f.Refresh > 0 {
 		f.Refresh = min(max(f.Refresh, int(10*took.Seconds())), maxRefreshSeconds)
 	}
 }
 
-// query asks a question of a page.
+// query parses and evaluates q.
 func (ui *UI) query(ctx context.Context, q *dmtv1.QueryRequest) (window.Answer, error) {
 	now := ui.Reader.Now()
 	parsed, err := api.QueryFromProto(q, now)
@@ -201,7 +199,7 @@ func (ui *UI) query(ctx context.Context, q *dmtv1.QueryRequest) (window.Answer, 
 	return ui.Reader.Query(ctx, parsed, now)
 }
 
-// plotPage is a picture alone.
+// plotPage serves the plot as an SVG file.
 func (ui *UI) plotPage(ctx context.Context, form url.Values) (*page, error) {
 	zone, err := api.LoadZone(form.Get("tz"))
 	if err != nil {
@@ -211,7 +209,7 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	if notice != "" { // which a picture that is passed on does not say
+	if notice != "" { // an image cannot carry the notice
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address for a picture of these`))
 	}
 	series, _, err := ui.series(ctx, queryOf(form))
@@ -221,7 +219,8 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*page, error) {
 	return &page{http.StatusOK, "image/svg+xml", series.SVG(plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"})}, nil
 }
 
-// queryOf reads what a page is about from its address. The member has caught up before.
+// queryOf builds the query of a page from its URL. It is a stale read, because
+// CatchUp has already run.
 func queryOf(form url.Values) *dmtv1.QueryRequest {
 	q := &dmtv1.QueryRequest{
 		Metric: form.Get("metric"), Last: form.Get("last"), From: form.Get("from"), To: form.Get("to"),
@@ -238,8 +237,8 @@ func queryOf(form url.Values) *dmtv1.QueryRequest {
 	return q
 }
 
-// series asks for the points of a picture, with the shortest step that gives no
-// more than it has room for. Up to utcUntil, days are those of UTC.
+// series queries the points of a plot, by default with the smallest step that fits.
+// Up to utcUntil, days are UTC days.
 func (ui *UI) series(ctx context.Context, q *dmtv1.QueryRequest) (series plot.Series, utcUntil int64, err error) {
 	q.Quantiles = plot.Quantiles()
 	tiers, err := ui.Reader.Tiers()
