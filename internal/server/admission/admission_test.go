@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 func TestController_RejectsWhileFullAndRecovers(t *testing.T) {
@@ -87,4 +88,17 @@ func TestBodyWeight(t *testing.T) {
 	f(1000, 1000)
 	f(-1, unknownLength)
 	f(api.MaxRequestBytes+1, api.MaxRequestBytes)
+}
+
+func TestController_ExemptsControlAndProbeRoutes(t *testing.T) {
+	c := New()
+	c.requests.Store(maxInFlight)
+	for kind, want := range map[route.Kind]int{route.Control: 404, route.Probe: 404, route.Page: 429, route.Ingest: 429} {
+		w := httptest.NewRecorder()
+		ctx := route.NewContext(t.Context(), &route.Route{Kind: kind})
+		c.Wrap(http.NotFoundHandler()).ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil))
+		if w.Code != want {
+			t.Errorf("kind %d on a full member = %d, want %d", kind, w.Code, want)
+		}
+	}
 }

@@ -4,12 +4,14 @@ package nodetest
 
 import (
 	"context"
+	"crypto/rand"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/memnet"
@@ -17,7 +19,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/peer"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 var discard = slog.New(slog.DiscardHandler)
@@ -41,6 +45,25 @@ func Open(t *testing.T) (*raftfsm.Node, *forward.Forwarder) {
 	f := forward.New(node, pool, Errors, func() {})
 	t.Cleanup(f.Close)
 	return node, f
+}
+
+// Add stores one value of a metric and node in the bucket of a minute ago.
+func Add(t *testing.T, leader *raftfsm.Node, metric, node string, value int64) {
+	t.Helper()
+	s := sketch.New(sketch.DefaultPrecision)
+	s.AddInt(value)
+	encoded, err := s.MarshalBinary()
+	if err != nil {
+		t.Fatal(err)
+	}
+	start := leader.Now().Add(-time.Minute).Truncate(10 * time.Second).Unix()
+	outcomes, err := leader.Ingest(t.Context(), []storage.Batch{{
+		Producer: storage.ProducerID([]byte(rand.Text())), Seq: 1, SeenMs: leader.ClockMs(),
+		Deltas: []storage.Delta{{Metric: metric, Node: node, Start: start, Sketch: encoded, Count: 1}},
+	}})
+	if err != nil || outcomes[0].Status != storage.Applied {
+		t.Fatalf("Ingest = %v, %v", outcomes, err)
+	}
 }
 
 // Follower is a forward.Node that never leads. The test chooses its leader.

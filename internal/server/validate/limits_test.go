@@ -258,3 +258,27 @@ func TestLimiter_ValueBudgetLastsForYears(t *testing.T) {
 		release(false)
 	}
 }
+
+func TestLimiter_ReservesStreamsInFlight(t *testing.T) {
+	l, state := NewLimiter(Limits{Streams: 2}), newFakeState()
+	state.streams = 1
+	f := func(checkpoint string, wantRejected bool) func(bool) {
+		t.Helper()
+		b := &Batch{Stream: true, Atomic: true, Checkpoints: []storage.Mark{{Before: storage.MarkHash([]byte(checkpoint))}}}
+		release, err := l.Reserve(state, []*Batch{b}, BatchField)
+		if err != nil || b.Rejected() != wantRejected {
+			t.Fatalf("Reserve(checkpoint %q) = %v, rejected %v, want %v", checkpoint, err, b.Rejected(), wantRejected)
+		}
+		return release
+	}
+	release := f("", false)
+	f("", true)(false)
+	f("known", false)(true)
+	salvaged := &Batch{Stream: true, Checkpoints: []storage.Mark{{}}}
+	_, err := l.Reserve(state, []*Batch{salvaged}, BatchField)
+	if code, reason := codeOf(err); code != connect.CodeResourceExhausted || reason != "max_streams" {
+		t.Errorf("Reserve(salvaged stream) = %v, want max_streams", err)
+	}
+	release(false)
+	f("", false)
+}

@@ -1,0 +1,86 @@
+package forward_test
+
+import (
+	"context"
+	"net/http"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/forward"
+	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+)
+
+// leader fails with errs in order, and then succeeds.
+type leader struct {
+	dmtv1connect.UnimplementedTrackerHandler
+	errs    []error
+	headers []http.Header
+}
+
+func (l *leader) Remove(_ context.Context, r *connect.Request[dmtv1.RemoveRequest]) (*connect.Response[dmtv1.RemoveResponse], error) {
+	l.headers = append(l.headers, r.Header())
+	if n := len(l.headers); n <= len(l.errs) {
+		return nil, l.errs[n-1]
+	}
+	return connect.NewResponse(&dmtv1.RemoveResponse{}), nil
+}
+
+func remove(ctx context.Context, f *forward.Forwarder, forwardedBy string) error {
+	req := connect.NewRequest(&dmtv1.RemoveRequest{})
+	req.Header().Set(api.ForwardedHeader, forwardedBy)
+	_, err := forward.AtLeader(ctx, f, req, nil, dmtv1connect.TrackerClient.Remove)
+	return err
+}
+
+func TestAtLeader_WaitsForAnElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &leader{}
+		node, f := nodetest.Follow(t, l)
+		const election = 1234 * time.Millisecond
+		time.AfterFunc(election, func() { node.SetLeader(nodetest.LeaderAddress) })
+		began := time.Now()
+		if err := remove(forward.WithAnonymous(t.Context()), f, ""); err != nil || time.Since(began) != election {
+			t.Fatalf("AtLeader = %v after %v, want success after %v", err, time.Since(began), election)
+		}
+		if h := l.headers[0]; !api.IsForwarded(h) || h.Get(api.AnonymousHeader) == "" {
+			t.Errorf("the leader got headers %v, want forwarded and anonymous", h)
+		}
+	})
+}
+
+func TestAtLeader_RetriesOnlyTransientErrors(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &leader{errs: []error{connect.NewError(connect.CodeUnavailable, nil), connect.NewError(connect.CodeNotFound, nil)}}
+		node, f := nodetest.Follow(t, l)
+		node.SetLeader(nodetest.LeaderAddress)
+		synctest.Wait()
+		if err := remove(t.Context(), f, "other"); connect.CodeOf(err) != connect.CodeUnavailable || len(l.headers) != 0 {
+			t.Fatalf("forwarded request: %v after %d calls, want unavailable after none", err, len(l.headers))
+		}
+		if err := remove(t.Context(), f, ""); connect.CodeOf(err) != connect.CodeNotFound || len(l.headers) != 2 {
+			t.Fatalf("AtLeader = %v after %d calls, want not_found after 2", err, len(l.headers))
+		}
+		for i, h := range l.headers {
+			if _, repeated := api.Repeated(h); repeated != (i > 0) {
+				t.Errorf("attempt %d is marked as a retry: %v", i, repeated)
+			}
+		}
+	})
+}
+
+func TestAtLeader_ExplainsBeforeTheDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, f := nodetest.Follow(t, &leader{})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if d, _ := api.FromError(remove(ctx, f, "")); d.GetReason() != api.ReasonNoLeader || ctx.Err() != nil {
+			t.Errorf("AtLeader = %v with context error %v, want no_leader in time", d, ctx.Err())
+		}
+	})
+}

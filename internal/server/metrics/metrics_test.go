@@ -1,0 +1,58 @@
+package metrics
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+)
+
+func scrape(t *testing.T, m *Metrics, want ...string) string {
+	t.Helper()
+	w := httptest.NewRecorder()
+	m.Handler(slog.Default()).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	for _, line := range want {
+		if !strings.Contains(w.Body.String(), "\n"+line+"\n") {
+			t.Errorf("/metrics lacks %s", line)
+		}
+	}
+	return w.Body.String()
+}
+
+func TestObserveRequest_TimesOnlyAcknowledgedClientWrites(t *testing.T) {
+	m, write := New(), route.NewContext(t.Context(), &route.Route{Kind: route.Ingest})
+	m.ObserveRequest(write, "/any.Service/Put", false, 1*time.Second, nil)
+	m.ObserveRequest(write, "/any.Service/Put", true, 2*time.Second, nil)
+	m.ObserveRequest(write, "/any.Service/Put", false, 4*time.Second, errors.New("failed"))
+	m.ObserveRequest(t.Context(), "Get", false, 8*time.Second, nil)
+	scrape(t, m, "dmt_ingest_ack_seconds_sum 1", `dmt_requests_total{code="ok",method="Put"} 2`)
+}
+
+func TestObserveRequest_BoundsTheReasons(t *testing.T) {
+	m := New()
+	for i := range maxLabelValues + 5 {
+		m.ObserveRequest(t.Context(), "Get", false, 0, api.Error(connect.CodeInternal, api.Detail(fmt.Sprint("r", i), "", ""), "failed"))
+	}
+	scrape(t, m, `dmt_refusals_total{reason="r0"} 1`, `dmt_refusals_total{reason="other"} 5`)
+}
+
+func TestRegisterState_OmitsDisabledLimits(t *testing.T) {
+	m := New()
+	m.RegisterState(func() *State {
+		return &State{MetricStreams: 3, CertificateExpiry: time.Unix(9, 0), Limits: []*dmtv1.Limit{{Name: "streams", Limit: 5}, {Name: "nodes"}}}
+	})
+	text := scrape(t, m, `dmt_limit{limit="streams"} 5`, "dmt_store_metric_streams 3", "dmt_certificate_expiry_seconds 9")
+	if strings.Contains(text, `limit="nodes"`) {
+		t.Error("/metrics shows a disabled limit")
+	}
+}
