@@ -3,28 +3,12 @@ package server
 import (
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
-
-// HurryTimes shortens the time-outs of servers that start from now on, for one
-// test.
-func HurryTimes(t *testing.T, d time.Duration) {
-	before := times
-	t.Cleanup(func() { times = before })
-	times.readHeader, times.read, times.write, times.idle = d, d, d, d
-}
-
-// SetTimes sets the time-outs of servers that start from now on, for one test.
-func SetTimes(t *testing.T, readHeader, read, write, idle time.Duration) {
-	before := times
-	t.Cleanup(func() { times = before })
-	times.readHeader, times.read, times.write, times.idle = readHeader, read, write, idle
-}
 
 // Held says for how many connections and requests a server holds something, and the
 // bytes that it counts for their bodies.
@@ -55,7 +39,8 @@ func Surface(t *testing.T) map[string][]string {
 		route.MemberOrAdmin: {"admin", "member"},
 	}
 	paths := make(map[string][]string)
-	for _, rt := range startSingle(t, validate.Limits{}).routes(Options{}) {
+	srv, _ := startSingle(t)
+	for _, rt := range srv.routes(Options{}) {
 		paths[strings.NewReplacer("{$}", "", "{name}", "node").Replace(rt.Pattern)] = may[rt.Permission]
 	}
 	return paths

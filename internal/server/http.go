@@ -15,18 +15,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-// times holds the HTTP timeouts. They do not affect Raft connections, because
-// net/http clears the deadlines of hijacked connections. Only tests modify it.
-var times = struct{ readHeader, read, write, idle time.Duration }{
-	// The request header.
-	readHeader: 5 * time.Second,
-	// Header and body: a request of 8 MiB needs 140 KB/s.
-	read: 60 * time.Second,
-	// From the header to the end of the response. The slowest queries take seconds.
-	write: 90 * time.Second,
-	// An unused keep-alive connection.
-	idle: 2 * time.Minute,
-}
+// The HTTP timeouts do not affect Raft connections, because net/http clears the
+// deadlines of hijacked connections.
+const (
+	readHeaderTimeout = 5 * time.Second
+	readTimeout       = 60 * time.Second // header and body: a request of 8 MiB needs 140 KB/s
+	writeTimeout      = 90 * time.Second // until the end of the response; the slowest queries take seconds
+	idleTimeout       = 2 * time.Minute
+)
 
 const (
 	// maxHeaderBytes is far more than any client sends.
@@ -71,12 +67,12 @@ func (s *Server) newHTTPServer(o Options) *http.Server {
 		ConnState:         s.listener.ConnState,
 		ConnContext:       s.listener.ConnContext,
 		Protocols:         protocols,
-		ReadHeaderTimeout: times.readHeader,
-		ReadTimeout:       times.read,
-		WriteTimeout:      times.write,
-		IdleTimeout:       times.idle,
+		ReadHeaderTimeout: readHeaderTimeout,
+		ReadTimeout:       readTimeout,
+		WriteTimeout:      writeTimeout,
+		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
-		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, WriteByteTimeout: times.write},
+		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, WriteByteTimeout: writeTimeout},
 		// These errors mostly come from port scanners.
 		ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 	}

@@ -2,19 +2,25 @@ package server
 
 import (
 	"testing"
+	"testing/synctest"
 
 	"connectrpc.com/connect"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// startSingle starts a cluster of one member.
-func startSingle(t *testing.T, l validate.Limits) *Server {
+// startSingle starts a one-member cluster on an in-memory network. It works
+// inside and outside a synctest bubble.
+func startSingle(t *testing.T) (*Server, *memnet.Network) {
 	t.Helper()
-	srv, err := Start(t.Context(), Options{Listen: "127.0.0.1:0", Limits: l, Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1, Tiers: window.ForeverTiers()}})
+	network := new(memnet.Network)
+	l, err := network.Listen("127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv, err := Start(t.Context(), Options{Listener: l, Dial: network.Dial, Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -22,18 +28,20 @@ func startSingle(t *testing.T, l validate.Limits) *Server {
 	if err := srv.WaitReady(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	return srv
+	return srv, network
 }
 
 // The first try may have been another leader's.
 func TestRevokeToken_SecondTryFindsNone(t *testing.T) {
 	t.Parallel()
-	srv := startSingle(t, validate.Limits{})
-	gone := &dmtv1.RevokeTokenRequest{Name: "gone"}
-	if _, err := srv.revokeToken(t.Context(), gone); connect.CodeOf(srv.errs.Map(err)) != connect.CodeNotFound {
-		t.Errorf("RevokeToken of no token = %v, want not_found", err)
-	}
-	if _, err := srv.revokeToken(raftfsm.Repeated(t.Context(), 0), gone); err != nil {
-		t.Errorf("RevokeToken, repeated = %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		srv, _ := startSingle(t)
+		gone := &dmtv1.RevokeTokenRequest{Name: "gone"}
+		if _, err := srv.revokeToken(t.Context(), gone); connect.CodeOf(srv.errs.Map(err)) != connect.CodeNotFound {
+			t.Errorf("RevokeToken of no token = %v, want not_found", err)
+		}
+		if _, err := srv.revokeToken(raftfsm.Repeated(t.Context(), 0), gone); err != nil {
+			t.Errorf("RevokeToken, repeated = %v", err)
+		}
+	})
 }

@@ -2,29 +2,32 @@ package server
 
 import (
 	"testing"
+	"testing/synctest"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
-	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
 
 // A streaming RPC that is listed as unary would be cut off by the write timeout.
 // A write that is listed as unary would bypass the write limiter.
 func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 	t.Parallel()
-	streams := make(map[string]bool)
-	rpcs := dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
-	for i := range rpcs.Len() {
-		streams["/"+dmtv1connect.TrackerName+"/"+string(rpcs.Get(i).Name())] = rpcs.Get(i).IsStreamingServer()
-	}
-	for _, rt := range startSingle(t, validate.Limits{}).routes(Options{}) {
-		if got, want := rt.Kind == route.ServerStream, streams[rt.Pattern]; got != want {
-			t.Errorf("%s is listed as a stream: %v, want %v", rt.Pattern, got, want)
+	synctest.Test(t, func(t *testing.T) {
+		streams := make(map[string]bool)
+		rpcs := dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
+		for i := range rpcs.Len() {
+			streams["/"+dmtv1connect.TrackerName+"/"+string(rpcs.Get(i).Name())] = rpcs.Get(i).IsStreamingServer()
 		}
-		writes := rt.Permission == route.Write || rt.Permission == route.ReadOrWrite
-		if got := rt.Kind == route.Ingest; got != writes {
-			t.Errorf("%s is listed as a write: %v, want %v", rt.Pattern, got, writes)
+		srv, _ := startSingle(t)
+		for _, rt := range srv.routes(Options{}) {
+			if got, want := rt.Kind == route.ServerStream, streams[rt.Pattern]; got != want {
+				t.Errorf("%s is listed as a stream: %v, want %v", rt.Pattern, got, want)
+			}
+			writes := rt.Permission == route.Write || rt.Permission == route.ReadOrWrite
+			if got := rt.Kind == route.Ingest; got != writes {
+				t.Errorf("%s is listed as a write: %v, want %v", rt.Pattern, got, writes)
+			}
 		}
-	}
+	})
 }
