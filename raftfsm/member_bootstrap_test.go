@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -319,6 +320,22 @@ func TestJoin_TheLeaderThatTookItInFails(t *testing.T) {
 		c.equal(map[string]uint64{"n": 30})
 		if err := f.of("d"); err != nil {
 			t.Errorf("d stops: %v", err)
+		}
+	})
+}
+
+func TestJoin_VoterReturnsAtAnotherAddress(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		m := c.followers()[0]
+		m.stop()
+		m.move()
+		m.start()
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		c.equal(map[string]uint64{"n": 1})
+		members := c.leader().running().Members()
+		if !slices.ContainsFunc(members, func(got Member) bool { return got.Address == m.addr && got.Voter }) {
+			t.Errorf("Members = %+v, want a voter at %s", members, m.addr)
 		}
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -307,5 +308,24 @@ func TestForget_AWholeLogIsCutAfterAnInstall(t *testing.T) {
 		m.start()
 		c.ready()
 		c.equal(map[string]uint64{"n": 50})
+	})
+}
+
+// Uncommitted entries may differ between members, but not within one term.
+func TestCheckHandshake_ComparesUncommittedEntries(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		index := c.ingest(testBatch(t, 1, 1, "n", 1)).Index
+		m := transportMember{c.members[0].running()}
+		f := func(theirs EntryMark, want error) {
+			t.Helper()
+			hs := transport.Handshake{Tail: []transport.Fingerprint{transport.Fingerprint(theirs)}}
+			if err := m.CheckHandshake(serverID("b", uuidA), hs); !errors.Is(err, want) {
+				t.Errorf("CheckHandshake with tail %v = %v, want %v", theirs, err, want)
+			}
+		}
+		ours := m.markAt(index)
+		f(ours, nil)
+		f(EntryMark{index, ours.Term + 1, ours.Sum + 1}, nil)
+		f(EntryMark{index, ours.Term, ours.Sum + 1}, ErrForgotten)
 	})
 }

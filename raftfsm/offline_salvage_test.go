@@ -9,14 +9,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // salvageSeeds is how many worlds the test below makes. Ten find a salvage that does not
 // claim second names half of the time.
-var salvageSeeds = uint64(testenv.Rounds(4, 10))
+const salvageSeeds = 10
 
 // TestSalvage_CountsEveryBatchOnce splits a history in two. Clients are answered by the
 // one, go on with the other, and a directory of the first is salvaged meanwhile: killed,

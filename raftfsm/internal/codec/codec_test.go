@@ -221,6 +221,10 @@ func TestDecode_RejectsMalformedEntries(t *testing.T) {
 	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 02 02 05 00 00"), "out of order")
 	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 00 00 01 00 00 00 00 00"), "metric: empty")
 	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 00 00 01 01 6d 01 6e 00 00 05 01"), "sketch: 5 bytes, 1 are left")
+	f(withChecksum("01 0a 00 00 00 01 00"), "batch of a sum: 0 of 0")
+	f(withChecksum("01 0a 00 00 01"+producer+"01 00 0000000000000000 00 00 00 01 00 00 00 00"), "deltas of a sum")
+	f(withChecksum("01 0b 00 00 01 00 00 00 00"), "coarse span")
+	f(withChecksum("01 0d 00 00 01 00 01"), "deltas: 1, at most 0")
 	f(make([]byte, MaxEntryBytes+1), "at most")
 }
 
