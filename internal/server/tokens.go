@@ -52,8 +52,8 @@ func (s *Server) SetToken(ctx context.Context, req *connect.Request[dmtv1.SetTok
 // setToken is SetToken at the leader. replace puts the token in the place of any other
 // of its name.
 func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace bool) (*dmtv1.Token, error) {
-	s.changingTokens.Lock()
-	defer s.changingTokens.Unlock()
+	s.changingTokens <- struct{}{}
+	defer func() { <-s.changingTokens }()
 	if len(r.GetSecretSha256()) != sha256.Size {
 		return nil, &window.InputError{Field: "secret_sha256", Reason: api.ReasonRange, Message: fmt.Sprintf("%d bytes", len(r.GetSecretSha256())), Limit: fmt.Sprint(sha256.Size)}
 	}
@@ -135,8 +135,8 @@ func (s *Server) RevokeToken(ctx context.Context, req *connect.Request[dmtv1.Rev
 // revokeToken is RevokeToken at the leader. A request that comes again finds no token, and
 // that is right.
 func (s *Server) revokeToken(ctx context.Context, r *dmtv1.RevokeTokenRequest) (*dmtv1.RevokeTokenResponse, error) {
-	s.changingTokens.Lock()
-	defer s.changingTokens.Unlock()
+	s.changingTokens <- struct{}{}
+	defer func() { <-s.changingTokens }()
 	list, err := s.node.Tokens(ctx)
 	if err != nil {
 		return nil, err

@@ -101,3 +101,20 @@ func TestToken_JoiningMemberLetsNobodyIn(t *testing.T) {
 		}
 	})
 }
+
+func TestToken_ConcurrentChanges(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		anonymous := newAuthClient(t, c.Addr(c.Leader()), nil)
+		admin := anonymous.as(anonymous.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		var changes sync.WaitGroup
+		for i := range 4 {
+			changes.Go(func() { admin.makeToken(t, &dmtv1.Token{Name: fmt.Sprint("t", i), Role: "read"}) })
+		}
+		changes.Wait()
+		if got := len(c.Server(c.Leader()).Node().Store().Tokens()); got != 5 {
+			t.Errorf("%d tokens, want 5", got)
+		}
+	})
+}
