@@ -195,3 +195,42 @@ func (s *faulty) set(c *Client, full bool) {
 	defer c.spool.writing.Unlock()
 	s.full = full
 }
+
+// stalled is a store whose commits wait until resume is closed.
+type stalled struct {
+	record.Store
+	resume chan struct{}
+}
+
+func (s stalled) Commit(put []record.Record, remove [][]byte) error {
+	<-s.resume
+	return s.Store.Commit(put, remove)
+}
+
+func TestSpool_KilledWhileABatchWaitsForTheDisk(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newLives(t)
+		c := l.start(t, Options{})
+		rec := c.Recorder("n1", RecorderOptions{})
+		rec.AddInt("m", 1)
+		flush(t, rec)
+		time.Sleep(time.Minute)
+		resume := make(chan struct{})
+		c.spool.writing.Lock()
+		c.spool.store = stalled{c.spool.store, resume}
+		c.spool.writing.Unlock()
+
+		rec.AddInt("m", 2)
+		time.Sleep(time.Minute)
+		time.AfterFunc(time.Second, func() { close(resume) })
+		kill(c)
+		if n := l.f.sum("m"); n != 1 {
+			t.Errorf("%d values arrived before the commit, want 1", n)
+		}
+		closeWell(t, l.start(t, Options{}))
+		if n := l.f.sum("m"); n != 2 {
+			t.Errorf("%d values arrived after the restart, want 2", n)
+		}
+	})
+}

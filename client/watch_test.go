@@ -29,6 +29,7 @@ func TestWatch_OutlivesItsMember(t *testing.T) {
 		const values = 12
 		var index, count uint64
 		killed := cluster.Leader()
+		client.BeginWith(c, cluster.Addr(killed))
 		for u, err := range c.Watch(ctx, window.Query{Metric: "m"}, client.WatchOptions{Every: 100 * time.Millisecond}) {
 			if err != nil {
 				t.Fatalf("after %d of %d: %v", count, values, err)

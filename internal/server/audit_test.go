@@ -15,6 +15,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -133,6 +134,33 @@ func TestAudit_ToldWithoutSecrets(t *testing.T) {
 			if !slices.ContainsFunc(lines, func(l line) bool { return fmt.Sprint(l) == fmt.Sprint(want) }) {
 				t.Errorf("no line %+v in\n%+v", want, lines)
 			}
+		}
+	})
+}
+
+// Every rejection is either logged or counted in a later line.
+func TestAudit_CountsSuppressedRejections(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		log := &lockedBuffer{}
+		srv, err := startServer(t, server.Options{
+			Listen: "127.0.0.1:0", Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}, Audit: slog.New(slog.NewTextHandler(log, nil)),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer srv.Kill()
+		newAuthClient(t, srv.Addr(), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		const burst = 200
+		c := dial(t, srv.Addr())
+		for range burst {
+			c.post("Tokens", "{}")
+		}
+		want := fmt.Sprintf("more_refused_before=%d\n", burst-strings.Count(log.String(), "msg=refused"))
+		time.Sleep(time.Second)
+		c.post("Tokens", "{}")
+		if !strings.HasSuffix(log.String(), want) {
+			t.Errorf("audit log:\n%s\nwant it to end with %s", log, want)
 		}
 	})
 }

@@ -290,3 +290,27 @@ func checkThroughFailover(t *testing.T, c *clustertest.Cluster, sending *sync.Wa
 		}
 	}
 }
+
+// Requests that a follower forwards together survive the loss of the leader.
+func TestForward_RetriesCoalescedRequests(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		const clients = 32
+		cluster := startCluster(t, 3)
+		follower := cluster.Addr(cluster.Follower())
+		cluster.WaitEqual()
+		cluster.Kill(cluster.Leader())
+		var sending sync.WaitGroup
+		for i := range byte(clients) {
+			sending.Go(func() {
+				if _, err := dial(t, follower).tracker().Ingest(t.Context(), ingest(batchOf(i+1, 1, entry(t, "m", "a", 1)))); err != nil {
+					t.Errorf("Ingest of client %d: %v", i, err)
+				}
+			})
+		}
+		sending.Wait()
+		if got := counted(t, cluster.Server(cluster.Leader())); got != clients {
+			t.Errorf("%d values counted, want %d", got, clients)
+		}
+	})
+}
