@@ -178,8 +178,8 @@ func TestDecode_CanonicalOrRefused(t *testing.T) {
 			continue // the same code, slowly
 		}
 		for bit := range (len(b) - checksumSize) * 8 {
-			if !testenv.Full() && bit >= 8*40 && bit%7 != 0 {
-				continue // the header in full, and at least one bit of every other byte
+			if !testenv.Full() && name == "any" && bit >= 8*40 && bit%7 != 0 {
+				continue // merging its range takes megabytes: flip the header, then one bit in seven
 			}
 			b[bit/8] ^= 1 << (bit % 8)
 			if checkForged(t, name, resealed(b)) {
