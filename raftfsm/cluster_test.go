@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -25,8 +26,12 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// The live heap is small, but opening a log allocates megabytes.
-	debug.SetGCPercent(400)
+	// The live heap is small, but opening a log allocates megabytes. Benchmarks
+	// keep the default, as a server does.
+	flag.Parse()
+	if flag.Lookup("test.bench").Value.String() == "" {
+		debug.SetGCPercent(400)
+	}
 	goleak.VerifyTestMain(m)
 }
 
