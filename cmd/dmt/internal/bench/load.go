@@ -178,6 +178,7 @@ func (l *loaded) ms(q float64) float64 { return l.latency.Quantile(q).Float64() 
 // drive puts a load on the cluster. At a rate, a call is due at its time
 // whether those before it are acknowledged or not, and its latency counts from
 // then: a stall is seen by everybody who would have called during it.
+// A load lasts at least until its first acknowledgement.
 func (b *bench) drive(ctx context.Context, l load) (*loaded, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -186,16 +187,18 @@ func (b *bench) drive(ctx context.Context, l load) (*loaded, error) {
 	var mu sync.Mutex    // guards total
 	l.first = int(b.drives.Add(1)-1) * l.metrics
 	total := &loaded{latency: new(sketch.Sketch), elapsed: l.duration}
+	var anyAcked atomic.Bool
 	var clients sync.WaitGroup
 	for i := range l.clients {
 		clients.Go(func() {
 			mine := &loaded{latency: new(sketch.Sketch)}
-			if err := b.oneClient(ctx, l, i, began, &due, mine); err != nil {
+			if err := b.oneClient(ctx, l, i, began, &due, &anyAcked, mine); err != nil {
 				cancel(err)
 			}
 			mu.Lock()
 			defer mu.Unlock()
 			total.sketches, total.calls, total.wire = total.sketches+mine.sketches, total.calls+mine.calls, total.wire+mine.wire
+			total.elapsed = max(total.elapsed, mine.elapsed)
 			total.latency.Merge(mine.latency)
 		})
 	}
@@ -203,14 +206,11 @@ func (b *bench) drive(ctx context.Context, l load) (*loaded, error) {
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
-	if total.calls == 0 {
-		return nil, cli.Failuref("no call was acknowledged in %v", l.duration)
-	}
 	return total, nil
 }
 
 // oneClient is one client of a load: the ith of them, with nodes of its own.
-func (b *bench) oneClient(ctx context.Context, l load, i int, began time.Time, due *atomic.Int64, out *loaded) error {
+func (b *bench) oneClient(ctx context.Context, l load, i int, began time.Time, due *atomic.Int64, anyAcked *atomic.Bool, out *loaded) error {
 	p := b.producer(i)
 	defer p.close()
 	turns := b.turns(l, i)
@@ -222,7 +222,7 @@ func (b *bench) oneClient(ctx context.Context, l load, i int, began time.Time, d
 		if l.rate > 0 {
 			start = began.Add(time.Duration(float64(due.Add(1)-1) * float64(l.batch) / l.rate * 1e9))
 		}
-		if !start.Before(end) {
+		if !start.Before(end) && (l.rate > 0 || anyAcked.Load()) {
 			return nil
 		}
 		if err := sleepUntil(ctx, start); err != nil {
@@ -234,8 +234,11 @@ func (b *bench) oneClient(ctx context.Context, l load, i int, began time.Time, d
 			return err
 		}
 		acked := time.Now()
-		if l.rate == 0 && acked.After(end) {
-			return nil // begun in time, but not done
+		if first := !anyAcked.Swap(true); l.rate == 0 && acked.After(end) {
+			if !first {
+				return nil // begun in time, but not done
+			}
+			out.elapsed = acked.Sub(began)
 		}
 		latency.AddInt(int64(acked.Sub(start)))
 		out.sketches, out.calls, out.wire = out.sketches+uint64(l.batch), out.calls+1, out.wire+uint64(wire)
