@@ -142,6 +142,9 @@ func TestOTLP_Forms(t *testing.T) {
 		if err != nil || a.Count() != 4*3 {
 			t.Errorf("%d values, %v, want 12", a.Count(), err)
 		}
+		if got := metricValue(t, c.Server(c.Leader()), "dmt_ingest_values_total"); got != 4*3 {
+			t.Errorf("dmt_ingest_values_total = %v, want 12", got)
+		}
 		if e := a.Results[0].Estimates[0]; e.Lower.Float64() < 2 || e.Lower.Float64() > 2.01 || e.Upper.Float64() != 4 {
 			t.Errorf("the median is between %v and %v, want the bin that was sent", e.Lower, e.Upper)
 		}

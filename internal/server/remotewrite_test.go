@@ -107,6 +107,7 @@ func TestRemoteWrite_Answers(t *testing.T) {
 		}
 		_, metrics := dial(t, c.Addr(c.Leader())).get("/metrics")
 		for _, line := range []string{
+			"dmt_ingest_values_total 2", "dmt_store_metric_streams 1",
 			`dmt_remote_write_histograms_total{outcome="baseline"} 1`, `dmt_remote_write_histograms_total{outcome="counted"} 2`,
 			`dmt_remote_write_histograms_total{outcome="refused"} 1`, `dmt_remote_write_ignored_total{kind="sample"} 1`,
 		} {

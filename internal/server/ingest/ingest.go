@@ -65,10 +65,10 @@ func (in *Ingester) newValidator() (validate.Validator, error) {
 		return validate.Validator{}, rpcerr.ErrNotLeader
 	}
 	// Check this before reading the clock: once synchronized, it stays so for the term.
-	unsettled := !in.node.ClockSettled()
+	unsynced := !in.node.ClockSettled()
 	validator := validate.NewValidator(cluster, in.node.ClockMs())
 	// Expired buckets stay closed after the retention grows or the clock is set back.
 	validator.Oldest = max(validator.Oldest, in.node.Store().KeptFrom())
-	validator.ClockUnsynced = unsettled
+	validator.ClockUnsynced = unsynced
 	return validator, nil
 }
