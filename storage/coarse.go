@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -124,7 +125,7 @@ func (c *Coarse) append(b []byte) []byte {
 	return binary.AppendUvarint(b, uint64(c.Span.To-c.Span.From))
 }
 
-func readCoarse(r *rows.Reader) (l coarseList) {
+func readCoarse(r *binread.Reader) (l coarseList) {
 	for range r.Number("coarse spans", maxCoarse) {
 		c := Coarse{Name: string(r.Bytes("name", window.MaxMetricBytes)), Width: window.Width(r.Number("width", rows.MaxGap))}
 		c.Span.From = r.Varint("from")

@@ -14,6 +14,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
@@ -125,7 +126,7 @@ func appendMark(b []byte, changedMs int64, value []byte) []byte {
 }
 
 func parseMark(b []byte) (changedMs int64, value []byte, err error) {
-	r := rows.Reader{Rest: b}
+	r := binread.Reader{Rest: b}
 	changedMs = r.Varint("changed")
 	if r.Err == nil && (len(r.Rest) == 0 || len(r.Rest) > MaxMarkBytes) {
 		r.Fail("a mark of %d bytes", len(r.Rest))

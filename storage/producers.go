@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
 const (
@@ -251,7 +251,7 @@ func (r record) append(b []byte) []byte {
 	return binary.AppendUvarint(binary.LittleEndian.AppendUint64(b, r.hash), uint64(r.refused))
 }
 
-func readBatchRecord(r *rows.Reader) record {
+func readBatchRecord(r *binread.Reader) record {
 	hash := r.Next("hash", 8)
 	if r.Err != nil {
 		return record{}
@@ -260,7 +260,7 @@ func readBatchRecord(r *rows.Reader) record {
 }
 
 func parseProducers(b []byte) (producers, error) {
-	r := rows.Reader{Rest: b}
+	r := binread.Reader{Rest: b}
 	n := r.Number("producers", uint64(len(b))/19) // the shortest one has 19 bytes
 	t := make(producers, n)
 	var before ProducerID
@@ -279,7 +279,7 @@ func parseProducers(b []byte) (producers, error) {
 	return t, r.Done()
 }
 
-func readProducer(r *rows.Reader) *producer {
+func readProducer(r *binread.Reader) *producer {
 	p := &producer{low: r.Uvarint("low"), lastMs: r.Varint("last")}
 	ahead := r.Number("ahead", WindowSize-1)
 	if p.low == 0 && ahead == 0 {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -229,7 +230,7 @@ func (r *Ruling) append(b []byte) []byte {
 	return binary.AppendVarint(b, r.EndedMs)
 }
 
-func readRuling(r *rows.Reader) (l Ruling) {
+func readRuling(r *binread.Reader) (l Ruling) {
 	l.Metric = string(r.Bytes("metric", window.MaxMetricBytes))
 	l.Span.From = r.Varint("quarantined from")
 	l.Span.To = l.Span.From + int64(r.Number("quarantined to", rows.MaxGap))

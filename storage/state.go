@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -182,7 +183,7 @@ func (s *state) appendRest(b []byte) []byte {
 }
 
 func parseState(b []byte) (state, error) {
-	r := rows.Reader{Rest: b}
+	r := binread.Reader{Rest: b}
 	s := state{
 		index: r.Uvarint("index"), term: r.Uvarint("term"), clockMs: r.Varint("clock"),
 		total:   r.Number("total", MaxTotal),
@@ -233,7 +234,7 @@ func parseState(b []byte) (state, error) {
 }
 
 // rest reads what a state has behind its removals.
-func readRest(r *rows.Reader, s *state) {
+func readRest(r *binread.Reader, s *state) {
 	some := false
 	for i := range s.removals {
 		readMove(r, &s.removals[i], s.metrics)
@@ -279,7 +280,7 @@ func (c *configuration) append(b []byte) []byte {
 }
 
 func parseConfiguration(b []byte) (configuration, error) {
-	r := rows.Reader{Rest: b}
+	r := binread.Reader{Rest: b}
 	c := configuration{index: r.Uvarint("configuration index")}
 	c.bytes = r.Next("configuration", min(len(r.Rest), maxConfiguration+1))
 	if len(c.bytes) > maxConfiguration {

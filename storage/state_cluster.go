@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -27,7 +28,7 @@ func (c *Cluster) append(b []byte) []byte {
 }
 
 func parseCluster(b []byte) (Cluster, error) {
-	r := rows.Reader{Rest: b}
+	r := binread.Reader{Rest: b}
 	c := Cluster{ID: string(r.Bytes("cluster id", maxClusterID)), Precision: int(r.Number("precision", sketch.MaxPrecision))}
 	for range r.Number("tiers", rows.MaxTiers) {
 		c.Tiers = append(c.Tiers, window.Tier{

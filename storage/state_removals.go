@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -152,7 +153,7 @@ func (r *removal) appendMove(b []byte) []byte {
 }
 
 // removal reads one removal of a state with so many metrics, nodes and tiers.
-func readRemoval(r *rows.Reader, metrics, nodes uint32, tiers int) removal {
+func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 	m := removal{index: r.Uvarint("index of a delete"), metric: uint32(r.Number("metric", math.MaxUint32))}
 	m.span.From = r.Varint("deleted from")
 	m.span.To = m.span.From + int64(r.Number("deleted to", rows.MaxGap))
@@ -184,7 +185,7 @@ func readRemoval(r *rows.Reader, metrics, nodes uint32, tiers int) removal {
 	return m
 }
 
-func readMove(r *rows.Reader, m *removal, metrics uint32) {
+func readMove(r *binread.Reader, m *removal, metrics uint32) {
 	into := r.Number("quarantined into", uint64(metrics))
 	if r.Err != nil || into == 0 {
 		return

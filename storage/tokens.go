@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -83,12 +84,12 @@ func (t *Token) AppendBinary(b []byte) []byte {
 
 // ParseToken reads what AppendBinary wrote, and nothing behind it.
 func ParseToken(b []byte) (Token, error) {
-	r := rows.Reader{Rest: b}
+	r := binread.Reader{Rest: b}
 	t := readToken(&r)
 	return t, r.Done()
 }
 
-func readToken(r *rows.Reader) (t Token) {
+func readToken(r *binread.Reader) (t Token) {
 	t.Name, t.Role = string(r.Bytes("name", window.MaxNodeBytes)), string(r.Bytes("role", maxRoleBytes))
 	for _, patterns := range []*[]string{&t.Metrics, &t.Nodes} {
 		for range r.Number("patterns", window.MaxGlobs) {
@@ -132,7 +133,7 @@ func (l tokenList) append(b []byte) []byte {
 	return b
 }
 
-func readTokens(r *rows.Reader) (l tokenList) {
+func readTokens(r *binread.Reader) (l tokenList) {
 	for range r.Number("tokens", MaxTokens) {
 		t := readToken(r)
 		if r.Err == nil && len(l) > 0 && l[len(l)-1].Name >= t.Name {

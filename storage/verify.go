@@ -161,7 +161,7 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	}
 	v.tx = tx
 	err := fileops.Guard(func() error { return v.read(tx) })
-	if err != nil && !errors.As(err, new(*DamagedError)) && !errors.Is(err, boltfile.ErrPages) {
+	if err != nil && !errors.As(err, new(*DamagedError)) && !errors.Is(err, fileops.ErrPages) {
 		return err // not a file of ours, or of another version
 	}
 	v.agree(func() error { return err })

@@ -2,9 +2,6 @@ package storage
 
 import (
 	"encoding/binary"
-
-	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
-
 	"errors"
 	"fmt"
 	"os"
@@ -13,6 +10,9 @@ import (
 	"testing"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 )
 
 // What storage/internal/boltfile draws of bbolt's pages.
@@ -84,7 +84,7 @@ func TestVerifyFile_RefusesPagesThatHarm(t *testing.T) {
 		if err := os.WriteFile(path, bad, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := VerifyFile(path); !errors.Is(err, boltfile.ErrPages) || !strings.Contains(err.Error(), words) {
+		if _, err := VerifyFile(path); !errors.Is(err, fileops.ErrPages) || !strings.Contains(err.Error(), words) {
 			t.Errorf("VerifyFile = %v, want %q", err, words)
 		}
 		if r, err := CheckFile(ctx, path, nil); err != nil || len(r.Damaged) != 1 || !strings.Contains(r.Damaged[0].Error(), words) {
@@ -141,7 +141,7 @@ func TestOpen_RefusesADamagedSmallTable(t *testing.T) {
 			if db, err := Open(path, manual(t)); err == nil {
 				t.Errorf("Open takes a file with a wild offset in table %q", page[at:])
 				db.Kill()
-			} else if !errors.Is(err, boltfile.ErrPages) {
+			} else if !errors.Is(err, fileops.ErrPages) {
 				t.Errorf("Open = %v, want page structure", err)
 			}
 		}

@@ -74,11 +74,11 @@ func pagesOf(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChecker, ro
 	h := fnv.New64a()
 	h.Write(m[:metaSize-8]) // a hash never fails
 	if native.Uint64(m[metaSize-8:]) != h.Sum64() {
-		return nil, 0, 0, fmt.Errorf("%w: the meta page has a wrong checksum", ErrPages)
+		return nil, 0, 0, fmt.Errorf("%w: the meta page has a wrong checksum", fileops.ErrPages)
 	}
 	c = &pageChecker{r: r, size: uint64(size), end: native.Uint64(m[40:]), stop: stop}
 	if uint64(tx.Size()) != c.end*c.size {
-		return nil, 0, 0, fmt.Errorf("%w: %d pages in %d bytes", ErrPages, c.end, tx.Size())
+		return nil, 0, 0, fmt.Errorf("%w: %d pages in %d bytes", fileops.ErrPages, c.end, tx.Size())
 	}
 	c.used = make([]uint64, (c.end+63)/64)
 	return c, native.Uint64(m[16:]), native.Uint64(m[32:]), nil
@@ -120,7 +120,7 @@ func checkTables(tx *bbolt.Tx, r io.ReaderAt) error {
 }
 
 func pageError(id uint64, format string, args ...any) error {
-	return fmt.Errorf("%w: page %d: %s", ErrPages, id, fmt.Sprintf(format, args...))
+	return fmt.Errorf("%w: page %d: %s", fileops.ErrPages, id, fmt.Sprintf(format, args...))
 }
 
 // use marks pages, each once.
@@ -374,6 +374,3 @@ func (w *frontWriter) Write(p []byte) (int, error) {
 	w.b = append(w.b, p...)
 	return len(p), nil
 }
-
-// ErrPages reports damaged pages, whether a check or fileops.Guard found them.
-var ErrPages = fileops.ErrPages

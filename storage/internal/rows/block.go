@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
 // Block is one value of a table that holds the records of single nodes: node rows or
@@ -94,7 +96,7 @@ func (b *Block) Parse(table string, key, value []byte) error {
 	if len(key) < nodeSize {
 		return fmt.Errorf("a key of %d bytes", len(key))
 	}
-	r := Reader{Rest: value}
+	r := binread.Reader{Rest: value}
 	n := r.Number("records", uint64(len(value)))
 	next, total := uint64(0), uint64(0)
 	for range n {

@@ -10,6 +10,8 @@ import (
 
 	"go.etcd.io/bbolt"
 	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
 // Whatever is done to a table of blocks, in any order and over any number of
@@ -177,7 +179,7 @@ func FuzzBlock(f *testing.F) {
 
 // resealed puts the right checksum behind the front of a block.
 func resealed(key, value []byte) []byte {
-	r := Reader{Rest: value}
+	r := binread.Reader{Rest: value}
 	for range min(2*r.Uvarint("records"), 100) {
 		r.Uvarint("gap or size")
 	}

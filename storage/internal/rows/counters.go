@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -52,7 +53,7 @@ func (c *Counters) Append(b []byte) []byte {
 	return binary.AppendUvarint(b, uint64(c.Last-c.First))
 }
 
-func readCounters(r *Reader) Counters {
+func readCounters(r *binread.Reader) Counters {
 	c := Counters{
 		Count:   r.Number("count", MaxTotal),
 		Buckets: r.Number("buckets", MaxTotal),
@@ -71,7 +72,7 @@ func readCounters(r *Reader) Counters {
 
 // ParseCounters reads the counters of a series.
 func ParseCounters(b []byte) (Counters, error) {
-	r := Reader{Rest: b}
+	r := binread.Reader{Rest: b}
 	c := readCounters(&r)
 	if r.Err == nil && c.Count == 0 {
 		r.Fail("no values")

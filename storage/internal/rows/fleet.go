@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -61,7 +62,7 @@ const MaxGap = uint64(window.MaxTime - window.MinTime)
 
 // ParseFleetRow checks the row but for the sketch's own checksum.
 func ParseFleetRow(table string, key, value []byte) (FleetRow, error) {
-	r := Reader{Rest: value}
+	r := binread.Reader{Rest: value}
 	row := FleetRow{Gap: r.Number("gap", MaxGap), Set: r.Bytes("node set", len(value))}
 	front := value[:len(value)-len(r.Rest)]
 	sum := r.Next("checksum", sealSize)

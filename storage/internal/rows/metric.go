@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -101,7 +102,7 @@ func appendCoarsened(b []byte, spans []Coarsened) []byte {
 	return b
 }
 
-func readCoarsened(r *Reader) (spans []Coarsened) {
+func readCoarsened(r *binread.Reader) (spans []Coarsened) {
 	if len(r.Rest) == 0 {
 		return nil
 	}
@@ -121,7 +122,7 @@ func readCoarsened(r *Reader) (spans []Coarsened) {
 	return spans
 }
 
-func readChains(r *Reader) (chains []Chain) {
+func readChains(r *binread.Reader) (chains []Chain) {
 	if len(r.Rest) == 0 {
 		return nil
 	}
@@ -142,7 +143,7 @@ func readChains(r *Reader) (chains []Chain) {
 
 // ParseMetricRow reads a metric in the catalogue.
 func ParseMetricRow(b []byte) (MetricRow, error) {
-	r := Reader{Rest: b}
+	r := binread.Reader{Rest: b}
 	m := MetricRow{Name: string(r.Bytes("name", len(ShadowMark)+window.MaxMetricBytes)), Nodes: uint32(r.Number("nodes", math.MaxUint32))}
 	m.Counters = readCounters(&r)
 	m.Chains = readChains(&r)

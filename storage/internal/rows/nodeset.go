@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"math"
 	"math/bits"
+
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
 // A node set is the numbers of the nodes that a fleet row stands for. It is
@@ -63,7 +65,7 @@ func AppendNumbers(dst []uint32, b []byte, limit uint32) ([]uint32, error) {
 	if len(b) < 2 {
 		return dst, fmt.Errorf("%w: cut off", ErrNodeSet)
 	}
-	r := Reader{Rest: b[1:]}
+	r := binread.Reader{Rest: b[1:]}
 	n := r.Number("least", math.MaxUint32)
 	switch {
 	case r.Err != nil:
@@ -98,7 +100,7 @@ func HasNumber(b []byte, n uint32) (bool, error) {
 	if len(b) < 2 || b[0] > setBitmap {
 		return false, fmt.Errorf("%w: cut off or of unknown form", ErrNodeSet)
 	}
-	r := Reader{Rest: b[1:]}
+	r := binread.Reader{Rest: b[1:]}
 	at := r.Number("least", math.MaxUint32)
 	if b[0] == setBitmap {
 		i := int64(n) - int64(at)
@@ -191,7 +193,7 @@ func (s *NodeSet) Union(b []byte, limit uint32) error {
 // unionBitmap adds 64 numbers at a time: an answer over a day unites thousands
 // of these.
 func (s *NodeSet) unionBitmap(b []byte, limit uint32) error {
-	r := Reader{Rest: b[1:]}
+	r := binread.Reader{Rest: b[1:]}
 	least := r.Number("least", math.MaxUint32)
 	body := r.Rest
 	if len(body) == 0 || least+uint64(len(body)*8-bits.LeadingZeros8(body[len(body)-1])) > uint64(limit) {

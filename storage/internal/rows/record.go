@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-
-	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
 // Every stored value ends in, or holds, a CRC-32C. That of a sketch is its own;
@@ -59,10 +57,7 @@ func Unseal(table string, key, value []byte) ([]byte, error) {
 	return payload, nil
 }
 
-// Reader decodes the payload of a record.
-type Reader = binread.Reader
-
-// AppendBytes appends the length of s and s, for Reader.Bytes.
+// AppendBytes appends the length of s and s, for binread.Reader.Bytes.
 func AppendBytes[B ~string | ~[]byte](b []byte, s B) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
