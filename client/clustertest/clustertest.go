@@ -151,6 +151,9 @@ func (c *Cluster) bootstrap() {
 		c.start(0, c.options.Raft.TimeoutScale)
 	}
 	c.WaitReady()
+	for _, m := range c.members {
+		c.waitVoter(m.id)
+	}
 	if c.timeoutScale() != c.options.Raft.TimeoutScale {
 		c.Stop(0)
 		c.Restart(0)
@@ -238,6 +241,7 @@ func (c *Cluster) Add() int {
 	i := len(c.members) - 1
 	c.Restart(i)
 	c.waitReady(i)
+	c.waitVoter(m.id)
 	return i
 }
 

@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -48,6 +50,21 @@ func (c *Cluster) waitReady(i int) {
 	if err := c.running(i).WaitReady(ctx); err != nil {
 		c.t.Fatalf("clustertest: %s is not ready after %v: %v", c.members[i].id, patience, err)
 	}
+}
+
+// waitVoter waits until every reachable member knows that id is a voter. Until
+// then they deny it their vote, so the loss of the leader can block elections.
+func (c *Cluster) waitVoter(id string) {
+	c.t.Helper()
+	isVoter := func(m raftfsm.Member) bool { return m.ID == id && m.Voter }
+	c.await("promotion of "+id, func() string {
+		for _, m := range c.members {
+			if m.srv != nil && m.srv.Err() == nil && !m.link.isDown() && !slices.ContainsFunc(m.srv.Node().Members(), isVoter) {
+				return m.id + " does not know of it"
+			}
+		}
+		return ""
+	})
 }
 
 // Leader waits for a leader that a majority of all members follows, and
