@@ -258,16 +258,14 @@ type exactCheck struct {
 }
 
 // checkBatch applies all limits to b. A new metric stream at the limit rejects
-// an atomic batch. For other batches it is an error, like a new producer.
+// an atomic batch. Salvaged streams are not atomic, and may exceed that limit:
+// they restore writes that the cluster has already acknowledged.
 func (r *exactCheck) checkBatch(b *Batch, field string) error {
 	if err := r.checkProducer(b, field); err != nil {
 		return err
 	}
-	if b.startsStream() && !r.hasRoom(streamKind) {
+	if b.Atomic && b.startsStream() && !r.hasRoom(streamKind) {
 		refusal := r.atLimit(streamKind)
-		if !b.Atomic {
-			return api.Error(connect.CodeResourceExhausted, api.Detail(refusal.Reason, field, fmt.Sprint(r.limits[streamKind])), "%s: %s", field, refusal.Message)
-		}
 		b.RejectAll(refusal.Reason, refusal.Message)
 		return nil
 	}

@@ -275,10 +275,11 @@ func TestLimiter_ReservesStreamsInFlight(t *testing.T) {
 	f("", true)(false)
 	f("known", false)(true)
 	salvaged := &Batch{Stream: true, Checkpoints: []storage.Mark{{}}}
-	_, err := l.Reserve(state, []*Batch{salvaged}, BatchField)
-	if code, reason := codeOf(err); code != connect.CodeResourceExhausted || reason != "max_streams" {
-		t.Errorf("Reserve(salvaged stream) = %v, want max_streams", err)
+	releaseSalvaged, err := l.Reserve(state, []*Batch{salvaged}, BatchField)
+	if err != nil || len(salvaged.Refusals) > 0 {
+		t.Fatalf("Reserve(salvaged stream) = %v, %v, want it accepted at the limit", salvaged.Refusals, err)
 	}
+	releaseSalvaged(false)
 	release(false)
 	f("", false)
 }
