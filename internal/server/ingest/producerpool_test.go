@@ -15,19 +15,19 @@ func TestProducerPool(t *testing.T) {
 	l.put(a, true)
 	again := l.get()
 	if again.id != a.id || again.next != 2 {
-		t.Errorf("take = %v, want the free lane %v with number 2", again, a.id)
+		t.Errorf("get = %v, want the free producer %v with number 2", again, a.id)
 	}
 	// The outcome of 2 is unknown, so the producer must not be reused.
 	l.put(again, false)
 	if c := l.get(); c.id == a.id || c.next != 1 {
-		t.Errorf("take = %v after an unsettled number, want another lane", c)
+		t.Errorf("get = %v after an unsettled number, want another producer", c)
 	}
 	l.put(b, true)
 	now = now.Add(producerIdleTime)
 	if c := l.get(); c.id == b.id {
-		t.Error("a lane is used an hour later")
+		t.Error("a producer is used an hour later")
 	}
 	if len(l.free) != 0 {
-		t.Errorf("%d old lanes are kept", len(l.free))
+		t.Errorf("%d old producers are kept", len(l.free))
 	}
 }
