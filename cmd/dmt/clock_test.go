@@ -71,7 +71,8 @@ func TestClock_YearsAheadAndBack(t *testing.T) {
 	ahead.Store(0)
 	want(cli.ExitOK, "held at", "clock") // the log clock stands
 	want(cli.ExitOK, "goes by the log clock", "clock", "set", "now")
-	want(cli.ExitRefused, "not ahead", "clock", "set", "0s")
+	// Times are truncated to seconds, so a tick could put the log clock ahead of "now".
+	want(cli.ExitRefused, "not ahead", "clock", "set", time.Now().Add(50*time.Second).UTC().Format(time.RFC3339))
 	want(cli.ExitOK, "counted 1", "add", "m", "4", "--node", "a")
 	want(cli.ExitOK, ",4,1,4,", "query", "m", "-o", "csv")
 	want(cli.ExitOK, "alarms     none", "status")
