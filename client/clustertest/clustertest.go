@@ -155,9 +155,14 @@ func (c *Cluster) bootstrap() {
 		c.waitVoter(m.id)
 	}
 	if c.timeoutScale() != c.options.Raft.TimeoutScale {
+		// A leader reports a member that misses its first health check as
+		// unreachable until the next one, so let that check pass first.
+		c.transferFrom(0)
+		c.waitReachable()
 		c.Stop(0)
 		c.Restart(0)
 		c.WaitReady()
+		c.waitReachable()
 	}
 }
 

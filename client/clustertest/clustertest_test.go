@@ -64,6 +64,15 @@ func TestCluster_CountsThroughFaults(t *testing.T) {
 	})
 }
 
+// On real sockets Start restarts member 0, which must leave no alarm behind.
+func TestStart_ReturnsAHealthyCluster(t *testing.T) {
+	c := Start(t, 3)
+	s := c.Server(c.Leader()).Node().Status()
+	if len(s.Alarms) > 0 || s.FailuresTolerated != 1 {
+		t.Errorf("status after Start: alarms %v, %d failures tolerated; want none and 1", s.Alarms, s.FailuresTolerated)
+	}
+}
+
 // On real sockets the leader outlasts a silence of twice the election timeout
 // of production. This includes member 0, which starts with that timeout.
 func TestStart_LeaderOutlastsAPause(t *testing.T) {

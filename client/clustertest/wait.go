@@ -67,6 +67,32 @@ func (c *Cluster) waitVoter(id string) {
 	})
 }
 
+// waitReachable waits until the leader reports every member as reachable.
+func (c *Cluster) waitReachable() {
+	c.t.Helper()
+	c.await("health checks", func() string {
+		for _, m := range c.running(c.Leader()).Node().Members() {
+			if !m.Reachable {
+				return "the leader does not reach " + m.ID
+			}
+		}
+		return ""
+	})
+}
+
+// transferFrom returns when a member other than i leads.
+func (c *Cluster) transferFrom(i int) {
+	c.t.Helper()
+	c.await("leadership transfer", func() string {
+		if c.Leader() == i {
+			if err := c.running(i).Node().Transfer(context.Background(), ""); err != nil {
+				return err.Error()
+			}
+		}
+		return ""
+	})
+}
+
 // Leader waits for a leader that a majority of all members follows, and
 // returns its number.
 func (c *Cluster) Leader() int {
