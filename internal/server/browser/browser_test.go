@@ -18,6 +18,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 )
 
+// patience bounds every wait, with room for a busy machine.
+const patience = time.Minute
+
 // tab is a page that is open in a browser.
 type tab struct {
 	t   *testing.T
@@ -40,7 +43,7 @@ func open(t *testing.T) *tab {
 	if path == "" {
 		t.Skip("Chromium is not installed")
 	}
-	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.UserDataDir(t.TempDir()), chromedp.DisableGPU,
+	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.UserDataDir(t.TempDir()), chromedp.DisableGPU, chromedp.WSURLReadTimeout(patience),
 		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-background-networking", true), chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-sync", true))
 	if os.Getuid() == 0 {
 		options = append(options, chromedp.NoSandbox)
@@ -87,14 +90,27 @@ func eval[T any](b *tab, script string) T {
 	return v
 }
 
-// await waits until a script says true.
-func (b *tab) await(script string) {
+// await waits until a condition is true. Evaluation fails while the tab loads
+// another document, so an error is reported only if it persists.
+func (b *tab) await(condition string) {
 	b.t.Helper()
-	for end := time.Now().Add(time.Minute); !eval[bool](b, "Boolean("+script+")"); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+		ok, err := chromedp.Run(b.ctx, chromedp.Evaluate[bool]("Boolean("+condition+")"))
+		if ok {
+			return
+		}
 		if time.Now().After(end) {
-			b.t.Fatalf("never true: %s\n%s", script, eval[string](b, "location.href + '\\n' + document.body.innerText"))
+			b.t.Fatalf("never true: %s (last error: %v)\n%s", condition, err, eval[string](b, "location.href + '\\n' + document.body.innerText"))
 		}
 	}
+}
+
+// awaitRefresh waits until the periodic refresh makes a condition true. It
+// shortens the interval, which every response resets to between 10 and 60 s.
+func (b *tab) awaitRefresh(condition string) {
+	b.t.Helper()
+	const shorten = "!asking && main.dataset.refresh > 1 && (main.dataset.refresh = 0.2, again(), false)"
+	b.await("(" + condition + ") || (" + shorten + ")")
 }
 
 // clean fails the test if the console has errors.
@@ -246,11 +262,9 @@ func TestPage_InABrowser(t *testing.T) {
 	}
 	b.do(chromedp.EmulateReset(), chromedp.EmulateViewport(1100, 900))
 
-	// Live, also while the leader fails. A second between two looks is enough for a test.
+	// Live, also while the leader fails.
 	follower := cluster.Follower()
 	b.do(chromedp.Navigate("http://" + cluster.Addr(follower) + "/metric?metric=page_us&last=all"))
-	live := "document.querySelector('main').dataset.refresh = '1'; again()"
-	eval[any](b, live)
 	count := func() int {
 		t.Helper()
 		words := strings.Fields(eval[string](b, "[...document.querySelectorAll('main p')].find((p) => p.textContent.includes(' of ')).textContent"))
@@ -265,15 +279,14 @@ func TestPage_InABrowser(t *testing.T) {
 	if err := c.Flush(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	b.await(fmt.Sprintf("document.querySelector('main').innerText.includes('%d values')", counted+1))
+	b.awaitRefresh(fmt.Sprintf("document.querySelector('main').innerText.includes('%d values')", counted+1))
 	b.clean()
 	cluster.Kill(leader)
 	add("page_us", "web-1", now, 100)
 	if err := c.Flush(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	eval[any](b, live)
-	b.await(fmt.Sprintf("document.querySelector('main').innerText.includes('%d values') && !notice.textContent", counted+2))
+	b.awaitRefresh(fmt.Sprintf("document.querySelector('main').innerText.includes('%d values') && !notice.textContent", counted+2))
 	const old = "document.querySelector('main').innerText.includes('may be out of date: no leader since')"
 	if eval[bool](b, old) {
 		t.Error("an election raises an alarm")
@@ -281,11 +294,52 @@ func TestPage_InABrowser(t *testing.T) {
 
 	// No leader any more: the page shows what its member has, and says so.
 	cluster.Kill(cluster.Len() - leader - follower)
-	eval[any](b, live)
-	b.await(fmt.Sprintf("%s && document.querySelector('main').innerText.includes('%d values') && !notice.textContent", old, counted+2))
+	b.awaitRefresh(fmt.Sprintf("%s && document.querySelector('main').innerText.includes('%d values') && !notice.textContent", old, counted+2))
 
 	// The member of the page itself fails: it says so, and keeps what it has.
-	eval[any](b, live)
 	cluster.Kill(follower)
-	b.await("notice.textContent.includes('does not answer') && areas()[0]")
+	b.awaitRefresh("notice.textContent.includes('does not answer') && areas()[0]")
+}
+
+func TestRefresh_KeepsFocusAndInput(t *testing.T) {
+	b := open(t)
+	cluster := clustertest.Start(t, 3)
+	leader, follower := cluster.Leader(), cluster.Follower()
+	home := "http://" + cluster.Addr(leader) + "/"
+	check := func(event, want string) {
+		t.Helper()
+		got := eval[string](b, "((e) => e.name ? e.name + '=' + e.value : e.id || e.getAttribute('href') || e.nodeName)(document.activeElement)")
+		if got != want {
+			t.Errorf("focus after %s is on %q, want %q", event, got, want)
+		}
+	}
+
+	b.do(chromedp.Navigate(home+"metric?metric=page_us"), chromedp.SendKeys("input[name=node]", "web"))
+	cluster.Client().Recorder("web-1", client.RecorderOptions{}).AddIntAt("page_us", time.Now().Add(-time.Minute), 100)
+	if err := cluster.Client().Flush(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	b.awaitRefresh("areas()[0]")
+	check("the first value", "node=web")
+	eval[bool](b, "go({ p99: '1' }), true")
+	b.await("document.querySelector('input[name=p99]')")
+	check("a new hidden field", "node=web")
+
+	const alarm = "main.innerText.includes('Alarm: unreachable')"
+	b.do(chromedp.Navigate(home), chromedp.SendKeys("input[name=q]", "page"))
+	b.await("location.search === '?q=page'")
+	cluster.Kill(follower)
+	b.awaitRefresh(alarm)
+	check("a new alarm", "q=page")
+
+	b.do(chromedp.Focus(".name a"))
+	cluster.Restart(follower)
+	b.awaitRefresh("!" + alarm)
+	check("the end of an alarm", "/metric?metric=page_us")
+
+	b.do(chromedp.Navigate(home+"metric?metric=page_us"), chromedp.Focus("#picture"))
+	cluster.Kill(follower)
+	cluster.Kill(cluster.Len() - leader - follower)
+	b.awaitRefresh("main.innerText.includes('may be out of date')")
+	check("the loss of the quorum", "picture")
 }

@@ -33,7 +33,7 @@ async function show(address, how) {
     if (how === 'replace') history.replaceState(null, '', address);
     document.title = page.title;
     Object.assign(main.dataset, page.querySelector('main').dataset);
-    become(main, prepared(page.querySelector('main')));
+    updateChildren(main, prepared(page.querySelector('main')));
     if (!dragged?.area.isConnected) dragged = null;
     notice.textContent = '';
     point();
@@ -57,27 +57,49 @@ function again() {
   if (seconds > 0) timer = setTimeout(() => document.hidden || dragged ? again() : show(location.href, 'stay'), seconds * 1000);
 }
 
-// become makes one element like another and keeps what is the same, with its focus, its
-// scrolling and what is being typed.
-function become(old, wanted) {
-  const now = [...old.childNodes], then = [...wanted.childNodes];
-  then.forEach((node, i) => {
-    const was = now[i];
-    if (!was) return old.append(node);
-    if (was.nodeName !== node.nodeName) return was.replaceWith(node);
-    if (node.nodeType !== Node.ELEMENT_NODE) {
-      if (was.nodeValue !== node.nodeValue) was.nodeValue = node.nodeValue;
-      return;
+// updateChildren makes the children of parent equal to those of source. It updates nodes in
+// place, which preserves focus, scroll position and typed text.
+//
+// Children are paired by id, and by position between those with an id. So an element that
+// holds such state needs an id if a sibling before it, such as an alarm, can come and go.
+function updateChildren(parent, source) {
+  const ids = new Set([...source.children].map((child) => child.id).filter(Boolean));
+  const kept = new Map([...parent.children].filter((child) => ids.has(child.id)).map((child) => [child.id, child]));
+  let next = parent.firstChild;
+  const removeUntil = (end) => {
+    while (next && next !== end) {
+      const node = next;
+      next = next.nextSibling;
+      node.remove();
     }
-    for (const { name } of [...was.attributes]) if (!node.hasAttribute(name)) was.removeAttribute(name);
-    for (const { name, value } of node.attributes) {
-      if (was.getAttribute(name) === value) continue;
-      was.setAttribute(name, value);
-      if (name === 'value' && was !== typed) was.value = value;
+  };
+  for (const node of [...source.childNodes]) {
+    if (kept.has(node.id)) removeUntil(kept.get(node.id));
+    if (!next || (kept.has(next.id) && next.id !== node.id)) {
+      parent.insertBefore(node, next);
+      continue;
     }
-    become(was, node);
-  });
-  now.slice(then.length).forEach((node) => node.remove());
+    const old = next;
+    next = next.nextSibling;
+    updateNode(old, node);
+  }
+  removeUntil(null);
+}
+
+// updateNode makes old equal to source, or replaces it if it is a different kind of node.
+function updateNode(old, source) {
+  if (old.nodeName !== source.nodeName || old.id !== source.id) return old.replaceWith(source);
+  if (source.nodeType !== Node.ELEMENT_NODE) {
+    if (old.nodeValue !== source.nodeValue) old.nodeValue = source.nodeValue;
+    return;
+  }
+  for (const { name } of [...old.attributes]) if (!source.hasAttribute(name)) old.removeAttribute(name);
+  for (const { name, value } of source.attributes) {
+    if (old.getAttribute(name) === value) continue;
+    old.setAttribute(name, value);
+    if (name === 'value' && old !== typed) old.value = value;
+  }
+  updateChildren(old, source);
 }
 
 // prepared makes the picture one that can be pointed at, also by keys. What browsers would
