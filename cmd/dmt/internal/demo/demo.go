@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -191,7 +192,8 @@ func (d *demo) stream(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if done := elapsed >= d.args.duration; done || time.Since(compared) >= every {
+		// On a slow machine the duration may end before the failover does.
+		if done := revived && elapsed >= d.args.duration; done || time.Since(compared) >= every {
 			if err := d.compare(ctx); err != nil {
 				return err
 			}
@@ -275,12 +277,17 @@ func (d *demo) killLeader(ctx context.Context) (int, error) {
 	return leader, nil
 }
 
-// revive starts the killed member again where it was.
+// revive starts the killed member again, on a new port if another program has taken
+// its old one.
 func (d *demo) revive(ctx context.Context, i int) error {
 	o := d.options(i)
 	o.Listen = d.addrs[i]
 	o.Raft.ID, o.Raft.Join, o.Raft.BootstrapExpect = member.Name(i), d.addrs, len(d.addrs)
 	srv, err := server.Start(ctx, o)
+	if errors.Is(err, syscall.EADDRINUSE) {
+		o.Listen = "127.0.0.1:0"
+		srv, err = server.Start(ctx, o)
+	}
 	if err != nil {
 		return err
 	}
@@ -293,8 +300,8 @@ func (d *demo) revive(ctx context.Context, i int) error {
 // state as of now, and says whether all of it was right.
 func (d *demo) verdict(ctx context.Context) error {
 	var wrong []error
-	for i, addr := range d.addrs {
-		n, err := countAt(ctx, addr)
+	for i, srv := range d.servers {
+		n, err := countAt(ctx, srv.Addr())
 		switch {
 		case err != nil:
 			wrong = append(wrong, fmt.Errorf("%s: %w", member.Name(i), err))

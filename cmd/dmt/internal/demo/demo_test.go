@@ -1,0 +1,61 @@
+package demo
+
+import (
+	"errors"
+	"io"
+	"net"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+)
+
+func startDemo(t *testing.T, duration time.Duration) *demo {
+	t.Helper()
+	a := &options{nodes: 200, duration: duration, seed: 1}
+	d := &demo{args: a, dir: t.TempDir(), screen: newScreen(cli.Streams{Out: io.Discard, Err: io.Discard}), fleet: newFleet(a)}
+	t.Cleanup(func() {
+		if err := d.stop(); err != nil {
+			t.Errorf("stop: %v", err)
+		}
+	})
+	if err := d.start(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+func TestStream_RestartsTheLeaderAfterTheDuration(t *testing.T) {
+	t.Parallel()
+	d := startDemo(t, 40*time.Millisecond) // over before the first tick
+	if err := d.stream(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if err := d.verdict(t.Context()); err != nil || d.failover == 0 {
+		t.Errorf("verdict: %v, failover in %v; want success after a failover", err, d.failover)
+	}
+}
+
+func TestRevive_MovesIfThePortIsTaken(t *testing.T) {
+	t.Parallel()
+	d := startDemo(t, time.Second)
+	d.servers[0].Kill()
+	if other, err := net.Listen("tcp", d.addrs[0]); err == nil {
+		defer other.Close()
+		go func() {
+			for conn, err := other.Accept(); err == nil; conn, err = other.Accept() {
+				conn.Close()
+			}
+		}()
+	} else if !errors.Is(err, syscall.EADDRINUSE) {
+		t.Fatal(err)
+	}
+	d.fleet.advance(time.Second)
+	if err := d.revive(t.Context(), 0); err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(d.compare(t.Context()), d.verdict(t.Context())); err != nil {
+		t.Error(err)
+	}
+}
