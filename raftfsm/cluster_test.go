@@ -7,7 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -21,6 +20,7 @@ import (
 	"github.com/hashicorp/raft"
 	"go.uber.org/goleak"
 
+	"github.com/distributed-median-tracker/dmt/internal/loopback"
 	"github.com/distributed-median-tracker/dmt/internal/memnet"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -197,18 +197,16 @@ func (c *testCluster) add(id string) *testMember {
 	return m
 }
 
-// freeAddr returns an address for a new member. On sockets each member gets its own
-// loopback IP if the system allows, because any connection could take its port on
-// 127.0.0.1 while it is down.
+// freeAddr returns an address for a new member.
 func (c *testCluster) freeAddr() string {
-	if c.wiring == loopbackTCP {
-		addr := fmt.Sprintf("127.%d.%d.%d:0", 1+rand.N(254), rand.N(256), 1+rand.N(254))
-		if l, err := net.Listen("tcp", addr); err == nil {
-			l.Close()
-			return addr
-		}
+	if c.wiring != loopbackTCP {
+		return "127.0.0.1:0"
 	}
-	return "127.0.0.1:0"
+	addrs, err := loopback.FreeAddrs(1)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return addrs[0]
 }
 
 func (m *testMember) listen(addr string) {

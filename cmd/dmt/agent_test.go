@@ -13,6 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/loopback"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -74,7 +75,7 @@ type agentSummary struct {
 // and starts another one on its spool when there is.
 func TestAgent_SpoolOutlivesTheCluster(t *testing.T) {
 	t.Parallel()
-	dead, err := freeAddrs(1)
+	dead, err := loopback.FreeAddrs(1)
 	if err != nil {
 		t.Fatal(err)
 	}

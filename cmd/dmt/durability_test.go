@@ -17,6 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
+	"github.com/distributed-median-tracker/dmt/internal/loopback"
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -98,7 +99,7 @@ type process struct {
 
 func newProcesses(t *testing.T, n int) []*process {
 	t.Helper()
-	addrs, err := freeAddrs(n)
+	addrs, err := loopback.FreeAddrs(n)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -21,6 +19,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/loopback"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -74,7 +73,7 @@ func TestScripts(t *testing.T) {
 // setupScript gives a script generous timeouts, and in $GONE an address where nobody
 // listens.
 func setupScript(env *testscript.Env) error {
-	gone, err := freeAddrs(1)
+	gone, err := loopback.FreeAddrs(1)
 	if err != nil {
 		return err
 	}
@@ -153,30 +152,11 @@ func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
 // scriptPorts implements "ports NAME...": sets each variable to an address on
 // loopback that was free a moment ago.
 func scriptPorts(ts *testscript.TestScript, _ bool, names []string) {
-	addrs, err := freeAddrs(len(names))
+	addrs, err := loopback.FreeAddrs(len(names))
 	ts.Check(err)
 	for i, name := range names {
 		ts.Setenv(name, addrs[i])
 	}
-}
-
-// freeAddrs returns addresses for servers that are started, and started again. Where the
-// system has more than one for itself they are of hosts that nobody else uses: a port of
-// 127.0.0.1 may go to any connection while a server is down.
-func freeAddrs(n int) ([]string, error) {
-	var addrs []string
-	for range n {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.%d.%d.%d:0", 1+rand.N(254), rand.N(256), 1+rand.N(254)))
-		if err != nil {
-			l, err = net.Listen("tcp", "127.0.0.1:0")
-		}
-		if err != nil {
-			return nil, err
-		}
-		defer l.Close()
-		addrs = append(addrs, l.Addr().String())
-	}
-	return addrs, nil
 }
 
 // scriptReady implements "ready FILE": waits until a member or a cluster that

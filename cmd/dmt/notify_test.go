@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/loopback"
 )
 
 // TestNotify_SaysWhenItWorksAndWhenItEnds plays systemd for the commands that it runs.
@@ -52,7 +54,7 @@ func TestNotify_SaysWhenItWorksAndWhenItEnds(t *testing.T) {
 		}
 	}
 	f("serve --addr 127.0.0.1:0", "READY=1\nSTATUS=waiting for a leader", "STATUS=ready", "STOPPING=1\nSTATUS=stopping")
-	gone, err := freeAddrs(1)
+	gone, err := loopback.FreeAddrs(1)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
+	"github.com/distributed-median-tracker/dmt/internal/loopback"
 )
 
 const (
@@ -42,7 +43,7 @@ func startCluster(ctx context.Context, a *options) (*cluster, error) {
 }
 
 func (c *cluster) form(ctx context.Context) error {
-	addrs, err := freeAddresses(clusterSize)
+	addrs, err := loopback.FreeAddrs(clusterSize)
 	if err != nil {
 		return err
 	}
@@ -109,9 +110,24 @@ func until(ctx context.Context, within time.Duration, what string, f func(contex
 	}
 }
 
+// await is until, but fails as soon as a member exits unexpectedly.
+func (c *cluster) await(ctx context.Context, within time.Duration, what string, f func(context.Context) error) error {
+	ctx, abort := context.WithCancel(ctx)
+	defer abort()
+	return until(ctx, within, what, func(ctx context.Context) error {
+		for _, m := range c.members {
+			if err := m.exitError(); err != nil {
+				abort()
+				return err
+			}
+		}
+		return f(ctx)
+	})
+}
+
 // waitVoters waits until every member sees a leader and so many votes.
 func (c *cluster) waitVoters(ctx context.Context, n int, within time.Duration) error {
-	return until(ctx, within, fmt.Sprintf("a cluster of %d", n), func(ctx context.Context) error {
+	return c.await(ctx, within, fmt.Sprintf("a cluster of %d", n), func(ctx context.Context) error {
 		for _, m := range c.members {
 			if m.cmd == nil {
 				continue
@@ -136,7 +152,7 @@ func (c *cluster) waitVoters(ctx context.Context, n int, within time.Duration) e
 
 // leader returns the member that leads.
 func (c *cluster) leader(ctx context.Context) (leader *process, err error) {
-	err = until(ctx, patience, "leader", func(ctx context.Context) error {
+	err = c.await(ctx, patience, "leader", func(ctx context.Context) error {
 		for _, m := range c.members {
 			if m.cmd == nil {
 				continue

@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/loopback"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -93,7 +94,7 @@ func (c *cluster) caughtUp(ctx context.Context, m *process, within time.Duration
 	if err != nil {
 		return err
 	}
-	return until(ctx, within, m.addr+" to catch up", func(ctx context.Context) error {
+	return c.await(ctx, within, m.addr+" to catch up", func(ctx context.Context) error {
 		own, err := m.status(ctx)
 		if err != nil {
 			return err
@@ -128,7 +129,7 @@ func (b *bench) restart(ctx context.Context) error {
 		if err := m.start(); err != nil {
 			return err
 		}
-		if err := until(ctx, patience, "answer of "+m.addr, func(ctx context.Context) error { return b.answers(ctx, m, rows) }); err != nil {
+		if err := b.local.await(ctx, patience, "answer of "+m.addr, func(ctx context.Context) error { return b.answers(ctx, m, rows) }); err != nil {
 			return err
 		}
 		b.report(end.name, time.Since(began).Seconds()*1e3, "ms", "to the first linearizable answer, over all of it; %s of database", cli.Size(disk))
@@ -162,7 +163,7 @@ func (b *bench) catchup(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	addrs, err := freeAddresses(1)
+	addrs, err := loopback.FreeAddrs(1)
 	if err != nil {
 		return err
 	}

@@ -3,11 +3,9 @@ package bench
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -298,24 +296,4 @@ func sleepUntil(ctx context.Context, t time.Time) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-}
-
-// freeAddresses returns addresses on loopback that were free a moment ago.
-func freeAddresses(n int) ([]string, error) {
-	var addrs []string
-	var open []net.Listener
-	var errs []error
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			errs = append(errs, err)
-			break
-		}
-		open = append(open, l)
-		addrs = append(addrs, l.Addr().String())
-	}
-	for _, l := range open {
-		errs = append(errs, l.Close())
-	}
-	return addrs, errors.Join(errs...)
 }

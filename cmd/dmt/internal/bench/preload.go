@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
+	"github.com/distributed-median-tracker/dmt/internal/loopback"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -51,7 +52,7 @@ func (b *bench) preloadedCluster(ctx context.Context, f stock) (err error) {
 		return err
 	}
 	b.local = &cluster{args: b.args, dir: dir}
-	addrs, err := freeAddresses(clusterSize)
+	addrs, err := loopback.FreeAddrs(clusterSize)
 	if err != nil {
 		return err
 	}

@@ -61,7 +61,8 @@ func newMemberCmd(s cli.Streams, cmd *cobra.Command) *cobra.Command {
 type process struct {
 	name, addr, dir string
 	flags           []string
-	cmd             *exec.Cmd // nil while it is down
+	cmd             *exec.Cmd     // nil while it is down
+	exited          chan struct{} // closed when cmd has exited
 	stdin           io.Closer
 	stderr          *tail
 }
@@ -87,8 +88,28 @@ func (m *process) start() error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	m.cmd = cmd
+	exited := make(chan struct{})
+	go func() {
+		_ = cmd.Wait() // exitError reports cmd.ProcessState
+		close(exited)
+	}()
+	m.cmd, m.exited = cmd, exited
 	return nil
+}
+
+// exitError reports, once, that the process has exited without kill or stop.
+func (m *process) exitError() error {
+	if m.cmd == nil {
+		return nil
+	}
+	select {
+	case <-m.exited:
+		state := m.cmd.ProcessState
+		m.cmd = nil
+		return fmt.Errorf("%s at %s exited unexpectedly (%v): %s", m.name, m.addr, state, m.stderr)
+	default:
+		return nil
+	}
 }
 
 // kill ends the process as kill -9 does.
@@ -103,17 +124,15 @@ func (m *process) end(how func(*os.Process) error) error {
 	if m.cmd == nil {
 		return nil
 	}
-	cmd := m.cmd
-	m.cmd = nil
-	err := how(cmd.Process)
-	if errors.Is(err, os.ErrProcessDone) {
-		err = fmt.Errorf("%s ended by itself: %s", m.addr, m.stderr)
-	}
-	hung := time.AfterFunc(patience, func() { _ = cmd.Process.Kill() }) // it may have ended just now
+	proc := m.cmd.Process
+	err := how(proc)
+	hung := time.AfterFunc(patience, func() { _ = proc.Kill() }) // it may have ended just now
 	defer hung.Stop()
-	if werr := cmd.Wait(); werr != nil && cmd.ProcessState == nil {
-		err = errors.Join(err, werr)
+	<-m.exited
+	if errors.Is(err, os.ErrProcessDone) {
+		return m.exitError()
 	}
+	m.cmd = nil
 	return err
 }
 
