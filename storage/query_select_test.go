@@ -6,6 +6,7 @@ import (
 	"hash/fnv"
 	"maps"
 	"math"
+	"math/big"
 	"math/rand/v2"
 	"reflect"
 	"slices"
@@ -313,15 +314,32 @@ func (c *selected) exact(q window.Query, a window.Answer) {
 			c.Fatalf("%+v, %s: count %d nodes %d min %v max %v, want %d %d %v %v", q, key, r.Count, r.Nodes, r.Min, r.Max, n, len(nodes[key]), vs[0], vs[n-1])
 		}
 		for _, e := range r.Estimates {
-			at := e.Q * float64(n-1)
-			low, high := vs[int(at)].Float64(), vs[min(int(at)+1, n-1)].Float64()
-			truth := low + (at-float64(int(at)))*(high-low)
-			slack := 1e-12 * max(truth, -truth)
-			if truth < e.Lower.Float64()-slack || truth > e.Upper.Float64()+slack {
+			at := float64(e.Q * float64(n-1)) // the conversion prevents a fused multiply-add
+			truth := interpolate(vs[int(at)], vs[min(int(at)+1, n-1)], at-math.Floor(at))
+			if !inInterval(truth, e.Lower, e.Upper) {
 				c.Fatalf("%+v, %s: quantile %v is %v, not in [%v, %v]", q, key, e.Q, truth, e.Lower, e.Upper)
 			}
 		}
 	}
+}
+
+// interpolate returns low + part·(high-low) exactly. In float64 the terms can
+// cancel, which leaves a result near zero without a correct digit.
+func interpolate(low, high sketch.Number, part float64) *big.Rat {
+	x := new(big.Rat).Sub(ratOf(high), ratOf(low))
+	x.Mul(x, new(big.Rat).SetFloat64(part))
+	return x.Add(x, ratOf(low))
+}
+
+func inInterval(x *big.Rat, lower, upper sketch.Number) bool {
+	return ratOf(lower).Cmp(x) <= 0 && x.Cmp(ratOf(upper)) <= 0
+}
+
+func ratOf(n sketch.Number) *big.Rat {
+	if i, ok := n.Int64(); ok {
+		return big.NewRat(i, 1)
+	}
+	return new(big.Rat).SetFloat64(n.Float64())
 }
 
 // complete compares who is said to be missing, and what that could change, with the

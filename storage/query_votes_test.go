@@ -148,9 +148,8 @@ func (c *selected) votes() {
 	}
 	e := a.Results[0].Estimates[0]
 	low, high := medianOfVotes(values)
-	truth := low.Float64()/2 + high.Float64()/2
-	slack := 1e-12 * max(truth, -truth)
-	if truth < e.Lower.Float64()-slack || truth > e.Upper.Float64()+slack || e.MaxRelativeError > 0.0055 && low.Cmp(sketch.Number{})*high.Cmp(sketch.Number{}) > 0 {
+	truth := interpolate(low, high, 0.5)
+	if !inInterval(truth, e.Lower, e.Upper) || e.MaxRelativeError > 0.0055 && low.Cmp(sketch.Number{})*high.Cmp(sketch.Number{}) > 0 {
 		c.Fatalf("%+v: the median is %v, not %+v", q, truth, e)
 	}
 	pooled := q
