@@ -17,7 +17,7 @@ import (
 type Config struct {
 	Address     string       // host:port to bind
 	Listener    net.Listener // used instead of Address if set
-	Advertise   string       // host:port that others dial; empty means the bound address
+	Advertise   string       // host:port that others dial; empty means Address, with the bound port
 	AllowRemote bool         // permits addresses other than loopback
 
 	Certificates     *certs.Pair   // nil disables TLS
@@ -117,6 +117,10 @@ func advertised(bound net.Addr, cfg Config) (string, error) {
 	if cfg.Advertise == "" {
 		if ok && tcp.IP.IsUnspecified() {
 			return "", fmt.Errorf("server: listening on every address (%s): the address that others dial must be given (advertise)", bound)
+		}
+		// Keep a name as given: --join and certificates use it, and its IP address may change.
+		if host, _, err := net.SplitHostPort(cfg.Address); ok && cfg.Listener == nil && err == nil && net.ParseIP(host) == nil {
+			return net.JoinHostPort(host, fmt.Sprint(tcp.Port)), nil
 		}
 		return bound.String(), nil
 	}
