@@ -21,6 +21,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/server/proxy"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -49,7 +50,8 @@ type serveArgs struct {
 	logs                     cli.LogFlags
 	auditLog                 string
 	otlp                     otlp.Options
-	hosts                    []string
+	hosts, trustedProxies    []string
+	proxies                  proxy.Trusted // parsed by check
 	prometheus               remotewrite.Options
 	settings                 cli.Settings
 }
@@ -88,6 +90,7 @@ alarms; docs/settings.md the settings; docs/limits.md the limits; docs/security.
 	f.StringVar(&a.addr, "addr", server.DefaultListen, "`host:port` to listen on; port 0 takes any that is free")
 	f.StringVar(&a.advertise, "advertise", "", "`host:port` that clients and members dial (default: the address listened on)")
 	f.StringSliceVar(&a.hosts, "host", nil, "`names` under which a proxy on this machine asks a member that has neither tokens nor TLS")
+	f.StringSliceVar(&a.trustedProxies, "trusted-proxy", nil, "IP `addresses` or networks of reverse proxies whose X-Forwarded-For names the client in logs")
 	f.StringVar(&a.id, "id", "", "`name` of the member (default: kept in the directory, random at first)")
 	f.StringSliceVar(&a.join, "join", nil, "`addresses` of members, to form a cluster with or to join")
 	f.IntVar(&a.bootstrapExpect, "bootstrap-expect", 0, "form a cluster once this `number` of members has met")
@@ -174,6 +177,10 @@ func (a *serveArgs) check() error {
 	case a.bootstrapExpect > 1 && len(a.join) == 0:
 		return cli.Usagef("--bootstrap-expect: needs --join with the addresses of all %d members", a.bootstrapExpect)
 	}
+	var err error
+	if a.proxies, err = proxy.ParseTrusted(a.trustedProxies); err != nil {
+		return cli.Usagef("--trusted-proxy: %v", err)
+	}
 	for _, address := range a.join {
 		_, port, err := net.SplitHostPort(address)
 		if _, bad := strconv.ParseUint(port, 10, 16); address != "" && (err != nil || bad != nil) {
@@ -211,7 +218,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 		Limits:    limits,
 		OTLP:      a.otlp,
 
-		RemoteWrite: a.prometheus,
+		RemoteWrite: a.prometheus, TrustedProxies: a.proxies,
 
 		MaxConnections: a.connections, MaxConnectionsPerAddress: a.connectionsOfOne,
 		Raft: raftfsm.Options{

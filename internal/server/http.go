@@ -57,7 +57,8 @@ func (s *Server) handlerOptions() connect.HandlerOption {
 
 // newHTTPServer puts the route table behind the middleware. DESIGN.md explains the order.
 func (s *Server) newHTTPServer(o Options) *http.Server {
-	mux := route.NewMux(s.routes(o), httpjson.NotFound, s.auth.Wrap, s.listener.Wrap, s.admission.Wrap, withStreamDeadlines)
+	mux := route.NewMux(s.routes(o), httpjson.NotFound,
+		route.WithClientAddress(o.TrustedProxies.ClientAddress), s.auth.Wrap, s.listener.Wrap, s.admission.Wrap, withStreamDeadlines)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)

@@ -27,12 +27,20 @@ func (s *Server) routes(o Options) []route.Route {
 		MemberID: s.node.ID(), Version: s.version, ClusterID: s.node.ClusterID,
 	}
 	return slices.Concat(
-		s.trackerRoutes(options),
+		withProtocol("api", s.trackerRoutes(options)),
 		s.protocolRoutes(o, options),
-		s.systemRoutes(options),
-		promapi.Routes(s.reader, s.errs, s.metrics),
-		ui.Routes(),
+		withProtocol("member", s.memberRoutes(options)),
+		withProtocol("system", s.systemRoutes()),
+		withProtocol("promql", promapi.Routes(s.reader, s.errs, s.metrics)),
+		withProtocol("page", ui.Routes()),
 	)
+}
+
+func withProtocol(name string, routes []route.Route) []route.Route {
+	for i := range routes {
+		routes[i].Protocol = name
+	}
+	return routes
 }
 
 // trackerRoutes lists the RPCs of the public API.
@@ -81,20 +89,29 @@ func (s *Server) protocolRoutes(o Options, options connect.HandlerOption) []rout
 	const otlpProcedure = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export"
 	otlp := ingest.OTLP(o.OTLP, s.metrics)
 	remoteWrite := ingest.RemoteWrite(o.RemoteWrite, s.metrics, s.log)
-	post := func(pattern string, p ingest.Protocol, writeError route.ErrorWriter, payload string) route.Route {
+	post := func(pattern, name string, p ingest.Protocol, writeError route.ErrorWriter, payload string) route.Route {
 		h := httpjson.RequirePost(payload, s.ingester.HTTPHandler(p))
-		return route.Route{Pattern: pattern, Permission: route.Write, Kind: route.Ingest, Handler: h, WriteError: writeError}
+		return route.Route{Pattern: pattern, Permission: route.Write, Kind: route.Ingest, Protocol: name, Handler: h, WriteError: writeError}
 	}
 	return []route.Route{
-		{Pattern: otlpProcedure, Permission: route.Write, Kind: route.Ingest, Handler: s.ingester.GRPCHandler(otlp, otlpProcedure, options)},
-		post("/v1/metrics", otlp, route.WriteTextError, "metrics by OTLP, as an exporter of OpenTelemetry does"),
-		post("/api/v1/write", remoteWrite, remoteWrite.WriteError,
+		{Pattern: otlpProcedure, Permission: route.Write, Kind: route.Ingest, Protocol: "otlp", Handler: s.ingester.GRPCHandler(otlp, otlpProcedure, options)},
+		post("/v1/metrics", "otlp", otlp, route.WriteTextError, "metrics by OTLP, as an exporter of OpenTelemetry does"),
+		post("/api/v1/write", "remote_write", remoteWrite, remoteWrite.WriteError,
 			"samples by remote write 1.0, as Prometheus does with this address as url of a remote_write"),
 	}
 }
 
-// systemRoutes lists the endpoints for other members, monitoring and API discovery.
-func (s *Server) systemRoutes(options connect.HandlerOption) []route.Route {
+// memberRoutes lists the endpoints for other members.
+func (s *Server) memberRoutes(options connect.HandlerOption) []route.Route {
+	peerPattern, peerHandler := dmtv1connect.NewPeerHandler(peerService{s}, options)
+	return []route.Route{
+		{Pattern: "/raft", Permission: route.Member, Kind: route.Control, Handler: s.node.UpgradeHandler()},
+		{Pattern: peerPattern, Permission: route.Member, Handler: peerHandler},
+	}
+}
+
+// systemRoutes lists the endpoints for monitoring and API discovery.
+func (s *Server) systemRoutes() []route.Route {
 	get := []string{http.MethodGet}
 	health := func(pattern string, h http.HandlerFunc) route.Route {
 		return route.Route{Pattern: pattern, Methods: get, Permission: route.Public, Kind: route.Probe, Handler: h}
@@ -102,11 +119,8 @@ func (s *Server) systemRoutes(options connect.HandlerOption) []route.Route {
 	grpcService := func(pattern string, h http.Handler) route.Route {
 		return route.Route{Pattern: pattern, Permission: route.Public, Kind: route.BidiStream, Handler: h}
 	}
-	peerPattern, peerHandler := dmtv1connect.NewPeerHandler(peerService{s}, options)
 	reflector := grpcreflect.NewStaticReflector(dmtv1connect.TrackerName, grpchealth.HealthV1ServiceName)
 	return []route.Route{
-		{Pattern: "/raft", Permission: route.Member, Kind: route.Control, Handler: s.node.UpgradeHandler()},
-		{Pattern: peerPattern, Permission: route.Member, Handler: peerHandler},
 		{Pattern: profilesPath, Permission: route.Admin, Kind: route.Control, Handler: profiles()},
 		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Handler: s.metrics.Handler(s.log)},
 		{Pattern: "/" + api.ProtoFile, Methods: get, Permission: route.Public, Handler: http.HandlerFunc(serveProto)},

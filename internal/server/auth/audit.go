@@ -38,8 +38,29 @@ type auditLog struct {
 	suppressed int // denials not logged since the last line
 }
 
+// auditDenialKey is the context key of the function behind AuditDenial.
+type auditDenialKey struct{}
+
+// AuditDenial logs that a handler has denied all or part of an authorized request,
+// with a reason such as api.ReasonLimited. Errors that RPCs return are logged without it.
+func AuditDenial(ctx context.Context, reason string) {
+	if log, ok := ctx.Value(auditDenialKey{}).(func(string)); ok {
+		log(reason)
+	}
+}
+
+// withRequest prepares ctx for AuditDenial.
+func (a *auditLog) withRequest(ctx context.Context, r *http.Request, c *Caller) context.Context {
+	return context.WithValue(ctx, auditDenialKey{}, func(reason string) { a.logDenial(r, c, connect.CodePermissionDenied, reason) })
+}
+
+func reasonOf(err error) string {
+	d, _ := api.FromError(err)
+	return d.GetReason()
+}
+
 // logDenial logs a denied request. c is nil if the caller is unknown.
-func (a *auditLog) logDenial(r *http.Request, c *Caller, err error) {
+func (a *auditLog) logDenial(r *http.Request, c *Caller, code connect.Code, reason string) {
 	a.mu.Lock()
 	if now := time.Now().Unix(); now != a.second {
 		a.second, a.written = now, 0
@@ -52,12 +73,11 @@ func (a *auditLog) logDenial(r *http.Request, c *Caller, err error) {
 	suppressed := a.suppressed
 	a.suppressed = 0
 	a.mu.Unlock()
-	d, _ := api.FromError(err)
 	who := ""
 	if c != nil {
 		who = c.Name
 	}
-	args := []any{"who", who, "from", r.RemoteAddr, "what", r.Method + " " + r.URL.Path, "outcome", connect.CodeOf(err).String(), "reason", d.GetReason()}
+	args := []any{"who", who, "from", route.ClientAddress(r.Context()), "what", r.Method + " " + r.URL.Path, "outcome", code.String(), "reason", reason}
 	if suppressed > 0 {
 		args = append(args, "more_refused_before", suppressed)
 	}
@@ -65,7 +85,7 @@ func (a *auditLog) logDenial(r *http.Request, c *Caller, err error) {
 }
 
 // logAction logs an administrative RPC and its outcome.
-func (a *auditLog) logAction(ctx context.Context, from, procedure string, req any, err error) {
+func (a *auditLog) logAction(ctx context.Context, procedure string, req any, err error) {
 	outcome, request := "ok", any(nil)
 	if err != nil {
 		outcome = connect.CodeOf(err).String()
@@ -79,7 +99,7 @@ func (a *auditLog) logAction(ctx context.Context, from, procedure string, req an
 			request = string(b[:maxAuditBytes])
 		}
 	}
-	a.log.Info("action", "who", CallerOf(ctx).Name, "from", from, "what", procedure, "request", request, "outcome", outcome)
+	a.log.Info("action", "who", CallerOf(ctx).Name, "from", route.ClientAddress(ctx), "what", procedure, "request", request, "outcome", outcome)
 }
 
 // isAction reports whether an RPC is audited: administrative changes are, and so are
@@ -94,7 +114,9 @@ func (a *auditLog) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		res, err := next(ctx, r)
 		if isAction(ctx, r.Spec(), r.Header()) {
-			a.logAction(ctx, r.Peer().Addr, r.Spec().Procedure, r.Any(), err)
+			a.logAction(ctx, r.Spec().Procedure, r.Any(), err)
+		} else if connect.CodeOf(err) == connect.CodePermissionDenied {
+			AuditDenial(ctx, reasonOf(err))
 		}
 		return res, err
 	}
@@ -111,7 +133,7 @@ func (a *auditLog) WrapStreamingHandler(next connect.StreamingHandlerFunc) conne
 	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
 		err := next(ctx, s)
 		if isAction(ctx, s.Spec(), s.RequestHeader()) {
-			a.logAction(ctx, s.Peer().Addr, s.Spec().Procedure, nil, err)
+			a.logAction(ctx, s.Spec().Procedure, nil, err)
 		}
 		return err
 	}

@@ -104,9 +104,9 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 		if err != nil {
 			ce := a.cfg.Errors.ConnectError(err)
 			if ce.Code() != connect.CodeUnavailable { // unavailable means undecided, not denied
-				a.audit.logDenial(r, c, err)
+				a.audit.logDenial(r, c, ce.Code(), reasonOf(err))
 			}
-			if d, _ := api.FromError(err); d.GetReason() == api.ReasonNeedsTLS {
+			if reasonOf(err) == api.ReasonNeedsTLS {
 				w.Header().Set("Connection", "close")
 			}
 			if ce.Code() == connect.CodeUnauthenticated {
@@ -115,7 +115,7 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 			route.Reject(w, r, ce)
 			return
 		}
-		ctx := context.WithValue(r.Context(), callerKey{}, c)
+		ctx := a.audit.withRequest(context.WithValue(r.Context(), callerKey{}, c), r, c)
 		if c.stillOpen != nil {
 			ctx = forward.WithAnonymous(ctx)
 		}
@@ -256,7 +256,7 @@ func (a *Authorizer) CheckLogin(r *http.Request, secret string) error {
 	withToken.Header.Set("Authorization", "Bearer "+secret)
 	_, err := a.authorize(withToken, route.Read)
 	if err != nil {
-		a.audit.logDenial(r, nil, err)
+		a.audit.logDenial(r, nil, connect.CodeOf(err), reasonOf(err))
 	}
 	return err
 }

@@ -62,6 +62,8 @@ type Route struct {
 	Permission Permission
 	Kind       Kind
 	Handler    http.Handler
+	// Protocol names the endpoint's protocol in metrics and logs.
+	Protocol string
 	// WriteError formats the errors of middleware. Nil means WriteRPCError.
 	WriteError ErrorWriter
 }
@@ -129,4 +131,21 @@ func FromContext(ctx context.Context) *Route {
 // IsPageView reports whether r fetches a page, which has no side effects.
 func IsPageView(r *http.Request) bool {
 	return FromContext(r.Context()).Kind == Page && (r.Method == http.MethodGet || r.Method == http.MethodHead)
+}
+
+type clientAddressKey struct{}
+
+// WithClientAddress returns middleware that stores the result of address for ClientAddress.
+func WithClientAddress(address func(*http.Request) string) Middleware {
+	return func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), clientAddressKey{}, address(r))))
+		})
+	}
+}
+
+// ClientAddress returns the address of a request's client for logs, or "" outside a request.
+func ClientAddress(ctx context.Context) string {
+	address, _ := ctx.Value(clientAddressKey{}).(string)
+	return address
 }

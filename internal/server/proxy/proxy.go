@@ -1,0 +1,104 @@
+// Package proxy interprets the traces that reverse proxies leave on a request.
+//
+// Any client can forge these traces. They are therefore believed from anyone where
+// they only restrict the request, and otherwise from trusted addresses alone.
+package proxy
+
+import (
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// Trusted lists the networks of proxies that append their client's address to
+// X-Forwarded-For.
+type Trusted []netip.Prefix
+
+// ParseTrusted parses IP addresses and networks in CIDR notation.
+func ParseTrusted(list []string) (Trusted, error) {
+	var t Trusted
+	for _, text := range list {
+		text = strings.TrimSpace(text)
+		if ip, err := netip.ParseAddr(text); err == nil {
+			ip = ip.Unmap()
+			t = append(t, netip.PrefixFrom(ip, ip.BitLen()))
+			continue
+		}
+		network, err := netip.ParsePrefix(text)
+		if err != nil {
+			return nil, fmt.Errorf("%q is neither an IP address nor a network like 10.0.0.0/24", text)
+		}
+		t = append(t, network)
+	}
+	return t, nil
+}
+
+func (t Trusted) contains(ip netip.Addr) bool {
+	return slices.ContainsFunc(t, func(p netip.Prefix) bool { return p.Contains(ip) })
+}
+
+// ClientAddress returns the last address in X-Forwarded-For that is not a trusted
+// proxy; the client itself may have written the earlier ones. It returns r.RemoteAddr
+// if the request did not come from a trusted proxy.
+func (t Trusted) ClientAddress(r *http.Request) string {
+	client := r.RemoteAddr
+	if len(t) == 0 || !t.contains(parseHop(client)) {
+		return client
+	}
+	hops := strings.Split(strings.Join(r.Header.Values("X-Forwarded-For"), ","), ",")
+	for _, hop := range slices.Backward(hops) {
+		ip := parseHop(hop)
+		if !ip.IsValid() {
+			break
+		}
+		if client = ip.String(); !t.contains(ip) {
+			break
+		}
+	}
+	return client
+}
+
+// parseHop parses an IP address with an optional port. Other text gives the zero Addr.
+func parseHop(text string) netip.Addr {
+	text = strings.TrimSpace(text)
+	if ip, err := netip.ParseAddr(text); err == nil {
+		return ip.Unmap().WithZone("")
+	}
+	if withPort, err := netip.ParseAddrPort(text); err == nil {
+		return withPort.Addr().Unmap().WithZone("")
+	}
+	return netip.Addr{}
+}
+
+// traceHeaders are added by common proxies, besides those named X-Forwarded-*.
+var traceHeaders = []string{"Forwarded", "Via", "X-Real-Ip", "X-Client-Ip", "True-Client-Ip", "Cf-Connecting-Ip"}
+
+// Trace names a sign that r did not come directly from a member, or returns "" if
+// there is none. Members use persistent HTTP/1.1 connections. That exposes nginx with
+// its default settings, which adds no header.
+func Trace(r *http.Request) string {
+	for name := range r.Header {
+		if strings.HasPrefix(name, "X-Forwarded-") || slices.Contains(traceHeaders, name) {
+			return "proxy headers"
+		}
+	}
+	switch {
+	case r.ProtoMajor != 1 || r.ProtoMinor != 1:
+		return r.Proto
+	case r.Close:
+		return "Connection: close"
+	}
+	return ""
+}
+
+// UsesHTTPS reports whether the client claims to have reached this server, or a proxy
+// in front of it, over TLS. The Origin of a browser covers proxies that add no header.
+func UsesHTTPS(r *http.Request) bool {
+	header := func(name string) string { return strings.ToLower(r.Header.Get(name)) }
+	return r.TLS != nil ||
+		strings.HasPrefix(header("Origin"), "https://") ||
+		strings.HasPrefix(header("X-Forwarded-Proto"), "https") ||
+		strings.Contains(strings.ReplaceAll(header("Forwarded"), `"`, ""), "proto=https")
+}
