@@ -4887,10 +4887,16 @@ type StatusResponse struct {
 	AlarmDetails []*AlarmDetail `protobuf:"bytes,45,rep,name=alarm_details,json=alarmDetails,proto3" json:"alarm_details,omitempty"`
 	// Of the data directory of the member that answers.
 	Uuid string `protobuf:"bytes,50,opt,name=uuid,proto3" json:"uuid,omitempty"`
-	// When the certificate of the member that answers ends. Absent without TLS.
+	// The earliest expiry in the certificate chain of the member that answers. Absent
+	// without TLS.
 	CertificateEnds *timestamppb.Timestamp `protobuf:"bytes,51,opt,name=certificate_ends,json=certificateEnds,proto3" json:"certificate_ends,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Risks in the configuration of the member that answers, for people. Unlike alarms,
+	// they need no immediate action.
+	Warnings []string `protobuf:"bytes,52,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// The format that the cluster has enabled, which all members can read.
+	ClusterFormat uint32 `protobuf:"varint,53,opt,name=cluster_format,json=clusterFormat,proto3" json:"cluster_format,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -5089,6 +5095,20 @@ func (x *StatusResponse) GetCertificateEnds() *timestamppb.Timestamp {
 		return x.CertificateEnds
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetClusterFormat() uint32 {
+	if x != nil {
+		return x.ClusterFormat
+	}
+	return 0
 }
 
 type AlarmDetail struct {
@@ -5966,7 +5986,7 @@ func (x *Token) GetOldSecretExpires() *timestamppb.Timestamp {
 
 type SetTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What it is to be; for another secret, its name alone.
+	// The new token. A rotation uses only its name and, if present, its new expiry.
 	Token *Token `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	// SHA-256 of the secret, which is made where it is used: 32 random bytes at least.
 	SecretSha256 []byte `protobuf:"bytes,2,opt,name=secret_sha256,json=secretSha256,proto3" json:"secret_sha256,omitempty"`
@@ -6209,7 +6229,9 @@ type PeerExportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// An ExportMetricsServiceResponse in the same form. For Prometheus the text about what was
 	// refused, empty if nothing was.
-	Body          []byte `protobuf:"bytes,1,opt,name=body,proto3" json:"body,omitempty"`
+	Body []byte `protobuf:"bytes,1,opt,name=body,proto3" json:"body,omitempty"`
+	// The rejected points by reason. Older members leave it empty.
+	Refusals      []*PeerRefusal `protobuf:"bytes,2,rep,name=refusals,proto3" json:"refusals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6251,6 +6273,83 @@ func (x *PeerExportResponse) GetBody() []byte {
 	return nil
 }
 
+func (x *PeerExportResponse) GetRefusals() []*PeerRefusal {
+	if x != nil {
+		return x.Refusals
+	}
+	return nil
+}
+
+// PeerRefusal summarizes the points of one request that were rejected for one reason.
+type PeerRefusal struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Reason string                 `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	Count  uint64                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	// The metric and the explanation of the first such point.
+	Metric        string `protobuf:"bytes,3,opt,name=metric,proto3" json:"metric,omitempty"`
+	Message       string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerRefusal) Reset() {
+	*x = PeerRefusal{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerRefusal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerRefusal) ProtoMessage() {}
+
+func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
+func (*PeerRefusal) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+}
+
+func (x *PeerRefusal) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *PeerRefusal) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *PeerRefusal) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *PeerRefusal) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
 type PeerResetTokenRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -6261,7 +6360,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6273,7 +6372,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6286,7 +6385,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -6311,7 +6410,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6323,7 +6422,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6336,7 +6435,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 type RetentionRequest struct {
@@ -6349,7 +6448,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6361,7 +6460,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6374,7 +6473,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -6394,7 +6493,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6406,7 +6505,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6419,7 +6518,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -6439,7 +6538,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6451,7 +6550,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6464,7 +6563,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -6495,7 +6594,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6507,7 +6606,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6520,7 +6619,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -6594,7 +6693,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6606,7 +6705,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6619,7 +6718,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 type ClockResponse struct {
@@ -6640,7 +6739,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6652,7 +6751,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6665,7 +6764,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -6711,7 +6810,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6723,7 +6822,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6736,7 +6835,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 type SetClockRequest struct {
@@ -6749,7 +6848,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6761,7 +6860,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6774,7 +6873,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -6792,7 +6891,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6804,7 +6903,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6817,7 +6916,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 type VerifyResponse struct {
@@ -6832,7 +6931,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6844,7 +6943,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6857,7 +6956,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -6883,7 +6982,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6895,7 +6994,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6908,7 +7007,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -6933,7 +7032,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6945,7 +7044,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6958,7 +7057,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -7018,7 +7117,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7030,7 +7129,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7043,7 +7142,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -7149,7 +7248,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7161,7 +7260,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7174,7 +7273,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -7209,7 +7308,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7221,7 +7320,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7234,7 +7333,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -7264,7 +7363,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7276,7 +7375,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7289,7 +7388,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -7351,7 +7450,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7363,7 +7462,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7376,7 +7475,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -7399,7 +7498,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7411,7 +7510,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7424,7 +7523,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -7465,7 +7564,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7477,7 +7576,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7490,7 +7589,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BackupHead) GetId() string {
@@ -7538,7 +7637,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7550,7 +7649,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7563,7 +7662,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -7595,7 +7694,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7607,7 +7706,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7620,7 +7719,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -7720,7 +7819,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7732,7 +7831,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7745,7 +7844,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -7844,7 +7943,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7856,7 +7955,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7869,7 +7968,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -7903,7 +8002,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7915,7 +8014,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7928,7 +8027,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -7972,7 +8071,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7984,7 +8083,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7997,7 +8096,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -8119,7 +8218,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8131,7 +8230,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8144,7 +8243,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -8258,7 +8357,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8270,7 +8369,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8283,7 +8382,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -8322,7 +8421,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8334,7 +8433,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8347,7 +8446,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -8409,7 +8508,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8421,7 +8520,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8434,7 +8533,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -8544,7 +8643,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8556,7 +8655,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8569,7 +8668,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -8593,7 +8692,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8605,7 +8704,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8618,7 +8717,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -8675,7 +8774,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8687,7 +8786,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8700,7 +8799,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -9140,7 +9239,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05value\x18\x01 \x01(\v2\x16.google.protobuf.ValueR\x05value\x12,\n" +
 	"\x05lower\x18\x02 \x01(\v2\x16.google.protobuf.ValueR\x05lower\x12,\n" +
 	"\x05upper\x18\x03 \x01(\v2\x16.google.protobuf.ValueR\x05upper\"\x0f\n" +
-	"\rStatusRequest\"\xf9\x06\n" +
+	"\rStatusRequest\"\xbc\a\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -9169,7 +9268,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x12failures_tolerated\x18( \x01(\x05H\x00R\x11failuresTolerated\x88\x01\x01\x128\n" +
 	"\ralarm_details\x18- \x03(\v2\x13.dmt.v1.AlarmDetailR\falarmDetails\x12\x12\n" +
 	"\x04uuid\x182 \x01(\tR\x04uuid\x12E\n" +
-	"\x10certificate_ends\x183 \x01(\v2\x1a.google.protobuf.TimestampR\x0fcertificateEndsB\x15\n" +
+	"\x10certificate_ends\x183 \x01(\v2\x1a.google.protobuf.TimestampR\x0fcertificateEnds\x12\x1a\n" +
+	"\bwarnings\x184 \x03(\tR\bwarnings\x12%\n" +
+	"\x0ecluster_format\x185 \x01(\rR\rclusterFormatB\x15\n" +
 	"\x13_failures_tolerated\"7\n" +
 	"\vAlarmDetail\x12\x14\n" +
 	"\x05alarm\x18\x01 \x01(\tR\x05alarm\x12\x12\n" +
@@ -9253,9 +9354,15 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"prometheus\x18\x04 \x01(\bR\n" +
 	"prometheus\x12\x1a\n" +
-	"\bprotocol\x18\x05 \x01(\tR\bprotocol\"(\n" +
+	"\bprotocol\x18\x05 \x01(\tR\bprotocol\"Y\n" +
 	"\x12PeerExportResponse\x12\x12\n" +
-	"\x04body\x18\x01 \x01(\fR\x04body\"P\n" +
+	"\x04body\x18\x01 \x01(\fR\x04body\x12/\n" +
+	"\brefusals\x18\x02 \x03(\v2\x13.dmt.v1.PeerRefusalR\brefusals\"m\n" +
+	"\vPeerRefusal\x12\x16\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x16\n" +
+	"\x06metric\x18\x03 \x01(\tR\x06metric\x12\x18\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\"P\n" +
 	"\x15PeerResetTokenRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rsecret_sha256\x18\x02 \x01(\fR\fsecretSha256\"\x18\n" +
@@ -9516,7 +9623,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 114)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 115)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -9597,51 +9704,52 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*RevokeTokenResponse)(nil),     // 76: dmt.v1.RevokeTokenResponse
 	(*PeerExportRequest)(nil),       // 77: dmt.v1.PeerExportRequest
 	(*PeerExportResponse)(nil),      // 78: dmt.v1.PeerExportResponse
-	(*PeerResetTokenRequest)(nil),   // 79: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 80: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 81: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 82: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 83: dmt.v1.RetentionResponse
-	(*KeptTier)(nil),                // 84: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 85: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 86: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 87: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 88: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 89: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 90: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 91: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 92: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 93: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 94: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 95: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 96: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 97: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 98: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 99: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 100: dmt.v1.BackupEnd
-	(*StoredFile)(nil),              // 101: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 102: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 103: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 104: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 105: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 106: dmt.v1.HelloResponse
-	(*EntryMark)(nil),               // 107: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 108: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 109: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 110: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 111: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 112: dmt.v1.ErrorDetail
-	nil,                             // 113: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 114: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 115: google.protobuf.Timestamp
-	(*structpb.Value)(nil),          // 116: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 117: google.protobuf.Struct
+	(*PeerRefusal)(nil),             // 79: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 80: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 81: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 82: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 83: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 84: dmt.v1.RetentionResponse
+	(*KeptTier)(nil),                // 85: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 86: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 87: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 88: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 89: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 90: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 91: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 92: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 93: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 94: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 95: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 96: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 97: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 98: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 99: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 100: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 101: dmt.v1.BackupEnd
+	(*StoredFile)(nil),              // 102: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 103: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 104: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 105: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 106: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 107: dmt.v1.HelloResponse
+	(*EntryMark)(nil),               // 108: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 109: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 110: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 111: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 112: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 113: dmt.v1.ErrorDetail
+	nil,                             // 114: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 115: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 116: google.protobuf.Timestamp
+	(*structpb.Value)(nil),          // 117: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 118: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	112, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	113, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -9654,72 +9762,72 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	115, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	115, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	115, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	115, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	116, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	116, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	116, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	116, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	27,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	25,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	115, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	116, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
 	22,  // 23: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	27,  // 24: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	24,  // 25: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	115, // 26: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	115, // 27: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	116, // 26: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	116, // 27: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	26,  // 28: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	116, // 29: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	116, // 30: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	116, // 31: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	115, // 32: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	115, // 33: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	115, // 34: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	116, // 35: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	116, // 36: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	117, // 29: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	117, // 30: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	117, // 31: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	116, // 32: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	116, // 33: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	116, // 34: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	117, // 35: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	117, // 36: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	34,  // 37: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	117, // 38: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	118, // 38: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	29,  // 39: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	28,  // 40: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	34,  // 41: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
 	30,  // 42: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	31,  // 43: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	32,  // 44: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	116, // 45: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	116, // 46: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	116, // 47: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	116, // 48: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	116, // 49: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	117, // 45: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	117, // 46: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	117, // 47: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	117, // 48: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	117, // 49: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	33,  // 50: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	33,  // 51: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	116, // 52: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	116, // 53: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	116, // 54: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	116, // 55: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	117, // 52: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	117, // 53: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	117, // 54: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	117, // 55: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	21,  // 56: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	22,  // 57: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	39,  // 58: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	115, // 59: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	115, // 60: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	116, // 59: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	116, // 60: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	42,  // 61: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	115, // 62: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	115, // 63: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	116, // 62: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	116, // 63: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	45,  // 64: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	115, // 65: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	115, // 66: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	116, // 65: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	116, // 66: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	48,  // 67: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	115, // 68: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	115, // 69: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	115, // 70: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	115, // 71: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	116, // 68: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	116, // 69: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	116, // 70: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	116, // 71: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	48,  // 72: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	53,  // 73: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	115, // 74: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	115, // 75: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	115, // 76: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	115, // 77: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	115, // 78: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	115, // 79: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	115, // 80: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	115, // 81: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	116, // 74: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	116, // 75: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	116, // 76: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	116, // 77: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	116, // 78: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	116, // 79: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	116, // 80: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	116, // 81: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	34,  // 82: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	57,  // 83: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	57,  // 84: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
@@ -9727,135 +9835,136 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	34,  // 86: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	34,  // 87: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	57,  // 88: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	116, // 89: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	116, // 90: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	116, // 91: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	116, // 92: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	115, // 93: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	117, // 89: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	117, // 90: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	117, // 91: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	117, // 92: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	116, // 93: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
 	63,  // 94: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
 	64,  // 95: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
 	61,  // 96: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
 	62,  // 97: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
 	60,  // 98: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	115, // 99: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	113, // 100: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	116, // 99: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	114, // 100: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
 	64,  // 101: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
 	73,  // 102: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	115, // 103: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	115, // 104: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	115, // 105: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	116, // 103: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	116, // 104: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	116, // 105: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
 	73,  // 106: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	84,  // 107: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	115, // 108: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	115, // 109: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	115, // 110: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	115, // 111: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	115, // 112: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	115, // 113: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	115, // 114: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	64,  // 115: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	93,  // 116: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	94,  // 117: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	99,  // 118: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	100, // 119: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	115, // 120: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	115, // 121: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	63,  // 122: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	39,  // 123: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	115, // 124: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	115, // 125: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	116, // 126: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	116, // 127: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	103, // 128: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	116, // 129: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	116, // 130: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	107, // 131: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	107, // 132: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	114, // 133: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	107, // 134: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	60,  // 135: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	107, // 136: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	1,   // 137: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 138: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 139: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 140: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	35,  // 141: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	37,  // 142: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	40,  // 143: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	40,  // 144: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	43,  // 145: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	46,  // 146: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	49,  // 147: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	51,  // 148: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	12,  // 149: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 150: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	54,  // 151: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	58,  // 152: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	65,  // 153: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	67,  // 154: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	69,  // 155: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	81,  // 156: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	82,  // 157: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	85,  // 158: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	87,  // 159: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	88,  // 160: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	71,  // 161: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	74,  // 162: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	75,  // 163: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	89,  // 164: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	91,  // 165: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	95,  // 166: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	97,  // 167: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	105, // 168: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	108, // 169: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	110, // 170: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 171: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	104, // 172: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	77,  // 173: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	79,  // 174: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	9,   // 175: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 176: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 177: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	23,  // 178: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	36,  // 179: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	38,  // 180: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	41,  // 181: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	41,  // 182: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	44,  // 183: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	47,  // 184: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	50,  // 185: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	52,  // 186: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	13,  // 187: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 188: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	55,  // 189: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	59,  // 190: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	66,  // 191: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	68,  // 192: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	70,  // 193: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	83,  // 194: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	83,  // 195: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	86,  // 196: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	86,  // 197: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	86,  // 198: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	72,  // 199: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	73,  // 200: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	76,  // 201: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	90,  // 202: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	92,  // 203: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	96,  // 204: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	98,  // 205: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	106, // 206: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	109, // 207: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	111, // 208: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 209: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	93,  // 210: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	78,  // 211: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	80,  // 212: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	175, // [175:213] is the sub-list for method output_type
-	137, // [137:175] is the sub-list for method input_type
-	137, // [137:137] is the sub-list for extension type_name
-	137, // [137:137] is the sub-list for extension extendee
-	0,   // [0:137] is the sub-list for field type_name
+	79,  // 107: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	85,  // 108: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	116, // 109: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	116, // 110: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	116, // 111: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	116, // 112: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	116, // 113: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	116, // 114: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	116, // 115: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	64,  // 116: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	94,  // 117: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	95,  // 118: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	100, // 119: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	101, // 120: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	116, // 121: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	116, // 122: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	63,  // 123: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	39,  // 124: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	116, // 125: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	116, // 126: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	117, // 127: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	117, // 128: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	104, // 129: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	117, // 130: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	117, // 131: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	108, // 132: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	108, // 133: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	115, // 134: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	108, // 135: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	60,  // 136: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	108, // 137: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	1,   // 138: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 139: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 140: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 141: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	35,  // 142: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	37,  // 143: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	40,  // 144: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	40,  // 145: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	43,  // 146: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	46,  // 147: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	49,  // 148: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	51,  // 149: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	12,  // 150: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 151: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	54,  // 152: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	58,  // 153: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	65,  // 154: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	67,  // 155: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	69,  // 156: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	82,  // 157: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	83,  // 158: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	86,  // 159: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	88,  // 160: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	89,  // 161: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	71,  // 162: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	74,  // 163: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	75,  // 164: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	90,  // 165: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	92,  // 166: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	96,  // 167: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	98,  // 168: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	106, // 169: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	109, // 170: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	111, // 171: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 172: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	105, // 173: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	77,  // 174: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	80,  // 175: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	9,   // 176: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 177: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 178: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	23,  // 179: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	36,  // 180: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	38,  // 181: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	41,  // 182: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	41,  // 183: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	44,  // 184: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	47,  // 185: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	50,  // 186: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	52,  // 187: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	13,  // 188: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 189: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	55,  // 190: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	59,  // 191: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	66,  // 192: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	68,  // 193: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	70,  // 194: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	84,  // 195: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	84,  // 196: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	87,  // 197: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	87,  // 198: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	87,  // 199: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	72,  // 200: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	73,  // 201: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	76,  // 202: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	91,  // 203: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	93,  // 204: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	97,  // 205: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	99,  // 206: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	107, // 207: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	110, // 208: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	112, // 209: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 210: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	94,  // 211: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	78,  // 212: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	81,  // 213: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	176, // [176:214] is the sub-list for method output_type
+	138, // [138:176] is the sub-list for method input_type
+	138, // [138:138] is the sub-list for extension type_name
+	138, // [138:138] is the sub-list for extension extendee
+	0,   // [0:138] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -9867,14 +9976,14 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[46].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[53].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[58].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[107].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[108].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   114,
+			NumMessages:   115,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
