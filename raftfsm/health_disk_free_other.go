@@ -2,5 +2,5 @@
 
 package raftfsm
 
-// freeDisk is not known here.
-func freeDisk(string) int64 { return -1 }
+// diskSpace is unknown on this system.
+func diskSpace(string) (free, total int64) { return -1, -1 }

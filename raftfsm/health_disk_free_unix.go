@@ -4,11 +4,13 @@ package raftfsm
 
 import "golang.org/x/sys/unix"
 
-// freeDisk is the space that this process may still use where path lies, or -1.
-func freeDisk(path string) int64 {
+// diskSpace returns the bytes available to this process on the volume of path, and the
+// size of that volume. Both are -1 if they are unknown.
+func diskSpace(path string) (free, total int64) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(path, &st); err != nil {
-		return -1
+		return -1, -1
 	}
-	return int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // types differ by system
+	block := int64(st.Bsize) //nolint:unconvert // types differ by system
+	return int64(st.Bavail) * block, int64(st.Blocks) * block
 }

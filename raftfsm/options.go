@@ -45,7 +45,7 @@ const (
 	// DefaultSnapshotInterval is how often the size of the log is looked at.
 	DefaultSnapshotInterval = 5 * time.Second
 
-	// DefaultMinFreeDisk holds three heads of the state and the log.
+	// DefaultMinFreeDisk is the reserve on a volume of 4 GiB or more.
 	DefaultMinFreeDisk = 1 << 30
 
 	defaultPrecision = 7
@@ -110,8 +110,8 @@ type Options struct {
 	SnapshotInterval time.Duration
 
 	// MinFreeDisk bytes must be free for this member to get log entries, see guardDisks.
-	// 0 is the larger of 1 GiB and three head limits plus the log; negative turns the
-	// guard off.
+	// 0 is the larger of 1 GiB and three head limits plus the log, but at most a quarter
+	// of the volume. Negative turns the guard off.
 	MinFreeDisk int64
 
 	// Version of the program, told to the leader with every heartbeat.
@@ -196,9 +196,7 @@ func (o Options) defaults() Options {
 		o.OnFatal = func(err error) { panic("raftfsm: " + err.Error()) }
 	}
 	if o.MinFreeDisk == 0 {
-		head := o.Storage.HeadLimit
-		setDefault(&head, 64<<20)
-		o.MinFreeDisk = max(DefaultMinFreeDisk, 3*head+o.SnapshotBytes)
+		o.MinFreeDisk = o.defaultReserve(volumeSize(o.Dir))
 	}
 	return o
 }

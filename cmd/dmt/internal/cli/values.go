@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -87,6 +88,25 @@ const oldNames = "old names"
 // SizeVar adds a flag with a number of bytes: 500MiB, 2GB or 1048576. Its default is *p.
 func SizeVar(f *pflag.FlagSet, p *int64, name, usage string) {
 	f.Var(&flagValue[int64]{p, parseSize, exactSize, "size"}, name, usage)
+}
+
+// AutoSizeVar is SizeVar for an option in which 0 selects a computed default and a
+// negative value turns the feature off. On the command line these are "auto" and 0.
+func AutoSizeVar(f *pflag.FlagSet, p *int64, name, usage string) {
+	parse := func(s string) (int64, error) {
+		if s == "auto" {
+			return 0, nil
+		}
+		n, err := parseSize(s)
+		return cmp.Or(n, -1), err
+	}
+	text := func(n int64) string {
+		if n == 0 {
+			return "auto"
+		}
+		return exactSize(max(n, 0))
+	}
+	f.Var(&flagValue[int64]{p, parse, text, "size"}, name, usage)
 }
 
 // sizeUnits are the powers of 1024 and of 1000, as they are written with or without B.

@@ -1,6 +1,10 @@
 package cli
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/spf13/pflag"
+)
 
 func TestSize_ReadsWhatPeopleWrite(t *testing.T) {
 	f := func(text string, want int64) {
@@ -44,4 +48,19 @@ func TestParseQuantile(t *testing.T) {
 	f("p1e3", 0, false)
 	f("", 0, false)
 	f("median", 0, false)
+}
+
+func TestAutoSizeVar_ReadsWhatItPrints(t *testing.T) {
+	var got int64
+	var flags pflag.FlagSet
+	AutoSizeVar(&flags, &got, "size", "")
+	value := flags.Lookup("size").Value
+	for text, want := range map[string]int64{"auto": 0, "0": -1, "200MiB": 200 << 20} {
+		for range 2 {
+			if err := value.Set(text); err != nil || got != want {
+				t.Errorf("Set(%q) = %d, %v; want %d", text, got, err, want)
+			}
+			text = value.String()
+		}
+	}
 }
