@@ -34,6 +34,8 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	switch e.Kind {
 	case KindInit:
 		db.initialise(e.Cluster)
+	case KindFormat:
+		db.enableFormat(e.Format)
 	case KindRetention:
 		db.changeRetention(e.Tiers)
 	case KindAcceptClock:
@@ -90,8 +92,10 @@ func (db *DB) checkEntry(e *Entry) error {
 		return errors.New("init without a cluster")
 	case e.Kind == KindInit:
 		return e.Cluster.check()
-	case (e.Kind == KindBatches || e.Kind == KindCoarse || e.Kind == KindToken || e.Kind == KindMarked) && db.cluster.ID == "":
+	case (e.Kind == KindBatches || e.Kind == KindCoarse || e.Kind == KindToken || e.Kind == KindMarked || e.Kind == KindFormat) && db.cluster.ID == "":
 		return ErrNotInitialised
+	case e.Kind == KindFormat:
+		return e.Format.check()
 	case e.Kind == KindCoarse:
 		for i := range e.Coarse {
 			if err := e.Coarse[i].Check(); err != nil {
@@ -110,7 +114,7 @@ func (db *DB) initialise(c *Cluster) {
 	if db.cluster.ID != "" {
 		return
 	}
-	db.cluster = Cluster{ID: c.ID, Precision: c.Precision, Tiers: slices.Clone(c.Tiers)}
+	db.cluster = Cluster{ID: c.ID, Precision: c.Precision, Tiers: slices.Clone(c.Tiers), Format: c.Format}
 	db.live.begin(len(c.Tiers))
 	db.live.heldMs, db.live.expiryMs = 0, db.live.clockMs // nothing was there to expire before
 	db.current.important = true

@@ -8,7 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Cluster is what the first entry of a log fixes for ever.
+// Cluster holds the settings from the first entry of a log. Only the retention of the
+// tiers and the format change later.
 type Cluster struct {
 	// ID names the cluster.
 	ID string
@@ -16,6 +17,8 @@ type Cluster struct {
 	Precision int
 	// Tiers are the widths of buckets and how long each is kept.
 	Tiers window.Tiers
+	// Format is the enabled cluster format.
+	Format ClusterFormat
 }
 
 // Kind is the type of an Entry. Its numbers are not stored: the Raft log has its own
@@ -50,6 +53,8 @@ const (
 	KindToken Kind = 11
 	// KindMarked carries Marked.
 	KindMarked Kind = 12
+	// KindFormat enables Format, unless the cluster already has it or a later one.
+	KindFormat Kind = 13
 )
 
 // Entry is one entry of the replicated log, as the state machine sees it.
@@ -83,6 +88,8 @@ type Entry struct {
 	Marked []Marked
 	// Verification belongs to KindVerify and names it.
 	Verification [16]byte
+	// Format belongs to KindFormat.
+	Format ClusterFormat
 }
 
 // ProducerID names one life of one client: 128 random bits.

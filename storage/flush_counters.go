@@ -116,6 +116,7 @@ func (f *flusher) writeMeta() {
 	f.w.Put(rows.TableMeta, []byte(metaState), f.end.append(nil))
 	if f.h.cluster.ID != "" && !f.h.cluster.equal(d.cluster) {
 		f.w.Put(rows.TableMeta, []byte(metaCluster), f.h.cluster.append(nil))
+		f.w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, f.h.cluster.Format))
 	}
 	if f.h.config.index != d.config {
 		f.w.Put(rows.TableMeta, []byte(metaConfiguration), f.h.config.append(nil))

@@ -53,6 +53,9 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	d := digest{Hash: sha256.New()}
 	d.bytes([]byte("dmt content 1"))
 	d.bytes(v.cluster.append(nil))
+	if v.cluster.Format > 0 { // at format 0, the hash must match that of older members
+		d.number(uint64(v.cluster.Format))
+	}
 	d.number(uint64(v.live.clockMs))
 	d.number(uint64(v.live.expiryMs))
 	d.number(uint64(v.live.heldMs))

@@ -16,7 +16,7 @@ const FormatVersion = 3
 
 // Keys of table meta. All values are sealed.
 const (
-	metaFormat        = "format"        // uvarint FormatVersion
+	metaFormat        = "format"        // see appendFormat
 	metaCluster       = "cluster"       // see Cluster.append; empty before init
 	metaState         = "state"         // see state.append
 	metaConfiguration = "configuration" // uvarint index, then the bytes; empty before the first

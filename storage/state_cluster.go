@@ -15,6 +15,8 @@ import (
 //
 //	uvarint length . id . uvarint precision
 //	uvarint tiers . per tier: uvarint width, uvarint node and fleet retention (s)
+//
+// The format has a record of its own, see appendFormat.
 func (c *Cluster) append(b []byte) []byte {
 	b = rows.AppendBytes(b, c.ID)
 	b = binary.AppendUvarint(b, uint64(c.Precision))
@@ -49,15 +51,18 @@ func (c *Cluster) check() error {
 	if c.Precision < sketch.MinPrecision || c.Precision > sketch.MaxPrecision {
 		return fmt.Errorf("precision %d is none of %d to %d", c.Precision, sketch.MinPrecision, sketch.MaxPrecision)
 	}
+	if err := c.Format.check(); err != nil {
+		return err
+	}
 	return c.Tiers.Check()
 }
 
-// same reports whether two states can be of one cluster: its retention may have
+// same reports whether two states can be of one cluster: retention and format may have
 // changed between them.
 func (c Cluster) same(o Cluster) bool {
 	return c.ID == o.ID && c.Precision == o.Precision && c.Tiers.SameWidths(o.Tiers)
 }
 
 func (c Cluster) equal(o Cluster) bool {
-	return string(c.append(nil)) == string(o.append(nil))
+	return c.Format == o.Format && string(c.append(nil)) == string(o.append(nil))
 }

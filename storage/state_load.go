@@ -51,7 +51,7 @@ func createTables(tx *bbolt.Tx) error {
 		}
 	}
 	w := newWriter(tx)
-	w.Put(rows.TableMeta, []byte(metaFormat), []byte{FormatVersion})
+	w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, 0))
 	w.Put(rows.TableMeta, []byte(metaState), new(state).append(nil))
 	// Empty, so that missing is damaged.
 	w.Put(rows.TableMeta, []byte(metaCluster), nil)
@@ -81,16 +81,9 @@ func (l *loaded) read(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(rows.TableMeta)) == nil {
 		return errors.New("not a state file: it has no table meta")
 	}
-	format, err := get(tx, rows.TableMeta, []byte(metaFormat))
+	_, err := readFormat(tx) // first: a later format may change any other record
 	if err != nil {
 		return err
-	}
-	if len(format) == 1 && format[0] < FormatVersion {
-		return fmt.Errorf("the file is of format %d, from before the first release, and this version reads %d: "+
-			"begin with an empty directory, or let this member join again from one", format[0], FormatVersion)
-	}
-	if len(format) != 1 || format[0] != FormatVersion {
-		return fmt.Errorf("the file is of format %v, this version reads %d: update this member", format, FormatVersion)
 	}
 	if l.state, err = readState(tx); err != nil {
 		return err
@@ -143,7 +136,8 @@ func readCluster(tx *bbolt.Tx) (Cluster, error) {
 	if err != nil {
 		return Cluster{}, damagedAt(rows.TableMeta, metaCluster, err)
 	}
-	return c, nil
+	c.Format, err = readFormat(tx)
+	return c, err
 }
 
 func readConfiguration(tx *bbolt.Tx) (configuration, error) {

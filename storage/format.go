@@ -1,0 +1,84 @@
+package storage
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+)
+
+// ClusterFormat numbers the sets of log entries, encodings and state machine rules that
+// all members of a cluster must support. Each includes the earlier ones. It is
+// replicated state: a log entry raises it, and nothing lowers it.
+//
+// A cluster that was created without a format has format 0 until it is upgraded.
+type ClusterFormat uint32
+
+const (
+	// ClusterFormat1 guarantees coarse spans, tokens, stream checkpoints and the shared
+	// table of request IDs.
+	ClusterFormat1 ClusterFormat = 1
+
+	latestClusterFormat = ClusterFormat1
+)
+
+// LatestClusterFormat returns the highest format that this build supports.
+func LatestClusterFormat() ClusterFormat { return latestClusterFormat }
+
+func (f ClusterFormat) check() error {
+	if f > latestClusterFormat {
+		return fmt.Errorf("cluster format %d is enabled, and this version supports up to %d: update this member", f, latestClusterFormat)
+	}
+	return nil
+}
+
+// enableFormat applies an entry of KindFormat.
+func (db *DB) enableFormat(f ClusterFormat) {
+	if f > db.cluster.Format {
+		db.cluster.Format = f
+		db.current.important = true
+	}
+}
+
+// appendFormat appends the record "format" of table meta:
+//
+//	u8 FormatVersion . uvarint cluster format, omitted if 0
+//
+// Every release checks this record first. Those that predate cluster formats accept
+// only a single byte, so they ask for an update instead of reporting damage.
+func appendFormat(b []byte, f ClusterFormat) []byte {
+	b = append(b, FormatVersion)
+	if f == 0 {
+		return b
+	}
+	return binary.AppendUvarint(b, uint64(f))
+}
+
+// parseFormat decodes the record, and rejects a file that this build cannot use.
+func parseFormat(b []byte) (ClusterFormat, error) {
+	switch {
+	case len(b) == 1 && b[0] < FormatVersion:
+		return 0, fmt.Errorf("the file is of format %d, from before the first release, and this version reads %d: "+
+			"begin with an empty directory, or let this member join again from one", b[0], FormatVersion)
+	case len(b) == 1 && b[0] == FormatVersion:
+		return 0, nil
+	case len(b) > 1 && b[0] == FormatVersion:
+		r := binread.Reader{Rest: b[1:]}
+		if f := ClusterFormat(r.Number("cluster format", math.MaxUint32)); r.Done() == nil && f > 0 {
+			return f, f.check()
+		}
+	}
+	return 0, fmt.Errorf("the file is of format %v, this version reads %d: update this member", b, FormatVersion)
+}
+
+func readFormat(tx *bbolt.Tx) (ClusterFormat, error) {
+	b, err := get(tx, rows.TableMeta, []byte(metaFormat))
+	if err != nil {
+		return 0, err
+	}
+	return parseFormat(b)
+}
