@@ -5,6 +5,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -27,6 +28,7 @@ type Status struct {
 	ClockMs       int64  // log clock
 	Precision     int
 	Tiers         window.Tiers
+	ClusterFormat storage.ClusterFormat // enabled in the local state
 	Members       []Member
 	Quarantines   int      // in force, releases of parts of them included
 	Alarms        []string // of those that AlarmNames lists
@@ -60,7 +62,7 @@ func (n *Node) Status() Status {
 		LogBytes:    bytes, LogEntries: entries, FreeDiskBytes: n.o.freeDisk(n.dir),
 	}
 	if c, ok := n.db.Cluster(); ok {
-		s.Precision, s.Tiers = c.Precision, c.Tiers
+		s.Precision, s.Tiers, s.ClusterFormat = c.Precision, c.Tiers, c.Format
 	}
 	select {
 	case <-n.ready:

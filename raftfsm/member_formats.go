@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -14,136 +15,180 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A member that meets an entry which it cannot read stops. So an entry of a kind
-// that came after the first release is only written once every member, with a
-// vote or without, has said that it reads it: with every heartbeat members say
-// which formats they read, by name. The leader asks every two seconds; the others
-// ask whom they have not heard of, so that a new leader knows them all.
+// A member stops at a log entry that it cannot read, so a new kind of entry must wait
+// until all members are upgraded. The cluster format (storage.ClusterFormat) records
+// that point in the replicated state. Invariants:
+//
+//   - The leader enables a format only if every member, voter or not, has just reported
+//     that it supports it. An earlier report does not count: the member may have been
+//     rolled back since.
+//   - A server joins only if it supports the enabled format. Joining and enabling
+//     exclude each other.
+//   - Once a format is enabled, its use does not depend on which members are reachable.
+//
+// Clusters of format 0 are the subject of member_formats_legacy.go. DESIGN.md explains
+// how to add a format.
 
-// gatedKind is a kind of entry that not every version reads.
+// gatedKind is a kind of entry that not every release reads.
 type gatedKind struct {
-	name   string // in heartbeats, errors and status
-	format uint32 // of the body; a member reads this one and those before it
-
-	// written reports whether the state has something of such entries. Then all members
-	// read them: those of that time had said so, and no other server can join since.
-	written func(*storage.DB) bool
+	name  string // in errors and status
+	since storage.ClusterFormat
 }
 
-// gatedKinds has a row for each kind that came after the first release. The
-// others are read by every member that there can be.
+// gatedKinds has a row for each kind that was added after the first release, except
+// those that set the format.
 var gatedKinds = map[byte]gatedKind{
-	codec.KindCoarse: {"coarse", 1, func(db *storage.DB) bool { return len(db.Coarse()) > 0 }},
-	codec.KindToken:  {"token", 1, func(db *storage.DB) bool { return len(db.Tokens()) > 0 }},
-	codec.KindMarked: {"marked", 1, func(db *storage.DB) bool { return db.MarkCount() > 0 }},
+	codec.KindCoarse: {"coarse", storage.ClusterFormat1},
+	codec.KindToken:  {"token", storage.ClusterFormat1},
+	codec.KindMarked: {"marked", storage.ClusterFormat1},
 }
 
-// firstFormats are what members of the first release want to hear of the others before
-// they write such entries.
-var firstFormats = []string{"verify", "delete", "quarantine", "set_clock", "sums"}
+// Keys of Heartbeat.Formats.
+const (
+	clusterFormatKey = "cluster_format"
+	stateFileKey     = "state_file"
+)
 
-// stateFileFormat names the format of the state file in heartbeats.
-const stateFileFormat = "state_file"
+// formatPollEvery is the interval at which members poll each other during an upgrade.
+// A longer one delays the new format; a shorter one costs more requests.
+const formatPollEvery = 500 * time.Millisecond
 
-// requestsFormat is of members that look for a request under storage.PlaceRequest. No
-// entry depends on it, but who does not look there counts a retry again.
-const requestsFormat = "requests"
-
-// SharesRequests reports whether requests may be counted at places that
-// storage.PlaceRequest gives: not while a member has said that it does not look there.
-func (n *Node) SharesRequests() bool {
-	for _, s := range n.servers() {
-		if read, _, known := n.formatsOf(s.ID); known && read[requestsFormat] == 0 {
-			return false
-		}
-	}
-	return true
-}
-
-// FormatError says that a member is too old for an entry, or that it is not known
-// whether it is. Nothing was written.
+// FormatError reports that a member is too old for an entry, or may be. Nothing was
+// written.
 type FormatError struct {
-	Entry   string // what was asked for: "coarse"
-	Member  string // id
+	Entry   string // the kind of entry, such as "coarse"
+	Member  string // ID; empty if all members are upgraded and the format is about to be enabled
 	Address string
-	Version string // of its program, as far as known
+	Version string // of the member's program, if known
 
-	// Silent says that the member has not answered since this one was started, and no
-	// such entry was written before, so that what it reads is not known.
+	// Silent is set if the member does not answer, so that its formats are unknown.
 	Silent bool
 }
 
 func (e *FormatError) Error() string {
-	if e.Silent {
+	switch {
+	case e.Member == "":
+		return fmt.Sprintf("raftfsm: %q entries are not enabled yet: try again", e.Entry)
+	case e.Silent:
 		return fmt.Sprintf("raftfsm: %q entries: member %q at %s has not said yet whether it reads them; start it, or remove it", e.Entry, e.Member, e.Address)
 	}
 	return fmt.Sprintf("raftfsm: %q entries: member %q at %s is too old for them (version %q): update it first", e.Entry, e.Member, e.Address, e.Version)
 }
 
-// formats are what this member reads, by name.
+// FormatEnabled reports whether the local state has cluster format f or a later one,
+// which means that all members support it. It is cheap enough for every request.
+func (n *Node) FormatEnabled(f storage.ClusterFormat) bool {
+	c, _ := n.db.Cluster()
+	return c.Format >= f
+}
+
+// formats returns the value of Heartbeat.Formats for this member.
 func (n *Node) formats() map[string]uint32 {
 	if n.o.formats != nil {
 		return n.o.formats
 	}
-	read := map[string]uint32{stateFileFormat: storage.FormatVersion, requestsFormat: 1}
-	for _, name := range firstFormats {
-		read[name] = 1
+	formats := map[string]uint32{stateFileKey: storage.FormatVersion, clusterFormatKey: uint32(storage.LatestClusterFormat())}
+	for _, name := range legacyFormatKeys {
+		formats[name] = 1
 	}
-	for _, g := range gatedKinds {
-		read[g.name] = g.format
-	}
-	return read
+	return formats
 }
 
-// checkKind refuses a kind of entry that some member does not read.
-func (n *Node) checkKind(kind byte) error {
-	g, ok := gatedKinds[kind]
-	if !ok {
+// supportedFormat returns the highest cluster format that this member supports.
+func (n *Node) supportedFormat() storage.ClusterFormat {
+	return storage.ClusterFormat(n.formats()[clusterFormatKey])
+}
+
+// formatReport is a member's statement of the formats that it supports.
+type formatReport struct {
+	formats map[string]uint32
+	version string
+}
+
+func (r formatReport) clusterFormat() storage.ClusterFormat {
+	return storage.ClusterFormat(r.formats[clusterFormatKey])
+}
+
+// formatReports holds the reports of members. It is replaced, never modified.
+type formatReports map[raft.ServerID]formatReport
+
+func (n *Node) formatReportOf(server raft.ServerID) (r formatReport, known bool) {
+	if server == n.server {
+		return formatReport{n.formats(), n.o.Version}, true
+	}
+	if reports := n.reports.Load(); reports != nil {
+		r, known = (*reports)[server]
+	}
+	return r, known
+}
+
+// membersLacking returns an error for each member that has not reported at least the
+// given version under a key of Heartbeat.Formats.
+func (n *Node) membersLacking(entry, key string, version uint32) (list []*FormatError) {
+	for _, s := range n.servers() {
+		if r, known := n.formatReportOf(s.ID); r.formats[key] < version {
+			id, _ := splitServerID(s.ID)
+			list = append(list, &FormatError{Entry: entry, Member: id, Address: string(s.Address), Version: r.version, Silent: !known})
+		}
+	}
+	return list
+}
+
+func isTooOld(e *FormatError) bool { return !e.Silent }
+
+// blockers returns the reasons why a kind of entry cannot be written now.
+func (n *Node) blockers(g gatedKind) []*FormatError {
+	if n.FormatEnabled(g.since) {
 		return nil
 	}
-	for _, s := range n.servers() {
-		if err := n.unreadBy(s, g); err != nil {
-			return err
+	if slices.Contains(legacyFormatKeys, g.name) {
+		return n.legacyBlockers(g.name)
+	}
+	if list := n.membersLacking(g.name, clusterFormatKey, uint32(g.since)); len(list) > 0 {
+		return list
+	}
+	return []*FormatError{{Entry: g.name, Silent: true}}
+}
+
+// checkKind returns a *FormatError if a kind of entry cannot be written now.
+func (n *Node) checkKind(kind byte) error {
+	if g, gated := gatedKinds[kind]; gated {
+		if list := n.blockers(g); len(list) > 0 {
+			return list[0]
 		}
 	}
 	return nil
 }
 
-// unreadBy says why a member keeps a kind of entry from being written, nil if it does not.
-func (n *Node) unreadBy(s raft.Server, g gatedKind) *FormatError {
-	read, version, known := n.formatsOf(s.ID)
-	if read[g.name] >= g.format || !known && g.written(n.db) {
+// checkNewcomer rejects a server that could not read the log or a snapshot.
+func (n *Node) checkNewcomer(j Join, r formatReport) error {
+	entry := clusterFormatKey
+	if c, _ := n.db.Cluster(); r.clusterFormat() >= c.Format {
+		entry = n.missingLegacyKind(r)
+	}
+	if entry == "" {
 		return nil
 	}
-	id, _ := splitServerID(s.ID)
-	return &FormatError{Entry: g.name, Member: id, Address: string(s.Address), Version: version, Silent: !known}
+	return &FormatError{Entry: entry, Member: j.ID, Address: j.Address, Version: r.version}
 }
 
-func (n *Node) formatsOf(server raft.ServerID) (read map[string]uint32, version string, known bool) {
-	if server == n.server {
-		return n.formats(), n.o.Version, true
-	}
-	h, ok := n.readers.Load(server)
-	if !ok {
-		return nil, "", false
-	}
-	return h.(Heartbeat).Formats, h.(Heartbeat).Version, true
-}
-
-// HeldBack is a kind of entry that is not written, because of some members.
+// HeldBack is a kind of entry that is not written because of some members.
 type HeldBack struct {
-	Entry   string   // name of the kind
-	Members []string // ids of those that do not read it, or did not say, sorted
+	Entry   string   // name of the kind; "cluster_format" is the entry that completes an upgrade
+	Members []string // sorted IDs of the members that are too old or do not answer
 }
 
-// heldBack lists the kinds that checkKind refuses, by name.
+// upgradeKind describes the entry that enables the format of this build.
+func (n *Node) upgradeKind() gatedKind { return gatedKind{clusterFormatKey, n.supportedFormat()} }
+
+// heldBack lists the kinds of entry that wait for members, sorted by name.
 func (n *Node) heldBack() []HeldBack {
 	var list []HeldBack
-	for _, g := range gatedKinds {
+	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), n.upgradeKind()) {
 		held := HeldBack{Entry: g.name}
-		for _, s := range n.servers() {
-			if err := n.unreadBy(s, g); err != nil {
-				held.Members = append(held.Members, err.Member)
+		for _, e := range n.blockers(g) {
+			if e.Member != "" {
+				held.Members = append(held.Members, e.Member)
 			}
 		}
 		if len(held.Members) > 0 {
@@ -155,60 +200,90 @@ func (n *Node) heldBack() []HeldBack {
 	return list
 }
 
-// oldMember says whether some member said that it does not read a kind.
-func (n *Node) oldMember() bool {
-	for _, g := range gatedKinds {
-		if n.isUnread(g) {
-			return true
+// oldMember reports whether a member is known not to support the format of this build.
+func (n *Node) oldMember() bool { return slices.ContainsFunc(n.blockers(n.upgradeKind()), isTooOld) }
+
+// upgradeFormat polls the members and, while this one leads, enables the highest format
+// that all support. It returns once the format of this build is enabled.
+func (n *Node) upgradeFormat() {
+	for !n.FormatEnabled(storage.LatestClusterFormat()) {
+		changed := n.changed.wait()
+		if c, ok := n.db.Cluster(); ok && n.pollFormats(c.Format) > c.Format && n.leads() {
+			if err := n.enableFormat(); err != nil && n.ctx.Err() == nil {
+				n.log.Info("cluster format not enabled, will retry", "error", err)
+			}
+		}
+		select {
+		case <-changed:
+		case <-time.After(formatPollEvery):
+		case <-n.ctx.Done():
+			return
 		}
 	}
-	return false
 }
 
-func (n *Node) isUnread(g gatedKind) bool {
-	return slices.ContainsFunc(n.servers(), func(s raft.Server) bool {
-		read, _, known := n.formatsOf(s.ID)
-		return known && read[g.name] < g.format
-	})
-}
-
-// checkNewcomer refuses a server that does not read what the members may have written: it would
-// stop at it.
-func (n *Node) checkNewcomer(j Join, h Heartbeat) error {
-	for _, kind := range slices.Sorted(maps.Keys(gatedKinds)) {
-		if g := gatedKinds[kind]; h.Formats[g.name] < g.format && !n.isUnread(g) {
-			return &FormatError{Entry: g.name, Member: j.ID, Address: j.Address, Version: h.Version}
-		}
+// enableFormat polls again while no server can join, and commits the result.
+func (n *Node) enableFormat() error {
+	term := n.raft.CurrentTerm()
+	unlock, err := n.lockAdmission(n.ctx)
+	if err != nil {
+		return err
 	}
+	defer unlock()
+	c, _ := n.db.Cluster()
+	format := n.pollFormats(c.Format)
+	if format <= c.Format {
+		return nil
+	}
+	if err := n.sameTerm(term); err != nil { // another leader may have added a member
+		return err
+	}
+	// No deadline: the lock must be held until the entry is applied or the term is over.
+	if err := n.command(n.ctx, codec.KindFormat, func(clockMs int64) []byte { return codec.EncodeFormat(clockMs, format) }); err != nil {
+		return err
+	}
+	n.log.Info("cluster format enabled: older versions can no longer run as members", "format", format)
 	return nil
 }
 
-// learnFormats asks, while this member does not lead, those of whom it does not
-// know what they read. A leader asks everybody anyway.
-func (n *Node) learnFormats() {
-	servers := n.servers()
-	n.readers.Range(func(id, _ any) bool {
-		if !slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id }) {
-			n.readers.Delete(id)
-		}
-		return true
-	})
-	if n.o.Peers == nil || n.raft.State() == raft.Leader {
-		return
-	}
-	var wg sync.WaitGroup
-	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
+// pollFormats updates the reports of all members. It returns the highest format that
+// all support, which is at most the enabled one unless all have answered.
+func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat {
+	ctx, cancel := context.WithTimeout(n.ctx, n.o.proofTimeout())
 	defer cancel()
-	for _, s := range servers {
-		if _, _, known := n.formatsOf(s.ID); known {
+	var wg sync.WaitGroup
+	var mu sync.Mutex // guards the two below
+	reports, common := make(formatReports), n.supportedFormat()
+	for _, s := range n.servers() {
+		if s.ID == n.server {
 			continue
 		}
 		wg.Go(func() {
-			h, err := n.o.Peers.Heartbeat(ctx, string(s.Address))
-			if id, _ := splitServerID(s.ID); err == nil && h.ID == id { // else it is asked again
-				n.readers.Store(s.ID, h)
+			r, known := n.requestFormats(ctx, s)
+			if !known {
+				// A member that was ahead of the cluster may be down for a rollback.
+				r, known = n.formatReportOf(s.ID)
+				known = known && r.clusterFormat() <= enabled
 			}
+			mu.Lock()
+			defer mu.Unlock()
+			if known {
+				reports[s.ID] = r
+			}
+			common = min(common, reports[s.ID].clusterFormat())
 		})
 	}
 	wg.Wait()
+	n.reports.Store(&reports)
+	return common
+}
+
+// requestFormats returns false if the member does not answer at its address.
+func (n *Node) requestFormats(ctx context.Context, s raft.Server) (formatReport, bool) {
+	if n.o.Peers == nil {
+		return formatReport{}, false
+	}
+	h, err := n.o.Peers.Heartbeat(ctx, string(s.Address))
+	id, uuid := splitServerID(s.ID)
+	return formatReport{h.Formats, h.Version}, err == nil && h.ID == id && (h.UUID == uuid || h.UUID == "")
 }

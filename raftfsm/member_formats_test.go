@@ -3,7 +3,6 @@ package raftfsm
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -19,10 +18,17 @@ func TestGate_HasEveryKindSinceTheFirstRelease(t *testing.T) {
 	for kind := range 256 {
 		_, err := decodeEntry(rawEntry(byte(kind), make([]byte, 64)))
 		known := err == nil || !strings.Contains(err.Error(), "is unknown")
-		if _, gated := gatedKinds[byte(kind)]; gated != (known && kind > codec.KindSums) {
+		if _, gated := gatedKinds[byte(kind)]; gated != (known && kind > codec.KindSums && kind != codec.KindFormat && kind != codec.KindInitFormat) {
 			t.Errorf("kind %d: known %v, gated %v", kind, known, gated)
 		}
 	}
+}
+
+// firstRelease and secondRelease make a member report the formats of an older program.
+func firstRelease(o *Options) { o.formats, o.Version = map[string]uint32{"state_file": 3}, "0.9" }
+
+func secondRelease(o *Options) {
+	o.formats = map[string]uint32{"state_file": 3, "coarse": 1, "token": 1, "marked": 1, "requests": 1}
 }
 
 func coarseEntry(clockMs int64) []byte {
@@ -32,7 +38,6 @@ func coarseEntry(clockMs int64) []byte {
 func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newInmemCluster(t, 3, nil)
-		firstRelease := func(o *Options) { o.formats, o.Version = map[string]uint32{"state_file": 1}, "0.9" }
 		old := c.members[0] // which founds the cluster
 		old.start(firstRelease)
 		c.members[1].start()
@@ -84,6 +89,7 @@ func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 			}
 			return ""
 		})
+		c.wantFormat(storage.LatestClusterFormat())
 		if !c.leader().running().SharesRequests() {
 			t.Error("after the update: requests with an id are producers of their own still")
 		}
@@ -121,48 +127,119 @@ func TestGate_OldServerThatSomebodyNames(t *testing.T) {
 	})
 }
 
-// A member that is down is no obstacle to a new leader, which knew it before. One that
-// nobody has heard of is for what was never written.
-func TestGate_MembersThatAreDown(t *testing.T) {
+// wantFormat lets the running members settle and checks their cluster format.
+func (c *testCluster) wantFormat(want storage.ClusterFormat) {
+	c.t.Helper()
+	c.leader()
+	time.Sleep(2 * time.Second)
+	for _, m := range c.members {
+		if n := m.running(); n != nil && n.Status().ClusterFormat != want {
+			c.t.Fatalf("member %s: cluster format %d, want %d", m.id, n.Status().ClusterFormat, want)
+		}
+	}
+}
+
+func (m *testMember) restartAs(release ...func(*Options)) {
+	m.stop()
+	m.start(release...)
+}
+
+func startOldCluster(t *testing.T, release func(*Options)) *testCluster {
+	c := newCluster(t, 3, nil)
+	for _, m := range c.members {
+		m.start(release)
+	}
+	c.ready()
+	return c
+}
+
+func (c *testCluster) writeCoarse() error {
+	return c.leader().running().command(c.t.Context(), codec.KindCoarse, coarseEntry)
+}
+
+func TestFormat_SurvivesAnOutageWithAMemberDown(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		for _, m := range c.members {
+			if !m.running().FormatEnabled(storage.LatestClusterFormat()) {
+				t.Errorf("member %s of a new cluster is ready without the latest format", m.id)
+			}
+			m.kill()
+		}
+		c.members[0].start()
+		c.members[1].start()
+		if err := c.writeCoarse(); err != nil {
+			t.Errorf("coarse entry: %v", err)
+		}
+		if held := c.leader().running().Status().HeldBack; len(held) > 0 {
+			t.Errorf("held back: %v, want nothing", held)
+		}
+	})
+}
+
+func TestFormat_UpgradeKeepsTheFeaturesOfThePreviousRelease(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		c := startInmemCluster(t, 3, nil)
-		for _, m := range c.members {
-			eventually(t, 10*time.Second, func() string {
-				for _, s := range m.running().servers() {
-					if _, _, known := m.running().formatsOf(s.ID); !known {
-						return fmt.Sprintf("%s knows nothing of %s", m.id, s.ID)
-					}
-				}
-				return ""
-			})
+		c := startOldCluster(t, secondRelease)
+		a, b, last := c.members[0], c.members[1], c.members[2]
+		a.restartAs()
+		b.restartAs()
+		c.wantFormat(0)
+		last.stop()
+		c.wantFormat(0)
+		leader := c.leader().running()
+		if held := leader.Status().HeldBack; len(held) != 1 || held[0].Entry != "cluster_format" || !slices.Equal(held[0].Members, []string{"c"}) {
+			t.Errorf("held back: %v, want only cluster_format, by c", held)
 		}
-		c.leader().kill()
-		marked := func(value string) error {
-			_, err := c.leader().running().IngestMarked(t.Context(), []storage.Marked{{Marks: []storage.Mark{{Value: []byte(value)}}}})
-			return err
+		if _, err := leader.IngestMarked(t.Context(), []storage.Marked{{Marks: []storage.Mark{{Value: []byte("x")}}}}); err != nil {
+			t.Errorf("IngestMarked while the old member is down: %v", err)
 		}
-		if err := marked("a"); err != nil {
-			t.Errorf("with the old leader down: %v", err)
+		a.restartAs()
+		b.restartAs()
+		if err := c.writeCoarse(); err != nil {
+			t.Errorf("coarse entry when the state already requires the second release: %v", err)
 		}
-		for _, m := range c.members {
-			if m.running() != nil {
-				m.stop()
-				m.start()
-			}
+		last.start()
+		c.wantFormat(storage.LatestClusterFormat())
+	})
+}
+
+func TestFormat_IgnoresTheReportOfAMemberThatIsRolledBack(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startOldCluster(t, firstRelease)
+		a, b, canary := c.members[0], c.members[1], c.members[2]
+		canary.restartAs()
+		a.restartAs()
+		c.wantFormat(0)
+		canary.stop()
+		b.restartAs()
+		if err := c.leader().running().Transfer(t.Context(), a.id); err != nil {
+			t.Fatal(err)
 		}
-		var format *FormatError
-		eventually(t, 10*time.Second, func() string {
-			if err := marked("b"); err != nil {
-				return fmt.Sprintf("with a member down that was never heard: %v", err)
-			}
-			leader := c.leader().running()
-			if err := leader.command(t.Context(), codec.KindCoarse, coarseEntry); !errors.As(err, &format) || !format.Silent {
-				return fmt.Sprintf("what was never written, with a member down that was never heard: %v, want a FormatError", err)
-			}
-			if held := leader.Status().HeldBack; slices.ContainsFunc(held, func(h HeldBack) bool { return h.Entry == "marked" }) {
-				return fmt.Sprintf("held back: %v, want no marked", held)
-			}
-			return ""
-		})
+		c.wantFormat(0)
+		if err := c.writeCoarse(); !errors.As(err, new(*FormatError)) {
+			t.Errorf("coarse entry = %v, want a FormatError", err)
+		}
+		canary.start(firstRelease)
+		c.wantFormat(0)
+		if err := c.leader().running().Remove(t.Context(), canary.id); err != nil {
+			t.Fatal(err)
+		}
+		canary.stop()
+		c.wantFormat(storage.LatestClusterFormat())
+	})
+}
+
+func TestFormat_InvitedServerMustSupportIt(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		leader, m := c.leader().running(), c.add("b")
+		waits := func(o *Options) { o.Join, o.BootstrapExpect = []string{"nobody:1"}, 0 }
+		j := Join{ID: m.id, UUID: m.start(waits, secondRelease).UUID(), Address: m.addr}
+		if _, err := leader.HandleJoin(t.Context(), j); !errors.As(err, new(*FormatError)) || len(leader.Members()) != 1 {
+			t.Fatalf("HandleJoin of an old server = %v with %d members, want a FormatError and 1", err, len(leader.Members()))
+		}
+		m.restartAs(waits)
+		if _, err := leader.HandleJoin(t.Context(), j); err != nil {
+			t.Fatalf("HandleJoin after the upgrade: %v", err)
+		}
+		c.wantFormat(storage.LatestClusterFormat())
 	})
 }

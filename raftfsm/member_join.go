@@ -2,8 +2,10 @@ package raftfsm
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -39,16 +41,60 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 	if err := n.promise(cluster.ID, n.Identity().History); err != nil {
 		return JoinReply{}, err
 	}
-	if err := n.admit(ctx, j); err != nil {
+	if err := n.admitWhenReady(ctx, j); err != nil {
 		return JoinReply{}, err
 	}
 	return JoinReply{ClusterID: cluster.ID, Precision: cluster.Precision, Members: n.Members(), History: n.Identity().History}, nil
+}
+
+// errInvited means that a server has been told of the cluster, but has not yet adopted
+// its ID. Until then it answers no heartbeat, so its formats are unknown.
+var errInvited = errors.New("it has not accepted the invitation yet; see its log")
+
+// invitationTries bounds the wait for an invited server, in units of formEvery.
+const invitationTries = 15
+
+// admitWhenReady is admit, but waits for a server that an operator has named.
+func (n *Node) admitWhenReady(ctx context.Context, j Join) error {
+	for try := 1; ; try++ {
+		err := n.admit(ctx, j)
+		if !errors.Is(err, errInvited) || try == invitationTries {
+			return err
+		}
+		select {
+		case <-time.After(formEvery):
+		case <-ctx.Done():
+			return err
+		case <-n.ctx.Done():
+			return ErrClosed
+		}
+	}
+}
+
+// lockAdmission serialises joins with changes of the cluster format. It succeeds only on
+// a leader that has applied the entries of earlier terms, which may enable a format.
+func (n *Node) lockAdmission(ctx context.Context) (unlock func(), err error) {
+	select {
+	case n.admission <- struct{}{}:
+	case <-ctx.Done():
+		return nil, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
+	}
+	if err := n.waitTermOpen(ctx, n.raft.CurrentTerm()); err != nil {
+		<-n.admission
+		return nil, err
+	}
+	return func() { <-n.admission }, nil
 }
 
 // admit changes the configuration so that it holds the joining member. One that the
 // configuration does not hold must be empty: what it has is of another history, or of
 // before it was removed.
 func (n *Node) admit(ctx context.Context, j Join) error {
+	unlock, err := n.lockAdmission(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	server, address := serverID(j.ID, j.UUID), raft.ServerAddress(j.Address)
 	future := n.raft.GetConfiguration()
 	if err := future.Error(); err != nil {
@@ -84,7 +130,8 @@ func (n *Node) admit(ctx context.Context, j Join) error {
 		}
 	}
 	n.log.Info("member joins", "id", j.ID, "address", j.Address)
-	return n.change(ctx, func() raft.Future { return add(server, address, 0, peerTimeout) })
+	// The lock must outlast the change, even if the caller gives up.
+	return n.change(n.ctx, func() raft.Future { return add(server, address, 0, peerTimeout) })
 }
 
 // checkTwin refuses a member that runs already, at the address where it is known: one
@@ -121,18 +168,19 @@ func (n *Node) checkEmpty(ctx context.Context, j Join) error {
 		return &window.InputError{Field: "address", Reason: "bad_address", Message: fmt.Sprintf("%s is that of server %q, not of %q", j.Address, h.ID, j.ID)}
 	}
 	if h.Empty && h.Life == "" { // of the first version, which tells only its own cluster what it reads
-		return n.checkNewcomer(j, Heartbeat{})
+		return n.checkNewcomer(j, formatReport{})
 	}
-	if !h.Empty { // it has promised to join
-		beat, err := n.o.Peers.Heartbeat(ctx, j.Address)
-		if err != nil {
-			return fmt.Errorf("%w that reaches the server at %s: %w", ErrNoLeader, j.Address, err)
-		}
-		if err := n.checkNewcomer(j, beat); err != nil {
-			return err
-		}
-		h.HoldsData = h.HoldsData || beat.AppliedIndex > 0 // the first version does not say
+	if h.Empty {
+		return fmt.Errorf("%w that can add the server at %s: %w", ErrNoLeader, j.Address, errInvited)
 	}
+	beat, err := n.o.Peers.Heartbeat(ctx, j.Address)
+	if err != nil {
+		return fmt.Errorf("%w that reaches the server at %s: %w", ErrNoLeader, j.Address, err)
+	}
+	if err := n.checkNewcomer(j, formatReport{beat.Formats, beat.Version}); err != nil {
+		return err
+	}
+	h.HoldsData = h.HoldsData || beat.AppliedIndex > 0 // the first release does not report it
 	same := h.History == n.Identity().History && h.Committed.Index > 0 && h.Committed == n.markAt(h.Committed.Index)
 	if h.HoldsData && !same { // else a leader took it in that failed before a quorum knew
 		return &HoldsDataError{ID: j.ID, Address: j.Address}

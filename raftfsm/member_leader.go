@@ -72,7 +72,7 @@ func (n *Node) initialCluster() *storage.Cluster {
 	if n.isInitialised() {
 		return nil
 	}
-	return &storage.Cluster{ID: randomHex(16), Precision: n.o.Precision, Tiers: n.o.Tiers}
+	return &storage.Cluster{ID: randomHex(16), Precision: n.o.Precision, Tiers: n.o.Tiers, Format: n.supportedFormat()}
 }
 
 // lead does, while this member leads, what goes on beside the log: it asks the
@@ -190,7 +190,6 @@ func (n *Node) askMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
 				return
 			}
 			n.members.set(s.ID, memberHeard{Heartbeat: h, at: asked.Add(time.Since(asked) / 2), trip: time.Since(asked)})
-			n.readers.Store(s.ID, h)
 			n.clock.heard(string(s.ID), h.WallMs, asked)
 			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.differs(s.ID, h.Committed) || n.behind(ctx, s.ID, h.AppliedIndex)) {
 				// It looks into that itself, and stops.

@@ -96,7 +96,8 @@ type identity struct {
 // Each field synchronises itself.
 type membership struct {
 	members     memberTable
-	readers     sync.Map // last Heartbeat by raft.ServerID, to know the formats of a member that is down
+	reports     atomic.Pointer[formatReports] // updated only during an upgrade
+	admission   chan struct{}                 // see lockAdmission
 	differences differences
 
 	suspects atomic.Pointer[string] // address of a leader whose log may have diverged from ours
@@ -139,6 +140,7 @@ func Open(o Options) (*Node, error) {
 		ticks: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
 		identity: identity{life: randomHex(8)}, lifecycle: lifecycle{ready: make(chan struct{})},
 	}
+	n.admission = make(chan struct{}, 1)
 	n.verify.asking = make(chan struct{}, 1)
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	if err := n.open(); err != nil {
@@ -300,7 +302,7 @@ func (n *Node) start() {
 	n.loops.Go(func() { n.prop.run(n.ctx) })
 	n.loops.Go(n.watch)
 	n.loops.Go(n.lead)
-	n.loops.Go(func() { n.every(heartbeatEvery, n.learnFormats) })
+	n.loops.Go(n.upgradeFormat)
 	n.loops.Go(func() { n.every(heartbeatEvery, n.watchVerifications) })
 	n.loops.Go(n.form)
 	n.loops.Go(n.truncate)

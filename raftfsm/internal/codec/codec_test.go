@@ -110,6 +110,10 @@ func TestEntry_BytesArePinned(t *testing.T) {
 	}
 	f("Tick", EncodeTick(1_700_000_000_000), pinnedTick)
 	f("Init", EncodeInit(-1, sampleCluster()), pinnedInit)
+	withFormat := sampleCluster()
+	withFormat.Format = storage.ClusterFormat1
+	f("InitFormat", EncodeInit(-1, withFormat), pinnedInitFormat)
+	f("Format", EncodeFormat(-1, storage.ClusterFormat1), pinnedFormat)
 	f("Batches", encodeAll(t, 1, sampleBatches()[:1]), pinnedBatches)
 	f("Sums", encodeAll(t, 1, summedBatches()), pinnedSums)
 	f("Retention", EncodeRetention(-1, sampleCluster().Tiers), pinnedRetention)

@@ -50,6 +50,11 @@ func (r *reader) entry(e *storage.Entry) error {
 		e.Kind = storage.KindTick
 	case KindInit:
 		e.Kind, e.Cluster = storage.KindInit, r.cluster()
+	case KindInitFormat:
+		e.Kind, e.Cluster = storage.KindInit, r.cluster()
+		e.Cluster.Format = r.format()
+	case KindFormat:
+		e.Kind, e.Format = storage.KindFormat, r.format()
 	case KindBatches:
 		e.Kind, e.Batches = storage.KindBatches, r.batches()
 	case KindSums:
@@ -92,6 +97,16 @@ func (r *reader) cluster() *storage.Cluster {
 		r.Fail("cluster id: empty")
 	}
 	return c
+}
+
+// format rejects a later format than this build supports, so that offline tools, which
+// do not apply entries, stop at it too.
+func (r *reader) format() storage.ClusterFormat {
+	f := storage.ClusterFormat(r.Number("cluster format", math.MaxUint32))
+	if f > storage.LatestClusterFormat() {
+		r.Fail("cluster format %d is not supported: a newer program wrote it, update this member", f)
+	}
+	return f
 }
 
 func (r *reader) tiers() (tiers window.Tiers) {

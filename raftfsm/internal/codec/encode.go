@@ -121,6 +121,11 @@ import (
 //	|         | uvarint, bytes                        |                   |
 //	+---------+---------------------------------------+-------------------+
 //
+// kind 14, Format: the cluster format to enable, a uvarint.
+//
+// kind 15, InitFormat: the body of kind 2, then that of kind 14. A new cluster thus
+// never exists without its format.
+//
 // "As before" refers to the previous delta of the batch; the first start is relative
 // to zero. A batch usually has few metrics or few nodes, and one or two starts, so a
 // delta takes about 5 bytes plus its sketch and the name that changed.
@@ -147,6 +152,11 @@ const (
 	KindCoarse = 11
 	KindToken  = 12
 	KindMarked = 13
+
+	// These two set the cluster format, so it does not gate them.
+
+	KindFormat     = 14
+	KindInitFormat = 15
 )
 
 const (
@@ -189,11 +199,23 @@ func EncodeTick(clockMs int64) []byte {
 
 // EncodeInit returns an entry that initialises the cluster.
 func EncodeInit(clockMs int64, c storage.Cluster) []byte {
-	b := appendHeader(nil, KindInit, clockMs)
+	if c.Format == 0 {
+		return appendChecksum(appendCluster(appendHeader(nil, KindInit, clockMs), c))
+	}
+	b := appendCluster(appendHeader(nil, KindInitFormat, clockMs), c)
+	return appendChecksum(binary.AppendUvarint(b, uint64(c.Format)))
+}
+
+// EncodeFormat returns an entry that enables a cluster format.
+func EncodeFormat(clockMs int64, f storage.ClusterFormat) []byte {
+	return appendChecksum(binary.AppendUvarint(appendHeader(nil, KindFormat, clockMs), uint64(f)))
+}
+
+func appendCluster(b []byte, c storage.Cluster) []byte {
 	b = binary.AppendUvarint(b, uint64(len(c.ID)))
 	b = append(b, c.ID...)
 	b = binary.AppendUvarint(b, uint64(c.Precision))
-	return appendChecksum(appendTiers(b, c.Tiers))
+	return appendTiers(b, c.Tiers)
 }
 
 func appendTiers(b []byte, tiers window.Tiers) []byte {

@@ -20,6 +20,7 @@ func FuzzEntry(f *testing.F) {
 	f.Add(strip(encodeAll(f, 2, sampleBatches())))
 	f.Add(strip(encodeAll(f, 2, summedBatches())))
 	f.Add(strip(EncodeRetention(1, sampleCluster().Tiers)))
+	f.Add(strip(EncodeFormat(1, storage.ClusterFormat1)))
 	f.Add(strip(EncodeAcceptClock(1)))
 	f.Add(strip(EncodeVerify(1, [16]byte{1})))
 	f.Add(strip(EncodeDelete(1, sampleDeletion())))
@@ -48,6 +49,8 @@ func encodeAgain(t *testing.T, e storage.Entry) []byte {
 		return EncodeTick(e.ClockMs)
 	case storage.KindInit:
 		return EncodeInit(e.ClockMs, *e.Cluster)
+	case storage.KindFormat:
+		return EncodeFormat(e.ClockMs, e.Format)
 	case storage.KindRetention:
 		return EncodeRetention(e.ClockMs, e.Tiers)
 	case storage.KindAcceptClock:

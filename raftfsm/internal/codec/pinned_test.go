@@ -8,6 +8,13 @@ const (
 		"02 6331 07" + // cluster id, precision
 		"01 0a e0a801 00" + // one tier: width, keep node, keep fleet
 		"8deac0f8"
+	pinnedInitFormat = "01 0f 00 01" +
+		"02 6331 07 01 0a e0a801 00" + // as in pinnedInit
+		"01" + // cluster format
+		"73383c55"
+	pinnedFormat = "01 0e 00 01" +
+		"01" + // cluster format
+		"aeab7379"
 	pinnedRetention = "01 04 00 01" +
 		"01 0a e0a801 00" + // one tier: width, keep node, keep fleet
 		"ab817253"
