@@ -11,6 +11,7 @@ import (
 	"errors"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"syscall"
 	_ "time/tzdata" // for machines without zone files
 
@@ -20,6 +21,10 @@ import (
 )
 
 func main() {
+	// By default a panic or a fatal runtime error exits with code 2, which means a usage
+	// error here and which the systemd units do not restart. Die of SIGABRT instead.
+	debug.SetTraceback("crash")
+
 	// The first signal asks for a clean stop; a second one ends the process at
 	// once, because the handler is gone by then.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
