@@ -48,6 +48,7 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	case KindToken:
 		db.live.tokens = db.live.tokens.with(e.Token)
 		db.current.important = true
+		db.askFlush() // a member that restarts without a quorum authorizes by its file
 	case KindDelete:
 		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: db.remove(e.Deletion, e.Index)}}
 		db.names.touch(e.Deletion.Metric, e.Index)

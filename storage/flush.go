@@ -86,18 +86,9 @@ func (db *DB) freeze() (*head, *boltfile.File, error) {
 
 // flushLoop flushes when time or the size of the head says so.
 func (db *DB) flushLoop() {
-	var tick <-chan time.Time
+	var staggered, tick <-chan time.Time
 	if db.flushEvery > 0 {
-		timer := time.NewTimer(db.stagger)
-		defer timer.Stop()
-		select {
-		case <-timer.C:
-		case <-db.quit:
-			return
-		}
-		ticker := time.NewTicker(db.flushEvery)
-		defer ticker.Stop()
-		tick = ticker.C
+		staggered = time.After(db.stagger)
 	}
 	for {
 		select {
@@ -106,6 +97,9 @@ func (db *DB) flushLoop() {
 		case <-db.done:
 			return
 		case <-db.wantFlush:
+		case <-staggered:
+			tick = time.Tick(db.flushEvery)
+			continue
 		case <-tick:
 			if !db.worthFlushing() {
 				continue

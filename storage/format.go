@@ -41,6 +41,7 @@ func (db *DB) enableFormat(f ClusterFormat) {
 	if f > db.cluster.Format {
 		db.cluster.Format = f
 		db.current.important = true
+		db.askFlush() // so that the format holds after a restart without a quorum
 	}
 }
 

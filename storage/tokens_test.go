@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -41,6 +43,23 @@ func TestTokens_OutliveARestart(t *testing.T) {
 	if got := fmt.Sprint(db.Tokens()); got != want || !strings.HasPrefix(got, "[{a admin [lat*] [] 0 7 ") || !strings.Contains(got, "{b write ") || len(db.Tokens()) != 2 {
 		t.Errorf("tokens after a restart: %s, want %s", got, want)
 	}
+}
+
+func TestFlush_TokensAndFormatsDoNotWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), Options{FlushEvery: time.Hour, Stagger: time.Minute})
+		mustApply(t, db, initEntry())
+		for _, e := range []*Entry{
+			{Index: 2, Term: 1, Kind: KindFormat, Format: ClusterFormat1},
+			{Index: 3, Term: 1, Kind: KindToken, Token: &Token{Name: "a", Role: "read", Secrets: []Secret{{}}}},
+		} {
+			mustApply(t, db, e)
+			time.Sleep(time.Second)
+			if f, _ := db.FlushedState(); f.Index != e.Index {
+				t.Errorf("flushed index = %d, want %d", f.Index, e.Index)
+			}
+		}
+	})
 }
 
 // What is not visible does not exist: not in lists, not in errors, not beside others.
