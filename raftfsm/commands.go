@@ -107,6 +107,10 @@ func (n *Node) Coarsen(ctx context.Context, list []storage.Coarse) error {
 	return n.command(ctx, codec.KindCoarse, func(clockMs int64) []byte { return codec.EncodeCoarse(clockMs, list) })
 }
 
+// CheckCoarsen returns a *FormatError while the cluster cannot store coarse spans. Unlike
+// Coarsen, it works on followers too.
+func (n *Node) CheckCoarsen() error { return n.checkKind(codec.KindCoarse) }
+
 // command commits an entry of its own, if every member reads its kind; a
 // *FormatError says who does not.
 func (n *Node) command(ctx context.Context, kind byte, encode func(clockMs int64) []byte) error {

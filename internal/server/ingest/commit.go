@@ -32,9 +32,9 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	for _, b := range batches {
 		coarse = append(coarse, b.Coarse...)
 	}
-	// While a member is too old for coarse spans, the values are stored without them.
-	if err := in.node.Coarsen(ctx, coarse); err != nil && !errors.As(err, new(*raftfsm.FormatError)) {
-		return nil, err
+	// Without their spans, the values would appear to be known to a base bucket.
+	if err := in.node.Coarsen(ctx, coarse); err != nil {
+		return nil, retryAfterUpgrade(err)
 	}
 	release, err := in.limiter.Reserve(in.node.Store(), batches, field)
 	if err != nil {
@@ -88,7 +88,7 @@ func (in *Ingester) proposeCheckpointed(ctx context.Context, batches []*validate
 	}
 	proposed, err := in.node.IngestMarked(ctx, list)
 	if err != nil {
-		return nil, err
+		return nil, retryAfterUpgrade(err)
 	}
 	for k, i := range indexes {
 		outcomes[i] = proposed[k]

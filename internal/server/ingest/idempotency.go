@@ -79,7 +79,21 @@ func (in *Ingester) addWithKey(ctx context.Context, req *dmtv1.AddValuesRequest)
 // hasOwnProducer reports whether a request ID needs the legacy scheme of one
 // producer per ID: either it is already stored that way, or a member knows no other.
 func (in *Ingester) hasOwnProducer(req *dmtv1.AddValuesRequest) bool {
-	return in.node.Store().KnowsProducer(ownProducer(req)) || !in.node.SharesRequests()
+	switch {
+	case in.node.Store().KnowsProducer(ownProducer(req)):
+		return true
+	case in.node.SharesRequests():
+		return false
+	}
+	// The first attempt may have taken a slot before the old member was noticed.
+	status := in.node.Store().PlaceRequest(requestName(req)).Status
+	return status != storage.Duplicate && status != storage.Conflict
+}
+
+// requestName returns the key of a request in the table of request IDs.
+func requestName(req *dmtv1.AddValuesRequest) storage.RequestName {
+	id := sha256.Sum256(appendTexts(nil, req.GetRequestId(), req.GetMetric(), req.GetNode()))
+	return storage.NameRequest(binary.BigEndian.Uint64(id[:]), hashValues(req))
 }
 
 // addNumbered commits a request as a numbered batch of a producer.
@@ -98,8 +112,7 @@ func (in *Ingester) addNumbered(ctx context.Context, req *dmtv1.AddValuesRequest
 // addInSlot commits a request in a free slot of the table of request IDs.
 func (in *Ingester) addInSlot(ctx context.Context, req *dmtv1.AddValuesRequest, b storage.Batch) (storage.Status, error) {
 	field := func(int) string { return "request_id" }
-	id := sha256.Sum256(appendTexts(nil, req.GetRequestId(), req.GetMetric(), req.GetNode()))
-	name := storage.NameRequest(binary.BigEndian.Uint64(id[:]), hashValues(req))
+	name := requestName(req)
 	for first := true; ; first = false {
 		slot := in.node.Store().PlaceRequest(name)
 		switch slot.Status {

@@ -1,0 +1,126 @@
+package ingest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"connectrpc.com/connect"
+	"github.com/hashicorp/raft"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
+	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// oldPeer is a member of the first release, which is down until up is set.
+type oldPeer struct {
+	raftfsm.Peers
+	up atomic.Bool
+}
+
+func (p *oldPeer) Heartbeat(context.Context, string) (raftfsm.Heartbeat, error) {
+	if !p.up.Load() {
+		return raftfsm.Heartbeat{}, errors.New("down")
+	}
+	return raftfsm.Heartbeat{ID: "old", WallMs: time.Now().UnixMilli()}, nil
+}
+
+func (*oldPeer) Hello(context.Context, string, raftfsm.Hello) (raftfsm.Hello, error) {
+	return raftfsm.Hello{}, errors.ErrUnsupported
+}
+
+// newUpgradingIngester runs on the only voter of a cluster of format 0, whose other
+// member is peer.
+func newUpgradingIngester(t *testing.T, peer *oldPeer) *Ingester {
+	t.Helper()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir, uuid := t.TempDir(), strings.Repeat("0", 32)
+	must(os.WriteFile(filepath.Join(dir, "member.json"), fmt.Appendf(nil, `{"id":"new","uuid":%q,"log_may_end_at":[2]}`, uuid), 0o600))
+	must(os.Mkdir(filepath.Join(dir, "group-0"), 0o700))
+	db, err := storage.Open(filepath.Join(dir, "group-0", "state.db"), storage.Options{})
+	must(err)
+	_, err = db.Apply(&storage.Entry{Index: 1, ClockMs: time.Now().UnixMilli(), Kind: storage.KindInit,
+		Cluster: &storage.Cluster{ID: "c", Precision: sketch.DefaultPrecision, Tiers: window.ForeverTiers()}})
+	must(err)
+	db.SetConfiguration(2, 0, raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{
+		{Suffrage: raft.Voter, ID: raft.ServerID("new@" + uuid), Address: "127.0.0.1:1"},
+		{Suffrage: raft.Nonvoter, ID: raft.ServerID("old@" + uuid), Address: "127.0.0.1:2"},
+	}}))
+	must(db.Close())
+	node, err := raftfsm.Open(raftfsm.Options{Dir: dir, Address: "127.0.0.1:1", Peers: peer, Dial: new(memnet.Network).Dial, MinFreeDisk: -1})
+	must(err)
+	t.Cleanup(node.Kill)
+	must(node.WaitReady(t.Context()))
+	in := New(Config{Node: node, Limiter: validate.NewLimiter(validate.Limits{}), Metrics: metrics.New(), Errors: nodetest.Errors})
+	t.Cleanup(in.Close)
+	return in
+}
+
+func TestUpgrade_WideEntriesWaitAndOthersDoNot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newUpgradingIngester(t, new(oldPeer))
+		s := sketch.New(sketch.DefaultPrecision)
+		s.AddInt(1)
+		encoded, err := s.MarshalBinary()
+		if err != nil {
+			t.Fatal(err)
+		}
+		request := func(seq uint64, widthS uint32) *dmtv1.IngestRequest {
+			return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: []byte("0123456789abcdef"), Seq: seq, SeenMs: in.node.ClockMs(), Entries: []*dmtv1.Entry{
+				{Metric: "m", Node: "n", Start: time.Now().Add(-time.Hour).Truncate(time.Hour).Unix(), WidthS: widthS, Sketch: encoded},
+			}}}}
+		}
+		wide, narrow := request(1, 3600), request(2, 0)
+		if err := in.checkWidths(wide); connect.CodeOf(err) != connect.CodeUnavailable {
+			t.Errorf("checkWidths(wide) = %v, want unavailable", err)
+		}
+		got := in.commitRequests(t.Context(), []*dmtv1.IngestRequest{wide, narrow})
+		if connect.CodeOf(got[0].err) != connect.CodeUnavailable || !got[1].retryAlone {
+			t.Errorf("commitRequests(wide, narrow) = %+v, want unavailable, and narrow retried alone", got)
+		}
+		_, err = in.commitRequest(t.Context(), narrow)
+		if err := errors.Join(err, in.checkWidths(narrow)); err != nil {
+			t.Errorf("narrow entry: %v", err)
+		}
+		if err := in.node.Remove(t.Context(), "old"); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := in.commitRequest(t.Context(), wide); err != nil || len(in.node.Store().Coarse()) != 1 {
+			t.Errorf("without the old member: %v, coarse spans %v, want one", err, in.node.Store().Coarse())
+		}
+	})
+}
+
+func TestUpgrade_RequestIDCountsOnceWhenAnOldMemberReturns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		peer := new(oldPeer)
+		in := newUpgradingIngester(t, peer)
+		for _, retry := range []bool{false, true} {
+			peer.up.Store(retry)
+			time.Sleep(time.Second)
+			res, err := in.addWithKey(t.Context(), &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}, RequestId: "id"})
+			if err != nil || res.GetDuplicate() != retry {
+				t.Errorf("addWithKey = %v, %v, want duplicate %v", res, err, retry)
+			}
+		}
+	})
+}
