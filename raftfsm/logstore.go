@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
@@ -162,7 +163,7 @@ func (l *logStore) DeleteRange(lo, hi uint64) error {
 	return nil
 }
 
-// Set and SetUint64 keep the term and the vote.
+// Set stores the vote.
 func (l *logStore) Set(key, value []byte) error {
 	if err := l.Store.Set(key, value); err != nil {
 		return l.halt("store "+string(key), err)
@@ -170,11 +171,25 @@ func (l *logStore) Set(key, value []byte) error {
 	return nil
 }
 
+// SetUint64 does not write an unchanged value; Raft reads a missing key as 0.
+// raft.NewRaft stores the term that it has just read, and would panic on a full disk.
 func (l *logStore) SetUint64(key []byte, value uint64) error {
+	if stored, err := storedUint64(l.Store, key); err == nil && stored == value {
+		return nil
+	}
 	if err := l.Store.SetUint64(key, value); err != nil {
 		return l.halt("store "+string(key), err)
 	}
 	return nil
+}
+
+// storedUint64 reads a number from Raft's stable store, 0 if it was never set.
+func storedUint64(log raftlog.Reader, key []byte) (uint64, error) {
+	value, err := log.GetUint64(key)
+	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
+		return 0, nil
+	}
+	return value, err
 }
 
 // halt is failed where Raft would panic at the error, with a stack trace in the place of

@@ -220,3 +220,24 @@ func TestLogStore_AFailedCheckpointIsFatal(t *testing.T) {
 	}
 	_ = l.Abandon() // the file is closed
 }
+
+// raft.NewRaft panics if it cannot store the term that it has just read.
+func TestLogStore_RaftStartsWithoutAWrite(t *testing.T) {
+	for _, term := range []uint64{0, 7} {
+		l, files := openWithFiles(t, func(err error) { t.Errorf("term %d: %v", term, err) })
+		if err := errors.Join(l.SetUint64(currentTerm, term), files[raftlog.FileName].Close()); err != nil {
+			t.Fatal(err)
+		}
+		config := raft.DefaultConfig()
+		config.LocalID, config.LogLevel = "a", "off"
+		_, transport := raft.NewInmemTransport("")
+		r, err := raft.NewRaft(config, &raft.MockFSM{}, l, l, raft.NewInmemSnapshotStore(), transport)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := r.Shutdown().Error(); err != nil || r.CurrentTerm() != term {
+			t.Errorf("Raft ends at term %d with %v, want term %d", r.CurrentTerm(), err, term)
+		}
+		_ = l.Close() // the file is closed
+	}
+}

@@ -8,6 +8,8 @@ import (
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 // paddedStore wraps raft-boltdb and pads its key space to reduce write amplification.
@@ -37,6 +39,7 @@ type paddedStore struct {
 }
 
 const (
+	pageSize   = 4096
 	pageStride = 8
 
 	// withJournal is a flag in the stored stride; see markJournal.
@@ -53,7 +56,11 @@ const (
 var strideKey = []byte("dmt-stride")
 
 func openPaddedStore(o raftboltdb.Options) (*paddedStore, error) {
-	store, err := raftboltdb.New(o)
+	var store *raftboltdb.BoltStore
+	err := fileops.OpenBolt(o.Path, pageSize, func() (err error) {
+		store, err = raftboltdb.New(o)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}

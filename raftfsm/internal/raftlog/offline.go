@@ -21,6 +21,7 @@ type Reader interface {
 	FirstIndex() (uint64, error)
 	LastIndex() (uint64, error)
 	GetLog(index uint64, entry *raft.Log) error
+	GetUint64(key []byte) (uint64, error)
 }
 
 // View opens the log in dir read-only for the duration of fn. If a journal is damaged,

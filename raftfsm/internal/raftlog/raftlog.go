@@ -90,7 +90,7 @@ func Open(dir string, o Options) (*Store, error) {
 			// commit costs more than rebuilding it once at startup.
 			NoFreelistSync: true,
 			FreelistType:   bbolt.FreelistMapType,
-			PageSize:       4096,
+			PageSize:       pageSize,
 			// Callers lock the state file first, so this lock is not contended.
 			Timeout:  time.Second,
 			OpenFile: o.OpenFile,

@@ -1,0 +1,25 @@
+package fileops
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+)
+
+// initialPages is the number of pages that bbolt writes to a new file.
+const initialPages = 4
+
+// OpenBolt calls open, which opens or creates the bbolt file at path.
+//
+// If the disk fills while bbolt initialises a file, it leaves a fragment that it rejects
+// from then on. OpenBolt empties that fragment, so that a later attempt can succeed.
+func OpenBolt(path string, pageSize int64, open func() error) error {
+	wasEmpty := Size(path) == 0
+	err := open()
+	if failed, ok := errors.AsType[*fs.PathError](err); ok && failed.Op == "write" && wasEmpty {
+		if size := Size(path); size > 0 && size < initialPages*pageSize {
+			return errors.Join(err, os.Truncate(path, 0))
+		}
+	}
+	return err
+}
