@@ -7,8 +7,9 @@ import (
 	"path/filepath"
 	"slices"
 
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -45,40 +46,80 @@ func checkIdentity(dir string, state storage.FlushedState) error {
 	return nil
 }
 
+// logPosition is the extent of a log and the term that Raft has stored with it.
+type logPosition struct{ first, last, term uint64 }
+
+// halfFounded reports whether the process died while it founded a cluster. That takes two
+// writes, the term and the first entry. No peer can have raised the term of a directory
+// that has not promised to join a cluster.
+func (p logPosition) halfFounded(m memberFile, state storage.FlushedState) bool {
+	return p.last == 0 && state.Index == 0 && p.term > 0 && m.ClusterID == ""
+}
+
+// checkConsistent returns ErrIncomplete if the log, member.json and the state do not fit
+// together. It writes nothing, so that Open and CheckDir can share it.
+func checkConsistent(log raftlog.Reader, m memberFile, state storage.FlushedState) (p logPosition, err error) {
+	if p.first, p.last, err = logBounds(log); err != nil {
+		return p, err
+	}
+	if p.term, err = storedUint64(log, currentTerm); err != nil || p.halfFounded(m, state) {
+		return p, err
+	}
+	known, installed := m.LogEnds != nil, slices.Contains(m.LogEnds, state.Index)
+	switch {
+	case p.term < state.Term && (p.term == 0 || known && !installed):
+		return p, incompletef("%s is missing or old: it knows term %d, the state file holds term %d", raftlog.FileName, p.term, state.Term)
+	case p.first > state.Index+1:
+		return p, incompletef("the state file is missing or old: it ends at entry %d, the log begins at %d", state.Index, p.first)
+	case known && (p.last == 0 || p.last < state.Index) && !installed:
+		return p, incompletef("the log ends at entry %d, and held entries behind the state file, which ends at %d", p.last, state.Index)
+	}
+	// raft.NewRaft reads these entries, and panics at a gap or a corrupt configuration.
+	for index := state.Index + 1; index <= p.last; index++ {
+		if _, err := readEntry(log, index); err != nil {
+			return p, incompletef("log entry %d: %v", index, err)
+		}
+	}
+	return p, nil
+}
+
+// readEntry reads a log entry and checks the parts that Raft itself interprets.
+func readEntry(log raftlog.Reader, index uint64) (entry raft.Log, err error) {
+	if err := log.GetLog(index, &entry); err != nil {
+		return entry, err
+	}
+	switch entry.Type {
+	case raft.LogCommand, raft.LogNoop, raft.LogBarrier:
+	case raft.LogConfiguration:
+		if fileops.Guard(func() error { raft.DecodeConfiguration(entry.Data); return nil }) != nil {
+			return entry, errors.New("a configuration that cannot be read")
+		}
+	default:
+		return entry, fmt.Errorf("raft type %d is unknown", entry.Type)
+	}
+	return entry, nil
+}
+
 // checkLog refuses a log that does not fit the state, and completes what a crash left
 // half done.
 func (n *Node) checkLog(state storage.FlushedState) error {
-	first, last, err := logBounds(n.logs)
-	if err != nil {
-		return err
-	}
-	term, err := n.logs.GetUint64(currentTerm)
-	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
-		return err
-	}
-	if last == 0 && state.Index == 0 && term > 0 && n.ident.ClusterID == "" {
-		// Founding a cluster is two writes, the term and the first entry. Nobody has
-		// talked to a directory that promised nothing, so this one ended between them.
-		return n.logs.SetUint64(currentTerm, 0)
-	}
-	known, installed := n.logEnds != nil, slices.Contains(n.logEnds, state.Index)
+	member := memberFile{n.ident, n.logEnds}
+	p, err := checkConsistent(n.logs.Store, member, state)
 	switch {
-	case term < state.Term && (term == 0 || known && !installed):
-		return incompletef("%s is missing or old: it knows term %d, the state file holds term %d", raftlog.FileName, term, state.Term)
-	case first > state.Index+1:
-		return incompletef("the state file is missing or old: it ends at entry %d, the log begins at %d", state.Index, first)
-	case known && (last == 0 || last < state.Index) && !installed:
-		return incompletef("the log ends at entry %d, and held entries behind the state file, which ends at %d", last, state.Index)
-	case term < state.Term:
+	case err != nil:
+		return err
+	case p.halfFounded(member, state):
+		return n.logs.SetUint64(currentTerm, 0)
+	case p.term < state.Term:
 		// A leader that was deposed while it sent a snapshot had entries of its successor.
 		if err := n.logs.SetUint64(currentTerm, state.Term); err != nil {
 			return err
 		}
 	}
 	switch {
-	case known && len(n.logEnds) == 0:
+	case n.logEnds != nil && len(n.logEnds) == 0:
 		return nil
-	case last > 0 && last >= state.Index:
+	case p.last > 0 && p.last >= state.Index:
 		return n.logGoesOn()
 	}
 	return n.logMayEnd(state.Index)

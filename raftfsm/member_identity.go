@@ -85,14 +85,8 @@ func randomHex(n int) string {
 	return hex.EncodeToString(b)
 }
 
-// loadIdentity reads the identity of dir, or makes one. An id that differs from
-// the one kept is refused: the directory belongs to that member.
-func loadIdentity(dir, id string) (Identity, error) {
-	m, err := loadMember(dir, id)
-	return m.Identity, err
-}
-
-// loadMember is loadIdentity with all that the file holds.
+// loadMember reads member.json in dir, or creates it. It refuses an id that differs from
+// the stored one.
 func loadMember(dir, id string) (memberFile, error) {
 	path := filepath.Join(dir, identityFile)
 	data, err := os.ReadFile(path)

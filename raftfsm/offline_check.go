@@ -25,6 +25,10 @@ type DirReport struct {
 	LogDamaged        []EntryError // the first storage.MaxDamaged
 	LogMore           int          // beyond those
 
+	// Incomplete wraps ErrIncomplete if every file is intact, but Open would refuse the
+	// directory because they do not fit together.
+	Incomplete error
+
 	clusterID        string // that the directory promised to join, or an entry names
 	configuration    []byte // the latest of the log, encoded; nil without one
 	configuredAt     uint64 // its index
@@ -33,8 +37,11 @@ type DirReport struct {
 	termBeforeDamage uint64 // of the one before the first damaged one
 }
 
-// Damaged is how many records and entries are not what was written.
+// Damaged returns the number of corrupt records and entries, or 1 for an incomplete directory.
 func (r *DirReport) Damaged() int {
+	if r.Incomplete != nil {
+		return 1
+	}
 	return len(r.File.Damaged) + r.File.More + len(r.LogDamaged) + r.LogMore
 }
 
@@ -42,45 +49,63 @@ func (r *DirReport) Damaged() int {
 // checks every page, record and entry. progress, unless it is nil, is told now and
 // then how many records and entries were looked at. The error is for a directory
 // that cannot be checked: storage.ErrLocked where the member runs.
+//
+// If Open would refuse the content of the directory, CheckDir fails or reports damage.
 func CheckDir(ctx context.Context, dir string, progress func(uint64)) (DirReport, error) {
 	var r DirReport
-	ident, err := readIdentity(dir)
+	member, err := readMember(dir)
 	if err != nil {
 		return r, err
 	}
-	r.ID, r.UUID, r.clusterID = ident.ID, ident.UUID, ident.ClusterID
+	r.ID, r.UUID, r.clusterID = member.ID, member.UUID, member.ClusterID
 	group := filepath.Join(dir, "group-0")
 	if r.File, err = storage.CheckFile(ctx, filepath.Join(group, "state.db"), progress); err != nil {
 		return r, fmt.Errorf("raftfsm: %w", err)
 	}
-	err = checkLogFile(ctx, filepath.Join(group, raftlog.FileName), &r, progress)
+	err = checkLogFile(ctx, group, member, &r, progress)
 	return r, err
 }
 
 // readIdentity reads the identity of a directory that was a member's.
 func readIdentity(dir string) (Identity, error) {
-	if _, err := os.Stat(filepath.Join(dir, identityFile)); errors.Is(err, fs.ErrNotExist) {
-		return Identity{}, fmt.Errorf("raftfsm: %s is not the data directory of a member: it has no %s", dir, identityFile)
-	}
-	return loadIdentity(dir, "")
+	m, err := readMember(dir)
+	return m.Identity, err
 }
 
-// checkLogFile reads every entry of a log. What it can tell is whether each is whole and
-// of a kind that this program reads.
-func checkLogFile(ctx context.Context, path string, r *DirReport, progress func(uint64)) error {
-	err := raftlog.View(filepath.Dir(path), func(log raftlog.Reader, damage error) error {
-		if err := checkEntries(ctx, log, r, progress); err != nil || damage == nil {
+// readMember reads member.json. Unlike loadMember, it never creates the file.
+func readMember(dir string) (memberFile, error) {
+	if _, err := os.Stat(filepath.Join(dir, identityFile)); errors.Is(err, fs.ErrNotExist) {
+		return memberFile{}, fmt.Errorf("raftfsm: %s is not the data directory of a member: it has no %s", dir, identityFile)
+	}
+	return loadMember(dir, "")
+}
+
+// checkLogFile applies the checks of Open to the log in group, and decodes every entry.
+func checkLogFile(ctx context.Context, group string, member memberFile, r *DirReport, progress func(uint64)) error {
+	check := func(log raftlog.Reader, damage error) error {
+		if err := checkEntries(ctx, log, r, progress); err != nil {
 			return err
 		}
-		r.entryDamaged(&EntryError{Index: max(r.LogLast, r.File.State.Index) + 1, Reason: damage.Error()})
-		return nil
-	})
-	if errors.Is(err, fileops.ErrPages) {
-		r.entryDamaged(&EntryError{Reason: err.Error()})
-		return nil
+		if damage != nil {
+			r.entryDamaged(&EntryError{Index: max(r.LogLast, r.File.State.Index) + 1, Reason: damage.Error()})
+		}
+		if r.Damaged() > 0 {
+			return nil // an inconsistency would only be a consequence
+		}
+		_, err := checkConsistent(log, member, r.File.State)
+		return err
 	}
-	if err != nil {
-		return fmt.Errorf("raftfsm: check log %s: %w", path, err)
+	err := raftlog.CheckPages(group)
+	if err == nil {
+		err = raftlog.View(group, check)
+	}
+	switch {
+	case errors.Is(err, ErrIncomplete):
+		r.Incomplete = err
+	case errors.Is(err, fileops.ErrPages), errors.As(err, new(*storage.DamagedError)):
+		r.entryDamaged(&EntryError{Reason: err.Error()})
+	case err != nil:
+		return fmt.Errorf("raftfsm: check log %s: %w", filepath.Join(group, raftlog.FileName), err)
 	}
 	return nil
 }
@@ -99,8 +124,7 @@ func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progr
 		if progress != nil {
 			progress(r.File.Records + index - r.LogFirst + 1)
 		}
-		var entry raft.Log
-		err := store.GetLog(index, &entry)
+		entry, err := readEntry(store, index)
 		switch {
 		case errors.Is(err, raft.ErrLogNotFound):
 			if index > r.File.State.Index { // else an install went past the end of the log
@@ -111,10 +135,6 @@ func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progr
 			r.entryDamaged(&EntryError{Index: index, Reason: err.Error()})
 			continue
 		case entry.Type == raft.LogConfiguration && len(r.LogDamaged) == 0:
-			if err := fileops.Guard(func() error { raft.DecodeConfiguration(entry.Data); return nil }); err != nil {
-				r.entryDamaged(&EntryError{Index: index, Reason: "a configuration that cannot be read"})
-				continue
-			}
 			r.configuration, r.configuredAt = entry.Data, index
 		case entry.Type == raft.LogCommand:
 			e, err := decodeEntry(entry.Data)

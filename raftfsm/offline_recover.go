@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -33,7 +32,7 @@ type Recovery struct {
 	ID, ClusterID string
 	Address       string // where the others knew the member
 	Voter         bool   // it had a vote
-	Alone         bool   // it is the only member already
+	Alone         bool   // it is the only member already, and its directory is complete
 	Others        []Member
 
 	StateIndex       uint64 // of the state file
@@ -147,7 +146,7 @@ func recovery(report *DirReport) (Recovery, []raft.Server, error) {
 	}
 	slices.SortFunc(r.Others, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
 	_, uuid := splitServerID(servers[own].ID)
-	r.Alone = len(servers) == 1 && r.Voter && uuid == report.UUID
+	r.Alone = len(servers) == 1 && r.Voter && uuid == report.UUID && report.Incomplete == nil
 	return r, servers, nil
 }
 
@@ -162,6 +161,9 @@ func (r *DirReport) own(servers []raft.Server) int {
 
 // first is the first damage, in words.
 func (r *DirReport) first() string {
+	if r.Incomplete != nil {
+		return r.Incomplete.Error()
+	}
 	if len(r.File.Damaged) > 0 {
 		return r.File.Damaged[0].Error()
 	}
@@ -193,7 +195,7 @@ func appendConfiguration(group string, r *Recovery, conf raft.Configuration) err
 			}
 		}
 		// A log that begins here has no term yet, and terms never fall.
-		if term, err := store.GetUint64(currentTerm); err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
+		if term, err := storedUint64(store, currentTerm); err != nil {
 			return err
 		} else if term < r.LogTerm {
 			if err := store.SetUint64(currentTerm, r.LogTerm); err != nil {

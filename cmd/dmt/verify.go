@@ -41,7 +41,8 @@ What to do with a member that differs or is damaged, as long as most are right:
 It gets everything from the others.
 
 With --dir verify checks the directory of a member that does not run, instead:
-every page, record and log entry.`,
+every page, record and log entry, and whether the files fit together, as
+"dmt serve" does when it starts.`,
 		Example: "  dmt verify\n  dmt verify --json\n  dmt verify --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runVerify(cmd.Context(), s, a) },
@@ -296,6 +297,9 @@ func dirReportToProto(dir string, r *raftfsm.DirReport) *dmtv1.MemberVerificatio
 	}
 	for _, e := range r.LogDamaged {
 		m.Damaged = append(m.Damaged, &dmtv1.DamagedRecord{Table: "log", Key: fmt.Sprint("entry ", e.Index), Error: e.Reason})
+	}
+	if r.Incomplete != nil {
+		m.Damaged = append(m.Damaged, &dmtv1.DamagedRecord{Table: "log", Key: "extent", Error: r.Incomplete.Error()})
 	}
 	return m
 }

@@ -77,14 +77,11 @@ func Open(dir string, o Options) (*Store, error) {
 	if o.OpenFile == nil {
 		o.OpenFile = os.OpenFile
 	}
-	path := filepath.Join(dir, FileName)
-	if fileops.Size(path) > 0 {
-		if err := storage.CheckPages(path); err != nil {
-			return nil, err
-		}
+	if err := CheckPages(dir); err != nil {
+		return nil, err
 	}
 	db, err := openPaddedStore(raftboltdb.Options{
-		Path: path,
+		Path: filepath.Join(dir, FileName),
 		BoltOptions: &bbolt.Options{
 			// The log is small and commits often: writing the free list on every
 			// commit costs more than rebuilding it once at startup.
@@ -105,6 +102,15 @@ func Open(dir string, o Options) (*Store, error) {
 		return nil, errors.Join(err, s.Abandon())
 	}
 	return s, nil
+}
+
+// CheckPages checks the page structure of raft.db in dir, as Open does first. It returns a
+// *storage.DamagedError for a corrupt file, and nil for a missing or empty one.
+func CheckPages(dir string) error {
+	if path := filepath.Join(dir, FileName); fileops.Size(path) > 0 {
+		return storage.CheckPages(path)
+	}
+	return nil
 }
 
 func (s *Store) open(dir string, o Options) error {
