@@ -108,7 +108,7 @@ func loadMember(dir, id string) (memberFile, error) {
 		return memberFile{}, incompletef("%s is damaged: bad id or uuid", path)
 	}
 	if id != "" && id != m.ID {
-		return memberFile{}, fmt.Errorf("raftfsm: id %q: the directory %s belongs to member %q", id, dir, m.ID)
+		return memberFile{}, fmt.Errorf("raftfsm: id %q: the directory %s belongs to member %q; use that id or, if the directory was just restored, restore again with --id %[1]s", id, dir, m.ID)
 	}
 	return m, nil
 }

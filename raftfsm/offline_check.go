@@ -35,6 +35,8 @@ type DirReport struct {
 	diverged         bool   // the entry at the index of the state is not the one that the state holds
 	lastTerm         uint64 // of the last entry
 	termBeforeDamage uint64 // of the one before the first damaged one
+
+	tokenChanges []storage.Token // in the entries between the state and the first damage
 }
 
 // Damaged returns the number of corrupt records and entries, or 1 for an incomplete directory.
@@ -142,6 +144,9 @@ func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progr
 			if errors.As(err, &bad) {
 				r.entryDamaged(&EntryError{Index: index, Reason: bad.Reason})
 				continue
+			}
+			if e.Kind == storage.KindToken && index > r.File.State.Index && len(r.LogDamaged) == 0 && !r.diverged {
+				r.tokenChanges = append(r.tokenChanges, *e.Token)
 			}
 			if e.Kind == storage.KindInit && r.clusterID == "" {
 				r.clusterID = e.Cluster.ID

@@ -44,6 +44,10 @@ type Recovery struct {
 	// damaged one on, or where a snapshot has taken their place.
 	Dropped uint64
 	Damaged []*storage.DamagedError // records that stay damaged
+
+	// Tokens are those that the member will have once it has applied its log. It may have
+	// missed a revocation.
+	Tokens []storage.Token
 }
 
 // RecoverOptions tune Recover.
@@ -77,6 +81,9 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	}
 	if report.Damaged() > 0 && !o.AcceptDamage {
 		return r, fmt.Errorf("%w: %d records or log entries, first %s", ErrDamaged, report.Damaged(), report.first())
+	}
+	if r.Tokens, err = readTokens(filepath.Join(dir, "group-0", "state.db"), report.tokenChanges); err != nil {
+		return r, fmt.Errorf("raftfsm: recover: %w", err)
 	}
 	if o.DryRun || r.Alone && r.Dropped == 0 {
 		return r, nil

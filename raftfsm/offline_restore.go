@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,7 +31,7 @@ import (
 
 // RestoreOptions tune Restore.
 type RestoreOptions struct {
-	// ID of the member. Empty: a random one.
+	// ID of the member. Empty: that of the member that is replaced, or a random one.
 	ID string
 	// NewCluster gives the cluster another id, so that clients of the old one are
 	// refused.
@@ -45,6 +46,8 @@ type RestoreOptions struct {
 type Restored struct {
 	ID    string
 	State storage.FlushedState
+	// Tokens are those of the backup, including any that were revoked since.
+	Tokens []storage.Token
 	// Again says that the directory held a restore that was interrupted, and that this
 	// one has begun anew.
 	Again bool
@@ -72,10 +75,7 @@ const (
 // (storage.ErrLocked), or is started there meanwhile, is left alone. Where a restore was
 // interrupted, this one begins anew.
 func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored, error) {
-	if o.ID == "" {
-		o.ID = "m-" + randomHex(4)
-	}
-	if !validID(o.ID) {
+	if o.ID != "" && !validID(o.ID) {
 		return Restored{}, fmt.Errorf("raftfsm: id %q: want 1 to %d of A-Z a-z 0-9 . _ -", o.ID, maxIDLen)
 	}
 	if inside(file, dir) {
@@ -115,6 +115,7 @@ func (r *restore) beside() string { return filepath.Join(r.dir, restoring) }
 func (r *restore) claim() (release func() error, err error) {
 	release = func() error { return nil }
 	ident, identErr := readIdentity(r.dir)
+	r.o.ID = cmp.Or(r.o.ID, ident.ID, "m-"+randomHex(4)) // the member's settings may name its id
 	state := filepath.Join(r.group(), "state.db")
 	some := exists(state)
 	r.Again = exists(filepath.Join(r.group(), identityFile)) || !some && exists(r.beside())
@@ -198,6 +199,9 @@ func (r *restore) check(ctx context.Context) error {
 		return fmt.Errorf("%w: %s: %d records, first %w", ErrDamaged, r.file, len(report.Damaged)+report.More, report.Damaged[0])
 	case r.State.Cluster.ID == "":
 		return fmt.Errorf("raftfsm: restore: %s holds no cluster", r.file)
+	}
+	if r.Tokens, err = readTokens(r.file, nil); err != nil {
+		return fmt.Errorf("raftfsm: restore: %w", err)
 	}
 	if r.o.NewCluster {
 		r.State.Cluster.ID = randomHex(16)

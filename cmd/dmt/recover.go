@@ -36,7 +36,8 @@ member of the cluster; others join it later. It changes nothing on any other mac
 The survivor keeps all that it holds: what is in its database, and every entry of its
 log, whether or not it was committed. An acknowledged write was on most members, so
 that it is kept if this survivor was among them; with several survivors, take the one
-that is furthest. A retry of what was counted is counted once still.
+that is furthest. A retry of what was counted is counted once still. A survivor that
+was behind may have missed the revocation of a token, so recover lists the valid ones.
 
 The procedure:
 
@@ -97,6 +98,9 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 		if r, err = raftfsm.Recover(ctx, a.dir, o); err != nil {
 			return recoverError(err)
 		}
+	}
+	if !r.Alone || r.Dropped > 0 {
+		cli.Say(s.Err, "%s", tokenWarning(r.Tokens, "this member's last log entry", time.Now()))
 	}
 	t := recoveryTable(&r, a.dryRun)
 	if err := t.WriteFields(s); err != nil {

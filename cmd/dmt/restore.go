@@ -40,6 +40,9 @@ The clock of the cluster jumps from the backup's to the present. What is past it
 retention by then expires a day later, or with "dmt clock accept"; "dmt retention set"
 keeps it for longer.
 
+Tokens return to their state in the backup, so a token that was revoked since is
+valid again. Restore lists the valid ones.
+
 A cluster that runs is not restored in place: stop all its members, restore one of
 them with --force, delete the directories of the others and let them join.`,
 		Example: "  dmt restore dmt-2026-11-23.db --dir dmt-data\n  dmt restore dmt-2026-11-23.db --dir drill --new-cluster",
@@ -54,7 +57,7 @@ them with --force, delete the directories of the others and let them join.`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&a.dir, "dir", "", "data `directory` to make")
-	f.StringVar(&a.ID, "id", "", "`name` of the member (default: a random one)")
+	f.StringVar(&a.ID, "id", "", "`name` of the member (default: that of the member it replaces, or a random one)")
 	f.BoolVar(&a.NewCluster, "new-cluster", false, "give the cluster an id of its own")
 	f.BoolVar(&a.Force, "force", false, "delete the member that the directory holds")
 	cli.Must(cmd.MarkFlagDirname("dir"))
@@ -74,6 +77,7 @@ func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	if r.Again {
 		cli.Say(s.Err, "a restore into %s was interrupted; this one has begun anew", a.dir)
 	}
+	cli.Say(s.Err, "%s", tokenWarning(r.Tokens, "the backup", time.Now()))
 	var t cli.Table
 	t.Add("member", r.ID)
 	t.Add("cluster", r.State.Cluster.ID)
