@@ -77,7 +77,7 @@ func authFailure(t testing.TB, res *http.Response) string {
 		t.Errorf("%s: %v", res.Request.URL, err)
 	}
 	switch {
-	case res.StatusCode == http.StatusSeeOther && strings.HasPrefix(res.Header.Get("Location"), "/login?to="):
+	case res.StatusCode == http.StatusSeeOther && strings.HasPrefix(res.Header.Get("Location"), "./login?to="):
 		return "login"
 	case res.StatusCode == http.StatusUnauthorized, res.StatusCode == http.StatusForbidden:
 		return fmt.Sprintf("%d %s", res.StatusCode, body)
@@ -320,7 +320,7 @@ func TestToken_ResetAndLogin(t *testing.T) {
 			return res
 		}
 		asked := get("/metric?metric=m")
-		if to := asked.Header.Get("Location"); to != "/login?to="+url.QueryEscape("/metric?metric=m") {
+		if to := asked.Header.Get("Location"); to != "./login?to="+url.QueryEscape("/metric?metric=m") {
 			t.Fatalf("a page without a token: %s, to %s", asked.Status, to)
 		}
 		logIn := func(token, to string) *http.Response {
@@ -350,11 +350,11 @@ func TestToken_ResetAndLogin(t *testing.T) {
 		if res := logIn("dmt_wrong", "/"); res.StatusCode != http.StatusUnauthorized || len(res.Cookies()) > 0 {
 			t.Errorf("a login with a wrong token: %s, %v", res.Status, res.Cookies())
 		}
-		if to := logIn(secret, "//example.org/").Header.Get("Location"); to != "/" {
+		if to := logIn(secret, "//example.org/").Header.Get("Location"); to != "./" {
 			t.Errorf("a login leads to %s", to)
 		}
 		in := logIn(secret, "/metric?metric=m")
-		if in.StatusCode != http.StatusSeeOther || in.Header.Get("Location") != "/metric?metric=m" || len(in.Cookies()) != 1 {
+		if in.StatusCode != http.StatusSeeOther || in.Header.Get("Location") != "./metric?metric=m" || len(in.Cookies()) != 1 {
 			t.Fatalf("login: %s, %v", in.Status, in.Header)
 		}
 		cookie := in.Cookies()[0]

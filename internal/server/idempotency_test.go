@@ -48,7 +48,7 @@ func TestAddValues_RequestIDsLeaveRoomForCallersAndClients(t *testing.T) {
 		if _, answer := c.post("Status", "{}"); !strings.Contains(answer, `"alarms":["limit"]`) {
 			t.Errorf("at the limit, Status = %s, want the alarm limit", answer)
 		}
-		if _, page := c.get("/metric?metric=m"); !strings.Contains(page, `href="/">Alarm: limit</a>`) {
+		if _, page := c.get("/metric?metric=m"); !strings.Contains(page, `href="./">Alarm: limit</a>`) {
 			t.Errorf("at the limit, the page of a metric has no alarm:\n%s", page)
 		}
 		f(`"caller":"a","number":2`, counted1)

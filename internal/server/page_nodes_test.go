@@ -66,10 +66,10 @@ func TestPage_ComparesNodes(t *testing.T) {
 		}
 
 		// So many that they are compared once, when somebody wants it.
-		page := f("/metric?metric=crowd", `http-equiv="refresh"`, `<a href="/metric?compare&amp;`)
+		page := f("/metric?metric=crowd", `http-equiv="refresh"`, `<a href="./metric?compare&amp;`)
 		link, _, _ := strings.Cut(page, `"`)
 		link = "/metric?compare&" + strings.ReplaceAll(link, "&amp;", "&")
-		if rest := f(link, "<h2>Nodes</h2>", `<a href="/metric?compare=on&amp;last=1h&amp;metric=crowd&amp;sort=values">`, "</tbody>", "1981 more"); strings.Contains(rest, "Compare all") {
+		if rest := f(link, "<h2>Nodes</h2>", `<a href="./metric?compare=on&amp;last=1h&amp;metric=crowd&amp;sort=values">`, "</tbody>", "1981 more"); strings.Contains(rest, "Compare all") {
 			t.Errorf("the link leads to itself in\n%s", rest)
 		}
 		f("/metric?compare=on&last=1h&metric=crowd&sort=values", "Values\u00a0↓", "1981 more")

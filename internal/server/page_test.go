@@ -51,9 +51,9 @@ func TestPage_ShowsWhatIsMeasured(t *testing.T) {
 				t.Errorf("a name is markup in\n%s", body)
 			}
 		}
-		f("/?q=rtt", 200, `<a href="/metric?metric=rtt%7B%2A%7D">rtt{*}</a>`)
-		f("/metric?metric=rtt%7Bto=%22b%22%7D&tz=UTC", 200, `<a href="/metric?last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">rtt{*}</a>`)
-		f("/metric?metric=rtt%7B*%7D&tz=UTC", 200, "Group by", `<a href="/metric?by=to&amp;last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">to</a>`)
+		f("/?q=rtt", 200, `<a href="./metric?metric=rtt%7B%2A%7D">rtt{*}</a>`)
+		f("/metric?metric=rtt%7Bto=%22b%22%7D&tz=UTC", 200, `<a href="./metric?last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">rtt{*}</a>`)
+		f("/metric?metric=rtt%7B*%7D&tz=UTC", 200, "Group by", `<a href="./metric?by=to&amp;last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">to</a>`)
 		if body := f("/metric?metric=rtt", 200, "Show p99", "p99=off"); strings.Contains(body, ">p99</text>") {
 			t.Error("p99 is in the picture before somebody asks for it")
 		}

@@ -59,6 +59,7 @@ func withStreamDeadlines(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
+		w.Header().Set("X-Accel-Buffering", "no") // or nginx holds messages back
 		deadlines := http.NewResponseController(w)
 		if err := deadlines.SetWriteDeadline(time.Time{}); err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)

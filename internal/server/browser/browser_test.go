@@ -21,6 +21,9 @@ import (
 // patience bounds every wait, with room for a busy machine.
 const patience = time.Minute
 
+// loopbackName resolves to 127.0.0.1 in the browser, which treats it as a remote site.
+const loopbackName = "dmt.test"
+
 // tab is a page that is open in a browser.
 type tab struct {
 	t   *testing.T
@@ -44,6 +47,7 @@ func open(t *testing.T) *tab {
 		t.Skip("Chromium is not installed")
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.UserDataDir(t.TempDir()), chromedp.DisableGPU, chromedp.WSURLReadTimeout(patience),
+		chromedp.Flag("host-resolver-rules", "MAP "+loopbackName+" 127.0.0.1"), chromedp.Flag("no-proxy-server", true),
 		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-background-networking", true), chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-sync", true))
 	if os.Getuid() == 0 {
 		options = append(options, chromedp.NoSandbox)

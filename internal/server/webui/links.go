@@ -46,7 +46,7 @@ func withParams(form url.Values, changes ...string) url.Values {
 
 // metricLink returns the URL of the metric page for form with changes.
 func metricLink(form url.Values, changes ...string) string {
-	return "/metric?" + withParams(form, changes...).Encode()
+	return "./metric?" + withParams(form, changes...).Encode()
 }
 
 // windowLinks returns the links to the preset windows.

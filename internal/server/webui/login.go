@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/proxy"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
@@ -40,7 +41,7 @@ func (ui *UI) serveLogin(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	setCookie(w, r, secret, 0)
-	http.Redirect(w, r, localPath(to), http.StatusSeeOther)
+	redirect(w, localPath(to))
 }
 
 // loginPage renders the form. It is public, so it shows nothing about the cluster.
@@ -55,13 +56,21 @@ func (ui *UI) loginPage(status int, to, problem string) *page {
 
 func serveLogout(w http.ResponseWriter, r *http.Request) {
 	setCookie(w, r, "", -1)
-	http.Redirect(w, r, loginPath, http.StatusSeeOther)
+	redirect(w, loginPath)
+}
+
+// redirect sends the browser to a path of this server. Unlike http.Redirect, it keeps
+// the location relative.
+func redirect(w http.ResponseWriter, path string) {
+	w.Header().Set("Location", "."+path)
+	w.WriteHeader(http.StatusSeeOther)
 }
 
 // setCookie stores a token in a same-site session cookie that scripts cannot read. A
-// negative maxAge deletes it.
+// negative maxAge deletes it. Without a Path, browsers confine the cookie to the
+// directory of the login page, away from other applications behind the same proxy.
 func setCookie(w http.ResponseWriter, r *http.Request, secret string, maxAge int) {
-	http.SetCookie(w, &http.Cookie{Name: auth.CookieName, Value: secret, Path: "/", MaxAge: maxAge, HttpOnly: true, Secure: r.TLS != nil, SameSite: http.SameSiteStrictMode})
+	http.SetCookie(w, &http.Cookie{Name: auth.CookieName, Value: secret, MaxAge: maxAge, HttpOnly: true, Secure: proxy.UsesHTTPS(r), SameSite: http.SameSiteStrictMode})
 }
 
 // rejectPage writes the error of a page request, or redirects to the login form
@@ -71,7 +80,7 @@ func (ui *UI) rejectPage(w http.ResponseWriter, r *http.Request, err *connect.Er
 	case !route.IsPageView(r):
 		route.WriteRPCError(w, r, err)
 	case err.Code() == connect.CodeUnauthenticated && ui.Auth.HasTokens():
-		http.Redirect(w, r, loginPath+"?to="+url.QueryEscape(r.URL.RequestURI()), http.StatusSeeOther)
+		redirect(w, loginPath+"?to="+url.QueryEscape(r.URL.RequestURI()))
 	default:
 		route.WriteTextError(w, r, err)
 	}

@@ -79,10 +79,10 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*page, error) {
 	}
 	if v.P99 == "" {
 		v.Tail = pageLink{Text: "Show p99", Link: metricLink(form, "p99", "on")}
-		v.PictureLink = "/plot.svg?" + withParams(form, "p99", "off").Encode()
+		v.PictureLink = "./plot.svg?" + withParams(form, "p99", "off").Encode()
 	} else {
 		v.Tail = pageLink{Text: "Hide p99", Link: metricLink(form, "p99", "")}
-		v.PictureLink = "/plot.svg?" + withParams(form, "p99", "").Encode()
+		v.PictureLink = "./plot.svg?" + withParams(form, "p99", "").Encode()
 	}
 	err := ui.fillMetric(ctx, v, form, compare)
 	if v.Behind != "" {
@@ -197,7 +197,7 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, p
 	}
 	if r.Nodes > maxAutoCompareNodes {
 		if !compare {
-			v.Compared = &nodesView{Link: "/metric?" + compareAll + "&" + form.Encode()}
+			v.Compared = &nodesView{Link: "./metric?" + compareAll + "&" + form.Encode()}
 			return nil
 		}
 		v.Refresh = 0 // too expensive to repeat

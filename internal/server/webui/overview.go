@@ -57,7 +57,7 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) 
 	if err != nil {
 		data.Problem = messageOf(err)
 	}
-	data.Columns = sortTable(metrics, metricColumns, data.Sort, func(by string) string { return "/?" + withParams(form, "sort", by).Encode() })
+	data.Columns = sortTable(metrics, metricColumns, data.Sort, func(by string) string { return "./?" + withParams(form, "sort", by).Encode() })
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		if data.Left += names[name]; names[name] > 1 && len(data.Names) < maxPageNames {
 			data.Names = append(data.Names, pageLink{Text: name + "{*}", Link: metricLink(nil, "metric", name+"{*}")})

@@ -2,7 +2,8 @@
 // metric, its plot and the login.
 //
 // Pages load nothing from other sites and escape every name. They work without
-// JavaScript, which only makes them update faster.
+// JavaScript, which only makes them update faster. All links are relative, so that a
+// proxy can serve the pages under any path.
 package webui
 
 import (
@@ -57,7 +58,7 @@ const (
 var pageHeaders = map[string]string{
 	"Cache-Control":           "no-store",
 	"Content-Security-Policy": "default-src 'none'; script-src 'self'; connect-src 'self'; style-src 'unsafe-inline'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
-	"Referrer-Policy":         "no-referrer",
+	"Referrer-Policy":         "same-origin", // with no-referrer, browsers post forms with the Origin "null"
 	"X-Content-Type-Options":  "nosniff",
 }
 
