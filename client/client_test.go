@@ -32,7 +32,7 @@ func TestNew_RefusesBadAddresses(t *testing.T) {
 	bad("host:99999")
 	bad(":7171")
 	bad("ftp://host:1")
-	bad("http://host:1/path")
+	bad("host:1/path")
 	bad("http://user@host:1")
 	bad("http://host:1?q=1")
 	bad("good:1", "bad host:1")

@@ -74,15 +74,15 @@ func newMembers(addrs []string, t *transport) (*members, error) {
 	return m, nil
 }
 
-// baseURL checks an address: host:port, or a URL that has nothing but scheme,
-// host and port.
+// baseURL checks an address: host:port, or a URL. The URL of a reverse proxy may have
+// a path, and may omit the port of HTTPS.
 func baseURL(scheme, addr string) (string, error) {
 	bad := func(message string) (string, error) {
 		return "", &window.InputError{Field: "address", Reason: "bad_address",
 			Message: strconv.Quote(addr) + " " + message, Limit: "host:port"}
 	}
-	full := addr
-	if !strings.Contains(addr, "://") {
+	full, isURL := addr, strings.Contains(addr, "://")
+	if !isURL {
 		full = scheme + "://" + addr
 	}
 	u, err := url.Parse(full)
@@ -92,17 +92,21 @@ func baseURL(scheme, addr string) (string, error) {
 	if u.Scheme != "http" && u.Scheme != "https" {
 		return bad("has a scheme that is neither http nor https")
 	}
-	if u.User != nil || u.RawQuery != "" || u.Fragment != "" || u.Path != "" && u.Path != "/" {
+	path := strings.TrimRight(u.EscapedPath(), "/")
+	if u.User != nil || u.RawQuery != "" || u.Fragment != "" || path != "" && !isURL {
 		return bad("has more than a host and a port")
 	}
 	host, port := u.Hostname(), u.Port()
 	if host == "" {
 		return bad("has no host")
 	}
+	if port == "" && isURL && u.Scheme == "https" {
+		port = "443"
+	}
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return bad("has no port")
 	}
-	return u.Scheme + "://" + net.JoinHostPort(host, port), nil
+	return u.Scheme + "://" + net.JoinHostPort(host, port) + path, nil
 }
 
 // pick returns whom to ask next.
