@@ -35,6 +35,9 @@ func newCredential(o *Options) (*credential, error) {
 		if c.secret, err = tokens.Read(o.TokenFile); err != nil {
 			return nil, fmt.Errorf("TokenFile: %w", err)
 		}
+		if tokens.WorldReadable(o.TokenFile) {
+			c.log.Warn("token file is readable by all users", "file", o.TokenFile)
+		}
 	case o.Token != "":
 		if c.secret, err = tokens.Parse(o.Token); err != nil {
 			return nil, &window.InputError{Field: "Token", Reason: window.ReasonRange, Message: err.Error()}

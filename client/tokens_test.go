@@ -79,7 +79,7 @@ func TestNew_RefusesTokens(t *testing.T) {
 	file, open := filepath.Join(dir, "token"), filepath.Join(dir, "open")
 	writeToken(t, file, "dmt_x")
 	writeToken(t, open, "dmt_x")
-	if err := os.Chmod(open, 0o644); err != nil {
+	if err := os.Chmod(open, 0o666); err != nil {
 		t.Fatal(err)
 	}
 	f := func(o Options, want string) {

@@ -42,14 +42,21 @@ func New() string {
 // Hash returns what a cluster keeps of a secret.
 func Hash(secret string) [sha256.Size]byte { return sha256.Sum256([]byte(secret)) }
 
-// Read returns the secret in a file, which nobody but its owner and group may read.
+// WorldReadable reports whether path is a regular file that all users may read. That
+// deserves only a warning, because Kubernetes and Docker mount secrets this way.
+func WorldReadable(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o004 != 0
+}
+
+// Read returns the secret in a file. It rejects a file that all users may write.
 func Read(path string) (string, error) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return "", err
 	}
-	if info.Mode().Perm()&0o007 != 0 {
-		return "", fmt.Errorf("%s: everybody may read it (mode %v): chmod 600 %s", path, info.Mode().Perm(), path)
+	if info.Mode().Perm()&0o002 != 0 {
+		return "", fmt.Errorf("%s is writable by all users (mode %v): chmod 600 %s", path, info.Mode().Perm(), path)
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {

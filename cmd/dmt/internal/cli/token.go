@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"os"
+	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -18,12 +19,19 @@ const tokenVariable = "DMT_TOKEN"
 type Token struct {
 	File  string
 	piped string // what File held, if it can be read only once
+	warn  func() // warns once if all users may read File
 }
 
 // Flags declares --token-file.
 func (t *Token) Flags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&t.File, "token-file", "", "`file` with the token to show to members; it is read again when it changes ("+tokenVariable+" may have the token itself)")
 	Must(cmd.MarkFlagFilename("token-file"))
+	t.warn = sync.OnceFunc(func() {
+		// In a command with a log, the client warns there, in the log's format.
+		if cmd.Flags().Lookup("log-format") == nil && tokens.WorldReadable(t.File) {
+			Say(cmd.ErrOrStderr(), "warning: token file %s is readable by all users; outside a container, chmod 600 it", Printable(t.File))
+		}
+	})
 }
 
 // Secret returns the token itself, empty for none.
@@ -46,6 +54,9 @@ func (t *Token) Secret() (string, error) {
 	secret, err := tokens.Read(t.File)
 	if err != nil {
 		return "", UsageError{Err: fmt.Errorf("--token-file: %w", err)}
+	}
+	if t.warn != nil {
+		t.warn()
 	}
 	if info, err := os.Stat(t.File); err != nil || !info.Mode().IsRegular() {
 		t.piped = secret
