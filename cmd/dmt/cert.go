@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"net"
 	"path/filepath"
 	"strings"
 	"time"
@@ -82,8 +83,8 @@ func (a *certArgs) member(s cli.Streams, hosts []string) error {
 	if err := a.make(func(lasts time.Duration) error { return certs.MakeMember(a.dir, name, hosts, lasts) }); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext, there, with these and ca.crt: dmt serve --addr %s:7171 --cert %s --key %s --ca ca.crt\n",
-		a.file(name, ".crt"), a.file(name, ".key"), hosts[0], name+".crt", name+".key")
+	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext, there, with these and ca.crt: dmt serve --addr %s --cert %s --key %s --ca ca.crt\n",
+		a.file(name, ".crt"), a.file(name, ".key"), net.JoinHostPort(hosts[0], "7171"), name+".crt", name+".key")
 	return err
 }
 
