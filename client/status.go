@@ -35,15 +35,21 @@ type Status struct {
 	// AlarmDetails say what alarms are about, as far as there is more to say.
 	AlarmDetails []AlarmDetail `json:"alarm_details"`
 
+	// Warnings describe risks in the configuration of the member that answered.
+	Warnings []string `json:"warnings,omitempty"`
+
 	DataBytes int64  `json:"data_bytes,string"` // size of the database file
 	HeadBytes int64  `json:"head_bytes,string"` // of the state in memory
 	Version   string `json:"version"`
 
-	// CertificateEnds is when the certificate of the member that answered does; zero
-	// without TLS.
+	// CertificateEnds is the earliest expiry in the certificate chain of the member that
+	// answered; zero without TLS.
 	CertificateEnds time.Time `json:"certificate_ends,omitzero"`
 
 	Quarantines int `json:"quarantines"` // in force, releases of parts of them included
+
+	// ClusterFormat is the format that the cluster has enabled, which all members can read.
+	ClusterFormat int `json:"cluster_format"`
 
 	// HeldBack are kinds of log entries that are not written yet, since some
 	// member would stop at them.
@@ -131,7 +137,7 @@ func (c *Client) Status(ctx context.Context) (*Status, error) {
 		Alarms:      append([]string{}, r.GetAlarms()...),
 		Quarantines: int(r.GetQuarantines()),
 		DataBytes:   r.GetDataBytes(), HeadBytes: r.GetHeadBytes(), Version: r.GetVersion(),
-		FailuresTolerated: -1,
+		FailuresTolerated: -1, Warnings: r.GetWarnings(), ClusterFormat: int(r.GetClusterFormat()),
 	}
 	if r.CertificateEnds != nil {
 		s.CertificateEnds = r.GetCertificateEnds().AsTime()

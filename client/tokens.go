@@ -71,12 +71,30 @@ func (c *Client) CreateToken(ctx context.Context, t Token) (secret string, err e
 
 // RotateToken gives a token another secret and returns it. The one before stays valid for
 // keepOld, which gives its users time to change; any older one ends at once. An error is
-// as that of CreateToken.
+// as that of CreateToken. The expiry stays unchanged, so an expired token is refused.
 func (c *Client) RotateToken(ctx context.Context, name string, keepOld time.Duration) (secret string, err error) {
+	return c.rotateToken(ctx, &dmtv1.Token{Name: name}, keepOld)
+}
+
+// RenewToken is RotateToken with a new expiry, which applies to the new secret only. It
+// also works for an expired token, and resets Token.Created.
+func (c *Client) RenewToken(ctx context.Context, name string, keepOld time.Duration, expires time.Time) (secret string, err error) {
+	// A leader of an earlier release would rotate the token and ignore the expiry.
+	st, err := c.Status(ctx)
+	if err != nil {
+		return "", err
+	}
+	if st.LeaderID != "" && st.ClusterFormat == 0 {
+		return "", &RefusedError{Reason: api.ReasonMemberTooOld, Field: "expires", Message: "cannot change until all members are upgraded"}
+	}
+	return c.rotateToken(ctx, &dmtv1.Token{Name: name, Expires: timestamppb.New(expires)}, keepOld)
+}
+
+func (c *Client) rotateToken(ctx context.Context, t *dmtv1.Token, keepOld time.Duration) (secret string, err error) {
 	if keepOld < 0 {
 		return "", &RefusedError{Reason: ReasonRange, Field: "keep_old", Message: "is negative"}
 	}
-	return c.setToken(ctx, &dmtv1.SetTokenRequest{Token: &dmtv1.Token{Name: name}, Rotate: true, KeepOld: window.FormatDuration(keepOld)})
+	return c.setToken(ctx, &dmtv1.SetTokenRequest{Token: t, Rotate: true, KeepOld: window.FormatDuration(keepOld)})
 }
 
 // setToken makes the secret here, so that it never travels, and once, so that a repeated

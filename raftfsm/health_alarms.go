@@ -34,11 +34,12 @@ type Alarm struct {
 //   - behind: a voter has not applied what was committed half a minute ago;
 //   - certificate: that of a member ends soon, or it takes connections without TLS.
 //     Package server raises it;
-//   - limit: the cluster remembers nearly as much as it may. Package server raises it.
+//   - limit: the cluster remembers nearly as much as it may. Package server raises it;
+//   - expiry: a token or certificate expires soon, or has expired. Package server raises it.
 func AlarmNames() []string {
 	return []string{
 		"disk_full", "disk_stalled", "clock_skew", "clock_held", alarmDiffer, alarmDamaged, alarmMissing, "old_member", "no_leader", "removed",
-		"unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit",
+		"unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry",
 	}
 }
 

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,10 +17,12 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
+	"github.com/distributed-median-tracker/dmt/internal/certs"
 	"github.com/distributed-median-tracker/dmt/internal/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/server/proxy"
+	"github.com/distributed-median-tracker/dmt/internal/tokens"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -38,7 +39,7 @@ type serveArgs struct {
 	precision                int
 	insecure                 bool
 	secure                   cli.Certificates
-	plainText                string
+	plainText, memberSecret  string
 	snapshotEntries          uint64
 	trailingLogs             uint64
 	snapshotInterval         time.Duration
@@ -57,7 +58,7 @@ type serveArgs struct {
 }
 
 func newServeCmd(s cli.Streams) *cobra.Command {
-	a := &serveArgs{minFreeDisk: raftfsm.DefaultMinFreeDisk}
+	a := &serveArgs{}
 	cmd := &cobra.Command{
 		Use:   "serve",
 		Short: "Run one member",
@@ -70,9 +71,10 @@ A server with --join alone joins the cluster that it finds there. --precision an
 --retention are used when the cluster is formed.
 
 With --cert, --key and --ca the member speaks TLS, and clients need a token or a
-certificate of that authority; see "dmt token --help" and "dmt cert --help". Without,
-whoever reaches the port may pass for a member, and read, change and remove everything,
-so that addresses beyond this machine need --insecure. Metrics for Prometheus are on the same port, under /metrics.
+certificate of that authority; see "dmt token --help" and "dmt cert --help". Without
+them clients use plain text, so addresses beyond this machine need --insecure, and
+anyone who reaches the port can act as a member unless there is a --member-secret-file.
+Metrics for Prometheus are on the same port, under /metrics.
 
 Each flag can be set in the environment too, where --max-nodes is DMT_MAX_NODES, and in
 the file that --config names. The command line wins over the environment, and that over
@@ -98,7 +100,8 @@ alarms; docs/settings.md the settings; docs/limits.md the limits; docs/security.
 	f.IntVar(&a.precision, "precision", 7, "of stored sketches, 5 to 8: bins are 2.2, 1.1, 0.54 or 0.27 % wide")
 	f.BoolVar(&a.insecure, "insecure", false, "allow to listen beyond this machine without TLS and authentication")
 	a.secure.Flags(cmd)
-	f.StringVar(&a.plainText, "plain-text", "refuse", "what becomes of connections without TLS where there are certificates: `refuse|accept|dial`")
+	f.StringVar(&a.plainText, "plain-text", "refuse", "policy for unencrypted connections while certificates or a member secret are introduced: `refuse|accept|dial`")
+	f.StringVar(&a.memberSecret, "member-secret-file", "", "`file` with a shared secret that authenticates members without certificates; it is read again when it changes")
 	f.Uint64Var(&a.snapshotEntries, "snapshot-entries", raftfsm.DefaultSnapshotEntries, "log `entries` after which the log is truncated")
 	f.Uint64Var(&a.trailingLogs, "trailing-logs", trailingLogs, "log `entries` kept behind a snapshot, 32 MiB at most")
 	cli.DurationVar(f, &a.snapshotInterval, "snapshot-interval", raftfsm.DefaultSnapshotInterval, "how often the size of the log is looked at")
@@ -106,7 +109,7 @@ alarms; docs/settings.md the settings; docs/limits.md the limits; docs/security.
 	a.limits.Flags(cmd)
 	f.IntVar(&a.connections, "max-connections", 0, "most open `connections`, those of members aside (default 8192, or half of the files the process may open)")
 	f.IntVar(&a.connectionsOfOne, "max-connections-per-address", 0, "most open `connections` from one address (default half of --max-connections)")
-	cli.SizeVar(f, &a.minFreeDisk, "min-free-disk", "`size` that must be free on the disk of this member for it to take values, like 200MiB; the others go on without it; 0 is no limit")
+	cli.AutoSizeVar(f, &a.minFreeDisk, "min-free-disk", "`size` that must be free on this member's disk for it to accept values, like 200MiB; auto is 1 GiB or a quarter of the volume, whichever is less; 0 is no limit")
 	a.logs.Flags(cmd, "info")
 	f.StringVar(&a.auditLog, "audit-log", "", "`file` for who changed what and who was refused, opened again on SIGHUP (default: the log)")
 	f.StringVar(&a.otlp.NodeAttribute, "otlp-node", "", "resource `attribute` of OpenTelemetry that names the node (default: the first of host.name, k8s.pod.name, service.instance.id, service.name)")
@@ -207,8 +210,17 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 	if err != nil {
 		return server.Options{}, err
 	}
+	var secret *certs.Pair
+	if a.memberSecret != "" {
+		if secret, err = certs.OpenSecret(a.memberSecret); err != nil {
+			return server.Options{}, cli.Usagef("--member-secret-file: %v", err)
+		}
+		if tokens.WorldReadable(a.memberSecret) {
+			logger.Warn("member secret is readable by all users", "file", a.memberSecret)
+		}
+	}
 	return server.Options{
-		Certificates: certificates, PlainText: server.PlainText(a.plainText),
+		Certificates: certificates, MemberSecret: secret, PlainText: server.PlainText(a.plainText),
 
 		Listen:    a.addr,
 		Advertise: a.advertise,
@@ -225,7 +237,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 			Dir: a.dir, ID: a.id, Join: a.join, BootstrapExpect: a.bootstrapExpect,
 			Precision: a.precision, Tiers: tiers, Version: cli.Version(),
 			SnapshotEntries: a.snapshotEntries, TrailingLogs: a.trailingLogs, SnapshotInterval: a.snapshotInterval,
-			MinFreeDisk: cmp.Or(a.minFreeDisk, -1), TimeoutScale: float64(a.maxRoundTrip) / float64(raftfsm.RoundTrip),
+			MinFreeDisk: a.minFreeDisk, TimeoutScale: float64(a.maxRoundTrip) / float64(raftfsm.RoundTrip),
 		},
 	}, nil
 }

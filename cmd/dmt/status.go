@@ -29,7 +29,8 @@ Alarms, and what they are about:
                    its vote: its disk was lost, or it was started on the wrong one
   round_trip       a voter is further away than the members were started for:
                    leaders may not last, see "dmt serve --max-round-trip"
-  certificate      that of a member ends soon, or it takes connections without TLS
+  certificate      a member needs new certificate or secret files, or accepts plain text
+  expiry           a token, certificate or CA expires soon, or has expired
   behind           a voter has not applied what was committed 30 s ago
   no_leader        nobody leads: nothing is counted or answered
   disk_full        a voter is short of disk and gets no values, or fewer than a quorum
@@ -110,6 +111,7 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 		t.Add("certificate", fmt.Sprintf("of this member, until %s", o.Time(st.CertificateEnds.Unix())))
 	}
 	t.Add("precision", fmt.Sprint(st.Precision))
+	t.Add("cluster format", fmt.Sprint(st.ClusterFormat))
 	t.Add("data", fmt.Sprintf("%s on disk, %s in memory", cli.Size(st.DataBytes), cli.Size(st.HeadBytes)))
 	for _, tier := range st.Tiers {
 		t.Add("tier "+tier.Width, fmt.Sprintf("nodes %s, fleet %s", cmp.Or(tier.KeepNode, "forever"), cmp.Or(tier.KeepFleet, "forever")))
@@ -130,6 +132,9 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 	t.Add("alarms", cmp.Or(strings.Join(st.Alarms, ", "), "none"))
 	for _, a := range st.AlarmDetails {
 		t.Add(a.Alarm, a.Text)
+	}
+	for _, w := range st.Warnings {
+		t.Add("warning", w)
 	}
 	return t
 }

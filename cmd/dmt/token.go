@@ -83,16 +83,24 @@ one of role write to nodes.`,
 	return cmd
 }
 
-func runTokenCreate(ctx context.Context, s cli.Streams, a *tokenCreateArgs) error {
-	if a.expires != "" {
-		now := time.Now()
-		if lasts, err := window.ParseDuration(a.expires); err == nil {
-			a.token.Expires = now.Add(lasts)
-		} else if unix, err := window.ParseTime(a.expires, now); err == nil {
-			a.token.Expires = time.Unix(unix, 0)
-		} else {
-			return cli.Usagef("--expires: %q is neither a time like 2027-01-31T12:00Z nor how long it lasts, like 90d", a.expires)
-		}
+// parseExpires parses the flag --expires. Empty gives the zero time.
+func parseExpires(text string) (time.Time, error) {
+	if text == "" {
+		return time.Time{}, nil
+	}
+	now := time.Now()
+	if lasts, err := window.ParseDuration(text); err == nil {
+		return now.Add(lasts), nil
+	}
+	if unix, err := window.ParseTime(text, now); err == nil {
+		return time.Unix(unix, 0), nil
+	}
+	return time.Time{}, cli.Usagef("--expires: %q is neither a time like 2027-01-31T12:00Z nor how long it lasts, like 90d", text)
+}
+
+func runTokenCreate(ctx context.Context, s cli.Streams, a *tokenCreateArgs) (err error) {
+	if a.token.Expires, err = parseExpires(a.expires); err != nil {
+		return err
 	}
 	return a.deliver(s, a.token.Name, func() (secret string, err error) {
 		err = a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
@@ -108,6 +116,7 @@ type tokenRotateArgs struct {
 	secretOutput
 	name    string
 	keepOld time.Duration
+	expires string
 }
 
 func newTokenRotateCmd(s cli.Streams) *cobra.Command {
@@ -117,8 +126,10 @@ func newTokenRotateCmd(s cli.Streams) *cobra.Command {
 		Short: "Give a token another secret",
 		Long: `Rotate gives a token another secret and prints it, or saves it to the file of --save.
 The secret before stays valid for --keep-old, so that everybody has time to change.
-An older one ends at once: rotate again only when nobody uses it any more.`,
-		Example: "  dmt token rotate agents --save agents-2.token\n  dmt token rotate agents --keep-old 0s",
+An older one ends at once: rotate again only when nobody uses it any more.
+
+The token keeps its expiry unless --expires gives a new one. An expired token needs that.`,
+		Example: "  dmt token rotate agents --save agents-2.token\n  dmt token rotate agents --keep-old 0s\n  dmt token rotate grafana --expires 90d",
 		Args:    cli.Exactly("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.name = args[0]
@@ -126,6 +137,7 @@ An older one ends at once: rotate again only when nobody uses it any more.`,
 		},
 	}
 	cli.DurationVar(cmd.Flags(), &a.keepOld, "keep-old", 24*time.Hour, "how long the secret before stays valid")
+	cmd.Flags().StringVar(&a.expires, "expires", "", "new expiry, as a `time` or a duration like 90d (default: unchanged)")
 	a.Connection.Flags(cmd)
 	a.secretOutput.flags(cmd)
 	return cmd
@@ -135,9 +147,17 @@ func runTokenRotate(ctx context.Context, s cli.Streams, a *tokenRotateArgs) erro
 	if a.keepOld < 0 {
 		return cli.Usagef("--keep-old: %v is negative", a.keepOld)
 	}
+	expires, err := parseExpires(a.expires)
+	if err != nil {
+		return err
+	}
 	return a.deliver(s, a.name, func() (secret string, err error) {
 		err = a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-			secret, err = c.RotateToken(ctx, a.name, a.keepOld)
+			if a.expires == "" {
+				secret, err = c.RotateToken(ctx, a.name, a.keepOld)
+			} else {
+				secret, err = c.RenewToken(ctx, a.name, a.keepOld, expires)
+			}
 			return err
 		})
 		return secret, err

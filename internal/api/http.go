@@ -6,7 +6,12 @@ import (
 	"connectrpc.com/connect"
 )
 
-// Headers that members set on requests to the leader.
+// MemberPrefix precedes the path of a Tracker RPC that one member sends to another. It
+// is the path of the Peer service, so that one rule in a proxy blocks both.
+const MemberPrefix = "/dmt.v1.Peer"
+
+// Headers that members set on requests to the leader. Authorization removes them from
+// the requests of clients.
 const (
 	// ForwardedHeader marks a forwarded request. The receiver never forwards it
 	// again, so two members that each consider the other the leader cannot loop.

@@ -1,9 +1,9 @@
-// Package certs is who is who on the network: members and clients prove themselves by
-// certificates of one authority, which are files that may be replaced while they are in
-// use.
+// Package certs provides the TLS identities of members and clients. An identity comes
+// from certificate files or from a shared secret, and follows changes to its files.
 package certs
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -40,19 +40,24 @@ func (f Files) Given() bool { return f != Files{} }
 // Pair is a certificate of this process, if it has one, and the authority that it trusts. It follows the
 // files: each connection has what they held a second before, or what could last be read.
 type Pair struct {
-	files Files
+	files      Files
+	parse      func(fileTexts) (held, error)
+	serverName string // replaces the host name of every member, if set
 
 	mu     sync.Mutex // guards what follows
 	looked time.Time
-	texts  [3]string // of the files, as they were read last
+	texts  fileTexts // as last read
 	held   held
 	err    error  // of the last try
 	host   string // of the member that it is for, empty for a client
 }
 
+type fileTexts struct{ cert, key, ca string }
+
 type held struct {
-	cert tls.Certificate
-	ca   *x509.CertPool
+	chain []*x509.Certificate // verified, from the leaf to the root
+	cert  tls.Certificate
+	ca    *x509.CertPool
 }
 
 // Open reads the files, and refuses those that no other member would accept.
@@ -61,6 +66,12 @@ func Open(f Files) (*Pair, error) {
 		return nil, errors.New("give the authority (ca) alone, for who has a token, or together with a certificate and its key")
 	}
 	p := &Pair{files: f}
+	p.parse = p.parseCertificates
+	return p.load()
+}
+
+// load reads the files for the first time.
+func (p *Pair) load() (*Pair, error) {
 	if p.now(); p.err != nil {
 		return nil, p.err
 	}
@@ -82,30 +93,31 @@ func (p *Pair) now() held {
 		}
 		text, err := os.ReadFile(name)
 		if err != nil {
-			p.texts, p.err = [3]string{}, err
+			p.err = err
 			return p.held
 		}
 		texts[i] = strings.TrimPrefix(string(text), "\ufeff") // which hides the first block
 	}
-	if texts != p.texts {
-		p.texts = texts
+	// Retry after an error: a certificate that was not yet valid may be by now.
+	if read := (fileTexts{texts[0], texts[1], texts[2]}); read != p.texts || p.err != nil || p.held.ca == nil {
+		p.texts = read
 		var next held
-		if next, p.err = p.parse(texts); p.err == nil {
+		if next, p.err = p.parse(read); p.err == nil {
 			p.held = next
 		}
 	}
 	return p.held
 }
 
-func (p *Pair) parse(texts [3]string) (held, error) {
+func (p *Pair) parseCertificates(texts fileTexts) (held, error) {
 	ca, between := x509.NewCertPool(), x509.NewCertPool()
-	if !ca.AppendCertsFromPEM([]byte(texts[2])) {
+	if !ca.AppendCertsFromPEM([]byte(texts.ca)) {
 		return held{}, fmt.Errorf("%s: no certificate in PEM", p.files.CA)
 	}
 	if p.files.Cert == "" {
 		return held{ca: ca}, nil
 	}
-	cert, err := tls.X509KeyPair([]byte(texts[0]), []byte(texts[1]))
+	cert, err := tls.X509KeyPair([]byte(texts.cert), []byte(texts.key))
 	if err != nil {
 		return held{}, fmt.Errorf("%s, %s: %w", p.files.Cert, p.files.Key, err)
 	}
@@ -116,7 +128,7 @@ func (p *Pair) parse(texts [3]string) (held, error) {
 		}
 		between.AddCert(c)
 	}
-	_, err = cert.Leaf.Verify(x509.VerifyOptions{Roots: ca, Intermediates: between, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	chains, err := cert.Leaf.Verify(x509.VerifyOptions{Roots: ca, Intermediates: between, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	if err != nil {
 		return held{}, fmt.Errorf("%s, by the authority in %s: %w", p.files.Cert, p.files.CA, err)
 	}
@@ -125,7 +137,8 @@ func (p *Pair) parse(texts [3]string) (held, error) {
 			return held{}, err
 		}
 	}
-	return held{cert, ca}, nil
+	longest := slices.MaxFunc(chains, func(a, b []*x509.Certificate) int { return chainExpiry(a).Compare(chainExpiry(b)) })
+	return held{longest, cert, ca}, nil
 }
 
 // CheckMember says why others would not take this process for the member at an address.
@@ -161,36 +174,52 @@ func (p *Pair) checkHost(leaf *x509.Certificate, host string) error {
 	return nil
 }
 
-// Expiry returns when the certificate of a member ends, and why a newer one could not be read, if so.
-func (p *Pair) Expiry() (time.Time, error) {
-	end := p.now().cert.Leaf.NotAfter
+// Err returns why the current contents of the files are not in use, or nil.
+func (p *Pair) Err() error {
+	p.now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return end, p.err
+	return p.err
 }
 
-// Server returns what a member listens with. Clients may come without a certificate, but not
-// with one of another authority.
-func (p *Pair) Server() *tls.Config {
-	config := func(h held) *tls.Config {
+// Chain returns the certificate of Files.Cert and its issuers. Of several valid chains
+// it returns the one that expires last. The caller must not modify it.
+func (p *Pair) Chain() []*x509.Certificate { return p.now().chain }
+
+// Expiry returns the earliest expiry in Chain, which must not be empty.
+func (p *Pair) Expiry() time.Time { return chainExpiry(p.Chain()) }
+
+func chainExpiry(chain []*x509.Certificate) time.Time {
+	return slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter
+}
+
+// ServerConfig returns the configuration of a member's port, given the results of Open
+// and OpenSecret; one of them may be nil. Clients may connect without a certificate, but not
+// with one of another CA.
+func ServerConfig(certificates, secret *Pair) *tls.Config {
+	forClient := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		p, clientAuth := certificates, tls.VerifyClientCertIfGiven
+		if p == nil || secret != nil && hello.ServerName == secretServerName {
+			p, clientAuth = secret, tls.RequireAndVerifyClientCert
+		}
+		h := p.now()
 		return &tls.Config{
 			MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{h.cert},
-			ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: h.ca,
+			ClientAuth: clientAuth, ClientCAs: h.ca,
 			NextProtos: []string{"h2", "http/1.1"},
-			// Each connection is judged by the authority of today.
+			// Verify each connection against the current CA.
 			SessionTicketsDisabled: true,
-		}
+		}, nil
 	}
-	c := config(p.now())
-	c.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return config(p.now()), nil }
-	return c
+	return &tls.Config{MinVersion: tls.VersionTLS13, GetConfigForClient: forClient}
 }
 
 // Client returns what a client dials with. It shows the certificate of the moment, and
 // trusts the authority that there was when it was made.
 func (p *Pair) Client() *tls.Config {
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, RootCAs: p.now().ca,
+		MinVersion: tls.VersionTLS12, // for reverse proxies; members accept only 1.3
+		RootCAs:    p.now().ca,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			cert := p.now().cert // without any, one that is empty says so
 			return &cert, nil
@@ -206,7 +235,7 @@ func (p *Pair) Dial(dial func(ctx context.Context, address string) (net.Conn, er
 			return nil, err
 		}
 		config := p.Client()
-		config.ServerName = host
+		config.ServerName = cmp.Or(p.serverName, host)
 		conn, err := dial(ctx, address)
 		if err != nil {
 			return nil, err

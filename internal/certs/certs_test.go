@@ -32,7 +32,7 @@ func TestPair_KeepsTheOldCertificateUntilTheNewOneFits(t *testing.T) {
 	at := func(what string, want time.Duration, fits bool) {
 		t.Helper()
 		p.looked = time.Time{} // as a second later
-		end, err := p.Expiry()
+		end, err := p.Expiry(), p.Err()
 		if (err == nil) != fits || time.Until(end).Round(time.Hour) != want {
 			t.Errorf("%s: a certificate for %v, %v; want one for %v", what, time.Until(end), err, want)
 		}

@@ -35,7 +35,7 @@ func (s *Server) Status(ctx context.Context, req *connect.Request[dmtv1.StatusRe
 func (s *Server) visibleStatus(ctx context.Context) *dmtv1.StatusResponse {
 	res := s.clusterStatus(ctx)
 	if auth.CallerOf(ctx).Scoped { // alarms and limits name what the caller may not see
-		res.AlarmDetails, res.Limits, res.Quarantines = nil, nil, 0
+		res.AlarmDetails, res.Warnings, res.Limits, res.Quarantines = nil, nil, nil, 0
 	}
 	return res
 }
@@ -70,11 +70,13 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 		Term: st.Term, AppliedIndex: st.AppliedIndex, CommitIndex: st.CommitIndex, Clock: clockToProto(st.ClockMs),
 		Precision: uint32(st.Precision), Tiers: api.TiersToProto(st.Tiers), Members: membersToProto(st.Members),
 		Alarms: st.Alarms, AlarmDetails: alarmsToProto(st.AlarmDetails), DataBytes: st.DataBytes, HeadBytes: st.HeadBytes, Version: s.version,
-		Quarantines: uint32(st.Quarantines), HeldBack: heldBackToProto(st.HeldBack), Limits: s.limiter.Usage(s.node.Store()),
+		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackToProto(st.HeldBack), Limits: s.limiter.Usage(s.node.Store()),
 	}
-	if s.certificates != nil {
-		end, _ := s.certificates.Expiry() // what is wrong is an alarm
-		res.CertificateEnds = timestamppb.New(end)
+	if s.isUnprotected() {
+		res.Warnings = []string{unprotectedWarning}
+	}
+	if s.tls.certificates != nil {
+		res.CertificateEnds = timestamppb.New(s.tls.certificates.Expiry())
 	}
 	if st.FailuresTolerated >= 0 {
 		res.FailuresTolerated = proto.Int32(int32(st.FailuresTolerated))
@@ -85,11 +87,13 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 // nodeStatus is the status of the node with the alarms that are raised here.
 func (s *Server) nodeStatus() raftfsm.Status {
 	st := s.node.Status()
-	for _, a := range append(s.limiter.Alarms(s.node.Store()), s.certificateAlarms()...) {
+	for _, a := range slices.Concat(s.limiter.Alarms(s.node.Store()), s.certificateAlarms(), tokenAlarms(s.node.Store().Tokens(), s.node.Now())) {
 		if !slices.Contains(st.Alarms, a.Name) {
 			st.Alarms = append(st.Alarms, a.Name)
 		}
-		st.AlarmDetails = append(st.AlarmDetails, a)
+		if a.Text != "" {
+			st.AlarmDetails = append(st.AlarmDetails, a)
+		}
 	}
 	return st
 }
@@ -99,9 +103,10 @@ func (s *Server) scrapeState() *metrics.State {
 	st := &metrics.State{
 		Status: s.nodeStatus(), Stats: s.node.Stats(), Version: s.version,
 		Connections: s.listener.Stats(), Limits: s.limiter.Usage(s.node.Store()), MetricStreams: s.node.Store().MarkCount(),
+		TokenExpiry: earliestTokenExpiry(s.node.Store().Tokens()),
 	}
-	if s.certificates != nil {
-		st.CertificateExpiry, _ = s.certificates.Expiry() // certificateAlarms reports the error
+	if s.tls.certificates != nil {
+		st.CertificateExpiry = s.tls.certificates.Expiry()
 	}
 	return st
 }

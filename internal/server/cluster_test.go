@@ -53,7 +53,6 @@ func TestForward_AnyMemberTakesWritesAndAnswers(t *testing.T) {
 }
 
 // A request that was passed on once is not passed on again.
-
 func TestForward_OnlyOnce(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -61,21 +60,15 @@ func TestForward_OnlyOnce(t *testing.T) {
 		leader, follower := cluster.Leader(), cluster.Follower()
 		req := ingest(batchOf(1, 1, entry(t, "m", "a", 1)))
 		req.Header().Set("Dmt-Forwarded", "somebody")
-		_, err := dial(t, cluster.Addr(follower)).tracker().Ingest(context.Background(), req)
+		_, err := newAuthClient(t, cluster.Addr(follower)+"/dmt.v1.Peer", nil).tracker().Ingest(context.Background(), req)
 		if got, want := rejectionOf(err).String(), "unavailable no_leader "; got != want {
 			t.Errorf("forwarded request at a follower: %s, want %s", got, want)
 		}
-		if _, err := dial(t, cluster.Addr(leader)).tracker().Ingest(context.Background(), req); err != nil {
+		if _, err := newAuthClient(t, cluster.Addr(leader)+"/dmt.v1.Peer", nil).tracker().Ingest(context.Background(), req); err != nil {
 			t.Errorf("forwarded request at the leader: %v", err)
 		}
 	})
 }
-
-// random order, always under the same name.
-
-// there once, on every member, compared row by row.
-
-// stale reads and the status go on.
 
 func TestStatus_TheSameMembersFromEveryMember(t *testing.T) {
 	t.Parallel()

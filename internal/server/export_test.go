@@ -28,15 +28,14 @@ var HashEntries = validate.HashEntries
 // TestSurface_WhoMayAsk names them.
 func Surface(t *testing.T) map[string][]string {
 	may := map[route.Permission][]string{
-		route.Public:        {"none", "malformed", "expired", "revoked", "read", "write", "metrics", "admin", "member"},
-		route.AnyRole:       {"read", "write", "metrics", "admin", "member"},
-		route.Read:          {"read", "admin", "member"},
-		route.Write:         {"write", "admin", "member"},
-		route.ReadOrWrite:   {"read", "write", "admin", "member"},
-		route.Monitor:       {"metrics", "admin", "member"},
-		route.Admin:         {"admin", "member"},
-		route.Member:        {"member"},
-		route.MemberOrAdmin: {"admin", "member"},
+		route.Public:      {"none", "malformed", "expired", "revoked", "read", "write", "metrics", "admin", "member"},
+		route.AnyRole:     {"read", "write", "metrics", "admin", "member"},
+		route.Read:        {"read", "admin", "member"},
+		route.Write:       {"write", "admin", "member"},
+		route.ReadOrWrite: {"read", "write", "admin", "member"},
+		route.Monitor:     {"metrics", "admin", "member"},
+		route.Admin:       {"admin", "member"},
+		route.Member:      {"member"},
 	}
 	paths := make(map[string][]string)
 	srv, _ := startSingle(t)

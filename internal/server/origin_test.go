@@ -52,6 +52,7 @@ func TestOrigin_OtherSites(t *testing.T) {
 		// With tokens nobody is let in without one but members, and a page cannot say to be one.
 		newAuthClient(t, c.Addr(0), nil).makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		f("rebound.example.org", status, 401)
-		f("rebound.example.org", status, 403, "Dmt-Forwarded", "m1")
+		f("rebound.example.org", status, 401, "Dmt-Forwarded", "m1")
+		f("rebound.example.org", "/dmt.v1.Peer"+status, 403)
 	})
 }

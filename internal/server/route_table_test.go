@@ -24,6 +24,9 @@ func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 			if got, want := rt.Kind == route.ServerStream, streams[rt.Pattern]; got != want {
 				t.Errorf("%s is listed as a stream: %v, want %v", rt.Pattern, got, want)
 			}
+			if rt.Permission == route.Member {
+				continue
+			}
 			writes := rt.Permission == route.Write || rt.Permission == route.ReadOrWrite
 			if got := rt.Kind == route.Ingest; got != writes {
 				t.Errorf("%s is listed as a write: %v, want %v", rt.Pattern, got, writes)

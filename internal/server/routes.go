@@ -26,10 +26,11 @@ func (s *Server) routes(o Options) []route.Route {
 		Reader: s.reader, Auth: s.auth, Errors: s.errs, Status: s.visibleStatus,
 		MemberID: s.node.ID(), Version: s.version, ClusterID: s.node.ClusterID,
 	}
+	tracker := s.trackerRoutes(options)
 	return slices.Concat(
-		withProtocol("api", s.trackerRoutes(options)),
+		withProtocol("api", tracker),
 		s.protocolRoutes(o, options),
-		withProtocol("member", s.memberRoutes(options)),
+		withProtocol("member", s.memberRoutes(tracker, options)),
 		withProtocol("system", s.systemRoutes()),
 		withProtocol("promql", promapi.Routes(s.reader, s.errs, s.metrics)),
 		withProtocol("page", ui.Routes()),
@@ -49,12 +50,15 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 	rpc := func(procedure string, permission route.Permission, kind route.Kind) route.Route {
 		return route.Route{Pattern: procedure, Permission: permission, Kind: kind, Handler: tracker}
 	}
+	atLeader := func(procedure string, permission route.Permission, kind route.Kind) route.Route {
+		return route.Route{Pattern: procedure, Permission: permission, Kind: kind, Handler: tracker, AtLeader: true}
+	}
 	return []route.Route{
-		rpc(dmtv1connect.TrackerIngestProcedure, route.Write, route.Ingest),
-		rpc(dmtv1connect.TrackerAddValuesProcedure, route.Write, route.Ingest),
-		rpc(dmtv1connect.TrackerHandInStreamsProcedure, route.ReadOrWrite, route.Ingest), // requires Write if it carries values
-		rpc(dmtv1connect.TrackerSettledProcedure, route.AnyRole, route.Unary),            // only producers know their own IDs
-		rpc(dmtv1connect.TrackerStatusProcedure, route.AnyRole, route.Unary),
+		atLeader(dmtv1connect.TrackerIngestProcedure, route.Write, route.Ingest),
+		atLeader(dmtv1connect.TrackerAddValuesProcedure, route.Write, route.Ingest),
+		atLeader(dmtv1connect.TrackerHandInStreamsProcedure, route.ReadOrWrite, route.Ingest), // requires Write if it carries values
+		rpc(dmtv1connect.TrackerSettledProcedure, route.AnyRole, route.Unary),                 // only producers know their own IDs
+		{Pattern: dmtv1connect.TrackerStatusProcedure, Permission: route.AnyRole, Handler: tracker, AtLeader: true, Diagnostic: true},
 		rpc(dmtv1connect.TrackerQueryProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerQueryStreamProcedure, route.Read, route.ServerStream),
 		rpc(dmtv1connect.TrackerWatchProcedure, route.Read, route.ServerStream),
@@ -64,20 +68,20 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 		rpc(dmtv1connect.TrackerSketchesProcedure, route.Read, route.ServerStream),
 		rpc(dmtv1connect.TrackerOutliersProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerQuarantinesProcedure, route.Read, route.Unary),
-		rpc(dmtv1connect.TrackerRetentionProcedure, route.Read, route.Unary),
-		rpc(dmtv1connect.TrackerClockProcedure, route.Read, route.Unary),
-		rpc(dmtv1connect.TrackerJoinProcedure, route.MemberOrAdmin, route.Unary),
-		rpc(dmtv1connect.TrackerRemoveProcedure, route.Admin, route.Unary),
-		rpc(dmtv1connect.TrackerTransferProcedure, route.Admin, route.Unary),
-		rpc(dmtv1connect.TrackerDeleteProcedure, route.Admin, route.Unary),
-		rpc(dmtv1connect.TrackerQuarantineProcedure, route.Admin, route.Unary),
-		rpc(dmtv1connect.TrackerSetRetentionProcedure, route.Admin, route.Unary),
-		rpc(dmtv1connect.TrackerAcceptClockProcedure, route.Admin, route.Unary),
-		rpc(dmtv1connect.TrackerSetClockProcedure, route.Admin, route.Unary),
-		rpc(dmtv1connect.TrackerTokensProcedure, route.Admin, route.Unary),
-		rpc(dmtv1connect.TrackerSetTokenProcedure, route.Admin, route.Unary),
-		rpc(dmtv1connect.TrackerRevokeTokenProcedure, route.Admin, route.Unary),
-		rpc(dmtv1connect.TrackerVerifyProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerRetentionProcedure, route.Read, route.Unary),
+		atLeader(dmtv1connect.TrackerClockProcedure, route.Read, route.Unary),
+		atLeader(dmtv1connect.TrackerJoinProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerRemoveProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerTransferProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerDeleteProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerQuarantineProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerSetRetentionProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerAcceptClockProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerSetClockProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerTokensProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerSetTokenProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerRevokeTokenProcedure, route.Admin, route.Unary),
+		atLeader(dmtv1connect.TrackerVerifyProcedure, route.Admin, route.Unary),
 		rpc(dmtv1connect.TrackerVerificationProcedure, route.Admin, route.Unary),
 		rpc(dmtv1connect.TrackerCompactProcedure, route.Admin, route.Unary),
 		rpc(dmtv1connect.TrackerBackupProcedure, route.Admin, route.ServerStream),
@@ -102,12 +106,20 @@ func (s *Server) protocolRoutes(o Options, options connect.HandlerOption) []rout
 }
 
 // memberRoutes lists the endpoints for other members.
-func (s *Server) memberRoutes(options connect.HandlerOption) []route.Route {
+func (s *Server) memberRoutes(tracker []route.Route, options connect.HandlerOption) []route.Route {
 	peerPattern, peerHandler := dmtv1connect.NewPeerHandler(peerService{s}, options)
-	return []route.Route{
+	routes := []route.Route{
 		{Pattern: "/raft", Permission: route.Member, Kind: route.Control, Handler: s.node.UpgradeHandler()},
 		{Pattern: peerPattern, Permission: route.Member, Handler: peerHandler},
 	}
+	for _, rt := range tracker {
+		if rt.AtLeader {
+			routes = append(routes, route.Route{
+				Pattern: api.MemberPrefix + rt.Pattern, Permission: route.Member, Kind: rt.Kind, Handler: http.StripPrefix(api.MemberPrefix, rt.Handler),
+			})
+		}
+	}
+	return routes
 }
 
 // systemRoutes lists the endpoints for monitoring and API discovery.
@@ -122,7 +134,7 @@ func (s *Server) systemRoutes() []route.Route {
 	reflector := grpcreflect.NewStaticReflector(dmtv1connect.TrackerName, grpchealth.HealthV1ServiceName)
 	return []route.Route{
 		{Pattern: profilesPath, Permission: route.Admin, Kind: route.Control, Handler: profiles()},
-		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Handler: s.metrics.Handler(s.log)},
+		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Diagnostic: true, Handler: s.metrics.Handler(s.log)},
 		{Pattern: "/" + api.ProtoFile, Methods: get, Permission: route.Public, Handler: http.HandlerFunc(serveProto)},
 		health("/healthz", s.healthz),
 		health("/readyz", s.readyz),

@@ -1,9 +1,11 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -72,18 +74,9 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 	case r.GetRotate() && at < 0:
 		return nil, unknownToken(r.GetToken().GetName())
 	case r.GetRotate():
-		keep := keepOld
-		if text := r.GetKeepOld(); text != "" {
-			if keep, err = window.ParseDuration(text); err != nil {
-				return nil, window.InField(err, "keep_old")
-			}
+		if next, err = rotatedToken(list[at], secret, r, now); err != nil {
+			return nil, err
 		}
-		next = list[at]
-		old := next.Secrets[len(next.Secrets)-1]
-		if end := now.Add(keep).UnixMilli(); old.ExpiresMs == 0 || end < old.ExpiresMs {
-			old.ExpiresMs = end
-		}
-		next.Secrets = []storage.Secret{old, secret}
 	case at >= 0 && !replace:
 		return nil, api.Error(connect.CodeAlreadyExists, api.Detail(api.ReasonConflict, "token.name", ""),
 			"token %q exists: rotate it to get another secret, or revoke it", r.GetToken().GetName())
@@ -103,6 +96,31 @@ func (s *Server) setToken(ctx context.Context, r *dmtv1.SetTokenRequest, replace
 		return nil, err
 	}
 	return tokenToProto(&next), nil
+}
+
+// rotatedToken returns t with a new secret, and with a new lifetime if r has an expiry.
+// The previous secret never lasts longer than it would have without the rotation.
+func rotatedToken(t storage.Token, secret storage.Secret, r *dmtv1.SetTokenRequest, now time.Time) (storage.Token, error) {
+	keep := keepOld
+	if text := r.GetKeepOld(); text != "" {
+		var err error
+		if keep, err = window.ParseDuration(text); err != nil {
+			return t, window.InField(err, "keep_old")
+		}
+	}
+	old := t.Secrets[len(t.Secrets)-1]
+	old.ExpiresMs = min(now.Add(keep).UnixMilli(), cmp.Or(old.ExpiresMs, math.MaxInt64), cmp.Or(t.ExpiresMs, math.MaxInt64))
+	t.Secrets = []storage.Secret{old, secret}
+	switch expires := r.GetToken().GetExpires(); {
+	case expires != nil:
+		if t.CreatedMs, t.ExpiresMs = now.UnixMilli(), expires.AsTime().UnixMilli(); t.ExpiresMs <= t.CreatedMs {
+			return t, &window.InputError{Field: "token.expires", Reason: api.ReasonRange, Message: "lies in the past"}
+		}
+	case t.ExpiresMs != 0 && t.ExpiresMs <= now.UnixMilli():
+		return t, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonRange, "token.expires", ""),
+			"token %q %s, so a new secret would not work: rotate it with a new expiry (--expires)", t.Name, describeExpiry(time.UnixMilli(t.ExpiresMs), now))
+	}
+	return t, nil
 }
 
 // newToken checks what a token is to be.

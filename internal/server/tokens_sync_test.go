@@ -170,3 +170,38 @@ func TestToken_NoneAndNoLeader(t *testing.T) {
 		})
 	})
 }
+
+func TestToken_DiagnosticsWithoutQuorum(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		a := newAuthClient(t, c.Addr(0), nil)
+		admin := a.as(a.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		reader := a.as(admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read"}))
+		c.WaitEqual()
+		time.Sleep(time.Second)
+		f := func(a authClient, path string, want int) {
+			t.Helper()
+			res, err := (&http.Client{Transport: a}).Get(a.base + path + "?encoding=json&message=%7B%7D")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if res.Body.Close(); res.StatusCode != want {
+				t.Errorf("%s: %s, want %d", path, res.Status, want)
+			}
+		}
+		for i := range 3 {
+			c.Kill(i)
+		}
+		c.Restart(0)
+		for range 2 { // at once, and after the tokens have become stale
+			f(admin, "/metrics", 200)
+			f(reader, "/dmt.v1.Tracker/Status", 200)
+			f(reader, "/metrics", 403)
+			f(admin, "/api/v1/labels", 503)
+			time.Sleep(15 * time.Second)
+		}
+		f(a, "/metrics", 401)
+		f(a.as("dmt_wrong"), "/dmt.v1.Tracker/Status", 401)
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
@@ -105,8 +106,10 @@ func (a *auditLog) logAction(ctx context.Context, procedure string, req any, err
 // isAction reports whether an RPC is audited: administrative changes are, and so are
 // backups, which expose all data. A forwarded RPC is audited by the follower.
 func isAction(ctx context.Context, spec connect.Spec, header http.Header) bool {
-	n := route.FromContext(ctx).Permission
-	return (n == route.Admin || n == route.MemberOrAdmin) && !api.IsForwarded(header) && (spec.IdempotencyLevel != connect.IdempotencyNoSideEffects || spec.Procedure == dmtv1connect.TrackerBackupProcedure)
+	permission := route.FromContext(ctx).Permission
+	// A member calls the Tracker service on its own behalf only to join.
+	administrative := permission == route.Admin || permission == route.Member && strings.HasPrefix(spec.Procedure, "/"+dmtv1connect.TrackerName)
+	return administrative && !api.IsForwarded(header) && (spec.IdempotencyLevel != connect.IdempotencyNoSideEffects || spec.Procedure == dmtv1connect.TrackerBackupProcedure)
 }
 
 // WrapUnary implements connect.Interceptor.

@@ -2,9 +2,10 @@
 // writes the audit log.
 //
 // Callers are identified before the request body is read: members by their
-// certificate, clients by a token. While the cluster has no tokens, every
-// client that may connect is an admin. Without TLS members cannot prove their
-// identity, so member routes are open to anyone who reaches the port.
+// certificate, which may be derived from the member secret, and clients by a token.
+// While the cluster has no tokens, every client that may connect is an admin. With
+// neither certificates nor a secret, member routes are open to anyone who reaches the
+// port directly.
 package auth
 
 import (
@@ -53,6 +54,7 @@ type Store interface {
 type Node interface {
 	Address() string
 	Now() time.Time
+	FormatEnabled(storage.ClusterFormat) bool
 	CheckAge(limit time.Duration) error
 	CatchUp(context.Context, window.Read) error
 }
@@ -65,9 +67,10 @@ type Config struct {
 	Errors    rpcerr.Mapper
 	Audit     *slog.Logger
 
-	RequireTLS bool
-	AnyHost    bool     // accept every Host header
-	Hosts      []string // otherwise these, besides IP addresses and local names
+	RequireTLS       bool
+	RequireMemberTLS bool     // on member routes
+	AnyHost          bool     // accept every Host header
+	Hosts            []string // otherwise these, besides IP addresses and local names
 }
 
 // Authorizer identifies callers and enforces the permissions of routes.
@@ -100,7 +103,12 @@ func (a *Authorizer) CallerByName(name string) *Caller {
 func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		rt := route.FromContext(r.Context())
-		c, err := a.authorize(r, rt.Permission)
+		permission := a.permissionOf(r)
+		c, err := a.authorize(r, permission)
+		if err != nil || permission != route.Member {
+			r.Header.Del(api.ForwardedHeader)
+			r.Header.Del(api.AnonymousHeader)
+		}
 		if err != nil {
 			ce := a.cfg.Errors.ConnectError(err)
 			if ce.Code() != connect.CodeUnavailable { // unavailable means undecided, not denied
@@ -157,33 +165,33 @@ func (a *Authorizer) authorize(r *http.Request, permission route.Permission) (*C
 		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsTLS, "", ""),
 			"this port speaks TLS: use https://%s, and trust the cluster's authority (dmt: --ca or DMT_CA, with a token, or with --cert and --key)", r.Host)
 	}
-	asMember := permission == route.Member || api.IsForwarded(r.Header) || permission == route.MemberOrAdmin && !encrypted
-	if err := a.checkOrigin(r, asMember); err != nil {
+	if err := a.checkOrigin(r, permission == route.Member); err != nil {
 		return nil, err
 	}
-	if permission == route.Public {
+	switch {
+	case permission == route.Public:
 		return &Caller{}, nil
+	case permission == route.Member, certs.IsMember(r) && secretOf(r) == "":
+		return a.authorizeMember(r)
 	}
-	certificate, hasCertificate := "", encrypted && len(r.TLS.PeerCertificates) > 0
-	if hasCertificate {
-		certificate = r.TLS.PeerCertificates[0].Subject.CommonName
+	c, err := a.identifyClient(r, permission)
+	if err != nil {
+		return nil, err
 	}
-	member := certs.IsMember(r)
+	return c, c.Require(permission)
+}
+
+// identifyClient returns the holder of the request's token, or an anonymous caller if
+// the cluster is open.
+func (a *Authorizer) identifyClient(r *http.Request, permission route.Permission) (*Caller, error) {
 	list, secret := a.cfg.Store.Tokens(), secretOf(r)
-	if asMember {
-		if encrypted && !member {
-			return &Caller{Name: certificate}, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonNotMember, "", ""),
-				"only members may ask for this, and the certificate of %.100q is that of a client; \"dmt cert member\" makes one for a member", certificate)
+	diagnostic := route.FromContext(r.Context()).Diagnostic
+	if diagnostic {
+		if c := a.tokens.bySecret(list, secret, a.cfg.Node.Now()); c != nil {
+			return c, nil
 		}
-		if r.Header.Get(api.AnonymousHeader) != "" && len(list) > 0 {
-			return nil, errTokensNotSynced()
-		}
-		return &Caller{Name: certificate, role: tokens.RoleAdmin}, nil
 	}
-	if member && secret == "" {
-		return &Caller{Name: certificate, role: tokens.RoleAdmin}, nil
-	}
-	mayBeOpen := hasCertificate || !encrypted
+	mayBeOpen := r.TLS == nil || len(r.TLS.PeerCertificates) > 0
 	if len(list) > 0 || permission != route.AnyRole || !mayBeOpen { // Status must work before the tokens are synced
 		var err error
 		if list, err = a.waitTokens(r); err != nil {
@@ -192,11 +200,10 @@ func (a *Authorizer) authorize(r *http.Request, permission route.Permission) (*C
 	}
 	switch {
 	case len(list) == 0 && mayBeOpen:
-		return &Caller{Name: certificate, role: tokens.RoleAdmin, stillOpen: func() bool { return !a.HasTokens() }}, nil
+		return a.anonymous(certificateName(r)), nil
 	case secret == "" || len(list) == 0:
 		return nil, errNoCredentials(list)
-	}
-	if err := a.cfg.Node.CheckAge(maxTokenStaleness); errors.Is(err, raftfsm.ErrTooStale) {
+	case !diagnostic && errors.Is(a.cfg.Node.CheckAge(maxTokenStaleness), raftfsm.ErrTooStale):
 		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
 			"this member has not heard the leader for %v and cannot know which tokens are revoked: ask another one", maxTokenStaleness)
 	}
@@ -204,7 +211,12 @@ func (a *Authorizer) authorize(r *http.Request, permission route.Permission) (*C
 	if c == nil {
 		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonBadToken, "", ""), "the token is not valid: it was never made, has expired or was revoked")
 	}
-	return c, c.Require(permission)
+	return c, nil
+}
+
+// anonymous returns a caller who is admitted only because there are no tokens.
+func (a *Authorizer) anonymous(name string) *Caller {
+	return &Caller{Name: name, role: tokens.RoleAdmin, stillOpen: func() bool { return !a.HasTokens() }}
 }
 
 func errNoCredentials(list []storage.Token) error {
@@ -213,7 +225,7 @@ func errNoCredentials(list []storage.Token) error {
 		or = " or connect with a certificate of its authority"
 	}
 	return api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonNeedsCredentials, "", ""),
-		"who are you? Send a token of this cluster (dmt: DMT_TOKEN_FILE or DMT_TOKEN; HTTP: \"Authorization: Bearer TOKEN\")%s", or)
+		"who are you? Send a token of this cluster (dmt: DMT_TOKEN_FILE or DMT_TOKEN; HTTP: \"Authorization: Bearer TOKEN\", or as the password of basic auth)%s", or)
 }
 
 // secretOf returns the token secret of a request. The cookie is valid for page views
@@ -225,7 +237,8 @@ func secretOf(r *http.Request) string {
 	if c, err := r.Cookie(CookieName); err == nil && route.IsPageView(r) {
 		return c.Value
 	}
-	return ""
+	_, password, _ := r.BasicAuth() // last, because a browser may send it for a proxy's own login
+	return strings.TrimSpace(password)
 }
 
 // checkOrigin guards against other sites open in the user's browser. It rejects
@@ -236,7 +249,7 @@ func (a *Authorizer) checkOrigin(r *http.Request, asMember bool) error {
 	if err := a.crossOrigin.Check(r); err != nil {
 		return api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonOrigin, "", ""), "asked for by a page of another site: %v", err)
 	}
-	if a.cfg.AnyHost || !asMember && a.HasTokens() {
+	if a.cfg.AnyHost || certs.IsMember(r) || !asMember && a.HasTokens() {
 		return nil // credentials are required, and the other site has none
 	}
 	host := r.Host

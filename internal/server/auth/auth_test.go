@@ -2,6 +2,7 @@ package auth
 
 import (
 	"bytes"
+	"encoding/base64"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -46,6 +47,8 @@ func TestWrap_EnforcesThePermissionOfTheRoute(t *testing.T) {
 		f(read, "Authorization", "Bearer wrong", 401)
 		f(read, "Authorization", "Bearer s3cret", 200)
 		f(route.Route{Permission: route.Write}, "Authorization", "Bearer s3cret", 403)
+		f(read, "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte("anyone:s3cret")), 200)
+		f(read, "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte("s3cret:wrong")), 401)
 		f(read, "Cookie", CookieName+"=s3cret", 401)
 		f(route.Route{Permission: route.Read, Kind: route.Page}, "Cookie", CookieName+"=s3cret", 200)
 		time.Sleep(time.Hour)

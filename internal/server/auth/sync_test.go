@@ -19,12 +19,14 @@ import (
 // fakeMember is a follower that never receives the log.
 type fakeMember struct {
 	*nodetest.Follower
-	tokens []storage.Token
-	ageErr error
+	tokens   []storage.Token
+	ageErr   error
+	upgraded bool
 }
 
 func (m *fakeMember) Tokens() []storage.Token                    { return m.tokens }
 func (m *fakeMember) Cluster() (storage.Cluster, bool)           { return storage.Cluster{}, false }
+func (m *fakeMember) FormatEnabled(storage.ClusterFormat) bool   { return m.upgraded }
 func (m *fakeMember) Now() time.Time                             { return time.Now() }
 func (m *fakeMember) CheckAge(time.Duration) error               { return m.ageErr }
 func (m *fakeMember) CatchUp(context.Context, window.Read) error { return raftfsm.ErrNoLeader }

@@ -128,6 +128,10 @@ func Attempt[Req, Res any](
 	defer context.AfterFunc(v.Changed, cancel)()
 	res, err := remote(ctx, client, newRequest(ctx, f, req))
 	if err != nil {
+		if d, _ := api.FromError(err); d.GetReason() == api.ReasonNotMember || d.GetReason() == api.ReasonNeedsTLS {
+			// The client is not at fault, and would drop its data after a denial.
+			err = api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs}, "the leader rejects this member: %v", err)
+		}
 		return nil, rpcerr.Remote(err)
 	}
 	return res.Msg, nil

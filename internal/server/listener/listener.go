@@ -20,7 +20,8 @@ type Config struct {
 	Advertise   string       // host:port that others dial; empty means Address, with the bound port
 	AllowRemote bool         // permits addresses other than loopback
 
-	Certificates     *certs.Pair   // nil disables TLS
+	Certificates     *certs.Pair   // enables TLS
+	MemberSecret     *certs.Pair   // enables TLS for members
 	FirstByteTimeout time.Duration // with TLS, the longest wait for a new connection to speak
 
 	// For both limits, 0 selects the default and a negative number disables the limit.
@@ -43,8 +44,8 @@ func Listen(ctx context.Context, cfg Config) (*Listener, error) {
 	}
 	l := &Listener{advertise: advertise, conns: newConnLimiter(cfg.MaxConnections, cfg.MaxConnectionsPerAddress)}
 	l.Listener = limitedListener{bound, l.conns}
-	if cfg.Certificates != nil {
-		l.Listener = newSniffListener(l.Listener, cfg.Certificates.Server(), cfg.FirstByteTimeout)
+	if cfg.Certificates != nil || cfg.MemberSecret != nil {
+		l.Listener = newSniffListener(l.Listener, certs.ServerConfig(cfg.Certificates, cfg.MemberSecret), cfg.FirstByteTimeout)
 	}
 	return l, nil
 }

@@ -26,6 +26,7 @@ type State struct {
 	Stats             raftfsm.Stats
 	Version           string
 	CertificateExpiry time.Time // zero without TLS
+	TokenExpiry       time.Time // the earliest; zero if no token expires
 	Connections       listener.Stats
 	Limits            []*dmtv1.Limit
 	MetricStreams     int
@@ -36,8 +37,8 @@ type stateCollector struct {
 	read func() *State
 	list []gauge
 
-	certificate, build, lastContact, alarm, rolledUp, limit, connections, evicted, rejected *prometheus.Desc
-	memberReachable, memberLag, memberSkew, memberDisk, skew, tolerated                     *prometheus.Desc
+	certificate, expiry, build, lastContact, alarm, rolledUp, limit, connections, evicted, rejected *prometheus.Desc
+	memberReachable, memberLag, memberSkew, memberDisk, skew, tolerated                             *prometheus.Desc
 }
 
 // RegisterState exports the gauges of the member. Each scrape calls read once.
@@ -59,6 +60,7 @@ func newStateCollector(read func() *State) *stateCollector {
 	st.lastContact = desc("dmt_raft_last_contact_seconds", "Since this member heard from a leader, 0 on the leader; absent before the first time.")
 	st.alarm = desc("dmt_alarm", "1 while an operator should look: see the alarms of dmt status.", "alarm")
 	st.certificate = desc("dmt_certificate_expiry_seconds", "When the certificate of this member ends, as a Unix time; absent without TLS.")
+	st.expiry = desc("dmt_credential_expiry_seconds", "Unix time of the earliest expiry of any token, or of any certificate in the chain of this member.", "kind")
 	st.limit = desc("dmt_limit", "How many there may be, by the settings of this member; absent without a limit.", "limit")
 	st.connections = desc("dmt_connections", "Open connections, of other members and of everybody else.", "of")
 	st.evicted = desc("dmt_connections_cut_total", "Connections that waited for a request and were cut for others to get in.")
@@ -140,7 +142,7 @@ func (st *stateCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, g := range st.list {
 		ch <- g.desc
 	}
-	for _, d := range []*prometheus.Desc{st.certificate, st.build, st.lastContact, st.alarm, st.limit, st.connections, st.evicted, st.rejected, st.rolledUp, st.skew, st.tolerated, st.memberReachable, st.memberLag, st.memberSkew, st.memberDisk} {
+	for _, d := range []*prometheus.Desc{st.certificate, st.expiry, st.build, st.lastContact, st.alarm, st.limit, st.connections, st.evicted, st.rejected, st.rolledUp, st.skew, st.tolerated, st.memberReachable, st.memberLag, st.memberSkew, st.memberDisk} {
 		ch <- d
 	}
 }
@@ -163,6 +165,10 @@ func (st *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	if !s.CertificateExpiry.IsZero() {
 		put(st.certificate, float64(s.CertificateExpiry.Unix()))
+		put(st.expiry, float64(s.CertificateExpiry.Unix()), "certificate")
+	}
+	if !s.TokenExpiry.IsZero() {
+		put(st.expiry, float64(s.TokenExpiry.Unix()), "token")
 	}
 	put(st.connections, float64(s.Connections.Clients), "clients")
 	put(st.connections, float64(s.Connections.Members), "members")

@@ -86,7 +86,7 @@ func (p *Pool) Clients(address string) (*Clients, error) {
 		}
 		readLimit := connect.WithReadMaxBytes(api.MaxRequestBytes)
 		c = &Clients{
-			Tracker: dmtv1connect.NewTrackerClient(p.http, "http://"+address, readLimit),
+			Tracker: dmtv1connect.NewTrackerClient(trackerClient{p}, "http://"+address+api.MemberPrefix, readLimit),
 			Peer:    dmtv1connect.NewPeerClient(p.http, "http://"+address, readLimit),
 		}
 		p.clients[address] = c
@@ -107,7 +107,7 @@ func (p *Pool) waitNode(ctx context.Context) (*raftfsm.Node, error) {
 
 // logAuthFailure logs a TLS or authorization error. Members retry constantly, so it
 // skips repetitions.
-func (p *Pool) logAuthFailure(c *Clients, err error) {
+func (p *Pool) logAuthFailure(c *Clients, address string, err error) {
 	code := connect.CodeOf(err)
 	if code != connect.CodeUnauthenticated && code != connect.CodePermissionDenied &&
 		!errors.Is(err, http.ErrSchemeMismatch) && !errors.As(err, new(*tls.CertificateVerificationError)) && !errors.As(err, new(tls.RecordHeaderError)) {
@@ -119,7 +119,7 @@ func (p *Pool) logAuthFailure(c *Clients, err error) {
 	c.lastAuthFailure = text
 	p.mu.Unlock()
 	if !repeated {
-		p.log.Warn("member refused: all need certificates of one authority (--cert, --key, --ca), or none", "error", text)
+		p.log.Warn("member refused: all need certificates of one CA (--cert, --key, --ca), or the same --member-secret-file, or neither", "address", address, "error", text)
 	}
 }
 
@@ -135,9 +135,8 @@ func (p *Pool) Hello(ctx context.Context, address string, me raftfsm.Hello) (raf
 		LeaderAddress: me.LeaderAddress, History: me.History, Life: me.Life, Committed: FingerprintToProto(me.Committed), HoldsData: me.HoldsData,
 	}))
 	if err != nil {
-		err = fmt.Errorf("hello to %s: %w", address, err)
-		p.logAuthFailure(c, err)
-		return raftfsm.Hello{}, err
+		p.logAuthFailure(c, address, err)
+		return raftfsm.Hello{}, fmt.Errorf("hello to %s: %w", address, err)
 	}
 	m := res.Msg
 	return raftfsm.Hello{
@@ -163,6 +162,7 @@ func (p *Pool) Heartbeat(ctx context.Context, address string) (raftfsm.Heartbeat
 	}
 	res, err := c.Peer.Heartbeat(ctx, connect.NewRequest(req))
 	if err != nil {
+		p.logAuthFailure(c, address, err)
 		return raftfsm.Heartbeat{}, fmt.Errorf("heartbeat to %s: %w", address, err)
 	}
 	m := res.Msg

@@ -28,7 +28,6 @@ const (
 	Monitor // the member's own metrics, not stored data
 	Admin
 	Member // other members only
-	MemberOrAdmin
 )
 
 // Kind selects the limits and deadlines of a route.
@@ -62,6 +61,12 @@ type Route struct {
 	Permission Permission
 	Kind       Kind
 	Handler    http.Handler
+	// AtLeader marks a public RPC that members call on the leader. It is also served as
+	// a member route.
+	AtLeader bool
+	// Diagnostic routes show the health of the cluster and no stored values. They are
+	// authorized by the last known tokens, so that they work during an outage.
+	Diagnostic bool
 	// Protocol names the endpoint's protocol in metrics and logs.
 	Protocol string
 	// WriteError formats the errors of middleware. Nil means WriteRPCError.

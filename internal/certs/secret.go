@@ -1,0 +1,100 @@
+package certs
+
+import (
+	"crypto/ed25519"
+	"crypto/hkdf"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Members that share a secret derive the same CA and member certificate from it, and
+// then use mutual TLS like members with certificate files. The secret never crosses
+// the network, and no HTTP proxy can relay a member's identity.
+//
+//	key = Ed25519 with the seed HKDF-SHA256(secret, no salt, info = secretKeyInfo)
+//
+// The derivation and the names are part of the protocol between members.
+const (
+	secretKeyInfo = "dmt member secret v1"
+	secretCAName  = "dmt member secret"
+
+	// secretServerName is the TLS server name that selects the derived certificate.
+	secretServerName = "member.dmt.invalid"
+
+	// minSecretLength rules out passwords. Anyone who reaches the port sees the public
+	// key, and can test guesses against it offline.
+	minSecretLength = 32
+
+	// maxSecrets allows for a rotation, and rejects most files that hold something else.
+	maxSecrets = 2
+)
+
+// OpenSecret returns the identity that is derived from a file with one secret per line.
+// It presents the first secret and accepts all.
+func OpenSecret(path string) (*Pair, error) {
+	p := &Pair{files: Files{Key: path}, serverName: secretServerName}
+	p.parse = func(texts fileTexts) (held, error) {
+		h, err := parseSecrets(texts.key)
+		if err != nil {
+			return held{}, fmt.Errorf("%s: %w", path, err)
+		}
+		return h, nil
+	}
+	return p.load()
+}
+
+// parseSecrets never quotes the text in an error.
+func parseSecrets(text string) (held, error) {
+	secrets := strings.Fields(text)
+	if len(secrets) == 0 || len(secrets) > maxSecrets {
+		return held{}, errors.New("want one secret, or two lines during a rotation; \"openssl rand -hex 32\" generates one")
+	}
+	h := held{ca: x509.NewCertPool()}
+	for i, secret := range secrets {
+		if len(secret) < minSecretLength || strings.ContainsFunc(secret, func(r rune) bool { return r < '!' || r > '~' }) {
+			return held{}, fmt.Errorf("a secret must have at least %d printable ASCII characters; \"openssl rand -hex 32\" generates one", minSecretLength)
+		}
+		ca, cert, err := deriveCertificates(secret)
+		if err != nil {
+			return held{}, err
+		}
+		h.ca.AddCert(ca)
+		if i == 0 {
+			h.cert = cert
+		}
+	}
+	return h, nil
+}
+
+// deriveCertificates returns a CA and a member certificate that never expire.
+func deriveCertificates(secret string) (*x509.Certificate, tls.Certificate, error) {
+	seed, err := hkdf.Key(sha256.New, []byte(secret), nil, secretKeyInfo, ed25519.SeedSize)
+	if err != nil {
+		return nil, tls.Certificate{}, err
+	}
+	key := ed25519.NewKeyFromSeed(seed)
+	sign := func(template, parent *x509.Certificate) (*x509.Certificate, error) {
+		template.NotBefore, template.NotAfter = time.Unix(0, 0), time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
+		der, err := x509.CreateCertificate(rand.Reader, template, parent, key.Public(), key)
+		if err != nil {
+			return nil, err
+		}
+		return x509.ParseCertificate(der)
+	}
+	ca := &x509.Certificate{Subject: pkix.Name{CommonName: secretCAName}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
+	if ca, err = sign(ca, ca); err != nil {
+		return nil, tls.Certificate{}, err
+	}
+	leaf, err := sign(&x509.Certificate{Subject: pkix.Name{CommonName: "member", OrganizationalUnit: []string{Member}}, DNSNames: []string{secretServerName}}, ca)
+	if err != nil {
+		return nil, tls.Certificate{}, err
+	}
+	return ca, tls.Certificate{Certificate: [][]byte{leaf.Raw}, PrivateKey: key, Leaf: leaf}, nil
+}

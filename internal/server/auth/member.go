@@ -1,0 +1,69 @@
+package auth
+
+import (
+	"net/http"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/certs"
+	"github.com/distributed-median-tracker/dmt/internal/server/proxy"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/tokens"
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// permissionOf returns the permission that r requires. That is the one of its route,
+// except during an upgrade: members of earlier releases join and forward through
+// public routes.
+func (a *Authorizer) permissionOf(r *http.Request) route.Permission {
+	rt := route.FromContext(r.Context())
+	claimsMember := api.IsForwarded(r.Header) || rt.Pattern == dmtv1connect.TrackerJoinProcedure
+	if rt.AtLeader && claimsMember && secretOf(r) == "" && !a.cfg.Node.FormatEnabled(storage.ClusterFormat1) {
+		if _, err := a.identifyMember(r); err == nil {
+			return route.Member
+		}
+	}
+	return rt.Permission
+}
+
+// authorizeMember authorizes a request for route.Member.
+func (a *Authorizer) authorizeMember(r *http.Request) (*Caller, error) {
+	c, err := a.identifyMember(r)
+	if err == nil && r.Header.Get(api.AnonymousHeader) != "" && a.HasTokens() {
+		return nil, errTokensNotSynced()
+	}
+	return c, err
+}
+
+// identifyMember returns an error unless r may have come from a member.
+func (a *Authorizer) identifyMember(r *http.Request) (*Caller, error) {
+	name := certificateName(r)
+	deny := func(format string, args ...any) (*Caller, error) {
+		return &Caller{Name: name}, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonNotMember, "", ""), "this route is for members, and "+format, args...)
+	}
+	switch {
+	case certs.IsMember(r):
+		return &Caller{Name: name, role: tokens.RoleAdmin}, nil
+	case r.TLS != nil:
+		return deny("the connection has no member certificate; \"dmt cert member\" creates one")
+	case a.cfg.RequireMemberTLS:
+		return deny("the connection does not use the member secret: start all members with the same --member-secret-file")
+	}
+	switch trace := proxy.Trace(r); {
+	case trace == "":
+		return &Caller{role: tokens.RoleAdmin}, nil
+	case a.HasTokens():
+		return deny("the request came through a proxy (%s): members must reach each other directly", trace)
+	}
+	return a.anonymous(""), nil
+}
+
+// certificateName returns the common name of the client certificate, if there is one.
+func certificateName(r *http.Request) string {
+	if r.TLS == nil || len(r.TLS.PeerCertificates) == 0 {
+		return ""
+	}
+	return r.TLS.PeerCertificates[0].Subject.CommonName
+}
