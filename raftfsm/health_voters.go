@@ -46,8 +46,8 @@ func (t *memberTable) due() uint64 {
 
 // checkVoters returns an alarm for each voter that is of no use to a quorum or too far
 // away, what members say is wrong with themselves, and how many more may fail while the cluster goes on. That is -1 where this
-// member does not know: on others than the leader, and there until everybody was asked
-// once.
+// member does not know: on others than the leader, and there until every voter has
+// answered or counts as unreachable.
 func (n *Node) checkVoters(s *Status) (alarms []Alarm, tolerated int) {
 	hears := s.State == "leader" || s.LeaderID == "" // else it asks nobody
 	voters, healthy, known := 0, 0, s.State == "leader"
@@ -77,7 +77,7 @@ func (n *Node) checkVoters(s *Status) (alarms []Alarm, tolerated int) {
 		case !voter:
 		case h.stranger && h.missed <= missedMost:
 			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one that has its vote: start it on that one, or if that is lost, run \"dmt remove %s\", and it joins again", id))
-		case !answers && h.missed > 0:
+		case h.unreachable(), s.LeaderID == "" && !answers && h.missed > 0:
 			raise("unreachable", fmt.Sprintf("does not answer: start it, or look at the network; if it is lost for good, run \"dmt remove %s\"", id))
 		case answers && h.AppliedIndex < due:
 			raise("behind", fmt.Sprintf("has not applied %d log entries that were committed %v ago: it catches up, or its disk or its network is too slow", due-h.AppliedIndex, behindAfter))
@@ -89,7 +89,7 @@ func (n *Node) checkVoters(s *Status) (alarms []Alarm, tolerated int) {
 		}
 		if voter {
 			voters++
-			known = known && (answers || h.stranger || h.missed > 0)
+			known = known && (answers || h.stranger || h.unreachable())
 		}
 		if voter && useful {
 			healthy++

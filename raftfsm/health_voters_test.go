@@ -43,6 +43,20 @@ func (c *testCluster) awaitVoter(about *testMember, alarms string, tolerated int
 	})
 }
 
+func TestVoters_NewLeaderToleratesOneMissedCheck(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		old := c.leader()
+		c.awaitVoter(old, "", 1, true)
+		old.kill()
+		next := c.leader()
+		time.Sleep(heartbeatEvery / 4)
+		if got := said(next); got != "" {
+			t.Errorf("alarms after the first health check: %q, want none", got)
+		}
+		c.awaitVoter(old, "unreachable "+old.id, 0, false)
+	})
+}
+
 func TestVoters_OneIsDown(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		down := c.followers()[0]

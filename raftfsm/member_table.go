@@ -30,6 +30,7 @@ type memberHeard struct {
 	at       time.Time     // by time.Now, halfway through the question; zero before the first answer
 	trip     time.Duration // to the member and back, see set
 	missed   int           // questions without an answer since
+	missedAt time.Time     // of the first of these
 	stranger bool          // another directory answers under the id of the member
 }
 
@@ -41,6 +42,12 @@ const missedMost = 1
 func (h *memberHeard) answers() bool {
 	age := time.Since(h.at)
 	return !h.stranger && age < sampleAge && (h.missed <= missedMost || age < heartbeatEvery)
+}
+
+// unreachable reports whether the member has missed enough health checks for an alarm.
+// Checks follow each other closely after an election, so the misses must also last.
+func (h *memberHeard) unreachable() bool {
+	return !h.answers() && h.missed > missedMost && time.Since(h.missedAt) >= heartbeatEvery/2
 }
 
 // set notes an answer. One that takes long may come from a busy machine, many in a row
@@ -63,7 +70,9 @@ func (t *memberTable) miss(id raft.ServerID) {
 		t.heard = make(map[raft.ServerID]memberHeard)
 	}
 	h := t.heard[id]
-	h.missed++
+	if h.missed++; h.missed == 1 {
+		h.missedAt = time.Now()
+	}
 	t.heard[id] = h
 }
 
