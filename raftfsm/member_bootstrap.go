@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -56,14 +57,14 @@ func (n *Node) formStep() string {
 	if n.raft.LastIndex() == 0 {
 		return n.formEmpty()
 	}
-	for _, s := range n.servers() {
+	for _, s := range n.storedServers() {
 		if s.ID != n.server {
 			continue
 		}
 		if string(s.Address) == n.o.Address || n.otherVoters() == 0 {
 			return "" // a leader alone moves its address itself
 		}
-		return n.joinThrough(n.helloAll(append(n.o.Join, n.otherAddresses()...)))
+		return n.joinThrough(n.fromOthers(n.greetPeers()))
 	}
 	if applied, _ := n.db.Applied(); applied == n.raft.CommitIndex() && applied > 0 && !n.hasLeader() {
 		// A log that ends without this member: it was removed, or it still
@@ -87,7 +88,8 @@ func (n *Node) formEmpty() string {
 	if leader := n.invited.Load(); leader != nil {
 		addrs = append(slices.Clone(addrs), *leader)
 	}
-	replies := n.helloAll(addrs)
+	byAddress := n.greet(addrs, n.hello())
+	replies := n.fromOthers(byAddress)
 	for _, r := range replies {
 		if r.ClusterID != "" && !r.Empty {
 			return n.joinThrough(replies)
@@ -96,30 +98,29 @@ func (n *Node) formEmpty() string {
 	if n.o.BootstrapExpect <= 1 || promised != "" {
 		return "a member of a cluster among " + strings.Join(n.o.Join, ", ")
 	}
-	if missing := n.canFound(replies); missing != "" {
+	if missing := n.canFound(byAddress); missing != "" {
 		return missing
 	}
 	return n.bootstrap()
 }
 
-func (n *Node) otherAddresses() []string {
-	var list []string
-	for _, s := range n.servers() {
-		if s.ID != n.server {
-			list = append(list, string(s.Address))
-		}
-	}
-	return list
+// helloAll greets the addresses and returns the replies of other servers.
+func (n *Node) helloAll(addrs []string) []Hello { return n.fromOthers(n.greet(addrs, n.hello())) }
+
+// fromOthers sorts replies by advertised address. It omits those of this member, which
+// may have been dialed under another name.
+func (n *Node) fromOthers(replies map[string]Hello) []Hello {
+	list := slices.SortedFunc(maps.Values(replies), func(a, b Hello) int { return cmp.Or(cmp.Compare(a.Address, b.Address), cmp.Compare(a.UUID, b.UUID)) })
+	return slices.DeleteFunc(list, func(r Hello) bool { return r.UUID == n.ident.UUID })
 }
 
-// helloAll asks everybody at once and returns who answered, by address.
-func (n *Node) helloAll(addrs []string) []Hello {
+// greet sends me to the addresses concurrently, and returns the replies by dialed address.
+func (n *Node) greet(addrs []string, me Hello) map[string]Hello {
 	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	var mu sync.Mutex // guards replies
-	var replies []Hello
-	me := n.hello()
+	replies := make(map[string]Hello)
 	for _, addr := range joinList(addrs) {
 		if addr == n.o.Address {
 			continue
@@ -130,26 +131,18 @@ func (n *Node) helloAll(addrs []string) []Hello {
 				n.log.Debug("no hello", "address", addr, "error", err)
 				return // it is asked again
 			}
-			if r.UUID == n.ident.UUID {
-				return // this member, under another name
-			}
 			mu.Lock()
 			defer mu.Unlock()
-			replies = append(replies, r)
+			replies[addr] = r
 		})
 	}
 	wg.Wait()
-	slices.SortFunc(replies, func(a, b Hello) int { return cmp.Or(cmp.Compare(a.Address, b.Address), cmp.Compare(a.UUID, b.UUID)) })
 	return replies
 }
 
 // canFound says what is missing before this member may found the cluster.
-func (n *Node) canFound(replies []Hello) string {
-	if !slices.Contains(n.o.Join, n.o.Address) {
-		return fmt.Sprintf("a cluster to join: the address %s of this member is not in its own join list, so it does not form one", n.o.Address)
-	}
-	ours := sortedCopy(n.o.Join)
-	answered := map[string]bool{n.o.Address: true}
+func (n *Node) canFound(byAddress map[string]Hello) string {
+	ours, replies := sortedCopy(n.o.Join), n.fromOthers(byAddress)
 	for _, r := range replies {
 		switch {
 		case !r.Empty:
@@ -161,21 +154,43 @@ func (n *Node) canFound(replies []Hello) string {
 		case r.BootstrapExpect != n.o.BootstrapExpect || !slices.Equal(sortedCopy(r.JoinList), ours):
 			return fmt.Sprintf("the same join list and bootstrap-expect everywhere: the member at %s has %d of %s", r.Address, r.BootstrapExpect, strings.Join(r.JoinList, ","))
 		}
-		answered[r.Address] = true
 	}
-	var silent []string
-	for _, addr := range ours {
-		if !answered[addr] {
-			silent = append(silent, addr)
-		}
-	}
-	if len(silent) > 0 {
-		return "an answer from " + strings.Join(silent, ", ")
+	if missing := n.checkJoinList(byAddress); missing != "" {
+		return missing
 	}
 	for _, r := range replies {
 		if r.ID < n.ident.ID {
 			return fmt.Sprintf("member %q to found the cluster", r.ID)
 		}
+	}
+	return ""
+}
+
+// checkJoinList returns "" if each address of the join list leads to a different server,
+// and one of them to this one. The list need not spell addresses as they are advertised.
+func (n *Node) checkJoinList(replies map[string]Hello) string {
+	var silent []string
+	listed := make(map[string]string) // address by UUID
+	self := false
+	for _, addr := range sortedCopy(n.o.Join) {
+		r, answered := replies[addr]
+		if addr == n.o.Address {
+			r, answered = n.hello(), true
+		}
+		switch {
+		case !answered:
+			silent = append(silent, addr)
+		case listed[r.UUID] != "":
+			return fmt.Sprintf("a join list that names each member once: %s and %s are the same server", listed[r.UUID], addr)
+		default:
+			listed[r.UUID], self = addr, self || r.Life == n.life
+		}
+	}
+	switch {
+	case len(silent) > 0:
+		return "an answer from " + strings.Join(silent, ", ")
+	case !self:
+		return fmt.Sprintf("a cluster to join: the address %s of this member is not in its own join list, so it does not form one", n.o.Address)
 	}
 	return ""
 }

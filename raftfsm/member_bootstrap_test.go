@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -263,7 +261,7 @@ func TestJoin_OtherClusterIsRefused(t *testing.T) {
 		dialed := transport.NewLayer("127.0.0.1:1", transportMember{two.members[0].running()}, one.network.Dial)
 		defer dialed.Close()
 		var refused *RefusedError
-		if _, err := dialed.Dial(raft.ServerAddress(target.Address()), time.Second); !errors.As(err, &refused) || refused.Status != 409 {
+		if _, err := dialed.Dial(transport.Endpoint(target.server, target.Address()), time.Second); !errors.As(err, &refused) || refused.Status != 409 {
 			t.Errorf("a raft stream of another cluster = %v, want a refusal", err)
 		}
 	})

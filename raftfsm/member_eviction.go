@@ -40,7 +40,7 @@ func (n *Node) watchStanding() {
 			heard = began
 		}
 		silent := time.Since(heard) >= removedAfter
-		addrs := append(n.otherAddresses(), n.o.Join...)
+		addrs := n.knownAddresses()
 		if suspects := n.suspects.Swap(nil); suspects != nil {
 			addrs = append(addrs, *suspects)
 		} else if !silent && len(n.differences.all(n.servers())) == 0 {

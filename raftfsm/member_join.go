@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -32,7 +33,7 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 		return JoinReply{}, &window.InputError{Field: "id", Reason: "bad_id", Message: "want 1 to 64 of A-Z a-z 0-9 . _ -"}
 	case !validUUID(j.UUID):
 		return JoinReply{}, &window.InputError{Field: "uuid", Reason: "bad_uuid", Message: "want 32 hex digits"}
-	case j.Address == "" || len(j.Address) > 256 || strings.ContainsAny(j.Address, " \r\n/"):
+	case !validAddress(j.Address):
 		return JoinReply{}, &window.InputError{Field: "address", Reason: "bad_address", Message: "want host:port"}
 	}
 	// The founder writes its cluster's id down before there is a second member:
@@ -45,6 +46,10 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 		return JoinReply{}, err
 	}
 	return JoinReply{ClusterID: cluster.ID, Precision: cluster.Precision, Members: n.Members(), History: n.Identity().History}, nil
+}
+
+func validAddress(address string) bool {
+	return address != "" && len(address) <= 256 && !strings.ContainsAny(address, " \r\n/")
 }
 
 // errInvited means that a server has been told of the cluster, but has not yet adopted
@@ -71,8 +76,9 @@ func (n *Node) admitWhenReady(ctx context.Context, j Join) error {
 	}
 }
 
-// lockAdmission serialises joins with changes of the cluster format. It succeeds only on
-// a leader that has applied the entries of earlier terms, which may enable a format.
+// lockAdmission serialises joins, removals, and changes of address and cluster format. It
+// succeeds only on a leader that has applied the entries of earlier terms, which may
+// enable a format.
 func (n *Node) lockAdmission(ctx context.Context) (unlock func(), err error) {
 	select {
 	case n.admission <- struct{}{}:
@@ -96,42 +102,58 @@ func (n *Node) admit(ctx context.Context, j Join) error {
 	}
 	defer unlock()
 	server, address := serverID(j.ID, j.UUID), raft.ServerAddress(j.Address)
-	future := n.raft.GetConfiguration()
-	if err := future.Error(); err != nil {
-		return n.memberError(ctx, err)
+	servers := n.storedServers()
+	if i := slices.IndexFunc(servers, func(s raft.Server) bool { return s.ID == server }); i >= 0 {
+		return n.readmit(ctx, j, servers[i])
 	}
-	add, known := n.raft.AddNonvoter, false
-	for _, s := range future.Configuration().Servers {
-		id, uuid := splitServerID(s.ID)
-		if s.ID == server {
-			known = true
-			if err := n.checkTwin(ctx, j, string(s.Address)); err != nil {
-				return err
-			}
-		}
-		switch {
-		case s.ID == server && s.Address == address:
-			return nil // it is a member
-		case s.ID == server && s.Suffrage == raft.Voter:
-			add = n.raft.AddVoter // raft moves the address and keeps the vote
-		case s.ID == server:
+	for _, s := range servers {
+		switch id, uuid := splitServerID(s.ID); {
 		case id == j.ID:
 			return &MemberConflictError{ID: id, UUID: uuid, Address: string(s.Address), Field: "id"}
 		case s.Address == address:
 			return &MemberConflictError{ID: id, UUID: uuid, Address: string(s.Address), Field: "address"}
 		}
 	}
-	if !known && j.WasMember {
+	if j.WasMember {
 		return &HoldsDataError{ID: j.ID, Address: j.Address}
 	}
-	if !known {
-		if err := n.checkEmpty(ctx, j); err != nil {
-			return err
-		}
+	if err := n.checkEmpty(ctx, j); err != nil {
+		return err
 	}
 	n.log.Info("member joins", "id", j.ID, "address", j.Address)
 	// The lock must outlast the change, even if the caller gives up.
-	return n.change(n.ctx, func() raft.Future { return add(server, address, 0, peerTimeout) })
+	return n.change(n.ctx, func() raft.Future { return n.raft.AddNonvoter(server, address, 0, peerTimeout) })
+}
+
+// readmit handles the join request of a member, whose address may have changed.
+func (n *Node) readmit(ctx context.Context, j Join, stored raft.Server) error {
+	address, current := raft.ServerAddress(j.Address), n.currentAddress(stored)
+	if err := n.checkTwin(ctx, j, string(current)); err != nil {
+		return err
+	}
+	if address == stored.Address && address == current {
+		return nil
+	}
+	if n.o.Peers != nil {
+		if _, err := n.callBack(ctx, j); err != nil {
+			return err
+		}
+	}
+	return n.moveMember(ctx, stored.ID, address)
+}
+
+// callBack checks that the sender of j answers at the address that it advertises.
+func (n *Node) callBack(ctx context.Context, j Join) (Hello, error) {
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	defer cancel()
+	h, err := n.o.Peers.Hello(ctx, j.Address, n.hello())
+	if err != nil {
+		return h, fmt.Errorf("%w that reaches the server at %s: %w", ErrNoLeader, j.Address, err)
+	}
+	if h.UUID != j.UUID {
+		return h, &window.InputError{Field: "address", Reason: "bad_address", Message: fmt.Sprintf("%s is that of server %q, not of %q", j.Address, h.ID, j.ID)}
+	}
+	return h, nil
 }
 
 // checkTwin refuses a member that runs already, at the address where it is known: one
@@ -160,12 +182,9 @@ func (n *Node) checkEmpty(ctx context.Context, j Join) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
-	h, err := n.o.Peers.Hello(ctx, j.Address, n.hello())
+	h, err := n.callBack(ctx, j)
 	if err != nil {
-		return fmt.Errorf("%w that reaches the server at %s: %w", ErrNoLeader, j.Address, err)
-	}
-	if h.UUID != j.UUID {
-		return &window.InputError{Field: "address", Reason: "bad_address", Message: fmt.Sprintf("%s is that of server %q, not of %q", j.Address, h.ID, j.ID)}
+		return err
 	}
 	if h.Empty && h.Life == "" { // of the first version, which tells only its own cluster what it reads
 		return n.checkNewcomer(j, formatReport{})

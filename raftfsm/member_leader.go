@@ -117,6 +117,9 @@ func (n *Node) lead() {
 
 // leadRound says whether a member is still catching up.
 func (n *Node) leadRound() (catchingUp bool) {
+	if err := n.commitAddresses(); err != nil && n.ctx.Err() == nil {
+		n.log.Info("new addresses not stored, will retry", "error", err)
+	}
 	servers := n.servers()
 	commit := n.raft.CommitIndex()
 	n.members.committed(commit)
@@ -130,10 +133,6 @@ func (n *Node) leadRound() (catchingUp bool) {
 	for _, s := range servers {
 		h, ok := n.members.get(s.ID)
 		switch {
-		case s.ID == n.server && string(s.Address) != n.o.Address:
-			n.tryChange("address of the leader", func() raft.Future {
-				return n.raft.AddVoter(s.ID, raft.ServerAddress(n.o.Address), 0, peerTimeout)
-			})
 		case s.Suffrage != raft.Nonvoter:
 		case ok && h.AppliedIndex+catchUpLag >= commit && h.AppliedIndex > 0:
 			n.tryChange("vote", func() raft.Future { return n.raft.AddVoter(s.ID, s.Address, 0, peerTimeout) })

@@ -93,9 +93,23 @@ func (t *memberTable) reset() {
 	t.commits, t.short, t.full, t.skewed = nil, nil, nil, false
 }
 
-// servers is the latest configuration, committed or not: a copy, since Raft hands out
-// what it goes by itself.
+// isUnreachable reports whether a server fails this member's health checks.
+func (n *Node) isUnreachable(s raft.Server) bool {
+	h, _ := n.members.get(s.ID)
+	return h.unreachable()
+}
+
+// servers is storedServers with the current address of each member.
 func (n *Node) servers() []raft.Server {
+	servers := n.storedServers()
+	for i, s := range servers {
+		servers[i].Address = n.currentAddress(s)
+	}
+	return servers
+}
+
+// storedServers returns a copy of the latest configuration, committed or not.
+func (n *Node) storedServers() []raft.Server {
 	f := n.raft.GetConfiguration()
 	if err := f.Error(); err != nil {
 		return nil // cannot happen: the future is already answered
@@ -135,6 +149,7 @@ func (n *Node) HandleHello(h Hello) Hello {
 	if h.ClusterID == "" || h.ClusterID != me.ClusterID {
 		return me
 	}
+	n.noteAddress(h)
 	if h.LeaderAddress == h.Address { // it says hello to a member if the two differ
 		n.suspects.Store(&h.Address)
 	}
@@ -218,6 +233,11 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	case reachable < voters/2+1 || voters == 0:
 		return fmt.Errorf("%w: %d of the %d remaining voters answer", ErrQuorum, reachable, voters)
 	}
+	unlock, err := n.lockAdmission(ctx) // a concurrent change of address would add it again
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	n.log.Info("member is removed", "id", id)
 	return n.change(ctx, func() raft.Future { return n.raft.RemoveServer(target, 0, peerTimeout) })
 }

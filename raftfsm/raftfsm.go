@@ -98,6 +98,7 @@ type membership struct {
 	members     memberTable
 	reports     atomic.Pointer[formatReports] // updated only during an upgrade
 	admission   chan struct{}                 // see lockAdmission
+	addresses   addressBook
 	differences differences
 
 	suspects atomic.Pointer[string] // address of a leader whose log may have diverged from ours
@@ -241,7 +242,7 @@ func (n *Node) openRaft() error {
 	}
 	config := n.raftConfig()
 	quiet := &quietTransport{silentTransport: n.trans, every: config.HeartbeatTimeout / 4, peers: make(map[raft.ServerID]*told)}
-	n.raft, err = raft.NewRaft(config, machine, n.logs, n.logs, n.snaps, quiet)
+	n.raft, err = raft.NewRaft(config, machine, n.logs, singleVoteStore{n.logs}, n.snaps, quiet)
 	if err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), closeTransport(n.trans))
 	}
@@ -305,6 +306,7 @@ func (n *Node) start() {
 	n.loops.Go(n.upgradeFormat)
 	n.loops.Go(func() { n.every(heartbeatEvery, n.watchVerifications) })
 	n.loops.Go(n.form)
+	n.loops.Go(n.discoverAddresses)
 	n.loops.Go(n.truncate)
 	n.loops.Go(n.watchStanding)
 }

@@ -47,16 +47,8 @@ type transportMember struct{ *Node }
 
 func (m transportMember) LocalID() raft.ServerID { return m.server }
 
-func (m transportMember) PeerID(address string) raft.ServerID {
-	if !m.up.Load() {
-		return ""
-	}
-	for _, server := range m.servers() {
-		if string(server.Address) == address {
-			return server.ID
-		}
-	}
-	return ""
+func (m transportMember) PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress {
+	return m.addresses.resolve(id, configured)
 }
 
 func (transportMember) ValidID(server raft.ServerID) bool {

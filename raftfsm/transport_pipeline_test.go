@@ -12,20 +12,20 @@ import (
 )
 
 // anyMember is a transport.Member that accepts every other anyMember.
-type anyMember struct{}
+type anyMember struct{ id raft.ServerID }
 
-func (anyMember) ClusterID() string                                       { return "any" }
-func (anyMember) LocalID() raft.ServerID                                  { return "any" }
-func (anyMember) PeerID(string) raft.ServerID                             { return "any" }
-func (anyMember) ValidID(raft.ServerID) bool                              { return true }
-func (anyMember) Handshake(uint64) transport.Handshake                    { return transport.Handshake{} }
-func (anyMember) CheckHandshake(raft.ServerID, transport.Handshake) error { return nil }
+func (anyMember) ClusterID() string                                                    { return "any" }
+func (m anyMember) LocalID() raft.ServerID                                             { return m.id }
+func (anyMember) PeerAddress(_ raft.ServerID, a raft.ServerAddress) raft.ServerAddress { return a }
+func (anyMember) ValidID(raft.ServerID) bool                                           { return true }
+func (anyMember) Handshake(uint64) transport.Handshake                                 { return transport.Handshake{} }
+func (anyMember) CheckHandshake(raft.ServerID, transport.Handshake) error              { return nil }
 
 func (anyMember) RejectionError(_ string, _ int, reason string) error { return errors.New(reason) }
 
 // refusing rejects some appends, as a follower with a different log does.
 type refusing struct {
-	*raft.NetworkTransport
+	*transport.Router
 	some     *atomic.Int32
 	consumer chan raft.RPC
 }
@@ -37,7 +37,7 @@ func (r *refusing) run(done <-chan struct{}) {
 		select {
 		case <-done:
 			return
-		case rpc := <-r.NetworkTransport.Consumer():
+		case rpc := <-r.Router.Consumer():
 			if a, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && r.some.Load() > 0 {
 				r.some.Add(-1)
 				rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: a.RPCHeader, Term: a.Term, LastLog: a.PrevLogEntry, NoRetryBackoff: true}, nil)
@@ -61,7 +61,11 @@ func TestReplication_GoesOnAfterRefusals(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		refusals := make(map[string]*atomic.Int32)
 		for _, m := range c.members {
-			layer := transport.NewLayer(m.addr, anyMember{}, m.dial)
+			ident, err := loadIdentity(m.dir, m.id)
+			if err != nil {
+				t.Fatal(err)
+			}
+			layer := transport.NewLayer(m.addr, anyMember{ident.ServerID()}, m.dial)
 			r := &refusing{transport.NewRaftTransport(layer, slog.New(slog.DiscardHandler)), new(atomic.Int32), make(chan raft.RPC)}
 			refusals[m.addr], m.upgrade = r.some, layer
 			go r.run(stopped)

@@ -35,11 +35,11 @@ func TestRaftTransport_TimeoutGrowsWithTheRequest(t *testing.T) {
 					io.Copy(io.Discard, in)
 				}
 			}()
-			trans := NewRaftTransport(dialer(t, "c1", "b@2", addr), slog.New(slog.DiscardHandler))
+			trans := NewRaftTransport(dialer(t, "c1"), slog.New(slog.DiscardHandler))
 			defer trans.Close()
 			req := &raft.AppendEntriesRequest{Entries: []*raft.Log{{Data: make([]byte, size)}}}
 			start := time.Now()
-			err := trans.AppendEntries("b@2", raft.ServerAddress(server.Addr().String()), req, new(raft.AppendEntriesResponse))
+			err := trans.AppendEntries("b@2", raft.ServerAddress(addr), req, new(raft.AppendEntriesResponse))
 			if took := time.Since(start); err == nil || took != want {
 				t.Errorf("AppendEntries of %d bytes = %v after %v, want a timeout after %v", size, err, took, want)
 			}

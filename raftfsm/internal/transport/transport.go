@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"math"
 	"net"
 	"net/http"
@@ -20,8 +19,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-
-	"github.com/distributed-median-tracker/dmt/raftfsm/internal/hclogslog"
 )
 
 // A Raft connection opens with this exchange. Neither message has a body.
@@ -70,8 +67,8 @@ type Member interface {
 	ClusterID() string
 	// LocalID returns the ID of this member.
 	LocalID() raft.ServerID
-	// PeerID returns the ID of the member at address, or "" if there is none.
-	PeerID(address string) raft.ServerID
+	// PeerAddress returns the address of a peer: the configured one, unless it has moved.
+	PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress
 	// ValidID reports whether id is well-formed.
 	ValidID(id raft.ServerID) bool
 	// Handshake returns the local handshake for a peer whose commit index is upTo.
@@ -80,16 +77,6 @@ type Member interface {
 	CheckHandshake(peer raft.ServerID, h Handshake) error
 	// RejectionError builds the error that Dial returns for an HTTP error response.
 	RejectionError(address string, status int, reason string) error
-}
-
-// NewRaftTransport returns the raft.Transport for a stream layer.
-func NewRaftTransport(layer raft.StreamLayer, log *slog.Logger) *raft.NetworkTransport {
-	trans := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: layer, MaxPool: 5, Timeout: 5 * time.Second,
-		Logger: hclogslog.New(log, "raft-net"), MsgpackUseNewTimeFormat: true,
-	})
-	trans.TimeoutScale = math.MaxInt // raftConn extends the deadline of snapshots
-	return trans
 }
 
 // Layer is a raft.StreamLayer over HTTP upgrade. It owns every connection that it
@@ -207,25 +194,25 @@ type layerAddr string
 func (layerAddr) Network() string  { return "tcp" }
 func (a layerAddr) String() string { return string(a) }
 
-// Dial connects to the member at address and performs the handshake. Each of the two
+// Dial connects to an Endpoint and performs the handshake. Each of the two
 // steps is limited to timeout, and to at most two seconds.
-func (l *Layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+func (l *Layer) Dial(endpoint raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	target, address := splitEndpoint(endpoint)
 	if timeout <= 0 || timeout > dialTimeout {
 		timeout = dialTimeout
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	conn, err := l.dial(ctx, string(address))
+	conn, err := l.dial(ctx, address)
 	if err != nil {
 		return nil, err
 	}
 	// Track the connection first, so that Close can interrupt the handshake.
-	target := l.member.PeerID(string(address))
 	c, err := l.track(conn, bufio.NewReader(conn), target)
 	if err != nil {
 		return nil, err
 	}
-	if err := l.handshake(c, string(address), timeout); err != nil {
+	if err := l.handshake(c, address, timeout); err != nil {
 		return nil, errors.Join(err, ignoreClosed(c.Close()))
 	}
 	return c, nil

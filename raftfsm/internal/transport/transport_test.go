@@ -31,14 +31,13 @@ func serverID(id, uuid string) raft.ServerID { return raft.ServerID(id + "@" + u
 type fakeMember struct {
 	cluster   string
 	id        raft.ServerID
-	targets   map[string]string
 	handshake Handshake
 }
 
-func (f fakeMember) ClusterID() string                   { return f.cluster }
-func (f fakeMember) LocalID() raft.ServerID              { return f.id }
-func (f fakeMember) PeerID(address string) raft.ServerID { return raft.ServerID(f.targets[address]) }
-func (f fakeMember) ValidID(id raft.ServerID) bool       { return strings.Contains(string(id), "@") }
+func (f fakeMember) ClusterID() string                                                    { return f.cluster }
+func (f fakeMember) LocalID() raft.ServerID                                               { return f.id }
+func (f fakeMember) PeerAddress(_ raft.ServerID, a raft.ServerAddress) raft.ServerAddress { return a }
+func (f fakeMember) ValidID(id raft.ServerID) bool                                        { return strings.Contains(string(id), "@") }
 
 func (f fakeMember) Handshake(uint64) Handshake { return f.handshake }
 func (f fakeMember) CheckHandshake(_ raft.ServerID, hs Handshake) error {
@@ -83,9 +82,9 @@ func serveLayer(t *testing.T, n fakeMember) (*Layer, string) {
 	return layer, ln.Addr().String()
 }
 
-func dialer(t *testing.T, cluster, target, addr string) *Layer {
+func dialer(t *testing.T, cluster string) *Layer {
 	t.Helper()
-	l := NewLayer("127.0.0.1:1", fakeMember{cluster: cluster, id: serverID("a", uuidA), targets: map[string]string{addr: target}}, network.Dial)
+	l := NewLayer("127.0.0.1:1", fakeMember{cluster: cluster, id: serverID("a", uuidA)}, network.Dial)
 	t.Cleanup(func() { l.Close() })
 	return l
 }
@@ -94,7 +93,7 @@ func TestLayer_CarriesBytesBothWays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := serverID("b", uuidB)
 		server, addr := serveLayer(t, fakeMember{cluster: "c1", id: b})
-		out, err := dialer(t, "c1", string(b), addr).Dial(raft.ServerAddress(addr), time.Second)
+		out, err := dialer(t, "c1").Dial(Endpoint(b, addr), time.Second)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -161,7 +160,7 @@ func TestLayer_KeepsEarlyBytes(t *testing.T) {
 			io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: dmt-raft/1\r\n\r\nearly")
 			io.Copy(io.Discard, c)
 		}()
-		out, err := dialer(t, "c1", string(b), ln.Addr().String()).Dial(raft.ServerAddress(ln.Addr().String()), time.Second)
+		out, err := dialer(t, "c1").Dial(Endpoint(b, ln.Addr().String()), time.Second)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -223,12 +222,12 @@ func TestLayer_DialerReportsTheRefusal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := string(serverID("b", uuidB))
 		_, addr := serveLayer(t, fakeMember{cluster: "c1", id: raft.ServerID(b)})
-		_, err := dialer(t, "c2", b, addr).Dial(raft.ServerAddress(addr), time.Second)
+		_, err := dialer(t, "c2").Dial(Endpoint(raft.ServerID(b), addr), time.Second)
 		var refused *rejectionError
 		if !errors.As(err, &refused) || refused.Status != http.StatusConflict || !strings.Contains(refused.Reason, "c1") {
 			t.Errorf("Dial = %v, want the refusal with both cluster ids", err)
 		}
-		if _, err := dialer(t, "", b, addr).Dial(raft.ServerAddress(addr), time.Second); err == nil {
+		if _, err := dialer(t, "").Dial(Endpoint(raft.ServerID(b), addr), time.Second); err == nil {
 			t.Error("a member that knows no cluster dialed")
 		}
 	})
@@ -243,7 +242,7 @@ func TestLayer_SilentPeerEndsTheHandshake(t *testing.T) {
 		defer ln.Close()
 		addr := ln.Addr().String()
 		start := time.Now()
-		if _, err := dialer(t, "c1", "b@x", addr).Dial(raft.ServerAddress(addr), 50*time.Millisecond); err == nil {
+		if _, err := dialer(t, "c1").Dial(Endpoint("b@x", addr), 50*time.Millisecond); err == nil {
 			t.Error("Dial to a peer that never answers returned no error")
 		}
 		if d := time.Since(start); d != 50*time.Millisecond {
@@ -256,8 +255,8 @@ func TestLayer_CloseEndsHijackedConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := serverID("b", uuidB)
 		server, addr := serveLayer(t, fakeMember{cluster: "c1", id: b})
-		client := dialer(t, "c1", string(b), addr)
-		out, err := client.Dial(raft.ServerAddress(addr), time.Second)
+		client := dialer(t, "c1")
+		out, err := client.Dial(Endpoint(b, addr), time.Second)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -276,7 +275,7 @@ func TestLayer_CloseEndsHijackedConnections(t *testing.T) {
 		if _, err := server.Accept(); !errors.Is(err, net.ErrClosed) {
 			t.Errorf("Accept after Close = %v", err)
 		}
-		if _, err := client.Dial(raft.ServerAddress(addr), time.Second); err == nil {
+		if _, err := client.Dial(Endpoint(b, addr), time.Second); err == nil {
 			t.Error("Dial to a closed layer returned a connection")
 		}
 		client.Close()

@@ -1,0 +1,262 @@
+package raftfsm
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// Raft's configuration stores the address of each member, and changing it takes a
+// quorum. While there is a leader, a member with a new address asks it for the change
+// (HandleJoin). If a majority has moved there is no leader, so:
+//
+//  1. Members without a leader greet all addresses that they know of.
+//  2. If a peer consistently answers at a new address, and nowhere else, that address
+//     overrides the stored one, in memory.
+//  3. Raft elects a leader, which commits its overrides. Followers drop theirs.
+//
+// An override only changes where a member dials. Every connection still passes the
+// handshake, which checks cluster, member, epoch and log.
+
+const (
+	// discoverEvery is the pause between two rounds of greetings.
+	discoverEvery = 500 * time.Millisecond
+
+	// discoverRounds is the number of consecutive rounds that confirm a new address. With
+	// fewer, lost messages could let a copy replace a running member; more prolong the outage.
+	discoverRounds = 4
+)
+
+// addressBook holds the addresses of peers that are not in the configuration.
+type addressBook struct {
+	mu        sync.Mutex                           // guards the maps
+	claimed   map[raft.ServerID]string             // from greetings; unconfirmed
+	overrides map[raft.ServerID]raft.ServerAddress // confirmed
+}
+
+func (b *addressBook) claim(id raft.ServerID, address string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.claimed == nil {
+		b.claimed = make(map[raft.ServerID]string)
+	}
+	b.claimed[id] = address
+}
+
+func (b *addressBook) claims() []string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.Collect(maps.Values(b.claimed))
+}
+
+func (b *addressBook) override(id raft.ServerID, address raft.ServerAddress) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.overrides == nil {
+		b.overrides = make(map[raft.ServerID]raft.ServerAddress)
+	}
+	b.overrides[id] = address
+}
+
+// resolve returns the address at which to dial a member.
+func (b *addressBook) resolve(id raft.ServerID, stored raft.ServerAddress) raft.ServerAddress {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if address, ok := b.overrides[id]; ok {
+		return address
+	}
+	return stored
+}
+
+func (b *addressBook) dropOverride(id raft.ServerID) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	delete(b.overrides, id)
+}
+
+func (b *addressBook) reset() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.claimed, b.overrides = nil, nil
+}
+
+// currentAddress returns the best known address of a server of the stored configuration.
+func (n *Node) currentAddress(s raft.Server) raft.ServerAddress {
+	if s.ID == n.server {
+		return raft.ServerAddress(n.o.Address)
+	}
+	return n.addresses.resolve(s.ID, s.Address)
+}
+
+// knownAddresses returns all addresses at which a member may be, with duplicates.
+func (n *Node) knownAddresses() []string {
+	list := append(n.addresses.claims(), n.o.Join...)
+	for _, s := range n.storedServers() {
+		list = append(list, string(s.Address), string(n.currentAddress(s)))
+	}
+	return list
+}
+
+// noteAddress remembers the address in a greeting from a peer. Two members thus find
+// each other even if only one has the other in its join list.
+func (n *Node) noteAddress(h Hello) {
+	id := serverID(h.ID, h.UUID)
+	if validAddress(h.Address) && slices.ContainsFunc(n.storedServers(), func(s raft.Server) bool { return s.ID == id }) {
+		n.addresses.claim(id, h.Address)
+	}
+}
+
+// sighting is one process of a member at its advertised address.
+type sighting struct {
+	id            raft.ServerID
+	address, life string
+}
+
+// discoverAddresses looks for peers that have moved, until the node stops.
+func (n *Node) discoverAddresses() {
+	if n.o.Peers == nil {
+		return
+	}
+	var rounds map[sighting]int // consecutive ones
+	n.every(discoverEvery, func() {
+		previous := rounds
+		rounds = nil
+		switch {
+		case n.raft.State() == raft.Leader:
+			if slices.ContainsFunc(n.servers(), n.isUnreachable) {
+				n.greetPeers() // the member may know no current address to join at
+			}
+		case n.hasLeader():
+			n.addresses.reset()
+		case n.otherVoters() > 0:
+			rounds = make(map[sighting]int)
+			for _, s := range n.sightings(n.greetPeers()) {
+				if rounds[s] = previous[s] + 1; rounds[s] >= discoverRounds {
+					n.adoptAddress(s)
+				}
+			}
+		}
+	})
+}
+
+// greetPeers returns the replies from members of this cluster, by dialed address.
+func (n *Node) greetPeers() map[string]Hello {
+	me := n.hello()
+	me.LeaderAddress = "" // a greeting from the leader would invite empty servers
+	replies := n.greet(n.knownAddresses(), me)
+	maps.DeleteFunc(replies, func(_ string, r Hello) bool { return r.ClusterID != me.ClusterID })
+	for _, r := range replies {
+		n.noteAddress(r)
+	}
+	return replies
+}
+
+// sightings returns the peers whose address is unambiguous in one round of replies. It
+// returns none if there is a leader to decide, or if this member may be outdated or a copy.
+func (n *Node) sightings(replies map[string]Hello) []sighting {
+	epoch := n.Identity().History
+	lives := map[raft.ServerID]string{n.server: n.life}
+	duplicated := make(map[raft.ServerID]bool)
+	var list []sighting
+	for dialed, r := range replies {
+		if r.History < epoch {
+			continue
+		}
+		if r.History > epoch || r.LeaderAddress != "" {
+			return nil
+		}
+		id := serverID(r.ID, r.UUID)
+		if life, seen := lives[id]; seen && life != r.Life {
+			duplicated[id] = true
+		}
+		lives[id] = r.Life
+		if dialed == r.Address && !r.Differs {
+			list = append(list, sighting{id, r.Address, r.Life})
+		}
+	}
+	return slices.DeleteFunc(list, func(s sighting) bool { return duplicated[s.id] || duplicated[n.server] })
+}
+
+func (n *Node) adoptAddress(found sighting) {
+	for _, s := range n.servers() {
+		if s.ID == found.id && string(s.Address) != found.address && !n.hasLeader() {
+			id, _ := splitServerID(s.ID)
+			n.log.Info("member found at a new address", "id", id, "address", found.address, "previous", string(s.Address))
+			n.addresses.override(s.ID, raft.ServerAddress(found.address))
+		}
+	}
+}
+
+// commitAddresses stores the leader's own address and its overrides in the configuration.
+func (n *Node) commitAddresses() error {
+	moved := func(s raft.Server) bool { return s.Address != n.currentAddress(s) }
+	if !slices.ContainsFunc(n.storedServers(), moved) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
+	defer cancel()
+	unlock, err := n.lockAdmission(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	for _, s := range n.storedServers() {
+		if moved(s) {
+			if err := n.moveMember(ctx, s.ID, n.currentAddress(s)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// moveMember commits the address at which a member has answered. The caller holds the
+// admission lock.
+//
+// Raft changes one member at a time and rejects duplicate addresses. So the previous
+// holder of the address first gets a placeholder, until its own new address is stored.
+func (n *Node) moveMember(ctx context.Context, member raft.ServerID, address raft.ServerAddress) error {
+	store := func(server raft.ServerID, to raft.ServerAddress) error {
+		// For a member, AddNonvoter changes only the address: a voter keeps its vote.
+		return n.change(ctx, func() raft.Future { return n.raft.AddNonvoter(server, to, 0, peerTimeout) })
+	}
+	for _, s := range n.storedServers() {
+		if s.ID == member {
+			continue
+		}
+		if n.currentAddress(s) == address {
+			n.addresses.dropOverride(s.ID)
+		}
+		if s.Address == address {
+			id, _ := splitServerID(s.ID)
+			if err := store(s.ID, raft.ServerAddress(id+".invalid:0")); err != nil {
+				return fmt.Errorf("release the address of member %q: %w", id, err)
+			}
+		}
+	}
+	if err := store(member, address); err != nil {
+		return err
+	}
+	n.addresses.dropOverride(member)
+	id, _ := splitServerID(member)
+	n.log.Info("member address changed", "id", id, "address", string(address))
+	return nil
+}
+
+// singleVoteStore makes Raft grant at most one vote request in a term. Raft records a
+// vote by the candidate's address and repeats it for that address, which may belong to
+// another member by then. A candidate asks only once in a term, so no vote is lost.
+type singleVoteStore struct{ raft.StableStore }
+
+func (s singleVoteStore) Get(key []byte) ([]byte, error) {
+	value, err := s.StableStore.Get(key)
+	if string(key) == "LastVoteCand" && value != nil {
+		value = []byte("voted") // matches no address
+	}
+	return value, err
+}
