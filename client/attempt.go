@@ -48,8 +48,7 @@ type policy struct {
 // for good, or ctx ends. The error then holds errEnded and that of the last try.
 func attempt[R any](ctx context.Context, c *Client, p policy, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
-	strange, slow, redirects, unheard := 0, 0, 0, 0
-	wasDenied := false
+	strange, slow, redirects, unheard, denials := 0, 0, 0, 0, 0
 	began := time.Now()
 	var last error
 	for try := 0; ; try++ {
@@ -71,7 +70,7 @@ func attempt[R any](ctx context.Context, c *Client, p policy, f func(context.Con
 		res, err := f(within, m)
 		cancel()
 		j := judge(err)
-		if wasDenied && !p.asked && (err == nil || j.fate == refused) {
+		if denials > 0 && !p.asked && (err == nil || j.fate == refused) {
 			c.letIn()
 		}
 		if err == nil {
@@ -97,7 +96,10 @@ func attempt[R any](ctx context.Context, c *Client, p policy, f func(context.Con
 		}
 		c.doubt(p, j)
 		c.failed(err, p)
-		wasDenied = wasDenied || j.fate == denied
+		if j.fate == denied {
+			denials++
+			c.reportDenial(err, p, denials)
+		}
 		if connect.CodeOf(err) == connect.CodeDeadlineExceeded {
 			slow++
 		}
@@ -202,6 +204,14 @@ func (c *Client) failed(err error, p policy) {
 			c.log.Warn("cluster does not let this client count, keeping its values and trying again", "error", err)
 		}
 		c.denied = err
+	}
+}
+
+// reportDenial calls OnDenied for the nth denial of a background request. A single member
+// may not know a new token yet, so each of them gets a try first.
+func (c *Client) reportDenial(err error, p policy, n int) {
+	if !p.asked && n >= len(c.members.list) && c.options.OnDenied != nil {
+		c.options.OnDenied(err)
 	}
 }
 

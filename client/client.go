@@ -111,8 +111,8 @@ type Options struct {
 
 	// TokenFile names a file with the secret, in place of Token. It is read again when it
 	// changes, within a second, so that a new secret needs no restart; while it cannot be
-	// read, the secret before stays in use. Only its owner and group may have access to
-	// it. New fails where it cannot be read.
+	// read, the secret before stays in use. New fails if the file cannot be read or all users
+	// may write it, and logs a warning if all users may read it.
 	TokenFile string
 
 	// HTTPClient carries the requests. Nil means one of the client's own: it
@@ -126,6 +126,12 @@ type Options struct {
 	// OnCoarsen is told when values lose their place in time for want of
 	// memory, under the rules of OnDrop. Nil means nobody is.
 	OnCoarsen func(Coarsened)
+
+	// OnDenied is called when the cluster keeps rejecting recorded values because the
+	// token is missing, invalid or too limited. The client keeps the values, and calls it
+	// again for each retry that is rejected. Calls may be concurrent, and must neither
+	// block nor call Close. It may be nil.
+	OnDenied func(error)
 }
 
 // Client talks to one cluster. It is safe for concurrent use, holds one
@@ -180,10 +186,14 @@ type Client struct {
 }
 
 // New returns a client of the cluster whose members are at addrs, each
-// host:port or a URL with scheme http or https. One address is enough, since
-// any member passes requests on; with all of them the client survives the loss
-// of any. Clients that are given the same addresses spread over them. New does
-// not use the network, so it fails only for an address that cannot be one, for
+// host:port or a URL with scheme http or https. The URL of a reverse proxy may
+// have a path.
+//
+// One address is enough, since any member passes requests on; with all of them
+// the client survives the loss of any. Clients that are given the same addresses
+// spread over them.
+//
+// New does not use the network, so it fails only for an invalid address, for
 // options out of range, and for a spool or a token that cannot be read.
 func New(addrs []string, o Options) (*Client, error) {
 	if err := o.fill(); err != nil {

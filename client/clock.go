@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -244,11 +245,8 @@ func (c *Client) unsent(accounts []*account, cause error) *UnsentError {
 			e.Values += p.values
 		}
 	}
-	last := c.failure
-	if last == nil {
-		last = c.denied
-	}
-	if last != nil {
+	// A denial comes first: c.failure may be about one member that is down.
+	if last := cmp.Or(c.denied, c.failure); last != nil && judge(cause).fate != denied {
 		e.Err = fmt.Errorf("%w; last try: %w", cause, unavailable(last))
 	}
 	return e

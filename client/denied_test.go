@@ -124,3 +124,27 @@ func TestClient_SaysThatItMayNot(t *testing.T) {
 		}
 	})
 }
+
+func TestClient_ReportsADenialOnceEveryMemberHadATry(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newFake()
+		g := &guard{wire: newWire(cluster, "a:1", "b:1", "c:1")}
+		g.set("dmt_1", "Ingest")
+		ctx, cancel := context.WithCancelCause(t.Context())
+		defer cancel(nil)
+		c, err := New([]string{"a:1", "b:1", "c:1"}, Options{HTTPClient: g, Token: "dmt_1", OnDenied: cancel, Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer closeNow(t, c)
+		c.Recorder("n", RecorderOptions{}).AddInt("m", 1)
+		if err := c.Flush(ctx); judge(err).fate != denied || c.Stats().Retries != 3 {
+			t.Errorf("Flush = %v after %d tries, want a denial after 3", err, c.Stats().Retries)
+		}
+		g.set("dmt_1", "")
+		if err := c.Flush(t.Context()); err != nil || cluster.sum("m") != 1 {
+			t.Errorf("Flush = %v with %d values counted, want the one that was kept", err, cluster.sum("m"))
+		}
+	})
+}

@@ -1,11 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -38,7 +40,11 @@ func newAddCmd(s cli.Streams) *cobra.Command {
 on the command line is bad, none is counted.
 
 With - for the values they are read from stdin, one per line, and counted as
-they come; a bad line is named and left out, and the exit code is then 1.`,
+they come; a bad line is named and left out, and the exit code is then 1.
+
+If the token lacks the right to write, add ends at once with exit code 5. If a
+--token-file has worked and then stops working, add keeps the values and waits
+for a new token in that file, until --timeout after the end of stdin.`,
 		Example: `  dmt add latency_us 12 15 900 --node web-1
   dmt add latency_us 31 --node web-1 --at 90m
   dmt add temperature -3.5 0 2.25 --node probe-7
@@ -99,51 +105,70 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 			return err
 		}
 	}
-	c, err := a.Open()
+	c, err := a.openSender()
 	if err != nil {
 		return err
 	}
-	if err := a.Reach(ctx, c); err != nil {
+	if err := a.Reach(ctx, c.Client); err != nil {
 		return a.Where(errors.Join(err, c.Close(ctx)))
 	}
+	// Values that were read are sent even after an interrupt.
+	var warn sync.Once
+	allowed, stop := c.UntilDenied(context.WithoutCancel(ctx), func(err error) {
+		warn.Do(func() { cli.Say(s.Err, "waiting for a new token in %s: %v", a.Token.File, err) })
+	})
+	defer stop()
 	h := c.Recorder(a.node, client.RecorderOptions{}).Metric(string(metric))
-	var bad error
+	var bad, lost error
 	if stdin {
-		bad = addLines(s, h, at)
+		s.In = cli.Until(allowed, s.In)
+		// Send the first value at once, to learn whether the token allows it.
+		bad = addLines(s, h, at, sync.OnceFunc(func() { lost = startFlush(ctx, c.Client) }))
 	} else {
 		for _, v := range values {
 			bad = errors.Join(bad, addNumber(h, v, at))
 		}
 	}
-	// What was read is sent even when the reading was interrupted.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.Timeout)
+	ctx, cancel := context.WithTimeout(allowed, a.Timeout)
 	defer cancel()
-	if err := deliver(ctx, c); err != nil {
-		return a.Where(errors.Join(err, bad))
+	err = c.Close(ctx)
+	if denial := context.Cause(allowed); denial != nil {
+		return errors.Join(cmp.Or(err, denial), lost)
 	}
-	n := c.Stats().AckedValues
-	if err := a.written(s, n, metric); err != nil {
+	if err != nil || lost != nil {
+		return a.Where(errors.Join(err, lost, bad))
+	}
+	if err := a.written(s, c.Stats().AckedValues, metric); err != nil {
 		return err
 	}
 	return bad
 }
 
-// deliver closes a client once its values are counted. It does not wait for a token to
-// get a right that it lacks, as the client would.
-func deliver(ctx context.Context, c *client.Client) error {
-	const enough = time.Second // for a first answer
-	first, cancel := context.WithTimeout(ctx, enough)
-	defer cancel()
-	err := c.Flush(first)
-	if cli.Denied(err) {
-		_ = c.Close(first) // it knows no more than err
-		return err
+// openSender is Open for a cli.Sender.
+func (a *addArgs) openSender() (*cli.Sender, error) {
+	if a.Timeout <= 0 {
+		return nil, cli.Usagef("--timeout: %v is not positive", a.Timeout)
 	}
-	lost := new(client.RefusedError)
-	if errors.As(err, new(*client.UnsentError)) && !errors.As(err, &lost) {
-		err = nil // Close goes on with it
+	o, err := a.Options()
+	if err != nil {
+		return nil, err
 	}
-	return errors.Join(err, c.Close(ctx))
+	c, err := cli.NewSender(a.Addrs, o)
+	if err != nil {
+		return nil, cli.Usagef("--addr: %w", err)
+	}
+	return c, nil
+}
+
+// startFlush starts to send the recorded values and does not wait. It returns a loss that
+// is already known, because Close will not report that again.
+func startFlush(ctx context.Context, c *client.Client) error {
+	ctx, cancel := context.WithCancel(ctx)
+	cancel()
+	if lost, ok := errors.AsType[*client.RefusedError](c.Flush(ctx)); ok {
+		return lost
+	}
+	return nil
 }
 
 // parse checks everything that is said once.
@@ -193,8 +218,8 @@ func addNumber(h *client.Handle, v sketch.Number, at time.Time) error {
 	return nil
 }
 
-// addLines counts the numbers of stdin.
-func addLines(s cli.Streams, h *client.Handle, at time.Time) error {
+// addLines counts the numbers of stdin, and calls added after each.
+func addLines(s cli.Streams, h *client.Handle, at time.Time, added func()) error {
 	number, bad := 0, 0
 	err := cli.EachLine(s.In, maxLine, func(line string, whole bool) {
 		number++
@@ -204,6 +229,7 @@ func addLines(s cli.Streams, h *client.Handle, at time.Time) error {
 		v, err := sketch.ParseNumber(line)
 		if err == nil && whole {
 			err = addNumber(h, v, at)
+			added()
 		}
 		if err != nil || !whole {
 			bad++

@@ -135,7 +135,7 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 		return errors.Join(err, closeSockets(sockets))
 	}
 	o.Logger, o.Spool = logger, a.spool
-	c, err := client.New(a.Addrs, o)
+	c, err := cli.NewSender(a.Addrs, o)
 	if err != nil {
 		return errors.Join(fmt.Errorf("client: %w", err), closeSockets(sockets))
 	}
@@ -146,6 +146,11 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	// Close has its own time: what was read before an interrupt is sent.
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.Timeout)
 	defer cancel()
+	if ctx.Err() == nil {
+		// The input has ended, so this is a pipeline that somebody waits for.
+		closing, cancel = c.UntilDenied(closing, nil)
+		defer cancel()
+	}
 	closeErr := c.Close(closing)
 	return errors.Join(err, a.verdict(s, k, c.Stats(), closeErr))
 }

@@ -1,0 +1,47 @@
+package cli
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/distributed-median-tracker/dmt/client"
+)
+
+// Sender is a client for commands that should not wait for rights that they lack. A plain
+// client keeps denied values and retries them for ever.
+type Sender struct {
+	*client.Client
+	followsFile bool // the token may change while the client runs
+	onDenied    atomic.Pointer[func(error)]
+}
+
+// NewSender is client.New for a Sender.
+func NewSender(addrs []string, o client.Options) (s *Sender, err error) {
+	s = &Sender{followsFile: o.TokenFile != ""}
+	o.OnDenied = func(err error) {
+		if f := s.onDenied.Load(); f != nil {
+			(*f)(err)
+		}
+	}
+	if s.Client, err = client.New(addrs, o); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// UntilDenied returns a context that is cancelled at the next denial, with that as its
+// cause. A Sender serves one such context at a time.
+//
+// If the token comes from a file and has worked before, a denial may be the gap in a
+// rotation. Then the context stays alive, and waiting is called unless it is nil.
+func (s *Sender) UntilDenied(ctx context.Context, waiting func(error)) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	s.onDenied.Store(new(func(err error) {
+		if !s.followsFile || s.Stats().AckedValues == 0 {
+			cancel(err)
+		} else if waiting != nil {
+			waiting(err)
+		}
+	}))
+	return ctx, func() { cancel(nil) }
+}
