@@ -28,6 +28,10 @@ import (
 // takes one to six microseconds, starting and awaiting a goroutine about one.
 const minEntriesPerWorker = 64
 
+// maxInlineBytes is the size of the sketches from which even a batch of few entries
+// waits for a worker slot. Validating that much takes up to a millisecond.
+const maxInlineBytes = 16 << 10
+
 // Validator checks batches against a snapshot of the cluster's settings and log
 // clock. It is not safe for concurrent use.
 type Validator struct {
@@ -108,7 +112,7 @@ func (v *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
 	deltas := make([]storage.Delta, len(entries))
 	refused := make([]*dmtv1.Refusal, len(entries))
 	sums := newSums(entries)
-	if err := inChunks(len(entries), func(from, to int) error {
+	if err := inChunks(entries, func(from, to int) error {
 		known := v.lastMetric
 		merged := partialSums{sums: sums, precision: v.Precision}
 		defer merged.merge()
@@ -156,13 +160,17 @@ func (v *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
 // delay Raft's goroutines and cause missed heartbeats.
 var workerSlots = make(chan struct{}, runtime.GOMAXPROCS(0))
 
-// inChunks runs f over [0, n) split among the cores, and returns the error of
-// the lowest chunk, so that the same input always names the same entry.
-func inChunks(n int, f func(from, to int) error) error {
-	if n < 2*minEntriesPerWorker {
+// inChunks runs f over the indexes of entries split among the cores, and returns the
+// error of the lowest chunk, so that the same input always names the same entry.
+func inChunks(entries []*dmtv1.Entry, f func(from, to int) error) error {
+	n, size := len(entries), 0
+	for _, e := range entries {
+		size += len(e.GetSketch())
+	}
+	if n < 2*minEntriesPerWorker && size < maxInlineBytes {
 		return f(0, n)
 	}
-	workers := min(runtime.GOMAXPROCS(0), n/minEntriesPerWorker)
+	workers := min(runtime.GOMAXPROCS(0), max(1, n/minEntriesPerWorker))
 	errs := make([]error, workers)
 	var wg sync.WaitGroup
 	for w := range workers {
