@@ -25,6 +25,9 @@ func (in *Ingester) Batches(ctx context.Context, req *connect.Request[dmtv1.Inge
 	if err := auth.CallerOf(ctx).CheckBatches(req.Msg); err != nil {
 		return nil, err
 	}
+	if err := in.checkWidths(req.Msg); err != nil {
+		return nil, err
+	}
 	forwarded := api.IsForwarded(req.Header())
 	res, err := forward.Retry(ctx, in.forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
 		return in.submit(ctx, req.Msg, forwarded)
