@@ -23,13 +23,14 @@ const (
 // Answer collects what the sender of a request is told. The zero value is the answer to a
 // request that was taken in full. It is not safe for concurrent use.
 type Answer struct {
-	// Refused and Warned count points by the reason of the refusal or of the warning.
-	Refused, Warned map[string]uint64
+	// Warned counts points by the reason of their warning.
+	Warned map[string]uint64
 
 	// Ignored is how many points of gauges and sums were left out. The sender is not told:
 	// nearly all send some, and would log an error at every export.
 	Ignored uint64
 
+	tally    intake.Tally
 	rejected uint64
 	notes    []note
 	unnamed  uint64 // points refused for reasons past maxNotes
@@ -52,7 +53,7 @@ func (a *Answer) Refuse(p Point, why *intake.Refusal) { a.refuse(p.Metric.Name()
 func (a *Answer) Say(p Point, what stream.Verdict, err error) {
 	switch {
 	case err != nil:
-		a.Refuse(p, intake.NewRefusal("bad_point", err.Error()))
+		a.Refuse(p, intake.NewRefusal(intake.ReasonBadPoint, err.Error()))
 	case what == stream.Conflict:
 		a.Refuse(p, errShared)
 	case what == stream.Baseline:
@@ -64,10 +65,7 @@ func (a *Answer) refuse(metric string, points uint64, why *intake.Refusal) {
 	if points == 0 {
 		return
 	}
-	if a.Refused == nil {
-		a.Refused = make(map[string]uint64)
-	}
-	a.Refused[why.Reason] += points
+	a.tally.Add(intake.Rejected{Reason: why.Reason, Count: points, Metric: metric, Message: why.Message})
 	a.rejected += points
 	if !a.note(note{true, *why, metric, false, points}) {
 		a.unnamed += points
@@ -97,6 +95,9 @@ func (a *Answer) note(n note) bool {
 	a.notes = append(a.notes, n)
 	return true
 }
+
+// Tally returns the rejected points by reason.
+func (a *Answer) Tally() intake.Tally { return a.tally }
 
 // Rejected returns how many points were refused.
 func (a *Answer) Rejected() uint64 { return a.rejected }

@@ -85,12 +85,20 @@ func elements(v *common.AnyValue) []*common.AnyValue {
 	return []*common.AnyValue{v}
 }
 
+// maxLabelValues bounds the attribute values of a point, including those in arrays.
+// More distinct values do not fit into a metric.
+const maxLabelValues = window.MaxMetricBytes / 2
+
 // metricOf returns the metric that a name with attributes is. Names become what intake.Metric
 // makes of them, and an array becomes its values with commas in between.
 func metricOf(name string, from attributes) (window.Metric, *intake.Refusal) {
-	labels := make(intake.Labels, len(from))
+	labels := make(intake.Labels, min(len(from), window.MaxLabels))
+	values := 0
 	for _, a := range from {
 		for _, v := range elements(a.GetValue()) {
+			if values++; values > maxLabelValues || len(a.GetKey()) > window.MaxMetricBytes {
+				return "", errLabel
+			}
 			_, text, ok := scalar(v)
 			if !ok {
 				return "", errNested
@@ -117,8 +125,6 @@ const keyVersion = "1"
 // key is what identifies a stream, written so that no two streams have the same bytes: each
 // text follows its length. It does not depend on how a request was encoded.
 type key []byte
-
-func (k key) clone() key { return slices.Clone(k) }
 
 func (k *key) text(s string) {
 	*k = append(binary.AppendUvarint(*k, uint64(len(s))), s...)

@@ -11,14 +11,11 @@
 package otlp
 
 import (
-	"bytes"
 	"fmt"
 	"mime"
+	"slices"
 
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
-	"google.golang.org/protobuf/encoding/protojson"
-	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
@@ -79,77 +76,36 @@ type Options struct {
 // Point is a point of one stream, as OpenTelemetry identifies it.
 type Point = intake.Point
 
-// Decode reads the body of an export request, and returns the points taken, in their order, and
-// an answer that holds the refusals of all others. An error means that the body as a whole
-// cannot be read, and that sending it again does not help.
-//
-// A body may take up to 150 times its size in memory while it is read, if it is made of empty
-// messages; what SDKs send takes some 20 times. The caller bounds the size.
+// Decode returns the accepted points of an export request in order, and an answer that
+// holds the refusals of all others. An error rejects the whole request permanently. It
+// wraps intake.ErrTooLarge if decoding would take more than intake.MaxDecodedBytes.
 func Decode(body []byte, f Format, o Options) ([]Point, *Answer, error) {
-	// It has the fields of ExportMetricsServiceRequest, whose package would link gRPC.
-	var data metrics.MetricsData
-	var err error
-	if n := parts(body, f); n > maxMessages {
-		return nil, nil, fmt.Errorf("read the export request: more than %d parts; send smaller batches", maxMessages)
-	}
-	if f == JSON {
-		err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(body, &data)
-	} else {
-		err = proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(body, &data)
-	}
+	d := decoder{options: o, answer: new(Answer)}
+	data, err := unmarshal(body, f, &d.memory)
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the export request: %w", err)
 	}
-	d := decoder{options: o, answer: new(Answer)}
 	for _, r := range data.ResourceMetrics {
-		d.resource(r)
+		if d.resource(r); d.err != nil {
+			return nil, nil, fmt.Errorf("read the export request: %w", d.err)
+		}
 	}
 	return d.points, d.answer, nil
 }
 
-// maxMessages bounds the parts of a request: points, attributes and the like. Each takes some
-// hundred bytes once it is read, and may be sent in two. A batch of 8,192 points with ten
-// attributes each has 200,000.
-const maxMessages = 1 << 20
-
-// parts returns how many parts a body may have, rather too many.
-func parts(body []byte, f Format) int {
-	if f == JSON {
-		return bytes.Count(body, []byte("{"))
-	}
-	return messages(body, 0)
-}
-
-// maxDepth is more than the parts of a point are nested.
-const maxDepth = 32
-
-func messages(body []byte, depth int) (n int) {
-	if depth > maxDepth {
-		return len(body) / 2
-	}
-	for len(body) > 0 && n <= maxMessages {
-		_, kind, tag := protowire.ConsumeTag(body)
-		if tag < 0 {
-			return n // a text, or what Unmarshal refuses
-		}
-		size := protowire.ConsumeFieldValue(0, kind, body[tag:])
-		if size < 0 {
-			return n
-		}
-		if kind == protowire.BytesType {
-			inner, _ := protowire.ConsumeBytes(body[tag:])
-			n += 1 + messages(inner, depth+1)
-		}
-		body = body[tag+size:]
-	}
-	return n
-}
+// maxKeyBytes bounds the total size of the stream keys of a request. Each key repeats
+// its resource, scope and metric name, which the request contains only once.
+const maxKeyBytes = 256 << 20
 
 // decoder collects the points of a request.
 type decoder struct {
 	options Options
 	points  []Point
 	answer  *Answer
+
+	memory   intake.Estimate
+	keyBytes int
+	err      error // set once a limit is exceeded; no points are added after that
 
 	// Of the resource at hand.
 	node        string
@@ -171,12 +127,12 @@ func (d *decoder) resource(r *metrics.ResourceMetrics) {
 	}
 	d.process = process
 	for _, s := range r.ScopeMetrics {
-		scope := process.clone()
+		scope := d.copyKey(process)
 		scope.text(s.GetScope().GetName())
 		scope.text(s.GetScope().GetVersion())
 		scope.attributes(s.GetScope().GetAttributes())
 		for _, m := range s.Metrics {
-			d.metric(m, scope.clone())
+			d.metric(m, d.copyKey(scope))
 		}
 	}
 }
@@ -226,6 +182,9 @@ func (d *decoder) values(name string, points []*metrics.NumberDataPoint, k key, 
 
 // add takes a point, or refuses it for a reason that is found by now or here.
 func (d *decoder) add(name string, attributes attributes, k key, p stream.Point, why *intake.Refusal) {
+	if k = d.copyKey(k); d.err != nil {
+		return
+	}
 	if why == nil {
 		why = d.nodeRefused
 	}
@@ -240,9 +199,19 @@ func (d *decoder) add(name string, attributes attributes, k key, p stream.Point,
 	if d.nodeWarning != nil {
 		d.answer.warn(name, 1, d.nodeWarning)
 	}
-	k = k.clone()
 	k.attributes(attributes)
 	d.points = append(d.points, Point{Metric: m, Node: d.node, Stream: intake.StreamKey(d.process, k), Point: p})
+	d.err = d.memory.AddPoint(&d.points[len(d.points)-1])
+}
+
+// copyKey returns a copy of k to extend, or nil beyond maxKeyBytes.
+func (d *decoder) copyKey(k key) key {
+	if d.keyBytes+len(k) > maxKeyBytes {
+		d.err = intake.ErrTooLarge
+		return nil
+	}
+	d.keyBytes += len(k)
+	return slices.Clone(k)
 }
 
 // recorded tells whether a point has a value. One without says that its stream has ended.

@@ -2,6 +2,7 @@ package otlp
 
 import (
 	"math"
+	"slices"
 
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 
@@ -65,7 +66,16 @@ func times(start, at uint64) (int64, int64, bool) {
 // bins returns the bins that are not empty. They are numbered as sketch.ExponentialBin is.
 // left is how many of the values of the point are not in bins before.
 func bins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint64) ([]sketch.ExponentialBin, *intake.Refusal) {
-	var to []sketch.ExponentialBin
+	used := 0
+	for _, n := range from.GetBucketCounts() {
+		if n > 0 {
+			used++
+		}
+	}
+	if used > intake.MaxBuckets {
+		return nil, errManyBuckets
+	}
+	to := slices.Grow([]sketch.ExponentialBin(nil), used)
 	for i, n := range from.GetBucketCounts() {
 		if n == 0 {
 			continue

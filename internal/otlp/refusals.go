@@ -16,6 +16,7 @@ var (
 	errTime        = intake.NewRefusal("bad_time", "the time of the point is out of range")
 	errCount       = intake.NewRefusal("bad_count", "the count of the point is not the sum of its buckets")
 	errIndex       = intake.NewRefusal("bad_bucket", "the index of a bucket is out of range")
+	errManyBuckets = intake.NewRefusal("too_many_buckets", "the histogram has more than 65,536 buckets; set a smaller maximum size")
 	errZeros       = intake.NewRefusal("zero_threshold", "values that are not zero were counted as zero; set the zero threshold to 0")
 	errNotFinite   = intake.NewRefusal("not_finite", "the value is infinite or not a number")
 	errNoValue     = intake.NewRefusal("no_value", "the point has no value")
@@ -24,7 +25,7 @@ var (
 	errManyLabels  = intake.NewRefusal("too_many_labels", "there are more than 16 attributes; leave some out with a view")
 	errNested      = intake.NewRefusal("nested_attribute", "an attribute holds bytes or a list of attributes, which cannot be a label; leave it out with a view")
 	errNoNode      = intake.NewRefusal("no_node", "the resource does not say which node it is; set "+instanceSetting)
-	errShared      = intake.NewRefusal("shared_stream", "the values were counted in part: several processes send as one; give each its own "+instanceSetting+
+	errShared      = intake.NewRefusal(intake.ReasonSharedStream, "the values were counted in part: several processes send as one; give each its own "+instanceSetting+
 		"; workers inherit that when they are forked, so start the SDK in each of them, with a service.instance.id of its own")
 
 	warnService  = intake.NewRefusal("node_by_service", "the node is named after the service, so all its processes are one node; set "+instanceSetting)

@@ -3,6 +3,7 @@ package remotewrite
 import (
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -60,6 +61,8 @@ type histogram struct {
 type buckets struct {
 	spans  []span
 	deltas []uint64 // zigzag
+
+	truncated bool // spans or deltas beyond intake.MaxBuckets were skipped
 }
 
 // span is a run of buckets:
@@ -89,11 +92,11 @@ func readHistogram(b []byte) (h histogram, err error) {
 		case f.is(8, protowire.BytesType):
 			err = h.negative.addSpan(f.bytes)
 		case f.number == 9:
-			h.negative.deltas, err = f.appendVarints(h.negative.deltas)
+			err = h.negative.addDeltas(f)
 		case f.is(11, protowire.BytesType):
 			err = h.positive.addSpan(f.bytes)
 		case f.number == 12:
-			h.positive.deltas, err = f.appendVarints(h.positive.deltas)
+			err = h.positive.addDeltas(f)
 		case f.is(14, protowire.VarintType):
 			h.hint = f.bits
 		case f.is(15, protowire.VarintType):
@@ -104,7 +107,21 @@ func readHistogram(b []byte) (h histogram, err error) {
 	return h, err
 }
 
+func (b *buckets) addDeltas(f field) (err error) {
+	n := max(1, intake.CountVarints(f.bytes))
+	if len(b.deltas)+n > intake.MaxBuckets {
+		b.truncated = true
+		return nil
+	}
+	b.deltas, err = f.appendVarints(slices.Grow(b.deltas, n))
+	return err
+}
+
 func (b *buckets) addSpan(from []byte) error {
+	if len(b.spans) == intake.MaxBuckets {
+		b.truncated = true
+		return nil
+	}
 	var s span
 	err := eachField(from, func(f field) error {
 		switch {
@@ -184,6 +201,9 @@ func (h *histogram) point() (stream.Point, *intake.Refusal) {
 // which is bin i-1 of a sketch. The first one beyond all floats counts infinite values, which
 // are left out. left is how many of the values of the histogram are not in buckets before.
 func (b *buckets) bins(schema int, left *uint64) ([]sketch.ExponentialBin, *intake.Refusal) {
+	if b.truncated {
+		return nil, errManyBuckets
+	}
 	infinite := int64(1024) << max(0, schema) >> max(0, -schema)
 	bins := make([]sketch.ExponentialBin, 0, len(b.deltas))
 	deltas, index, count := b.deltas, int64(-1), int64(0)

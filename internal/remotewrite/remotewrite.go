@@ -11,7 +11,6 @@
 package remotewrite
 
 import (
-	"errors"
 	"fmt"
 
 	"github.com/klauspost/compress/snappy"
@@ -36,15 +35,12 @@ func DefaultReplicaLabels() []string { return []string{"__replica__", "prometheu
 // DefaultNodeLabel is the Options.NodeLabel by default.
 const DefaultNodeLabel = "instance"
 
-// ErrTooLarge is returned for a request with more in it than Prometheus sends by far.
-var ErrTooLarge = errors.New("remotewrite: the request is too large")
-
-// What a request may have. Each part takes more memory once it is read than it does on the
-// wire. Prometheus sends 2,000 histograms by default, mostly of 160 buckets each.
 const (
+	// maxHistograms bounds a request. Prometheus sends at most 2,000 by default.
 	maxHistograms = 50_000
-	maxBuckets    = 2_000_000
-	maxLabels     = 1000 // of a series, that are looked at
+
+	// maxLabels bounds the labels of a series that are read.
+	maxLabels = 1000
 )
 
 // Unfold returns the request in a body, which Prometheus compresses by snappy in the block
@@ -55,7 +51,7 @@ func Unfold(body []byte, limit int) ([]byte, error) {
 		return nil, fmt.Errorf("unfold the write request: %w", err)
 	}
 	if n > limit {
-		return nil, ErrTooLarge
+		return nil, intake.ErrTooLarge
 	}
 	b, err := snappy.Decode(nil, body)
 	if err != nil {
@@ -105,7 +101,8 @@ type decoder struct {
 	labels     []label  // of the series at hand
 	histograms [][]byte // likewise
 
-	histogramCount, bucketCount int // so far
+	histogramCount int // so far
+	memory         intake.Estimate
 }
 
 func (d *decoder) timeSeries(b []byte) error {
@@ -126,7 +123,7 @@ func (d *decoder) timeSeries(b []byte) error {
 			d.report.ignore(Exemplars)
 		case f.is(4, protowire.BytesType):
 			if d.histogramCount++; d.histogramCount > maxHistograms {
-				return ErrTooLarge
+				return intake.ErrTooLarge
 			}
 			d.histograms = append(d.histograms, f.bytes)
 		}
@@ -140,8 +137,8 @@ func (d *decoder) timeSeries(b []byte) error {
 		if err != nil {
 			return err
 		}
-		if d.bucketCount += len(h.negative.deltas) + len(h.positive.deltas); d.bucketCount > maxBuckets {
-			return ErrTooLarge
+		if err := d.memory.Add(int64(len(h.negative.deltas)+len(h.positive.deltas)) * intake.BucketBytes); err != nil {
+			return err
 		}
 		if h.isStale() {
 			continue // the series has ended
@@ -160,6 +157,9 @@ func (d *decoder) timeSeries(b []byte) error {
 		}
 		point.Replica = s.replica
 		d.points = append(d.points, intake.Point{Metric: s.metric, Node: s.node, Stream: s.key, Point: point})
+		if err := d.memory.AddPoint(&d.points[len(d.points)-1]); err != nil {
+			return err
+		}
 	}
 	return nil
 }

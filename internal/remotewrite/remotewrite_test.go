@@ -1,8 +1,10 @@
 package remotewrite
 
 import (
+	"bytes"
 	"errors"
 	"math"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -156,7 +158,7 @@ func TestDecode_IgnoresAndRefuses(t *testing.T) {
 }
 
 func TestUnfold_LooksAtTheLengthFirst(t *testing.T) {
-	if _, err := Unfold(snappy.Encode(nil, make([]byte, 1001)), 1000); err != ErrTooLarge {
+	if _, err := Unfold(snappy.Encode(nil, make([]byte, 1001)), 1000); !errors.Is(err, intake.ErrTooLarge) {
 		t.Errorf("%v, want ErrTooLarge", err)
 	}
 	if _, err := Unfold([]byte{0xff, 0xff, 0xff, 0xff, 0x0f}, 1000); err == nil {
@@ -172,13 +174,34 @@ func TestDecode_BoundsWhatItReads(t *testing.T) {
 	for range maxHistograms + 1 {
 		series = append(series, 4<<3|2, 0) // an empty one
 	}
-	if _, _, err := Decode(writetest.Request(series), Options{}); !errors.Is(err, ErrTooLarge) {
+	if _, _, err := Decode(writetest.Request(series), Options{}); !errors.Is(err, intake.ErrTooLarge) {
 		t.Errorf("%v, want ErrTooLarge", err)
 	}
 	h := observed(t, 1.1, 3)
-	h.PositiveDelta = make([]int64, maxBuckets+1)
-	if _, _, err := Decode(writetest.Request(writetest.Histogram(nil, noon, h)), Options{}); !errors.Is(err, ErrTooLarge) {
+	h.PositiveDelta = make([]int64, intake.MaxBuckets)
+	if _, _, err := Decode(bytes.Repeat(writetest.Request(writetest.Histogram(nil, noon, h)), 100), Options{}); !errors.Is(err, intake.ErrTooLarge) {
 		t.Errorf("%v, want ErrTooLarge", err)
+	}
+}
+
+func TestDecode_RejectsHugeHistogramsBeforeAllocating(t *testing.T) {
+	labels, h := writetest.Labels("__name__", "lat", "instance", "a"), observed(t, 1.1, 3)
+	for name, fields := range map[string][]byte{
+		"spans":           bytes.Repeat([]byte{11<<3 | 2, 0}, 1<<20),
+		"unpacked deltas": bytes.Repeat([]byte{12 << 3, 0}, 1<<20),
+		"packed deltas":   append([]byte{12<<3 | 2, 0x80, 0x80, 0x40}, make([]byte, 1<<20)...),
+	} {
+		request := writetest.Request(writetest.Histogram(labels, noon, h, fields...), writetest.Histogram(labels, noon, h))
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		points, report, err := Decode(request, Options{})
+		runtime.ReadMemStats(&after)
+		if err != nil || len(points) != 1 || report.Refused != 1 || report.Tally()[0].Reason != "too_many_buckets" {
+			t.Errorf("Decode(%s) = %d points, %+v, %v, want one point and too_many_buckets", name, len(points), report, err)
+		}
+		if got := after.TotalAlloc - before.TotalAlloc; got > 8<<20 {
+			t.Errorf("Decode(%s) allocated %d MiB, want at most 8", name, got>>20)
+		}
 	}
 }
 

@@ -29,14 +29,15 @@ func (k Kind) String() string {
 
 // Why histograms are refused. Each says what to change where that can be said.
 var (
-	errTime       = intake.NewRefusal("bad_time", "the time is out of range")
-	errSchema     = intake.NewRefusal("bad_schema", "the schema is none of -4 to 8")
-	errCount      = intake.NewRefusal("bad_count", "the count is not the sum of the buckets")
-	errBuckets    = intake.NewRefusal("bad_buckets", "the buckets are not those of the spans")
-	errZeros      = intake.NewRefusal("zero_threshold", "values that are not zero were counted as zero; leave the zero threshold of the client library at its default")
-	errName       = intake.NewRefusal("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
-	errLabel      = intake.NewRefusal("bad_label", "a label has more than 256 bytes, or characters that cannot be shown; drop it by write_relabel_configs")
-	errManyLabels = intake.NewRefusal("too_many_labels", "there are more than 16 labels; drop some by write_relabel_configs")
+	errTime        = intake.NewRefusal("bad_time", "the time is out of range")
+	errSchema      = intake.NewRefusal("bad_schema", "the schema is none of -4 to 8")
+	errCount       = intake.NewRefusal("bad_count", "the count is not the sum of the buckets")
+	errBuckets     = intake.NewRefusal("bad_buckets", "the buckets are not those of the spans")
+	errManyBuckets = intake.NewRefusal("too_many_buckets", "there are more than 65,536 buckets or spans; set native_histogram_bucket_limit")
+	errZeros       = intake.NewRefusal("zero_threshold", "values that are not zero were counted as zero; leave the zero threshold of the client library at its default")
+	errName        = intake.NewRefusal("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
+	errLabel       = intake.NewRefusal("bad_label", "a label has more than 256 bytes, or characters that cannot be shown; drop it by write_relabel_configs")
+	errManyLabels  = intake.NewRefusal("too_many_labels", "there are more than 16 labels; drop some by write_relabel_configs")
 )
 
 func noNode(label string) *intake.Refusal {
@@ -63,6 +64,7 @@ type Report struct {
 	// Refused counts histograms.
 	Refused uint64
 
+	tally intake.Tally
 	notes []note
 }
 
@@ -81,7 +83,7 @@ func (r *Report) Refuse(p intake.Point, why *intake.Refusal) { r.refuse(p.Metric
 // Say takes the verdict or the error of stream.Next. An error must be about the point.
 func (r *Report) Say(p intake.Point, what stream.Verdict, err error) {
 	if err != nil {
-		r.Refuse(p, intake.NewRefusal("bad_point", err.Error()))
+		r.Refuse(p, intake.NewRefusal(intake.ReasonBadPoint, err.Error()))
 		return
 	}
 	if r.Verdicts == nil {
@@ -92,6 +94,7 @@ func (r *Report) Say(p intake.Point, what stream.Verdict, err error) {
 
 func (r *Report) refuse(metric string, why *intake.Refusal) {
 	r.Refused++
+	r.tally.Add(intake.Rejected{Reason: why.Reason, Count: 1, Metric: metric, Message: why.Message})
 	for i := range r.notes {
 		if r.notes[i].why == *why {
 			r.notes[i].points++
@@ -102,6 +105,9 @@ func (r *Report) refuse(metric string, why *intake.Refusal) {
 		r.notes = append(r.notes, note{*why, metric, 1})
 	}
 }
+
+// Tally returns the rejected histograms by reason.
+func (r *Report) Tally() intake.Tally { return r.tally }
 
 // Text returns the refusals in one line for people, empty if there are none.
 func (r *Report) Text() string {

@@ -29,7 +29,11 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 				format = otlp.JSON
 			}
 			points, answer, err := otlp.Decode(p.Body, format, o)
-			if err != nil {
+			switch {
+			case errors.Is(err, intake.ErrTooLarge):
+				return nil, nil, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "body", ""),
+					"%v; send smaller batches, in a Collector with send_batch_max_size", err)
+			case err != nil:
 				return nil, nil, invalidBody("%v", err)
 			}
 			return points, &otlpReport{Answer: answer, format: format, points: uint64(len(points)) + answer.Rejected(), metrics: m}, nil

@@ -30,7 +30,7 @@ func RemoteWrite(o remotewrite.Options, m *metrics.Metrics, log *slog.Logger) Pr
 		Decode: func(p Payload) ([]intake.Point, Report, error) {
 			points, report, err := remotewrite.Decode(p.Body, o)
 			switch {
-			case errors.Is(err, remotewrite.ErrTooLarge):
+			case errors.Is(err, intake.ErrTooLarge):
 				return nil, nil, errWriteTooLarge()
 			case err != nil:
 				return nil, nil, invalidBody("%v", err)
@@ -106,7 +106,7 @@ func readRemoteWrite(r *http.Request) (Payload, error) {
 	}
 	body, err := remotewrite.Unfold(compressed, api.MaxRequestBytes)
 	switch {
-	case errors.Is(err, remotewrite.ErrTooLarge), len(compressed) > api.MaxRequestBytes:
+	case errors.Is(err, intake.ErrTooLarge):
 		return Payload{}, errWriteTooLarge()
 	case err != nil:
 		return Payload{}, invalidBody("body: %v", err)

@@ -1,0 +1,28 @@
+package intake
+
+// Reasons for points that stream.Next rejects.
+const (
+	ReasonBadPoint     = "bad_point"     // it returned an error
+	ReasonSharedStream = "shared_stream" // its verdict is stream.Conflict
+)
+
+// Rejected summarizes the points of one request that were rejected for one reason.
+type Rejected struct {
+	Reason          string
+	Count           uint64
+	Metric, Message string // of the first point
+}
+
+// Tally holds one Rejected for each reason, in order of first occurrence.
+type Tally []Rejected
+
+// Add merges r into the tally.
+func (t *Tally) Add(r Rejected) {
+	for i := range *t {
+		if known := &(*t)[i]; known.Reason == r.Reason {
+			known.Count += r.Count
+			return
+		}
+	}
+	*t = append(*t, r)
+}

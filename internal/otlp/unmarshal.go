@@ -1,0 +1,89 @@
+package otlp
+
+import (
+	"bytes"
+	"errors"
+
+	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+)
+
+const (
+	// messageBytes is about the memory of the largest generated struct, a histogram point.
+	messageBytes = 200
+
+	// maxDepth bounds the nesting of messages, and with it the stack. The attributes of
+	// an exemplar are at depth 9.
+	maxDepth = 100
+
+	// maxPackedFields bounds the packed fields of one point, which normally has two.
+	// Unmarshal copies the whole list for each field that continues it.
+	maxPackedFields = 32
+)
+
+// unmarshal decodes a request after adding its elements to memory. MetricsData has the
+// fields of ExportMetricsServiceRequest, whose package would link gRPC.
+func unmarshal(body []byte, f Format, memory *intake.Estimate) (*metrics.MetricsData, error) {
+	data := new(metrics.MetricsData)
+	if f == JSON {
+		// A brace opens every message, and a comma separates the elements of every list.
+		messages, elements := int64(bytes.Count(body, []byte("{"))), int64(bytes.Count(body, []byte(",")))
+		if err := memory.Add(messages*messageBytes + elements*intake.BucketBytes); err != nil {
+			return nil, err
+		}
+		return data, protojson.UnmarshalOptions{DiscardUnknown: true, RecursionLimit: maxDepth}.Unmarshal(body, data)
+	}
+	var packedFields int
+	if err := estimateMessage(memory, body, data.ProtoReflect().Descriptor(), 1, &packedFields); err != nil {
+		return nil, err
+	}
+	return data, proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(body, data)
+}
+
+// estimateMessage adds an encoded message of type d to memory. packedFields counts
+// those of the current point.
+func estimateMessage(memory *intake.Estimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
+	if depth > maxDepth {
+		return errors.New("messages are nested too deeply")
+	}
+	fields, elements := d.Fields(), 0
+	for len(b) > 0 {
+		number, wireType, size := protowire.ConsumeField(b)
+		if size < 0 {
+			return protowire.ParseError(size)
+		}
+		var content []byte
+		if wireType == protowire.BytesType { // ConsumeField has validated tag and length
+			_, _, tag := protowire.ConsumeTag(b)
+			content, _ = protowire.ConsumeBytes(b[tag:])
+		}
+		b = b[size:]
+		switch f := fields.ByNumber(number); {
+		case f == nil:
+		case f.Message() != nil:
+			if f.IsList() && f.Name() == "data_points" {
+				*packedFields = 0
+			}
+			if err := estimateMessage(memory, content, f.Message(), depth+1, packedFields); err != nil {
+				return err
+			}
+		case f.IsPacked() && wireType == protowire.BytesType:
+			if *packedFields++; *packedFields > maxPackedFields {
+				return errors.New("the buckets of a point are split into too many fields")
+			}
+			if f.Kind() == protoreflect.Uint64Kind {
+				elements += intake.CountVarints(content)
+			} else {
+				elements += len(content) / 8 // fixed64 or double
+			}
+		case f.IsList():
+			elements++
+		}
+	}
+	return memory.Add(messageBytes + int64(elements)*intake.BucketBytes)
+}
