@@ -5,17 +5,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
-
-	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
-	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -24,8 +21,22 @@ import (
 // values that a point adds. Values and checkpoint are committed together, on the
 // condition that the checkpoint has not changed since it was read.
 
+const (
+	// maxCommitBytes is the size at which the streams of a request are split into several
+	// log entries. The request does not bound it: a small point can have a large
+	// checkpoint. Larger entries delay all other writes, and smaller ones cost fsyncs.
+	maxCommitBytes = 2 << 20
+
+	// streamOverheadBytes is about the size of a stream in the log without its
+	// checkpoint and deltas.
+	streamOverheadBytes = 64
+
+	// checkpointsPerRead bounds the checkpoints that are read before their size is known.
+	checkpointsPerRead = 64
+)
+
 var (
-	errOutOfScope = intake.NewRefusal("limited", "the token that the sender has is not for this metric or node")
+	errOutOfScope = intake.NewRefusal(api.ReasonLimited, "the token that the sender has is not for this metric or node")
 
 	// errLargeCheckpoint rejects one stream, where the log would reject the whole request.
 	errLargeCheckpoint = intake.NewRefusal("too_many_buckets",
@@ -79,36 +90,34 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 	return nil
 }
 
-// commitUpdates makes one attempt. It returns the updates whose checkpoint a
-// concurrent request has changed.
-func (in *Ingester) commitUpdates(ctx context.Context, updates []*streamUpdate, report Report) (conflicts []*streamUpdate, err error) {
+// commitUpdates commits as many updates as fit into one log entry. It returns the rest,
+// and those whose checkpoint a concurrent request has changed.
+func (in *Ingester) commitUpdates(ctx context.Context, updates []*streamUpdate, report Report) (pending []*streamUpdate, err error) {
 	batches, err := in.prepareUpdates(ctx, updates)
 	if err != nil {
 		return nil, err
 	}
 	outcomes, err := in.commit(ctx, batches, func(int) string { return "body" })
-	if format, ok := errors.AsType[*raftfsm.FormatError](err); ok {
-		// Senders drop their data after a permanent error, but this one ends with the upgrade.
-		detail := api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "members", Limit: format.Member, RetryAfterMs: 30_000}
-		return nil, api.Error(connect.CodeUnavailable, detail, "%s", rpcerr.Message(err))
-	}
 	if err != nil {
 		return nil, err
 	}
-	for i, u := range updates {
+	pending = updates[len(batches):]
+	for i, u := range updates[:len(batches)] {
 		switch outcomes[i].Status {
 		case storage.Applied, storage.Duplicate:
 			u.reportTo(report)
 		case storage.Moved:
-			conflicts = append(conflicts, u)
+			pending = append(pending, u)
 		default:
 			return nil, outcomeError(outcomes[i], "body")
 		}
+		u.batch, u.outcomes = validate.Batch{}, nil // frees the checkpoint
 	}
-	return conflicts, nil
+	return pending, nil
 }
 
-// prepareUpdates reads the current checkpoints and returns one batch for each update.
+// prepareUpdates reads the current checkpoints and returns one batch for each of the
+// first updates, until maxCommitBytes is reached.
 func (in *Ingester) prepareUpdates(ctx context.Context, updates []*streamUpdate) ([]*validate.Batch, error) {
 	if err := in.node.Admits(); err != nil {
 		return nil, err // before the work that commit would discard
@@ -117,22 +126,29 @@ func (in *Ingester) prepareUpdates(ctx context.Context, updates []*streamUpdate)
 	if err != nil {
 		return nil, err
 	}
-	keys := make([]storage.MarkKey, len(updates))
-	for i, u := range updates {
-		keys[i] = u.points[0].Stream
-	}
-	checkpoints, err := in.node.Store().Marks(ctx, keys)
-	if err != nil {
-		return nil, err
-	}
-	batches, now := make([]*validate.Batch, len(updates)), in.node.Now()
+	var batches []*validate.Batch
 	var values uint64
-	for i, u := range updates {
-		if err := u.prepare(&validator, checkpoints[i], now); err != nil {
+	size, now := 0, in.node.Now()
+	for group := range slices.Chunk(updates, checkpointsPerRead) {
+		keys := make([]storage.MarkKey, len(group))
+		for i, u := range group {
+			keys[i] = u.points[0].Stream
+		}
+		checkpoints, err := in.node.Store().Marks(ctx, keys)
+		if err != nil {
 			return nil, err
 		}
-		batches[i] = &u.batch
-		values += u.batch.ValueCount()
+		for i, u := range group {
+			if err := u.prepare(&validator, checkpoints[i], now); err != nil {
+				return nil, err
+			}
+			batches = append(batches, &u.batch)
+			values += u.batch.ValueCount()
+			size += u.sizeBytes()
+		}
+		if size >= maxCommitBytes {
+			break
+		}
 	}
 	// A larger request might never pass the limit on the rate of values, and
 	// its sender would retry it forever.
@@ -148,7 +164,12 @@ func (u *streamUpdate) prepare(v *validate.Validator, before []byte, now time.Ti
 		if errors.Is(err, stream.ErrCorrupt) {
 			return err
 		}
-		if added != nil && err == nil {
+		switch {
+		case err != nil:
+			u.batch.CountRejected(intake.ReasonBadPoint)
+		case verdict == stream.Conflict:
+			u.batch.CountRejected(intake.ReasonSharedStream)
+		case added != nil:
 			// The point covers (Start, At], and goes into the last bucket that it touches.
 			start := v.Tiers.Base().Floor((p.At - 1) / int64(time.Second))
 			refusal, err := v.CheckTime(start)
@@ -177,6 +198,18 @@ func (u *streamUpdate) prepare(v *validate.Validator, before []byte, now time.Ti
 		u.batch.Checkpoints = []storage.Mark{{Key: u.points[0].Stream, Before: storage.MarkHash(before), Value: checkpoint}}
 	}
 	return nil
+}
+
+// sizeBytes estimates the size of the prepared batch in the log.
+func (u *streamUpdate) sizeBytes() int {
+	size := streamOverheadBytes
+	for _, c := range u.batch.Checkpoints {
+		size += len(c.Value)
+	}
+	for _, d := range u.batch.Data.Deltas {
+		size += len(d.Metric) + len(d.Node) + len(d.Sketch)
+	}
+	return size
 }
 
 // reportTo reports every point once the batch has been through commit.

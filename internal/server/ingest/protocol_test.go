@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
@@ -135,6 +136,24 @@ func TestForwardedPoints_UnderstandsOtherVersions(t *testing.T) {
 		_, err := in.ForwardedPoints(t.Context(), connect.NewRequest(&dmtv1.PeerExportRequest{Protocol: "future"}))
 		if connect.CodeOf(err) != connect.CodeUnimplemented {
 			t.Errorf("ForwardedPoints(unknown protocol) = %v, want unimplemented", err)
+		}
+	})
+}
+
+func TestProtocol_SplitsLargeRequestsIntoEntries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const streams = 8000
+		in := newTestIngester(t, validate.Limits{})
+		h := in.HTTPHandler(wordProtocol(time.Now()))
+		var body strings.Builder
+		for i := range streams {
+			fmt.Fprintf(&body, "%0256d/%d/1s ", 0, i)
+		}
+		before, _ := in.node.Store().Applied()
+		counted := strings.Count(post(t, h, body.String()), "counted")
+		after, _ := in.node.Store().Applied()
+		if stored := in.node.Stats().Storage.Values; counted != streams || stored != streams || after-before < 2 {
+			t.Errorf("%d points reported and %d stored in %d entries, want %d in at least 2", counted, stored, after-before, streams)
 		}
 	})
 }
