@@ -58,13 +58,13 @@ func (s *Server) handlerOptions() connect.HandlerOption {
 // newHTTPServer puts the route table behind the middleware. DESIGN.md explains the order.
 func (s *Server) newHTTPServer(o Options) *http.Server {
 	mux := route.NewMux(s.routes(o), httpjson.NotFound,
-		route.WithClientAddress(o.TrustedProxies.ClientAddress), s.auth.Wrap, s.listener.Wrap, s.admission.Wrap, withStreamDeadlines)
+		route.WithClientAddress(o.TrustedProxies.ClientAddress), labelRefusals, s.auth.Wrap, ignoreMemberRefusals, s.listener.Wrap, s.admission.Wrap, withStreamDeadlines)
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
 	protocols.SetHTTP2(true)
 	return &http.Server{
-		Handler:           httpjson.Wrap(mux),
+		Handler:           s.reportRefusals(httpjson.Wrap(mux)),
 		ConnState:         s.listener.ConnState,
 		ConnContext:       s.listener.ConnContext,
 		Protocols:         protocols,

@@ -240,14 +240,20 @@ func (l *lines) WithAttrs([]slog.Attr) slog.Handler               { return l }
 func (l *lines) WithGroup(string) slog.Handler                    { return l }
 
 func (l *lines) Handle(_ context.Context, r slog.Record) error {
-	text := r.Level.String()
-	r.Attrs(func(a slog.Attr) bool { text += " " + a.String(); return true })
+	kind, text := r.Message, r.Level.String()
+	r.Attrs(func(a slog.Attr) bool {
+		if a.Key == "protocol" || a.Key == "reason" { // refusals are limited for each of these
+			kind += " " + a.String()
+		}
+		text += " " + a.String()
+		return true
+	})
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.seen == nil {
 		l.seen = make(map[string][]string)
 	}
-	l.seen[r.Message] = append(l.seen[r.Message], text)
+	l.seen[kind] = append(l.seen[kind], text)
 	return nil
 }
 

@@ -24,6 +24,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/refusal"
 )
 
 var (
@@ -44,7 +45,7 @@ func Wrap(next http.Handler) http.Handler {
 		buffer := &errorBuffer{ResponseWriter: w}
 		defer buffer.flush()
 		if err, status := checkCall(r); err != nil {
-			writeError(w, status, newJSONError(err))
+			reject(w, r, status, err)
 			return
 		}
 		if method := methods.ByName(protoreflect.Name(r.URL.Path[len(callPath):])); method.IsStreamingServer() {
@@ -101,8 +102,8 @@ func methodNames() []string {
 
 // NotFound responds with 404 and the list of RPCs.
 func NotFound(w http.ResponseWriter, r *http.Request) {
-	writeError(w, http.StatusNotFound, newJSONError(api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
-		"path: nothing is served at %.80q; calls go to POST %sMETHOD, METHOD being one of %s", r.Method+" "+r.URL.Path, callPath, strings.Join(methodNames(), ", "))))
+	reject(w, r, http.StatusNotFound, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
+		"path: nothing is served at %.80q; calls go to POST %sMETHOD, METHOD being one of %s", r.Method+" "+r.URL.Path, callPath, strings.Join(methodNames(), ", ")))
 }
 
 // RequirePost rejects methods other than POST. The error describes the expected
@@ -113,8 +114,8 @@ func RequirePost(payload string, next http.Handler) http.HandlerFunc {
 			next.ServeHTTP(w, r)
 			return
 		}
-		writeError(w, http.StatusMethodNotAllowed, newJSONError(api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
-			"method: %.20s; send a POST with %s", r.Method, payload)))
+		reject(w, r, http.StatusMethodNotAllowed, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
+			"method: %.20s; send a POST with %s", r.Method, payload))
 	}
 }
 
@@ -159,6 +160,12 @@ func (e *jsonError) promoteDetail() {
 		e.Reason, e.Limit = api.ReasonTooLarge, fmt.Sprint(api.MaxRequestBytes)
 		e.Message = fmt.Sprintf("request of more than %d bytes; send it in parts", api.MaxRequestBytes)
 	}
+}
+
+// reject records and writes an error of this package.
+func reject(w http.ResponseWriter, r *http.Request, status int, err *connect.Error) {
+	refusal.RecordError(r.Context(), err)
+	writeError(w, status, newJSONError(err))
 }
 
 func writeError(w http.ResponseWriter, status int, e *jsonError) {

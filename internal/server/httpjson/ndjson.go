@@ -26,8 +26,8 @@ const endFlag = 2
 // serveNDJSON serves a streaming RPC whose request is plain JSON.
 func serveNDJSON(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	if r.ContentLength < 0 {
-		writeError(w, http.StatusLengthRequired, newJSONError(api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "Content-Length", ""),
-			"Content-Length: none; send the length of the request")))
+		reject(w, r, http.StatusLengthRequired, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonEmpty, "Content-Length", ""),
+			"Content-Length: none; send the length of the request"))
 		return
 	}
 	r = r.Clone(r.Context())

@@ -35,6 +35,10 @@ func (in *Ingester) Batches(ctx context.Context, req *connect.Request[dmtv1.Inge
 	if err != nil {
 		return nil, in.errs.Map(err)
 	}
+	batches, results := req.Msg.GetBatches(), res.GetResults()
+	for i := range min(len(batches), len(results)) {
+		recordRejectedEntries(ctx, batches[i].GetEntries(), results[i].GetRefused())
+	}
 	return connect.NewResponse(res), nil
 }
 

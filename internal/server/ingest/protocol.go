@@ -53,6 +53,8 @@ type Report interface {
 	Refuse(intake.Point, *intake.Refusal)
 	// Say records the result of stream.Next for a point.
 	Say(intake.Point, stream.Verdict, error)
+	// Tally returns the rejected points, including those that Decode has rejected.
+	Tally() intake.Tally
 	// Finish is called after the commit, and returns the body of the response.
 	Finish() []byte
 }
@@ -109,6 +111,7 @@ func (in *Ingester) submitPayload(ctx context.Context, protocol string, p Payloa
 	res, err := forward.Retry(ctx, in.forwarder, false, func(ctx context.Context) (*dmtv1.PeerExportResponse, error) {
 		return forward.Attempt(ctx, in.forwarder, false, req, in.commitPayload, sendPayload)
 	})
+	recordRejectedPoints(ctx, res.GetRefusals())
 	return res.GetBody(), err
 }
 
@@ -146,7 +149,7 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	if err := in.commitPoints(ctx, req.GetToken(), points, report); err != nil {
 		return nil, err
 	}
-	return &dmtv1.PeerExportResponse{Body: report.Finish()}, nil
+	return &dmtv1.PeerExportResponse{Body: report.Finish(), Refusals: tallyToProto(report.Tally())}, nil
 }
 
 // invalidBody returns the error for a payload that cannot be decoded.

@@ -55,6 +55,7 @@ func wordProtocol(now time.Time) Protocol {
 type wordReport []string
 
 func (r *wordReport) Refuse(_ intake.Point, why *intake.Refusal) { *r = append(*r, why.Reason) }
+func (r *wordReport) Tally() intake.Tally                        { return nil }
 func (r *wordReport) Finish() []byte                             { return []byte(strings.Join(*r, " ")) }
 func (r *wordReport) Say(_ intake.Point, v stream.Verdict, err error) {
 	if err != nil {

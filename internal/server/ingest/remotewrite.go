@@ -135,11 +135,7 @@ func (r *remoteWriteReport) Finish() []byte {
 			r.log.Info("ignored what Prometheus sends besides native histograms; write_relabel_configs can keep it from being sent", "kind", kind)
 		}
 	}
-	text := r.Text()
-	if text != "" && r.logLimit.allow("refused", 10*time.Second) {
-		r.log.Warn("refused histograms of Prometheus", "why", text)
-	}
-	return []byte(text)
+	return []byte(r.Text())
 }
 
 // logLimiter limits how often each kind of message is logged.

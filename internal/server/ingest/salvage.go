@@ -3,7 +3,6 @@ package ingest
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"connectrpc.com/connect"
 
@@ -25,7 +24,7 @@ func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dm
 		return nil, api.Error(connect.CodePermissionDenied, api.Detail(api.ReasonLimited, "", ""), "the token %q is not for all metrics and nodes, which streams take", c.Name)
 	}
 	streams := req.Msg.GetStreams()
-	if slices.ContainsFunc(streams, func(e *dmtv1.SalvagedStream) bool { return len(e.GetMemory()) > 0 }) {
+	if !api.IsLookup(req.Msg) {
 		if err := auth.CallerOf(ctx).Require(route.Write); err != nil {
 			return nil, err
 		}
@@ -49,7 +48,17 @@ func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dm
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".memory", ""), "%s.memory: not what a cluster of this version remembers of a stream", field)
 		}
 	}
-	return forward.AtLeader(ctx, in.forwarder, req, in.commitSalvaged, dmtv1connect.TrackerClient.HandInStreams)
+	res, err := forward.AtLeader(ctx, in.forwarder, req, in.commitSalvaged, dmtv1connect.TrackerClient.HandInStreams)
+	if err != nil {
+		return nil, err
+	}
+	results := res.Msg.GetStreams()
+	for i := range min(len(streams), len(results)) {
+		if results[i].GetCounted() { // the client resubmits the others
+			recordRejectedEntries(ctx, streams[i].GetEntries(), results[i].GetRefused())
+		}
+	}
+	return res, nil
 }
 
 // commitSalvaged is the leader's part of SalvagedStreams.

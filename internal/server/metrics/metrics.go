@@ -8,9 +8,7 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
-	"regexp"
 	"strings"
-	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -19,7 +17,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/server/refusal"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -32,9 +32,9 @@ import (
 type Metrics struct {
 	registry *prometheus.Registry
 
-	requests *prometheus.CounterVec // method, code
-	refusals *prometheus.CounterVec // reason
-	reasons  boundedLabels
+	requests      *prometheus.CounterVec // method, code
+	refusals      *prometheus.CounterVec // protocol, kind, reason
+	refusedPoints *prometheus.CounterVec // protocol, reason
 
 	forwarded             prometheus.Counter
 	acks                  prometheus.Histogram
@@ -77,14 +77,15 @@ func New() *Metrics {
 		return h
 	}
 	m.requests = counters("dmt_requests_total", "Requests answered, by method and code.", "method", "code")
-	m.refusals = counters("dmt_refusals_total", "Requests answered with an error, by the reason that its detail names.", "reason")
+	m.refusals = counters("dmt_refusals_total", "Requests rejected in whole or in part, on the member that the client reached. The kind is write or other.", "protocol", "kind", "reason")
+	m.refusedPoints = counters("dmt_refused_points_total", "Points and sketches rejected individually, on the member that the client reached.", "protocol", "reason")
 	m.forwarded = counter("dmt_forwarded_requests_total", "Calls that passed requests on to the leader, every attempt; small requests share one.")
 	m.acks = histogram("dmt_ingest_ack_seconds", "From a client's request with values until its acknowledgement, on the member that was asked.", secondsBuckets)
 	m.batches = counters("dmt_ingest_batches_total", "Batches that this member has processed as the leader, by outcome. The points of one metric stream in one request are a batch.", "outcome")
 	m.sketches = counter("dmt_ingest_sketches_total", "Sketches counted by this member as the leader.")
 	m.values = counter("dmt_ingest_values_total", "Values in the sketches counted by this member as the leader.")
 	m.bytes = counter("dmt_ingest_bytes_total", "Bytes of the sketches counted by this member as the leader.")
-	m.refusedSketches = counters("dmt_ingest_refused_sketches_total", "Sketches and points rejected for their time or by a limit, by reason.", "reason")
+	m.refusedSketches = counters("dmt_ingest_refused_sketches_total", "Sketches and points that this member has rejected as the leader after decoding them, by reason.", "reason")
 	m.otlpPoints = counters("dmt_otlp_points_total", "Points of OpenTelemetry that this member has settled as the leader, by outcome.", "outcome")
 	m.remoteWriteHistograms = counters("dmt_remote_write_histograms_total", "Native histograms of Prometheus that this member has settled as the leader, by outcome.", "outcome")
 	m.remoteWriteIgnored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides native histograms, by kind: taken by this member as the leader, and ignored.", "kind")
@@ -196,21 +197,29 @@ func (m *Metrics) ObserveEntry(i raftfsm.EntryInfo) {
 	m.entryTimes.Observe(i.Took.Seconds())
 }
 
-// ObserveRequest records a finished request. For a successful write of a client, it
-// also records the latency.
-func (m *Metrics) ObserveRequest(ctx context.Context, procedure string, forwarded bool, took time.Duration, err error) {
+// ObserveRefusal records a rejected request, and the points that were rejected individually.
+func (m *Metrics) ObserveRefusal(l refusal.Labels, points uint64) {
+	kind := "other"
+	if l.Write {
+		kind = "write"
+	}
+	m.refusals.WithLabelValues(l.Protocol, kind, l.Reason).Inc()
+	if points > 0 {
+		m.refusedPoints.WithLabelValues(l.Protocol, l.Reason).Add(float64(points))
+	}
+}
+
+// ObserveRequest records a finished request, and passes its error to package refusal.
+// It also records the latency of a successful write, unless untimed is set.
+func (m *Metrics) ObserveRequest(ctx context.Context, procedure string, untimed bool, took time.Duration, err error) {
 	method := procedure[strings.LastIndexByte(procedure, '/')+1:]
 	code := "ok"
 	if err != nil {
 		code = connect.CodeOf(err).String()
-		reason := "other"
-		if d, ok := api.FromError(err); ok {
-			reason = m.reasons.bound(d.GetReason())
-		}
-		m.refusals.WithLabelValues(reason).Inc()
+		refusal.RecordError(ctx, err)
 	}
 	m.requests.WithLabelValues(method, code).Inc()
-	if err == nil && route.FromContext(ctx).Kind == route.Ingest && !forwarded {
+	if err == nil && route.FromContext(ctx).Kind == route.Ingest && !untimed {
 		m.acks.Observe(took.Seconds())
 	}
 }
@@ -220,7 +229,9 @@ func (m *Metrics) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		began := time.Now()
 		res, err := next(ctx, r)
-		m.ObserveRequest(ctx, r.Spec().Procedure, api.IsForwarded(r.Header()), time.Since(began), err)
+		salvage, isSalvage := r.Any().(*dmtv1.HandInStreamsRequest)
+		untimed := api.IsForwarded(r.Header()) || isSalvage && api.IsLookup(salvage)
+		m.ObserveRequest(ctx, r.Spec().Procedure, untimed, time.Since(began), err)
 		return res, err
 	}
 }
@@ -238,34 +249,6 @@ func (m *Metrics) WrapStreamingHandler(next connect.StreamingHandlerFunc) connec
 		m.ObserveRequest(ctx, s.Spec().Procedure, api.IsForwarded(s.RequestHeader()), time.Since(began), err)
 		return err
 	}
-}
-
-// boundedLabels passes the first maxLabelValues label values and maps the rest to
-// "other". Error reasons can come from another member, and a faulty one must not
-// create unbounded series.
-type boundedLabels struct {
-	mu    sync.Mutex
-	known map[string]bool
-}
-
-const maxLabelValues = 64
-
-var labelPattern = regexp.MustCompile(`^[a-z][a-z0-9_]{0,39}$`)
-
-func (b *boundedLabels) bound(s string) string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.known[s] {
-		return s
-	}
-	if len(b.known) >= maxLabelValues || !labelPattern.MatchString(s) {
-		return "other"
-	}
-	if b.known == nil {
-		b.known = make(map[string]bool)
-	}
-	b.known[s] = true
-	return s
 }
 
 // prometheusLog adapts slog to promhttp.Logger.

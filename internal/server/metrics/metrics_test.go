@@ -1,8 +1,8 @@
 package metrics
 
 import (
+	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -12,7 +12,6 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
@@ -38,12 +37,17 @@ func TestObserveRequest_TimesOnlyAcknowledgedClientWrites(t *testing.T) {
 	scrape(t, m, "dmt_ingest_ack_seconds_sum 1", `dmt_requests_total{code="ok",method="Put"} 2`)
 }
 
-func TestObserveRequest_BoundsTheReasons(t *testing.T) {
-	m := New()
-	for i := range maxLabelValues + 5 {
-		m.ObserveRequest(t.Context(), "Get", false, 0, api.Error(connect.CodeInternal, api.Detail(fmt.Sprint("r", i), "", ""), "failed"))
+func TestWrapUnary_DoesNotTimeSalvageLookups(t *testing.T) {
+	m, write := New(), route.NewContext(t.Context(), &route.Route{Kind: route.Ingest})
+	call := m.WrapUnary(func(context.Context, connect.AnyRequest) (connect.AnyResponse, error) {
+		return connect.NewResponse(&dmtv1.HandInStreamsResponse{}), nil
+	})
+	for _, checkpoint := range [][]byte{nil, nil, {1}} {
+		if _, err := call(write, connect.NewRequest(&dmtv1.HandInStreamsRequest{Streams: []*dmtv1.SalvagedStream{{Memory: checkpoint}}})); err != nil {
+			t.Fatal(err)
+		}
 	}
-	scrape(t, m, `dmt_refusals_total{reason="r0"} 1`, `dmt_refusals_total{reason="other"} 5`)
+	scrape(t, m, "dmt_ingest_ack_seconds_count 1")
 }
 
 func TestRegisterState_OmitsDisabledLimits(t *testing.T) {

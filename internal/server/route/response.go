@@ -10,6 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/server/refusal"
 )
 
 // Reject responds with err in the error format of the request's route. The
@@ -19,6 +20,7 @@ func Reject(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	if write == nil {
 		write = WriteRPCError
 	}
+	refusal.RecordError(r.Context(), err)
 	write(w, r, err)
 }
 

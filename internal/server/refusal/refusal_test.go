@@ -1,0 +1,51 @@
+package refusal
+
+import (
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+)
+
+func rejectPoint(p *Reporter, reason string) {
+	p.Wrap(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		RecordPoints(r.Context(), intake.Rejected{Reason: reason, Count: 1, Metric: "checkout"})
+	})).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/?token=secret", nil))
+}
+
+func TestReporter_LimitsTheLogPerReason(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		counted := 0
+		p := NewReporter(slog.New(slog.NewTextHandler(&log, nil)), func(Labels, uint64) { counted++ })
+		for range 100 {
+			rejectPoint(p, "too_old")
+		}
+		rejectPoint(p, "too_new")
+		time.Sleep(logInterval)
+		rejectPoint(p, "too_old")
+		text := log.String()
+		if counted != 102 || strings.Count(text, "metric=checkout") != 3 || !strings.HasSuffix(text, "suppressed=99\n") || strings.Contains(text, "secret") {
+			t.Errorf("counted %d, want 102 and three lines without the query:\n%s", counted, text)
+		}
+	})
+}
+
+func TestReporter_BoundsTheReasons(t *testing.T) {
+	counts := map[string]int{}
+	p := NewReporter(slog.New(slog.DiscardHandler), func(l Labels, _ uint64) { counts[l.Reason]++ })
+	rejectPoint(p, "Not a word")
+	for i := range maxReasons + 5 {
+		rejectPoint(p, fmt.Sprint("r", i))
+	}
+	rejectPoint(p, "r0")
+	if len(counts) != maxReasons+1 || counts["other"] != 6 || counts["r0"] != 2 {
+		t.Errorf("counts = %v, want %d reasons, r0 twice and 6 others", counts, maxReasons)
+	}
+}

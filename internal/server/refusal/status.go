@@ -1,0 +1,45 @@
+package refusal
+
+import (
+	"cmp"
+	"net/http"
+	"strconv"
+
+	"connectrpc.com/connect"
+)
+
+// statusWriter remembers the status of a response.
+type statusWriter struct {
+	http.ResponseWriter
+	status int
+}
+
+func (w *statusWriter) WriteHeader(status int) {
+	w.status = status
+	w.ResponseWriter.WriteHeader(status)
+}
+
+// Flush implements http.Flusher, which Connect requires for streams.
+func (w *statusWriter) Flush() {
+	_ = http.NewResponseController(w.ResponseWriter).Flush() // the next write reports a broken connection
+}
+
+// Unwrap is for http.ResponseController.
+func (w *statusWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// failure describes the HTTP or gRPC status of a finished response. The reason is
+// empty for a success.
+func (w *statusWriter) failure() (reason, message string) {
+	if w.status >= http.StatusBadRequest {
+		return "http_" + strconv.Itoa(w.status), http.StatusText(w.status)
+	}
+	trailer := func(name string) string {
+		return cmp.Or(w.Header().Get(name), w.Header().Get(http.TrailerPrefix+name))
+	}
+	if status := trailer("Grpc-Status"); status != "" && status != "0" {
+		if code, err := strconv.ParseUint(status, 10, 32); err == nil && connect.Code(code) != connect.CodeCanceled {
+			return connect.Code(code).String(), trailer("Grpc-Message")
+		}
+	}
+	return "", ""
+}
