@@ -40,7 +40,7 @@ const (
 // handlerOptions returns the options of dmt's own RPC handlers.
 func (s *Server) handlerOptions() connect.HandlerOption {
 	return connect.WithHandlerOptions(
-		connect.WithInterceptors(s.metrics, s.auth.AuditInterceptor(), admission.Interceptor()),
+		connect.WithInterceptors(route.RetryInterceptor(), s.metrics, s.auth.AuditInterceptor(), admission.Interceptor()),
 		connect.WithHandlerOptions(api.Codecs()...),
 		admission.WithSizeLimit(),
 		connect.WithCompressMinBytes(compressFrom),

@@ -81,7 +81,7 @@ func (in *Ingester) HTTPHandler(p Protocol) http.Handler {
 		err := in.errs.Map(serve(w, r))
 		in.metrics.ObserveRequest(r.Context(), p.Method, false, time.Since(began), err)
 		if err != nil {
-			p.WriteError(w, r, in.errs.ConnectError(err))
+			p.WriteError(w, r, route.WithRetryHints(r.Header, in.errs.ConnectError(err)))
 		}
 	})
 }

@@ -21,7 +21,7 @@ func Reject(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 		write = WriteRPCError
 	}
 	refusal.RecordError(r.Context(), err)
-	write(w, r, err)
+	write(w, r, WithRetryHints(r.Header, err))
 }
 
 var rpcErrors = connect.NewErrorWriter(api.Codecs()...)

@@ -1,0 +1,76 @@
+package route
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+)
+
+// WithRetryHints returns err with its retry delay in the standard forms: Retry-After,
+// and RetryInfo if the request uses gRPC. OTLP exporters drop their data after
+// RESOURCE_EXHAUSTED without RetryInfo. A permanent error is returned unchanged.
+//
+// The hints are added where the response is written, because an error from the leader
+// arrives over another protocol, possibly from an older version.
+func WithRetryHints(request http.Header, err *connect.Error) *connect.Error {
+	detail, _ := api.FromError(err) // nil if there is none
+	ms := detail.GetRetryAfterMs()
+	if ms <= 0 {
+		if err.Code() != connect.CodeUnavailable {
+			return err
+		}
+		ms = api.ShortRetryMs
+	}
+	// Coalesced requests share their error, so it must not be modified.
+	hinted := connect.NewError(err.Code(), err.Unwrap())
+	hinted.Meta().Set("Retry-After", strconv.FormatInt((ms+999)/1000, 10))
+	for _, d := range err.Details() {
+		hinted.AddDetail(d)
+	}
+	if strings.HasPrefix(request.Get("Content-Type"), "application/grpc") {
+		info, err := connect.NewErrorDetail(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Duration(ms) * time.Millisecond)})
+		if err != nil { // two integers can always be encoded
+			panic("route: encode RetryInfo: " + err.Error())
+		}
+		hinted.AddDetail(info)
+	}
+	return hinted
+}
+
+// RetryInterceptor returns an interceptor that applies WithRetryHints to the errors of RPCs.
+func RetryInterceptor() connect.Interceptor { return retryInterceptor{} }
+
+type retryInterceptor struct{}
+
+func (retryInterceptor) addHints(request http.Header, err error) error {
+	if wire, ok := errors.AsType[*connect.Error](err); ok {
+		return WithRetryHints(request, wire)
+	}
+	return err
+}
+
+func (i retryInterceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
+		res, err := next(ctx, r)
+		return res, i.addHints(r.Header(), err)
+	}
+}
+
+func (retryInterceptor) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+	return next
+}
+
+func (i retryInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
+		return i.addHints(s.RequestHeader(), next(ctx, s))
+	}
+}
