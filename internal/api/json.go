@@ -189,10 +189,18 @@ func (w *walker) field(f protoreflect.FieldDescriptor) error {
 	return w.value(token, f)
 }
 
+// countElement counts one element of a list or a map against the limit.
+func (w *walker) countElement() error {
+	if w.elements++; w.elements > w.limit {
+		return w.refuse(ReasonTooManyEntries, "more than %d elements in one request", w.limit)
+	}
+	return nil
+}
+
 func (w *walker) list(f protoreflect.FieldDescriptor) error {
 	for i := 0; w.dec.More(); i++ {
-		if w.elements++; w.elements > w.limit {
-			return w.refuse(ReasonTooManyEntries, "more than %d elements in one request", w.limit)
+		if err := w.countElement(); err != nil {
+			return err
 		}
 		w.push(place{index: i})
 		token, err := w.next()
@@ -212,6 +220,9 @@ func (w *walker) list(f protoreflect.FieldDescriptor) error {
 func (w *walker) entries(value protoreflect.FieldDescriptor) error {
 	seen := make(map[string]bool)
 	for w.dec.More() {
+		if err := w.countElement(); err != nil {
+			return err
+		}
 		key, err := w.key()
 		if err != nil {
 			return err

@@ -48,6 +48,9 @@ const (
 	// MaxRequestBytes.
 	maxElements = 131_072
 
+	// MaxElements is the most that Elements returns for a decoded request.
+	MaxElements = maxElements
+
 	// maxMessageBytes bounds the text of an error, which gRPC sends in a
 	// header.
 	maxMessageBytes = 1024

@@ -140,9 +140,9 @@ func (s *Server) systemRoutes() []route.Route {
 		health("/readyz", s.readyz),
 		health("/-/healthy", s.healthz), // the names that Prometheus uses
 		health("/-/ready", s.readyz),
-		grpcService(grpchealth.NewHandler(s, admission.WithSizeLimit())),
-		grpcService(grpcreflect.NewHandlerV1(reflector, admission.WithSizeLimit())),
-		grpcService(grpcreflect.NewHandlerV1Alpha(reflector, admission.WithSizeLimit())), // for older tools
+		grpcService(grpchealth.NewHandler(s, admission.WithPublicSizeLimit())),
+		grpcService(grpcreflect.NewHandlerV1(reflector, admission.WithPublicSizeLimit())),
+		grpcService(grpcreflect.NewHandlerV1Alpha(reflector, admission.WithPublicSizeLimit())), // for older tools
 	}
 }
 

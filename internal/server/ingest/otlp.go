@@ -2,7 +2,6 @@ package ingest
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 
@@ -11,7 +10,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/otlp"
-	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
@@ -41,30 +39,18 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 	}
 }
 
-// readOTLP reads a plain or gzip-compressed body.
+// readOTLP reads a body, which admission control has bounded and decompressed.
 func readOTLP(r *http.Request) (Payload, error) {
 	format, known := otlp.FormatOf(r.Header.Get("Content-Type"))
 	if !known {
 		return Payload{}, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, "content_type", "application/x-protobuf, application/json"),
 			"Content-Type: %.80q is neither application/x-protobuf nor application/json", r.Header.Get("Content-Type"))
 	}
-	from := io.LimitReader(r.Body, api.MaxRequestBytes+1)
-	switch encoding := r.Header.Get("Content-Encoding"); encoding {
-	case "", "identity":
-	case "gzip":
-		var err error
-		if from, err = admission.NewGzipReader(r.Body); err != nil {
-			return Payload{}, invalidBody("body: %v", err)
-		}
-	default:
+	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
 		return Payload{}, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, "content_encoding", "gzip"),
 			"Content-Encoding: %.80q is not gzip", encoding)
 	}
-	body, err := io.ReadAll(from)
-	if errors.Is(err, admission.ErrTooLarge) || len(body) > api.MaxRequestBytes {
-		return Payload{}, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "body", fmt.Sprint(api.MaxRequestBytes)),
-			"body: more than %d bytes; let the exporter send smaller batches", api.MaxRequestBytes)
-	}
+	body, err := io.ReadAll(r.Body)
 	return Payload{Body: body, JSON: format == otlp.JSON}, err
 }
 

@@ -32,7 +32,8 @@ type Protocol struct {
 	// Read checks the headers and returns the decompressed body, of at most
 	// api.MaxRequestBytes. It runs on the member that received the request.
 	Read func(*http.Request) (Payload, error)
-	// Decode returns the points of a payload. It runs on the leader.
+	// Decode returns the points of a payload, using at most intake.MaxEstimate of memory.
+	// It runs on the leader.
 	Decode func(Payload) ([]intake.Point, Report, error)
 	// Respond writes the response for the result of Report.Finish, or writes
 	// nothing and returns an error for WriteError.
@@ -67,9 +68,7 @@ func (in *Ingester) HTTPHandler(p Protocol) http.Handler {
 		if err != nil {
 			return err
 		}
-		if err := admission.Decoded(r.Context(), len(payload.Body)); err != nil {
-			return err
-		}
+		admission.Decoded(r.Context(), len(payload.Body), 0)
 		body, err := in.submitPayload(r.Context(), p.Name, payload)
 		if err != nil {
 			return err
@@ -142,10 +141,16 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	if !ok {
 		return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "protocol", ""), "protocol: %.40q is unknown to this version", name)
 	}
+	memory, err := admission.ReservePoints(ctx, intake.MaxEstimate(len(req.GetBody())))
+	if err != nil {
+		return nil, err
+	}
+	defer memory.Release()
 	points, report, err := p.Decode(Payload{Body: req.GetBody(), JSON: req.GetJson()})
 	if err != nil {
 		return nil, err
 	}
+	memory.Shrink(intake.SizeOf(points))
 	if err := in.commitPoints(ctx, req.GetToken(), points, report); err != nil {
 		return nil, err
 	}

@@ -100,7 +100,7 @@ func readRemoteWrite(r *http.Request) (Payload, error) {
 	if err := checkRemoteWriteHeaders(r.Header); err != nil {
 		return Payload{}, err
 	}
-	compressed, err := io.ReadAll(io.LimitReader(r.Body, api.MaxRequestBytes+1))
+	compressed, err := io.ReadAll(r.Body)
 	if err != nil {
 		return Payload{}, err
 	}

@@ -20,7 +20,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
-	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
@@ -101,9 +100,6 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, end
 	res, err := func() (res response, err error) {
 		if err := r.ParseForm(); err != nil {
 			return res, &promql.Error{Message: "parameters: " + err.Error()}
-		}
-		if err := admission.Decoded(r.Context(), 0); err != nil { // ParseForm has bounded the size
-			return res, err
 		}
 		notice, err := h.reader.CatchUp(ctx, r.Form.Get("read"), time.UTC)
 		if err != nil {
