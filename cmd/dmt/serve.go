@@ -144,6 +144,7 @@ func runServe(ctx context.Context, s cli.Streams, a *serveArgs) error {
 		}()
 		o.Audit = slog.New(slog.NewJSONHandler(log, nil))
 	}
+	member.LimitMemory(&o)
 	srv, err := server.Start(ctx, o)
 	if err != nil {
 		return err

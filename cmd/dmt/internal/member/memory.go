@@ -1,0 +1,57 @@
+package member
+
+import (
+	"errors"
+	"math"
+	"os"
+	"runtime/debug"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
+
+	"github.com/distributed-median-tracker/dmt/internal/server"
+)
+
+const (
+	// fullMemoryBytes is the memory for which the default buffers are sized.
+	fullMemoryBytes = 1 << 30
+
+	// minMemoryBytes is the least memory that also holds the largest requests.
+	minMemoryBytes = 512 << 20
+
+	// softLimitPercent of a cgroup's limit go to the Go runtime. The rest is for the
+	// executable, socket buffers and the page cache, which the cgroup also counts.
+	softLimitPercent = 80
+
+	// headsPerLimit divides the memory into the size at which the head is flushed.
+	// Behind a slow disk, two heads can each reach four times that size.
+	headsPerLimit = 16
+)
+
+// LimitMemory adapts the process and o to the memory limit of the cgroup or to
+// GOMEMLIMIT, whichever is lower. Call it before server.Start.
+func LimitMemory(o *server.Options) { limitMemory(o, memlimit.FromCgroup) }
+
+func limitMemory(o *server.Options, cgroupLimit func() (uint64, error)) {
+	limit := debug.SetMemoryLimit(-1) // only reads it
+	switch cgroup, err := cgroupLimit(); {
+	case err == nil:
+		limit = int64(min(uint64(limit), cgroup))
+		if os.Getenv("GOMEMLIMIT") == "" {
+			debug.SetMemoryLimit(limit / 100 * softLimitPercent)
+		}
+	case !errors.Is(err, memlimit.ErrNoLimit) && !errors.Is(err, memlimit.ErrNoCgroup) && !errors.Is(err, memlimit.ErrCgroupsNotSupported):
+		o.Logger.Warn("cannot read the memory limit of the cgroup; set GOMEMLIMIT if there is one", "error", err)
+	}
+	if limit == math.MaxInt64 {
+		return
+	}
+	o.Logger.Info("memory is limited", "limit_bytes", limit, "soft_limit_bytes", debug.SetMemoryLimit(-1))
+	if limit < minMemoryBytes {
+		o.Logger.Warn("large requests may exceed the memory limit; raise it", "limit_bytes", limit, "minimum_bytes", minMemoryBytes)
+	}
+	if limit < fullMemoryBytes {
+		limit = max(limit, minMemoryBytes/2) // smaller buffers would reject valid requests for good
+		o.MemoryScale = float64(limit) / fullMemoryBytes
+		o.Raft.Storage.HeadLimit = limit / headsPerLimit
+	}
+}

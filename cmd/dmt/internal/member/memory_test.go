@@ -1,0 +1,48 @@
+package member
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"runtime/debug"
+	"strings"
+	"testing"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
+
+	"github.com/distributed-median-tracker/dmt/internal/server"
+)
+
+func TestLimitMemory(t *testing.T) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1))
+	const unset = math.MaxInt64 >> 20
+	type result struct {
+		softMiB, headMiB int64
+		scale            float64
+		warns            bool
+	}
+	f := func(envMiB int64, cgroupMiB uint64, err error, want result) {
+		t.Helper()
+		t.Setenv("GOMEMLIMIT", "")
+		debug.SetMemoryLimit(math.MaxInt64)
+		if envMiB != unset {
+			t.Setenv("GOMEMLIMIT", fmt.Sprint(envMiB<<20))
+			debug.SetMemoryLimit(envMiB << 20)
+		}
+		var log strings.Builder
+		o := server.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}
+		limitMemory(&o, func() (uint64, error) { return cgroupMiB << 20, err })
+		got := result{debug.SetMemoryLimit(-1) >> 20, o.Raft.Storage.HeadLimit >> 20, o.MemoryScale, strings.Contains(log.String(), "WARN")}
+		if got != want {
+			t.Errorf("GOMEMLIMIT %d MiB, cgroup %d MiB, %v: %+v, want %+v", envMiB, cgroupMiB, err, got, want)
+		}
+	}
+	f(unset, 0, memlimit.ErrNoLimit, result{softMiB: unset})
+	f(unset, 0, errors.New("unreadable"), result{softMiB: unset, warns: true})
+	f(unset, 2000, nil, result{softMiB: 1600})
+	f(unset, 512, nil, result{softMiB: 409, headMiB: 32, scale: 0.5})
+	f(unset, 100, nil, result{softMiB: 80, headMiB: 16, scale: 0.25, warns: true})
+	f(512, 2000, nil, result{softMiB: 512, headMiB: 32, scale: 0.5})
+	f(900, 512, nil, result{softMiB: 900, headMiB: 32, scale: 0.5})
+}
