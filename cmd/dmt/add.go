@@ -105,7 +105,7 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 			return err
 		}
 	}
-	c, err := a.openSender()
+	c, err := a.OpenSender()
 	if err != nil {
 		return err
 	}
@@ -142,22 +142,6 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 		return err
 	}
 	return bad
-}
-
-// openSender is Open for a cli.Sender.
-func (a *addArgs) openSender() (*cli.Sender, error) {
-	if a.Timeout <= 0 {
-		return nil, cli.Usagef("--timeout: %v is not positive", a.Timeout)
-	}
-	o, err := a.Options()
-	if err != nil {
-		return nil, err
-	}
-	c, err := cli.NewSender(a.Addrs, o)
-	if err != nil {
-		return nil, cli.Usagef("--addr: %w", err)
-	}
-	return c, nil
 }
 
 // startFlush starts to send the recorded values and does not wait. It returns a loss that

@@ -37,6 +37,15 @@ func (c *Connection) Flags(cmd *cobra.Command) {
 // Open returns a client. It uses the network only when asked for something,
 // and must be closed.
 func (c *Connection) Open() (*client.Client, error) {
+	s, err := c.OpenSender()
+	if err != nil {
+		return nil, err
+	}
+	return s.Client, nil
+}
+
+// OpenSender is Open for a Sender.
+func (c *Connection) OpenSender() (*Sender, error) {
 	if c.Timeout <= 0 {
 		return nil, Usagef("--timeout: %v is not positive", c.Timeout)
 	}
@@ -44,7 +53,7 @@ func (c *Connection) Open() (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	cl, err := client.New(c.Addrs, o)
+	cl, err := NewSender(c.Addrs, o)
 	if err != nil {
 		return nil, UsageError{Err: fmt.Errorf("--addr: %w", err)}
 	}

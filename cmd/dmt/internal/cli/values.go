@@ -85,13 +85,9 @@ func Renamed(cmd *cobra.Command, old, name string) {
 // oldNames is the annotation of a flag with the names that it had.
 const oldNames = "old names"
 
-// SizeVar adds a flag with a number of bytes: 500MiB, 2GB or 1048576. Its default is *p.
-func SizeVar(f *pflag.FlagSet, p *int64, name, usage string) {
-	f.Var(&flagValue[int64]{p, parseSize, exactSize, "size"}, name, usage)
-}
-
-// AutoSizeVar is SizeVar for an option in which 0 selects a computed default and a
-// negative value turns the feature off. On the command line these are "auto" and 0.
+// AutoSizeVar adds a flag with a number of bytes, such as 500MiB or 2GB. In *p, 0 selects
+// a computed default and a negative value turns the feature off. On the command line
+// these are "auto" and 0.
 func AutoSizeVar(f *pflag.FlagSet, p *int64, name, usage string) {
 	parse := func(s string) (int64, error) {
 		if s == "auto" {
