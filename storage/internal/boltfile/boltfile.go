@@ -56,7 +56,16 @@ type File struct {
 }
 
 // Open opens or creates a file and locks it.
-func Open(path string, open OpenFunc) (*File, error) {
+func Open(path string, open OpenFunc) (f *File, err error) {
+	err = fileops.OpenBolt(path, PageSize, func() error {
+		f, err = openMapped(path, open)
+		return err
+	})
+	return f, err
+}
+
+// openMapped opens the file with the largest mapping that the system grants.
+func openMapped(path string, open OpenFunc) (*File, error) {
 	f := &File{Closed: make(chan struct{})}
 	var err error
 	for _, size := range mmapSizes {
