@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
@@ -216,6 +217,7 @@ func TestLogStore_AFailedTermEndsQuietly(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		n := c.members[0].running()
+		synctest.Wait() // for the first appends of the term
 		if err := n.logs.Abandon(); err != nil {
 			t.Fatal(err)
 		}
