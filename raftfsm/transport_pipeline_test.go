@@ -61,7 +61,7 @@ func TestReplication_GoesOnAfterRefusals(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		refusals := make(map[string]*atomic.Int32)
 		for _, m := range c.members {
-			ident, err := loadIdentity(m.dir, m.id)
+			ident, err := loadMember(m.dir, m.id)
 			if err != nil {
 				t.Fatal(err)
 			}
