@@ -59,7 +59,7 @@ func (t *quietTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, 
 	p.missed = err != nil
 	t.mu.Unlock()
 	if err == nil && resp.Success {
-		t.tell(id, to, req)
+		t.tell(id, to, req, t.node.db.Applied)
 	}
 	return err
 }
@@ -92,23 +92,24 @@ func (t *quietTransport) mayWait(id raft.ServerID, term uint64) bool {
 		slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return s.ID == id })
 }
 
-// tell sends a follower the commit index if it may not know it. It does not wait for the
-// answer, which may take the follower a sync of its disk.
-func (t *quietTransport) tell(id raft.ServerID, to raft.ServerAddress, heartbeat *raft.AppendEntriesRequest) {
-	index, term := t.node.db.Applied()
+// tell sends a follower the commit index if it may not know it. It works in the
+// background, so that the next heartbeat waits neither for the store, which is locked
+// while entries are applied, nor for the follower's disk.
+func (t *quietTransport) tell(id raft.ServerID, to raft.ServerAddress, heartbeat *raft.AppendEntriesRequest, applied func() (index, term uint64)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.peer(id)
-	if p.telling || p.committed >= index || p.last < index {
+	if p.telling || p.committed >= p.last {
 		return
 	}
-	req := *heartbeat
-	req.PrevLogEntry, req.PrevLogTerm, req.LeaderCommitIndex = index, term, index
+	req, last, committed := *heartbeat, p.last, p.committed
 	p.telling = t.node.calls.start(func() {
-		var resp raft.AppendEntriesResponse
-		err := t.silentTransport.AppendEntries(id, to, &req, &resp)
-		if err == nil && resp.Success {
-			t.heard(id, &req)
+		if index, term := applied(); committed < index && index <= last {
+			req.PrevLogEntry, req.PrevLogTerm, req.LeaderCommitIndex = index, term, index
+			var resp raft.AppendEntriesResponse
+			if err := t.silentTransport.AppendEntries(id, to, &req, &resp); err == nil && resp.Success {
+				t.heard(id, &req)
+			}
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()

@@ -97,3 +97,18 @@ func TestQuiet_WritesAfterTransfersToMemberThatIsDown(t *testing.T) {
 		c.ingest(testBatch(t, 1, 2, "n", 1))
 	})
 }
+
+func TestQuiet_HeartbeatsDoNotWaitForTheStore(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		quiet := &quietTransport{silentTransport: c.leader().running().trans, peers: map[raft.ServerID]*told{"f": {last: 1}}}
+		began := time.Now()
+		quiet.tell("f", "", new(raft.AppendEntriesRequest), func() (index, term uint64) {
+			time.Sleep(time.Second) // a large entry is being applied
+			return 0, 0
+		})
+		if took := time.Since(began); took != 0 {
+			t.Errorf("the next heartbeat was held up for %v", took)
+		}
+		time.Sleep(time.Second)
+	})
+}
