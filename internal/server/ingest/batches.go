@@ -73,7 +73,7 @@ func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequ
 	results := make([]result, len(reqs))
 	batches := make([]*validate.Batch, 0, len(reqs))
 	for i, req := range reqs {
-		if batches, err = validator.AppendBatches(batches, req); err != nil {
+		if batches, err = validator.AppendBatches(ctx, batches, req); err != nil {
 			results[i].err = err
 		}
 	}

@@ -75,7 +75,7 @@ func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreams
 		if len(e.GetMemory()) == 0 {
 			continue
 		}
-		c, err := validator.Check(&dmtv1.Batch{Producer: e.GetStream(), ClusterId: req.GetClusterId(), Entries: e.GetEntries()}, i)
+		c, err := validator.Check(ctx, &dmtv1.Batch{Producer: e.GetStream(), ClusterId: req.GetClusterId(), Entries: e.GetEntries()}, i)
 		if err != nil {
 			return nil, err
 		}

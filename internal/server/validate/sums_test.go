@@ -35,7 +35,7 @@ func TestSums_EqualTheMergedDeltas(t *testing.T) {
 			}
 			entries = append(entries, &dmtv1.Entry{Metric: metrics[rnd.IntN(len(metrics))], Node: fmt.Sprint("n", i), Start: start, Sketch: b})
 		}
-		c, err := v.Check(&dmtv1.Batch{Producer: make([]byte, 16), Seq: 1, Entries: entries}, 0)
+		c, err := v.Check(t.Context(), &dmtv1.Batch{Producer: make([]byte, 16), Seq: 1, Entries: entries}, 0)
 		if err != nil {
 			t.Fatal(err)
 		}

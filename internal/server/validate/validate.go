@@ -6,6 +6,7 @@
 package validate
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
@@ -102,7 +103,7 @@ func BatchField(i int) string { return fmt.Sprintf("batches[%d]", i) }
 
 // Check validates b, which is batch n of its request. An error rejects the whole
 // batch. Entries outside the accepted time range are only listed in Refusals.
-func (v *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
+func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, error) {
 	if id := b.GetClusterId(); id != "" && id != v.ClusterID {
 		field := BatchField(n) + ".cluster_id"
 		return Batch{}, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClusterID, field, v.ClusterID),
@@ -112,7 +113,7 @@ func (v *Validator) Check(b *dmtv1.Batch, n int) (Batch, error) {
 	deltas := make([]storage.Delta, len(entries))
 	refused := make([]*dmtv1.Refusal, len(entries))
 	sums := newSums(entries)
-	if err := inChunks(entries, func(from, to int) error {
+	if err := inChunks(ctx, entries, func(from, to int) error {
 		known := v.lastMetric
 		merged := partialSums{sums: sums, precision: v.Precision}
 		defer merged.merge()
@@ -162,7 +163,10 @@ var workerSlots = make(chan struct{}, runtime.GOMAXPROCS(0))
 
 // inChunks runs f over the indexes of entries split among the cores, and returns the
 // error of the lowest chunk, so that the same input always names the same entry.
-func inChunks(entries []*dmtv1.Entry, f func(from, to int) error) error {
+//
+// It stops waiting for a slot when ctx ends. Otherwise an overloaded leader would spend
+// its time on requests whose clients have already given up.
+func inChunks(ctx context.Context, entries []*dmtv1.Entry, f func(from, to int) error) error {
 	n, size := len(entries), 0
 	for _, e := range entries {
 		size += len(e.GetSketch())
@@ -175,7 +179,12 @@ func inChunks(entries []*dmtv1.Entry, f func(from, to int) error) error {
 	var wg sync.WaitGroup
 	for w := range workers {
 		wg.Go(func() {
-			workerSlots <- struct{}{}
+			select {
+			case workerSlots <- struct{}{}:
+			case <-ctx.Done():
+				errs[w] = fmt.Errorf("%w: %w", raftfsm.ErrOverloaded, ctx.Err())
+				return
+			}
 			defer func() { <-workerSlots }()
 			errs[w] = f(n*w/workers, n*(w+1)/workers)
 		})
@@ -348,10 +357,10 @@ func HashEntries(entries []*dmtv1.Entry) uint64 {
 
 // AppendBatches validates the batches of req and appends them to list. On an error
 // it appends none.
-func (v *Validator) AppendBatches(list []*Batch, req *dmtv1.IngestRequest) ([]*Batch, error) {
+func (v *Validator) AppendBatches(ctx context.Context, list []*Batch, req *dmtv1.IngestRequest) ([]*Batch, error) {
 	before := len(list)
 	for i, b := range req.GetBatches() {
-		c, err := v.Check(b, i)
+		c, err := v.Check(ctx, b, i)
 		if err != nil {
 			return list[:before], err
 		}

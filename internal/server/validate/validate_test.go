@@ -45,7 +45,7 @@ func TestCheck_NamesTheFirstWrongEntry(t *testing.T) {
 		for i := range entries {
 			entries[i] = &dmtv1.Entry{Metric: "m", Node: "a"}
 		}
-		_, err := v.Check(&dmtv1.Batch{Producer: make([]byte, 16), Seq: 1, Entries: entries}, 3)
+		_, err := v.Check(t.Context(), &dmtv1.Batch{Producer: make([]byte, 16), Seq: 1, Entries: entries}, 3)
 		if err == nil || err.Error() != "invalid_argument: batches[3].entries[0].sketch: sketch: corrupt encoding: too short" {
 			t.Fatalf("check = %v", err)
 		}
