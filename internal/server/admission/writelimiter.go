@@ -56,20 +56,23 @@ func (l *writeLimiter) acquire(ctx context.Context, size int64) (done func(), re
 	}
 	began := time.Now()
 	return func() {
-		l.adaptCapacity(size, time.Since(began))
+		l.adaptCapacity(size, time.Since(began), ctx.Err() != nil)
 		r.Release()
 	}, 0
 }
 
 // adaptCapacity accounts for the latency of a finished write.
-func (l *writeLimiter) adaptCapacity(size int64, took time.Duration) {
+func (l *writeLimiter) adaptCapacity(size int64, took time.Duration, abandoned bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.latency += (took - l.latency) / 8
-	if took > targetWriteLatency {
-		l.capacity = max(minWriteCapacity, l.capacity-size)
-	} else {
-		l.capacity = min(maxWriteCapacity, l.capacity+size)
+	switch {
+	case took > targetWriteLatency:
+		// Over one round of writes, this scales the capacity by target/took.
+		l.capacity = max(minWriteCapacity, l.capacity-size+int64(float64(size)*float64(targetWriteLatency)/float64(took)))
+	case l.used >= l.capacity && !abandoned:
+		// A fast write says nothing about capacity that was not in use.
+		l.capacity = min(maxWriteCapacity, l.capacity+size-int64(float64(size)*float64(took)/float64(targetWriteLatency)))
 	}
 	l.admitQueued()
 }

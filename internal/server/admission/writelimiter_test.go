@@ -61,26 +61,26 @@ func TestWriteLimiter_ServesABurstInOrder(t *testing.T) {
 func TestWriteLimiter_CapacityFollowsLatency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newWriteLimiter()
-		write := func(size int64, work time.Duration) {
-			done, _ := l.acquire(t.Context(), size)
-			if done == nil {
-				t.Fatalf("a lone write of %d bytes is rejected", size)
+		f := func(clients int, work time.Duration, want int64) {
+			t.Helper()
+			var all sync.WaitGroup
+			for range clients {
+				all.Go(func() {
+					for range 20 {
+						if done, _ := l.acquire(t.Context(), 100_000); done != nil {
+							time.Sleep(work)
+							done()
+						}
+					}
+				})
 			}
-			time.Sleep(work)
-			done()
+			all.Wait()
+			if l.capacity != want {
+				t.Errorf("capacity after %d clients with writes of %v = %d, want %d", clients, work, l.capacity, want)
+			}
 		}
-		for range 100 {
-			write(100_000, 10*time.Millisecond)
-		}
-		if l.capacity != maxWriteCapacity {
-			t.Errorf("room for %d bytes when writes take 10 ms, want %d", l.capacity, maxWriteCapacity)
-		}
-		for range 100 {
-			write(100_000, 2*targetWriteLatency)
-		}
-		if l.capacity != minWriteCapacity {
-			t.Errorf("room for %d bytes when writes take a second, want %d", l.capacity, minWriteCapacity)
-		}
-		write(8<<20, 0) // larger than the capacity
+		f(1, 10*time.Millisecond, minWriteCapacity) // or a later burst would be admitted whole
+		f(100, 10*time.Millisecond, maxWriteCapacity)
+		f(100, 2*targetWriteLatency, minWriteCapacity)
 	})
 }
