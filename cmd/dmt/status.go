@@ -111,7 +111,7 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 		t.Add("certificate", fmt.Sprintf("of this member, until %s", o.Time(st.CertificateEnds.Unix())))
 	}
 	t.Add("precision", fmt.Sprint(st.Precision))
-	t.Add("cluster format", fmt.Sprint(st.ClusterFormat))
+	t.Add("format", fmt.Sprint(st.ClusterFormat))
 	t.Add("data", fmt.Sprintf("%s on disk, %s in memory", cli.Size(st.DataBytes), cli.Size(st.HeadBytes)))
 	for _, tier := range st.Tiers {
 		t.Add("tier "+tier.Width, fmt.Sprintf("nodes %s, fleet %s", cmp.Or(tier.KeepNode, "forever"), cmp.Or(tier.KeepFleet, "forever")))
