@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime/debug"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -53,6 +55,9 @@ func (c *testCluster) awaitStoredAddresses() {
 }
 
 func TestAddresses_MembersMove(t *testing.T) {
+	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		t.Skip("hashicorp/raft reads a peer's ID without a lock (updateLastAppended) while a change of address rewrites it with the same value")
+	}
 	// Addresses 0 to 2 are the previous ones, 3 to 5 are new.
 	for name, tc := range map[string]struct {
 		to     [3]int
