@@ -1,0 +1,175 @@
+package main
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+)
+
+// These types hold the parts of the manifests that the test uses.
+type (
+	kubeObject[Spec any] struct {
+		Metadata struct {
+			Name   string
+			Labels map[string]string
+		}
+		Spec Spec
+	}
+	kubeService struct {
+		ClusterIP                string
+		PublishNotReadyAddresses bool
+		Selector                 map[string]string
+		Ports                    []struct{ TargetPort string }
+	}
+	kubeStatefulSet struct {
+		Replicas                         int
+		ServiceName, PodManagementPolicy string
+		Template                         kubeObject[kubePod]
+	}
+	kubePod struct {
+		Containers []kubeContainer
+		Volumes    []struct {
+			Secret struct{ DefaultMode os.FileMode }
+		}
+	}
+	kubeContainer struct {
+		Args []string
+		Env  []struct {
+			Name, Value string
+			ValueFrom   struct{ FieldRef struct{ FieldPath string } }
+		}
+		Ports []struct {
+			Name          string
+			ContainerPort int
+		}
+		VolumeMounts                                []struct{ MountPath string }
+		StartupProbe, LivenessProbe, ReadinessProbe kubeProbe
+	}
+	kubeProbe struct {
+		HTTPGet struct{ Scheme, Port, Path string }
+	}
+)
+
+// newPod returns the pod with the given ordinal, with $(NAME) expanded as by the kubelet.
+func newPod(set kubeObject[kubeStatefulSet], namespace string, ordinal int) *container {
+	spec, name := set.Spec.Template.Spec.Containers[0], fmt.Sprintf("%s-%d", set.Metadata.Name, ordinal)
+	c := &container{
+		host: name + "." + set.Spec.ServiceName + "." + namespace + ".svc", port: fmt.Sprint(spec.Ports[0].ContainerPort),
+		dataPath: spec.VolumeMounts[0].MountPath, tlsPath: spec.VolumeMounts[1].MountPath,
+	}
+	fields := map[string]string{"metadata.name": name, "metadata.namespace": namespace}
+	var defined []string
+	for _, v := range spec.Env {
+		value := cmp.Or(fields[v.ValueFrom.FieldRef.FieldPath], strings.NewReplacer(defined...).Replace(v.Value))
+		c.env, defined = append(c.env, v.Name+"="+value), append(defined, "$("+v.Name+")", value)
+	}
+	for _, arg := range spec.Args {
+		c.args = append(c.args, strings.NewReplacer(defined...).Replace(arg))
+	}
+	return c
+}
+
+// probe waits until p gets the given status, and returns the member's certificate. Like the
+// kubelet, it has no credentials and verifies nothing.
+func (c *container) probe(p kubeProbe, want int) (cert *x509.Certificate) {
+	c.engine.t.Helper()
+	kubelet := http.Client{Timeout: patience, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	check(c.engine.t, await(fmt.Sprintf("%d from %s%s", want, c.host, p.HTTPGet.Path), func() error {
+		res, err := kubelet.Get(p.HTTPGet.Scheme + "://" + c.addr.String() + p.HTTPGet.Path)
+		if err != nil {
+			return err
+		}
+		defer res.Body.Close()
+		if res.StatusCode != want {
+			return errors.New(res.Status)
+		}
+		cert = res.TLS.PeerCertificates[0]
+		return nil
+	}))
+	return cert
+}
+
+// The API server does not check references between objects.
+func TestDeploy_ManifestsFitTogether(t *testing.T) {
+	set := readYAML[kubeObject[kubeStatefulSet]](t, "kubernetes/statefulset.yaml")[0].Spec
+	labels, spec := set.Template.Metadata.Labels, set.Template.Spec.Containers[0]
+	services := readYAML[kubeObject[kubeService]](t, "kubernetes/services.yaml")
+	if s := services[0]; s.Metadata.Name != set.ServiceName || s.Spec.ClusterIP != "None" || !s.Spec.PublishNotReadyAddresses || set.PodManagementPolicy != "Parallel" {
+		t.Errorf("pods cannot find each other before they are ready: policy %q, Service %+v", set.PodManagementPolicy, s)
+	}
+	for _, s := range services {
+		if !maps.Equal(s.Spec.Selector, labels) || s.Spec.Ports[0].TargetPort != spec.Ports[0].Name {
+			t.Errorf("Service %+v does not select port %s of %v", s, spec.Ports[0].Name, labels)
+		}
+	}
+	for _, p := range []kubeProbe{spec.StartupProbe, spec.LivenessProbe, spec.ReadinessProbe} {
+		if p.HTTPGet.Port != spec.Ports[0].Name {
+			t.Errorf("probe %+v does not use port %s", p, spec.Ports[0].Name)
+		}
+	}
+	type budget struct {
+		Selector struct{ MatchLabels map[string]string }
+	}
+	if got := readYAML[kubeObject[budget]](t, "kubernetes/disruption-budget.yaml")[0].Spec.Selector.MatchLabels; !maps.Equal(got, labels) {
+		t.Errorf("the disruption budget selects %v, want %v", got, labels)
+	}
+}
+
+func TestDeploy_Kubernetes(t *testing.T) {
+	t.Parallel()
+	set := readYAML[kubeObject[kubeStatefulSet]](t, "kubernetes/statefulset.yaml")[0]
+	namespace := readYAML[struct{ Namespace string }](t, "kubernetes/kustomization.yaml")[0].Namespace
+	spec, mode := set.Spec.Template.Spec.Containers[0], set.Spec.Template.Spec.Volumes[0].Secret.DefaultMode
+	var pods []*container
+	for i := range set.Spec.Replicas + 1 {
+		pods = append(pods, newPod(set, namespace, i))
+	}
+	e, steps, dir := newEngine(t, pods), deploySteps(t, "Kubernetes"), t.TempDir()
+	e.issueCertificate(steps, dir, mode)
+
+	t.Log("a pod that waits for the others is alive, but not ready")
+	pods[0].start()
+	first := pods[0].probe(spec.StartupProbe, http.StatusOK)
+	check(t, first.VerifyHostname(findIn(t, steps, "Clients connect to `(.*?):")))
+	pods[0].probe(spec.LivenessProbe, http.StatusOK)
+	pods[0].probe(spec.ReadinessProbe, http.StatusServiceUnavailable)
+	formCluster(t, pods[:3], steps)
+
+	t.Log("renew the certificate")
+	e.issueCertificate(steps, dir, mode)
+	check(t, await("the renewed certificate", func() error {
+		if pods[0].probe(spec.ReadinessProbe, http.StatusOK).Equal(first) {
+			return errors.New("the old one is in use")
+		}
+		return nil
+	}))
+
+	t.Log("scale up and down")
+	pods[3].start()
+	pods[3].probe(spec.ReadinessProbe, http.StatusOK)
+	pods[3].holdsValues()
+	pods[3].stop()
+	pods[0].exec("dmt remove dmt-3", "removed")
+
+	t.Log("replace a lost volume")
+	pods[2].stop()
+	pods[2].newVolume()
+	pods[2].start()
+	pods[2].probe(spec.ReadinessProbe, http.StatusServiceUnavailable)
+	pods[0].exec("dmt remove dmt-2", "removed")
+	pods[2].probe(spec.ReadinessProbe, http.StatusOK)
+	pods[2].holdsValues()
+
+	t.Log("a pod without a quorum is alive, but not ready")
+	pods[2].stop()
+	pods[1].stop()
+	pods[0].probe(spec.ReadinessProbe, http.StatusServiceUnavailable)
+	pods[0].probe(spec.LivenessProbe, http.StatusOK)
+}

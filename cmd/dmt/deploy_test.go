@@ -1,0 +1,93 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// readYAML decodes the documents of a file in docs. It goes through JSON, which matches
+// field names in any case.
+func readYAML[T any](t *testing.T, name string) (documents []T) {
+	t.Helper()
+	for decoder := yaml.NewDecoder(strings.NewReader(readDoc(t, name))); ; {
+		var tree any
+		err := decoder.Decode(&tree)
+		if errors.Is(err, io.EOF) {
+			return documents
+		}
+		check(t, err)
+		var document T
+		text, err := json.Marshal(tree)
+		check(t, errors.Join(err, json.Unmarshal(text, &document)))
+		documents = append(documents, document)
+	}
+}
+
+func readDoc(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile("../../docs/" + name)
+	check(t, err)
+	return string(text)
+}
+
+// findIn returns the first group of the first match of pattern.
+func findIn(t *testing.T, text, pattern string) string {
+	t.Helper()
+	match := regexp.MustCompile(pattern).FindStringSubmatch(text)
+	if match == nil {
+		t.Fatalf("no match of %s in:\n%s", pattern, text)
+	}
+	return match[1]
+}
+
+// deploySteps returns a section of docs/containers.md.
+func deploySteps(t *testing.T, heading string) string {
+	return findIn(t, readDoc(t, "containers.md"), `(?s)\n## `+heading+`\n(.*?)\n## `)
+}
+
+// issueCertificate runs the "dmt cert" commands of steps in dir, and mounts the files that
+// steps name. A second call renews the certificate.
+func (e *engine) issueCertificate(steps, dir string, mode os.FileMode) {
+	var hosts, files []string
+	for _, c := range e.containers {
+		hosts = append(hosts, c.addr.Addr().String())
+	}
+	script := "test -d dmt-certs || " + findIn(e.t, steps, `((?:dmt cert .*\n)+)`)
+	cmd := exec.Command("sh", "-ec", strings.ReplaceAll(script, "127.0.0.1", strings.Join(hosts, " ")))
+	cmd.Dir = dir
+	if out, err := cmd.CombinedOutput(); err != nil {
+		e.t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+	for word := range strings.FieldsSeq(steps) {
+		if strings.HasPrefix(word, "dmt-certs/") {
+			files = append(files, filepath.Join(dir, word))
+		}
+	}
+	for _, c := range e.containers {
+		c.mountSecret(files, mode)
+	}
+}
+
+// formCluster starts three members, creates the first token as steps say, and adds values.
+func formCluster(t *testing.T, members []*container, steps string) {
+	for _, c := range members {
+		if c.cmd == nil {
+			c.start()
+		}
+	}
+	members[0].exec("dmt status", "3, 3 of them voters, 3 reachable")
+	members[0].exec(findIn(t, steps, `(dmt token reset .*) >`), "the cluster has the token")
+	members[1].exec("dmt add latency_us 12 15 900 --node web-1", "counted 3")
+}
+
+// holdsValues waits until the container's own copy has the values of formCluster.
+func (c *container) holdsValues() { c.exec("dmt query latency_us --read stale -o csv", ",3,12,900,") }

@@ -1,0 +1,12 @@
+# Draining nodes evicts one member at a time, which keeps the quorum.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: dmt
+  labels:
+    app.kubernetes.io/name: dmt
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: dmt
