@@ -171,16 +171,24 @@ func (l *logStore) Set(key, value []byte) error {
 	return nil
 }
 
+// bootstrapTerm is stored only by raft.BootstrapCluster; elections begin at term 2.
+const bootstrapTerm = 1
+
 // SetUint64 does not write an unchanged value; Raft reads a missing key as 0.
 // raft.NewRaft stores the term that it has just read, and would panic on a full disk.
 func (l *logStore) SetUint64(key []byte, value uint64) error {
 	if stored, err := storedUint64(l.Store, key); err == nil && stored == value {
 		return nil
 	}
-	if err := l.Store.SetUint64(key, value); err != nil {
+	switch err := l.Store.SetUint64(key, value); {
+	case err == nil:
+		return nil
+	case value == bootstrapTerm:
+		// Raft returns this error through a future, which halt would leave unanswered.
+		return l.failed("store "+string(key), err)
+	default:
 		return l.halt("store "+string(key), err)
 	}
-	return nil
 }
 
 // storedUint64 reads a number from Raft's stable store, 0 if it was never set.

@@ -221,23 +221,55 @@ func TestLogStore_AFailedCheckpointIsFatal(t *testing.T) {
 	_ = l.Abandon() // the file is closed
 }
 
+// startRaftOnFailingLog starts Raft at the given term, on a log that cannot store another.
+func startRaftOnFailingLog(t *testing.T, term uint64, fatal func(error)) *raft.Raft {
+	t.Helper()
+	l, files := openWithFiles(t, fatal)
+	if err := errors.Join(l.SetUint64(currentTerm, term), files[raftlog.FileName].Close()); err != nil {
+		t.Fatal(err)
+	}
+	config := raft.DefaultConfig()
+	config.LocalID, config.LogLevel = "a", "off"
+	_, transport := raft.NewInmemTransport("")
+	r, err := raft.NewRaft(config, &raft.MockFSM{}, l, l, raft.NewInmemSnapshotStore(), transport)
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.raftRuns.Store(true)
+	t.Cleanup(func() {
+		if err := r.Shutdown().Error(); err != nil {
+			t.Error(err)
+		}
+		_ = l.Close() // the file is closed
+	})
+	return r
+}
+
 // raft.NewRaft panics if it cannot store the term that it has just read.
 func TestLogStore_RaftStartsWithoutAWrite(t *testing.T) {
 	for _, term := range []uint64{0, 7} {
-		l, files := openWithFiles(t, func(err error) { t.Errorf("term %d: %v", term, err) })
-		if err := errors.Join(l.SetUint64(currentTerm, term), files[raftlog.FileName].Close()); err != nil {
-			t.Fatal(err)
+		r := startRaftOnFailingLog(t, term, func(err error) { t.Errorf("term %d: %v", term, err) })
+		if got := r.CurrentTerm(); got != term {
+			t.Errorf("CurrentTerm = %d, want %d", got, term)
 		}
-		config := raft.DefaultConfig()
-		config.LocalID, config.LogLevel = "a", "off"
-		_, transport := raft.NewInmemTransport("")
-		r, err := raft.NewRaft(config, &raft.MockFSM{}, l, l, raft.NewInmemSnapshotStore(), transport)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := r.Shutdown().Error(); err != nil || r.CurrentTerm() != term {
-			t.Errorf("Raft ends at term %d with %v, want term %d", r.CurrentTerm(), err, term)
-		}
-		_ = l.Close() // the file is closed
 	}
+}
+
+func TestLogStore_AFailedBootstrapReturns(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var fatal error
+		r := startRaftOnFailingLog(t, 0, func(err error) { fatal = err })
+		done := make(chan error, 1)
+		go func() {
+			done <- r.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}}}).Error()
+		}()
+		select {
+		case err := <-done:
+			if err == nil || !errors.Is(fatal, os.ErrClosed) {
+				t.Errorf("BootstrapCluster = %v with the fatal error %v, want the failed write in both", err, fatal)
+			}
+		case <-time.After(time.Minute):
+			t.Error("BootstrapCluster does not return")
+		}
+	})
 }
