@@ -94,7 +94,7 @@ func (c *Controller) Wrap(next http.Handler) http.Handler {
 }
 
 func (c *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
-	t := &ticket{controller: c}
+	t := &ticket{controller: c, arrived: time.Now()}
 	defer t.release()
 	r = r.WithContext(context.WithValue(r.Context(), ticketKey{}, t)) // a copy: net/http needs the original body to close the connection cleanly
 	if r.ContentLength != 0 {
@@ -132,6 +132,7 @@ func (c *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Req
 // ticket holds the resources of one request.
 type ticket struct {
 	controller *Controller
+	arrived    time.Time
 	body       buffer
 	writeDone  func() // nil unless the write limiter has admitted the request
 	memory     *Reservation
@@ -185,15 +186,10 @@ func (t *ticket) receive(r *http.Request, limit int64) error {
 	if !errors.Is(err, errBuffersFull) {
 		return err
 	}
-	retryAfter := shortRetry
 	if isClientWrite(r) {
-		select { // slow down clients that retry at once, as the queue would have
-		case <-time.After(writeQueueTimeout):
-		case <-r.Context().Done():
-		}
-		retryAfter = t.controller.writes.retryDelay(size)
+		return t.rejectWrite(r, size)
 	}
-	return errOverloaded(retryAfter, "too many large requests are arriving")
+	return errOverloaded(shortRetry, "too many large requests are arriving")
 }
 
 // reserve waits until a message of size bytes may be decompressed and decoded.
@@ -204,9 +200,8 @@ func (t *ticket) reserve(r *http.Request, size int64) error {
 	case size < LargeWriteBytes:
 		memory = &c.small
 	case isClientWrite(r):
-		var retryAfter time.Duration
-		if t.writeDone, retryAfter = c.writes.acquire(r.Context(), size); t.writeDone == nil {
-			return errOverloaded(retryAfter, "writes arrive faster than the cluster stores them")
+		if t.writeDone = c.writes.acquire(r.Context(), size); t.writeDone == nil {
+			return t.rejectWrite(r, size)
 		}
 	case !isFromMember(r):
 		memory = &c.largeReads

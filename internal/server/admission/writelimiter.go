@@ -4,8 +4,6 @@ import (
 	"context"
 	"math/rand/v2"
 	"time"
-
-	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
 const (
@@ -18,9 +16,8 @@ const (
 	// batches are coalesced instead.
 	LargeWriteBytes = 16 << 10
 
-	// writeQueueTimeout bounds the wait for capacity. It absorbs clients that retry
-	// slightly early and slows those that retry at once. It is well below the timeouts
-	// of clients.
+	// writeQueueTimeout bounds the wait for capacity. A longer wait absorbs longer
+	// bursts, but admits writes whose clients are about to give up.
 	writeQueueTimeout = time.Second
 
 	// targetWriteLatency is the longest that an admitted write should take. Slower
@@ -48,17 +45,17 @@ func newWriteLimiter() *writeLimiter {
 }
 
 // acquire waits for capacity. The caller calls done when the write has ended. A
-// rejected write gets a nil function and a retry delay.
-func (l *writeLimiter) acquire(ctx context.Context, size int64) (done func(), retryAfter time.Duration) {
+// rejected write gets nil.
+func (l *writeLimiter) acquire(ctx context.Context, size int64) (done func()) {
 	r := l.reserve(ctx, size, writeQueueTimeout)
 	if r == nil {
-		return nil, l.retryDelay(size)
+		return nil
 	}
 	began := time.Now()
 	return func() {
 		l.adaptCapacity(size, time.Since(began), ctx.Err() != nil)
 		r.Release()
-	}, 0
+	}
 }
 
 // adaptCapacity accounts for the latency of a finished write.
@@ -91,5 +88,5 @@ func (l *writeLimiter) retryDelay(size int64) time.Duration {
 		l.nextRetry = last
 		return maxRetryDelay/2 + rand.N(maxRetryDelay/2)
 	}
-	return max(l.nextRetry.Sub(now), api.ShortRetryMs*time.Millisecond)
+	return max(l.nextRetry.Sub(now), shortRetry)
 }

@@ -22,12 +22,12 @@ func TestWriteLimiter_ServesABurstInOrder(t *testing.T) {
 		for range clients {
 			all.Go(func() {
 				for {
-					done, after := l.acquire(t.Context(), size)
+					done := l.acquire(t.Context(), size)
 					if done == nil {
 						mu.Lock()
 						refused++
 						mu.Unlock()
-						time.Sleep(after)
+						time.Sleep(l.retryDelay(size))
 						continue
 					}
 					inside := l.usedBytes()
@@ -67,7 +67,7 @@ func TestWriteLimiter_CapacityFollowsLatency(t *testing.T) {
 			for range clients {
 				all.Go(func() {
 					for range 20 {
-						if done, _ := l.acquire(t.Context(), 100_000); done != nil {
+						if done := l.acquire(t.Context(), 100_000); done != nil {
 							time.Sleep(work)
 							done()
 						}
