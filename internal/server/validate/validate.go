@@ -182,7 +182,7 @@ func inChunks(ctx context.Context, entries []*dmtv1.Entry, f func(from, to int) 
 			select {
 			case workerSlots <- struct{}{}:
 			case <-ctx.Done():
-				errs[w] = fmt.Errorf("%w: %w", raftfsm.ErrOverloaded, ctx.Err())
+				errs[w] = raftfsm.ErrOverloaded // unlike a timeout, this says that nothing was stored
 				return
 			}
 			defer func() { <-workerSlots }()

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
 // Unlimited validation of a few large sketches would starve the heartbeats of Raft.
@@ -26,7 +27,7 @@ func TestInChunks_DropsAbandonedRequests(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := inChunks(ctx, make([]*dmtv1.Entry, 1000), func(_, _ int) error { return nil }); !errors.Is(err, context.Canceled) {
-		t.Errorf("inChunks without a free slot = %v, want canceled", err)
+	if err := inChunks(ctx, make([]*dmtv1.Entry, 1000), func(_, _ int) error { return nil }); !errors.Is(err, raftfsm.ErrOverloaded) {
+		t.Errorf("inChunks without a free slot = %v, want ErrOverloaded", err)
 	}
 }
