@@ -49,6 +49,10 @@ const (
 // follower waits for the leader.
 const memoryTimeout = 2 * time.Second
 
+// maxUnchargedBytes is the size below which the requests of members need no
+// reservation, so that health checks and read indexes never queue behind clients.
+const maxUnchargedBytes = 512
+
 // Controller delays and rejects requests while the member is at capacity, so that
 // memory stays bounded for any number of clients.
 type Controller struct {
@@ -197,6 +201,8 @@ func (t *ticket) reserve(r *http.Request, size int64) error {
 	c := t.controller
 	memory := &c.largeWrites
 	switch {
+	case size < maxUnchargedBytes && isFromMember(r):
+		return nil
 	case size < LargeWriteBytes:
 		memory = &c.small
 	case isClientWrite(r):

@@ -150,6 +150,16 @@ func TestController_FullBuffersSpareSmallAndForwardedRequests(t *testing.T) {
 	})
 }
 
+func TestController_HealthChecksOfMembersNeverQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := New(0)
+		c.small.used = smallMessageBudget
+		if client, member := post(t, c, readRoute, zeros(100), ignore), post(t, c, memberRoute, zeros(100), ignore); client != 429 || member != 200 {
+			t.Errorf("client, member = %d, %d, want 429, 200", client, member)
+		}
+	})
+}
+
 func TestController_SlowClientsDoNotBlockOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(0)
