@@ -48,17 +48,16 @@ func TestDecode_RejectsHugeRequestsBeforeAllocating(t *testing.T) {
 	f("empty resources", JSON, []byte(`{"resourceMetrics":[{}`+strings.Repeat(",{}", 700_000)+`]}`), tooLarge)
 }
 
-// Every point repeats the name, which the request contains only once.
-func TestDecode_BoundsRepeatedNames(t *testing.T) {
-	for length, points := range map[int]int{1000: 65_000, 1 << 20: 300} {
-		name := strings.Repeat("m", length)
-		if length > 1000 {
-			name = "\x00" + name // ends the check of the name early
-		}
+// Neither points nor the names that each of them repeats take much space in a request.
+func TestDecode_BoundsPointsAndTheirKeys(t *testing.T) {
+	f := func(name string, points int) {
+		t.Helper()
 		if _, _, err := Decode(exportWithPoints(name, nil, points), Protobuf, Options{}); !errors.Is(err, intake.ErrTooLarge) {
-			t.Errorf("Decode(%d points, name of %d bytes) = %v, want ErrTooLarge", points, length, err)
+			t.Errorf("Decode(%d points, name of %d bytes) = %v, want ErrTooLarge", points, len(name), err)
 		}
 	}
+	f("m", 120_000)
+	f(strings.Repeat("\x00", 1<<20), 300)
 }
 
 func TestDecode_BoundsTheBucketsOfAPoint(t *testing.T) {
