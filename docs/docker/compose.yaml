@@ -12,9 +12,6 @@ x-member: &member
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # A core dump would fill the volume and contain the key.
-  ulimits:
-    core: 0
   environment:
     DMT_JOIN: dmt-1:7171,dmt-2:7171,dmt-3:7171
     DMT_BOOTSTRAP_EXPECT: "3"
