@@ -109,7 +109,12 @@ func (n *Node) Coarsen(ctx context.Context, list []storage.Coarse) error {
 
 // CheckCoarsen returns a *FormatError while the cluster cannot store coarse spans. Unlike
 // Coarsen, it works on followers too.
-func (n *Node) CheckCoarsen() error { return n.checkKind(codec.KindCoarse) }
+func (n *Node) CheckCoarsen() error {
+	if err := n.checkKind(codec.KindCoarse); err != nil {
+		return err
+	}
+	return n.checkOldLeaderCoarsens()
+}
 
 // command commits an entry of its own, if every member reads its kind; a
 // *FormatError says who does not.

@@ -39,6 +39,19 @@ func (n *Node) legacyBlockers(name string) []*FormatError {
 	return list
 }
 
+// checkOldLeaderCoarsens returns a *FormatError if the leader may be of the second release
+// and drop a coarse span. It does so while a member is silent, unless it has stored one before.
+func (n *Node) checkOldLeaderCoarsens() error {
+	if n.FormatEnabled(storage.ClusterFormat1) || len(n.db.Coarse()) > 0 {
+		return nil
+	}
+	// Any old member may lead by the time that the request is forwarded.
+	if silent := n.membersLacking("coarse", "coarse", 1); len(silent) > 0 && n.oldMember() {
+		return silent[0]
+	}
+	return nil
+}
+
 // requiresSecondRelease reports whether the first release cannot read the state.
 func (n *Node) requiresSecondRelease() bool {
 	return n.db.MarkCount() > 0 || len(n.db.Tokens()) > 0 || len(n.db.Coarse()) > 0

@@ -243,3 +243,25 @@ func TestFormat_InvitedServerMustSupportIt(t *testing.T) {
 		c.wantFormat(storage.LatestClusterFormat())
 	})
 }
+
+func TestFormat_NoCoarseSpanForALeaderThatWouldDropIt(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startOldCluster(t, secondRelease)
+		token := &storage.Token{Name: "admin", Role: "admin", Secrets: []storage.Secret{{}}}
+		if err := c.leader().running().SetToken(t.Context(), token); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		c.members[2].kill()
+		c.members[1].restartAs()
+		time.Sleep(5 * time.Second)
+		if err := c.members[1].running().CheckCoarsen(); !errors.As(err, new(*FormatError)) {
+			t.Errorf("CheckCoarsen with one old and one silent member = %v, want a FormatError", err)
+		}
+		c.members[0].restartAs()
+		time.Sleep(5 * time.Second)
+		if err := c.members[1].running().CheckCoarsen(); err != nil {
+			t.Errorf("CheckCoarsen with only the silent member left: %v", err)
+		}
+	})
+}
