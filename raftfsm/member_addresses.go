@@ -135,9 +135,10 @@ func (n *Node) discoverAddresses() {
 			n.addresses.reset()
 		case n.otherVoters() > 0:
 			rounds = make(map[sighting]int)
-			for _, s := range n.sightings(n.greetPeers()) {
+			seen := n.sightings(n.greetPeers())
+			for _, s := range seen {
 				if rounds[s] = previous[s] + 1; rounds[s] >= discoverRounds {
-					n.adoptAddress(s)
+					n.adoptAddress(s, seen)
 				}
 			}
 		}
@@ -182,14 +183,33 @@ func (n *Node) sightings(replies map[string]Hello) []sighting {
 	return slices.DeleteFunc(list, func(s sighting) bool { return duplicated[s.id] || duplicated[n.server] })
 }
 
-func (n *Node) adoptAddress(found sighting) {
+func (n *Node) adoptAddress(found sighting, seen []sighting) {
 	for _, s := range n.servers() {
 		if s.ID == found.id && string(s.Address) != found.address && !n.hasLeader() {
 			id, _ := splitServerID(s.ID)
 			n.log.Info("member found at a new address", "id", id, "address", found.address, "previous", string(s.Address))
+			n.detachAbsent(seen)
 			n.addresses.override(s.ID, raft.ServerAddress(found.address))
 		}
 	}
+}
+
+// detachAbsent stops dialing members that neither answer nor are in the join list. The
+// moved members may be copies, whose leader must not replicate to a stopped original.
+// A real member returns by asking to join.
+func (n *Node) detachAbsent(seen []sighting) {
+	for _, s := range n.servers() {
+		answers := slices.ContainsFunc(seen, func(found sighting) bool { return found.id == s.ID })
+		if s.ID != n.server && !answers && !slices.Contains(n.o.Join, string(s.Address)) {
+			n.addresses.override(s.ID, placeholderAddress(s.ID))
+		}
+	}
+}
+
+// placeholderAddress stands for an unknown address. It is unique and cannot be dialed.
+func placeholderAddress(member raft.ServerID) raft.ServerAddress {
+	id, _ := splitServerID(member)
+	return raft.ServerAddress(id + ".invalid:0")
 }
 
 // commitAddresses stores the leader's own address and its overrides in the configuration.
@@ -234,7 +254,7 @@ func (n *Node) moveMember(ctx context.Context, member raft.ServerID, address raf
 		}
 		if s.Address == address {
 			id, _ := splitServerID(s.ID)
-			if err := store(s.ID, raft.ServerAddress(id+".invalid:0")); err != nil {
+			if err := store(s.ID, placeholderAddress(s.ID)); err != nil {
 				return fmt.Errorf("release the address of member %q: %w", id, err)
 			}
 		}

@@ -54,10 +54,16 @@ func (c *testCluster) awaitStoredAddresses() {
 	})
 }
 
-func TestAddresses_MembersMove(t *testing.T) {
+// skipUnderRaceDetector skips a test in which a leader changes the address of a peer.
+func skipUnderRaceDetector(t *testing.T) {
+	t.Helper()
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		t.Skip("hashicorp/raft reads a peer's ID without a lock (updateLastAppended) while a change of address rewrites it with the same value")
 	}
+}
+
+func TestAddresses_MembersMove(t *testing.T) {
+	skipUnderRaceDetector(t)
 	// Addresses 0 to 2 are the previous ones, 3 to 5 are new.
 	for name, tc := range map[string]struct {
 		to     [3]int
@@ -117,6 +123,27 @@ func TestAddresses_CopiesOfAllMembersFormNoSecondCluster(t *testing.T) {
 			if err := f.of(m.id); !errors.As(err, new(*RunningError)) || m.running().hasLeader() {
 				t.Errorf("copy of %s: error %v, has a leader: %v; want a RunningError and no leader", m.id, err, m.running().hasLeader())
 			}
+		}
+	})
+}
+
+func TestAddresses_CopiesLeaveStoppedOriginalsAlone(t *testing.T) {
+	skipUnderRaceDetector(t)
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		c.moveAll(c.addrs()...)
+		for _, m := range c.members[:2] {
+			c.add(m.id).dir = m.copyDir()
+		}
+		for _, m := range c.members[3:] {
+			m.start(func(o *Options) { o.Join, o.BootstrapExpect = c.addrs()[3:], 0 })
+		}
+		time.Sleep(20 * time.Second)
+		original := c.members[2]
+		original.start(func(o *Options) { o.Join, o.BootstrapExpect = c.addrs()[:3], 3 })
+		time.Sleep(30 * time.Second)
+		if copies, joined := c.members[3].running().hasLeader(), original.running().hasLeader(); !copies || joined {
+			t.Errorf("the copies have a leader: %v, the original follows it: %v; want true, false", copies, joined)
 		}
 	})
 }
