@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/server"
 )
 
 // Slow clients, all at once: each is cut off in its time, and nobody else notices.
@@ -83,4 +85,30 @@ func trickle(conn net.Conn) {
 		}
 		time.Sleep(hangTimeout / 400) // it is slow on purpose
 	}
+}
+
+func TestSlowClients_StalledUploadFreesItsBuffer(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		srv := startReady(t, server.Options{})
+		conn, err := networkOf(t).DialContext(t.Context(), "tcp", srv.Addr())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		f := func(text string, pause time.Duration, wantHeld bool) {
+			t.Helper()
+			if _, err := io.WriteString(conn, text); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(pause)
+			if _, _, held := server.Held(srv); (held > 0) != wantHeld {
+				t.Errorf("%d bytes are held after a pause of %v, want any: %v", held, pause, wantHeld)
+			}
+		}
+		const header = "POST /v1/metrics HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: 1000000\r\n\r\n"
+		f(header+strings.Repeat(" ", 100_000), 9*time.Second, true)
+		f(" ", 9*time.Second, true)
+		f(" ", 11*time.Second, false)
+	})
 }

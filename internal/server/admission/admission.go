@@ -38,19 +38,20 @@ import (
 const (
 	maxInFlight = 4096 // requests; each holds a chunk, a stack and its header
 
-	bufferBudget       = 48 << 20 // bodies as sent; members may use half as much again
-	smallMessageBudget = 32 << 20 // decoded requests below LargeWriteBytes
-	largeWriteBudget   = 48 << 20 // larger writes, including forwarded ones
-	largeReadBudget    = 16 << 20 // all other larger requests
-	pointBudget        = 48 << 20 // points of OTLP and remote write
+	bufferBudget     = 48 << 20 // bodies as sent; members may use half as much again
+	smallWriteBudget = 32 << 20 // decoded writes below LargeWriteBytes, including forwarded ones
+	smallReadBudget  = 16 << 20 // all other small requests
+	largeWriteBudget = 48 << 20 // larger writes, including forwarded ones
+	largeReadBudget  = 16 << 20 // all other larger requests
+	pointBudget      = 48 << 20 // points of OTLP and remote write
 )
 
 // memoryTimeout bounds each wait for memory. It is below the time for which a
 // follower waits for the leader.
 const memoryTimeout = 2 * time.Second
 
-// maxUnchargedBytes is the size below which the requests of members need no
-// reservation, so that health checks and read indexes never queue behind clients.
+// maxUnchargedBytes is the size below which member and diagnostic requests need no
+// reservation, so that health checks, read indexes and the status never queue.
 const maxUnchargedBytes = 512
 
 // Controller delays and rejects requests while the member is at capacity, so that
@@ -59,8 +60,8 @@ type Controller struct {
 	maxRequests, maxBuffered int64
 	requests, buffered       atomic.Int64
 
-	writes                                 *writeLimiter
-	small, largeWrites, largeReads, points budget
+	writes                                                   *writeLimiter
+	smallWrites, smallReads, largeWrites, largeReads, points budget
 }
 
 // New returns an idle controller whose budgets are multiplied by scale. Zero means 1.
@@ -69,7 +70,8 @@ func New(scale float64) *Controller {
 	scaled := func(n float64) int64 { return int64(n * cmp.Or(scale, 1)) }
 	return &Controller{
 		maxRequests: scaled(maxInFlight), maxBuffered: scaled(bufferBudget), writes: newWriteLimiter(),
-		small:       budget{capacity: scaled(smallMessageBudget)},
+		smallWrites: budget{capacity: scaled(smallWriteBudget)},
+		smallReads:  budget{capacity: scaled(smallReadBudget)},
 		largeWrites: budget{capacity: scaled(largeWriteBudget)},
 		largeReads:  budget{capacity: scaled(largeReadBudget)},
 		points:      budget{capacity: scaled(pointBudget)},
@@ -78,7 +80,8 @@ func New(scale float64) *Controller {
 
 // InFlight returns the number of requests in flight and the bytes charged for them.
 func (c *Controller) InFlight() (requests, bytes int64) {
-	return c.requests.Load(), c.buffered.Load() + c.small.usedBytes() + c.largeWrites.usedBytes() + c.largeReads.usedBytes() + c.points.usedBytes()
+	return c.requests.Load(), c.buffered.Load() + c.smallWrites.usedBytes() + c.smallReads.usedBytes() +
+		c.largeWrites.usedBytes() + c.largeReads.usedBytes() + c.points.usedBytes()
 }
 
 // Wrap applies admission control to all routes except those of kind Control and Probe.
@@ -98,7 +101,7 @@ func (c *Controller) Wrap(next http.Handler) http.Handler {
 }
 
 func (c *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
-	t := &ticket{controller: c, arrived: time.Now()}
+	t := &ticket{controller: c, response: w, arrived: time.Now()}
 	defer t.release()
 	r = r.WithContext(context.WithValue(r.Context(), ticketKey{}, t)) // a copy: net/http needs the original body to close the connection cleanly
 	if r.ContentLength != 0 {
@@ -136,6 +139,7 @@ func (c *Controller) serve(next http.Handler, w http.ResponseWriter, r *http.Req
 // ticket holds the resources of one request.
 type ticket struct {
 	controller *Controller
+	response   http.ResponseWriter
 	arrived    time.Time
 	body       buffer
 	writeDone  func() // nil unless the write limiter has admitted the request
@@ -155,10 +159,10 @@ func (t *ticket) admit(r *http.Request) error {
 		}
 		return t.reserve(r, int64(len(query.Get("message"))))
 	}
+	encoding := takeEncoding(r.Header)
 	if r.ContentLength == 0 {
 		return nil
 	}
-	encoding := takeEncoding(r.Header)
 	if err := t.receive(r, encoding.prefixBytes+api.MaxRequestBytes); err != nil {
 		return err
 	}
@@ -180,7 +184,7 @@ func (t *ticket) receive(r *http.Request, limit int64) error {
 	if isFromMember(r) {
 		t.body.totalLimit += t.body.totalLimit / 2 // the leader's own clients must not lock out its followers
 	}
-	err := t.body.fill(r.Body, limit)
+	err := t.body.fill(stallGuard{r.Body, &t.body, t.response}, limit)
 	if err == nil {
 		return nil
 	}
@@ -201,10 +205,12 @@ func (t *ticket) reserve(r *http.Request, size int64) error {
 	c := t.controller
 	memory := &c.largeWrites
 	switch {
-	case size < maxUnchargedBytes && isFromMember(r):
+	case size < maxUnchargedBytes && (isFromMember(r) || route.FromContext(r.Context()).Diagnostic):
 		return nil
+	case size < LargeWriteBytes && (isFromMember(r) || isClientWrite(r)):
+		memory = &c.smallWrites
 	case size < LargeWriteBytes:
-		memory = &c.small
+		memory = &c.smallReads // writes that wait for a leader must not block stale reads
 	case isClientWrite(r):
 		if t.writeDone = c.writes.acquire(r.Context(), size); t.writeDone == nil {
 			return t.rejectWrite(r, size)

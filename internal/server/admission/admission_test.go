@@ -150,13 +150,23 @@ func TestController_FullBuffersSpareSmallAndForwardedRequests(t *testing.T) {
 	})
 }
 
-func TestController_HealthChecksOfMembersNeverQueue(t *testing.T) {
+func TestController_WritesDoNotBlockReadsOrHealthChecks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(0)
-		c.small.used = smallMessageBudget
-		if client, member := post(t, c, readRoute, zeros(100), ignore), post(t, c, memberRoute, zeros(100), ignore); client != 429 || member != 200 {
-			t.Errorf("client, member = %d, %d, want 429, 200", client, member)
+		f := func(want ...int) {
+			t.Helper()
+			var got []int
+			for _, rt := range []route.Route{writeRoute, readRoute, memberRoute, {Permission: route.AnyRole, Diagnostic: true}} {
+				got = append(got, post(t, c, rt, zeros(100), ignore))
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("write, read, member, status = %v, want %v", got, want)
+			}
 		}
+		c.smallWrites.used = smallWriteBudget
+		f(429, 200, 200, 200)
+		c.smallReads.used = smallReadBudget
+		f(429, 429, 200, 200)
 	})
 }
 

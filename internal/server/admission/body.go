@@ -8,6 +8,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -68,6 +69,31 @@ func (b *buffer) fill(r io.Reader, limit int64) error {
 			return err
 		}
 	}
+}
+
+// stallTimeout is the longest silence of a client whose body holds charged chunks. A longer
+// one lets dead connections block the buffers; a shorter one cuts off lossy links.
+const stallTimeout = 10 * time.Second
+
+// stallGuard reads a body that fills a buffer, and enforces stallTimeout.
+type stallGuard struct {
+	body     io.Reader
+	buffer   *buffer
+	response http.ResponseWriter
+}
+
+func (g stallGuard) Read(p []byte) (int, error) {
+	if g.buffer.charged == 0 {
+		return g.body.Read(p)
+	}
+	// Moving the deadline ahead for each read would lift the one of the whole request.
+	aborted := make(chan error, 1)
+	timer := time.AfterFunc(stallTimeout, func() { aborted <- http.NewResponseController(g.response).SetReadDeadline(time.Now()) })
+	n, err := g.body.Read(p)
+	if !timer.Stop() {
+		return n, errors.Join(os.ErrDeadlineExceeded, <-aborted)
+	}
+	return n, err
 }
 
 // copyAt copies the bytes from offset into p, and returns their number.
