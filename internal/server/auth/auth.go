@@ -80,11 +80,15 @@ type Authorizer struct {
 	tokens      tokenTable
 	crossOrigin http.CrossOriginProtection
 	synced      chan struct{} // closed by SyncTokens
+
+	refreshing     chan struct{} // a lock with a timeout; guards the fields below
+	refreshStarted time.Time
+	refreshOK      bool
 }
 
 // New returns an Authorizer. The caller must run its SyncTokens.
 func New(cfg Config) *Authorizer {
-	return &Authorizer{cfg: cfg, audit: &auditLog{log: cfg.Audit}, synced: make(chan struct{})}
+	return &Authorizer{cfg: cfg, audit: &auditLog{log: cfg.Audit}, synced: make(chan struct{}), refreshing: make(chan struct{}, 1)}
 }
 
 // AuditInterceptor returns an interceptor that logs administrative RPCs.
@@ -119,6 +123,9 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 			}
 			if ce.Code() == connect.CodeUnauthenticated {
 				w.Header().Set("WWW-Authenticate", "Bearer")
+				if rt.Kind != route.Page { // some clients send a password only when challenged
+					w.Header().Add("WWW-Authenticate", `Basic realm="dmt"`)
+				}
 			}
 			route.Reject(w, r, ce)
 			return
@@ -201,15 +208,25 @@ func (a *Authorizer) identifyClient(r *http.Request, permission route.Permission
 	switch {
 	case len(list) == 0 && mayBeOpen:
 		return a.anonymous(certificateName(r)), nil
-	case secret == "" || len(list) == 0:
+	case secret == "":
 		return nil, errNoCredentials(list)
 	case !diagnostic && errors.Is(a.cfg.Node.CheckAge(maxTokenStaleness), raftfsm.ErrTooStale):
 		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
 			"this member has not heard the leader for %v and cannot know which tokens are revoked: ask another one", maxTokenStaleness)
 	}
+	if c := a.tokens.bySecret(list, secret, a.cfg.Node.Now()); c != nil {
+		return c, nil
+	}
+	// The token may be newer than this member's state, and senders drop data after a 401.
+	if !a.refreshTokens(r.Context()) && !diagnostic {
+		return nil, errTokensNotSynced()
+	}
+	if list = a.cfg.Store.Tokens(); len(list) == 0 {
+		return nil, errNoCredentials(list)
+	}
 	c := a.tokens.bySecret(list, secret, a.cfg.Node.Now())
 	if c == nil {
-		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonBadToken, "", ""), "the token is not valid: it was never made, has expired or was revoked")
+		return nil, api.Error(connect.CodeUnauthenticated, api.Detail(api.ReasonBadToken, "", ""), "the token is not valid: it is unknown, has expired or was revoked")
 	}
 	return c, nil
 }

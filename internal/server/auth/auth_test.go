@@ -44,6 +44,10 @@ func TestWrap_EnforcesThePermissionOfTheRoute(t *testing.T) {
 		read := route.Route{Permission: route.Read}
 		f(route.Route{Permission: route.Public}, "Authorization", "", 200)
 		f(read, "Authorization", "", 401)
+		f(read, "Authorization", "Bearer newer", 503)
+		atLeader := []storage.Token{member.tokens[0], {Name: "newer", Role: tokens.RoleRead, Secrets: []storage.Secret{{Hash: tokens.Hash("newer")}}}}
+		member.catchUp = func() { member.tokens = atLeader }
+		f(read, "Authorization", "Bearer newer", 200)
 		f(read, "Authorization", "Bearer wrong", 401)
 		f(read, "Authorization", "Bearer s3cret", 200)
 		f(route.Route{Permission: route.Write}, "Authorization", "Bearer s3cret", 403)

@@ -84,6 +84,35 @@ func (a *Authorizer) waitTokens(r *http.Request) ([]storage.Token, error) {
 	return a.cfg.Store.Tokens(), nil
 }
 
+const (
+	// refreshInterval is the least time between two refreshes. A shorter one lets invalid
+	// tokens put more load on the leader; a longer one delays their rejection.
+	refreshInterval = 10 * time.Millisecond
+
+	// refreshTimeout bounds a refresh, and the wait for the previous one.
+	refreshTimeout = 2 * time.Second
+)
+
+// refreshTokens catches up with the leader. It reports whether the store has all tokens
+// that existed before the call. Concurrent callers share one refresh.
+func (a *Authorizer) refreshTokens(ctx context.Context) bool {
+	called := time.Now()
+	select {
+	case a.refreshing <- struct{}{}:
+		defer func() { <-a.refreshing }()
+	case <-time.After(refreshTimeout):
+		return false
+	}
+	if !a.refreshStarted.After(called) {
+		time.Sleep(time.Until(a.refreshStarted.Add(refreshInterval)))
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), refreshTimeout) // others use the result
+		defer cancel()
+		a.refreshStarted = time.Now()
+		a.refreshOK = a.cfg.Node.CatchUp(ctx, window.Linearizable) == nil
+	}
+	return a.refreshOK
+}
+
 func errTokensNotSynced() error {
 	return api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
 		"the member that was asked has not caught up with the cluster, and cannot know yet who may do what: ask again, or ask another one")

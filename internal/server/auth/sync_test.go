@@ -2,6 +2,7 @@ package auth
 
 import (
 	"context"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,20 +17,28 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// fakeMember is a follower that never receives the log.
+// fakeMember is a follower that receives the log only through catchUp.
 type fakeMember struct {
 	*nodetest.Follower
 	tokens   []storage.Token
 	ageErr   error
+	catchUp  func() // nil if there is no leader
 	upgraded bool
 }
 
-func (m *fakeMember) Tokens() []storage.Token                    { return m.tokens }
-func (m *fakeMember) Cluster() (storage.Cluster, bool)           { return storage.Cluster{}, false }
-func (m *fakeMember) FormatEnabled(storage.ClusterFormat) bool   { return m.upgraded }
-func (m *fakeMember) Now() time.Time                             { return time.Now() }
-func (m *fakeMember) CheckAge(time.Duration) error               { return m.ageErr }
-func (m *fakeMember) CatchUp(context.Context, window.Read) error { return raftfsm.ErrNoLeader }
+func (m *fakeMember) Tokens() []storage.Token                  { return m.tokens }
+func (m *fakeMember) Cluster() (storage.Cluster, bool)         { return storage.Cluster{}, false }
+func (m *fakeMember) FormatEnabled(storage.ClusterFormat) bool { return m.upgraded }
+func (m *fakeMember) Now() time.Time                           { return time.Now() }
+func (m *fakeMember) CheckAge(time.Duration) error             { return m.ageErr }
+
+func (m *fakeMember) CatchUp(context.Context, window.Read) error {
+	if m.catchUp == nil {
+		return raftfsm.ErrNoLeader
+	}
+	m.catchUp()
+	return nil
+}
 
 type tokenLister struct {
 	dmtv1connect.UnimplementedTrackerHandler
@@ -61,4 +70,22 @@ func TestSyncTokens_WaitsForTheLogOnlyIfThereAreTokens(t *testing.T) {
 	f("no tokens", tokenLister{}, true)
 	f("leader predates tokens", dmtv1connect.UnimplementedTrackerHandler{}, true)
 	f("one token", tokenLister{tokens: []*dmtv1.Token{{Name: "admin"}}}, false)
+}
+
+func TestRefreshTokens_IsSharedByConcurrentCallers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		calls := 0
+		a := New(Config{Node: &fakeMember{catchUp: func() { calls++ }}})
+		var all sync.WaitGroup
+		for range 100 {
+			all.Go(func() {
+				if !a.refreshTokens(t.Context()) {
+					t.Error("refreshTokens() = false")
+				}
+			})
+		}
+		if all.Wait(); calls != 2 {
+			t.Errorf("%d calls of CatchUp, want one for the first caller and one for the rest", calls)
+		}
+	})
 }
