@@ -64,7 +64,7 @@ func (s *Server) newHTTPServer(o Options) *http.Server {
 	protocols.SetUnencryptedHTTP2(true)
 	protocols.SetHTTP2(true)
 	return &http.Server{
-		Handler:           s.reportRefusals(httpjson.Wrap(mux)),
+		Handler:           s.refusals.Wrap(httpjson.Wrap(mux)),
 		ConnState:         s.listener.ConnState,
 		ConnContext:       s.listener.ConnContext,
 		Protocols:         protocols,

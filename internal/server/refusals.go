@@ -8,11 +8,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-// reportRefusals counts and logs the refusals of the whole port.
-func (s *Server) reportRefusals(next http.Handler) http.Handler {
-	return refusal.NewReporter(s.log, s.metrics.ObserveRefusal).Wrap(next)
-}
-
 // labelRefusals attributes refusals to the request's route and client. It precedes
 // all middleware that rejects requests.
 func labelRefusals(next http.Handler) http.Handler {

@@ -128,6 +128,10 @@ func TestTLS_WhoMaySpeak(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "unknown certificate authority") {
 			t.Errorf("a connection with a certificate of another authority: %v", err)
 		}
+		time.Sleep(time.Second)
+		if got := metricValue(t, srv, "dmt_refusals_total", "protocol", "tls", "reason", "handshake"); got != 1 {
+			t.Errorf("%v failed handshakes are counted, want 1", got)
+		}
 		f("http", nil, status, "needs_tls")
 		f("http", nil, "/raft", "needs_tls")
 
@@ -308,4 +312,16 @@ func TestTLS_ClusterMovesUnderLoad(t *testing.T) {
 			t.Errorf("%d values counted, %v, want %d", a.Count(), err, sent)
 		}
 	})
+}
+
+func TestTLS_NamedAddressWithCertificateForItsIP(t *testing.T) {
+	t.Parallel()
+	srv, err := startServer(t, server.Options{Listen: "localhost:0", Certificates: loadKeyPair(t, makeCA(t), "member"), Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer srv.Kill()
+	if !strings.HasPrefix(srv.Addr(), "127.0.0.1:") {
+		t.Errorf("Addr() = %s, want the address in the certificate", srv.Addr())
+	}
 }

@@ -22,7 +22,10 @@ type Config struct {
 
 	Certificates     *certs.Pair   // enables TLS
 	MemberSecret     *certs.Pair   // enables TLS for members
-	FirstByteTimeout time.Duration // with TLS, the longest wait for a new connection to speak
+	FirstByteTimeout time.Duration // with TLS, the longest wait for a new connection to speak, and for its handshake
+
+	// OnHandshakeError, if set, is called when either side rejects a TLS handshake.
+	OnHandshakeError func(client net.Addr, err error)
 
 	// For both limits, 0 selects the default and a negative number disables the limit.
 	MaxConnections, MaxConnectionsPerAddress int
@@ -45,7 +48,7 @@ func Listen(ctx context.Context, cfg Config) (*Listener, error) {
 	l := &Listener{advertise: advertise, conns: newConnLimiter(cfg.MaxConnections, cfg.MaxConnectionsPerAddress)}
 	l.Listener = limitedListener{bound, l.conns}
 	if cfg.Certificates != nil || cfg.MemberSecret != nil {
-		l.Listener = newSniffListener(l.Listener, certs.ServerConfig(cfg.Certificates, cfg.MemberSecret), cfg.FirstByteTimeout)
+		l.Listener = newSniffListener(l.Listener, certs.ServerConfig(cfg.Certificates, cfg.MemberSecret), cfg.FirstByteTimeout, cfg.OnHandshakeError)
 	}
 	return l, nil
 }
@@ -119,9 +122,12 @@ func advertised(bound net.Addr, cfg Config) (string, error) {
 		if ok && tcp.IP.IsUnspecified() {
 			return "", fmt.Errorf("server: listening on every address (%s): the address that others dial must be given (advertise)", bound)
 		}
-		// Keep a name as given: --join and certificates use it, and its IP address may change.
+		// Keep a name, whose IP address may change, unless the certificate covers only the latter.
 		if host, _, err := net.SplitHostPort(cfg.Address); ok && cfg.Listener == nil && err == nil && net.ParseIP(host) == nil {
-			return net.JoinHostPort(host, fmt.Sprint(tcp.Port)), nil
+			named := net.JoinHostPort(host, fmt.Sprint(tcp.Port))
+			if c := cfg.Certificates; c == nil || c.CheckMember(named) == nil || c.CheckMember(bound.String()) != nil {
+				return named, nil
+			}
 		}
 		return bound.String(), nil
 	}

@@ -3,6 +3,8 @@ package listener
 import (
 	"context"
 	"crypto/tls"
+	"errors"
+	"io"
 	"net"
 	"time"
 )
@@ -10,16 +12,17 @@ import (
 // sniffListener tells TLS from plain text by the first byte that a client sends.
 type sniffListener struct {
 	net.Listener
-	config  *tls.Config
-	timeout time.Duration // for the first byte
-	ready   chan net.Conn
-	failed  chan error      // accept errors; the caller of Accept decides which are temporary
-	ctx     context.Context // canceled by Close
-	cancel  context.CancelFunc
+	config   *tls.Config
+	timeout  time.Duration         // for the first byte, and for the handshake
+	rejected func(net.Addr, error) // may be nil
+	ready    chan net.Conn
+	failed   chan error      // accept errors; the caller of Accept decides which are temporary
+	ctx      context.Context // canceled by Close
+	cancel   context.CancelFunc
 }
 
-func newSniffListener(l net.Listener, config *tls.Config, timeout time.Duration) *sniffListener {
-	s := &sniffListener{Listener: l, config: config, timeout: timeout, ready: make(chan net.Conn), failed: make(chan error)}
+func newSniffListener(l net.Listener, config *tls.Config, timeout time.Duration, rejected func(net.Addr, error)) *sniffListener {
+	s := &sniffListener{Listener: l, config: config, timeout: timeout, rejected: rejected, ready: make(chan net.Conn), failed: make(chan error)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	go s.run() // until Close
 	return s
@@ -64,13 +67,34 @@ func (s *sniffListener) sniff(c net.Conn) {
 	const handshake = 0x16 // RFC 8446, 5.1
 	var next net.Conn = &peekedConn{Conn: c, first: first}
 	if first[0] == handshake {
-		next = tls.Server(next, s.config)
+		if next, err = s.handshake(next); err != nil {
+			_ = c.Close() // never served
+			return
+		}
 	}
 	select {
 	case s.ready <- next:
 	case <-s.ctx.Done():
 		_ = c.Close() // never served
 	}
+}
+
+// handshake runs the TLS handshake here, because net/http would only log its error.
+func (s *sniffListener) handshake(c net.Conn) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(s.ctx, s.timeout)
+	defer cancel()
+	secure := tls.Server(c, s.config)
+	err := secure.HandshakeContext(ctx)
+	if err != nil && ctx.Err() == nil && !isDisconnect(err) && s.rejected != nil {
+		s.rejected(c.RemoteAddr(), err)
+	}
+	return secure, err
+}
+
+// isDisconnect tells a lost connection from a TLS alert, which is a *net.OpError too.
+func isDisconnect(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && (op.Op == "read" || op.Op == "write") || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 // Accept returns a *tls.Conn or a plain-text connection.

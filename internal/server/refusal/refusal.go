@@ -10,6 +10,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"net"
 	"net/http"
 	"regexp"
 	"sync"
@@ -110,9 +111,14 @@ func (p *Reporter) Wrap(next http.Handler) http.Handler {
 		response := &statusWriter{ResponseWriter: w}
 		next.ServeHTTP(response, r.WithContext(context.WithValue(r.Context(), recordKey{}, rec)))
 		for _, refused := range rec.refusals(response) {
-			p.report(r, rec.source, refused)
+			p.report(r.URL.Path, rec.source, refused)
 		}
 	})
+}
+
+// ReportHandshake reports a connection that failed before it could carry a request.
+func (p *Reporter) ReportHandshake(client net.Addr, err error) {
+	p.report("", Source{Protocol: "tls", Client: client.String()}, intake.Rejected{Reason: "handshake", Message: err.Error()})
 }
 
 // refusals returns the refusals of a finished request, one for each reason.
@@ -134,7 +140,7 @@ func (r *record) refusals(response *statusWriter) intake.Tally {
 	return nil
 }
 
-func (p *Reporter) report(r *http.Request, s Source, refused intake.Rejected) {
+func (p *Reporter) report(path string, s Source, refused intake.Rejected) {
 	labels := Labels{Protocol: s.Protocol, Reason: p.boundReason(refused.Reason), Write: s.Write}
 	p.count(labels, refused.Count)
 	suppressed, ok := p.allowLog(labels)
@@ -143,7 +149,7 @@ func (p *Reporter) report(r *http.Request, s Source, refused intake.Rejected) {
 	}
 	args := []any{
 		"protocol", labels.Protocol, "reason", labels.Reason, "client", s.Client,
-		"path", intake.Shorten(r.URL.Path, maxTextBytes), "error", intake.Shorten(refused.Message, maxTextBytes),
+		"path", intake.Shorten(path, maxTextBytes), "error", intake.Shorten(refused.Message, maxTextBytes),
 	}
 	if refused.Count > 0 {
 		args = append(args, "points", refused.Count, "metric", intake.Shorten(refused.Metric, maxTextBytes))
