@@ -46,6 +46,14 @@ func (s *Server) Tokens(ctx context.Context, req *connect.Request[dmtv1.TokensRe
 // SetToken makes a token or gives one another secret. With the same secret again it
 // changes nothing.
 func (s *Server) SetToken(ctx context.Context, req *connect.Request[dmtv1.SetTokenRequest]) (*connect.Response[dmtv1.Token], error) {
+	if req.Msg.GetRotate() && !s.node.FormatEnabled(storage.ClusterFormat1) { // an old leader would not check
+		list := s.node.Store().Tokens()
+		if at := slices.IndexFunc(list, func(t storage.Token) bool { return t.Name == req.Msg.GetToken().GetName() }); at >= 0 {
+			if err := checkNotExpired(list[at], s.node.Now()); err != nil {
+				return nil, err
+			}
+		}
+	}
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.SetTokenRequest) (*dmtv1.Token, error) {
 		return s.setToken(ctx, r, false)
 	}, dmtv1connect.TrackerClient.SetToken)
@@ -111,16 +119,23 @@ func rotatedToken(t storage.Token, secret storage.Secret, r *dmtv1.SetTokenReque
 	old := t.Secrets[len(t.Secrets)-1]
 	old.ExpiresMs = min(now.Add(keep).UnixMilli(), cmp.Or(old.ExpiresMs, math.MaxInt64), cmp.Or(t.ExpiresMs, math.MaxInt64))
 	t.Secrets = []storage.Secret{old, secret}
-	switch expires := r.GetToken().GetExpires(); {
-	case expires != nil:
-		if t.CreatedMs, t.ExpiresMs = now.UnixMilli(), expires.AsTime().UnixMilli(); t.ExpiresMs <= t.CreatedMs {
-			return t, &window.InputError{Field: "token.expires", Reason: api.ReasonRange, Message: "lies in the past"}
-		}
-	case t.ExpiresMs != 0 && t.ExpiresMs <= now.UnixMilli():
-		return t, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonRange, "token.expires", ""),
-			"token %q %s, so a new secret would not work: rotate it with a new expiry (--expires)", t.Name, describeExpiry(time.UnixMilli(t.ExpiresMs), now))
+	expires := r.GetToken().GetExpires()
+	if expires == nil {
+		return t, checkNotExpired(t, now)
+	}
+	if t.CreatedMs, t.ExpiresMs = now.UnixMilli(), expires.AsTime().UnixMilli(); t.ExpiresMs <= t.CreatedMs {
+		return t, &window.InputError{Field: "token.expires", Reason: api.ReasonRange, Message: "lies in the past"}
 	}
 	return t, nil
+}
+
+// checkNotExpired rejects the rotation of an expired token.
+func checkNotExpired(t storage.Token, now time.Time) error {
+	if t.ExpiresMs == 0 || t.ExpiresMs > now.UnixMilli() {
+		return nil
+	}
+	return api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonRange, "token.expires", ""),
+		"token %q %s, so a new secret would not work: rotate it with a new expiry (--expires)", t.Name, describeExpiry(time.UnixMilli(t.ExpiresMs), now))
 }
 
 // newToken checks what a token is to be.
