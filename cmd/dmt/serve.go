@@ -211,14 +211,9 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 	if err != nil {
 		return server.Options{}, err
 	}
-	var secret *certs.Pair
-	if a.memberSecret != "" {
-		if secret, err = certs.OpenSecret(a.memberSecret); err != nil {
-			return server.Options{}, cli.Usagef("--member-secret-file: %v", err)
-		}
-		if tokens.WorldReadable(a.memberSecret) {
-			logger.Warn("member secret is readable by all users", "file", a.memberSecret)
-		}
+	secret, err := openMemberSecret(a.memberSecret, logger)
+	if err != nil {
+		return server.Options{}, cli.Usagef("--member-secret-file: %v", err)
 	}
 	return server.Options{
 		Certificates: certificates, MemberSecret: secret, PlainText: server.PlainText(a.plainText),
@@ -241,4 +236,18 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 			MinFreeDisk: a.minFreeDisk, TimeoutScale: float64(a.maxRoundTrip) / float64(raftfsm.RoundTrip),
 		},
 	}, nil
+}
+
+// openMemberSecret returns nil if path is empty.
+func openMemberSecret(path string, log *slog.Logger) (*certs.Pair, error) {
+	if path == "" {
+		return nil, nil
+	}
+	if err := tokens.CheckMode(path); err != nil {
+		return nil, err
+	}
+	if tokens.WorldReadable(path) {
+		log.Warn("member secret is readable by all users", "file", path)
+	}
+	return certs.OpenSecret(path)
 }

@@ -49,14 +49,19 @@ func WorldReadable(path string) bool {
 	return err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o004 != 0
 }
 
-// Read returns the secret in a file. It rejects a file that all users may write.
-func Read(path string) (string, error) {
+// CheckMode rejects a file with a secret if all users may write it.
+func CheckMode(path string) error {
 	info, err := os.Stat(path)
-	if err != nil {
-		return "", err
+	if err == nil && info.Mode().Perm()&0o002 != 0 {
+		return fmt.Errorf("%s is writable by all users (mode %v): chmod 600 %s", path, info.Mode().Perm(), path)
 	}
-	if info.Mode().Perm()&0o002 != 0 {
-		return "", fmt.Errorf("%s is writable by all users (mode %v): chmod 600 %s", path, info.Mode().Perm(), path)
+	return err
+}
+
+// Read returns the secret in a file that passes CheckMode.
+func Read(path string) (string, error) {
+	if err := CheckMode(path); err != nil {
+		return "", err
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {
