@@ -336,10 +336,8 @@ func inInterval(x *big.Rat, lower, upper sketch.Number) bool {
 }
 
 func ratOf(n sketch.Number) *big.Rat {
-	if i, ok := n.Int64(); ok {
-		return big.NewRat(i, 1)
-	}
-	return new(big.Rat).SetFloat64(n.Float64())
+	r, _ := bigOf(n).Rat(nil) // exact for finite numbers
+	return r
 }
 
 // complete compares who is said to be missing, and what that could change, with the
