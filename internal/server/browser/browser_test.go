@@ -339,7 +339,7 @@ func TestRefresh_KeepsFocusAndInput(t *testing.T) {
 	b.do(chromedp.Focus(".name a"))
 	cluster.Restart(follower)
 	b.awaitRefresh("!" + alarm)
-	check("the end of an alarm", "/metric?metric=page_us")
+	check("the end of an alarm", "./metric?metric=page_us")
 
 	b.do(chromedp.Navigate(home+"metric?metric=page_us"), chromedp.Focus("#picture"))
 	cluster.Kill(follower)
