@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -26,46 +27,125 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// What a released build has written opens whole, and is answered as it was then. See
-// testdata/released/make.sh.
+// sample is an unpacked archive of testdata/released/make.sh.
+type sample struct {
+	dir     string
+	written time.Time
+	queries string // name of a file with one query per line
+	token   string // empty for format version 1
+}
+
+// openSample also advances the fake clock to the time at which the sample was written.
+func openSample(t *testing.T, release string, version int) sample {
+	t.Helper()
+	s := sample{dir: unpack(t, release+".tar.gz"), queries: "testdata/released/questions.txt"}
+	seconds, err := strconv.ParseInt(readText(t, s.path("time")), 10, 64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.written = time.Unix(seconds, 0)
+	if version >= 2 {
+		s.queries, s.token = s.path("queries"), readText(t, s.path("token"))
+	}
+	time.Sleep(time.Until(s.written))
+	return s
+}
+
+func (s sample) path(name string) string { return filepath.Join(s.dir, name) }
+
+// post sends JSON with the sample's token, and returns the status and body of the response.
+func (s sample) post(t *testing.T, url, body string) (int, []byte) {
+	t.Helper()
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, url, strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	req.Header.Set("Content-Type", "application/json")
+	if s.token != "" {
+		req.Header.Set("Authorization", "Bearer "+s.token)
+	}
+	res, err := inMemoryHTTP().Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := io.ReadAll(res.Body)
+	if err := errors.Join(err, res.Body.Close()); err != nil {
+		t.Fatal(err)
+	}
+	return res.StatusCode, text
+}
+
+func (s sample) checkCount(t *testing.T, addr string, metric window.Metric, want uint64) {
+	t.Helper()
+	c, err := client.New([]string{addr}, client.Options{Token: s.token, HTTPClient: inMemoryHTTP()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close(t.Context())
+	if a, err := c.Query(t.Context(), window.Query{Metric: metric}); err != nil || a.Count() != want {
+		t.Errorf("Query(%s) = %+v, %v, want %d values", metric, a, err, want)
+	}
+}
+
+// checkVersion2 checks that a token is still required, and that the OTLP stream continues
+// from its checkpoint. A forgotten stream would count its first point again.
+func (s sample) checkVersion2(t *testing.T, addr string) {
+	t.Helper()
+	url, point := "http://"+addr+"/v1/metrics", readText(t, s.path("next-point.json"))
+	if status, body := (sample{}).post(t, url, point); status != http.StatusUnauthorized {
+		t.Errorf("export without a token = %d %s, want 401", status, body)
+	}
+	if status, body := s.post(t, url, point); status != http.StatusOK {
+		t.Errorf("export = %d %s, want 200", status, body)
+	}
+	s.checkCount(t, addr, "stream", 20)
+}
+
+func readText(t *testing.T, file string) string {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.TrimSpace(string(text))
+}
+
+// The files of each release open completely and give the results that they gave then.
 func TestReleased_OpensWhole(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		dir := unpack(t, "f6bf85f.tar.gz")
-		text, err := os.ReadFile(filepath.Join(dir, "time"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		written, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
-		if err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(time.Until(time.Unix(written, 0)))
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
+	for release, version := range map[string]int{"f6bf85f": 1, "0ed33a2": 2} {
+		t.Run(release, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := openSample(t, release, version)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
 
-		// It was killed at work. What was acknowledged last is in its log only.
-		addr := serveAt(t, filepath.Join(dir, "member"), time.Unix(written, 0))
-		sameAnswers(t, addr, filepath.Join(dir, "member.answers"))
+				// The member was killed, so its last acknowledged write is only in the log.
+				killed := serveAt(t, s.path("member"), s.written)
+				s.checkAnswers(t, killed, "member.answers")
 
-		spooled, err := client.New([]string{addr}, client.Options{Spool: filepath.Join(dir, "spool"), HTTPClient: inMemoryHTTP()})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := spooled.Close(ctx); err != nil {
-			t.Errorf("ship what is in the spool: %v", err)
-		}
-		c := at(t, addr)
-		if a, err := c.Query(ctx, window.Query{Metric: "spooled"}); err != nil || a.Count() != 3 {
-			t.Errorf("of the spool %+v, %v is counted, want 3 values", a, err)
-		}
+				spooled, err := client.New([]string{killed}, client.Options{Spool: s.path("spool"), Token: s.token, HTTPClient: inMemoryHTTP()})
+				if err != nil {
+					t.Fatal(err)
+				}
+				if err := spooled.Close(ctx); err != nil {
+					t.Errorf("send the spool: %v", err)
+				}
+				s.checkCount(t, killed, "spooled", 3)
 
-		restored := filepath.Join(dir, "restored")
-		if _, err := raftfsm.Restore(ctx, filepath.Join(dir, "backup.db"), restored, raftfsm.RestoreOptions{}); err != nil {
-			t.Fatal(err)
-		}
-		sameAnswers(t, serveAt(t, restored, time.Unix(written, 0)), filepath.Join(dir, "backup.answers"))
-	})
+				if _, err := raftfsm.Restore(ctx, s.path("backup.db"), s.path("restored"), raftfsm.RestoreOptions{}); err != nil {
+					t.Fatal(err)
+				}
+				restored := serveAt(t, s.path("restored"), s.written)
+				s.checkAnswers(t, restored, "backup.answers")
+
+				if version >= 2 {
+					s.checkVersion2(t, killed)
+					s.checkVersion2(t, restored)
+				}
+			})
+		})
+	}
 }
 
 // The member was stopped when it had a configuration, and its cluster no name yet.
@@ -109,30 +189,15 @@ func serveAt(t *testing.T, dir string, now time.Time) (addr string) {
 	return s.Addr()
 }
 
-// sameAnswers asks all questions again. Answers may have got more fields since.
-func sameAnswers(t *testing.T, addr, file string) {
+// checkAnswers repeats all queries. A result may have gained fields since the release.
+func (s sample) checkAnswers(t *testing.T, addr, file string) {
 	t.Helper()
-	questions, err := os.ReadFile("testdata/released/questions.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
-	answers, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	asked, wanted := strings.Split(strings.TrimSpace(string(questions)), "\n"), strings.Split(strings.TrimSpace(string(answers)), "\n")
+	asked, wanted := strings.Split(readText(t, s.queries), "\n"), strings.Split(readText(t, s.path(file)), "\n")
 	if len(asked) != len(wanted) {
 		t.Fatalf("%d questions and %d answers", len(asked), len(wanted))
 	}
 	for i, question := range asked {
-		res, err := inMemoryHTTP().Post("http://"+addr+"/dmt.v1.Tracker/Query", "application/json", strings.NewReader(question))
-		if err != nil {
-			t.Fatal(err)
-		}
-		body, err := io.ReadAll(res.Body)
-		if err := errors.Join(err, res.Body.Close()); err != nil {
-			t.Fatal(err)
-		}
+		_, body := s.post(t, "http://"+addr+"/dmt.v1.Tracker/Query", question)
 		got, want := results(t, body), results(t, []byte(wanted[i]))
 		if !covers(got, want) {
 			t.Errorf("%s\nis answered %v\nwant %v", question, got, want)

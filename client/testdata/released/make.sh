@@ -1,13 +1,15 @@
 #!/bin/sh
-# make.sh DMT OUT.tar.gz keeps what a build of dmt writes, and what it answers then, for
-# TestReleased_OpensWhole: the directory of a member that is killed at work, a backup,
-# and the spool of a client whose cluster was away.
+# make.sh DMT OUT.tar.gz archives the files and query results of a released build for
+# TestReleased_OpensWhole: the directory of a killed member, a backup, and the spool of a
+# client whose cluster was down. Builds with format version 2 also store a token, a coarse
+# span and an OTLP stream.
 set -eu
 dmt=$(realpath "$1")
 out=$(realpath -m "$2")
 questions=$(realpath "$(dirname "$0")")/questions.txt
 work=$(mktemp -d)
 cd "$work"
+cp "$questions" queries
 "$dmt" serve --dir member --id m1 --addr 127.0.0.1:0 --retention forever >ready 2>log &
 pid=$!
 trap 'kill -9 $pid 2>/dev/null || true; rm -r "$work"' EXIT
@@ -18,12 +20,26 @@ done
 DMT_ADDR=$(tail -n 1 ready)
 export DMT_ADDR
 
-# answers FILE writes a line for each question.
+# post PATH BODY sends JSON and prints the response on one line.
+post() {
+	response=$(curl -sS -H 'Content-Type: application/json' -H "Authorization: Bearer ${DMT_TOKEN:-}" -d "$2" "http://$DMT_ADDR$1")
+	printf '%s\n' "$response"
+}
+
+# answers FILE writes a line for each query.
 answers() {
-	while read -r question; do
-		curl -sS -H 'Content-Type: application/json' -d "$question" "http://$DMT_ADDR/dmt.v1.Tracker/Query"
-		echo
-	done <"$questions" >"$1"
+	while read -r query; do post /dmt.v1.Tracker/Query "$query"; done <queries >"$1"
+}
+
+# point N prints point N of a cumulative stream that gains 10 values with each.
+start=$(($(date +%s) - 60))
+point() {
+	cat <<-JSON
+		{"resourceMetrics":[{"resource":{"attributes":[{"key":"host.name","value":{"stringValue":"a"}}]},
+		"scopeMetrics":[{"metrics":[{"name":"stream","exponentialHistogram":{"aggregationTemporality":2,"dataPoints":[
+		{"startTimeUnixNano":"${start}000000000","timeUnixNano":"$((start + 10 * $1))000000000","count":"${1}0","scale":3,
+		"positive":{"offset":20,"bucketCounts":["${1}0"]}}]}}]}]}]}
+	JSON
 }
 
 awk 'BEGIN {
@@ -38,6 +54,22 @@ awk 'BEGIN {
 "$dmt" add lat --node b -- -5 0 9223372036854775807 0.125
 "$dmt" quarantine lat --node b --reason test --by make --yes
 "$dmt" delete rtt --node n3 --yes
+extras=
+if "$dmt" token list >/dev/null 2>&1; then
+	"$dmt" token reset --dir member --save token
+	DMT_TOKEN=$(cat token)
+	export DMT_TOKEN
+	post /v1/metrics "$(point 1)"
+	point 2 >next-point.json
+	sketch=$("$dmt" export 'size{kind="get"}' | sed -n 's/.*"sketch":"\([^"]*\)".*/\1/p')
+	post /dmt.v1.Tracker/Ingest '{"batches":[{"producer":"AAECAwQFBgcICQoLDA0ODw==","seq":1,"seen_ms":'"${start}000"',
+		"entries":[{"metric":"coarse","node":"a","start":1795428000,"width_s":3600,"sketch":"'"$sketch"'"}]}]}'
+	cat >>queries <<-JSON
+		{"metric":"stream"}
+		{"metric":"coarse","from":"2026-11-23T10:30:00Z","to":"2026-11-23T10:31:00Z"}
+	JSON
+	extras='queries token next-point.json'
+fi
 answers backup.answers
 "$dmt" backup backup.db
 printf '5\n6\n7\n' | "$dmt" agent --metric spooled --node away --spool spool --addr 127.0.0.1:9 --timeout 1s || true
@@ -45,5 +77,5 @@ printf '5\n6\n7\n' | "$dmt" agent --metric spooled --node away --spool spool --a
 answers member.answers
 kill -9 $pid
 date +%s >time
-tar -cf - member backup.db spool ./*.answers time | gzip -9 >"$out"
+tar -cf - member backup.db spool ./*.answers time $extras | gzip -9 >"$out"
 ls -l "$out"
