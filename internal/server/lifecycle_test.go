@@ -98,6 +98,12 @@ func TestHealth(t *testing.T) {
 			return body
 		}
 		f("/healthz", 200, "ok")
+		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+		defer cancel()
+		waitFor(ctx, t, "the member to sync its tokens", func() bool {
+			_, body := c.get("/readyz")
+			return !strings.Contains(body, "tokens")
+		})
 		f("/readyz", 200, "ok")
 		f("/readyz?noleader", 200, "ok")
 		if got := grpc(""); !strings.Contains(got, `"SERVING_STATUS_SERVING"`) {
@@ -111,8 +117,6 @@ func TestHealth(t *testing.T) {
 		}
 		cluster.Kill(0)
 		cluster.Kill(1)
-		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-		defer cancel()
 		waitFor(ctx, t, "the loss of the leader to show", func() bool {
 			status, _ := c.get("/readyz")
 			return status == 503
