@@ -32,6 +32,22 @@ type simBook struct {
 	ops     []porcupine.Operation
 }
 
+// simWindow is the number of a producer's latest batches whose outcome storage keeps.
+const simWindow = 8
+
+// isWindowFull reports whether another batch would make the retry of an unacknowledged one
+// too old to deduplicate. Real clients wait at that point.
+func (b *simBook) isWindowFull(producer int) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for name := range b.open {
+		if name.producer == producer && b.seqs[producer]+1-name.seq >= simWindow {
+			return true
+		}
+	}
+	return false
+}
+
 func newSimBook() *simBook {
 	return &simBook{
 		open: make(map[simName]int64), settled: make(map[simName]bool), invoked: make(map[string]uint64),

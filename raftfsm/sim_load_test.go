@@ -146,6 +146,9 @@ func (s *sim) rest(rnd *rand.Rand, mean time.Duration, stop <-chan struct{}) boo
 // write sends batches of a producer, each until it is settled.
 func (s *sim) write(producer int, rnd *rand.Rand, stop <-chan struct{}) {
 	for s.rest(rnd, simGap, stop) {
+		if s.book.isWindowFull(producer) {
+			continue
+		}
 		name := s.book.invoke(producer)
 		applied := false
 		for !s.send(name, rnd, &applied) {
