@@ -175,9 +175,21 @@ func (s *sim) stopsWith(m *simMember, want error) {
 			}
 		}
 		if time.Now().After(deadline) || !s.net.sleep(100*time.Millisecond) {
-			s.fail("member %s stops with %v, want %T", m.id, err.error, want)
+			s.fail("member %s stops with %v, want %T%s", m.id, err.error, want, s.describeMembers())
 		}
 	}
+}
+
+// describeMembers returns one line for each running member. A seed fixes the faults but
+// not the scheduling, so a replay may not show the same state.
+func (s *sim) describeMembers() (text string) {
+	for _, m := range s.members {
+		if n := m.running(); n != nil {
+			text += fmt.Sprintf("\n%s: %v in term %d, last index %d, committed %d, differences %q, stopped with %v",
+				m.id, n.raft.State(), n.raft.CurrentTerm(), n.raft.LastIndex(), n.logs.Committed(), n.differences.all(n.servers()), m.stopped.Load())
+		}
+	}
+	return text
 }
 
 // simStopped is why a member has stopped by itself.
