@@ -119,7 +119,7 @@ func TestChild_ProducesUntilKilled(t *testing.T) {
 // random moments, while the cluster is well, cut off, and loses members; in the
 // end every bucket of every node holds what was added to it, on every member.
 func TestSpool_RealProcessKilledAgainAndAgain(t *testing.T) {
-	t.Parallel()
+	// Not parallel: a forked child can hold the file locks of tests in fake time.
 	// No step relies on a stable leader, so elections may be fast.
 	cluster := clustertest.Start(t, 3, clustertest.Options{Raft: raftfsm.Options{TimeoutScale: raftfsm.DefaultTimeoutScale}})
 	seed := uint64(time.Now().UnixNano())

@@ -36,7 +36,7 @@ func TestPlantedBugs_AreFound(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds other tests, and runs them until they fail")
 	}
-	t.Parallel()
+	// Not parallel: a forked child can hold the file locks of tests in fake time.
 	dir := t.TempDir()
 	simulation, storage := buildPlanted(t, dir, "raftfsm"), buildPlanted(t, dir, "storage")
 	for _, p := range plantedBugs {

@@ -73,7 +73,7 @@ func startNginx(t *testing.T, upstream string) *http.Transport {
 }
 
 func TestNginx_TLS(t *testing.T) {
-	t.Parallel()
+	// Not parallel: a forked child can hold the file locks of tests in fake time.
 	if _, err := exec.LookPath("nginx"); err != nil {
 		t.Skip("nginx is not installed")
 	}
