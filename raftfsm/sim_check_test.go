@@ -37,11 +37,11 @@ const simWindow = 8
 
 // isWindowFull reports whether another batch would make the retry of an unacknowledged one
 // too old to deduplicate. Real clients wait at that point.
-func (b *simBook) isWindowFull(producer int) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for name := range b.open {
-		if name.producer == producer && b.seqs[producer]+1-name.seq >= simWindow {
+func (k *simBook) isWindowFull(producer int) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for name := range k.open {
+		if name.producer == producer && k.seqs[producer]+1-name.seq >= simWindow {
 			return true
 		}
 	}
