@@ -1,7 +1,5 @@
 package storage
 
-import "runtime"
-
 // Memory is bounded by waiting. The leader refuses values before the log when its
 // own head is twice over its limit (Overloaded); a member whose disk is slower than
 // the leader's sees only what is committed already, and may not refuse it. So its
@@ -62,21 +60,5 @@ func (db *DB) setRewriting(on bool) {
 	defer db.mu.Unlock()
 	if db.rewriting = on; !on {
 		db.makeRoom()
-	}
-}
-
-// A flush works for seconds where a question takes one millisecond, and the
-// scheduler lets it go on for ten before somebody else's turn: on few cores
-// answers and acknowledgements would wait that long. So it lets others go first
-// every tenth of a millisecond or so.
-const (
-	yieldDeltas = 64 // merged into the fleet, or put as they came
-	yieldRows   = 8  // rolled up
-)
-
-// yield lets others go first in every nth step.
-func yield(step, n int) {
-	if step&(n-1) == n-1 {
-		runtime.Gosched()
 	}
 }

@@ -134,6 +134,7 @@ type flusher struct {
 	acc        *sketch.Accumulator
 	w          rows.Writer
 	slab       rows.Slab // of what bbolt keeps until the commit
+	yielder    yielder
 
 	before  state // of the file, with rolledUp and progress as this flush has moved them
 	end     state // to be stored

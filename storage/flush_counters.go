@@ -46,7 +46,7 @@ func (f *flusher) writeCounters() error {
 	for _, m := range metrics {
 		row := f.changes[m]
 		for i := 0; len(rest) > 0 && rest[0].Metric == m.number; i++ {
-			yield(i, yieldDeltas)
+			f.yielder.yield(i, yieldDeltas)
 			n := 1
 			for n < len(rest) && rest[n].SeriesKey == rest[0].SeriesKey {
 				n++

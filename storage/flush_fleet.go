@@ -125,7 +125,7 @@ func (f *flusher) cellFleet(c *cell) ([]byte, error) {
 	c.metric.fleetMu.Lock()
 	defer c.metric.fleetMu.Unlock()
 	if b.merged < len(b.deltas) {
-		if err := b.merge(b.deltas, f.acc, f.precision); err != nil {
+		if err := b.merge(b.deltas, f.acc, f.precision, &f.yielder); err != nil {
 			return nil, err
 		}
 	}

@@ -13,7 +13,7 @@ func (f *flusher) writeNodes(p *part) error {
 	merged := deltas[:0]
 	stored := p.stored
 	for i := 0; len(deltas) > 0; i++ {
-		yield(i, yieldDeltas)
+		f.yielder.yield(i, yieldDeltas)
 		node, n := deltas[0].node, 1
 		if p.upTo > 0 && node >= p.upTo {
 			break // it will find them in the finer rows

@@ -157,7 +157,7 @@ func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) err
 	}
 	table := rows.NodeTable(f.tiers[tier].Width)
 	for i, row := range merged {
-		yield(i, yieldDeltas)
+		f.yielder.yield(i, yieldDeltas)
 		f.key = rows.NodeKey{Start: start, Metric: m.number, Node: nodes[first+i]}.Append(f.key[:0])
 		f.w.PutSealed(table, f.key, row)
 	}
@@ -174,7 +174,7 @@ func (f *flusher) rollUpNodes(tier int, start int64, m *metric, finer []finerBuc
 		if i > 0 && budget <= 0 {
 			break
 		}
-		yield(i, yieldRows)
+		f.yielder.yield(i, yieldRows)
 		sketches = sketches[:0]
 		for k := range finer {
 			value, err := f.rowOf(tier-1, m, node, &finer[k])

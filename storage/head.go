@@ -171,7 +171,7 @@ func (db *DB) accumulator(precision int) *sketch.Accumulator {
 
 // merge brings the fleet sketch of a head bucket up to the given deltas.
 // metric.fleetMu is held.
-func (b *headBucket) merge(deltas []delta, acc *sketch.Accumulator, precision int) error {
+func (b *headBucket) merge(deltas []delta, acc *sketch.Accumulator, precision int, y *yielder) error {
 	acc.Reset(precision)
 	if b.merged > 0 {
 		if err := acc.MergeBinary(b.fleet); err != nil {
@@ -180,7 +180,7 @@ func (b *headBucket) merge(deltas []delta, acc *sketch.Accumulator, precision in
 	}
 	rest := deltas[b.merged:]
 	for i := 0; len(rest) > 0; i++ {
-		yield(i, yieldDeltas)
+		y.yield(i, yieldDeltas)
 		next, n := rest[0].sketch, 1
 		if s := rest[0].sum; s != nil && s.deltas <= len(rest) {
 			next, n = s.sketch, s.deltas

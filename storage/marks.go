@@ -138,7 +138,7 @@ func parseMark(b []byte) (changedMs int64, value []byte, err error) {
 func (f *flusher) writeMarks() {
 	keys := slices.SortedFunc(maps.Keys(f.h.marks), compareMarks)
 	for i, key := range keys {
-		yield(i, yieldDeltas)
+		f.yielder.yield(i, yieldDeltas)
 		if row := f.h.marks[key]; row != nil {
 			f.w.Put(rows.TableMarks, key[:], row)
 		} else {

@@ -36,8 +36,9 @@ func (db *DB) fleetView(ctx context.Context, c *selection, r, merged spanFor) (*
 	if merged != nil {
 		span = merged(&v.live)
 	}
+	var y yielder
 	for len(locked) > 0 {
-		if err := v.advance(ctx, locked[0], span, acc); err != nil {
+		if err := v.advance(ctx, locked[0], span, acc, &y); err != nil {
 			v.close()
 			return nil, err
 		}
@@ -49,7 +50,7 @@ func (db *DB) fleetView(ctx context.Context, c *selection, r, merged spanFor) (*
 
 // advance brings the fleet sketches of a metric that lie in a span up to the view.
 // metric.fleetMu is held.
-func (v *view) advance(ctx context.Context, m *metric, span window.Span, acc *sketch.Accumulator) error {
+func (v *view) advance(ctx context.Context, m *metric, span window.Span, acc *sketch.Accumulator, y *yielder) error {
 	for h := range v.heads {
 		cells := v.heads[h].buckets[m.number]
 		for i := range cells {
@@ -58,7 +59,7 @@ func (v *view) advance(ctx context.Context, m *metric, span window.Span, acc *sk
 				if err := v.alive(ctx); err != nil {
 					return err
 				}
-				if err := c.bucket.merge(c.deltas, acc, v.cluster.Precision); err != nil {
+				if err := c.bucket.merge(c.deltas, acc, v.cluster.Precision, y); err != nil {
 					return err
 				}
 			}

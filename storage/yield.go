@@ -1,0 +1,44 @@
+package storage
+
+import (
+	"runtime"
+	"time"
+)
+
+// Steps between two yields, each about 100 µs of work. More makes requests wait longer;
+// fewer adds scheduling overhead.
+const (
+	yieldDeltas = 64 // deltas merged or rows written
+	yieldRows   = 8  // rows rolled up
+)
+
+// yielder lets short requests run ahead of a long job, such as a flush. Otherwise, on
+// a machine with few cores, they would wait out the job's time slice of 10 ms.
+//
+// A yield costs the job a whole round of the scheduler, which takes many time slices when
+// other goroutines are busy. A job that yielded every 100 µs would then get almost no
+// processor time. So each wait is followed by an equally long period without yields.
+//
+// The zero value is ready for use by one goroutine.
+type yielder struct {
+	notBefore time.Time
+	gosched   func() // replaces runtime.Gosched in tests
+}
+
+// yield may give up the processor if step, counted from 0, completes a multiple of n steps.
+func (y *yielder) yield(step, n int) {
+	if step%n != n-1 {
+		return
+	}
+	began := time.Now()
+	if began.Before(y.notBefore) {
+		return
+	}
+	if y.gosched != nil {
+		y.gosched()
+	} else {
+		runtime.Gosched()
+	}
+	resumed := time.Now()
+	y.notBefore = resumed.Add(resumed.Sub(began))
+}
