@@ -23,7 +23,11 @@ const (
 	// table of request IDs.
 	ClusterFormat1 ClusterFormat = 1
 
-	latestClusterFormat = ClusterFormat1
+	// ClusterFormat2 adds resource labels, metrics of up to 64 labels, reports of series,
+	// and streams that are forgotten through the log.
+	ClusterFormat2 ClusterFormat = 2
+
+	latestClusterFormat = ClusterFormat2
 )
 
 // LatestClusterFormat returns the highest format that this build supports.

@@ -46,6 +46,9 @@ type Mark struct {
 type Marked struct {
 	Marks  []Mark
 	Deltas []Delta
+
+	// Reports take effect after Deltas. They need ClusterFormat2.
+	Reports []SeriesReport
 }
 
 // MarkHash returns 64 bits of the SHA-256 of a value. It is 0 for an empty value, which
@@ -89,6 +92,7 @@ func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
 	if !db.count(m.Deltas, index) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
+	db.applyReports(m.Reports)
 	for i := range m.Marks {
 		db.setMark(m.Marks[i].Key, m.Marks[i].Value)
 	}

@@ -2,6 +2,7 @@ package window
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -9,8 +10,8 @@ import (
 
 // Limits of a metric.
 const (
-	MaxMetricBytes     = 1024 // whole canonical text
-	MaxLabels          = 16
+	MaxMetricBytes     = 4096 // whole canonical text
+	MaxLabels          = 64   // without resource labels
 	MaxLabelValueBytes = 256 // unescaped
 )
 
@@ -126,6 +127,7 @@ func (m Metric) Labels() []Label {
 // parseLabels reads what follows the opening brace.
 func parseLabels(s string) ([]Label, error) {
 	var labels []Label
+	resource := 0
 	s = trimBlank(s)
 	if s == "}" {
 		return nil, nil
@@ -135,8 +137,14 @@ func parseLabels(s string) ([]Label, error) {
 		if err != nil {
 			return nil, err
 		}
-		if labels = append(labels, label); len(labels) > MaxLabels {
-			return nil, &InputError{Field: "metric", Reason: ReasonTooMany, Limit: "16", Message: "more than 16 labels"}
+		if labels = append(labels, label); label.IsResource() {
+			resource++
+		}
+		switch {
+		case resource > MaxResourceLabels:
+			return nil, tooManyLabels(MaxResourceLabels, "resource labels")
+		case len(labels)-resource > MaxLabels:
+			return nil, tooManyLabels(MaxLabels, "labels")
 		}
 		s = trimBlank(rest)
 		switch {
@@ -150,6 +158,10 @@ func parseLabels(s string) ([]Label, error) {
 			return nil, badInput("metric", ReasonBadMetric, "no comma or closing brace after label %q", label.Name)
 		}
 	}
+}
+
+func tooManyLabels(limit int, kind string) error {
+	return &InputError{Field: "metric", Reason: ReasonTooMany, Limit: strconv.Itoa(limit), Message: "more than " + strconv.Itoa(limit) + " " + kind}
 }
 
 // parseLabel reads one name="value" and returns what follows it.

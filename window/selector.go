@@ -13,9 +13,9 @@ import (
 // Limits of selectors and of what is made of them.
 const (
 	// MaxSelectorBytes bounds the whole text of a selector.
-	MaxSelectorBytes = 2048
+	MaxSelectorBytes = 2 * MaxMetricBytes
 	// MaxMatchers bounds the conditions of a selector.
-	MaxMatchers = 16
+	MaxMatchers = MaxLabels + MaxResourceLabels
 	// MaxPatternBytes bounds one regular expression, unescaped, and maxProgram
 	// the steps that it compiles to: matching takes up to so many for each byte.
 	MaxPatternBytes = 512
@@ -36,12 +36,14 @@ const (
 //	latency_us{route=~"/c.*"}       likewise; a regular expression, of the whole value
 //	latency_us{route!="/",env!~"t.*"}
 //
-// A label that a metric does not have matches as if its value were empty. The
+// A label that a metric does not have matches as if its value were empty. Every form
+// merges over the resource labels that it does not mention: see ResourcePrefix. The
 // zero Selector chooses nothing.
 type Selector struct {
 	name     string
 	text     string
-	one      bool // the identity of a metric
+	one      bool    // the identity of a metric
+	labels   []Label // of that metric
 	matchers []matcher
 }
 
@@ -86,7 +88,7 @@ func ParseSelector(s string) (Selector, error) {
 	}
 	if !open {
 		m, err := ParseMetric(s) // which says what is wrong with all the rest
-		return Selector{name: m.Name(), text: string(m), one: err == nil}, err
+		return Selector{name: m.Name(), text: string(m), one: err == nil, labels: m.Labels()}, err
 	}
 	sel.canonical()
 	return sel, nil
@@ -112,8 +114,7 @@ func (sel *Selector) parse(s string) (open bool, err error) {
 		}
 		open = open || m.op != opEqual
 		if sel.matchers = append(sel.matchers, m); len(sel.matchers) > MaxMatchers {
-			return false, &InputError{Field: "metric", Reason: ReasonTooMany, Limit: fmt.Sprint(MaxMatchers),
-				Message: fmt.Sprintf("more than %d labels", MaxMatchers)}
+			return false, tooManyLabels(MaxMatchers, "labels")
 		}
 		s = trimBlank(rest)
 		switch {
@@ -226,16 +227,19 @@ func (sel Selector) String() string { return sel.text }
 // Name returns the name of the metrics, without labels.
 func (sel Selector) Name() string { return sel.name }
 
-// Metric returns the one metric that is named, when no label is left open.
+// Metric returns the metric that is named, when no ordinary label is left open. The
+// selector also chooses those that differ from it in resource labels alone.
 func (sel Selector) Metric() (Metric, bool) { return Metric(sel.text), sel.one }
 
 // Match reports whether a metric, in canonical text, is chosen.
 func (sel Selector) Match(m Metric) bool {
-	if sel.one {
-		return string(m) == sel.text
-	}
-	if sel.name == "" || m.Name() != sel.name {
+	switch {
+	case sel.name == "" || m.Name() != sel.name:
 		return false
+	case sel.one && !m.mayHaveResource() && !Metric(sel.text).mayHaveResource():
+		return string(m) == sel.text
+	case sel.one:
+		return matchClosed(sel.labels, m.Labels())
 	}
 	labels := m.Labels()
 	for _, c := range sel.matchers {
@@ -260,12 +264,8 @@ func (c matcher) match(value string) bool {
 
 // value returns the value of a label, the empty one where it is missing.
 func value(labels []Label, name string) string {
-	for _, l := range labels {
-		if l.Name == name {
-			return l.Value
-		}
-	}
-	return ""
+	v, _ := resolve(labels, name)
+	return v
 }
 
 // Group returns the values that the metric has for some label names, in their
