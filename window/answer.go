@@ -40,6 +40,9 @@ type Answer struct {
 	// Quarantines is how many quarantines are in force that may leave values out of
 	// this answer. It is 0 for a question about what is quarantined.
 	Quarantines int
+	// Units lists, sorted, the units of the metrics that were merged in one group
+	// although their units differ. It is nil unless a group mixes at least two.
+	Units []string
 }
 
 // Result is the answer for one node, or for all of those asked for, over one
