@@ -12,7 +12,7 @@ import (
 const (
 	MaxMetricBytes     = 4096 // whole canonical text
 	MaxLabels          = 64   // without resource labels
-	MaxLabelValueBytes = 256 // unescaped
+	MaxLabelValueBytes = 256  // unescaped
 )
 
 // Metric is what is measured, as canonical text: a name, or a name with labels

@@ -62,7 +62,7 @@ func TestParseSelector_NamesWhatIsWrong(t *testing.T) {
 	f(`m{a!="`+strings.Repeat("x", MaxLabelValueBytes+1)+`"}`, ReasonTooLong, "at most 256")
 	f(`m{a=~"`+strings.Repeat("x{1000}", 50)+`"}`, ReasonTooLong, "steps in the expression")
 	f("m{a!=\"\"}"+strings.Repeat(" ", MaxSelectorBytes), ReasonTooLong, "bytes")
-	f(`m{`+strings.Repeat(`a!="1",`, MaxMatchers+1)+`*}`, ReasonTooMany, "more than 16")
+	f(`m{`+strings.Repeat(`a!="1",`, MaxMatchers+1)+`*}`, ReasonTooMany, "more than 80")
 }
 
 func TestSelector_Match(t *testing.T) {
@@ -151,7 +151,7 @@ func TestSelector_LawsOfTheText(t *testing.T) {
 }
 
 func FuzzParseSelector(f *testing.F) {
-	for _, s := range []string{"m", "m{*}", `m{a="1",*}`, `m{a=~"x.*",b!~"[y",c!="z"}`, `m{a=~"(a{9}){9}"}`, "m{a!=\"\\n\"}", `m{`} {
+	for _, s := range []string{"m", "m{*}", `m{a="1",*}`, `m{a=~"x.*",b!~"[y",c!="z"}`, `m{a=~"(a{9}){9}"}`, "m{a!=\"\\n\"}", `m{`, `m{__res_a="1",b="y"}`} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
@@ -172,5 +172,6 @@ func FuzzParseSelector(f *testing.F) {
 			t.Fatalf("ParseSelector(%q) is the metric %q, %v; ParseMetric says %q, %v", s, m, one, metric, err)
 		}
 		sel.Match(`m{a="1",b="y"}`)
+		sel.Match(`m{__res_a="1",b="y"}`)
 	})
 }

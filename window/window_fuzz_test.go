@@ -8,7 +8,8 @@ import (
 )
 
 func FuzzParseMetric(f *testing.F) {
-	for _, s := range []string{"a", `a{b="c"}`, `a{z="\"",b="\\\n"}`, "a{", "\xff", `:a{ b = "ü" , c="" }`} {
+	for _, s := range []string{"a", `a{b="c"}`, `a{z="\"",b="\\\n"}`, "a{", "\xff", `:a{ b = "ü" , c="" }`,
+		`a{__res_job="x",job="y",__res_unit="s"}`, `a{__res_="x",__res_1="y",__res_b=""}`, `a{__res___res_b="x",__res_b="y"}`} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
@@ -30,6 +31,7 @@ func FuzzParseMetric(f *testing.F) {
 		if err != nil || built != m {
 			t.Fatalf("%q is made of %q and %q, which make %q, %v", m, m.Name(), labels, built, err)
 		}
+		checkSelectsItself(t, m)
 	})
 }
 

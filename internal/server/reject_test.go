@@ -42,7 +42,7 @@ func TestReject_JSON(t *testing.T) {
 		f("Metrics", `{"selector":"m{a=~\"(\"}"}`, bad+"bad_pattern selector")
 		f("Metrics", `{"selector":"m{"}`, bad+"bad_metric selector")
 		f("AddValues", `{"metric":"m{a=\"1\",a=\"2\"}","node":"a","values":[1]}`, bad+"bad_metric metric")
-		f("AddValues", `{"metric":"`+strings.Repeat("m", 1025)+`","node":"a","values":[1]}`, bad+"too_long metric")
+		f("AddValues", `{"metric":"`+strings.Repeat("m", 4097)+`","node":"a","values":[1]}`, bad+"too_long metric")
 		f("AddValues", `{"metric":"m","values":[1]}`, bad+"empty node")
 		f("AddValues", `{"metric":"m","node":"`+strings.Repeat("n", 257)+`","values":[1]}`, bad+"too_long node")
 		f("AddValues", `{"metric":"m","node":"a\u0000b","values":[1]}`, bad+"bad_node node")

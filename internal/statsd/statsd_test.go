@@ -185,7 +185,11 @@ func TestParse_RefusesWithAReason(t *testing.T) {
 	f("a,\xff=1:1|ms", "bad_tag")
 	f(",x=1:1|ms", "bad_name")
 	f("a:1|ms|#b:"+strings.Repeat("v", window.MaxLabelValueBytes+1), "bad_tag")
-	f("a:1|ms|#a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p,q", "bad_tag")
+	tags := make([]string, window.MaxLabels+1)
+	for i := range tags {
+		tags[i] = fmt.Sprint("t", i)
+	}
+	f("a:1|ms|#"+strings.Join(tags, ","), "bad_tag")
 }
 
 func TestParse_AllocatesNothingOnceWarm(t *testing.T) {

@@ -17,9 +17,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxLine bounds a line. The longest that can be of use, with 16 tags of full length and
-// some values, is shorter.
-const maxLine = 8 << 10
+// maxLine bounds a line. It leaves as much room for values as the longest metric takes.
+const maxLine = 2 * window.MaxMetricBytes
 
 // Why an agent refuses lines, besides what packages statsd and intake find.
 var (
