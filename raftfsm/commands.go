@@ -104,6 +104,11 @@ func (n *Node) Coarsen(ctx context.Context, list []storage.Coarse) error {
 	if list = n.db.News(list); len(list) == 0 {
 		return nil
 	}
+	for _, c := range list {
+		if err := n.CheckMetric(c.Name); err != nil {
+			return err
+		}
+	}
 	return n.command(ctx, codec.KindCoarse, func(clockMs int64) []byte { return codec.EncodeCoarse(clockMs, list) })
 }
 

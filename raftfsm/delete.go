@@ -82,6 +82,9 @@ func (n *Node) takeOut(ctx context.Context, deletion *storage.Deletion, o takeOu
 	if err := n.mayCommand(o.kind); err != nil {
 		return Deleted{}, err
 	}
+	if err := n.CheckMetric(deletion.Metric); err != nil {
+		return Deleted{}, err
+	}
 	asked := deletion.Span
 	for tries := 0; ; tries++ {
 		if err := n.alignDelete(ctx, deletion, asked, o); err != nil {

@@ -153,9 +153,15 @@ func (n *Node) blockers(g gatedKind) []*FormatError {
 // checkKind returns a *FormatError if a kind of entry cannot be written now.
 func (n *Node) checkKind(kind byte) error {
 	if g, gated := gatedKinds[kind]; gated {
-		if list := n.blockers(g); len(list) > 0 {
-			return list[0]
-		}
+		return n.checkGate(g)
+	}
+	return nil
+}
+
+// checkGate returns the first of the blockers of g, or nil.
+func (n *Node) checkGate(g gatedKind) error {
+	if list := n.blockers(g); len(list) > 0 {
+		return list[0]
 	}
 	return nil
 }

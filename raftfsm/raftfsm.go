@@ -329,11 +329,15 @@ func (n *Node) WaitReady(ctx context.Context) error {
 
 // Ingest commits batches and returns one outcome per batch, in order. Batches
 // of concurrent calls share log entries. Only the leader accepts; others return
-// a NotLeaderError. See ErrIndeterminate for what an error may leave behind.
+// a NotLeaderError. See ErrIndeterminate for what an error may leave behind, and
+// CheckMetric for a *FormatError.
 //
 // Sketches must have been validated: they are not decoded here.
 func (n *Node) Ingest(ctx context.Context, batches []storage.Batch) ([]storage.Outcome, error) {
 	if err := n.Admits(); err != nil || len(batches) == 0 {
+		return nil, err
+	}
+	if err := n.checkBatchMetrics(batches); err != nil {
 		return nil, err
 	}
 	return n.prop.submit(ctx, n.ctx.Done(), batches)

@@ -21,6 +21,9 @@ func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRe
 		if err != nil {
 			return nil, err
 		}
+		if err := s.ingester.CheckMetric(d.Metric); err != nil {
+			return nil, err
+		}
 		done, err := s.node.Delete(ctx, raftfsm.Delete{Metric: d.Metric, Nodes: d.Nodes, Span: d.Span, Align: d.Align})
 		if err != nil {
 			return nil, err

@@ -23,6 +23,9 @@ func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.Quar
 		if err != nil {
 			return nil, err
 		}
+		if err := s.ingester.CheckMetric(d.Metric); err != nil {
+			return nil, err
+		}
 		done, err := s.node.Quarantine(ctx, raftfsm.Quarantine{
 			Delete:  raftfsm.Delete{Metric: d.Metric, Nodes: d.Nodes, Span: d.Span, Align: d.Align},
 			Release: r.GetRelease(), Reason: r.GetReason(), By: r.GetBy(),

@@ -28,6 +28,9 @@ func (in *Ingester) Batches(ctx context.Context, req *connect.Request[dmtv1.Inge
 	if err := in.checkWidths(req.Msg); err != nil {
 		return nil, err
 	}
+	if err := in.checkMetrics(req.Msg); err != nil {
+		return nil, err
+	}
 	forwarded := api.IsForwarded(req.Header())
 	res, err := forward.Retry(ctx, in.forwarder, forwarded, func(ctx context.Context) (*dmtv1.IngestResponse, error) {
 		return in.submit(ctx, req.Msg, forwarded)
@@ -73,6 +76,10 @@ func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequ
 	results := make([]result, len(reqs))
 	batches := make([]*validate.Batch, 0, len(reqs))
 	for i, req := range reqs {
+		// A follower of an older release forwards requests without this check.
+		if results[i].err = in.checkMetrics(req); results[i].err != nil {
+			continue
+		}
 		if batches, err = validator.AppendBatches(ctx, batches, req); err != nil {
 			results[i].err = err
 		}

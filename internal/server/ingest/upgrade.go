@@ -11,6 +11,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -45,4 +46,26 @@ func (in *Ingester) checkWidths(req *dmtv1.IngestRequest) error {
 		}
 	}
 	return nil
+}
+
+// checkMetrics rejects a request with a metric that not all members can read yet.
+// Followers must check this before they forward, because a leader of an older release
+// would reject the entry permanently.
+func (in *Ingester) checkMetrics(req *dmtv1.IngestRequest) error {
+	if in.node.FormatEnabled(storage.ClusterFormat2) {
+		return nil
+	}
+	for _, b := range req.GetBatches() {
+		for _, e := range b.GetEntries() {
+			if err := in.node.CheckMetric(e.GetMetric()); err != nil {
+				return retryAfterUpgrade(err)
+			}
+		}
+	}
+	return nil
+}
+
+// CheckMetric returns a retryable error if not all members can read a metric yet.
+func (in *Ingester) CheckMetric(m window.Metric) error {
+	return retryAfterUpgrade(in.node.CheckMetric(string(m)))
 }

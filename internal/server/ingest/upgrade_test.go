@@ -15,6 +15,7 @@ import (
 	"connectrpc.com/connect"
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/memnet"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
@@ -121,6 +122,49 @@ func TestUpgrade_RequestIDCountsOnceWhenAnOldMemberReturns(t *testing.T) {
 			if err != nil || res.GetDuplicate() != retry {
 				t.Errorf("addWithKey = %v, %v, want duplicate %v", res, err, retry)
 			}
+		}
+	})
+}
+
+func TestUpgrade_ExtendedMetricsWaitAndOthersDoNot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const extended = `m{__res_job="cart"}`
+		in := newUpgradingIngester(t, new(oldPeer))
+		s := sketch.New(sketch.DefaultPrecision)
+		s.AddInt(1)
+		encoded, err := s.MarshalBinary()
+		if err != nil {
+			t.Fatal(err)
+		}
+		request := func(seq uint64, metric string) *dmtv1.IngestRequest {
+			return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: []byte("0123456789abcdef"), Seq: seq, SeenMs: in.node.ClockMs(), Entries: []*dmtv1.Entry{
+				{Metric: metric, Node: "n", Start: window.TenSeconds.Floor(time.Now().Unix()), Sketch: encoded},
+			}}}}
+		}
+		wantRetry := func(call string, err error) {
+			t.Helper()
+			if d, _ := api.FromError(err); connect.CodeOf(err) != connect.CodeUnavailable || d.GetReason() != api.ReasonMemberTooOld {
+				t.Errorf("%s = %v, want unavailable with reason member_too_old", call, err)
+			}
+		}
+		_, err = in.Batches(t.Context(), connect.NewRequest(request(1, extended)))
+		wantRetry("Batches", err)
+		for _, id := range []string{"", "id"} {
+			_, err = in.Values(t.Context(), connect.NewRequest(&dmtv1.AddValuesRequest{Metric: extended, Node: "n", Values: []int64{1}, RequestId: id}))
+			wantRetry("Values with request ID "+id, err)
+		}
+		got := in.commitRequests(t.Context(), []*dmtv1.IngestRequest{request(1, extended), request(2, "m")})
+		wantRetry("commitRequests", got[0].err)
+		if got[1].err != nil || got[1].res.GetResults()[0].GetAccepted() != 1 {
+			t.Errorf("commitRequests of an ordinary metric = %+v, want it accepted", got[1])
+		}
+
+		if err := in.node.Remove(t.Context(), "old"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * time.Second)
+		if res, err := in.commitRequest(t.Context(), request(1, extended)); err != nil || res.GetResults()[0].GetAccepted() != 1 {
+			t.Errorf("commitRequest without the old member = %v, %v, want it accepted", res, err)
 		}
 	})
 }

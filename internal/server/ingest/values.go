@@ -35,6 +35,9 @@ func (in *Ingester) Values(ctx context.Context, req *connect.Request[dmtv1.AddVa
 	if err := auth.CallerOf(ctx).CheckWrite(req.Msg.GetMetric(), req.Msg.GetNode()); err != nil {
 		return nil, err
 	}
+	if err := in.CheckMetric(v.metric); err != nil {
+		return nil, err
+	}
 	if req.Msg.GetRequestId() == "" && req.Msg.GetCaller() == "" {
 		full, err := in.addWithoutKey(ctx, v)
 		if err == nil {

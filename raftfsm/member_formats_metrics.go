@@ -1,0 +1,56 @@
+package raftfsm
+
+import (
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Limits of a metric before storage.ClusterFormat2.
+const (
+	format1MetricBytes = 1024
+	format1Labels      = 16
+)
+
+// extendedMetric gates entries of any kind that contain a metric for which
+// isExtendedMetric is true.
+var extendedMetric = gatedKind{"extended_metric", storage.ClusterFormat2}
+
+// isExtendedMetric reports whether a metric needs storage.ClusterFormat2: older members
+// cannot read it, or would treat its resource labels as ordinary ones. It is false for
+// text that no release accepts.
+func isExtendedMetric(text string) bool {
+	m, err := window.ParseMetric(text)
+	if err != nil {
+		return false
+	}
+	labels := m.Labels()
+	return len(m) > format1MetricBytes || len(labels) > format1Labels || slices.ContainsFunc(labels, window.Label.IsResource)
+}
+
+// CheckMetric returns a *FormatError if a metric may not enter the log until all members
+// are upgraded, because it has more than 16 labels, more than 1,024 bytes or a resource
+// label. It does not validate the metric. It works on followers too, and parses nothing
+// once the upgrade is complete.
+func (n *Node) CheckMetric(metric string) error {
+	if n.FormatEnabled(extendedMetric.since) || !isExtendedMetric(metric) {
+		return nil
+	}
+	return n.checkGate(extendedMetric)
+}
+
+// checkBatchMetrics is CheckMetric for all metrics of the batches.
+func (n *Node) checkBatchMetrics(batches []storage.Batch) error {
+	if n.FormatEnabled(extendedMetric.since) {
+		return nil
+	}
+	for i := range batches {
+		for j := range batches[i].Deltas {
+			if err := n.CheckMetric(batches[i].Deltas[j].Metric); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
