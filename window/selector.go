@@ -281,8 +281,8 @@ func (m Metric) Group(names []string) []Label {
 
 // checkGroupBy refuses what are no label names.
 func (q Query) checkGroupBy() error {
-	if len(q.GroupBy) > MaxLabels {
-		return tooLong("group_by", ReasonTooMany, len(q.GroupBy), MaxLabels, "labels")
+	if len(q.GroupBy) > MaxMatchers {
+		return tooLong("group_by", ReasonTooMany, len(q.GroupBy), MaxMatchers, "labels")
 	}
 	for i, n := range q.GroupBy {
 		field := fmt.Sprintf("group_by[%d]", i)

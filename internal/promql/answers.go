@@ -85,6 +85,9 @@ func (v *evaluation) answers(m *merged, q window.Query) ([]group, error) {
 		if none, err := unknown(err); none || err != nil {
 			return nil, err
 		}
+		if len(a.Units) > 0 {
+			v.warnings = note(v.warnings, "%s mixes the units %s: select one with unit=%q, or group by unit", q.Metric.Name(), strings.Join(a.Units, ", "), a.Units[0])
+		}
 		if groups, err = v.sort(groups, byLabels, m, &a, ends, i, n); err != nil {
 			return nil, err
 		}

@@ -20,6 +20,9 @@ const (
 // metric has no such label of its own.
 const instanceLabel = "instance"
 
+// unitLabel is the short name of window.UnitLabel.
+const unitLabel = "unit"
+
 const exported = "exported_"
 
 func shown(own string) string {
@@ -37,11 +40,20 @@ func own(label string) string {
 	return label
 }
 
-// ShownLabels returns the labels of a metric as PromQL has them.
-func ShownLabels(m window.Metric) []window.Label {
-	labels := m.Labels()
-	for i := range labels {
-		labels[i].Name = shown(labels[i].Name)
+// ShownLabels returns the labels of a metric as PromQL has them. Resource labels lose their
+// prefix, and are hidden by an ordinary label of the same name.
+func ShownLabels(m window.Metric) []window.Label { return shownLabels(m.Labels()) }
+
+func shownLabels(stored []window.Label) []window.Label {
+	labels := make([]window.Label, 0, len(stored))
+	for _, l := range stored {
+		if short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix); ok && labelForm.MatchString(short) {
+			if slices.ContainsFunc(stored, func(other window.Label) bool { return other.Name == short }) {
+				continue
+			}
+			l.Name = short
+		}
+		labels = append(labels, window.Label{Name: shown(l.Name), Value: l.Value})
 	}
 	return sorted(labels)
 }

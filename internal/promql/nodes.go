@@ -1,6 +1,7 @@
 package promql
 
 import (
+	"maps"
 	"regexp/syntax"
 	"slices"
 	"strings"
@@ -19,7 +20,7 @@ func (v *evaluation) nodes(m *merged, c matcher, metrics []window.Metric) error 
 		}
 		var ok bool
 		if patterns, ok = globs(tree.Simplify()); !ok {
-			if patterns, err = v.matching(c, metrics); err != nil {
+			if patterns, err = v.matching(c, metrics, v.span(m)); err != nil {
 				return err
 			}
 		}
@@ -46,30 +47,31 @@ func (v *evaluation) nodes(m *merged, c matcher, metrics []window.Metric) error 
 	return nil
 }
 
-// matching returns the nodes of metrics that a regular expression matches, as patterns.
-func (v *evaluation) matching(c matcher, metrics []window.Metric) ([]string, error) {
-	found := make(map[string]bool)
-	var patterns []string
+// matching returns the nodes of metrics that a regular expression matches, as patterns. If
+// these are too many for a query, it returns only those with values in the span.
+func (v *evaluation) matching(c matcher, metrics []window.Metric, span window.Span) ([]string, error) {
+	live := make(map[string]bool) // by pattern
 	for _, m := range metrics {
 		nodes, err := v.source.Nodes(v.ctx, m)
 		if _, err = unknown(err); err != nil {
 			return nil, err
 		}
 		for _, n := range nodes {
-			if !found[n] && c.re.MatchString(n) {
-				found[n] = true
-				patterns = append(patterns, escapeGlob(n))
+			if c.re.MatchString(n.Node) {
+				pattern := escapeGlob(n.Node)
+				live[pattern] = live[pattern] || overlap(n.Span, span)
 			}
 		}
 	}
-	return patterns, nil
+	if len(live) > window.MaxGlobs {
+		maps.DeleteFunc(live, func(_ string, isLive bool) bool { return !isLive })
+	}
+	return slices.Sorted(maps.Keys(live)), nil
 }
 
 var globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`, `]`, `\]`, `-`, `\-`, `!`, `\!`, `^`, `\^`)
 
-func escapeGlob(s string) string {
-	return strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`).Replace(s)
-}
+var escapeGlob = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`).Replace
 
 // globs returns patterns that match together what an expression does, if there are any.
 func globs(re *syntax.Regexp) ([]string, bool) {

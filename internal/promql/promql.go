@@ -33,9 +33,21 @@ type Source interface {
 	// Query answers a question that is not checked.
 	Query(context.Context, window.Query) (window.Answer, error)
 	// Metrics lists the metrics that are selected.
-	Metrics(context.Context, window.Selector) ([]window.Metric, error)
+	Metrics(context.Context, window.Selector) ([]MetricSpan, error)
 	// Nodes lists who measured a metric.
-	Nodes(context.Context, window.Metric) ([]string, error)
+	Nodes(context.Context, window.Metric) ([]NodeSpan, error)
+}
+
+// MetricSpan is a metric with the time from its first to its last value.
+type MetricSpan struct {
+	Metric window.Metric
+	Span   window.Span
+}
+
+// NodeSpan is a node with the time from its first to its last value of a metric.
+type NodeSpan struct {
+	Node string
+	Span window.Span
 }
 
 // Instants are the times of an answer, in unix milliseconds: From, and every Step up to To.
@@ -99,7 +111,7 @@ func Eval(ctx context.Context, source Source, clock Clock, expression string, at
 	if at.Len() > window.MaxPoints {
 		return nil, bad("%d steps, at most %d are answered: take a longer step", at.Len(), window.MaxPoints)
 	}
-	v := &evaluation{ctx: ctx, source: source, clock: clock, at: at, metrics: map[string][]window.Metric{}, looked: map[string]bool{}}
+	v := &evaluation{ctx: ctx, source: source, clock: clock, at: at, metrics: map[string][]MetricSpan{}, looked: map[string]bool{}}
 	result, err := v.eval(e)
 	if err != nil {
 		return nil, err
@@ -129,8 +141,9 @@ type evaluation struct {
 	source    Source
 	clock     Clock
 	at        Instants
-	metrics   map[string][]window.Metric // by name
-	looked    map[string]bool            // for missing nodes, by question
+	metrics   map[string][]MetricSpan // by selector
+	looked    map[string]bool         // for missing nodes, by question
+	byUnit    bool                    // an enclosing by (..) or on (..) names the unit
 	selectors int
 	points    int
 

@@ -55,6 +55,7 @@ func (m *memory) Query(_ context.Context, q window.Query) (window.Answer, error)
 	for i, w := range windows {
 		groups := map[string]*window.Result{}
 		sketches := map[string]*sketch.Sketch{}
+		units := map[string]string{}
 		for _, v := range m.values {
 			if !sel.Match(v.metric) || !nodes.Match(v.node) || v.at < w.From || v.at >= w.To {
 				continue
@@ -68,6 +69,11 @@ func (m *memory) Query(_ context.Context, q window.Query) (window.Answer, error)
 				groups[key], sketches[key] = &r, sketch.New(sketch.DefaultPrecision)
 			}
 			sketches[key].AddInt(v.value)
+			if unit := v.metric.Unit(); units[key] == "" {
+				units[key] = unit
+			} else if unit != "" && unit != units[key] {
+				a.Units = slices.Compact(slices.Sorted(slices.Values(append(a.Units, unit, units[key]))))
+			}
 		}
 		for key, r := range groups {
 			q.Describe(r, sketches[key])
@@ -83,22 +89,40 @@ func (m *memory) Query(_ context.Context, q window.Query) (window.Answer, error)
 	return a, nil
 }
 
-func (m *memory) Metrics(_ context.Context, sel window.Selector) ([]window.Metric, error) {
-	var list []window.Metric
+// spans returns the time of the values of each key. It ignores the empty key.
+func (m *memory) spans(key func(measured) string) map[string]window.Span {
+	spans := make(map[string]window.Span)
 	for _, v := range m.values {
-		if sel.Match(v.metric) && !slices.Contains(list, v.metric) {
-			list = append(list, v.metric)
+		s, ok := spans[key(v)]
+		if !ok {
+			s.From = v.at
+		}
+		spans[key(v)] = window.Span{From: min(s.From, v.at), To: max(s.To, v.at+1)}
+	}
+	delete(spans, "")
+	return spans
+}
+
+func (m *memory) Metrics(_ context.Context, sel window.Selector) ([]MetricSpan, error) {
+	var list []MetricSpan
+	for metric, span := range m.spans(func(v measured) string { return string(v.metric) }) {
+		if sel.Match(window.Metric(metric)) {
+			list = append(list, MetricSpan{window.Metric(metric), span})
 		}
 	}
+	slices.SortFunc(list, func(a, b MetricSpan) int { return strings.Compare(string(a.Metric), string(b.Metric)) })
 	return list, nil
 }
 
-func (m *memory) Nodes(_ context.Context, metric window.Metric) ([]string, error) {
-	var list []string
-	for _, v := range m.values {
-		if v.metric == metric && !slices.Contains(list, v.node) {
-			list = append(list, v.node)
+func (m *memory) Nodes(_ context.Context, metric window.Metric) ([]NodeSpan, error) {
+	var list []NodeSpan
+	for node, span := range m.spans(func(v measured) string {
+		if v.metric != metric {
+			return ""
 		}
+		return v.node
+	}) {
+		list = append(list, NodeSpan{node, span})
 	}
 	return list, nil
 }

@@ -19,20 +19,20 @@ func (v *evaluation) window(s selector, perSecond bool) (*merged, error) {
 	base := int64(v.clock.Tiers.Base())
 	m := &merged{node: NodeLabel, factor: 1, perSecond: perSecond, offset: s.offset.Milliseconds()}
 	m.window = (int64(math.Ceil(s.window.Seconds())) + base - 1) / base * base
-	name, metrics, err := v.resolve(s.name, m)
-	if err != nil || m.nothing {
+	t, err := v.resolve(s.name)
+	if m.nothing = len(t.metrics) == 0; err != nil || m.nothing {
 		return m, err
 	}
-	m.labels = append(m.labels, NodeLabel)
-	for _, metric := range metrics {
-		for _, l := range ShownLabels(metric) {
-			if !slices.Contains(m.labels, l.Name) {
-				m.labels = append(m.labels, l.Name)
-			}
-		}
+	metrics := v.metricsNear(v.span(m), t.metrics)
+	m.part, m.labels = partOfSuffix[t.suffix], v.resultLabels(metrics)
+	if t.suffix == "_bucket" {
+		m.labels = append(m.labels, LeLabel)
 	}
 	var text strings.Builder
-	text.WriteString(name + "{")
+	text.WriteString(t.name + "{")
+	if t.units != nil {
+		text.WriteString(t.unitMatcher() + ",")
+	}
 	for _, c := range s.matchers {
 		label := c.label
 		if label == instanceLabel && !slices.Contains(m.labels, instanceLabel) {
@@ -64,40 +64,55 @@ func (v *evaluation) window(s selector, perSecond bool) (*merged, error) {
 
 var escaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
-// resolve finds the metric that a name stands for.
-func (v *evaluation) resolve(name string, m *merged) (string, []window.Metric, error) {
-	if metrics, err := v.metricsOf(name); err != nil || len(metrics) > 0 {
-		return name, metrics, err
+// span returns the time that the windows of m cover before they are widened.
+func (v *evaluation) span(m *merged) window.Span {
+	ends := v.ends(m)
+	if len(ends) == 0 {
+		return window.Span{}
 	}
-	for suffix, part := range map[string]part{"_bucket": whole, "_count": count, "_sum": sum} {
-		if of, ok := strings.CutSuffix(name, suffix); ok {
-			metrics, err := v.metricsOf(of)
-			if err != nil || len(metrics) > 0 {
-				if m.part = part; suffix == "_bucket" {
-					m.labels = []string{LeLabel}
-				}
-				return of, metrics, err
+	return window.Span{From: ends[0] - m.window, To: ends[len(ends)-1]}
+}
+
+func overlap(a, b window.Span) bool { return a.From < b.To && b.From < a.To }
+
+// metricsNear returns the metrics that may have values in a span. The margin allows for
+// windows that are widened to whole buckets.
+func (v *evaluation) metricsNear(span window.Span, all []MetricSpan) []window.Metric {
+	margin := int64(max(window.Day, v.clock.Tiers[len(v.clock.Tiers)-1].Width))
+	span = window.Span{From: span.From - margin, To: span.To + margin}
+	var near []window.Metric
+	for _, m := range all {
+		if overlap(m.Span, span) {
+			near = append(near, m.Metric)
+		}
+	}
+	return near
+}
+
+// resultLabels returns the names of the labels that results of the metrics have before any
+// aggregation. The unit is among them only if the expression groups by it: otherwise
+// the rates of two metrics with different units could not be divided.
+func (v *evaluation) resultLabels(metrics []window.Metric) []string {
+	names := []string{NodeLabel}
+	for _, m := range metrics {
+		labels := m.Labels()
+		if !v.byUnit {
+			labels = slices.DeleteFunc(labels, func(l window.Label) bool { return l.Name == window.UnitLabel })
+		}
+		for _, l := range shownLabels(labels) {
+			if !slices.Contains(names, l.Name) {
+				names = append(names, l.Name)
 			}
 		}
 	}
-	v.infos = note(v.infos, "there is no metric %s", name)
-	m.nothing = true
-	return name, nil, nil
+	return names
 }
 
-func (v *evaluation) metricsOf(name string) ([]window.Metric, error) {
-	if list, ok := v.metrics[name]; ok || !isName(name) {
-		return list, nil
-	}
-	sel, err := window.ParseSelector(name + "{*}")
-	if err != nil {
-		return nil, err
-	}
-	list, err := v.source.Metrics(v.ctx, sel)
-	if _, err = unknown(err); err == nil {
-		v.metrics[name] = list
-	}
-	return list, err
+// groupBy notes a grouping that encloses the selectors evaluated until restore is called.
+func (v *evaluation) groupBy(g *grouping) (restore func()) {
+	before := v.byUnit
+	v.byUnit = before || g != nil && !g.without && g.keeps(unitLabel)
+	return func() { v.byUnit = before }
 }
 
 // upTo reads le="0.5".

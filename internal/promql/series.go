@@ -40,6 +40,7 @@ func (v *evaluation) aggregate(a aggregation) (any, error) {
 		}
 		return nil, unsupported(a.op)
 	}
+	defer v.groupBy(&a.grouping)()
 	value, err := v.eval(a.of)
 	if err != nil {
 		return nil, err
@@ -200,6 +201,7 @@ func (b binary) operate(x, y, left float64) float64 {
 }
 
 func (v *evaluation) binary(b binary) (any, error) {
+	defer v.groupBy(b.on)()
 	left, err := v.eval(b.left)
 	if err != nil {
 		return nil, err

@@ -229,12 +229,11 @@ func (s Selector) OfBuckets() bool {
 	})
 }
 
-// Match returns the name under which a metric is selected: its own, or that with _bucket,
-// _count or _sum behind it, which dashboards for classic histograms ask for. ofNode tells
-// which of its nodes are selected; nil stands for all.
-func (s Selector) Match(m window.Metric) (name string, ofNode func(id string) bool, ok bool) {
-	labels := ShownLabels(m)
-	names := []string{m.Name(), m.Name() + "_bucket", m.Name() + "_count", m.Name() + "_sum"}
+// Match returns the name under which a metric with the given ShownLabels is selected: base,
+// or that with _bucket, _count or _sum behind it, which dashboards for classic histograms
+// ask for. ofNode tells which of its nodes are selected; nil stands for all.
+func (s Selector) Match(base string, labels []window.Label) (name string, ofNode func(id string) bool, ok bool) {
+	names := []string{base, base + "_bucket", base + "_count", base + "_sum"}
 	var nodes []matcher
 	for _, c := range s.matchers {
 		switch {

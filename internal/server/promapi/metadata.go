@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strconv"
@@ -20,9 +21,37 @@ const maxListed = 40_000
 
 // listedSeries is a metric of a node, as the lists of the API show it.
 type listedSeries struct {
+	metric window.Metric
 	name   string
+	unit   string // empty unless name ends in it
 	labels []window.Label
 	node   string // empty unless the request needs nodes
+}
+
+// seriesWithin lists the metrics with values in a time range under their stored names, and
+// under their names with the unit. As in expressions, a stored name hides one with a unit.
+func seriesWithin(infos []storage.MetricInfo, within func(window.Span) bool) iter.Seq[listedSeries] {
+	return func(yield func(listedSeries) bool) {
+		stored := make(map[string]bool)
+		for _, m := range infos {
+			stored[m.Metric.Name()] = true
+		}
+		for _, m := range infos {
+			if !within(m.Span) {
+				continue
+			}
+			s := listedSeries{metric: m.Metric, name: m.Metric.Name(), labels: promql.ShownLabels(m.Metric)}
+			if !yield(s) {
+				return
+			}
+			if s.name = promql.NameWithUnit(m.Metric); s.name == "" || stored[s.name] {
+				continue
+			}
+			if s.unit = promql.UnitName(m.Metric); !yield(s) {
+				return
+			}
+		}
+	}
 }
 
 // forEachSeries calls fn for the series that the request selects, until fn returns false: once for
@@ -52,18 +81,16 @@ func (p *request) forEachSeries(byNode bool, fn func(listedSeries) bool) error {
 	if err != nil {
 		return err
 	}
-	for _, m := range infos {
-		if !within(m.Span) {
-			continue
-		}
+	for m := range seriesWithin(infos, within) {
 		shown := make(map[string]bool)
 		var nodes []storage.NodeInfo
 		for _, sel := range selectors {
-			name, ofNode, ok := sel.Match(m.Metric)
+			name, ofNode, ok := sel.Match(m.name, m.labels)
 			if !ok {
 				continue
 			}
-			series := listedSeries{name: name, labels: promql.ShownLabels(m.Metric)}
+			series := m
+			series.name = name
 			if !byNode && ofNode == nil {
 				if !fn(series) {
 					return nil
@@ -71,7 +98,7 @@ func (p *request) forEachSeries(byNode bool, fn func(listedSeries) bool) error {
 				continue
 			}
 			if nodes == nil {
-				if nodes, _, err = p.reader.Nodes(p.ctx, query.Stale, m.Metric); err != nil && !errors.Is(err, window.ErrUnknownMetric) {
+				if nodes, _, err = p.reader.Nodes(p.ctx, query.Stale, m.metric); err != nil && !errors.Is(err, window.ErrUnknownMetric) {
 					return err
 				}
 			}
@@ -218,7 +245,7 @@ func (p *request) metadata() (response, error) {
 	limit, only := p.limit(), p.form.Get("metric")
 	err := p.forEachSeries(false, func(s listedSeries) bool {
 		if only == "" || s.name == only {
-			list[s.name] = []kind{{Type: "histogram"}}
+			list[s.name] = []kind{{Type: "histogram", Unit: s.unit}}
 		}
 		return len(list) < limit
 	})

@@ -182,21 +182,21 @@ func (p *request) Query(ctx context.Context, q window.Query) (window.Answer, err
 }
 
 // Metrics implements promql.Source.
-func (p *request) Metrics(ctx context.Context, sel window.Selector) ([]window.Metric, error) {
+func (p *request) Metrics(ctx context.Context, sel window.Selector) ([]promql.MetricSpan, error) {
 	infos, _, err := p.reader.Metrics(ctx, query.Stale, &sel)
-	list := make([]window.Metric, len(infos))
+	list := make([]promql.MetricSpan, len(infos))
 	for i, m := range infos {
-		list[i] = m.Metric
+		list[i] = promql.MetricSpan{Metric: m.Metric, Span: m.Span}
 	}
 	return list, err
 }
 
 // Nodes implements promql.Source.
-func (p *request) Nodes(ctx context.Context, m window.Metric) ([]string, error) {
+func (p *request) Nodes(ctx context.Context, m window.Metric) ([]promql.NodeSpan, error) {
 	infos, _, err := p.reader.Nodes(ctx, query.Stale, m)
-	list := make([]string, len(infos))
+	list := make([]promql.NodeSpan, len(infos))
 	for i, n := range infos {
-		list[i] = n.Node
+		list[i] = promql.NodeSpan{Node: n.Node, Span: n.Span}
 	}
 	return list, err
 }

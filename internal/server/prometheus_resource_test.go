@@ -1,0 +1,37 @@
+package server_test
+
+import (
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+)
+
+func TestPrometheus_ResourceLabelsAndUnits(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		addAt(t, c, `lat{__res_job="cart",__res_unit="s"}`, "web-1", past, 1)
+		addAt(t, c, `lat{__res_job="pay",__res_unit="ms"}`, "web-2", past, 2, 3)
+		addAt(t, c, `lat`, "web-0", past, 4)
+		addAt(t, c, `wait{__res_unit="s"}`, "web-1", past, 5)
+		addAt(t, c, `wait_seconds`, "web-3", past, 6)
+		g := grafana{t, "http://" + c.Addr(0), httpClient(t)}
+		f := func(path, key, value, want string) {
+			t.Helper()
+			form := url.Values{key: {value}, "time": {fmt.Sprint(past + 10)}}.Encode()
+			if status, got := g.ask(http.MethodGet, path, form); status != 200 || !strings.Contains(got, want) {
+				t.Errorf("%s %s: %d %s, want %s in it", path, value, status, got, want)
+			}
+		}
+		f("query", "query", `increase(lat_milliseconds_count[1m])`, fmt.Sprintf(`[{"metric":{"job":"pay","node":"web-2"},"value":[%d,"2"]}]}}`, past+10))
+		f("labels", "match[]", `lat`, `["__name__","job","node","unit"]`)
+		f("label/__name__/values", "", "", `["lat","lat_milliseconds","lat_seconds","wait","wait_seconds"]`)
+		f("label/job/values", "match[]", `lat_seconds_bucket`, `["cart"]`)
+		f("label/node/values", "match[]", `lat{job=""}`, `["web-0"]`)
+		f("label/node/values", "match[]", `wait_seconds`, `["web-3"]`)
+		f("series", "match[]", `lat_seconds_count`, `[{"__name__":"lat_seconds_count","job":"cart","node":"web-1","unit":"s"}]`)
+		f("metadata", "metric", `lat_seconds`, `{"lat_seconds":[{"type":"histogram","help":"","unit":"seconds"}]}`)
+	})
+}
