@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Apply brings the state one entry further and returns one outcome per batch.
@@ -155,7 +157,7 @@ func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
 	db.current.settled = push(db.current.settled, s)
 	db.current.bytes += deltaOverhead
 	for i := range b.Sums {
-		if db.shadows[b.Sums[i].Metric] != nil {
+		if db.shadowOf(b.Sums[i].Metric) != nil {
 			continue // some of it may have gone there
 		}
 		m, _ := db.names.metric(b.Sums[i].Metric)
@@ -189,10 +191,8 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 		return m
 	}
 	start, name, newMetric := db.cluster.Tiers.Base().Floor(d.Start), d.Metric, false
-	if len(db.shadows) > 0 {
-		if w := db.shadows[name]; w.matches(d.Node, start) {
-			name = w.name
-		}
+	if w := db.shadowOf(name); w.matches(d.Node, start) {
+		name = w.name
 	}
 	if m == nil || m.name != name {
 		m, newMetric = db.names.metric(name)
@@ -202,6 +202,7 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 		db.current.bytes += int64(len(d.Metric) + len(d.Node))
 	}
 	m.changed, db.names.changed = index, index
+	m.extend(window.Span{From: start, To: start + 1})
 	db.names.addSeries(m, node)
 	db.current.add(m.number, start, node, d, start < db.live.kept.fleet[0])
 	return m

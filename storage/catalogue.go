@@ -18,6 +18,7 @@ type catalogue struct {
 	metrics       []*metric
 	nodes         []string
 	metricNumbers map[string]*metric
+	families      map[string]*family // by name without labels
 	nodeNumbers   map[string]uint32
 	series        int // pairs of metric and node that ever had a value
 
@@ -34,6 +35,13 @@ type metric struct {
 	name   string
 	number uint32
 	shadow bool // holds what is quarantined of another one
+
+	unit string // see window.Metric.Unit
+
+	// extent contains the start of every base bucket with values, and the coarsened
+	// spans. It only grows while the file is open, so members may differ in it. DB.mu
+	// guards it.
+	extent window.Span
 
 	// coarsened says that the metric has coarsened spans, or is about to. DB.mu
 	// guards it.
@@ -65,6 +73,7 @@ func (c *catalogue) metric(name string) (m *metric, isNew bool) {
 	m = &metric{name: strings.Clone(name), number: uint32(len(c.metrics)), shadow: strings.HasPrefix(name, rows.ShadowMark)}
 	c.metrics = append(c.metrics, m)
 	c.metricNumbers[m.name] = m
+	c.index(m)
 	return m, true
 }
 
@@ -80,8 +89,8 @@ func (c *catalogue) node(id string) (n uint32, isNew bool) {
 	return n, true
 }
 
-// ChangedAt returns the index of the last entry that counted values of the metric
-// or deleted some, quarantined ones too, or, when that was before this state was
+// ChangedAt returns the index of the last entry that counted values of the metric's
+// variants or deleted some, quarantined ones too, or, when that was before this state was
 // opened or installed, the index that it had then. The empty metric stands for
 // any. What only time does, such as expiry, moves it not.
 func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
@@ -94,17 +103,15 @@ func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 		return db.names.changed, nil
 	}
 	changed := db.names.since
-	for _, name := range []string{string(metric), rows.ShadowMark + string(metric)} {
-		if m := db.names.metricNumbers[name]; m != nil {
-			changed = max(changed, m.changed)
-		}
+	for _, m := range db.names.variantsAndShadows(metric) {
+		changed = max(changed, m.changed)
 	}
 	return changed, nil
 }
 
 // touch says that the entry at index changes what is known of a metric.
 func (c *catalogue) touch(metric string, index uint64) {
-	if m := c.metricNumbers[metric]; m != nil {
+	for _, m := range c.variantsAndShadows(window.Metric(metric)) {
 		m.changed, c.changed = index, index
 	}
 }
@@ -163,6 +170,7 @@ func nameOf(m *metric) string { return window.Metric(m.name).Name() }
 // readSeries notes the series of the file. A key that names nothing is left to
 // whoever lists the metric, who finds that it is damaged.
 func (c *catalogue) readSeries(tx *bbolt.Tx) {
+	c.readExtents(tx)
 	cursor := rows.NewCursor(rows.TableSeries, tx.Bucket([]byte(rows.TableSeries)))
 	for key, _ := cursor.Seek(rows.SeriesKey{}.Append(nil)); key != nil; key, _ = cursor.Next() {
 		k, err := rows.ParseSeriesKey(key)

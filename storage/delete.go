@@ -20,18 +20,30 @@ func (db *DB) remove(d *Deletion, index uint64) *Removal {
 	if result.Refused || db.cluster.ID == "" {
 		return result
 	}
-	if d.Whole() && db.shadows[d.Metric] != nil {
-		db.setRulings(db.live.rulings.without(d.Metric, index, db.live.clockMs))
+	if d.Whole() && db.live.rulings.count() > 0 {
+		db.setRulings(db.live.rulings.without(d.Metric, db.scopes(), index, db.live.clockMs))
 	}
-	if shadow := rows.ShadowMark + d.Metric; db.names.metricNumbers[shadow] != nil {
-		result.aside = &Removal{db: db, Aligned: result.Aligned}
-		db.cutOut(shadow, "", d, index, result.aside)
-	}
-	db.cutOut(d.Metric, "", d, index, result)
-	if m := db.names.metricNumbers[d.Metric]; m != nil && d.Whole() {
-		db.names.dropSeries(m)
+	db.cutOut(db.affected(rows.ShadowMark, d.Metric), d, index, result.Aligned, &result.aside)
+	metrics := db.affected("", d.Metric)
+	db.cutOut(metrics, d, index, result.Aligned, &result.counted)
+	if d.Whole() {
+		for _, m := range metrics {
+			db.names.dropSeries(m)
+		}
 	}
 	return result
+}
+
+// affected returns, by number, the metrics that a delete or a quarantine of a metric text
+// applies to. With mark rows.ShadowMark it returns their shadows. DB.mu is held.
+func (db *DB) affected(mark, text string) []*metric {
+	if db.cluster.Format >= ClusterFormat2 {
+		return db.names.variants(mark, window.Metric(text))
+	}
+	if m := db.names.metricNumbers[mark+text]; m != nil {
+		return []*metric{m}
+	}
+	return nil
 }
 
 // align says which span a delete takes, or that it takes none.
@@ -52,44 +64,47 @@ func (db *DB) align(d *Deletion, whole bool) *Removal {
 	return result
 }
 
-// cutOut cuts the head behind what is to leave a metric, for another one unless
-// into is empty.
-func (db *DB) cutOut(from, into string, d *Deletion, index uint64, result *Removal) {
-	m := db.names.metricNumbers[from]
-	if m == nil {
-		return
+// cutOut cuts the head with one removal for each metric, and returns the removals. They
+// delete, unless the caller makes them moves.
+func (db *DB) cutOut(metrics []*metric, d *Deletion, index uint64, span window.Span, results *removalResults) []*removal {
+	if len(metrics) == 0 {
+		return nil
 	}
-	kept := db.live.kept
-	r := &removal{index: index, metric: m.number, span: result.Aligned, kept: kept, nodesFrom: kept.node, result: result}
-	r.whole = into == "" && d.Whole()
-	nodes, err := window.CompileNodes(d.Nodes)
-	if err != nil {
-		result.Refused = true // checkEntry has refused it
-		return
+	set, some := db.nodeSetOf(d.Nodes)
+	if !some {
+		return nil
 	}
-	if !nodes.All() {
-		var chosen []uint32
-		for n, id := range db.names.nodes {
-			if nodes.Match(id) {
-				chosen = append(chosen, uint32(n))
-			}
-		}
-		if len(chosen) == 0 {
-			return
-		}
-		r.set = rows.AppendNodeSet(nil, chosen)
+	kept, whole := db.live.kept, d.Whole()
+	list := make([]*removal, len(metrics))
+	for i, m := range metrics {
+		list[i] = &removal{index: index, metric: m.number, span: span, set: set, kept: kept, nodesFrom: kept.node, whole: whole, result: results.add()}
+		m.changed, db.names.changed = index, index
+		db.current.cut(list[i])
 	}
-	if into != "" {
-		other, _ := db.names.metric(into)
-		r.moves, r.into, other.changed = true, other.number, index
-	}
-	result.done = make(chan struct{})
-	m.changed, db.names.changed = index, index
-	db.current.cut(r)
 	db.current.important = true
 	if db.flushEvery > 0 {
 		db.askFlush()
 	}
+	return list
+}
+
+// nodeSetOf returns the encoded set of the nodes that patterns match, which is empty for
+// all nodes, and whether they match any. DB.mu is held.
+func (db *DB) nodeSetOf(patterns []string) (set []byte, some bool) {
+	nodes, err := window.CompileNodes(patterns)
+	if err != nil || nodes.All() { // checkEntry has refused the error
+		return nil, err == nil
+	}
+	var chosen []uint32
+	for n, id := range db.names.nodes {
+		if nodes.Match(id) {
+			chosen = append(chosen, uint32(n))
+		}
+	}
+	if len(chosen) == 0 {
+		return nil, false
+	}
+	return rows.AppendNodeSet(nil, chosen), true
 }
 
 // deletable returns the smallest span around s that can be deleted of a metric. What
@@ -178,15 +193,13 @@ func (db *DB) waitForDeletes(ctx context.Context, concerns func(uint32) bool) er
 	}
 }
 
-// Settled waits until no delete or quarantine of a metric is under way in the file,
-// and helps.
+// Settled waits until no delete or quarantine of a metric's variants is under way in
+// the file, and helps.
 func (db *DB) Settled(ctx context.Context, name window.Metric) error {
 	var numbers []uint32
 	db.mu.RLock()
-	for _, name := range []string{string(name), rows.ShadowMark + string(name)} {
-		if m := db.names.metricNumbers[name]; m != nil {
-			numbers = append(numbers, m.number)
-		}
+	for _, m := range db.names.variantsAndShadows(name) {
+		numbers = append(numbers, m.number)
 	}
 	db.mu.RUnlock()
 	return db.waitForDeletes(ctx, func(n uint32) bool { return slices.Contains(numbers, n) })
@@ -198,7 +211,7 @@ func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	infos, _, err := db.Nodes(ctx, window.Metric(d.Metric))
+	infos, _, err := db.listNodes(ctx, window.Metric(d.Metric), true)
 	if errors.Is(err, window.ErrUnknownMetric) {
 		return false, nil
 	}

@@ -48,10 +48,23 @@ func (t *subtraction) wholly() error {
 			return err
 		}
 	}
+	t.noteAllNodes()
 	t.row.Counters, t.row.Nodes, t.row.Coarsened = rows.Counters{}, 0, nil
 	from, to := rows.SeriesKey{Metric: t.r.metric, Node: 0}.Append(nil), rows.SeriesKey{Metric: t.r.metric, Node: ^uint32(0)}.Append(nil)
 	_, err := t.deleteFrom(rows.TableSeries, from, append(to, 0), int(t.h.end.nodes)+1)
 	return err
+}
+
+// noteAllNodes adds every node of the metric to the result. A damaged series is skipped:
+// deleting the metric is a way to get rid of it.
+func (t *subtraction) noteAllNodes() {
+	from := rows.SeriesKey{Metric: t.r.metric, Node: 0}.Append(nil)
+	cursor := rows.NewCursor(rows.TableSeries, t.w.Table(rows.TableSeries))
+	for key, _ := cursor.Seek(from); rows.Neighbours(key, from); key, _ = cursor.Next() {
+		if k, err := rows.ParseSeriesKey(key); err == nil && k.Node < t.h.end.nodes {
+			t.r.result.all.nodes.Add(k.Node)
+		}
+	}
 }
 
 // partly takes the rows of some nodes or some time from the counters.
@@ -240,6 +253,7 @@ func (t *subtraction) count(buckets uint64) error {
 		}
 		if l.count > 0 {
 			removed.Nodes++
+			t.r.result.all.nodes.Add(n)
 		}
 		removed.Values += l.count
 		subtract(&c, *l)

@@ -2,10 +2,10 @@ package storage
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 
 	"pgregory.net/rapid"
 
@@ -80,14 +80,48 @@ func (m *tierModel) tells(metric string, start int64) bool {
 // delete takes facts away, quarantined ones too, and returns what the store must say
 // of it.
 func (m *tierModel) delete(d Deletion, span window.Span) Removed {
-	removed := m.take(d, span, d.Whole(), "")
-	aside := d
-	aside.Metric = rows.ShadowMark + d.Metric
-	removed.Aside = m.take(aside, span, d.Whole(), "").Values
+	removed := m.takeVariants(d, span, "", nil)
+	removed.Aside = m.takeVariants(d, span, rows.ShadowMark, nil).Values
 	if d.Whole() {
 		m.rules = slices.DeleteFunc(m.rules, func(q Quarantine) bool { return q.Metric == d.Metric })
 	}
 	return removed
+}
+
+// affects reports whether a delete or a quarantine of a text applies to a metric.
+func (m *tierModel) affects(text, metric string) bool {
+	return text == metric || m.format >= ClusterFormat2 && selectorOf(window.Metric(text)).Match(window.Metric(metric))
+}
+
+// takeVariants is take for all metrics that d affects. from and into are the marks
+// before their names; into is nil for a delete.
+func (m *tierModel) takeVariants(d Deletion, span window.Span, from string, into *string) (sum Removed) {
+	match, _ := window.CompileNodes(d.Nodes)
+	whole := into == nil && d.Whole()
+	names, nodes := make(map[string]bool), make(map[string]bool)
+	for _, f := range m.facts {
+		if name, ok := strings.CutPrefix(f.metric, from); ok && m.affects(d.Metric, name) {
+			names[name] = true
+			if match.Match(f.node) && (whole || span.Contains(f.start)) {
+				nodes[f.node] = true
+			}
+		}
+	}
+	for marked := range m.coarsened { // these may have no facts left
+		if name, ok := strings.CutPrefix(marked, from); ok && m.affects(d.Metric, name) {
+			names[name] = true
+		}
+	}
+	for name := range names {
+		one, target := d, ""
+		if one.Metric = from + name; into != nil {
+			target = *into + name
+		}
+		removed := m.take(one, span, whole, target)
+		sum.Values, sum.Rows = sum.Values+removed.Values, sum.Rows+removed.Rows
+	}
+	sum.Nodes = len(nodes)
+	return sum
 }
 
 // take takes facts away from a metric, and gives them to another one unless into is
@@ -191,11 +225,21 @@ func (m *tierModel) unlist(d Deletion, gone []fact, whole bool) {
 func (m *tierMachine) remove(mayWait bool) {
 	d := m.drawDeletion()
 	m.order(&Entry{Kind: KindDelete, Deletion: &d}, &d, d.Whole(), mayWait, func(span window.Span) Removed { return m.delete(d, span) })
+	if d.Whole() && m.format >= ClusterFormat2 && d.Metric != "n" {
+		// Which rulings about other variants end is the subject of TestVariants_Rulings.
+		list, _ := m.db.Rulings()
+		m.rules = nil
+		for _, r := range list {
+			if r.inForce() {
+				m.rules = append(m.rules, r.Quarantine)
+			}
+		}
+	}
 }
 
 func (m *tierMachine) drawDeletion() Deletion {
 	d := Deletion{
-		Metric: rapid.SampledFrom([]string{"m", "n", "unknown"}).Draw(m.t, "metric"),
+		Metric: rapid.SampledFrom([]string{"m", "m", "n", "unknown", `m{job="x"}`, `m{__res_unit=""}`, `m{a="1"}`}).Draw(m.t, "metric"),
 		Nodes:  rapid.SampledFrom([][]string{{"a"}, {"a"}, {"b", "nobody"}, {"node-*"}, {"nobody"}, nil}).Draw(m.t, "nodes"),
 		Span:   everything,
 	}
@@ -288,16 +332,33 @@ func (m *tierMachine) checkLists() {
 	}
 	for _, i := range infos {
 		check(string(i.Metric), string(i.Metric), i.Count, i.Buckets, i.Span)
-		nodes, _, err := m.db.Nodes(context.Background(), i.Metric)
-		if err != nil || len(nodes) != i.Nodes {
-			m.t.Fatalf("Nodes(%s): %v, %v, want %d", i.Metric, nodes, err, i.Nodes)
-		}
-		for _, n := range nodes {
-			check(fmt.Sprintf("%s/%s", i.Metric, n.Node), string(i.Metric), n.Count, n.Buckets, n.Span)
+		m.checkNodes(i.Metric)
+	}
+	m.eachCounters(check)
+	if len(got) != len(m.lists) {
+		m.t.Fatalf("%d series and metrics have counters, want %v", len(got), slices.Sorted(maps.Keys(m.lists)))
+	}
+	for _, f := range m.facts {
+		listed := slices.ContainsFunc(infos, func(i MetricInfo) bool { return string(i.Metric) == f.metric })
+		if want := !strings.HasPrefix(f.metric, rows.ShadowMark) && !m.expired(f.metric, "", true); listed != want {
+			m.t.Fatalf("%s is listed: %v, want %v", f.metric, listed, want)
 		}
 	}
-	m.eachShadow(check)
-	if len(got) != len(m.lists) {
-		m.t.Fatalf("%d series and metrics are listed, want %v", len(got), slices.Sorted(maps.Keys(m.lists)))
+}
+
+// checkNodes compares the listing of nodes with the unexpired series of all variants.
+func (m *tierMachine) checkNodes(metric window.Metric) {
+	got, want := make(map[string]uint64), make(map[string]uint64)
+	for _, f := range m.facts {
+		if selectorOf(metric).Match(window.Metric(f.metric)) && !m.expired(f.metric, f.node, false) {
+			want[f.node] += uint64(len(f.values))
+		}
+	}
+	nodes, _, err := m.db.Nodes(context.Background(), metric)
+	for _, n := range nodes {
+		got[n.Node] = n.Count
+	}
+	if err != nil || len(nodes) != len(want) || !maps.Equal(got, want) {
+		m.t.Fatalf("Nodes(%s) = %v, %v, want counts %v", metric, nodes, err, want)
 	}
 }

@@ -1,9 +1,12 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -20,12 +23,65 @@ type Removal struct {
 	Full, Known bool
 
 	db      *DB
-	aside   *Removal      // of what was quarantined of the metric; nil: nothing
-	done    chan struct{} // closed once removed is set; nil when it was at once
+	counted removalResults // of the metrics, or of the shadows for a release
+	aside   removalResults // of the shadows, for a delete
+}
+
+// removalResults collects the results of an entry's removals, one for each metric. The
+// flush that takes them up writes them.
+type removalResults struct {
+	list  []*removalResult
+	nodes rows.NodeSet // that lost values in any of them
+}
+
+// removalResult is the result of one removal.
+type removalResult struct {
+	all     *removalResults
+	done    chan struct{} // closed once removed is set
 	removed Removed
 }
 
-// Removed says what was deleted, or moved by a quarantine.
+func (l *removalResults) add() *removalResult {
+	r := &removalResult{all: l, done: make(chan struct{})}
+	l.list = append(l.list, r)
+	return r
+}
+
+// sum adds the results up. The flush that follows the entry has ended.
+func (l *removalResults) sum() (sum Removed, err error) {
+	for _, r := range l.list {
+		select {
+		case <-r.done:
+		default:
+			return Removed{}, errReplaced
+		}
+		sum.Values += r.removed.Values
+		sum.Rows += r.removed.Rows
+		sum.Lost = append(sum.Lost, r.removed.Lost...)
+	}
+	sum.Nodes = l.nodes.Count
+	if len(l.list) > 1 {
+		sum.Lost = joinLost(sum.Lost)
+	}
+	return sum, nil
+}
+
+// joinLost joins the spans of one width that touch or overlap.
+func joinLost(list []LostResolution) (joined []LostResolution) {
+	slices.SortFunc(list, func(a, b LostResolution) int {
+		return cmp.Or(cmp.Compare(b.Width, a.Width), cmp.Compare(a.Span.From, b.Span.From))
+	})
+	for _, l := range list {
+		if n := len(joined) - 1; n >= 0 && joined[n].Width == l.Width && l.Span.From <= joined[n].Span.To {
+			joined[n].Span.To = max(joined[n].Span.To, l.Span.To)
+		} else {
+			joined = append(joined, l)
+		}
+	}
+	return joined
+}
+
+// Removed says what was deleted, or moved by a quarantine, in all variants of the metric.
 type Removed struct {
 	Values uint64 // that were counted and are not any more
 	Aside  uint64 // that were quarantined, and are deleted with them
@@ -48,26 +104,17 @@ var errReplaced = errors.New("storage: another state was installed meanwhile")
 
 // Wait returns what was deleted or moved, once that is in the file.
 func (r *Removal) Wait(ctx context.Context) (Removed, error) {
-	removed, err := r.wait(ctx)
-	if err != nil || r.aside == nil {
-		return removed, err
-	}
-	aside, err := r.aside.wait(ctx)
-	removed.Aside = aside.Values
-	return removed, err
-}
-
-func (r *Removal) wait(ctx context.Context) (Removed, error) {
-	if r.done == nil {
-		return r.removed, nil
+	if len(r.counted.list)+len(r.aside.list) == 0 {
+		return Removed{}, nil
 	}
 	if err := r.db.Flush(ctx); err != nil {
 		return Removed{}, err
 	}
-	select {
-	case <-r.done:
-		return r.removed, nil
-	default:
-		return Removed{}, errReplaced
+	removed, err := r.counted.sum()
+	if err != nil {
+		return Removed{}, err
 	}
+	aside, err := r.aside.sum()
+	removed.Aside = aside.Values
+	return removed, err
 }

@@ -13,8 +13,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Metrics returns every metric that was ever counted, by name, and the index
-// that the list shows. It reads counters and the head, no sketch.
+// Metrics returns every metric of which some row has not expired, by name, and the index
+// that the list shows. The counters include expired values and their nodes. It reads
+// counters and the head, no sketch.
 func (db *DB) Metrics(ctx context.Context) ([]MetricInfo, uint64, error) {
 	return db.listMetrics(ctx, func(window.Metric) bool { return true })
 }
@@ -31,8 +32,9 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
 	var names []string // of those that have values
 	db.mu.RLock()
+	kept := retained(true)(&db.live)
 	for _, m := range db.names.metrics {
-		if m.seen != nil && !m.shadow {
+		if m.seen != nil && !m.shadow && m.overlaps(kept) {
 			names = append(names, m.name)
 		}
 	}
@@ -81,8 +83,8 @@ func (db *DB) listMetrics(ctx context.Context, match func(window.Metric) bool) (
 			if err != nil {
 				return err
 			}
-			if row.Count == 0 {
-				continue // named by an entry after this view
+			if row.Count == 0 || row.Last < v.shown.oldestKept(true) {
+				continue // deleted, expired, or named by an entry after this view
 			}
 			infos = append(infos, MetricInfo{
 				Metric: window.Metric(m.name), Nodes: int(row.Nodes), Count: row.Count,
@@ -140,36 +142,73 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 	return row, nil
 }
 
-// Nodes returns every node that ever sent a value of the metric, by id, and the
-// index that the list shows. It returns window.ErrUnknownMetric for a metric
-// that was never counted.
+// Nodes returns, by id, the nodes that have unexpired rows of the metric's variants, and
+// the index that the list shows. It returns window.ErrUnknownMetric if Metrics lists no
+// variant.
+//
+// The counters of a node are summed over the variants. A bucket that several have counts
+// once for each, up to the number of buckets in the node's span.
 func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64, error) {
+	return db.listNodes(ctx, name, false)
+}
+
+// listNodes is Nodes, optionally with the series whose rows have all expired.
+func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) ([]NodeInfo, uint64, error) {
 	v, err := db.viewOf(ctx, name)
 	if err != nil {
 		return nil, 0, err
 	}
 	defer v.close()
-	m := v.chosen.metrics[0]
-	var infos []NodeInfo
+	var all []nodeCounters
+	known := false
 	err = fileops.Guard(func() error {
-		series, err := v.series(ctx, m)
-		if err == nil && len(series) == 0 {
-			err = fmt.Errorf("%q: %w", name, window.ErrUnknownMetric) // all of it was deleted
+		for _, m := range v.chosen.metrics {
+			series, err := v.series(ctx, m)
+			if err != nil {
+				return err
+			}
+			for _, c := range series {
+				known = known || expired || c.Last >= v.shown.oldestKept(true)
+				if expired || c.Last >= v.shown.oldestKept(false) {
+					all = append(all, c)
+				}
+			}
 		}
-		infos = make([]NodeInfo, len(series))
-		for i, c := range series {
-			infos[i] = NodeInfo{v.nodes[c.node], c.Count, c.Span(v.cluster.Tiers.Base()), c.Buckets}
-		}
-		return err
+		return nil
 	})
 	if err != nil {
 		return nil, 0, err
 	}
-	slices.SortFunc(infos, func(a, b NodeInfo) int { return strings.Compare(a.Node, b.Node) })
-	return infos, v.index, nil
+	if !known {
+		return nil, 0, fmt.Errorf("%q: %w", name, window.ErrUnknownMetric) // all of it was deleted or has expired
+	}
+	return v.nodeInfos(all), v.index, nil
 }
 
-// viewOf takes a view of one metric.
+// nodeInfos merges the counters of series by node, and sorts them by id.
+func (v *view) nodeInfos(series []nodeCounters) []NodeInfo {
+	slices.SortFunc(series, func(a, b nodeCounters) int { return strings.Compare(v.nodes[a.node], v.nodes[b.node]) })
+	base := v.cluster.Tiers.Base()
+	infos := make([]NodeInfo, 0, len(series))
+	for i, c := range series {
+		span := c.Span(base)
+		if i == 0 || c.node != series[i-1].node {
+			infos = append(infos, NodeInfo{v.nodes[c.node], c.Count, span, c.Buckets})
+			continue
+		}
+		n := &infos[len(infos)-1]
+		n.Span.From, n.Span.To = min(n.Span.From, span.From), max(n.Span.To, span.To)
+		n.Count, n.Buckets = n.Count+c.Count, n.Buckets+c.Buckets
+	}
+	if len(infos) < len(series) {
+		for i := range infos {
+			infos[i].Buckets = min(infos[i].Buckets, uint64(infos[i].Span.Seconds()/int64(base)))
+		}
+	}
+	return infos
+}
+
+// viewOf takes a view of the variants of a metric, over all time.
 func (db *DB) viewOf(ctx context.Context, name window.Metric) (*view, error) {
 	if _, err := window.ParseMetric(string(name)); err != nil {
 		return nil, err // not a selector of several
@@ -186,7 +225,10 @@ func (db *DB) viewOf(ctx context.Context, name window.Metric) (*view, error) {
 		if err := db.waitForDeletes(ctx, c.concerns()); err != nil {
 			return nil, err
 		}
-		v, err := db.begin(c, nil)
+		var v *view
+		if err = db.selectIn(ctx, c, func(*state) window.Span { return everything }); err == nil {
+			v, err = db.begin(c, nil)
+		}
 		if !errors.Is(err, errSwapped) {
 			return v, err
 		}

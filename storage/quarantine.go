@@ -30,7 +30,7 @@ func (db *DB) quarantine(q *Quarantine, index uint64) *Removal {
 	if result.Refused || db.cluster.ID == "" {
 		return result
 	}
-	next, known, err := db.live.rulings.with(q, index, db.live.clockMs)
+	next, known, err := db.live.rulings.with(q, db.scopes(), index, db.live.clockMs)
 	if err != nil {
 		result.Refused, result.Full = true, true
 		return result
@@ -38,11 +38,18 @@ func (db *DB) quarantine(q *Quarantine, index uint64) *Removal {
 	if result.Known = known; !known {
 		db.setRulings(next)
 	}
-	from, into := q.Metric, rows.ShadowMark+q.Metric
+	from, into := "", rows.ShadowMark
 	if q.Release {
 		from, into = into, from
 	}
-	db.cutOut(from, into, &q.Deletion, index, result)
+	for _, r := range db.cutOut(db.affected(from, q.Metric), &q.Deletion, index, result.Aligned, &result.counted) {
+		source := db.names.metrics[r.metric]
+		target, _ := db.names.metric(into + string(source.text()))
+		r.moves, r.whole, r.into, target.changed = true, false, target.number, index
+		if !source.extent.Empty() { // a row moves with the start of its bucket, in any tier
+			target.extend(source.extent.Outward(db.cluster.Tiers[len(db.cluster.Tiers)-1].Width).Intersect(r.span))
+		}
+	}
 	return result
 }
 

@@ -21,7 +21,7 @@ func (m *tierModel) isAside(f fact) (aside bool) {
 		if err != nil {
 			panic(err)
 		}
-		if q.Metric == f.metric && q.Span.Contains(f.start) && nodes.Match(f.node) {
+		if m.affects(q.Metric, f.metric) && q.Span.Contains(f.start) && nodes.Match(f.node) {
 			aside = !q.Release
 		}
 	}
@@ -37,15 +37,13 @@ func selects(sel window.Selector, q window.Query, metric string) bool {
 // quarantine sets something aside at random, or lets it count again.
 func (m *tierMachine) quarantine(mayWait bool) {
 	q := Quarantine{Deletion: m.drawDeletion(), Release: rapid.Bool().Draw(m.t, "release")}
-	from, into := q.Metric, rows.ShadowMark+q.Metric
+	from, into := "", rows.ShadowMark
 	if q.Release {
 		from, into = into, from
 	}
 	m.order(&Entry{Kind: KindQuarantine, Quarantine: &q}, &q.Deletion, false, mayWait, func(span window.Span) Removed {
 		m.rules = append(m.rules, q)
-		d := q.Deletion
-		d.Metric = from
-		return m.take(d, span, false, into)
+		return m.takeVariants(q.Deletion, span, from, &into)
 	})
 }
 
@@ -75,8 +73,9 @@ func (m *tierMachine) checkQuarantines(q window.Query, got *window.Answer) {
 	got.Quarantines = 0
 }
 
-// eachShadow calls check for the counters of what is quarantined, as for a listing.
-func (m *tierMachine) eachShadow(check func(id, metric string, count, buckets uint64, span window.Span)) {
+// eachCounters calls check for the counters of every metric and series, including
+// quarantined and expired ones.
+func (m *tierMachine) eachCounters(check func(id, metric string, count, buckets uint64, span window.Span)) {
 	v, err := m.db.begin(nil, nil)
 	if err != nil {
 		m.t.Fatalf("begin: %v", err)
@@ -84,9 +83,6 @@ func (m *tierMachine) eachShadow(check func(id, metric string, count, buckets ui
 	defer v.close()
 	base := m.tiers.Base()
 	for _, w := range v.metrics {
-		if !w.shadow {
-			continue
-		}
 		row, err := v.metricRow(w)
 		series, err2 := v.series(context.Background(), w)
 		if err != nil || err2 != nil || int(row.Nodes) != len(series) {

@@ -37,10 +37,10 @@ func (r *Ruling) end(index uint64, clockMs int64) {
 	}
 }
 
-// covers reports whether q is about all that o is about, as far as the patterns
-// tell.
+// covers reports whether q has all the nodes and time of o, as far as the patterns
+// tell. It ignores the metrics.
 func (q *Quarantine) covers(o *Quarantine) bool {
-	if q.Metric != o.Metric || q.Span.From > o.Span.From || q.Span.To < o.Span.To {
+	if q.Span.From > o.Span.From || q.Span.To < o.Span.To {
 		return false
 	}
 	nodes, err := window.CompileNodes(q.Nodes)
@@ -58,10 +58,11 @@ func (q *Quarantine) covers(o *Quarantine) bool {
 	return len(o.Nodes) > 0 && !slices.ContainsFunc(o.Nodes, missing)
 }
 
-// mayMeet reports whether a ruling in force and another one may be about the same
-// value. Two patterns may always, since nobody knows which nodes there will be.
+// mayMeet reports whether a ruling in force and another one may share a node and a
+// time. Two patterns may always, since nobody knows which nodes there will be. It
+// ignores the metrics.
 func (r *Ruling) mayMeet(q *Quarantine) bool {
-	if !r.inForce() || r.Metric != q.Metric || r.Span.From >= q.Span.To || q.Span.From >= r.Span.To {
+	if !r.inForce() || r.Span.From >= q.Span.To || q.Span.From >= r.Span.To {
 		return false
 	}
 	a, errA := window.CompileNodes(r.Nodes)
@@ -87,17 +88,21 @@ var errTooManyRulings = errors.New("too many rulings are in force")
 
 // with returns the rulings with one more, and leaves l as it is. known says that
 // nothing changes by it.
-func (l rulings) with(q *Quarantine, index uint64, clockMs int64) (next rulings, known bool, err error) {
-	if l.decided(q) {
+func (l rulings) with(q *Quarantine, s *scopes, index uint64, clockMs int64) (next rulings, known bool, err error) {
+	if l.decided(q, s) {
 		return l, true, nil
 	}
 	next = append(slices.Clone(l), Ruling{Quarantine: *q, Index: index, AtMs: clockMs})
 	for i := range next[:len(l)] {
-		if q.covers(&next[i].Quarantine) {
-			next[i].end(index, clockMs)
+		r, covers := &next[i], s.covers
+		if q.Release && !r.Release {
+			covers = s.coversStored
+		}
+		if r.inForce() && q.covers(&r.Quarantine) && covers(q.Metric, r.Metric) {
+			r.end(index, clockMs)
 		}
 	}
-	next = next.tidy(index, clockMs)
+	next = next.tidy(s, index, clockMs)
 	if n := next.count(); n > MaxQuarantines && n > l.count() {
 		return l, false, errTooManyRulings
 	}
@@ -105,36 +110,38 @@ func (l rulings) with(q *Quarantine, index uint64, clockMs int64) (next rulings,
 }
 
 // decided reports whether the rulings in force say already what q says.
-func (l rulings) decided(q *Quarantine) bool {
+func (l rulings) decided(q *Quarantine, s *scopes) bool {
 	for i := len(l) - 1; i >= 0; i-- {
 		switch r := &l[i]; {
-		case !r.mayMeet(q):
+		case !s.meet(r.Metric, q.Metric) || !r.mayMeet(q):
 		case r.Release != q.Release:
 			return false
-		case r.covers(q):
+		case r.covers(q) && s.covers(r.Metric, q.Metric):
 			return true
 		}
 	}
 	return q.Release
 }
 
-// without returns the rulings after a metric was deleted.
-func (l rulings) without(metric string, index uint64, clockMs int64) rulings {
+// without returns the rulings after a metric was deleted: the quarantines that are about
+// nothing else end. A release stays while it is an exception from a wider quarantine.
+func (l rulings) without(metric string, s *scopes, index uint64, clockMs int64) rulings {
 	next := slices.Clone(l)
 	for i := range next {
-		if next[i].Metric == metric {
-			next[i].end(index, clockMs)
+		if r := &next[i]; r.inForce() && !r.Release && s.coversStored(metric, r.Metric) {
+			r.end(index, clockMs)
 		}
 	}
-	return next.tidy(index, clockMs)
+	return next.tidy(s, index, clockMs)
 }
 
 // tidy ends releases that nothing is left to except from, and forgets the oldest
 // rulings that ended.
-func (l rulings) tidy(index uint64, clockMs int64) rulings {
+func (l rulings) tidy(s *scopes, index uint64, clockMs int64) rulings {
 	for i := range l {
 		r := &l[i]
-		if r.Release && !slices.ContainsFunc(l[:i], func(o Ruling) bool { return !o.Release && o.mayMeet(&r.Quarantine) }) {
+		excepted := func(o Ruling) bool { return !o.Release && s.meet(o.Metric, r.Metric) && o.mayMeet(&r.Quarantine) }
+		if r.Release && r.inForce() && !slices.ContainsFunc(l[:i], excepted) {
 			r.end(index, clockMs)
 		}
 	}
@@ -156,51 +163,6 @@ func (l rulings) count() (n int) {
 		}
 	}
 	return n
-}
-
-// shadow judges what arrives for one metric.
-type shadow struct {
-	name  string
-	rules []rule
-}
-
-// rule is what a ruling in force says about a value.
-type rule struct {
-	span    window.Span
-	nodes   window.NodeMatcher
-	release bool
-}
-
-// shadows returns a shadow for each metric with a ruling in force.
-func (l rulings) shadows() map[string]*shadow {
-	shadows := make(map[string]*shadow)
-	for i := range l {
-		r := &l[i]
-		nodes, err := window.CompileNodes(r.Nodes)
-		if err != nil || !r.inForce() { // Check has refused the error
-			continue
-		}
-		w := shadows[r.Metric]
-		if w == nil {
-			w = &shadow{name: rows.ShadowMark + r.Metric}
-			shadows[r.Metric] = w
-		}
-		w.rules = append(w.rules, rule{r.Span, nodes, r.Release})
-	}
-	return shadows
-}
-
-// matches reports whether a value of a node goes to the shadow. There is none for nil.
-func (w *shadow) matches(node string, start int64) bool {
-	if w == nil {
-		return false
-	}
-	for i := len(w.rules) - 1; i >= 0; i-- {
-		if r := &w.rules[i]; r.span.Contains(start) && r.nodes.Match(node) {
-			return !r.release
-		}
-	}
-	return false
 }
 
 // append writes

@@ -17,7 +17,7 @@ func TestRulings_TheLastOneDecides(t *testing.T) {
 		t.Helper()
 		index++
 		q := &Quarantine{Deletion: Deletion{Metric: "m", Nodes: strings.Fields(nodes), Span: window.Span{From: from, To: to}}, Release: release}
-		next, known, err := l.with(q, index, 0)
+		next, known, err := l.with(q, nil, index, 0)
 		if err != nil || known != wantKnown {
 			t.Fatalf("ruling %d: known = %v, %v, want %v", index, known, err, wantKnown)
 		}
@@ -47,7 +47,7 @@ func TestRulings_TheLastOneDecides(t *testing.T) {
 	f(true, 0, 300, "a", true, 12)             // another time
 	f(true, 300, 400, "a", false, 12, 14)      //
 	f(false, 350, 360, "a", false, 12, 14, 15) //
-	w := l.shadows()["m"]
+	w := l.shadows().of("m", 0)
 	for at, want := range map[int64]bool{299: false, 300: false, 350: true, 359: true, 360: false, 400: false} {
 		if w.matches("a", at) != want || !w.matches("b", 300) || w.matches("b", 400) {
 			t.Errorf("a at %d is aside: %v, want %v", at, !want, want)

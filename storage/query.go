@@ -57,47 +57,25 @@ func (db *DB) answerTo(ctx context.Context, q window.Query, held *packedNodes, t
 }
 
 func (db *DB) query(ctx context.Context, q window.Query, c *selection, nodes window.NodeMatcher, held *packedNodes, to *supply) (window.Answer, error) {
-	cluster, ok := db.Cluster()
-	if !ok {
-		return window.Answer{}, ErrNotInitialised
+	fleet := nodes.All() && !q.ByNode && !q.Weighs()
+	spans, err := db.selectFor(ctx, q, c, fleet)
+	if err != nil {
+		return window.Answer{}, err
 	}
 	if err := c.tooMany(); err != nil { // before so many are locked
 		return window.Answer{}, err
 	}
-	sel, err := window.ParseSelector(string(q.Metric))
-	if err != nil {
-		return window.Answer{}, err
-	}
-	fleet := nodes.All() && !q.ByNode && !q.Weighs()
-	var span, needed spanFor
-	if !q.Span.IsAll() {
-		widened := func(s *state, span window.Span) window.Span {
-			return s.coarse.of(sel.Name()).reach(c.overCoarsened(cluster.Tiers.Kept(span, s.kept.of(fleet)), cluster.Tiers), cluster.Tiers)
-		}
-		span = func(s *state) window.Span {
-			covered := widened(s, q.Span)
-			if q.Rolls() && !covered.Empty() {
-				// The steps begin with what is covered; the first window, before that.
-				covered.From = max(window.MinTime, covered.From-q.Reach())
-				covered = widened(s, covered)
-			}
-			return covered
-		}
-		needed = func(s *state) window.Span {
-			return s.coarse.of(sel.Name()).reach(c.overCoarsened(withBefore(q, span(s), cluster.Tiers, s.kept), cluster.Tiers), cluster.Tiers)
-		}
-	}
 	begin := db.begin
 	if fleet {
-		begin = func(c *selection, r spanFor) (*view, error) { return db.fleetView(ctx, c, r, span) }
+		begin = func(c *selection, r spanFor) (*view, error) { return db.fleetView(ctx, c, r, spans.merged) }
 	}
-	v, err := begin(c, needed)
+	v, err := begin(c, spans.needed)
 	if err != nil {
 		return window.Answer{}, err
 	}
 	defer v.close()
 	held.reset(v.cluster.Precision)
-	s := &search{view: v, ctx: ctx, query: q, fleet: fleet, matcher: nodes, held: held, supply: to, coarse: v.shown.coarse.of(sel.Name())}
+	s := &search{view: v, ctx: ctx, query: q, fleet: fleet, matcher: nodes, held: held, supply: to, coarse: v.shown.coarse.of(c.sel.Name())}
 	if err := fileops.Guard(s.run); err != nil {
 		return window.Answer{}, err
 	}
@@ -124,6 +102,9 @@ func (s *search) run() error {
 		}
 	}
 	s.covered = s.span
+	if err := s.findUnits(groups); err != nil {
+		return err
+	}
 	if err := s.announce(groups); err != nil {
 		return err
 	}
@@ -196,6 +177,6 @@ func (s *search) answer() window.Answer {
 		Metric: s.query.Metric, Asked: s.query.Span, Span: span, Read: s.query.Read,
 		Method: s.query.Method, Vote: s.query.Vote, MaxShare: s.query.MaxShare,
 		AppliedIndex: s.index, BucketsMerged: merged, Results: s.results, Completeness: s.completeness,
-		Quarantines: s.quarantines(span), Zone: steps.Zone.Name, UTCUntil: steps.UTCUntil(s.covered),
+		Quarantines: s.quarantines(span), Units: s.units, Zone: steps.Zone.Name, UTCUntil: steps.UTCUntil(s.covered),
 	}
 }

@@ -32,6 +32,9 @@ func (s *search) groups() ([]group, error) {
 		}
 		counted++
 		s.coarsened = together(s.coarsened, t.row.Coarsened)
+		if s.query.Span.IsAll() && t.endsBefore(s.shown.oldestKept(s.fleet)) {
+			continue // or the span of the answer would depend on the extent in memory
+		}
 		var labels []window.Label
 		if len(s.query.GroupBy) > 0 {
 			labels = window.Metric(m.name).Group(s.query.GroupBy)
@@ -80,18 +83,16 @@ func valuesOf(labels []window.Label) string {
 	return b.String()
 }
 
-// known returns window.ErrUnknownMetric when no metric of the name that is asked
-// about has a value.
+// endsBefore reports whether all values in the view are older than a time.
+func (t *target) endsBefore(at int64) bool {
+	return (t.row.Count == 0 || t.row.Last < at) && cellsBefore(t.cells, at) == len(t.cells)
+}
+
+// known returns window.ErrUnknownMetric when no candidate of the selection has a value,
+// at any time.
 func (s *search) known() error {
-	sel, err := window.ParseSelector(string(s.query.Metric))
-	if err != nil {
-		return err
-	}
-	_, one := sel.Metric()
-	for _, m := range s.metrics {
-		if one || window.Metric(m.name).Name() != s.chosen.name {
-			continue
-		}
+	sel := s.chosen.sel
+	for _, m := range s.chosen.candidates {
 		row, err := s.fileRow(m)
 		if err != nil || s.counted(m, &row) {
 			return err

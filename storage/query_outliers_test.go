@@ -23,7 +23,9 @@ func (m *tierModel) parts(q window.Query) (ids []string, parts []*sketch.Sketch,
 	facts, finest := groups[""], m.finestOf(q, false)
 	ever := window.Span{From: window.MaxTime, To: window.MinTime}
 	for _, f := range facts {
-		ever.From, ever.To = min(ever.From, f.start), max(ever.To, f.start+10)
+		if !m.expired(f.metric, "", false) {
+			ever.From, ever.To = min(ever.From, f.start), max(ever.To, f.start+10)
+		}
 	}
 	if !q.Span.IsAll() {
 		span = m.outward(q.Span, m.kept.node, finest)

@@ -33,6 +33,7 @@ type search struct {
 	runs    []window.Run  // cover of the span
 
 	completeness *window.Completeness
+	units        []string // that meet in a group
 
 	results []window.Result
 	merged  int          // rows
@@ -189,12 +190,34 @@ func (s *search) quarantines(span window.Span) (n int) {
 	asked := Quarantine{Deletion: Deletion{Nodes: s.query.Nodes, Span: span}}
 	for i := range s.shown.rulings {
 		r := &s.shown.rulings[i]
-		if r.Release || !s.chosen.selects(r.Metric) {
-			continue
-		}
-		if asked.Metric = r.Metric; r.mayMeet(&asked) {
+		if !r.Release && window.Metric(r.Metric).Name() == s.chosen.sel.Name() && r.mayMeet(&asked) && s.hides(r, s.shown.rulings[i+1:], &asked) {
 			n++
 		}
 	}
 	return n
+}
+
+// hides reports whether a quarantine is about a metric of the query that no later release
+// has excepted for the nodes and time that are asked for.
+func (s *search) hides(r *Ruling, later rulings, asked *Quarantine) bool {
+	texts := []window.Metric{window.Metric(r.Metric)}
+	if s.cluster.Format >= ClusterFormat2 {
+		s.db.mu.RLock()
+		for _, m := range s.names.variantsAndShadows(texts[0]) {
+			if m.number < s.shown.metrics {
+				texts = append(texts, m.text())
+			}
+		}
+		s.db.mu.RUnlock()
+	}
+	if len(texts) > 1 {
+		texts = texts[1:] // the text itself stands in only for metrics that are yet to come
+	}
+	texts = slices.DeleteFunc(texts, func(m window.Metric) bool { return !s.chosen.sel.Match(m) })
+	for i := range later {
+		if o := &later[i]; s.cluster.Format >= ClusterFormat2 && o.Release && o.inForce() && o.Metric != r.Metric && o.covers(asked) {
+			texts = slices.DeleteFunc(texts, selectorOf(window.Metric(o.Metric)).Match)
+		}
+	}
+	return len(texts) > 0
 }

@@ -58,7 +58,10 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, take func([]Row) err
 			if err := db.waitForDeletes(ctx, c.concerns()); err != nil {
 				return err
 			}
-			v, err := db.begin(c, nil)
+			var v *view
+			if _, err = db.selectFor(ctx, q, c, false); err == nil {
+				v, err = db.begin(c, nil)
+			}
 			if errors.Is(err, errSwapped) {
 				continue
 			}

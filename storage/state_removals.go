@@ -49,7 +49,7 @@ type removal struct {
 
 	// In memory, until it is taken up.
 	whole  bool
-	result *Removal
+	result *removalResult
 }
 
 // concerns reports whether one of some metrics changes by it; nil is any.

@@ -143,10 +143,10 @@ type DB struct {
 	producers   producers
 	shared      int // of them, by requests
 	marks       marks
-	shadows     map[string]*shadow // by metric, where something is quarantined
-	forgottenMs int64              // log clock when forgotten producers left memory
-	idleFrom    uint64             // index of the last flush or swap
-	rollUpFrom  int64              // log clock, in seconds, when a bucket of the file can be rolled up
+	shadows     *shadows // the rulings in force, compiled
+	forgottenMs int64    // log clock when forgotten producers left memory
+	idleFrom    uint64   // index of the last flush or swap
+	rollUpFrom  int64    // log clock, in seconds, when a bucket of the file can be rolled up
 	current     *head
 	flushing    *head         // frozen, being written; else nil
 	tidying     bool          // the next flush has to wait for rows that are being rolled up

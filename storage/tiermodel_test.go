@@ -24,6 +24,7 @@ type fact struct {
 // tierModel is what must be so, computed from all deltas that were ever applied.
 type tierModel struct {
 	tiers    window.Tiers
+	format   ClusterFormat
 	facts    []fact
 	clockMs  int64
 	expiryMs int64
@@ -145,7 +146,7 @@ func (m *tierModel) about(q window.Query) (groups map[string][]fact, labels map[
 		for _, l := range q.GroupBy {
 			value := ""
 			for _, have := range name.Labels() {
-				if have.Name == l {
+				if strings.TrimPrefix(have.Name, window.ResourcePrefix) == l {
 					value = have.Value
 				}
 			}
@@ -195,7 +196,9 @@ func (m *tierModel) answer(q window.Query) (window.Answer, error) {
 	ever := window.Span{From: window.MaxTime, To: window.MinTime}
 	for _, facts := range groups {
 		for _, f := range facts {
-			ever.From, ever.To = min(ever.From, f.start), max(ever.To, f.start+10)
+			if !m.expired(f.metric, "", fleet) {
+				ever.From, ever.To = min(ever.From, f.start), max(ever.To, f.start+10)
+			}
 		}
 	}
 	if !q.Span.IsAll() {
@@ -207,6 +210,7 @@ func (m *tierModel) answer(q window.Query) (window.Answer, error) {
 	if spans, _ := m.windows(q, nil, covered, kept, finest); len(spans) > 0 {
 		a.Span.From = spans[0].From
 	}
+	a.Units = mixedUnits(groups, a.Span)
 	match, err := q.NodeMatcher()
 	if err != nil {
 		return a, err
@@ -226,6 +230,31 @@ func (m *tierModel) answer(q window.Query) (window.Answer, error) {
 		}
 	}
 	return a, nil
+}
+
+// expired reports whether all rows of a metric, or of one node of it, have expired.
+func (m *tierModel) expired(metric, node string, fleet bool) bool {
+	oldest := m.kept.of(fleet)[len(m.tiers)-1]
+	return !slices.ContainsFunc(m.facts, func(f fact) bool {
+		return f.metric == metric && (node == "" || f.node == node) && f.start >= oldest
+	})
+}
+
+// mixedUnits returns the units that meet in a group within a span.
+func mixedUnits(groups map[string][]fact, span window.Span) []string {
+	mixed := make(map[string]bool)
+	for _, facts := range groups {
+		units := make(map[string]bool)
+		for _, f := range facts {
+			if u := window.Metric(f.metric).Unit(); u != "" && span.Contains(f.start) {
+				units[u] = true
+			}
+		}
+		if len(units) > 1 {
+			maps.Copy(mixed, units)
+		}
+	}
+	return slices.Sorted(maps.Keys(mixed))
 }
 
 // windows answers for every window of a question that rolls.
@@ -294,9 +323,13 @@ func (m *tierModel) results(q window.Query, facts []fact, span window.Span, fine
 
 // genTierMetric draws what is measured; genSelector what is asked about.
 var (
-	genTierMetric = rapid.SampledFrom([]string{"m", "m", "m", "m", "n", "n", "n", `m{a="1"}`, `m{a="1",b="x"}`, `m{a="2",b="x"}`, `m{a="2",b="y"}`})
-	genSelector   = rapid.SampledFrom([]string{
+	genTierMetric = rapid.SampledFrom([]string{
+		"m", "m", "m", "m", "n", "n", "n", `m{a="1"}`, `m{a="1",b="x"}`, `m{a="2",b="x"}`, `m{a="2",b="y"}`,
+		`m{__res_job="x"}`, `m{__res_job="x",__res_unit="s"}`, `m{__res_job="y",__res_unit="ms"}`, `m{__res_job="y",a="1"}`,
+	})
+	genSelector = rapid.SampledFrom([]string{
 		"m", "m", "m", "m", "n", "n", "n", "n", "o", `m{a="1"}`, "m{*}", `m{a="1",*}`, `m{a=~".+"}`, `m{a!="1",b=~"x|y"}`, `m{b!~"x"}`, `m{a="3",*}`, "o{*}", "n{*}",
+		`m{job="x"}`, `m{a="1",job="y"}`, `m{job!="x"}`, `m{__res_job=""}`,
 	})
 )
 

@@ -143,7 +143,7 @@ func (m *tierMachine) query() {
 	q.Nodes = rapid.SampledFrom([][]string{nil, nil, {"a"}, {"node-*"}, {"a", "ü", "nobody"}, {"[abc]"}}).Draw(m.t, "nodes")
 	q.Exclude = rapid.SampledFrom([][]string{nil, nil, {"a"}, {"node-1", "ü"}, {"node-*"}, {"*"}}).Draw(m.t, "exclude")
 	q.Quarantined = rapid.IntRange(0, 3).Draw(m.t, "quarantined") == 0
-	q.GroupBy = rapid.SampledFrom([][]string{nil, nil, {"a"}, {"b", "a"}}).Draw(m.t, "group by")
+	q.GroupBy = rapid.SampledFrom([][]string{nil, nil, {"a"}, {"b", "a"}, {"job"}}).Draw(m.t, "group by")
 	q.ByNode = rapid.Bool().Draw(m.t, "by node")
 	q.Step = time.Duration(rapid.SampledFrom([]int64{0, 0, 60, 600, 3600, 420, 7200, 90}).Draw(m.t, "step")) * time.Second
 	if q.Step > 0 {
@@ -238,9 +238,10 @@ func (m *tierMachine) checkHash() {
 
 func (m *tierMachine) run() {
 	m.tiers = rapid.SampledFrom(tierSets).Draw(m.t, "tiers")
+	m.format = rapid.SampledFrom([]ClusterFormat{ClusterFormat2, ClusterFormat2, 0}).Draw(m.t, "format")
 	m.open(m.newPath())
 	defer func() { _ = m.db.Kill() }()
-	m.append(&Entry{Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: m.tiers}}, epoch.UnixMilli())
+	m.append(&Entry{Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: m.tiers, Format: m.format}}, epoch.UnixMilli())
 	m.t.Repeat(map[string]func(*rapid.T){
 		"ingest": func(*rapid.T) { m.ingest() },
 		"more":   func(*rapid.T) { m.ingest() },

@@ -142,8 +142,8 @@ func (v *view) finish() error {
 	// The transaction may know names that came after the heads were taken.
 	v.db.mu.RLock()
 	v.metrics, v.nodes = slices.Clip(v.names.metrics), slices.Clip(v.names.nodes)
-	if v.chosen != nil {
-		v.chosen.add(int(v.shown.metrics))
+	if v.chosen != nil && v.shown == &v.file {
+		v.chosen.update(v.shown)
 	}
 	v.db.mu.RUnlock()
 	if concernsAny(v.file.removals, v.concerns()) { // of those too
@@ -163,9 +163,10 @@ func (v *view) freeze(r spanFor) error {
 		return ErrNotInitialised
 	}
 	if c != nil {
-		if err := c.resolve(db.names); err != nil {
-			return err
+		if c.names != db.names {
+			return errSwapped
 		}
+		c.update(&db.live)
 	}
 	if db.removing(v.concerns()) {
 		return errRemoving
@@ -188,13 +189,13 @@ func (v *view) freeze(r spanFor) error {
 func freezeHead(h *head, last uint64, c *selection, span window.Span) headView {
 	hv := headView{last: last, buckets: make(map[uint32][]bucketView), some: make(map[uint32]bool)}
 	for _, metrics := range h.parts() {
-		if c == nil || c.match != nil { // a selector asks whether others of the name have values
+		if c == nil || c.open { // a selector asks whether others of the name have values
 			for number := range metrics {
 				hv.some[number] = true
 			}
 			continue
 		}
-		for _, m := range c.metrics {
+		for _, m := range c.candidates {
 			if _, ok := metrics[m.number]; ok {
 				hv.some[m.number] = true
 			}

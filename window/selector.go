@@ -250,6 +250,23 @@ func (sel Selector) Match(m Metric) bool {
 	return true
 }
 
+// Narrow returns, for a metric that sel selects, a metric text that selects it and
+// nothing that sel does not. The text requires the resource labels that sel mentions and m
+// lacks to be absent: lat{job!="cart"} narrows lat to lat{__res_job=""}. It fails if the
+// result exceeds the limits of a metric.
+func (sel Selector) Narrow(m Metric) (Metric, error) {
+	labels := m.Labels()
+	for _, c := range sel.matchers {
+		name := ResourcePrefix + strings.TrimPrefix(c.label, ResourcePrefix)
+		if _, found := resolve(labels, c.label); !found {
+			if _, added := lookUp(labels, name); !added {
+				labels = append(labels, Label{Name: name})
+			}
+		}
+	}
+	return ParseMetric(string(m.withLabels(labels)))
+}
+
 func (c matcher) match(value string) bool {
 	switch c.op {
 	case opEqual:

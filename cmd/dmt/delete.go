@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -124,6 +125,10 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	if err != nil {
 		return a.Where(err)
 	}
+	texts, err := deletionTexts(short, c, sel, infos)
+	if err != nil {
+		return a.Where(err)
+	}
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
 	var (
@@ -153,9 +158,9 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 			}
 		})
 	}
-	for _, m := range infos {
+	for _, m := range texts {
 		select {
-		case next <- m.Metric:
+		case next <- m:
 		case <-ctx.Done():
 		}
 	}
@@ -173,6 +178,26 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 		m.Aside = proto.Uint64(sum.Aside)
 	}
 	return showTaken(s, &a.Output, "deleted", sel.String(), &sum, m)
+}
+
+// deletionTexts returns a text for each listed metric whose deletion stays within sel.
+// From cluster format 2 on, a delete also covers metrics with further resource labels.
+func deletionTexts(ctx context.Context, c *client.Client, sel window.Selector, infos []client.MetricInfo) ([]window.Metric, error) {
+	status, err := c.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	texts := make([]window.Metric, len(infos))
+	for i, info := range infos {
+		texts[i] = info.Metric
+		if storage.ClusterFormat(status.ClusterFormat) < storage.ClusterFormat2 {
+			continue
+		}
+		if texts[i], err = sel.Narrow(info.Metric); err != nil {
+			return nil, fmt.Errorf("delete %s: %w; use a selector with fewer labels", info.Metric, err)
+		}
+	}
+	return texts, nil
 }
 
 // showTaken shows what was taken out of a metric, or put back.

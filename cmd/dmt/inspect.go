@@ -145,6 +145,10 @@ func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *stora
 	if err != nil {
 		return err
 	}
+	sel, err := window.ParseSelector(string(metric))
+	if err != nil {
+		return err
+	}
 	nodes, err := window.CompileNodes(a.nodes)
 	if err != nil {
 		return err
@@ -153,7 +157,7 @@ func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *stora
 	w := cli.PartWriter{Output: &a.Output, To: buffered, Name: "sketches"}
 	some := false
 	_, err = db.Walk(ctx, func(r storage.Row) error {
-		if r.Metric != metric || len(a.nodes) > 0 && (r.Node == window.AllNodes || !nodes.Match(r.Node)) {
+		if !sel.Match(r.Metric) || len(a.nodes) > 0 && (r.Node == window.AllNodes || !nodes.Match(r.Node)) {
 			return nil
 		}
 		some = true

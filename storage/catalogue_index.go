@@ -1,0 +1,177 @@
+package storage
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// maxAmbiguous bounds the labels of a selector that are looked up both as ordinary and
+// as resource labels. Each doubles the lookups. With more, all metrics of the name are
+// matched one by one.
+const maxAmbiguous = 5
+
+// family is the metrics of one name, or their shadows. Its slices are only appended to,
+// so a copy that was taken under DB.mu can be read without the lock.
+type family struct {
+	metrics []*metric // by number
+
+	// variants has the metrics with resource labels, by their text without these.
+	variants map[window.Metric][]*metric
+	// resources has the names of their resource labels, without the prefix.
+	resources map[string]bool
+}
+
+// text returns the metric without the mark of a shadow.
+func (m *metric) text() window.Metric {
+	return window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
+}
+
+func byNumber(a, b *metric) int { return cmp.Compare(a.number, b.number) }
+
+// index adds a new metric to its family.
+func (c *catalogue) index(m *metric) {
+	if c.families == nil {
+		c.families = make(map[string]*family)
+	}
+	name := window.Metric(m.name).Name()
+	f := c.families[name]
+	if f == nil {
+		f = new(family)
+		c.families[name] = f
+	}
+	f.metrics = append(f.metrics, m)
+	m.unit = m.text().Unit()
+	plain := m.text().WithoutResource()
+	if plain == m.text() {
+		return
+	}
+	if f.variants == nil {
+		f.variants, f.resources = make(map[window.Metric][]*metric), make(map[string]bool)
+	}
+	f.variants[plain] = append(f.variants[plain], m)
+	for _, l := range m.text().Labels() {
+		if short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix); ok {
+			f.resources[short] = true
+		}
+	}
+}
+
+// named returns the metrics of a name, by number. The name of shadows begins with their
+// mark. DB.mu is held.
+func (c *catalogue) named(name string) []*metric {
+	if f := c.families[name]; f != nil {
+		return slices.Clip(f.metrics)
+	}
+	return nil
+}
+
+// variants returns, by number, the metrics that a canonical metric text selects. With
+// mark rows.ShadowMark it returns their shadows. DB.mu is held.
+func (c *catalogue) variants(mark string, text window.Metric) []*metric {
+	f := c.families[mark+text.Name()]
+	if f == nil {
+		return nil
+	}
+	var found []*metric
+	lookUp := func(plain window.Metric) {
+		if m := c.metricNumbers[mark+string(plain)]; m != nil {
+			found = append(found, m)
+		}
+		found = append(found, f.variants[plain]...)
+	}
+	plain := text.WithoutResource()
+	var ambiguous []string
+	if len(f.resources) > 0 {
+		for _, l := range plain.Labels() {
+			if f.resources[l.Name] {
+				ambiguous = append(ambiguous, l.Name)
+			}
+		}
+	}
+	if len(ambiguous) > maxAmbiguous {
+		found = slices.Clone(f.metrics)
+	} else {
+		for subset := range 1 << len(ambiguous) {
+			lookUp(withoutLabels(plain, ambiguous, subset))
+		}
+		slices.SortFunc(found, byNumber)
+	}
+	if plain == text && len(ambiguous) == 0 {
+		return found // the text mentions no resource label
+	}
+	sel := selectorOf(text)
+	return slices.DeleteFunc(found, func(m *metric) bool { return !sel.Match(m.text()) })
+}
+
+// variantsAndShadows returns the metrics that a metric text selects, and their shadows.
+// DB.mu is held.
+func (c *catalogue) variantsAndShadows(text window.Metric) []*metric {
+	return append(c.variants("", text), c.variants(rows.ShadowMark, text)...)
+}
+
+// withoutLabels returns m without the labels whose bits are set in subset.
+func withoutLabels(m window.Metric, names []string, subset int) window.Metric {
+	if subset == 0 {
+		return m
+	}
+	labels := slices.DeleteFunc(m.Labels(), func(l window.Label) bool {
+		i := slices.Index(names, l.Name)
+		return i >= 0 && subset&(1<<i) != 0
+	})
+	rest, _ := window.NewMetric(m.Name(), labels...) // a part of a valid metric is valid
+	return rest
+}
+
+// selectorOf returns the selector of a metric text. That of an invalid text selects
+// nothing.
+func selectorOf(text window.Metric) window.Selector {
+	sel, _ := window.ParseSelector(string(text))
+	return sel
+}
+
+// extend adds a span to the extent of the metric. DB.mu is held.
+func (m *metric) extend(s window.Span) {
+	switch {
+	case s.From >= s.To:
+	case m.extent.From >= m.extent.To:
+		m.extent = s
+	default:
+		m.extent.From, m.extent.To = min(m.extent.From, s.From), max(m.extent.To, s.To)
+	}
+}
+
+// overlaps reports whether the metric may have values in a span. DB.mu is held.
+func (m *metric) overlaps(s window.Span) bool {
+	return max(m.extent.From, s.From) < min(m.extent.To, s.To)
+}
+
+// readExtents sets the extents of the metrics from the file. The records have been read
+// before. A metric whose record fails now is selected by every query, which reports it.
+func (c *catalogue) readExtents(tx *bbolt.Tx) {
+	s, stateErr := readState(tx)
+	for _, m := range c.metrics {
+		row, err := readMetricRow(tx, m.number)
+		if err != nil || stateErr != nil {
+			m.extend(everything)
+			continue
+		}
+		if row.Count > 0 {
+			m.extend(window.Span{From: row.First, To: row.Last + 1})
+		}
+		for _, h := range row.Coarsened {
+			m.extend(h.Span)
+		}
+	}
+	// The counters do not include the rows that a quarantine or release has yet to move.
+	for _, r := range s.removals {
+		if r.moves && int(r.into) < len(c.metrics) {
+			c.metrics[r.into].extend(window.Span{From: r.span.From, To: min(r.span.To, r.until)})
+		}
+	}
+}

@@ -1,0 +1,75 @@
+package storage
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// findUnits sets s.units to the units that meet in a group. Only metrics with values of
+// the chosen nodes in the covered span count, so a change of unit stops being reported
+// once it has left the window.
+func (s *search) findUnits(groups []group) error {
+	for i := range groups {
+		units, err := s.unitsOf(&groups[i])
+		if err != nil {
+			return err
+		}
+		if len(units) > 1 {
+			s.units = append(s.units, units...)
+		}
+	}
+	slices.Sort(s.units)
+	s.units = slices.Compact(s.units)
+	return nil
+}
+
+// unitsOf returns the units that a group merges. It reads nothing and returns nil unless
+// its metrics state at least two.
+func (s *search) unitsOf(g *group) (units []string, err error) {
+	if len(g.targets) < 2 || s.covered.Empty() {
+		return nil, nil
+	}
+	byUnit := make(map[string][]*target)
+	for _, t := range g.targets {
+		if t.metric.unit != "" {
+			byUnit[t.metric.unit] = append(byUnit[t.metric.unit], t)
+		}
+	}
+	if len(byUnit) < 2 {
+		return nil, nil
+	}
+	probe := &search{view: s.view, ctx: s.ctx, query: s.query, fleet: s.fleet, group: g, coarsened: s.coarsened, coarse: s.coarse}
+	probe.span = window.Span{From: s.reached(), To: s.covered.To}
+	probe.plan()
+	for unit, targets := range byUnit {
+		if some, err := probe.hasValues(targets); err != nil {
+			return nil, err
+		} else if some {
+			units = append(units, unit)
+		}
+	}
+	return units, nil
+}
+
+// errFound ends a scan at its first row.
+var errFound = errors.New("found")
+
+// hasValues reports whether a target has a row of the chosen nodes in the planned span.
+func (s *search) hasValues(targets []*target) (bool, error) {
+	visit := func(source) error { return errFound }
+	if !s.fleet {
+		g := s.gatherer(s.group.nodes, func(int, gathered) error { return errFound })
+		g.blind = true
+		visit = g.bucket
+	}
+	for _, s.target = range targets {
+		if err := s.sources(visit); errors.Is(err, errFound) {
+			return true, nil
+		} else if err != nil {
+			return false, err
+		}
+	}
+	return false, nil
+}

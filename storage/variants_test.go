@@ -1,0 +1,81 @@
+package storage
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// variantsDB applies entries in order, at cluster format 0 to begin with.
+type variantsDB struct {
+	*DB
+	t *testing.T
+}
+
+func (db variantsDB) apply(e Entry) {
+	index, _ := db.Applied()
+	e.Index, e.Term, e.ClockMs = index+1, 1, 1000
+	mustApply(db.t, db.DB, &e)
+}
+
+func (db variantsDB) add(deltas ...Delta) {
+	index, _ := db.Applied()
+	db.apply(Entry{Kind: KindBatches, Batches: []Batch{batch(int(index), 2, 0, deltas...)}})
+}
+
+func TestVariants_Rulings(t *testing.T) {
+	db := variantsDB{newDB(t), t}
+	rule := func(metric string, release bool) {
+		db.apply(Entry{Kind: KindQuarantine, Quarantine: &Quarantine{Deletion: Deletion{Metric: metric, Span: everything}, Release: release}})
+	}
+	check := func(step string, values uint64, inForce int) {
+		t.Helper()
+		if got, n := mustQuery(t, db.DB, window.Query{Metric: "lat{*}"}).Count(), db.Stats().Quarantines; got != values || n != inForce {
+			t.Errorf("%s: %d values and %d rulings, want %d and %d", step, got, n, values, inForce)
+		}
+	}
+	const cart = `lat{job="cart"}`
+	db.add(newDelta("lat", "a", 0, 1), newDelta(`lat{route="/a"}`, "a", 0, 1))
+	rule("lat", false)
+	db.apply(Entry{Kind: KindFormat, Format: ClusterFormat2})
+	db.add(newDelta(`lat{__res_job="cart"}`, "a", 0, 1, 2), newDelta(`lat{__res_job="pay"}`, "a", 0, 1, 2, 3, 4))
+	check("quarantine from before the upgrade", 1, 1)
+	rule(`lat{route="/a"}`, true)
+	check("release of another label set", 1, 1)
+	rule(cart, true)
+	check("release of one service", 3, 2)
+	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: cart, Span: everything}})
+	db.add(newDelta(`lat{__res_job="cart"}`, "a", 0, 1, 2))
+	check("delete of the released service", 3, 2)
+	rule("lat", true)
+	check("release of all", 8, 0)
+	rule(cart, false)
+	check("quarantine of one service", 6, 1)
+	rule("lat", true)
+	check("wider release", 8, 0)
+	text, err := selectorOf(`lat{job!="cart"}`).Narrow("lat")
+	if err != nil {
+		t.Fatal(err)
+	}
+	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: string(text), Span: everything}})
+	check("delete of "+string(text), 7, 0)
+}
+
+func TestQuery_SelectsOnlyLabelSetsOfItsWindow(t *testing.T) {
+	db := variantsDB{newDB(t), t}
+	const day = 86400
+	deltas := []Delta{newDelta(`lat{pod="old"}`, "a", day, 1), newDelta(`lat{pod="new"}`, "a", 3*day, 1)}
+	for i := range window.MaxSelected + 1 {
+		deltas = append(deltas, newDelta(fmt.Sprintf(`lat{pod="%d"}`, i), "a", 2*day, 1))
+	}
+	db.add(deltas...)
+	for _, from := range []int64{day, 3 * day} {
+		for _, by := range [][]string{nil, {"pod"}} {
+			q := window.Query{Metric: "lat{*}", Span: window.Span{From: from, To: from + 300}, GroupBy: by}
+			if got := mustQuery(t, db.DB, q).Count(); got != 1 {
+				t.Errorf("Query(%v by %v) counts %d values, want 1", q.Span, by, got)
+			}
+		}
+	}
+}
