@@ -21,6 +21,7 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		AppliedIndex:  a.AppliedIndex,
 		BucketsMerged: int32(min(a.BucketsMerged, math.MaxInt32)),
 		Results:       resultsToProto(a.Results),
+		Units:         a.Units,
 	}
 	if a.Method != window.Linear {
 		r.Method = proto.String(a.Method.String())
@@ -89,6 +90,7 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 		AppliedIndex:  r.GetAppliedIndex(),
 		BucketsMerged: int(r.GetBucketsMerged()),
 		Quarantines:   int(r.GetQuarantines()),
+		Units:         r.GetUnits(),
 		Zone:          r.GetTz(),
 		UTCUntil:      r.GetUtcDaysUntil().GetSeconds(),
 	}

@@ -17,7 +17,7 @@ import (
 // Note tells on stderr what an answer leaves out.
 func Note(to io.Writer, o *cli.Output, answer window.Answer) {
 	o.NoteZone(to, answer)
-	for _, note := range []string{missingNote(o, answer), quarantineNote(o, answer.Quarantines)} {
+	for _, note := range []string{missingNote(o, answer), quarantineNote(o, answer.Quarantines), unitsNote(answer.Units)} {
 		if note != "" {
 			cli.Say(to, "%s", note)
 		}
@@ -83,6 +83,16 @@ func quarantineNote(o *cli.Output, quarantines int) string {
 		return `a quarantine may leave values out of this; see "dmt quarantine"`
 	}
 	return fmt.Sprintf(`%d quarantines may leave values out of this; see "dmt quarantine"`, quarantines)
+}
+
+// unitsNote warns that an answer merges values of different units. It is empty if it
+// does not.
+func unitsNote(units []string) string {
+	if len(units) < 2 {
+		return ""
+	}
+	return fmt.Sprintf("warning: values of different units are merged (%s); select one with unit=%q, or use --group-by unit",
+		cli.Printable(strings.Join(units, ", ")), units[0])
 }
 
 // missingNamed is how many missing nodes the note below a table names. JSON has

@@ -1747,7 +1747,10 @@ type QueryResponse struct {
 	Tz *string `protobuf:"bytes,45,opt,name=tz,proto3,oneof" json:"tz,omitempty"`
 	// Up to this time steps are days of UTC instead, because only buckets that are too wide
 	// for midnight in the zone are kept. Absent for none.
-	UtcDaysUntil  *timestamppb.Timestamp `protobuf:"bytes,46,opt,name=utc_days_until,json=utcDaysUntil,proto3" json:"utc_days_until,omitempty"`
+	UtcDaysUntil *timestamppb.Timestamp `protobuf:"bytes,46,opt,name=utc_days_until,json=utcDaysUntil,proto3" json:"utc_days_until,omitempty"`
+	// The units, sorted, of metrics that were merged in one group although their units
+	// differ. Absent unless a group mixes at least two.
+	Units         []string `protobuf:"bytes,50,rep,name=units,proto3" json:"units,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1890,6 +1893,13 @@ func (x *QueryResponse) GetTz() string {
 func (x *QueryResponse) GetUtcDaysUntil() *timestamppb.Timestamp {
 	if x != nil {
 		return x.UtcDaysUntil
+	}
+	return nil
+}
+
+func (x *QueryResponse) GetUnits() []string {
+	if x != nil {
+		return x.Units
 	}
 	return nil
 }
@@ -8972,7 +8982,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vquarantined\x18# \x01(\bR\vquarantined\x12\x0e\n" +
 	"\x02tz\x18$ \x01(\tR\x02tz\x12\x1d\n" +
 	"\n" +
-	"tz_offsets\x18% \x03(\x12R\ttzOffsets\"\xc8\x05\n" +
+	"tz_offsets\x18% \x03(\x12R\ttzOffsets\"\xde\x05\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -8990,7 +9000,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04vote\x18( \x01(\tH\x02R\x04vote\x88\x01\x01\x12 \n" +
 	"\tmax_share\x18) \x01(\tH\x03R\bmaxShare\x88\x01\x01\x12\x13\n" +
 	"\x02tz\x18- \x01(\tH\x04R\x02tz\x88\x01\x01\x12@\n" +
-	"\x0eutc_days_until\x18. \x01(\v2\x1a.google.protobuf.TimestampR\futcDaysUntilB\t\n" +
+	"\x0eutc_days_until\x18. \x01(\v2\x1a.google.protobuf.TimestampR\futcDaysUntil\x12\x14\n" +
+	"\x05units\x182 \x03(\tR\x05unitsB\t\n" +
 	"\a_methodB\x0e\n" +
 	"\f_quarantinesB\a\n" +
 	"\x05_voteB\f\n" +
