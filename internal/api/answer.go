@@ -21,7 +21,7 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		AppliedIndex:  a.AppliedIndex,
 		BucketsMerged: int32(min(a.BucketsMerged, math.MaxInt32)),
 		Results:       resultsToProto(a.Results),
-		Units:         a.Units,
+		Units:         unitsToProto(a.Units),
 	}
 	if a.Method != window.Linear {
 		r.Method = proto.String(a.Method.String())
@@ -35,6 +35,25 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 	voteToResponse(a, r)
 	zoneToResponse(a, r)
 	return r
+}
+
+// unitsToProto returns nil for no units. Unlike a repeated field, that is absent in JSON.
+func unitsToProto(units []string) *structpb.ListValue {
+	if len(units) == 0 {
+		return nil
+	}
+	list := new(structpb.ListValue)
+	for _, u := range units {
+		list.Values = append(list.Values, structpb.NewStringValue(u))
+	}
+	return list
+}
+
+func unitsFromProto(list *structpb.ListValue) (units []string) {
+	for _, v := range list.GetValues() {
+		units = append(units, v.GetStringValue())
+	}
+	return units
 }
 
 func resultsToProto(results []window.Result) []*dmtv1.Result {
@@ -90,7 +109,7 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 		AppliedIndex:  r.GetAppliedIndex(),
 		BucketsMerged: int(r.GetBucketsMerged()),
 		Quarantines:   int(r.GetQuarantines()),
-		Units:         r.GetUnits(),
+		Units:         unitsFromProto(r.GetUnits()),
 		Zone:          r.GetTz(),
 		UTCUntil:      r.GetUtcDaysUntil().GetSeconds(),
 	}

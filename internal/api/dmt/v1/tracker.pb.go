@@ -1750,7 +1750,7 @@ type QueryResponse struct {
 	UtcDaysUntil *timestamppb.Timestamp `protobuf:"bytes,46,opt,name=utc_days_until,json=utcDaysUntil,proto3" json:"utc_days_until,omitempty"`
 	// The units, sorted, of metrics that were merged in one group although their units
 	// differ. Absent unless a group mixes at least two.
-	Units         []string `protobuf:"bytes,50,rep,name=units,proto3" json:"units,omitempty"`
+	Units         *structpb.ListValue `protobuf:"bytes,50,opt,name=units,proto3" json:"units,omitempty"` // of strings
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1897,7 +1897,7 @@ func (x *QueryResponse) GetUtcDaysUntil() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *QueryResponse) GetUnits() []string {
+func (x *QueryResponse) GetUnits() *structpb.ListValue {
 	if x != nil {
 		return x.Units
 	}
@@ -8982,7 +8982,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vquarantined\x18# \x01(\bR\vquarantined\x12\x0e\n" +
 	"\x02tz\x18$ \x01(\tR\x02tz\x12\x1d\n" +
 	"\n" +
-	"tz_offsets\x18% \x03(\x12R\ttzOffsets\"\xde\x05\n" +
+	"tz_offsets\x18% \x03(\x12R\ttzOffsets\"\xfa\x05\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -9000,8 +9000,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04vote\x18( \x01(\tH\x02R\x04vote\x88\x01\x01\x12 \n" +
 	"\tmax_share\x18) \x01(\tH\x03R\bmaxShare\x88\x01\x01\x12\x13\n" +
 	"\x02tz\x18- \x01(\tH\x04R\x02tz\x88\x01\x01\x12@\n" +
-	"\x0eutc_days_until\x18. \x01(\v2\x1a.google.protobuf.TimestampR\futcDaysUntil\x12\x14\n" +
-	"\x05units\x182 \x03(\tR\x05unitsB\t\n" +
+	"\x0eutc_days_until\x18. \x01(\v2\x1a.google.protobuf.TimestampR\futcDaysUntil\x120\n" +
+	"\x05units\x182 \x01(\v2\x1a.google.protobuf.ListValueR\x05unitsB\t\n" +
 	"\a_methodB\x0e\n" +
 	"\f_quarantinesB\a\n" +
 	"\x05_voteB\f\n" +
@@ -9753,8 +9753,9 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	nil,                             // 114: dmt.v1.Member.FormatVersionsEntry
 	nil,                             // 115: dmt.v1.HeartbeatResponse.FormatVersionsEntry
 	(*timestamppb.Timestamp)(nil),   // 116: google.protobuf.Timestamp
-	(*structpb.Value)(nil),          // 117: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 118: google.protobuf.Struct
+	(*structpb.ListValue)(nil),      // 117: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 118: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 119: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -9780,202 +9781,203 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	27,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	25,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
 	116, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	22,  // 23: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	27,  // 24: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	24,  // 25: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	116, // 26: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	116, // 27: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	26,  // 28: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	117, // 29: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	117, // 30: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	117, // 31: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	116, // 32: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	116, // 33: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	116, // 34: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	117, // 35: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	117, // 36: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	34,  // 37: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	118, // 38: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	29,  // 39: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	28,  // 40: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	34,  // 41: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	30,  // 42: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	31,  // 43: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	32,  // 44: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	117, // 45: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	117, // 46: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	117, // 47: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	117, // 48: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	117, // 49: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	33,  // 50: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	33,  // 51: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	117, // 52: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	117, // 53: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	117, // 54: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	117, // 55: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	21,  // 56: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	22,  // 57: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	39,  // 58: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	116, // 59: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	116, // 60: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	42,  // 61: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	116, // 62: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	116, // 63: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	45,  // 64: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	116, // 65: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	116, // 66: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	48,  // 67: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	116, // 68: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	116, // 69: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	116, // 70: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	116, // 71: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	48,  // 72: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	53,  // 73: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	116, // 74: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	116, // 75: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	116, // 76: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	116, // 77: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	116, // 78: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	116, // 79: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	116, // 80: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	116, // 81: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	34,  // 82: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	57,  // 83: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	57,  // 84: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	56,  // 85: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	34,  // 86: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	34,  // 87: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	57,  // 88: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	117, // 89: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	117, // 90: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	117, // 91: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	117, // 92: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	116, // 93: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	63,  // 94: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	64,  // 95: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	61,  // 96: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	62,  // 97: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	60,  // 98: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	116, // 99: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	114, // 100: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	64,  // 101: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	73,  // 102: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	116, // 103: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	116, // 104: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	116, // 105: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	73,  // 106: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	79,  // 107: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	85,  // 108: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	116, // 109: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	116, // 110: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	116, // 111: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	116, // 112: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	116, // 113: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	116, // 114: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	116, // 115: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	64,  // 116: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	94,  // 117: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	95,  // 118: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	100, // 119: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	101, // 120: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	116, // 121: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	116, // 122: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	63,  // 123: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	39,  // 124: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	116, // 125: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	116, // 126: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	117, // 127: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	117, // 128: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	104, // 129: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	117, // 130: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	117, // 131: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	108, // 132: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	108, // 133: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	115, // 134: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	108, // 135: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	60,  // 136: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	108, // 137: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	1,   // 138: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 139: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 140: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 141: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	35,  // 142: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	37,  // 143: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	40,  // 144: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	40,  // 145: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	43,  // 146: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	46,  // 147: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	49,  // 148: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	51,  // 149: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	12,  // 150: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 151: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	54,  // 152: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	58,  // 153: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	65,  // 154: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	67,  // 155: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	69,  // 156: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	82,  // 157: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	83,  // 158: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	86,  // 159: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	88,  // 160: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	89,  // 161: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	71,  // 162: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	74,  // 163: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	75,  // 164: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	90,  // 165: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	92,  // 166: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	96,  // 167: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	98,  // 168: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	106, // 169: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	109, // 170: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	111, // 171: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 172: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	105, // 173: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	77,  // 174: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	80,  // 175: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	9,   // 176: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 177: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 178: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	23,  // 179: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	36,  // 180: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	38,  // 181: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	41,  // 182: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	41,  // 183: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	44,  // 184: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	47,  // 185: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	50,  // 186: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	52,  // 187: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	13,  // 188: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 189: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	55,  // 190: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	59,  // 191: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	66,  // 192: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	68,  // 193: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	70,  // 194: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	84,  // 195: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	84,  // 196: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	87,  // 197: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	87,  // 198: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	87,  // 199: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	72,  // 200: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	73,  // 201: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	76,  // 202: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	91,  // 203: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	93,  // 204: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	97,  // 205: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	99,  // 206: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	107, // 207: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	110, // 208: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	112, // 209: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 210: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	94,  // 211: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	78,  // 212: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	81,  // 213: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	176, // [176:214] is the sub-list for method output_type
-	138, // [138:176] is the sub-list for method input_type
-	138, // [138:138] is the sub-list for extension type_name
-	138, // [138:138] is the sub-list for extension extendee
-	0,   // [0:138] is the sub-list for field type_name
+	117, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	22,  // 24: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	27,  // 25: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	24,  // 26: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	116, // 27: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	116, // 28: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	26,  // 29: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	118, // 30: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	118, // 31: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	118, // 32: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	116, // 33: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	116, // 34: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	116, // 35: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	118, // 36: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	118, // 37: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	34,  // 38: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	119, // 39: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	29,  // 40: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	28,  // 41: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	34,  // 42: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	30,  // 43: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	31,  // 44: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	32,  // 45: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	118, // 46: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	118, // 47: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	118, // 48: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	118, // 49: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	118, // 50: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	33,  // 51: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	33,  // 52: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	118, // 53: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	118, // 54: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	118, // 55: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	118, // 56: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	21,  // 57: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	22,  // 58: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	39,  // 59: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	116, // 60: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	116, // 61: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	42,  // 62: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	116, // 63: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	116, // 64: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	45,  // 65: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	116, // 66: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	116, // 67: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	48,  // 68: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	116, // 69: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	116, // 70: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	116, // 71: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	116, // 72: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	48,  // 73: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	53,  // 74: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	116, // 75: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	116, // 76: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	116, // 77: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	116, // 78: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	116, // 79: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	116, // 80: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	116, // 81: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	116, // 82: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	34,  // 83: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	57,  // 84: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	57,  // 85: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	56,  // 86: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	34,  // 87: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	34,  // 88: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	57,  // 89: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	118, // 90: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	118, // 91: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	118, // 92: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	118, // 93: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	116, // 94: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	63,  // 95: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	64,  // 96: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	61,  // 97: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	62,  // 98: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	60,  // 99: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	116, // 100: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	114, // 101: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	64,  // 102: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	73,  // 103: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	116, // 104: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	116, // 105: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	116, // 106: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	73,  // 107: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	79,  // 108: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	85,  // 109: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	116, // 110: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	116, // 111: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	116, // 112: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	116, // 113: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	116, // 114: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	116, // 115: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	116, // 116: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	64,  // 117: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	94,  // 118: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	95,  // 119: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	100, // 120: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	101, // 121: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	116, // 122: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	116, // 123: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	63,  // 124: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	39,  // 125: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	116, // 126: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	116, // 127: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	118, // 128: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	118, // 129: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	104, // 130: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	118, // 131: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	118, // 132: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	108, // 133: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	108, // 134: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	115, // 135: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	108, // 136: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	60,  // 137: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	108, // 138: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	1,   // 139: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 140: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 141: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 142: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	35,  // 143: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	37,  // 144: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	40,  // 145: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	40,  // 146: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	43,  // 147: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	46,  // 148: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	49,  // 149: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	51,  // 150: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	12,  // 151: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 152: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	54,  // 153: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	58,  // 154: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	65,  // 155: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	67,  // 156: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	69,  // 157: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	82,  // 158: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	83,  // 159: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	86,  // 160: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	88,  // 161: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	89,  // 162: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	71,  // 163: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	74,  // 164: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	75,  // 165: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	90,  // 166: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	92,  // 167: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	96,  // 168: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	98,  // 169: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	106, // 170: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	109, // 171: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	111, // 172: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 173: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	105, // 174: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	77,  // 175: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	80,  // 176: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	9,   // 177: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 178: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 179: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	23,  // 180: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	36,  // 181: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	38,  // 182: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	41,  // 183: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	41,  // 184: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	44,  // 185: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	47,  // 186: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	50,  // 187: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	52,  // 188: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	13,  // 189: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 190: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	55,  // 191: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	59,  // 192: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	66,  // 193: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	68,  // 194: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	70,  // 195: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	84,  // 196: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	84,  // 197: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	87,  // 198: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	87,  // 199: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	87,  // 200: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	72,  // 201: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	73,  // 202: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	76,  // 203: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	91,  // 204: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	93,  // 205: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	97,  // 206: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	99,  // 207: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	107, // 208: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	110, // 209: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	112, // 210: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 211: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	94,  // 212: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	78,  // 213: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	81,  // 214: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	177, // [177:215] is the sub-list for method output_type
+	139, // [139:177] is the sub-list for method input_type
+	139, // [139:139] is the sub-list for extension type_name
+	139, // [139:139] is the sub-list for extension extendee
+	0,   // [0:139] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
