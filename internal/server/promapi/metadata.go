@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
@@ -54,6 +55,35 @@ func seriesWithin(infos []storage.MetricInfo, within func(window.Span) bool) ite
 	}
 }
 
+// resourceLabelNames returns the stored names of the resource labels for each metric name.
+func resourceLabelNames(infos []storage.MetricInfo) map[string][]string {
+	names := make(map[string][]string)
+	for _, m := range infos {
+		for _, l := range m.Metric.Labels() {
+			if name := m.Metric.Name(); l.IsResource() && !slices.Contains(names[name], l.Name) {
+				names[name] = append(names[name], l.Name)
+			}
+		}
+	}
+	return names
+}
+
+// withoutVariants returns a selector for m that excludes the metrics with further resource
+// labels, by requiring those to be empty. It returns m if that exceeds a limit.
+func withoutVariants(m window.Metric, resourceNames []string) window.Metric {
+	labels := m.Labels()
+	for _, name := range resourceNames {
+		if !slices.ContainsFunc(labels, func(l window.Label) bool { return l.Name == name }) {
+			labels = append(labels, window.Label{Name: name})
+		}
+	}
+	exact, err := window.NewMetric(m.Name(), labels...)
+	if err != nil || exact.WithoutResource() != m.WithoutResource() { // NewMetric may shorten values
+		return m
+	}
+	return exact
+}
+
 // forEachSeries calls fn for the series that the request selects, until fn returns false: once for
 // each metric, or for each of its nodes.
 func (p *request) forEachSeries(byNode bool, fn func(listedSeries) bool) error {
@@ -81,6 +111,7 @@ func (p *request) forEachSeries(byNode bool, fn func(listedSeries) bool) error {
 	if err != nil {
 		return err
 	}
+	resourceNames := sync.OnceValue(func() map[string][]string { return resourceLabelNames(infos) })
 	for m := range seriesWithin(infos, within) {
 		shown := make(map[string]bool)
 		var nodes []storage.NodeInfo
@@ -98,7 +129,8 @@ func (p *request) forEachSeries(byNode bool, fn func(listedSeries) bool) error {
 				continue
 			}
 			if nodes == nil {
-				if nodes, _, err = p.reader.Nodes(p.ctx, query.Stale, m.metric); err != nil && !errors.Is(err, window.ErrUnknownMetric) {
+				exact := withoutVariants(m.metric, resourceNames()[m.metric.Name()])
+				if nodes, _, err = p.reader.Nodes(p.ctx, query.Stale, exact); err != nil && !errors.Is(err, window.ErrUnknownMetric) {
 					return err
 				}
 			}
