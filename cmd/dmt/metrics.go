@@ -29,7 +29,11 @@ first bucket begins and its last one ends. With none the exit code is 3.
 
 A selector lists what a question with it is about: NAME{*} every metric of the
 name, NAME{route="/cart",*} those with the label, NAME{route=~"/c.*"} those whose
-label matches as a whole (also != and !~), NAME alone the one without labels.`,
+label matches as a whole (also != and !~), NAME alone the one without labels.
+
+The table shows resource labels, such as the service and the unit of OpenTelemetry,
+without their prefix __res_; JSON and CSV keep it. Both forms work as selectors. A
+selector includes all values of the resource labels that it does not mention.`,
 		Example: "  dmt metrics\n  dmt metrics 'latency_us{*}'\n  dmt metrics 'latency_us{route=~\"/c.*\"}' --json",
 		Args:    cli.AtMost("SELECTOR"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -79,6 +83,9 @@ func runMetrics(ctx context.Context, s cli.Streams, a *metricsArgs) error {
 func metricsTable(o *cli.Output, infos []client.MetricInfo) cli.Table {
 	t := cli.Table{Header: []string{"metric", "count", "nodes", "buckets", "first", "last"}}
 	for _, m := range infos {
+		if o.Format == "table" { // programs get the stored text
+			m.Metric = m.Metric.Short()
+		}
 		t.Add(string(m.Metric), strconv.FormatUint(m.Count, 10), strconv.Itoa(m.Nodes), strconv.FormatUint(m.Buckets, 10),
 			o.Time(m.First.Unix()), o.Time(m.Last.Unix()))
 	}

@@ -169,3 +169,35 @@ func TestPage_WithoutALeader(t *testing.T) {
 		f(panel+"&read=linearizable", http.StatusServiceUnavailable, `{"status":"error","errorType":"unavailable","error":"dmt: `)
 	})
 }
+
+func TestPage_ShowsResourceLabels(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		for _, metric := range []string{`lat`, `lat{__res_job="cart",__res_unit="s"}`, `lat{__res_job="pay",__res_unit="ms"}`} {
+			addAt(t, cluster, metric, "web-1", time.Now().Unix(), 1)
+		}
+		c := dial(t, cluster.Addr(0))
+		f := func(path string, want ...string) string {
+			t.Helper()
+			status, body := c.get(path)
+			for _, w := range want {
+				if status != 200 || !strings.Contains(body, w) {
+					t.Errorf("GET %s: %d, no %q in\n%s", path, status, w, body)
+				}
+			}
+			return body
+		}
+		param := func(selector string) string { return "metric=" + url.QueryEscape(selector) }
+		const cart = `lat{job=&#34;cart&#34;,unit=&#34;s&#34;}`
+		f("/", ">"+cart+"<", param(`lat{job="cart",unit="s"}`))
+		f("/?q=res", "No metric has this in its name")
+		if body := f("/metric?"+param(`lat{__res_job="cart",__res_unit="s"}`), "<h1>"+cart+"</h1>"); strings.Contains(body, "mix the units") {
+			t.Error("the page of one unit warns of mixed units")
+		}
+		f("/metric?metric=lat", "3 values", "mix the units ms, s", ">job</a>", ">unit</a>")
+		f("/metric?metric=lat&by=unit", param(`lat{unit="ms"}`), param(`lat{__res_unit=""}`))
+		f("/metric?"+param(`lat{unit="ms"}`), "1 value of 1 node")
+		f("/metric?"+param(`lat{__res_unit=""}`), "1 value of 1 node")
+	})
+}

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 const (
@@ -61,17 +62,23 @@ func (ui *UI) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, err
 // labelsOf returns a group-by link for each label of the selected metrics. The link
 // of the active label removes the grouping.
 func (ui *UI) labelsOf(ctx context.Context, form url.Values) []pageLink {
-	if !strings.Contains(form.Get("metric"), "{") {
-		return nil
-	}
-	list, _, err := ui.findMetrics(ctx, form.Get("metric"), "")
-	if err != nil || len(list) < 2 {
+	sel, err := api.SelectorFromProto(form.Get("metric"))
+	if err != nil {
 		return nil // the page's main query reports the error
+	}
+	list, _, err := ui.Reader.SearchMetrics(ctx, sel.Match, maxPageMetrics)
+	if err != nil || len(list) < 2 {
+		return nil
 	}
 	names := make(map[string]bool)
 	for _, m := range list {
-		for _, l := range m.Metric.Labels() {
+		for _, l := range m.Metric.Short().Labels() {
 			names[l.Name] = true
+		}
+	}
+	if m, closed := sel.Metric(); closed { // its own labels have a single value
+		for _, l := range m.Short().Labels() {
+			delete(names, l.Name)
 		}
 	}
 	var links []pageLink
@@ -112,11 +119,7 @@ func (ui *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest
 	}
 	v := &groupsView{By: strings.Join(by, ", "), Left: max(0, len(res.Results)-maxGroupRows)}
 	for _, r := range res.Results[:len(res.Results)-v.Left] {
-		var labels []string
-		for _, l := range r.Labels {
-			labels = append(labels, l.Name+"="+strconv.Quote(l.Value))
-		}
-		line := groupLine{pageLink: pageLink{Text: strings.Join(labels, ","), Link: groupLink(form, labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: strconv.Itoa(r.Nodes)}
+		line := groupLine{pageLink: pageLink{Text: labelsText(r.Labels), Link: groupLink(form, r.Labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: strconv.Itoa(r.Nodes)}
 		if e, ok := r.Quantile(0.5); ok {
 			line.Median, line.Lower, line.Upper = e.Value.Within(e.Lower, e.Upper), e.Lower.Rounded(-1), e.Upper.Rounded(1)
 		}
@@ -125,12 +128,34 @@ func (ui *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest
 	return v, nil
 }
 
+func labelsText(labels []window.Label) string {
+	texts := make([]string, len(labels))
+	for i, l := range labels {
+		texts[i] = l.Name + "=" + strconv.Quote(l.Value)
+	}
+	return strings.Join(texts, ",")
+}
+
 // groupLink returns the URL of one group, or "" if the page's selector cannot be
 // extended by its labels.
-func groupLink(form url.Values, labels []string) string {
-	before, open := strings.CutSuffix(strings.TrimSpace(form.Get("metric")), "*}")
-	selector := before + strings.Join(labels, ",") + ",*}"
-	if _, err := api.SelectorFromProto(selector); err != nil || !open {
+func groupLink(form url.Values, labels []window.Label) string {
+	text := strings.TrimSpace(form.Get("metric"))
+	var selector string
+	if before, open := strings.CutSuffix(text, "*}"); open {
+		selector = before + labelsText(labels) + ",*}"
+	} else if m, err := window.ParseMetric(text); err == nil {
+		// The groups of a closed selector differ in resource labels. Only the stored name
+		// of one can select its absence.
+		all := m.Labels()
+		for _, l := range labels {
+			if l.Value == "" && !l.IsResource() {
+				l.Name = window.ResourcePrefix + l.Name
+			}
+			all = append(all, l)
+		}
+		selector = m.Name() + "{" + labelsText(all) + "}"
+	}
+	if _, err := api.SelectorFromProto(selector); err != nil || selector == "" {
 		return ""
 	}
 	return metricLink(form, "metric", selector, "by", "")

@@ -32,6 +32,7 @@ type metricView struct {
 	Windows, Moves    []pageLink
 
 	Behind  string     // notice that the data may be stale
+	Units   *pageLink  // set if the values have different units: lists them, and groups by unit
 	Problem string     // error shown instead of the data
 	Found   *foundView // set if only the window is empty
 
@@ -58,6 +59,14 @@ const smallWidth, smallHeight = 420, 320
 // compareAll is the URL parameter that compares nodes beyond maxAutoCompareNodes.
 const compareAll = "compare"
 
+// titleOf returns a selector as people read it: see window.Metric.Short.
+func titleOf(selector string) string {
+	if m, err := window.ParseMetric(selector); err == nil && m.Short() != m {
+		return string(m.Short())
+	}
+	return selector
+}
+
 // metricPage shows one metric over a window.
 func (ui *UI) metricPage(ctx context.Context, form url.Values) (*page, error) {
 	switch {
@@ -67,7 +76,7 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*page, error) {
 		form.Set("last", defaultWindow)
 	}
 	v := &metricView{
-		layout: ui.newLayout(form.Get("metric")), Metric: form.Get("metric"), Nodes: form.Get("node"), TZ: form.Get("tz"),
+		layout: ui.newLayout(titleOf(form.Get("metric"))), Metric: form.Get("metric"), Nodes: form.Get("node"), TZ: form.Get("tz"),
 		Last: form.Get("last"), Begin: form.Get("from"), End: form.Get("to"), P99: form.Get("p99"), By: form.Get("by"),
 	}
 	form.Del("step")
@@ -191,6 +200,9 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, p
 		v.Estimates = append(v.Estimates, estimateLine{name, e.Value.Within(e.Lower, e.Upper), e.Lower.Rounded(-1), e.Upper.Rounded(1)})
 	}
 	v.Missing = newMissingView(res.Completeness, v.zone)
+	if len(res.Units) > 0 {
+		v.Units = &pageLink{Text: strings.Join(res.Units, ", "), Link: metricLink(form, "by", "unit")}
+	}
 	v.Labels = ui.labelsOf(ctx, form)
 	if v.Groups, err = ui.groups(ctx, form, part); err != nil {
 		return err

@@ -66,8 +66,9 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) 
 	metrics = metrics[:min(len(metrics), maxPageMetrics)]
 	data.Left -= len(metrics)
 	for _, m := range metrics {
+		name := string(m.Metric.Short())
 		data.Metrics = append(data.Metrics, metricLine{
-			Name: string(m.Metric), Link: metricLink(nil, "metric", string(m.Metric)),
+			Name: name, Link: metricLink(nil, "metric", name),
 			Count: strconv.FormatUint(m.Count, 10), Nodes: strconv.Itoa(m.Nodes), First: pageTime(m.Span.From, time.UTC), Last: pageTime(m.Span.To, time.UTC),
 		})
 	}
@@ -131,7 +132,7 @@ func newMatcher(search string) (func(window.Metric) bool, error) {
 	}
 	words := strings.Fields(strings.ToLower(search))
 	return func(m window.Metric) bool {
-		name := strings.ToLower(string(m))
+		name := strings.ToLower(strings.ReplaceAll(string(m), window.ResourcePrefix, "")) // faster than Short
 		return !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(name, w) })
 	}, nil
 }
