@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -33,6 +34,7 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	db.live.advanceClock(e.ClockMs)
 	db.forgetProducers()
 	db.expire()
+	db.evictInactive()
 	switch e.Kind {
 	case KindInit:
 		db.initialise(e.Cluster)
@@ -119,6 +121,7 @@ func (db *DB) initialise(c *Cluster) {
 	}
 	db.cluster = Cluster{ID: c.ID, Precision: c.Precision, Tiers: slices.Clone(c.Tiers), Format: c.Format}
 	db.live.begin(len(c.Tiers))
+	db.names.active.base = c.Tiers.Base()
 	db.live.heldMs, db.live.expiryMs = 0, db.live.clockMs // nothing was there to expire before
 	db.current.important = true
 	db.expire()
@@ -204,6 +207,7 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	m.changed, db.names.changed = index, index
 	m.extend(window.Span{From: start, To: start + 1})
 	db.names.addSeries(m, node)
+	db.applySignal(m, node, start, rows.SignalValue)
 	db.current.add(m.number, start, node, d, start < db.live.kept.fleet[0])
 	return m
 }

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"math/bits"
 	"strings"
 	"sync"
 
@@ -20,10 +19,8 @@ type catalogue struct {
 	metricNumbers map[string]*metric
 	families      map[string]*family // by name without labels
 	nodeNumbers   map[string]uint32
-	series        int // pairs of metric and node that ever had a value
 
-	inUse int            // metrics that have values, without shadows
-	names map[string]int // as many of each name, without labels
+	active activeIndex
 
 	// since is the index that the state had when it was adopted, changed that of
 	// the last batch that counted values, or since.
@@ -54,6 +51,9 @@ type metric struct {
 	// seen are the nodes that it ever had a value of. DB.mu guards it.
 	seen nodeSet64
 
+	// activity is its part of catalogue.active. DB.mu guards it.
+	activity metricActivity
+
 	// fleetMu guards the fleet sketches of all head buckets of the metric. Who
 	// asks for them takes the view while holding it: then no bucket is ever
 	// merged beyond what the view shows.
@@ -61,7 +61,7 @@ type metric struct {
 }
 
 func newCatalogue() *catalogue {
-	return &catalogue{metricNumbers: make(map[string]*metric), nodeNumbers: make(map[string]uint32), names: make(map[string]int)}
+	return &catalogue{metricNumbers: make(map[string]*metric), nodeNumbers: make(map[string]uint32)}
 }
 
 // metric returns the metric of a name, a new one where needed. The name is
@@ -138,30 +138,14 @@ func (s nodeSet64) add(node uint32) bool {
 func (c *catalogue) addSeries(m *metric, node uint32) {
 	if m.seen == nil {
 		m.seen = make(nodeSet64)
-		if !m.shadow {
-			c.names[nameOf(m)]++
-			c.inUse++
-		}
 	}
-	if m.seen.add(node) && !m.shadow {
-		c.series++
-	}
+	m.seen.add(node)
 }
 
-// dropSeries notes that a metric has no values any more: it takes no room then, though
-// its number does. The series of a metric that was deleted node by node count until
-// the member is started again.
+// dropSeries notes that a metric has no values any more. Its number stays taken.
 func (c *catalogue) dropSeries(m *metric) {
-	if m.seen == nil || m.shadow {
-		return
-	}
-	for _, word := range m.seen {
-		c.series -= bits.OnesCount64(word)
-	}
-	m.seen = nil
-	c.inUse--
-	if c.names[nameOf(m)]--; c.names[nameOf(m)] == 0 {
-		delete(c.names, nameOf(m))
+	if !m.shadow {
+		m.seen = nil
 	}
 }
 
@@ -178,28 +162,6 @@ func (c *catalogue) readSeries(tx *bbolt.Tx) {
 			c.addSeries(c.metrics[k.Metric], k.Node)
 		}
 	}
-}
-
-// Census is how many things of which there may be too many the state knows: a
-// function of the log, but that forgotten producers leave it up to an hour late, and
-// that series which were deleted without their metric count until the member is started
-// again.
-type Census struct {
-	Producers int // without those that requests share
-	Metrics   int // that have values
-	Nodes     int // ever named
-	Series    int // pairs of a metric and a node that ever had a value
-}
-
-// Census counts.
-func (db *DB) Census() Census {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.census()
-}
-
-func (db *DB) census() Census {
-	return Census{Producers: len(db.producers) - db.shared, Metrics: db.names.inUse, Nodes: len(db.names.nodes), Series: db.names.series}
 }
 
 // KnowsProducer reports whether a producer is remembered.
@@ -221,23 +183,4 @@ func (db *DB) Knows(metricName, nodeID string) (metric, node, series bool) {
 		}
 	}
 	return metric, node, series
-}
-
-// Labelled returns how many metrics of a name have values, whatever their labels.
-func (db *DB) Labelled(name string) int {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.names.names[name]
-}
-
-// MostLabelled returns the name with the most metrics.
-func (db *DB) MostLabelled() (name string, metrics int) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	for n, count := range db.names.names {
-		if count > metrics || count == metrics && n < name {
-			name, metrics = n, count
-		}
-	}
-	return name, metrics
 }

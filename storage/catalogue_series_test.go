@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// The census is that of all deltas ever applied, on every path, and after a crash.
+// The census counts all recent deltas, on every path, and after a crash.
 func TestCensus_IsAFunctionOfTheLog(t *testing.T) {
 	db := newDB(t)
 	type pair struct{ metric, node string }
@@ -87,7 +87,7 @@ func TestCensus_ForgetsDeletedMetrics(t *testing.T) {
 		t.Errorf("MostLabelled = %s, %d, want p, 2", name, n)
 	}
 	mustApply(t, db, deletion(3, 0, `p{a="1"}`, everything))
-	f("deleted", Census{Producers: 1, Metrics: 2, Nodes: 2, Series: 2}, 1)
+	f("deleted", Census{Producers: 1, Metrics: 2, Nodes: 1, Series: 2}, 1)
 	for range 3 {
 		mustFlush(t, db)
 	}
@@ -96,7 +96,7 @@ func TestCensus_ForgetsDeletedMetrics(t *testing.T) {
 		t.Fatal(err)
 	}
 	db = mustOpen(t, path, manual(t))
-	f("opened again", Census{Producers: 1, Metrics: 2, Nodes: 2, Series: 2}, 1)
+	f("opened again", Census{Producers: 1, Metrics: 2, Nodes: 1, Series: 2}, 1)
 	mustApply(t, db, batches(4, 0, batch(1, 2, 0, newDelta(`p{a="1"}`, "y", 0, 1))))
 	f("back", Census{Producers: 1, Metrics: 3, Nodes: 2, Series: 3}, 2)
 }

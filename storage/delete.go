@@ -25,6 +25,9 @@ func (db *DB) remove(d *Deletion, index uint64) *Removal {
 	}
 	db.cutOut(db.affected(rows.ShadowMark, d.Metric), d, index, result.Aligned, &result.aside)
 	metrics := db.affected("", d.Metric)
+	for _, m := range metrics {
+		db.deleteLiveness(m, d)
+	}
 	db.cutOut(metrics, d, index, result.Aligned, &result.counted)
 	if d.Whole() {
 		for _, m := range metrics {

@@ -224,7 +224,10 @@ func (m *tierModel) unlist(d Deletion, gone []fact, whole bool) {
 // remove deletes something at random, now and then what is not there or cannot be.
 func (m *tierMachine) remove(mayWait bool) {
 	d := m.drawDeletion()
-	m.order(&Entry{Kind: KindDelete, Deletion: &d}, &d, d.Whole(), mayWait, func(span window.Span) Removed { return m.delete(d, span) })
+	m.order(&Entry{Kind: KindDelete, Deletion: &d}, &d, d.Whole(), mayWait, func(span window.Span) Removed {
+		m.deleteSignals(d)
+		return m.delete(d, span)
+	})
 	if d.Whole() && m.format >= ClusterFormat2 && d.Metric != "n" {
 		// Which rulings about other variants end is the subject of TestVariants_Rulings.
 		list, _ := m.db.Rulings()

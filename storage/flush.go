@@ -201,6 +201,9 @@ func (f *flusher) write() error {
 			return err
 		}
 	}
+	if err := f.writeLiveness(); err != nil {
+		return err
+	}
 	f.writeNames()
 	f.writeProducers()
 	f.writeMarks()

@@ -43,6 +43,9 @@ func (f ClusterFormat) check() error {
 // enableFormat applies an entry of KindFormat.
 func (db *DB) enableFormat(f ClusterFormat) {
 	if f > db.cluster.Format {
+		if db.cluster.Format < ClusterFormat2 && f >= ClusterFormat2 {
+			db.live.livenessSince = max(1, db.live.clockMs/1000)
+		}
 		db.cluster.Format = f
 		db.current.important = true
 		db.askFlush() // so that the format holds after a restart without a quorum

@@ -92,6 +92,9 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 		d.number(m.hash)
 		d.number(uint64(m.changedMs))
 	}
+	if err := v.hashLiveness(ctx, d); err != nil {
+		return sum, 0, err
+	}
 	err = v.walk(ctx, func(r Row) error {
 		if n++; progress != nil && n%progressEvery == 0 {
 			progress(n)

@@ -49,6 +49,7 @@ type head struct {
 	bytes      int64 // of deltas and new names, with what holding them costs
 
 	marks     map[MarkKey][]byte // payloads of the rows that have changed; nil for one that goes
+	liveness  livenessLog
 	settled   []settlement
 	important bool // holds more than ticks
 

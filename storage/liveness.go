@@ -1,7 +1,34 @@
 package storage
 
+import (
+	"cmp"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Liveness records when each series was live. Apply appends a signal to the head for every
+// delta and report. The flush folds the signals into the rows of the file, and readers fold
+// them into copies of those rows. Both use livenessFold in log order, so the result does not
+// depend on when a member flushes. See "Liveness" in DESIGN.md.
+//
+// The constants are rules of ClusterFormat2. Changing one needs a new format.
+const (
+	// reportCover is how many seconds beyond its bucket a report keeps a series live.
+	// Further reports in that time stay out of the log. A larger value saves log entries
+	// and notices a silent series later.
+	reportCover = 30
+
+	// maxLiveGap is the longest silence within one span, in seconds: a scrape interval of
+	// two minutes, plus reportCover. A larger value hides longer outages. A smaller one
+	// splits the spans of slow senders.
+	maxLiveGap = 120 + reportCover
+)
+
 // SeriesReport says that a series was live at some time without new values, or that it
-// has ended. Reports may arrive repeatedly and in any order.
+// has ended. Reports may arrive repeatedly and in any order. A report has no effect unless
+// its metric and its node have each had a value, though not necessarily together.
 type SeriesReport struct {
 	Metric, Node string
 	// At is the start of the base bucket that the report falls into, in Unix seconds.
@@ -10,8 +37,251 @@ type SeriesReport struct {
 	Ended bool
 }
 
-// NeededReports returns the reports that are worth a place in the log. It may reuse list.
-func (db *DB) NeededReports(list []SeriesReport) []SeriesReport { return list }
+// livenessLog holds the signals of a head in log order. Its slices are only appended to, so
+// a copy of it is a snapshot.
+type livenessLog struct {
+	events []livenessEvent
+	stamps []livenessStamp
+}
+
+// livenessEvent is a signal of one series, or the deletion of some series of a row.
+type livenessEvent struct {
+	key    rows.LivenessKey
+	at     int64  // start of the base bucket; for a deletion, the mask of the slots
+	stamp  uint32 // index into stamps
+	slot   uint8
+	signal rows.Signal
+	delete bool
+}
+
+const livenessEventBytes = 24
+
+// livenessStamp is the state at the log entry of an event.
+type livenessStamp struct{ minute, horizon int64 }
+
+// livenessStamp returns the stamp of events that are applied now. Liveness is kept as long
+// as the rows of single nodes.
+func (s *state) livenessStamp() livenessStamp {
+	stamp := livenessStamp{minute: s.clockMs / 60_000, horizon: window.MinTime}
+	if n := len(s.kept.node); n > 0 {
+		stamp.horizon = s.kept.node[n-1]
+	}
+	return stamp
+}
+
+// logLiveness appends an event to the head. DB.mu is held.
+func (db *DB) logLiveness(e livenessEvent) {
+	if db.cluster.Format < ClusterFormat2 {
+		return
+	}
+	h, stamp := db.current, db.live.livenessStamp()
+	l := &h.liveness
+	if n := len(l.stamps); n == 0 || l.stamps[n-1] != stamp {
+		l.stamps = append(l.stamps, stamp)
+	}
+	e.stamp = uint32(len(l.stamps) - 1)
+	l.events = push(l.events, e)
+	h.bytes += livenessEventBytes
+	h.important = true
+}
+
+// applySignal records a signal of a series in the base bucket that starts at the given time.
+// DB.mu is held.
+func (db *DB) applySignal(m *metric, node uint32, at int64, signal rows.Signal) {
+	if m.shadow {
+		// A quarantined node still reports.
+		if m = db.names.metricNumbers[m.name[len(rows.ShadowMark):]]; m == nil {
+			return
+		}
+	}
+	if at < window.MinTime || at >= window.MaxTime {
+		return
+	}
+	db.names.active.observe(m, node, rows.LiveSpan{First: at, Last: at, Signal: signal}, db.live.clockMs/60_000)
+	key := rows.LivenessKey{Group: node / rows.GroupSize, Metric: m.number}
+	db.logLiveness(livenessEvent{key: key, at: at, slot: uint8(node % rows.GroupSize), signal: signal})
+}
 
 // applyReports records reports. DB.mu is held.
-func (db *DB) applyReports([]SeriesReport) {}
+func (db *DB) applyReports(list []SeriesReport) {
+	if db.cluster.Format < ClusterFormat2 {
+		return
+	}
+	for _, r := range list {
+		m := db.names.metricNumbers[r.Metric]
+		node, ok := db.names.nodeNumbers[r.Node]
+		if m == nil || !ok {
+			continue
+		}
+		signal := rows.SignalReport
+		if r.Ended {
+			signal = rows.SignalEnd
+		}
+		db.applySignal(m, node, db.cluster.Tiers.Base().Floor(r.At), signal)
+	}
+}
+
+// deleteLiveness removes the series of m that d deletes for all time. A delete of a shorter
+// span leaves liveness as it is. DB.mu is held.
+func (db *DB) deleteLiveness(m *metric, d *Deletion) {
+	nodes, err := window.CompileNodes(d.Nodes)
+	if err != nil || !d.Span.IsAll() {
+		return
+	}
+	// Members may differ in the groups that have no rows, and deleting from those has no
+	// effect. The order does not matter either, since each group is a row of its own.
+	for group := range m.activity.groups {
+		var mask uint64
+		ids := db.names.nodes[group*rows.GroupSize:]
+		for slot, id := range ids[:min(len(ids), rows.GroupSize)] {
+			if nodes.Match(id) {
+				mask |= 1 << slot
+			}
+		}
+		if mask != 0 {
+			db.names.active.forget(m, group, mask)
+			db.logLiveness(livenessEvent{key: rows.LivenessKey{Group: group, Metric: m.number}, at: int64(mask), delete: true})
+		}
+	}
+}
+
+// liveTime returns the time in which a span makes its series live.
+func liveTime(s rows.LiveSpan, base window.Width) window.Span {
+	span := window.Span{From: s.First, To: s.Last + int64(base)}
+	if s.Signal == rows.SignalReport {
+		span.To += reportCover
+	}
+	return span
+}
+
+func overlaps(a, b window.Span) bool { return a.From < b.To && b.From < a.To }
+
+// joins reports whether signals in the buckets at earlier and later belong to one span.
+func joins(earlier, later int64, base window.Width) bool {
+	return later-earlier-int64(base) <= maxLiveGap
+}
+
+// addSignal adds a signal to the spans of a series, in place.
+func addSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base window.Width) []rows.LiveSpan {
+	i := len(spans) - 1 // the last span that begins no later than at
+	for i >= 0 && spans[i].First > at {
+		i--
+	}
+	switch {
+	case i >= 0 && at < spans[i].Last:
+		return spans
+	case i >= 0 && at == spans[i].Last:
+		spans[i].Signal = max(spans[i].Signal, signal)
+		return spans
+	case i >= 0 && signal == rows.SignalEnd && spans[i].Signal == rows.SignalEnd:
+		return spans // a repeated end must not keep the series live
+	case i >= 0 && joins(spans[i].Last, at, base):
+		spans[i].Last, spans[i].Signal = at, signal
+	default:
+		i++
+		spans = slices.Insert(spans, i, rows.LiveSpan{First: at, Last: at, Signal: signal})
+	}
+	if i+1 < len(spans) && joins(at, spans[i+1].First, base) {
+		return joinSpans(spans, i)
+	}
+	if len(spans) <= rows.MaxLiveSpans {
+		return spans
+	}
+	// Close the shortest gap in the older half, so that recent gaps and long ones survive.
+	shortest := 0
+	for i := range rows.MaxLiveSpans / 2 {
+		if spans[i+1].First-spans[i].Last < spans[shortest+1].First-spans[shortest].Last {
+			shortest = i
+		}
+	}
+	return joinSpans(spans, shortest)
+}
+
+// joinSpans joins spans i and i+1.
+func joinSpans(spans []rows.LiveSpan, i int) []rows.LiveSpan {
+	spans[i+1].First = spans[i].First
+	return slices.Delete(spans, i, i+1)
+}
+
+// livenessFold applies events to one row at a time.
+type livenessFold struct {
+	rows.LivenessRow
+	base window.Width
+}
+
+// apply applies a run of events. Each first expires its series by the horizon of its own
+// entry. Horizons only advance, so whatever a flush has expired in between would have been
+// expired here too.
+func (f *livenessFold) apply(run livenessLog) {
+	for i := range run.events {
+		e := &run.events[i]
+		if e.delete {
+			f.Present &^= uint64(e.at)
+			continue
+		}
+		s, stamp := &f.Series[e.slot], run.stamps[e.stamp]
+		if f.Present&(1<<e.slot) == 0 {
+			f.Present, s.Spans = f.Present|1<<e.slot, s.Spans[:0]
+		}
+		f.expireSeries(s, stamp.horizon)
+		s.WrittenMinute, s.Spans = stamp.minute, addSignal(s.Spans, e.at, e.signal, f.base)
+	}
+}
+
+// expire drops the spans that end by horizon, and reports whether there were any.
+func (f *livenessFold) expire(horizon int64) (changed bool) {
+	for slot := range rows.Slots(f.Present) {
+		s := &f.Series[slot]
+		changed = f.expireSeries(s, horizon) || changed
+		if len(s.Spans) == 0 {
+			f.Present &^= 1 << slot
+		}
+	}
+	return changed
+}
+
+func (f *livenessFold) expireSeries(s *rows.SeriesLiveness, horizon int64) (changed bool) {
+	for len(s.Spans) > 0 && liveTime(s.Spans[0], f.base).To <= horizon {
+		s.Spans, changed = slices.Delete(s.Spans, 0, 1), true
+	}
+	return changed
+}
+
+// livenessRun is a range of consecutive events of one row.
+type livenessRun struct {
+	key      rows.LivenessKey
+	log      int // index into the logs that were split
+	from, to int
+}
+
+func (r livenessRun) in(logs []livenessLog) livenessLog {
+	return livenessLog{events: logs[r.log].events[r.from:r.to], stamps: logs[r.log].stamps}
+}
+
+// livenessRuns splits logs into the runs of the wanted rows, sorted by key and then in log
+// order. A nil want selects all rows.
+func livenessRuns(logs []livenessLog, want func(rows.LivenessKey) bool) []livenessRun {
+	var runs []livenessRun
+	for n, l := range logs {
+		for from, to := 0, 0; from < len(l.events); from = to {
+			key := l.events[from].key
+			for to < len(l.events) && l.events[to].key == key {
+				to++
+			}
+			if want == nil || want(key) {
+				runs = push(runs, livenessRun{key, n, from, to})
+			}
+		}
+	}
+	slices.SortFunc(runs, func(a, b livenessRun) int {
+		if a.key != b.key {
+			return compareLivenessKeys(a.key, b.key)
+		}
+		return cmp.Or(a.log-b.log, a.from-b.from)
+	})
+	return runs
+}
+
+func compareLivenessKeys(a, b rows.LivenessKey) int {
+	return cmp.Compare(uint64(a.Group)<<32|uint64(a.Metric), uint64(b.Group)<<32|uint64(b.Metric))
+}

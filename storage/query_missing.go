@@ -57,7 +57,7 @@ func (s *search) eachSource(fn func(source) error) error {
 // could do to the median, which bound knows.
 //
 // It reads the node sets of fleet rows, no sketch, and where nodes are missing
-// the headers of some of their rows.
+// their liveness and the headers of some of their rows.
 func (s *search) complete(span window.Span, bound func(*window.Completeness)) error {
 	before := s.beside(span, s.fleet)
 	if before.span.Empty() {
@@ -71,7 +71,10 @@ func (s *search) complete(span window.Span, bound func(*window.Completeness)) er
 		expected = slices.DeleteFunc(expected, func(n uint32) bool { _, ok := slices.BinarySearch(s.group.nodes, n); return !ok })
 	}
 	c := &window.Completeness{Before: before.span, Reported: s.nodeSet.Count, Expected: len(expected)}
-	missing := slices.DeleteFunc(expected, s.nodeSet.Has)
+	missing, err := s.onlySilent(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
+	if err != nil {
+		return err
+	}
 	c.Missing = len(missing)
 	if err := s.countMissing(c, span, missing); err != nil {
 		return err

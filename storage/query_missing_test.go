@@ -56,7 +56,7 @@ func (m *tierModel) completeness(q window.Query, covered window.Span, match wind
 	c := &window.Completeness{Before: seen, Reported: len(reported), Expected: len(expected)}
 	missing := map[string]bool{}
 	for node := range expected {
-		if !reported[node] {
+		if !reported[node] && (q.Quarantined || m.isSilent(sel, node, seen, covered)) {
 			missing[node] = true
 			c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: node, LastSeen: last[node] + 10})
 		}

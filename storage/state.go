@@ -41,11 +41,12 @@ const (
 //	uvarint coarse spans . per span: see Coarse.append
 //	uvarint tokens . per token: see Token.AppendBinary
 //	uvarint rows of the table of marks
+//	uvarint rows of the table of liveness . zigzag start of its records (s)
 //
 // What comes behind the line of tiers is missing before init, the peaks while the
 // clock is at or beyond them, the removals where there are none, the line behind
 // them where no removal moves anything and there are no rulings, the coarse spans
-// where there are none, the tokens likewise, and the last line where there are no marks. What
+// where there are none, the tokens and the marks likewise, and the last line where both are 0. What
 // comes behind something that is missing comes behind a 0 in its place. A program that does
 // not know what comes last refuses the file.
 type state struct {
@@ -81,7 +82,15 @@ type state struct {
 	tokens tokenList
 	// marks is how many there are, forgotten ones that have a row still included.
 	marks uint32
+	// livenessRows is how many rows the table of liveness has. Only the flush maintains it.
+	livenessRows uint64
+	// livenessSince is the log clock, in seconds, at the upgrade to ClusterFormat2. It is
+	// 0 before that, and in a cluster that was created with the format.
+	livenessSince int64
 }
+
+// hasLiveness reports whether the record has its last line.
+func (s *state) hasLiveness() bool { return s.livenessRows > 0 || s.livenessSince != 0 }
 
 // horizons are times per tier, for the sketches of single nodes and for those of
 // all together.
@@ -160,7 +169,8 @@ func (s *state) append(b []byte) []byte {
 
 // appendRest appends what a state has behind its removals.
 func (s *state) appendRest(b []byte) []byte {
-	if len(s.coarse) == 0 && len(s.tokens) == 0 && s.marks == 0 && len(s.rulings) == 0 && !slices.ContainsFunc(s.removals, func(r removal) bool { return r.moves }) {
+	marks := s.marks > 0 || s.hasLiveness()
+	if len(s.coarse) == 0 && len(s.tokens) == 0 && !marks && len(s.rulings) == 0 && !slices.ContainsFunc(s.removals, func(r removal) bool { return r.moves }) {
 		return b
 	}
 	for i := range s.removals {
@@ -170,14 +180,17 @@ func (s *state) appendRest(b []byte) []byte {
 	for i := range s.rulings {
 		b = s.rulings[i].append(b)
 	}
-	if len(s.coarse) > 0 || len(s.tokens) > 0 || s.marks > 0 {
+	if len(s.coarse) > 0 || len(s.tokens) > 0 || marks {
 		b = s.coarse.append(b)
 	}
-	if len(s.tokens) > 0 || s.marks > 0 {
+	if len(s.tokens) > 0 || marks {
 		b = s.tokens.append(b)
 	}
-	if s.marks > 0 {
+	if marks {
 		b = binary.AppendUvarint(b, uint64(s.marks))
+	}
+	if s.hasLiveness() {
+		b = binary.AppendVarint(binary.AppendUvarint(b, s.livenessRows), s.livenessSince)
 	}
 	return b
 }
@@ -260,11 +273,16 @@ func readRest(r *binread.Reader, s *state) {
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
-		if s.marks = uint32(r.Number("marks", math.MaxUint32)); s.marks == 0 {
+		if s.marks = uint32(r.Number("marks", math.MaxUint32)); s.marks == 0 && len(r.Rest) == 0 {
 			r.Fail("marks: none")
 		}
 	}
-	if r.Err == nil && n == 0 && !some && len(s.coarse) == 0 && len(s.tokens) == 0 && s.marks == 0 {
+	if r.Err == nil && len(r.Rest) > 0 {
+		if s.livenessRows, s.livenessSince = r.Uvarint("liveness rows"), r.Varint("start of liveness"); !s.hasLiveness() {
+			r.Fail("liveness: none")
+		}
+	}
+	if r.Err == nil && n == 0 && !some && len(s.coarse) == 0 && len(s.tokens) == 0 && s.marks == 0 && !s.hasLiveness() {
 		r.Fail("quarantines: none")
 	}
 }

@@ -101,6 +101,9 @@ func (l *loaded) read(tx *bbolt.Tx) error {
 	if l.names, err = readCatalogue(tx, l.state); err != nil {
 		return err
 	}
+	if err := l.readLiveness(tx); err != nil {
+		return err
+	}
 	if l.producers, err = readProducers(tx); err != nil {
 		return err
 	}

@@ -130,6 +130,8 @@ type DB struct {
 	tally tally
 	views openViews
 
+	unknownReports reportThrottle
+
 	turn    chan struct{} // holds one token: to flush, swap or close
 	durable durable       // guarded by turn
 
@@ -183,6 +185,7 @@ type durable struct {
 	damaged   bool     // a damaged row was found and reported
 	dropped   horizons // up to when rows were dropped since Open; nil: not known
 	producers producers
+	sweep     livenessSweep
 }
 
 // Open opens the state in a file, or creates it, empty and not initialised.

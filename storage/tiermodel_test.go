@@ -35,6 +35,7 @@ type tierModel struct {
 	entries  []*Entry
 	seq      uint64
 	removalModel
+	signals map[seriesName][]signalAt // see liveness_model_test.go
 }
 
 // clock follows the rules of the guard.
@@ -66,6 +67,7 @@ func (m *tierModel) expire() {
 		kept.node[i], kept.fleet[i] = max(kept.node[i], node[i]), max(kept.fleet[i], fleet[i])
 	}
 	m.kept = kept
+	m.expireSignals()
 }
 
 // interval returns the step that holds t, joined with its neighbours where they

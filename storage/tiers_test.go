@@ -8,6 +8,7 @@ import (
 	"os"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -65,6 +66,7 @@ func (m *tierMachine) ingest() {
 	}
 	b.Sums = sumsOf(m.seq, b.Deltas)
 	e.Batches = []Batch{b}
+	named := maps.Clone(m.db.names.metricNumbers)
 	m.append(e, rapid.Int64Range(0, 10_000).Draw(m.t, "clock"))
 	for _, f := range facts {
 		f.late = f.start < m.kept.fleet[0]
@@ -73,6 +75,11 @@ func (m *tierMachine) ingest() {
 		}
 		m.facts = append(m.facts, f)
 		m.list(f)
+		// A metric that has had only quarantined values has no liveness.
+		named[f.metric] = m.db.names.metricNumbers[f.metric]
+		if name := strings.TrimPrefix(f.metric, rows.ShadowMark); named[name] != nil {
+			m.signal(name, f.node, signalAt{f.start, rows.SignalValue})
+		}
 	}
 }
 
@@ -245,6 +252,8 @@ func (m *tierMachine) run() {
 	m.t.Repeat(map[string]func(*rapid.T){
 		"ingest": func(*rapid.T) { m.ingest() },
 		"more":   func(*rapid.T) { m.ingest() },
+		"report": func(*rapid.T) { m.report() },
+		"live":   func(*rapid.T) { m.checkLiveness() },
 		"tick":   func(*rapid.T) { m.tick() },
 		"jump": func(*rapid.T) {
 			m.append(&Entry{Kind: KindTick}, rapid.Int64Range(3000_000, 9000_000).Draw(m.t, "jump"))
@@ -264,6 +273,7 @@ func (m *tierMachine) run() {
 	})
 	m.checkRows()
 	m.checkLists()
+	m.checkLiveness()
 	m.checkHash()
 }
 

@@ -166,7 +166,7 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	}
 	v.agree(func() error { return err })
 	if err == nil {
-		v.Records = uint64(v.state.nodes) + uint64(v.state.marks) + metaRecords
+		v.Records = uint64(v.state.nodes) + uint64(v.state.marks) + v.state.livenessRows + metaRecords
 		v.tables()
 	} else {
 		v.names = nil

@@ -225,6 +225,7 @@ func (v *verifier) others() error {
 	for _, t := range v.cluster.Tiers {
 		known[rows.NodeTable(t.Width)], known[rows.FleetTable(t.Width)] = true, true
 	}
+	known[rows.TableLiveness] = v.state.livenessRows > 0
 	if v.state.marks > 0 {
 		known[rows.TableMarks] = true
 	}

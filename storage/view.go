@@ -44,6 +44,8 @@ type headView struct {
 	last    uint64          // index of its last entry
 	some    map[uint32]bool // metrics with a value at any time
 	buckets map[uint32][]bucketView
+
+	liveness livenessLog
 }
 
 // errSwapped says that another file was swapped in, and what was looked up
@@ -131,7 +133,7 @@ func (v *view) finish() error {
 	}
 	for i := range v.heads {
 		if v.heads[i].last <= v.file.index {
-			v.heads[i].buckets, v.heads[i].some = nil, nil
+			v.heads[i] = headView{last: v.heads[i].last}
 		}
 	}
 	v.shown = &v.live
@@ -187,7 +189,7 @@ func (v *view) freeze(r spanFor) error {
 }
 
 func freezeHead(h *head, last uint64, c *selection, span window.Span) headView {
-	hv := headView{last: last, buckets: make(map[uint32][]bucketView), some: make(map[uint32]bool)}
+	hv := headView{last: last, buckets: make(map[uint32][]bucketView), some: make(map[uint32]bool), liveness: h.liveness}
 	for _, metrics := range h.parts() {
 		if c == nil || c.open { // a selector asks whether others of the name have values
 			for number := range metrics {

@@ -14,7 +14,8 @@ type Completeness struct {
 	// where not all of it is kept any more.
 	Before Span
 	// Reported nodes have values in the window, Expected ones in Before, Missing
-	// ones in Before only.
+	// ones in Before only. A node is not missing if its selected series have ended, or if
+	// it reported the same name and service during the window.
 	Reported, Expected, Missing int
 	// MissingNodes are the missing nodes, at most MaxMissingNamed, by name.
 	MissingNodes []MissingNode
@@ -32,7 +33,7 @@ type Completeness struct {
 	Lower, Upper sketch.Number
 }
 
-// MissingNode is a node that was expected and did not report.
+// MissingNode is a node that was expected, and is silent without having ended.
 type MissingNode struct {
 	Node string
 	// LastSeen is the end of its last bucket, in unix seconds: of all that was

@@ -3,6 +3,7 @@ package validate
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -13,6 +14,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -25,9 +27,9 @@ import (
 // stream is rejected whole.
 type Limits struct {
 	Producers int64 // entries of the deduplication table
-	Metrics   int64 // metrics that have values
-	Nodes     int64 // nodes ever seen
-	Series    int64 // pairs of a metric and a node
+	Metrics   int64 // metrics that are alive, see storage.Census
+	Nodes     int64 // nodes that are alive
+	Series    int64 // pairs of a metric and a node that are alive
 	Streams   int64 // metric streams with a checkpoint
 }
 
@@ -119,16 +121,20 @@ func NewLimiter(limits Limits) *Limiter {
 
 // State is the part of a storage.DB that a Limiter reads.
 type State interface {
-	Census() storage.Census
+	CensusAt(t int64) storage.Census
 	MarkCount() int
 	KnowsProducer(storage.ProducerID) bool
 	Knows(metric, node string) (m, n, series bool)
-	Labelled(name string) int
+	LabelledAt(name string, t int64) int
 	MostLabelled() (name string, metrics int)
 }
 
-func used(s State) counts {
-	c := s.Census()
+// used returns the current usage.
+func used(s State) counts { return usedAt(s, window.MaxTime) }
+
+// usedAt returns the usage that data of time t are judged by. It never rises with t.
+func usedAt(s State, t int64) counts {
+	c := s.CensusAt(t)
 	return counts{int64(c.Producers), int64(c.Metrics), int64(c.Nodes), int64(c.Series), int64(s.MarkCount())}
 }
 
@@ -154,7 +160,7 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 			l.valueTokens = min(valueBurst, l.valueTokens+values)
 		}
 	}
-	have := used(state)
+	have := usedAt(state, oldestStart(batches))
 	var upper counts
 	for _, b := range batches {
 		n := int64(len(b.Data.Deltas))
@@ -175,7 +181,7 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 			refund(counted)
 		}, nil
 	}
-	r := exactCheck{state: state, limits: l.limits, used: have.plus(l.estimated).plus(l.exact), seen: make(map[string]bool)}
+	r := exactCheck{state: state, limits: l.limits, reserved: l.estimated.plus(l.exact), seen: make(map[string]bool), usage: make(map[int64]counts)}
 	for i, b := range batches {
 		if err := r.checkBatch(b, field(i)); err != nil {
 			refund(false)
@@ -189,6 +195,17 @@ func (l *Limiter) Reserve(state State, batches []*Batch, field func(i int) strin
 		l.exact = l.exact.minus(r.added)
 		refund(counted)
 	}, nil
+}
+
+// oldestStart returns the time of the oldest delta, or window.MaxTime if there is none.
+func oldestStart(batches []*Batch) int64 {
+	oldest := window.MaxTime
+	for _, b := range batches {
+		for i := range b.Data.Deltas {
+			oldest = min(oldest, b.Data.Deltas[i].Start)
+		}
+	}
+	return oldest
 }
 
 // CheckValueCount returns an error if n values are more than one batch may hold.
@@ -250,11 +267,13 @@ func (t counts) minus(o counts) counts {
 
 // exactCheck looks up every entry of one request. It is used near a limit.
 type exactCheck struct {
-	state  State
-	limits counts
-	used   counts          // stored, or reserved by other requests
-	added  counts          // added by this request
-	seen   map[string]bool // the items in added, by kind and name
+	state    State
+	limits   counts
+	reserved counts           // by other requests
+	usage    map[int64]counts // results of usedAt
+	starts   [kinds][]int64   // data times of the added metrics, nodes and series, ascending
+	added    counts           // added by this request
+	seen     map[string]bool  // the items in added, by kind and name
 }
 
 // checkBatch applies all limits to b. A new metric stream at the limit rejects
@@ -307,7 +326,7 @@ func (r *exactCheck) checkProducer(b *Batch, field string) error {
 func (r *exactCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
 	metric, node, series := r.state.Knows(d.Metric, d.Node)
 	if name, labels, _ := strings.Cut(d.Metric, "{"); labels != "" && !metric && !r.seen["m"+d.Metric] {
-		if limit := r.limits[metricKind] / 5 * alarmFifths; int64(r.state.Labelled(name))+r.added[metricKind] >= limit && limit > 0 {
+		if limit := r.limits[metricKind] / 5 * alarmFifths; int64(r.state.LabelledAt(name, d.Start))+r.addedAt(metricKind, d.Start) >= limit && limit > 0 {
 			return &dmtv1.Refusal{Reason: metricKind.reason(), Message: fmt.Sprintf(
 				"the labels of %s make %d metrics, and the others of %d are kept for other names: is there a path or an id among them?", name, limit, r.limits[metricKind])}
 		}
@@ -316,19 +335,45 @@ func (r *exactCheck) checkDelta(d *storage.Delta) *dmtv1.Refusal {
 	keys := [kinds]string{metricKind: "m" + d.Metric, nodeKind: "n" + d.Node, seriesKind: "s" + d.Metric + "\x00" + d.Node}
 	for k := metricKind; k <= seriesKind; k++ {
 		isNew[k] = isNew[k] && !r.seen[keys[k]]
-		if isNew[k] && !r.hasRoom(k) {
+		if isNew[k] && !r.hasRoomAt(k, d.Start) {
 			return r.atLimit(k)
 		}
 	}
 	for k := metricKind; k <= seriesKind; k++ {
 		if isNew[k] {
 			r.add(k, keys[k])
+			at, _ := slices.BinarySearch(r.starts[k], d.Start+1)
+			r.starts[k] = slices.Insert(r.starts[k], at, d.Start)
 		}
 	}
 	return nil
 }
 
-func (r *exactCheck) hasRoom(k kind) bool { return r.used[k]+r.added[k] < r.limits[k] }
+// hasRoom reports whether a producer or a stream can be added.
+func (r *exactCheck) hasRoom(k kind) bool {
+	return r.usedAt(window.MaxTime)[k]+r.added[k] < r.limits[k]
+}
+
+// hasRoomAt reports whether a metric, node or series with data of time t can be added.
+func (r *exactCheck) hasRoomAt(k kind, t int64) bool {
+	return r.usedAt(t)[k]+r.addedAt(k, t) < r.limits[k]
+}
+
+// usedAt returns what is stored or reserved by other requests, for data of time t.
+func (r *exactCheck) usedAt(t int64) counts {
+	have, ok := r.usage[t]
+	if !ok {
+		have = usedAt(r.state, t).plus(r.reserved)
+		r.usage[t] = have
+	}
+	return have
+}
+
+// addedAt returns how many additions of this request compete with data of time t.
+func (r *exactCheck) addedAt(k kind, t int64) int64 {
+	older, _ := slices.BinarySearch(r.starts[k], storage.AliveFrom(t))
+	return int64(len(r.starts[k]) - older)
+}
 
 func (r *exactCheck) add(k kind, key string) {
 	r.seen[key] = true

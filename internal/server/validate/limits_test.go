@@ -27,7 +27,7 @@ func newFakeState() *fakeState {
 	return &fakeState{map[storage.ProducerID]bool{}, map[string]bool{}, map[string]bool{}, map[[2]string]bool{}, 0}
 }
 
-func (f *fakeState) Census() storage.Census {
+func (f *fakeState) CensusAt(int64) storage.Census {
 	return storage.Census{Producers: len(f.producers), Metrics: len(f.metrics), Nodes: len(f.nodes), Series: len(f.series)}
 }
 func (f *fakeState) MarkCount() int                           { return f.streams }
@@ -36,7 +36,7 @@ func (f *fakeState) Knows(m, n string) (metric, node, series bool) {
 	return f.metrics[m], f.nodes[n], f.series[[2]string{m, n}]
 }
 
-func (f *fakeState) Labelled(name string) (n int) {
+func (f *fakeState) LabelledAt(name string, _ int64) (n int) {
 	for m := range f.metrics {
 		if window.Metric(m).Name() == name {
 			n++

@@ -17,9 +17,9 @@ type LimitFlags struct {
 func (l *LimitFlags) Flags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.Int64Var(&l.producers, "max-producers", validate.DefaultMaxProducers, "most `clients` remembered at once, each for a week; 0 is no limit, as for metrics, nodes and series")
-	f.Int64Var(&l.metrics, "max-metrics", validate.DefaultMaxMetrics, "most `metrics`, every combination of labels being one")
-	f.Int64Var(&l.nodes, "max-nodes", validate.DefaultMaxNodes, "most `nodes`")
-	f.Int64Var(&l.series, "max-series", validate.DefaultMaxSeries, "most `pairs` of a metric and a node")
+	f.Int64Var(&l.metrics, "max-metrics", validate.DefaultMaxMetrics, "most `metrics` alive in the last hour, every combination of labels being one")
+	f.Int64Var(&l.nodes, "max-nodes", validate.DefaultMaxNodes, "most `nodes` alive in the last hour")
+	f.Int64Var(&l.series, "max-series", validate.DefaultMaxSeries, "most `pairs` of a metric and a node alive in the last hour")
 	f.Int64Var(&l.streams, "max-streams", validate.DefaultMaxStreams, "most metric `streams` of OTLP and remote write, each kept for a week; 0 is no limit")
 }
 

@@ -1,0 +1,316 @@
+package storage
+
+import (
+	"math/bits"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The cardinality limits count what is alive. activeIndex holds the series that were written
+// in the last hour of log clock, and counts them, their metrics and their nodes by the time
+// of their last signal. So the census for any data time is a short sum.
+//
+// The index serves only the leader's admission and NeededReports. Nothing that is replicated
+// depends on it, and members may differ slightly. Open rebuilds it from the file.
+const (
+	// aliveSeconds is how long a silent series counts. A larger value lets replaced pods
+	// hold their places for longer. A smaller one admits faster growth of the catalogue.
+	aliveSeconds = 3600
+
+	// evictMinutes is the interval of the pass that evicts series from the index. A larger
+	// value counts backfilled series for longer. A smaller one blocks Apply more often.
+	evictMinutes = 5
+)
+
+// isRecent reports whether a write at one minute of log clock still counts at another.
+func isRecent(written, now int64) bool { return now-written <= aliveSeconds/60 }
+
+// Census holds the counts that the cardinality limits apply to.
+//
+// A series, which is a pair of a metric and a node, is alive if it has had values, has not
+// ended, and had a value or report in the last hour that has not expired. A metric or node is
+// alive while it has such a series. When a series ends, its metric and node may count for up
+// to an hour more if they have other series that are silent.
+type Census struct {
+	Producers int // without those that requests share; forgotten ones leave up to an hour late
+	Metrics   int // alive
+	Nodes     int // alive
+	Series    int // alive
+}
+
+// Census counts what is alive now.
+func (db *DB) Census() Census { return db.CensusAt(window.MaxTime) }
+
+// CensusAt counts what a new series competes with if its data are from time t, in Unix
+// seconds: the series that were written in the last hour of log clock, have not ended, and
+// whose last signal is at most an hour before t. The counts never rise with t.
+func (db *DB) CensusAt(t int64) Census {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.censusAt(t)
+}
+
+func (db *DB) census() Census { return db.censusAt(window.MaxTime) }
+
+func (db *DB) censusAt(t int64) Census {
+	a, from := &db.names.active, db.aliveFrom(t)
+	return Census{
+		Producers: len(db.producers) - db.shared,
+		Metrics:   a.metrics.since(from), Nodes: a.nodes.since(from), Series: a.series.since(from),
+	}
+}
+
+// AliveFrom returns the oldest time of a last signal with which a series is alive at time t.
+// Both are in Unix seconds.
+func AliveFrom(t int64) int64 { return t - aliveSeconds }
+
+func (db *DB) aliveFrom(t int64) int64 {
+	return max(AliveFrom(min(t, db.live.clockMs/1000)), db.live.livenessStamp().horizon)
+}
+
+// Labelled returns how many metrics of a name are alive, whatever their labels.
+func (db *DB) Labelled(name string) int { return db.LabelledAt(name, window.MaxTime) }
+
+// LabelledAt returns how many of the metrics that CensusAt counts have the name.
+func (db *DB) LabelledAt(name string, t int64) int {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if counts := db.names.active.byName[name]; counts != nil {
+		return counts.since(db.aliveFrom(t))
+	}
+	return 0
+}
+
+// MostLabelled returns the name with the most metrics that are alive.
+func (db *DB) MostLabelled() (name string, metrics int) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	from := db.aliveFrom(window.MaxTime)
+	for n, counts := range db.names.active.byName {
+		if count := counts.since(from); count > metrics || count == metrics && n < name {
+			name, metrics = n, count
+		}
+	}
+	return name, metrics
+}
+
+// activeIndex is the index of recently written series. DB.mu guards it.
+type activeIndex struct {
+	base                   window.Width
+	series, metrics, nodes timeCounts
+	byName                 map[string]*timeCounts // metrics
+	byNode                 []activity             // by node number
+	evictedMinute          int64                  // log clock of the last pass
+}
+
+// activity sums up the counted series of a metric or node.
+type activity struct {
+	series int
+	last   int64 // newest signal since series was 0
+}
+
+// metricActivity is the part of the index that belongs to one metric.
+type metricActivity struct {
+	activity
+	name *timeCounts // its entry in byName, while it has counted series
+	// groups has a key for every node group in which the metric may have a liveness row.
+	// The value is nil where no series is active.
+	groups map[uint32]*activeGroup
+}
+
+// activeGroup holds the active series of a metric among rows.GroupSize nodes.
+type activeGroup struct {
+	present uint64
+	series  []activeSeries // one for each bit of present
+}
+
+func (g *activeGroup) position(slot uint32) int { return bits.OnesCount64(g.present & (1<<slot - 1)) }
+
+type activeSeries struct {
+	rows.LiveSpan // the newest
+	writtenMinute int32
+	hasValues     bool // a series that only reports was not admitted, and is not counted
+}
+
+func (s *activeSeries) counts() bool { return s.hasValues && s.Signal != rows.SignalEnd }
+
+// find returns the active series of a node, or nil.
+func (a *metricActivity) find(node uint32) *activeSeries {
+	g, slot := a.groups[node/rows.GroupSize], node%rows.GroupSize
+	if g == nil || g.present&(1<<slot) == 0 {
+		return nil
+	}
+	return &g.series[g.position(slot)]
+}
+
+// setGroup sets an entry of groups.
+func (a *metricActivity) setGroup(number uint32, g *activeGroup) {
+	if a.groups == nil {
+		a.groups = make(map[uint32]*activeGroup)
+	}
+	a.groups[number] = g
+}
+
+// insert adds the series of a node, which must not be active.
+func (a *metricActivity) insert(node uint32, span rows.LiveSpan) *activeSeries {
+	g, slot := a.groups[node/rows.GroupSize], node%rows.GroupSize
+	if g == nil {
+		g = new(activeGroup)
+		a.setGroup(node/rows.GroupSize, g)
+	}
+	at := g.position(slot)
+	g.present, g.series = g.present|1<<slot, slices.Insert(g.series, at, activeSeries{LiveSpan: span})
+	return &g.series[at]
+}
+
+// observe notes that a series was written at a minute of log clock. If the series is active,
+// span must be a single bucket. The newest span then changes as in addSignal.
+func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute int64) {
+	s := m.activity.find(node)
+	if s == nil {
+		s = m.activity.insert(node, span)
+	}
+	before, at := *s, span.Last
+	s.writtenMinute, s.hasValues = int32(minute), s.hasValues || m.seen.has(node)
+	switch {
+	case at < s.First && joins(at, s.First, x.base):
+		s.First = at
+	case at == s.Last:
+		s.Signal = max(s.Signal, span.Signal)
+	case at < s.Last, span.Signal == rows.SignalEnd && s.Signal == rows.SignalEnd:
+	case joins(s.Last, at, x.base):
+		s.Last, s.Signal = at, span.Signal
+	default:
+		s.LiveSpan = span
+	}
+	switch {
+	case before.counts() && s.counts():
+		if s.Last != before.Last {
+			x.series.move(before.Last, s.Last)
+			x.raise(m, node, s.Last)
+		}
+	case before.counts():
+		x.uncount(m, node, before.Last)
+	case s.counts():
+		x.count(m, node, s.Last)
+	}
+}
+
+// restore adds the recently written series of a stored row.
+func (x *activeIndex) restore(m *metric, group uint32, row *rows.LivenessRow, now int64) {
+	m.activity.setGroup(group, nil)
+	for slot := range rows.Slots(row.Present) {
+		if s := &row.Series[slot]; isRecent(s.WrittenMinute, now) {
+			x.observe(m, group*rows.GroupSize+uint32(slot), s.Spans[len(s.Spans)-1], s.WrittenMinute)
+		}
+	}
+}
+
+// count adds a series to the counts.
+func (x *activeIndex) count(m *metric, node uint32, last int64) {
+	x.series.add(last, 1)
+	if more := int(node) + 1 - len(x.byNode); more > 0 {
+		x.byNode = append(x.byNode, make([]activity, more)...)
+	}
+	if n := &x.byNode[node]; n.series == 0 {
+		n.last = last
+		x.nodes.add(last, 1)
+	}
+	if a := &m.activity; a.series == 0 {
+		if a.name = x.byName[nameOf(m)]; a.name == nil {
+			a.name = new(timeCounts)
+			x.setName(nameOf(m), a.name)
+		}
+		a.last = last
+		a.name.add(last, 1)
+		x.metrics.add(last, 1)
+	}
+	x.byNode[node].series++
+	m.activity.series++
+	x.raise(m, node, last)
+}
+
+func (x *activeIndex) setName(name string, counts *timeCounts) {
+	if x.byName == nil {
+		x.byName = make(map[string]*timeCounts)
+	}
+	x.byName[name] = counts
+}
+
+// raise advances the last signal of a counted metric and node.
+func (x *activeIndex) raise(m *metric, node uint32, last int64) {
+	if n := &x.byNode[node]; last > n.last {
+		x.nodes.move(n.last, last)
+		n.last = last
+	}
+	if a := &m.activity; last > a.last {
+		x.metrics.move(a.last, last)
+		a.name.move(a.last, last)
+		a.last = last
+	}
+}
+
+// uncount takes a series out of the counts.
+func (x *activeIndex) uncount(m *metric, node uint32, last int64) {
+	x.series.add(last, -1)
+	n, a := &x.byNode[node], &m.activity
+	if n.series--; n.series == 0 {
+		x.nodes.add(n.last, -1)
+	}
+	if a.series--; a.series > 0 {
+		return
+	}
+	x.metrics.add(a.last, -1)
+	if a.name.add(a.last, -1); len(a.name.pages) == 0 {
+		delete(x.byName, nameOf(m))
+	}
+	a.name = nil
+}
+
+// forget removes the series in some slots of a node group.
+func (x *activeIndex) forget(m *metric, group uint32, mask uint64) {
+	g := m.activity.groups[group]
+	if g == nil || g.present&mask == 0 {
+		return
+	}
+	var kept []activeSeries
+	for slot := range rows.Slots(g.present) {
+		switch s := g.series[g.position(uint32(slot))]; {
+		case mask&(1<<slot) == 0:
+			kept = append(kept, s)
+		case s.counts():
+			x.uncount(m, group*rows.GroupSize+uint32(slot), s.Last)
+		}
+	}
+	if g.present, g.series = g.present&^mask, kept; g.present == 0 {
+		m.activity.groups[group] = nil
+	}
+}
+
+// evictInactive removes the series that were not written in the last hour, if a pass is due.
+// DB.mu is held.
+func (db *DB) evictInactive() {
+	x, now := &db.names.active, db.live.clockMs/60_000
+	if since := now - x.evictedMinute; 0 <= since && since < evictMinutes {
+		return
+	}
+	x.evictedMinute = now
+	for _, m := range db.names.metrics {
+		for number, g := range m.activity.groups {
+			if g == nil {
+				continue
+			}
+			var old uint64
+			for slot := range rows.Slots(g.present) {
+				s := &g.series[g.position(uint32(slot))]
+				s.writtenMinute = min(s.writtenMinute, int32(now)) // the clock may have been put back
+				if !isRecent(int64(s.writtenMinute), now) {
+					old |= 1 << slot
+				}
+			}
+			x.forget(m, number, old)
+		}
+	}
+}

@@ -1,0 +1,96 @@
+package storage
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func (db *liveDB) wantCensus(at int64, metrics, nodes, series int) {
+	db.t.Helper()
+	db.always(func() {
+		db.t.Helper()
+		want := Census{Metrics: metrics, Nodes: nodes, Series: series}
+		if got, labelled := db.CensusAt(at), db.LabelledAt("m", at); got != want || labelled != metrics {
+			db.t.Errorf("CensusAt(%d) at %d = %+v with %d of name m, want %+v", at, db.now, got, labelled, want)
+		}
+	})
+}
+
+func TestCensus_CountsWhatIsAlive(t *testing.T) {
+	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
+	db.values(`m{a="1"}`, "x", 1000)
+	db.values(`m{a="1"}`, "y", 1000)
+	db.values(`m{a="2"}`, "z", 1000)
+	db.report(`m{a="2"}`, "x", false, 1000) // never had a value
+	db.wantCensus(window.MaxTime, 2, 3, 3)
+	db.report(`m{a="2"}`, "z", true, 1010)
+	db.wantCensus(window.MaxTime, 1, 2, 2)
+	db.wait(3000)
+	db.report(`m{a="1"}`, "x", false, db.now)
+	db.wait(610)
+	db.wantCensus(window.MaxTime, 1, 1, 1)
+	db.values(`m{a="2"}`, "z", db.now)
+	db.wantCensus(window.MaxTime, 2, 2, 2)
+	db.wait(600)
+	db.apply(deletion(0, 0, `m{a="1"}`, everything, "x"))
+	db.wantCensus(window.MaxTime, 1, 1, 1)
+}
+
+func TestCensus_JudgesOldDataByItsOwnTime(t *testing.T) {
+	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
+	db.wait(100_000)
+	db.values("m", "x", 10_000)
+	db.values("m", "y", 50_000)
+	db.wantCensus(13_600, 1, 2, 2)
+	db.wantCensus(13_610, 1, 1, 1)
+	db.wantCensus(window.MaxTime, 0, 0, 0)
+	db.wait(4200)
+	db.wantCensus(10_000, 0, 0, 0)
+}
+
+func TestCensus_LeavesOutExpiredSeries(t *testing.T) {
+	for _, format := range []ClusterFormat{ClusterFormat1, ClusterFormat2} {
+		db := newLiveDB(t, format, window.Tiers{{Width: 10, KeepNode: 10, KeepFleet: 10}})
+		db.values("m", "x", 1000)
+		db.wantCensus(1000, 1, 1, 1)
+		db.wait(30)
+		db.wantCensus(1000, 0, 0, 0)
+	}
+}
+
+// The incremental counts equal a recount of the index after any sequence of changes.
+func TestCensus_MatchesARecount(t *testing.T) {
+	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
+	r := rand.New(rand.NewPCG(1, 2))
+	for range 5000 {
+		metric, node, at := fmt.Sprintf(`m{a="%d"}`, r.IntN(5)), fmt.Sprint(r.IntN(150)), (db.now-r.Int64N(40_000))/10*10
+		switch n := r.IntN(100); {
+		case n < 50:
+			db.values(metric, node, at)
+		case n < 90:
+			db.report(metric, node, n < 75, at)
+		case n < 99:
+			db.wait(r.Int64N(900))
+		default:
+			db.apply(deletion(0, 0, metric, everything, node[:1]+"*"))
+		}
+		series, metrics, nodes := 0, map[uint32]bool{}, map[int]bool{}
+		for _, m := range db.names.metrics {
+			for n := range db.names.nodes {
+				if s := m.activity.find(uint32(n)); s != nil && s.counts() {
+					metrics[m.number], nodes[n] = true, true
+					if s.Last >= AliveFrom(at) {
+						series++
+					}
+				}
+			}
+		}
+		got, all := db.CensusAt(at), db.CensusAt(window.MinTime)
+		if got.Series != series || all.Metrics != len(metrics) || all.Nodes != len(nodes) || db.LabelledAt("m", at) != got.Metrics {
+			t.Fatalf("CensusAt(%d) = %+v, and %+v in all, want %d series, and %d metrics and %d nodes in all", at, got, all, series, len(metrics), len(nodes))
+		}
+	}
+}

@@ -1,0 +1,145 @@
+package rows
+
+import (
+	"encoding/binary"
+	"fmt"
+	"iter"
+	"math/bits"
+
+	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// TableLiveness holds when series were live. It exists only while it has rows.
+	TableLiveness = "liveness"
+
+	// GroupSize is how many consecutive node numbers share a liveness row.
+	GroupSize = 64
+
+	// MaxLiveSpans bounds the spans of a series.
+	MaxLiveSpans = 16
+)
+
+// LivenessKey is the key of a liveness row. It sorts by nodes first, so that the rows of
+// replaced nodes share no pages with the rows that still change.
+//
+//	0            4          8
+//	+------------+----------+
+//	| node / 64, | metric,  |
+//	|   u32 BE   |  u32 BE  |
+//	+------------+----------+
+type LivenessKey struct{ Group, Metric uint32 }
+
+// Append appends the encoding.
+func (k LivenessKey) Append(b []byte) []byte { return NumberKey(NumberKey(b, k.Group), k.Metric) }
+
+// ParseLivenessKey reads what Append writes.
+func ParseLivenessKey(b []byte) (LivenessKey, error) {
+	if len(b) != 8 {
+		return LivenessKey{}, fmt.Errorf("a key of %d bytes, 8 are right", len(b))
+	}
+	return LivenessKey{binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[4:])}, nil
+}
+
+// Signal is evidence about a series in one base bucket. Of two signals in a bucket, the
+// greater one counts.
+type Signal uint8
+
+const (
+	// SignalValue means that the series had values.
+	SignalValue Signal = iota
+	// SignalReport means that the series was reported without new values.
+	SignalReport
+	// SignalEnd means that the sender declared the end of the series.
+	SignalEnd
+)
+
+// LiveSpan is a run of signals without a long gap.
+type LiveSpan struct {
+	First, Last int64  // starts of base buckets
+	Signal      Signal // the one at Last
+}
+
+// SeriesLiveness is the record of one series.
+type SeriesLiveness struct {
+	WrittenMinute int64      // log clock of the last signal, in Unix minutes
+	Spans         []LiveSpan // ascending and disjoint
+}
+
+// LivenessRow holds the records of one metric for a group of nodes.
+//
+//	u64 BE Present
+//	per series: zigzag written minute, minus that of the series before . uvarint spans
+//	per span:   first . uvarint ((last - first) * 4 + signal)
+//
+// In the first span of a series, first is a zigzag difference to the same field of the series
+// before. In other spans it is the uvarint distance from the last of the span before. The
+// first series is relative to 0.
+type LivenessRow struct {
+	Present uint64 // bit i: Series[i] is valid and has a span
+	Series  [GroupSize]SeriesLiveness
+}
+
+// Slots yields the positions of the set bits of mask in ascending order.
+func Slots(mask uint64) iter.Seq[int] {
+	return func(yield func(int) bool) {
+		for rest := mask; rest != 0 && yield(bits.TrailingZeros64(rest)); rest &= rest - 1 {
+		}
+	}
+}
+
+// Append appends the encoding.
+func (row *LivenessRow) Append(b []byte) []byte {
+	b = binary.BigEndian.AppendUint64(b, row.Present)
+	var written, first int64
+	for slot := range Slots(row.Present) {
+		s := &row.Series[slot]
+		b = binary.AppendVarint(b, s.WrittenMinute-written)
+		b = binary.AppendUvarint(b, uint64(len(s.Spans)))
+		for i, span := range s.Spans {
+			if i == 0 {
+				b = binary.AppendVarint(b, span.First-first)
+			} else {
+				b = binary.AppendUvarint(b, uint64(span.First-s.Spans[i-1].Last))
+			}
+			b = binary.AppendUvarint(b, uint64(span.Last-span.First)<<2|uint64(span.Signal))
+		}
+		written, first = s.WrittenMinute, s.Spans[0].First
+	}
+	return b
+}
+
+// Parse replaces row with what Append wrote. It reuses the memory of the spans.
+func (row *LivenessRow) Parse(b []byte) error {
+	const allTime = uint64(window.MaxTime - window.MinTime)
+	r := binread.Reader{Rest: b}
+	if row.Present = r.Uint64("series"); row.Present == 0 {
+		r.Fail("no series")
+	}
+	var written, first int64
+	for slot := range Slots(row.Present) {
+		s := &row.Series[slot]
+		written += r.Varint("written")
+		s.WrittenMinute, s.Spans = written, s.Spans[:0]
+		for i := range r.Number("spans", MaxLiveSpans) {
+			var span LiveSpan
+			if i == 0 {
+				first += r.Varint("first")
+				span.First = first
+			} else if span.First = s.Spans[i-1].Last + int64(r.Number("gap", allTime)); span.First == s.Spans[i-1].Last {
+				r.Fail("spans overlap")
+			}
+			n := r.Number("length", allTime<<2)
+			span.Last, span.Signal = span.First+int64(n>>2), Signal(n&3)
+			if span.First < window.MinTime || span.First >= window.MaxTime || span.Last >= window.MaxTime || span.Signal > SignalEnd {
+				r.Fail("span out of range")
+			}
+			s.Spans = append(s.Spans, span)
+		}
+		if len(s.Spans) == 0 {
+			r.Fail("a series without spans")
+		}
+	}
+	return r.Done()
+}

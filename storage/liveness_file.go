@@ -1,0 +1,183 @@
+package storage
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/bits"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+)
+
+// sweepRows is how many liveness rows a flush checks for expired spans. A larger value
+// frees their space sooner and makes flushes longer.
+const sweepRows = 256
+
+// yieldLivenessRows take about as long to write as yieldDeltas rows of sketches.
+const yieldLivenessRows = 32
+
+// livenessSweep is the progress of removing expired spans from the file. No result depends
+// on it, since readers expire what they read.
+type livenessSweep struct {
+	horizon int64  // at the start of the current or last pass
+	next    []byte // key to continue at; nil between passes
+}
+
+// load replaces the row with a stored one. A nil value is an empty row.
+func (f *livenessFold) load(key, value []byte) error {
+	if value == nil {
+		f.Present = 0
+		return nil
+	}
+	payload, err := rows.Unseal(rows.TableLiveness, key, value)
+	if err == nil {
+		err = f.Parse(payload)
+	}
+	if err != nil {
+		return damagedLiveness(key, err)
+	}
+	return nil
+}
+
+func damagedLiveness(key []byte, err error) error {
+	return damagedAt(rows.TableLiveness, "key "+rows.KeyText(key), err)
+}
+
+// writeLiveness folds the signals of the head into the file, and removes some expired spans.
+func (f *flusher) writeLiveness() error {
+	f.end.livenessRows = f.db.durable.state.livenessRows
+	logs := []livenessLog{f.h.liveness}
+	runs := livenessRuns(logs, nil)
+	if len(runs) == 0 && f.end.livenessRows == 0 {
+		return nil
+	}
+	fold := &livenessFold{base: f.h.cluster.Tiers.Base()}
+	horizon := f.h.end.livenessStamp().horizon
+	for i := 0; len(runs) > 0; i++ {
+		f.yielder.yield(i, yieldLivenessRows)
+		key := runs[0].key
+		f.key = key.Append(f.key[:0])
+		value, err := f.w.Value(rows.TableLiveness, f.key)
+		if err == nil {
+			err = fold.load(f.key, value)
+		}
+		if err != nil {
+			return err
+		}
+		for ; len(runs) > 0 && runs[0].key == key; runs = runs[1:] {
+			fold.apply(runs[0].in(logs))
+		}
+		fold.expire(horizon)
+		f.putLiveness(f.key, fold, value != nil)
+	}
+	if err := f.sweepLiveness(fold, horizon); err != nil {
+		return err
+	}
+	if f.end.livenessRows == 0 && f.w.Err == nil {
+		return f.w.Tx.DeleteBucket([]byte(rows.TableLiveness))
+	}
+	return f.w.Err
+}
+
+// putLiveness stores a row, or deletes it if it is empty. stored says that the file has it.
+func (f *flusher) putLiveness(key []byte, fold *livenessFold, stored bool) {
+	switch {
+	case fold.Present != 0:
+		f.row = rows.Seal(rows.TableLiveness, key, fold.Append(f.row[:0]))
+		f.w.PutSealed(rows.TableLiveness, key, f.slab.Copy(f.row))
+		if !stored {
+			f.end.livenessRows++
+		}
+	case stored:
+		f.w.Delete(rows.TableLiveness, key)
+		f.end.livenessRows--
+	}
+}
+
+// sweepLiveness continues the pass over the table. A pass begins when the horizon has moved.
+func (f *flusher) sweepLiveness(fold *livenessFold, horizon int64) error {
+	sweep := &f.db.durable.sweep
+	if sweep.next == nil {
+		if sweep.horizon == horizon {
+			return nil
+		}
+		*sweep = livenessSweep{horizon: horizon, next: rows.LivenessKey{}.Append(nil)}
+	}
+	table := f.w.Table(rows.TableLiveness)
+	if table == nil {
+		return f.w.Err
+	}
+	for range sweepRows {
+		key, value := table.Cursor().Seek(sweep.next) // a change invalidates a cursor
+		if key == nil {
+			sweep.next = nil
+			break
+		}
+		if err := fold.load(key, value); err != nil {
+			return err
+		}
+		sweep.next = append(append(sweep.next[:0], key...), 0)
+		if fold.expire(horizon) {
+			f.putLiveness(bytes.Clone(key), fold, true)
+		}
+	}
+	return nil
+}
+
+// readLiveness checks all liveness rows, and rebuilds the index of active series.
+func (l *loaded) readLiveness(tx *bbolt.Tx) error {
+	if l.cluster.ID == "" {
+		return nil
+	}
+	active := &l.names.active
+	active.base = l.cluster.Tiers.Base()
+	var fold livenessFold
+	var n uint64
+	if table := tx.Bucket([]byte(rows.TableLiveness)); table != nil {
+		err := table.ForEach(func(key, value []byte) error {
+			k, err := rows.ParseLivenessKey(key)
+			if err != nil {
+				return damagedLiveness(key, err)
+			}
+			if err := fold.load(key, value); err != nil {
+				return err
+			}
+			nodes := uint64(k.Group)*rows.GroupSize + uint64(bits.Len64(fold.Present))
+			if fold.Present == 0 || k.Metric >= l.state.metrics || nodes > uint64(l.state.nodes) {
+				return damagedLiveness(key, errors.New("the series is not in the catalogue"))
+			}
+			n++
+			active.restore(l.names.metrics[k.Metric], k.Group, &fold.LivenessRow, l.state.clockMs/60_000)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if n != l.state.livenessRows {
+		return damagedAt(rows.TableLiveness, "all", fmt.Errorf("%d records, %d are right", n, l.state.livenessRows))
+	}
+	if l.cluster.Format < ClusterFormat2 || l.state.livenessSince != 0 {
+		l.restoreFromCounters(tx)
+	}
+	return nil
+}
+
+// restoreFromCounters adds the active series that have no liveness record, because they were
+// last written before ClusterFormat2. The time of their last value stands in for that of
+// the write. Damaged counters are left to the readers of their metric.
+func (l *loaded) restoreFromCounters(tx *bbolt.Tx) {
+	active, now := &l.names.active, l.state.clockMs/60_000
+	cursor := rows.NewCursor(rows.TableSeries, tx.Bucket([]byte(rows.TableSeries)))
+	for key, value := cursor.Seek(rows.SeriesKey{}.Append(nil)); key != nil; key, value = cursor.Next() {
+		k, c, err := rows.ParseSeries(key, value, l.state.nodes)
+		if err != nil || k.Metric >= l.state.metrics || !isRecent(c.Last/60, now) {
+			continue
+		}
+		if m := l.names.metrics[k.Metric]; !m.shadow && m.activity.find(k.Node) == nil {
+			active.observe(m, k.Node, rows.LiveSpan{First: c.Last, Last: c.Last}, min(c.Last/60, now))
+		}
+	}
+}

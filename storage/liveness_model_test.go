@@ -1,0 +1,178 @@
+package storage
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The model of liveness keeps every signal of a series, and derives spans by sorting them.
+
+type seriesName struct{ metric, node string }
+
+type signalAt struct {
+	at     int64
+	signal rows.Signal
+}
+
+// modelSpan is the live time of a run of signals.
+type modelSpan struct {
+	window.Span
+	last signalAt
+}
+
+func (m *tierModel) spansOf(s seriesName) (spans []modelSpan) {
+	list := m.signals[s]
+	slices.SortFunc(list, func(a, b signalAt) int { return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.signal, b.signal)) })
+	for i, sig := range list {
+		if i == 0 || sig.at > list[i-1].at+160 {
+			spans = append(spans, modelSpan{Span: window.Span{From: sig.at}})
+		}
+		span := &spans[len(spans)-1]
+		if span.To, span.last = sig.at+10, sig; sig.signal == rows.SignalReport {
+			span.To += 30
+		}
+	}
+	return spans
+}
+
+func (m *tierModel) signal(metric, node string, sig signalAt) {
+	if m.format < ClusterFormat2 {
+		return
+	}
+	s := seriesName{metric, node}
+	var previous signalAt
+	for _, span := range m.spansOf(s) {
+		if span.From <= sig.at {
+			previous = span.last
+		}
+	}
+	if sig.signal == rows.SignalEnd && previous.signal == rows.SignalEnd {
+		return
+	}
+	if m.signals == nil {
+		m.signals = make(map[seriesName][]signalAt)
+	}
+	m.signals[s] = append(m.signals[s], sig)
+	if spans := m.spansOf(s); len(spans) > rows.MaxLiveSpans { // fill the shortest old gap
+		gaps := make([]int64, rows.MaxLiveSpans/2)
+		for i := range gaps {
+			gaps[i] = spans[i+1].From - spans[i].last.at
+		}
+		i := slices.Index(gaps, slices.Min(gaps))
+		for at := spans[i].last.at; at < spans[i+1].From; at += 160 {
+			m.signals[s] = append(m.signals[s], signalAt{at, rows.SignalValue})
+		}
+	}
+	m.expireSignals()
+}
+
+func (m *tierModel) expireSignals() {
+	for s := range m.signals {
+		for _, span := range m.spansOf(s) {
+			if span.To <= m.kept.node[len(m.tiers)-1] {
+				m.signals[s] = slices.DeleteFunc(m.signals[s], func(sig signalAt) bool { return span.Contains(sig.at) })
+			}
+		}
+	}
+}
+
+func (m *tierModel) deleteSignals(d Deletion) {
+	sel, err := window.ParseSelector(d.Metric)
+	nodes, nodesErr := window.CompileNodes(d.Nodes)
+	if err := errors.Join(err, nodesErr); err != nil {
+		panic(err)
+	}
+	maps.DeleteFunc(m.signals, func(s seriesName, _ []signalAt) bool {
+		return d.Span.IsAll() && sel.Match(window.Metric(s.metric)) && nodes.Match(s.node)
+	})
+}
+
+// isSilent reports whether a node with values in before and none in now is missing.
+func (m *tierModel) isSilent(sel window.Selector, node string, before, now window.Span) bool {
+	ended, stopped, reporting := false, map[string]bool{}, map[string]bool{}
+	for s := range m.signals {
+		metric := window.Metric(s.metric)
+		if s.node != node || metric.Name() != sel.Name() {
+			continue
+		}
+		service := cmp.Or(metric.Group([]string{"__res_job"})[0].Value, metric.Group([]string{"job"})[0].Value)
+		var earlier *modelSpan
+		for _, span := range m.spansOf(s) {
+			switch {
+			case overlaps(span.Span, now) && sel.Match(metric):
+				return false
+			case overlaps(span.Span, now):
+				reporting[service] = true
+			case span.From < now.From && span.To > before.From && sel.Match(metric):
+				earlier = &span
+			}
+		}
+		if earlier != nil && earlier.last.signal == rows.SignalEnd {
+			ended = true
+		} else if earlier != nil {
+			stopped[service] = true
+		}
+	}
+	for service := range stopped {
+		if reporting[service] {
+			return false
+		}
+	}
+	return len(stopped) > 0 || !ended
+}
+
+// report reports on series that have had values, near one of those or near the clock.
+func (m *tierMachine) report() {
+	if len(m.facts) == 0 {
+		return
+	}
+	var list []SeriesReport
+	for range rapid.IntRange(1, 6).Draw(m.t, "reports") {
+		f := m.facts[rapid.IntRange(0, len(m.facts)-1).Draw(m.t, "fact")]
+		near := rapid.SampledFrom([]int64{f.start, f.start, m.clockMs / 1000}).Draw(m.t, "near")
+		list = append(list, SeriesReport{
+			Metric: strings.TrimPrefix(f.metric, rows.ShadowMark), Node: f.node,
+			At: window.TenSeconds.Floor(near + rapid.Int64Range(-200, 400).Draw(m.t, "after")), Ended: rapid.Bool().Draw(m.t, "ended"),
+		})
+	}
+	m.append(&Entry{Kind: KindMarked, Marked: []Marked{{Reports: list}}}, 1000)
+	for _, r := range list {
+		sig := signalAt{r.At, rows.SignalReport}
+		if r.Ended {
+			sig.signal = rows.SignalEnd
+		}
+		if m.db.names.metricNumbers[r.Metric] != nil {
+			m.signal(r.Metric, r.Node, sig)
+		}
+	}
+}
+
+func (m *tierMachine) checkLiveness() {
+	if m.format < ClusterFormat2 {
+		return
+	}
+	var want []LiveSeries
+	for s := range m.signals {
+		series := LiveSeries{Metric: window.Metric(s.metric), Node: s.node}
+		for _, span := range m.spansOf(s) {
+			series.Spans = append(series.Spans, window.Span{From: max(span.From, m.kept.node[len(m.tiers)-1]), To: span.To})
+		}
+		if series.Metric.Name() == "m" && len(series.Spans) > 0 {
+			want = append(want, series)
+		}
+	}
+	slices.SortFunc(want, func(a, b LiveSeries) int { return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Node, b.Node)) })
+	got, _, err := m.db.Liveness(ctx, window.Query{Metric: "m{*}"})
+	if err != nil && !errors.Is(err, window.ErrUnknownMetric) || len(got)+len(want) > 0 && !reflect.DeepEqual(got, want) {
+		m.t.Fatalf("Liveness = %v, %v\nwant %v", got, err, want)
+	}
+}

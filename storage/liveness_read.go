@@ -1,0 +1,277 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// eachLiveness calls fn in key order for the liveness rows of the view that belong to one of
+// the node groups, which ascend, and to a wanted metric. The row is valid until fn returns.
+func (v *view) eachLiveness(ctx context.Context, groups []uint32, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
+	logs := []livenessLog{v.heads[0].liveness, v.heads[1].liveness}
+	runs := livenessRuns(logs, func(k rows.LivenessKey) bool {
+		_, ok := slices.BinarySearch(groups, k.Group)
+		return ok && want(v.metrics[k.Metric])
+	})
+	fold := &livenessFold{base: v.cluster.Tiers.Base()}
+	horizon := v.shown.livenessStamp().horizon
+	emit := func(k rows.LivenessKey) {
+		for ; len(runs) > 0 && runs[0].key == k; runs = runs[1:] {
+			fold.apply(runs[0].in(logs))
+		}
+		if fold.expire(horizon); fold.Present != 0 {
+			fn(k, &fold.LivenessRow)
+		}
+	}
+	emitUnstored := func(before rows.LivenessKey) {
+		for len(runs) > 0 && compareLivenessKeys(runs[0].key, before) < 0 {
+			fold.Present = 0
+			emit(runs[0].key)
+		}
+	}
+	for _, group := range groups {
+		if err := v.alive(ctx); err != nil {
+			return err
+		}
+		err := v.eachStoredLiveness(group, func(k rows.LivenessKey, key, value []byte) error {
+			if !want(v.metrics[k.Metric]) {
+				return nil
+			}
+			emitUnstored(k)
+			if err := fold.load(key, value); err != nil {
+				return err
+			}
+			emit(k)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		emitUnstored(rows.LivenessKey{Group: group + 1})
+	}
+	return nil
+}
+
+// eachStoredLiveness calls fn for the rows of a node group in the file.
+func (v *view) eachStoredLiveness(group uint32, fn func(k rows.LivenessKey, key, value []byte) error) error {
+	if v.file.livenessRows == 0 {
+		return nil
+	}
+	table := v.table(rows.TableLiveness)
+	if table == nil {
+		return damagedAt(rows.TableLiveness, "all", rows.ErrNoTable)
+	}
+	cursor := table.Cursor()
+	for key, value := cursor.Seek(rows.LivenessKey{Group: group}.Append(nil)); key != nil; key, value = cursor.Next() {
+		k, err := rows.ParseLivenessKey(key)
+		switch {
+		case err != nil:
+			return damagedLiveness(key, err)
+		case k.Metric >= v.file.metrics:
+			return damagedLiveness(key, fmt.Errorf("metric %d of %d", k.Metric, v.file.metrics))
+		case k.Group != group:
+			return nil
+		}
+		if err := fn(k, key, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// hashLiveness adds all liveness to a content hash. Below ClusterFormat2 it adds nothing.
+func (v *view) hashLiveness(ctx context.Context, d digest) error {
+	if v.cluster.Format < ClusterFormat2 {
+		return nil
+	}
+	d.number(uint64(v.live.livenessSince))
+	groups := make([]uint32, v.live.nodes/rows.GroupSize+1)
+	for i := range groups {
+		groups[i] = uint32(i)
+	}
+	var b []byte
+	return fileops.Guard(func() error {
+		return v.eachLiveness(ctx, groups, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
+			b = row.Append(k.Append(b[:0]))
+			d.bytes(b)
+		})
+	})
+}
+
+// LiveSeries says when a series was live.
+type LiveSeries struct {
+	Metric window.Metric
+	Node   string
+	// Spans ascend and do not touch. They are clipped to the requested span and to the
+	// retention of single nodes.
+	Spans []window.Span
+}
+
+// Liveness returns the series of q.Metric, q.Nodes and q.Exclude that were live in q.Span,
+// sorted by metric and node, and the applied index of the result. It ignores the other
+// fields of q. A name without values gives window.ErrUnknownMetric.
+//
+// A series is live in the buckets of its values, reports and ends, for 30 s after a report,
+// and in gaps of up to 150 s between any of these. Before ClusterFormat2 was enabled, it is
+// live from its first to its last value.
+func (db *DB) Liveness(ctx context.Context, q window.Query) ([]LiveSeries, uint64, error) {
+	nodes, err := q.NodeMatcher()
+	if err != nil {
+		return nil, 0, err
+	}
+	sel, err := window.ParseSelector(string(q.Metric))
+	if err != nil {
+		return nil, 0, err
+	}
+	span := q.Span
+	if span.IsAll() {
+		span = everything
+	}
+	for {
+		c, err := db.choose(ctx, sel, false)
+		if err != nil {
+			return nil, 0, err
+		}
+		// A series may be live long after its last value, so nothing is selected by span.
+		var v *view
+		if err = db.selectIn(ctx, c, func(*state) window.Span { return everything }); err == nil {
+			v, err = db.begin(c, nil)
+		}
+		if errors.Is(err, errSwapped) {
+			continue
+		}
+		if err != nil {
+			return nil, 0, err
+		}
+		span.From = max(span.From, v.shown.livenessStamp().horizon)
+		r := livenessReader{view: v, ctx: ctx, matcher: nodes, span: span, found: make(map[rows.SeriesKey][]window.Span)}
+		err = fileops.Guard(r.read)
+		v.close()
+		if err != nil {
+			return nil, 0, err
+		}
+		return r.result(), v.index, nil
+	}
+}
+
+// livenessReader collects the result of DB.Liveness.
+type livenessReader struct {
+	*view
+	ctx     context.Context
+	matcher window.NodeMatcher
+	span    window.Span
+	found   map[rows.SeriesKey][]window.Span // in any order, possibly overlapping
+}
+
+func (r *livenessReader) add(k rows.SeriesKey, span window.Span) {
+	span = window.Span{From: max(span.From, r.span.From), To: min(span.To, r.span.To)}
+	if span.From < span.To && r.matcher.Match(r.nodes[k.Node]) {
+		r.found[k] = append(r.found[k], span)
+	}
+}
+
+func (r *livenessReader) read() error {
+	selected, groups := make(map[*metric]bool), make(map[uint32]bool)
+	for _, m := range r.chosen.match(slices.Clone(r.chosen.candidates)) {
+		selected[m] = true
+	}
+	r.db.mu.RLock()
+	for m := range selected {
+		for group := range m.activity.groups { // only grows, so it includes those of the view
+			groups[group] = true
+		}
+	}
+	r.db.mu.RUnlock()
+	base := r.cluster.Tiers.Base()
+	want := func(m *metric) bool { return selected[m] }
+	err := r.eachLiveness(r.ctx, slices.Sorted(maps.Keys(groups)), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
+		for slot := range rows.Slots(row.Present) {
+			for _, s := range row.Series[slot].Spans {
+				r.add(rows.SeriesKey{Metric: k.Metric, Node: k.Group*rows.GroupSize + uint32(slot)}, liveTime(s, base))
+			}
+		}
+	})
+	until := r.shown.livenessSince
+	if until == 0 && r.cluster.Format < ClusterFormat2 {
+		until = window.MaxTime
+	}
+	if err != nil || until == 0 || until <= r.span.From {
+		return err
+	}
+	for _, m := range r.chosen.metrics {
+		if err := cmp.Or(r.alive(r.ctx), r.readExtents(m, until)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readExtents adds the time from the first to the last value of each series of m, up to until.
+func (r *livenessReader) readExtents(m *metric, until int64) error {
+	extents, err := seriesCountersOf(r.tx, m, r.file.nodes)
+	if err != nil {
+		return err
+	}
+	for _, cell := range r.cells(m.number) {
+		for _, d := range cell.deltas {
+			c := extents[d.node]
+			c.Add(d.count, cell.start, true)
+			extents[d.node] = c
+		}
+	}
+	for node, c := range extents {
+		span := c.Span(r.cluster.Tiers.Base())
+		span.To = min(span.To, until)
+		r.add(rows.SeriesKey{Metric: m.number, Node: node}, span)
+	}
+	return nil
+}
+
+// seriesCountersOf returns the stored counters of the series of m by node.
+func seriesCountersOf(tx *bbolt.Tx, m *metric, nodes uint32) (map[uint32]rows.Counters, error) {
+	all := make(map[uint32]rows.Counters)
+	cursor := rows.NewCursor(rows.TableSeries, tx.Bucket([]byte(rows.TableSeries)))
+	first := rows.SeriesKey{Metric: m.number}.Append(nil)
+	for key, value := cursor.Seek(first); rows.Neighbours(key, first); key, value = cursor.Next() {
+		k, c, err := rows.ParseSeries(key, value, nodes)
+		if err != nil {
+			return nil, damagedAt(rows.TableSeries, fmt.Sprintf("metric %q, node %d", m.name, k.Node), err)
+		}
+		all[k.Node] = c
+	}
+	if cursor.Err != nil {
+		return nil, damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", m.name), cursor.Err)
+	}
+	return all, nil
+}
+
+func (r *livenessReader) result() []LiveSeries {
+	list := make([]LiveSeries, 0, len(r.found))
+	for k, spans := range r.found {
+		slices.SortFunc(spans, func(a, b window.Span) int { return cmp.Compare(a.From, b.From) })
+		merged := spans[:1]
+		for _, s := range spans[1:] {
+			if last := &merged[len(merged)-1]; s.From <= last.To {
+				last.To = max(last.To, s.To)
+			} else {
+				merged = append(merged, s)
+			}
+		}
+		list = append(list, LiveSeries{Metric: window.Metric(r.metrics[k.Metric].name), Node: r.nodes[k.Node], Spans: merged})
+	}
+	slices.SortFunc(list, func(a, b LiveSeries) int {
+		return cmp.Or(cmp.Compare(a.Metric, b.Metric), strings.Compare(a.Node, b.Node))
+	})
+	return list
+}

@@ -1,0 +1,134 @@
+package storage
+
+import (
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// absence is what liveness says about a node that has no values in the window.
+type absence struct {
+	live     bool     // a selected series was live in the window
+	ended    bool     // a selected series of the window before has ended
+	silent   bool     // one has stopped without an end
+	services []string // of those that have stopped
+}
+
+// onlySilent returns those of the absent nodes that are silent without having ended. They
+// ascend, and have values in before but none in the window. It reuses absent.
+//
+// A node is not silent if one of its selected series was live in the window, or if another
+// label set of the same name and service was. Without liveness records, which begin with
+// ClusterFormat2 and do not cover quarantined values, every absent node is silent.
+func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, error) {
+	if len(absent) == 0 || s.query.Quarantined {
+		return absent, nil
+	}
+	sel := s.chosen.sel
+	named := func(m *metric) bool { return nameOf(m) == sel.Name() && s.chosen.visible(m.name) }
+	// A selected series may be live although its metric has no values near the window, so
+	// the targets of the search are not enough.
+	matches := make(map[*metric]bool)
+	selected := func(m *metric) bool {
+		match, ok := matches[m]
+		if !ok && named(m) {
+			match = sel.Match(window.Metric(m.name))
+			matches[m] = match
+		}
+		return match
+	}
+	base, services := s.cluster.Tiers.Base(), make(serviceCache)
+	found := make([]absence, len(absent))
+	err := s.eachSeriesOf(absent, selected, func(i int, m *metric, spans []rows.LiveSpan) {
+		a := &found[i]
+		last, ok := lastSpanBefore(spans, s.covered.To)
+		switch {
+		case !ok || liveTime(last, base).To <= before.From:
+			return
+		case overlaps(liveTime(last, base), s.covered):
+			a.live = true
+			return
+		case last.Signal == rows.SignalEnd:
+			a.ended = true
+			return
+		}
+		a.silent = true
+		if service := services.of(m); !slices.Contains(a.services, service) {
+			a.services = append(a.services, service)
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	absent, found = dropAccountedFor(absent, found)
+
+	err = s.eachSeriesOf(absent, named, func(i int, m *metric, spans []rows.LiveSpan) {
+		a := &found[i]
+		if last, ok := lastSpanBefore(spans, s.covered.To); ok && !a.live && overlaps(liveTime(last, base), s.covered) {
+			a.live = slices.Contains(a.services, services.of(m))
+		}
+	})
+	absent, _ = dropAccountedFor(absent, found)
+	return absent, err
+}
+
+// dropAccountedFor removes the nodes that were live or have ended from both lists.
+func dropAccountedFor(nodes []uint32, found []absence) ([]uint32, []absence) {
+	n := 0
+	for i, a := range found {
+		if !a.live && (a.silent || !a.ended) {
+			nodes[n], found[n] = nodes[i], a
+			n++
+		}
+	}
+	return nodes[:n], found[:n]
+}
+
+// lastSpanBefore returns the last span that begins before t.
+func lastSpanBefore(spans []rows.LiveSpan, t int64) (rows.LiveSpan, bool) {
+	for _, s := range slices.Backward(spans) {
+		if s.First < t {
+			return s, true
+		}
+	}
+	return rows.LiveSpan{}, false
+}
+
+// eachSeriesOf calls fn with the spans of every series of a wanted metric and of nodes[i].
+// The nodes ascend.
+func (s *search) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i int, m *metric, spans []rows.LiveSpan)) error {
+	if len(nodes) == 0 {
+		return nil
+	}
+	groups := make([]uint32, len(nodes))
+	for i, n := range nodes {
+		groups[i] = n / rows.GroupSize
+	}
+	return s.eachLiveness(s.ctx, slices.Compact(groups), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
+		i, _ := slices.BinarySearch(nodes, k.Group*rows.GroupSize)
+		for ; i < len(nodes) && nodes[i]/rows.GroupSize == k.Group; i++ {
+			if slot := nodes[i] % rows.GroupSize; row.Present&(1<<slot) != 0 {
+				fn(i, s.metrics[k.Metric], row.Series[slot].Spans)
+			}
+		}
+	})
+}
+
+// serviceCache holds the services of metrics, whose labels are slow to parse.
+type serviceCache map[*metric]string
+
+// of returns the resource label job of m, or else its ordinary label job, or else "".
+func (c serviceCache) of(m *metric) string {
+	service, ok := c[m]
+	if ok {
+		return service
+	}
+	for _, l := range window.Metric(m.name).Labels() {
+		if l.Name == window.ResourcePrefix+"job" || l.Name == "job" && service == "" {
+			service = l.Value
+		}
+	}
+	c[m] = service
+	return service
+}
