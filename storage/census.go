@@ -40,8 +40,14 @@ type Census struct {
 	Series    int // alive
 }
 
-// Census counts what is alive now.
-func (db *DB) Census() Census { return db.CensusAt(window.MaxTime) }
+// Census counts what is alive now. For an hour after a backfill has added a series, it is
+// CensusAt for the time of that backfill, so that status and alarms show a limit that
+// refuses old data.
+func (db *DB) Census() Census {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.census()
+}
 
 // CensusAt counts what a new series competes with if its data are from time t, in Unix
 // seconds: the series that were written in the last hour of log clock, have not ended, and
@@ -52,7 +58,15 @@ func (db *DB) CensusAt(t int64) Census {
 	return db.censusAt(t)
 }
 
-func (db *DB) census() Census { return db.censusAt(window.MaxTime) }
+func (db *DB) census() Census { return db.censusAt(db.censusTime()) }
+
+// censusTime returns the data time that Census is for.
+func (db *DB) censusTime() int64 {
+	if b := db.names.active.backfill; b.minute != 0 && isRecent(b.minute, db.live.clockMs/60_000) {
+		return b.at
+	}
+	return window.MaxTime
+}
 
 func (db *DB) censusAt(t int64) Census {
 	a, from := &db.names.active, db.aliveFrom(t)
@@ -70,8 +84,13 @@ func (db *DB) aliveFrom(t int64) int64 {
 	return max(AliveFrom(min(t, db.live.clockMs/1000)), db.live.livenessStamp().horizon)
 }
 
-// Labelled returns how many metrics of a name are alive, whatever their labels.
-func (db *DB) Labelled(name string) int { return db.LabelledAt(name, window.MaxTime) }
+// Labelled returns how many of the metrics that Census counts have the name.
+func (db *DB) Labelled(name string) int {
+	db.mu.RLock()
+	t := db.censusTime()
+	db.mu.RUnlock()
+	return db.LabelledAt(name, t)
+}
 
 // LabelledAt returns how many of the metrics that CensusAt counts have the name.
 func (db *DB) LabelledAt(name string, t int64) int {
@@ -83,11 +102,11 @@ func (db *DB) LabelledAt(name string, t int64) int {
 	return 0
 }
 
-// MostLabelled returns the name with the most metrics that are alive.
+// MostLabelled returns the name with the most metrics among those that Census counts.
 func (db *DB) MostLabelled() (name string, metrics int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	from := db.aliveFrom(window.MaxTime)
+	from := db.aliveFrom(db.censusTime())
 	for n, counts := range db.names.active.byName {
 		if count := counts.since(from); count > metrics || count == metrics && n < name {
 			name, metrics = n, count
@@ -103,6 +122,10 @@ type activeIndex struct {
 	byName                 map[string]*timeCounts // metrics
 	byNode                 []activity             // by node number
 	evictedMinute          int64                  // log clock of the last pass
+
+	// backfill is the last minute of log clock in which a series was counted with data
+	// older than an hour, and the newest time of such data in that minute.
+	backfill struct{ minute, at int64 }
 }
 
 // activity sums up the counted series of a metric or node.
@@ -195,6 +218,9 @@ func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute
 		x.uncount(m, node, before.Last)
 	case s.counts():
 		x.count(m, node, s.Last)
+		if b := &x.backfill; s.Last < AliveFrom(minute*60) && (minute > b.minute || minute == b.minute && s.Last > b.at) {
+			b.minute, b.at = minute, s.Last
+		}
 	}
 }
 

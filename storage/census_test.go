@@ -47,6 +47,9 @@ func TestCensus_JudgesOldDataByItsOwnTime(t *testing.T) {
 	db.wantCensus(13_600, 1, 2, 2)
 	db.wantCensus(13_610, 1, 1, 1)
 	db.wantCensus(window.MaxTime, 0, 0, 0)
+	if got := db.Census().Series; got != 1 {
+		t.Errorf("Census has %d series during a backfill, want 1", got)
+	}
 	db.wait(4200)
 	db.wantCensus(10_000, 0, 0, 0)
 }

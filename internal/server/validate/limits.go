@@ -121,6 +121,7 @@ func NewLimiter(limits Limits) *Limiter {
 
 // State is the part of a storage.DB that a Limiter reads.
 type State interface {
+	Census() storage.Census
 	CensusAt(t int64) storage.Census
 	MarkCount() int
 	KnowsProducer(storage.ProducerID) bool
@@ -129,12 +130,13 @@ type State interface {
 	MostLabelled() (name string, metrics int)
 }
 
-// used returns the current usage.
-func used(s State) counts { return usedAt(s, window.MaxTime) }
+// used returns the usage that status and alarms show.
+func used(s State) counts { return usage(s, s.Census()) }
 
 // usedAt returns the usage that data of time t are judged by. It never rises with t.
-func usedAt(s State, t int64) counts {
-	c := s.CensusAt(t)
+func usedAt(s State, t int64) counts { return usage(s, s.CensusAt(t)) }
+
+func usage(s State, c storage.Census) counts {
 	return counts{int64(c.Producers), int64(c.Metrics), int64(c.Nodes), int64(c.Series), int64(s.MarkCount())}
 }
 

@@ -27,7 +27,9 @@ func newFakeState() *fakeState {
 	return &fakeState{map[storage.ProducerID]bool{}, map[string]bool{}, map[string]bool{}, map[[2]string]bool{}, 0}
 }
 
-func (f *fakeState) CensusAt(int64) storage.Census {
+func (f *fakeState) CensusAt(int64) storage.Census { return f.Census() }
+
+func (f *fakeState) Census() storage.Census {
 	return storage.Census{Producers: len(f.producers), Metrics: len(f.metrics), Nodes: len(f.nodes), Series: len(f.series)}
 }
 func (f *fakeState) MarkCount() int                           { return f.streams }
