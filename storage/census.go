@@ -152,7 +152,7 @@ type activeGroup struct {
 func (g *activeGroup) position(slot uint32) int { return bits.OnesCount64(g.present & (1<<slot - 1)) }
 
 type activeSeries struct {
-	rows.LiveSpan // the newest
+	rows.LiveSpan // the newest; Reported is not maintained
 	writtenMinute int32
 	hasValues     bool // a series that only reports was not admitted, and is not counted
 }

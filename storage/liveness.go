@@ -169,10 +169,8 @@ func addSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base window.
 	}
 	switch {
 	case i >= 0 && at < spans[i].Last:
-		return spans
 	case i >= 0 && at == spans[i].Last:
 		spans[i].Signal = max(spans[i].Signal, signal)
-		return spans
 	case i >= 0 && signal == rows.SignalEnd && spans[i].Signal == rows.SignalEnd:
 		return spans // a repeated end must not keep the series live
 	case i >= 0 && joins(spans[i].Last, at, base):
@@ -181,6 +179,7 @@ func addSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base window.
 		i++
 		spans = slices.Insert(spans, i, rows.LiveSpan{First: at, Last: at, Signal: signal})
 	}
+	spans[i].Reported = spans[i].Reported || signal == rows.SignalReport
 	if i+1 < len(spans) && joins(at, spans[i+1].First, base) {
 		return joinSpans(spans, i)
 	}
@@ -199,7 +198,7 @@ func addSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base window.
 
 // joinSpans joins spans i and i+1.
 func joinSpans(spans []rows.LiveSpan, i int) []rows.LiveSpan {
-	spans[i+1].First = spans[i].First
+	spans[i+1].First, spans[i+1].Reported = spans[i].First, spans[i].Reported || spans[i+1].Reported
 	return slices.Delete(spans, i, i+1)
 }
 

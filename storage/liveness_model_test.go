@@ -26,7 +26,8 @@ type signalAt struct {
 // modelSpan is the live time of a run of signals.
 type modelSpan struct {
 	window.Span
-	last signalAt
+	last     signalAt
+	reported bool
 }
 
 func (m *tierModel) spansOf(s seriesName) (spans []modelSpan) {
@@ -37,6 +38,7 @@ func (m *tierModel) spansOf(s seriesName) (spans []modelSpan) {
 			spans = append(spans, modelSpan{Span: window.Span{From: sig.at}})
 		}
 		span := &spans[len(spans)-1]
+		span.reported = span.reported || sig.signal == rows.SignalReport
 		if span.To, span.last = sig.at+10, sig; sig.signal == rows.SignalReport {
 			span.To += 30
 		}
@@ -108,11 +110,11 @@ func (m *tierModel) isSilent(sel window.Selector, node string, before, now windo
 		var earlier *modelSpan
 		for _, span := range m.spansOf(s) {
 			switch {
-			case overlaps(span.Span, now) && sel.Match(metric):
+			case overlaps(span.Span, now) && sel.Match(metric) && span.reported:
 				return false
-			case overlaps(span.Span, now):
+			case overlaps(span.Span, now) && !sel.Match(metric):
 				reporting[service] = true
-			case span.From < now.From && span.To > before.From && sel.Match(metric):
+			case span.From < now.To && span.To > before.From && sel.Match(metric):
 				earlier = &span
 			}
 		}

@@ -18,8 +18,8 @@ type absence struct {
 // onlySilent returns those of the absent nodes that are silent without having ended. They
 // ascend, and have values in before but none in the window. It reuses absent.
 //
-// A node is not silent if one of its selected series was live in the window, or if another
-// label set of the same name and service was. Without liveness records, which begin with
+// A node is not silent if one of its selected series was reported in the window, or if another
+// label set of the same name and service was live. Without liveness records, which begin with
 // ClusterFormat2 and do not cover quarantined values, every absent node is silent.
 func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, error) {
 	if len(absent) == 0 || s.query.Quarantined {
@@ -46,7 +46,8 @@ func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, erro
 		switch {
 		case !ok || liveTime(last, base).To <= before.From:
 			return
-		case overlaps(liveTime(last, base), s.covered):
+		case last.Reported && overlaps(liveTime(last, base), s.covered):
+			// Without reports, the rows already show that the series sent nothing.
 			a.live = true
 			return
 		case last.Signal == rows.SignalEnd:
@@ -63,7 +64,8 @@ func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, erro
 	}
 	absent, found = dropAccountedFor(absent, found)
 
-	err = s.eachSeriesOf(absent, named, func(i int, m *metric, spans []rows.LiveSpan) {
+	sibling := func(m *metric) bool { return named(m) && !selected(m) }
+	err = s.eachSeriesOf(absent, sibling, func(i int, m *metric, spans []rows.LiveSpan) {
 		a := &found[i]
 		if last, ok := lastSpanBefore(spans, s.covered.To); ok && !a.live && overlaps(liveTime(last, base), s.covered) {
 			a.live = slices.Contains(a.services, services.of(m))

@@ -59,6 +59,7 @@ const (
 type LiveSpan struct {
 	First, Last int64  // starts of base buckets
 	Signal      Signal // the one at Last
+	Reported    bool   // the span includes a SignalReport
 }
 
 // SeriesLiveness is the record of one series.
@@ -71,7 +72,7 @@ type SeriesLiveness struct {
 //
 //	u64 BE Present
 //	per series: zigzag written minute, minus that of the series before . uvarint spans
-//	per span:   first . uvarint ((last - first) * 4 + signal)
+//	per span:   first . uvarint ((last - first) * 8 + reported * 4 + signal)
 //
 // In the first span of a series, first is a zigzag difference to the same field of the series
 // before. In other spans it is the uvarint distance from the last of the span before. The
@@ -103,7 +104,11 @@ func (row *LivenessRow) Append(b []byte) []byte {
 			} else {
 				b = binary.AppendUvarint(b, uint64(span.First-s.Spans[i-1].Last))
 			}
-			b = binary.AppendUvarint(b, uint64(span.Last-span.First)<<2|uint64(span.Signal))
+			n := uint64(span.Last-span.First)<<3 | uint64(span.Signal)
+			if span.Reported {
+				n |= 4
+			}
+			b = binary.AppendUvarint(b, n)
 		}
 		written, first = s.WrittenMinute, s.Spans[0].First
 	}
@@ -130,8 +135,8 @@ func (row *LivenessRow) Parse(b []byte) error {
 			} else if span.First = s.Spans[i-1].Last + int64(r.Number("gap", allTime)); span.First == s.Spans[i-1].Last {
 				r.Fail("spans overlap")
 			}
-			n := r.Number("length", allTime<<2)
-			span.Last, span.Signal = span.First+int64(n>>2), Signal(n&3)
+			n := r.Number("length", allTime<<3)
+			span.Last, span.Reported, span.Signal = span.First+int64(n>>3), n&4 != 0, Signal(n&3)
 			if span.First < window.MinTime || span.First >= window.MaxTime || span.Last >= window.MaxTime || span.Signal > SignalEnd {
 				r.Fail("span out of range")
 			}

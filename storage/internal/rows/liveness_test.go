@@ -7,12 +7,12 @@ import (
 	"testing"
 )
 
-const pinnedLiveness = "0000000000000005" + "1402" + "c801" + "a001" + "a006" + "2a" + "0101" + "13" + "01"
+const pinnedLiveness = "0000000000000005" + "1402" + "c801" + "c002" + "a006" + "52" + "0101" + "13" + "05"
 
 func TestLiveness_IsPinned(t *testing.T) {
 	row := LivenessRow{Present: 0b101}
-	row.Series[0] = SeriesLiveness{WrittenMinute: 10, Spans: []LiveSpan{{100, 140, SignalValue}, {940, 950, SignalEnd}}}
-	row.Series[2] = SeriesLiveness{WrittenMinute: 9, Spans: []LiveSpan{{90, 90, SignalReport}}}
+	row.Series[0] = SeriesLiveness{WrittenMinute: 10, Spans: []LiveSpan{{100, 140, SignalValue, false}, {940, 950, SignalEnd, false}}}
+	row.Series[2] = SeriesLiveness{WrittenMinute: 9, Spans: []LiveSpan{{90, 90, SignalReport, true}}}
 	b := row.Append(nil)
 	if got := hex.EncodeToString(b); got != pinnedLiveness {
 		t.Errorf("Append = %s, want %s", got, pinnedLiveness)
