@@ -41,6 +41,8 @@ var gatedKinds = map[byte]gatedKind{
 	codec.KindCoarse: {"coarse", storage.ClusterFormat1},
 	codec.KindToken:  {"token", storage.ClusterFormat1},
 	codec.KindMarked: {"marked", storage.ClusterFormat1},
+
+	codec.KindStreams: {"streams", storage.ClusterFormat2},
 }
 
 // Keys of Heartbeat.Formats.
@@ -157,6 +159,10 @@ func (n *Node) checkKind(kind byte) error {
 	}
 	return nil
 }
+
+// CheckStreams returns a *FormatError until the cluster can store the stream checkpoints
+// of storage.ClusterFormat2.
+func (n *Node) CheckStreams() error { return n.checkKind(codec.KindStreams) }
 
 // checkGate returns the first of the blockers of g, or nil.
 func (n *Node) checkGate(g gatedKind) error {

@@ -98,8 +98,8 @@ func (p *proposer) submit(ctx context.Context, done <-chan struct{}, batches []s
 }
 
 // submitMarked waits for the outcomes of values with marks.
-func (p *proposer) submitMarked(ctx context.Context, done <-chan struct{}, list []storage.Marked) ([]storage.Outcome, error) {
-	payload, err := codec.MarkedPayload(list)
+func (p *proposer) submitMarked(ctx context.Context, done <-chan struct{}, list []storage.Marked, format storage.ClusterFormat) ([]storage.Outcome, error) {
+	payload, err := codec.MarkedPayload(list, format)
 	if err != nil {
 		return nil, payloadError(err)
 	}

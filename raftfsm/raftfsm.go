@@ -31,6 +31,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -355,7 +356,13 @@ func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]stora
 	if err := n.checkKind(codec.KindMarked); err != nil {
 		return nil, err
 	}
-	return n.prop.submitMarked(ctx, n.ctx.Done(), list)
+	if slices.ContainsFunc(list, func(m storage.Marked) bool { return m.Format() >= storage.ClusterFormat2 }) {
+		if err := n.CheckStreams(); err != nil {
+			return nil, err
+		}
+	}
+	cluster, _ := n.db.Cluster()
+	return n.prop.submitMarked(ctx, n.ctx.Done(), list, cluster.Format)
 }
 
 // Admits returns the error with which Ingest would refuse any batch now, so that

@@ -83,6 +83,7 @@ func (db *DB) setClock(ms int64) {
 	s.peakMs, s.peakExpiryMs = max(s.peakMs, s.clockMs), max(s.peakExpiryMs, s.expiryMs)
 	s.clockMs, s.expiryMs, s.heldMs = ms, ms, 0
 	db.forgottenMs = ms
+	db.lowerForgotten(ms)
 	db.expire()
 }
 

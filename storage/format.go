@@ -46,6 +46,7 @@ func (db *DB) enableFormat(f ClusterFormat) {
 		if db.cluster.Format < ClusterFormat2 && f >= ClusterFormat2 {
 			db.live.livenessSince = max(1, db.live.clockMs/1000)
 		}
+		db.dropMarks() // from format 2 on, an expired mark that has stayed would exist again
 		db.cluster.Format = f
 		db.current.important = true
 		db.askFlush() // so that the format holds after a restart without a quorum

@@ -16,6 +16,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
@@ -24,7 +25,8 @@ const (
 	MaxMarkBytes = 64 << 10
 
 	// MarkMemory is how long a mark is remembered that does not change, by the clock
-	// that expiry goes by. More keeps those of senders that are gone for longer.
+	// that expiry goes by. More keeps those of senders that are gone for longer. From
+	// ClusterFormat2 on, the leader forgets such marks through the log.
 	MarkMemory = 7 * 24 * time.Hour
 )
 
@@ -47,8 +49,27 @@ type Marked struct {
 	Marks  []Mark
 	Deltas []Delta
 
-	// Reports take effect after Deltas. They need ClusterFormat2.
+	// The other fields need ClusterFormat2.
+
+	// Sender is the record of the stream's sender. Unlike Marks, it may already have its
+	// new value. It is removed with the sender's last stream.
+	Sender *Mark
+	// Family, if not 0, is a family of streams that must have FamilySize members.
+	Family     uint64
+	FamilySize uint32
+	// Forget says that the streams that Marks remove are gone, and have not moved to
+	// another key. This raises ForgottenMs.
+	Forget bool
+	// Reports take effect after Deltas.
 	Reports []SeriesReport
+}
+
+// Format returns the cluster format that m needs.
+func (m *Marked) Format() ClusterFormat {
+	if m.Sender != nil || m.Family != 0 || m.Forget || len(m.Reports) > 0 {
+		return ClusterFormat2
+	}
+	return ClusterFormat1
 }
 
 // MarkHash returns 64 bits of the SHA-256 of a value. It is 0 for an empty value, which
@@ -61,40 +82,36 @@ func MarkHash(value []byte) uint64 {
 	return max(1, binary.BigEndian.Uint64(sum[:]))
 }
 
-// mark is what stays in memory of a mark once its value is in the file: 54 to 65 bytes with
-// its key (BenchmarkMarked). How many there may be is for the leader to limit, before the
-// log.
-type mark struct {
-	hash      uint64
-	changedMs int64 // log clock
-}
-
-// marks are all there are. Values are in the heads and the file only.
-type marks map[MarkKey]mark
-
-// hash returns that of a mark at a log clock, 0 if there is none. That a mark is
-// forgotten is a function of the clock alone: dropMarks only gives memory back.
-func (m marks) hash(key MarkKey, clockMs int64) uint64 {
-	if k := m[key]; !k.forgotten(clockMs) {
-		return k.hash
+// markClockMs returns the clock by which marks expire without a log entry. It stands at 0
+// from ClusterFormat2 on.
+func (db *DB) markClockMs() int64 {
+	if db.cluster.Format >= ClusterFormat2 {
+		return 0
 	}
-	return 0
+	return db.live.expiryMs
 }
-
-func (m mark) forgotten(clockMs int64) bool { return m.changedMs <= clockMs-MarkMemory.Milliseconds() }
 
 func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
-	for i := range m.Marks {
-		if db.marks.hash(m.Marks[i].Key, db.live.expiryMs) != m.Marks[i].Before {
-			return Outcome{Status: Moved, Index: index}
-		}
+	if !db.marks.permits(m, db.markClockMs()) {
+		return Outcome{Status: Moved, Index: index}
 	}
 	if !db.count(m.Deltas, index) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
 	db.applyReports(m.Reports)
+	if s := m.Sender; s != nil && db.marks.all[s.Key].hash != MarkHash(s.Value) {
+		db.setMark(s.Key, s.Value)
+	}
 	for i := range m.Marks {
-		db.setMark(m.Marks[i].Key, m.Marks[i].Value)
+		key := m.Marks[i].Key
+		old, existed := db.marks.all[key]
+		db.setMark(key, m.Marks[i].Value)
+		if m.Forget && existed {
+			db.raiseForgotten(old)
+		}
+		if old.Sender != 0 && db.marks.senders[old.Sender] == 0 {
+			db.setMark(metricstream.SenderKey(old.Sender), nil)
+		}
 	}
 	return Outcome{Status: Applied, Index: index}
 }
@@ -104,19 +121,22 @@ func (db *DB) setMark(key MarkKey, value []byte) {
 	h := db.current
 	h.important = true
 	h.bytes += int64(len(value)) + deltaOverhead
+	db.marks.set(key, value, db.live.clockMs)
 	if len(value) == 0 {
-		delete(db.marks, key)
 		h.marks[key] = nil
 		return
 	}
-	db.marks[key] = mark{MarkHash(value), db.live.clockMs}
 	h.marks[key] = appendMark(make([]byte, 0, binary.MaxVarintLen64+len(value)), db.live.clockMs, value)
 }
 
-// dropMarks drops those that are forgotten.
+// dropMarks drops those that have expired.
 func (db *DB) dropMarks() {
-	for key, m := range db.marks {
-		if m.forgotten(db.live.expiryMs) {
+	clockMs := db.markClockMs()
+	if clockMs == 0 {
+		return
+	}
+	for key, m := range db.marks.all {
+		if m.expired(clockMs) {
 			db.setMark(key, nil)
 		}
 	}
@@ -158,30 +178,29 @@ func (f *flusher) writeMarks() {
 func compareMarks(a, b MarkKey) int { return bytes.Compare(a[:], b[:]) }
 
 // readMarks reads the marks of a file, of which there must be n.
-func readMarks(tx *bbolt.Tx, n uint32) (marks, error) {
-	list := make(marks)
+func readMarks(tx *bbolt.Tx, n uint32) (*marks, error) {
+	list := newMarks()
 	if t := tx.Bucket([]byte(rows.TableMarks)); t != nil {
 		if err := t.ForEach(func(key, value []byte) error {
 			payload, err := rows.Unseal(rows.TableMarks, key, value)
 			if err == nil && len(key) != len(MarkKey{}) {
 				err = fmt.Errorf("a key of %d bytes", len(key))
 			}
-			var m mark
+			var changedMs int64
 			if err == nil {
-				m.changedMs, payload, err = parseMark(payload)
+				changedMs, payload, err = parseMark(payload)
 			}
 			if err != nil {
 				return damagedAt(rows.TableMarks, "key "+rows.KeyText(key), err)
 			}
-			m.hash = MarkHash(payload)
-			list[MarkKey(key)] = m
+			list.set(MarkKey(key), payload, changedMs)
 			return nil
 		}); err != nil {
 			return nil, err
 		}
 	}
-	if len(list) != int(n) {
-		return nil, damagedAt(rows.TableMarks, "all", fmt.Errorf("%d records, %d are right", len(list), n))
+	if len(list.all) != int(n) {
+		return nil, damagedAt(rows.TableMarks, "all", fmt.Errorf("%d records, %d are right", len(list.all), n))
 	}
 	return list, nil
 }
@@ -210,7 +229,7 @@ func (db *DB) tryMarks(keys []MarkKey) ([][]byte, error) {
 	db.mu.RLock()
 	err, gen, index := db.usable(), db.gen, db.live.index
 	for i, key := range keys {
-		hash := db.marks.hash(key, db.live.expiryMs)
+		hash := db.marks.hash(key, db.markClockMs())
 		if hash == 0 {
 			continue
 		}
@@ -259,48 +278,4 @@ func (db *DB) tryMarks(keys []MarkKey) ([][]byte, error) {
 			return nil
 		})
 	})
-}
-
-// MarkCount returns how many marks there are. Those that are forgotten leave it up to
-// an hour late, as producers do.
-func (db *DB) MarkCount() int {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return len(db.marks)
-}
-
-// MarkKeys returns the keys of all marks, in no order.
-func (db *DB) MarkKeys() []MarkKey {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	keys := make([]MarkKey, 0, len(db.marks))
-	for _, m := range db.marks.list(db.live.expiryMs) {
-		keys = append(keys, m.key)
-	}
-	return keys
-}
-
-// MarksKnownFrom returns the log clock, in unix milliseconds, after which no mark was set that
-// is forgotten by now.
-func (db *DB) MarksKnownFrom() int64 {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.live.horizonMs() + (SeenHorizon - MarkMemory).Milliseconds()
-}
-
-// markRecord is a mark as hashes of the content have it.
-type markRecord struct {
-	key MarkKey
-	mark
-}
-
-// list returns those that are not forgotten at a log clock, in no order.
-func (m marks) list(clockMs int64) []markRecord {
-	list := make([]markRecord, 0, len(m))
-	for key, k := range m {
-		if !k.forgotten(clockMs) {
-			list = append(list, markRecord{key, k})
-		}
-	}
-	return list
 }

@@ -19,7 +19,7 @@ type loaded struct {
 	names     *catalogue
 	producers producers
 	durable   producers // a second table of the same content
-	marks     marks
+	marks     *marks
 }
 
 // loadFile reads a file, after it has made an empty one into one of ours.

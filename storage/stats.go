@@ -113,7 +113,7 @@ func (db *DB) Stats() Stats {
 	s.Index, s.FlushedIndex = db.live.index, db.stored.index
 	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.live.clockMs, db.live.expiryMs, db.live.heldMs != 0
 	s.Values, s.Census, s.Streams = db.live.total, db.census(), len(db.streams)
-	s.Quarantines, s.Marks = db.live.rulings.count(), len(db.marks)
+	s.Quarantines, s.Marks = db.live.rulings.count(), db.marks.streams
 	s.HeadBytes, s.Flushing = db.current.bytes, db.flushing != nil
 	for i := 1; i < len(db.stored.rolledUp) && i < len(db.cluster.Tiers); i++ {
 		s.Sealed = append(s.Sealed, SealedTier{db.cluster.Tiers[i].Width.String(), db.stored.rolledUp[i]})

@@ -144,7 +144,7 @@ type DB struct {
 	config      configuration
 	producers   producers
 	shared      int // of them, by requests
-	marks       marks
+	marks       *marks
 	shadows     *shadows // the rulings in force, compiled
 	forgottenMs int64    // log clock when forgotten producers left memory
 	idleFrom    uint64   // index of the last flush or swap

@@ -98,7 +98,7 @@ func (db *DB) beginWithProducers(ctx context.Context) (*view, error) {
 		db.mu.RLock()
 		err := v.freeze(nil)
 		if err == nil {
-			v.producers, v.marks = db.producers.append(nil, db.live.expiryMs), db.marks.list(db.live.expiryMs)
+			v.producers, v.marks = db.producers.append(nil, db.live.expiryMs), db.marks.list(db.markClockMs())
 		}
 		db.mu.RUnlock()
 		if err == nil {

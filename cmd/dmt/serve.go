@@ -113,6 +113,7 @@ alarms; docs/settings.md the settings; docs/limits.md the limits; docs/security.
 	a.logs.Flags(cmd, "info")
 	f.StringVar(&a.auditLog, "audit-log", "", "`file` for who changed what and who was refused, opened again on SIGHUP (default: the log)")
 	f.StringVar(&a.otlp.NodeAttribute, "otlp-node", "", "resource `attribute` of OpenTelemetry that names the node (default: the first of host.name, k8s.pod.name, service.instance.id, service.name)")
+	f.StringSliceVar(&a.otlp.ResourceLabels, "otlp-resource-labels", nil, "resource `attributes` of OpenTelemetry to keep as labels, besides the service and the unit")
 	f.BoolVar(&a.otlp.Values, "otlp-values", false, "take gauges and sums of OpenTelemetry too, each point as one value")
 	f.StringVar(&a.prometheus.NodeLabel, "prometheus-node", remotewrite.DefaultNodeLabel, "`label` of Prometheus that names the node")
 	f.StringSliceVar(&a.prometheus.ReplicaLabels, "prometheus-replica", remotewrite.DefaultReplicaLabels(), "external `labels` that tell the replicas of one Prometheus apart; of these one is heard")
@@ -181,7 +182,10 @@ func (a *serveArgs) check() error {
 	case a.bootstrapExpect > 1 && len(a.join) == 0:
 		return cli.Usagef("--bootstrap-expect: needs --join with the addresses of all %d members", a.bootstrapExpect)
 	}
-	var err error
+	err := otlp.CheckResourceLabels(a.otlp.ResourceLabels)
+	if err != nil {
+		return cli.Usagef("--otlp-resource-labels: %v", err)
+	}
 	if a.proxies, err = proxy.ParseTrusted(a.trustedProxies); err != nil {
 		return cli.Usagef("--trusted-proxy: %v", err)
 	}

@@ -30,6 +30,12 @@ func (l Labels) Add(name, value string) {
 	}
 }
 
+// LabelName returns the label name for a name of another system, or false if it has none.
+func LabelName(name string) (string, bool) {
+	label, ok := appendName(nil, name, false)
+	return string(label), ok
+}
+
 // Metric returns the metric for a name and labels of another system, or a *Refusal. What
 // is no letter, digit, _ or : becomes _ in names, so that page.load is page_load. Several
 // values of a label are sorted and joined: a,b.

@@ -2,6 +2,7 @@ package intake
 
 import (
 	"crypto/sha256"
+	"encoding/binary"
 
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -13,8 +14,8 @@ type Point struct {
 	Metric window.Metric
 	Node   string
 
-	// Stream is the key of the memory of the stream, see StreamKey. Processes do not share one.
-	Stream [16]byte
+	// Stream locates the checkpoint of the stream.
+	Stream stream.Identity
 
 	stream.Point
 }
@@ -28,3 +29,12 @@ func StreamKey(process, stream []byte) [16]byte {
 	copy(one[:shared], of[:shared])
 	return [16]byte(one[:16])
 }
+
+// Hash returns a hash that is never 0. Stored checkpoints depend on it.
+func Hash(b []byte) uint64 {
+	sum := sha256.Sum256(b)
+	return max(1, binary.BigEndian.Uint64(sum[:]))
+}
+
+// GroupHash is Hash for stream.Identity.Group.
+func GroupHash(b []byte) uint32 { return max(1, uint32(Hash(b)>>32)) }

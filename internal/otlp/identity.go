@@ -19,9 +19,8 @@ type attributes = []*common.KeyValue
 // many SDKs make a random one for each process, which would be a new node at every restart.
 var nodeAttributes = []string{"host.name", "k8s.pod.name", "service.instance.id"}
 
-// processAttributes tell processes apart. They are those that an SDK sends from the first
-// point to the last. What a Collector adds may come late, and would begin a new stream whose
-// first point counts again what the old one had counted.
+// processAttributes tell apart processes that share an instance ID. At cluster format 1 they
+// are the whole identity of any sender.
 var processAttributes = []string{"service.namespace", "service.name", "service.instance.id", "host.name", "container.id", "process.pid"}
 
 // nodeOf returns the name of the node that a resource is, a warning or nil, and the refusal of
@@ -91,8 +90,8 @@ const maxLabelValues = window.MaxMetricBytes / 2
 
 // metricOf returns the metric that a name with attributes is. Names become what intake.Metric
 // makes of them, and an array becomes its values with commas in between.
-func metricOf(name string, from attributes) (window.Metric, *intake.Refusal) {
-	labels := make(intake.Labels, min(len(from), window.MaxLabels))
+func metricOf(name string, from attributes, resource []window.Label) (window.Metric, *intake.Refusal) {
+	labels := make(intake.Labels, min(len(from), window.MaxLabels)+len(resource))
 	values := 0
 	for _, a := range from {
 		for _, v := range elements(a.GetValue()) {
@@ -109,6 +108,9 @@ func metricOf(name string, from attributes) (window.Metric, *intake.Refusal) {
 	if len(labels) > window.MaxLabels {
 		return "", errManyLabels
 	}
+	for _, l := range resource {
+		labels[l.Name] = []string{l.Value}
+	}
 	m, err := intake.Metric(name, labels)
 	switch {
 	case err == nil:
@@ -119,7 +121,7 @@ func metricOf(name string, from attributes) (window.Metric, *intake.Refusal) {
 	return "", errName
 }
 
-// keyVersion begins every key. Another one makes all streams new ones.
+// keyVersion begins every key of cluster format 1. Another one makes all streams new ones.
 const keyVersion = "1"
 
 // key is what identifies a stream, written so that no two streams have the same bytes: each

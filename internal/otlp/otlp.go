@@ -11,6 +11,7 @@
 package otlp
 
 import (
+	"cmp"
 	"fmt"
 	"mime"
 	"slices"
@@ -61,6 +62,10 @@ type Options struct {
 	// k8s.pod.name, service.instance.id. The last resort is service.name, with a warning.
 	NodeAttribute string
 
+	// ResourceLabels are the resource attributes that become resource labels, besides the
+	// service and the unit. They must pass CheckResourceLabels.
+	ResourceLabels []string
+
 	// Values takes gauges and sums, each point as one value:
 	//
 	//   - a gauge, or a sum that may fall, is a reading at the time of the point. A reading
@@ -107,27 +112,20 @@ type decoder struct {
 	keyBytes int
 	err      error // set once a limit is exceeded; no points are added after that
 
-	// Of the resource at hand.
-	node        string
-	nodeRefused *intake.Refusal // why its points are refused, nil if they are not
-	nodeWarning *intake.Refusal // what to say of each of its points, or nil
-	language    string          // of the SDK
-	process     key
+	current origin
+}
+
+// instrument holds everything that the points of one metric share.
+type instrument struct {
+	name   string
+	key    key            // process, scope, name, unit and type
+	labels []window.Label // resource labels
 }
 
 func (d *decoder) resource(r *metrics.ResourceMetrics) {
-	attributes := r.GetResource().GetAttributes()
-	d.language = textOf(attributes, "telemetry.sdk.language")
-	d.node, d.nodeWarning, d.nodeRefused = nodeOf(attributes, d.options.NodeAttribute)
-	var process key
-	process.text(keyVersion)
-	process.text(d.node)
-	for _, name := range processAttributes {
-		process.text(textOf(attributes, name))
-	}
-	d.process = process
+	d.current = newOrigin(r.GetResource().GetAttributes(), d.options)
 	for _, s := range r.ScopeMetrics {
-		scope := d.copyKey(process)
+		scope := d.copyKey(d.current.process)
 		scope.text(s.GetScope().GetName())
 		scope.text(s.GetScope().GetVersion())
 		scope.attributes(s.GetScope().GetAttributes())
@@ -138,69 +136,68 @@ func (d *decoder) resource(r *metrics.ResourceMetrics) {
 }
 
 // metric takes the points of a metric. The key holds the scope so far.
-func (d *decoder) metric(m *metrics.Metric, k key) {
-	k.text(m.Name)
-	k.text(m.Unit)
+func (d *decoder) metric(m *metrics.Metric, scope key) {
+	in := instrument{name: m.Name, key: scope, labels: appendResourceLabel(d.current.labels, "unit", m.Unit)}
+	in.key.text(m.Name)
+	in.key.text(m.Unit)
 	switch data := m.Data.(type) {
 	case *metrics.Metric_ExponentialHistogram:
 		temporality := data.ExponentialHistogram.GetAggregationTemporality()
-		k.text("histogram " + temporality.String())
+		in.key.text("histogram " + temporality.String())
 		for _, p := range data.ExponentialHistogram.GetDataPoints() {
-			if !recorded(p.Flags) {
-				continue
-			}
 			point, why := histogramPoint(p, temporality)
-			d.add(m.Name, p.Attributes, k, point, why)
+			point.Instant = d.current.coarseClock && p.Count <= maxInstantValues
+			d.add(&in, p.Attributes, p.Flags, point, why)
 		}
 	case *metrics.Metric_Gauge:
-		k.text("gauge")
-		d.values(m.Name, data.Gauge.GetDataPoints(), k, reading)
+		in.key.text("gauge")
+		d.values(&in, data.Gauge.GetDataPoints(), reading)
 	case *metrics.Metric_Sum:
-		k.text("sum " + data.Sum.GetAggregationTemporality().String())
-		d.values(m.Name, data.Sum.GetDataPoints(), k, sumKind(data.Sum))
+		in.key.text("sum " + data.Sum.GetAggregationTemporality().String())
+		d.values(&in, data.Sum.GetDataPoints(), sumKind(data.Sum))
 	case *metrics.Metric_Histogram:
-		d.answer.refuse(m.Name, uint64(len(data.Histogram.GetDataPoints())), explicitBuckets(d.language))
+		d.answer.refuse(m.Name, uint64(len(data.Histogram.GetDataPoints())), explicitBuckets(d.current.language))
 	case *metrics.Metric_Summary:
 		d.answer.refuse(m.Name, uint64(len(data.Summary.GetDataPoints())), errSummary)
 	}
 }
 
 // values takes points of single values, if asked for.
-func (d *decoder) values(name string, points []*metrics.NumberDataPoint, k key, kind valueKind) {
+func (d *decoder) values(in *instrument, points []*metrics.NumberDataPoint, kind valueKind) {
 	if !d.options.Values {
 		d.answer.Ignored += uint64(len(points))
 		return
 	}
 	for _, p := range points {
-		if !recorded(p.Flags) {
-			continue
-		}
 		point, why := valuePoint(p, kind)
-		d.add(name, p.Attributes, k, point, why)
+		d.add(in, p.Attributes, p.Flags, point, why)
 	}
 }
 
-// add takes a point, or refuses it for a reason that is found by now or here.
-func (d *decoder) add(name string, attributes attributes, k key, p stream.Point, why *intake.Refusal) {
-	if k = d.copyKey(k); d.err != nil {
+// add takes a point, or refuses it for a reason that is found by now or here. An end marker
+// is never refused, since it has no values to lose.
+func (d *decoder) add(in *instrument, attributes attributes, flags uint32, p stream.Point, why *intake.Refusal) {
+	series := d.copyKey(in.key)
+	if d.err != nil {
 		return
 	}
-	if why == nil {
-		why = d.nodeRefused
-	}
+	r := &d.current
+	why = cmp.Or(why, r.nodeRefused)
 	var m window.Metric
 	if why == nil {
-		m, why = metricOf(name, attributes)
+		m, why = metricOf(in.name, attributes, in.labels)
 	}
-	if why != nil {
-		d.answer.refuse(name, 1, why)
+	switch {
+	case why != nil && !recorded(flags):
 		return
+	case why != nil:
+		d.answer.refuse(in.name, 1, why)
+		return
+	case r.nodeWarning != nil && !p.End:
+		d.answer.warn(in.name, 1, r.nodeWarning)
 	}
-	if d.nodeWarning != nil {
-		d.answer.warn(name, 1, d.nodeWarning)
-	}
-	k.attributes(attributes)
-	d.points = append(d.points, Point{Metric: m, Node: d.node, Stream: intake.StreamKey(d.process, k), Point: p})
+	series.attributes(attributes)
+	d.points = append(d.points, Point{Metric: m, Node: r.node, Stream: r.identify(in.key, series, p), Point: p})
 	d.err = d.memory.AddPoint(&d.points[len(d.points)-1])
 }
 

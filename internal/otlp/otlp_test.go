@@ -273,11 +273,11 @@ func TestDecode_StreamsOfTheirOwn(t *testing.T) {
 		if len(points) != 1 {
 			t.Fatalf("%s: %s", what, answer.Text())
 		}
-		other, found := keys[points[0].Stream]
+		other, found := keys[points[0].Stream.Key]
 		if found == own {
 			t.Errorf("%s has a stream of its own: %v, want %v (%s)", what, !found, own, other)
 		}
-		keys[points[0].Stream] = what
+		keys[points[0].Stream.Key] = what
 	}
 	metric := func(d *metrics.MetricsData) *metrics.Metric { return d.ResourceMetrics[0].ScopeMetrics[0].Metrics[0] }
 	point := func(d *metrics.MetricsData) *metrics.ExponentialHistogramDataPoint {

@@ -19,6 +19,9 @@ const (
 	// maxExact is the least integer whose float64 may stand for another one too. SDKs send the
 	// extremes of integers as float64.
 	maxExact = 1 << 53
+
+	// maxInstantValues is more than a JavaScript program records within a millisecond.
+	maxInstantValues = 10_000
 )
 
 // histogramPoint reads a point of an exponential histogram.
@@ -34,6 +37,9 @@ func histogramPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.Aggregat
 	var ok bool
 	if point.Start, point.At, ok = times(p.StartTimeUnixNano, p.TimeUnixNano); !ok {
 		return point, errTime
+	}
+	if point.End = !recorded(p.Flags); point.End {
+		return point, nil
 	}
 	if p.ZeroCount > 0 && !(p.ZeroThreshold <= maxZeroThreshold) {
 		return point, errZeros
@@ -138,6 +144,9 @@ func valuePoint(p *metrics.NumberDataPoint, kind valueKind) (stream.Point, *inta
 	}
 	if kind == reading {
 		start = 0 // it says since when the instrument exists
+	}
+	if !recorded(p.Flags) {
+		return stream.Point{Start: start, At: at, End: true}, nil
 	}
 	var v sketch.Number
 	switch value := p.Value.(type) {

@@ -22,14 +22,14 @@ var (
 	errNoValue     = intake.NewRefusal("no_value", "the point has no value")
 	errName        = intake.NewRefusal("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
 	errLabel       = intake.NewRefusal("bad_label", "an attribute cannot be a label: it has no name, more than 256 bytes, or characters that cannot be shown; leave it out with a view")
-	errManyLabels  = intake.NewRefusal("too_many_labels", "there are more than 16 attributes; leave some out with a view")
+	errManyLabels  = intake.NewRefusal("too_many_labels", "there are more than 64 attributes; leave some out with a view")
 	errNested      = intake.NewRefusal("nested_attribute", "an attribute holds bytes or a list of attributes, which cannot be a label; leave it out with a view")
 	errNoNode      = intake.NewRefusal("no_node", "the resource does not say which node it is; set "+instanceSetting)
 	errShared      = intake.NewRefusal(intake.ReasonSharedStream, "the values were counted in part: several processes send as one; give each its own "+instanceSetting+
 		"; workers inherit that when they are forked, so start the SDK in each of them, with a service.instance.id of its own")
 
 	warnService  = intake.NewRefusal("node_by_service", "the node is named after the service, so all its processes are one node; set "+instanceSetting)
-	warnBaseline = intake.NewRefusal("baseline", "the process started long before its first point came here; only values from now on are counted")
+	warnBaseline = intake.NewRefusal("baseline", "the first point of the stream may hold old values; only those from now on are counted")
 )
 
 // explicitBuckets returns the refusal of a histogram with explicit buckets, with the remedy for

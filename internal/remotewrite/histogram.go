@@ -139,15 +139,18 @@ func (b *buckets) addSpan(from []byte) error {
 	return err
 }
 
-// isStaleSample tells whether a sample only ends its series:
+// readSample returns the time of a sample, and whether it is a stale marker:
 //
 //	message Sample { double value = 1; int64 timestamp = 2; }
-func isStaleSample(b []byte) (stale bool, err error) {
+func readSample(b []byte) (timestamp int64, stale bool, err error) {
 	err = eachField(b, func(f field) error {
 		stale = stale || f.is(1, protowire.Fixed64Type) && f.bits == staleBits
+		if f.is(2, protowire.VarintType) {
+			timestamp = int64(f.bits)
+		}
 		return nil
 	})
-	return stale, err
+	return timestamp, stale, err
 }
 
 func (h *histogram) isStale() bool { return math.Float64bits(h.sum) == staleBits }
@@ -165,13 +168,20 @@ func (h *histogram) ignored() (Kind, bool) {
 	return 0, false
 }
 
+// pointTime converts a timestamp to nanoseconds. It returns 0 for one that is out of range.
+func pointTime(ms int64) int64 {
+	if ms <= 0 || ms > math.MaxInt64/int64(time.Millisecond) {
+		return 0
+	}
+	return ms * int64(time.Millisecond)
+}
+
 // point returns the histogram as a point of a scraped stream, or why it is none.
 func (h *histogram) point() (stream.Point, *intake.Refusal) {
 	p := stream.Point{Cumulative: true}
-	if h.timestamp <= 0 || h.timestamp > math.MaxInt64/int64(time.Millisecond) {
+	if p.At = pointTime(h.timestamp); p.At == 0 {
 		return p, errTime
 	}
-	p.At = h.timestamp * int64(time.Millisecond)
 	if h.schema < minSchema || h.schema > maxSchema {
 		return p, errSchema
 	}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
 // Options say how series are read. The zero value has the default of each.
@@ -100,13 +101,14 @@ type decoder struct {
 	report     *Report
 	labels     []label  // of the series at hand
 	histograms [][]byte // likewise
+	endedMs    int64    // likewise: time of the newest stale marker, or 0
 
 	histogramCount int // so far
 	memory         intake.Estimate
 }
 
 func (d *decoder) timeSeries(b []byte) error {
-	d.labels, d.histograms = d.labels[:0], d.histograms[:0]
+	d.labels, d.histograms, d.endedMs = d.labels[:0], d.histograms[:0], 0
 	if err := eachField(b, func(f field) error {
 		switch {
 		case f.is(1, protowire.BytesType) && len(d.labels) < maxLabels:
@@ -114,8 +116,10 @@ func (d *decoder) timeSeries(b []byte) error {
 			d.labels = append(d.labels, l)
 			return err
 		case f.is(2, protowire.BytesType):
-			stale, err := isStaleSample(f.bytes)
-			if !stale {
+			timestamp, stale, err := readSample(f.bytes)
+			if stale {
+				d.endedMs = max(d.endedMs, timestamp)
+			} else {
 				d.report.ignore(Samples)
 			}
 			return err
@@ -128,9 +132,15 @@ func (d *decoder) timeSeries(b []byte) error {
 			d.histograms = append(d.histograms, f.bytes)
 		}
 		return nil
-	}); err != nil || len(d.histograms) == 0 {
+	}); err != nil || len(d.histograms) == 0 && d.endedMs == 0 {
 		return err
 	}
+	return d.series()
+}
+
+// series takes the histograms and the stale marker of the series at hand. Prometheus ends
+// a histogram by either type of sample, and sends the same marker for gauges and counters.
+func (d *decoder) series() error {
 	s, seriesRefused := seriesOf(d.labels, d.options)
 	for _, b := range d.histograms {
 		h, err := readHistogram(b)
@@ -141,7 +151,8 @@ func (d *decoder) timeSeries(b []byte) error {
 			return err
 		}
 		if h.isStale() {
-			continue // the series has ended
+			d.endedMs = max(d.endedMs, h.timestamp)
+			continue
 		}
 		if kind, ok := h.ignored(); ok {
 			d.report.ignore(kind)
@@ -155,11 +166,18 @@ func (d *decoder) timeSeries(b []byte) error {
 			d.report.refuse(nameOf(d.labels), why)
 			continue
 		}
-		point.Replica = s.replica
-		d.points = append(d.points, intake.Point{Metric: s.metric, Node: s.node, Stream: s.key, Point: point})
-		if err := d.memory.AddPoint(&d.points[len(d.points)-1]); err != nil {
+		if err := d.add(&s, point); err != nil {
 			return err
 		}
 	}
+	if at := pointTime(d.endedMs); at != 0 && seriesRefused == nil {
+		return d.add(&s, stream.Point{At: at, Cumulative: true, End: true})
+	}
 	return nil
+}
+
+func (d *decoder) add(s *series, p stream.Point) error {
+	p.Replica = s.replica
+	d.points = append(d.points, intake.Point{Metric: s.metric, Node: s.node, Stream: s.identity, Point: p})
+	return d.memory.AddPoint(&d.points[len(d.points)-1])
 }

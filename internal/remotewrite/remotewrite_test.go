@@ -102,10 +102,10 @@ func TestDecode_Series(t *testing.T) {
 		t.Errorf("%s on %s", one.Metric, one.Node)
 	}
 	other := of(Options{}, "__name__", "lat", "instance", "web-1:80", "job", "web", "prometheus_replica", "b")
-	if other.Stream != one.Stream || other.Replica == one.Replica {
+	if other.Stream.Key != one.Stream.Key || other.Replica == one.Replica {
 		t.Error("another replica must send the same stream")
 	}
-	if p := of(Options{}, "__name__", "lat", "instance", "web-2:80", "job", "web", "prometheus_replica", "a"); p.Stream == one.Stream || p.Replica != one.Replica {
+	if p := of(Options{}, "__name__", "lat", "instance", "web-2:80", "job", "web", "prometheus_replica", "a"); p.Stream.Key == one.Stream.Key || p.Replica != one.Replica {
 		t.Error("another instance must be another stream of the same replica")
 	}
 	p := of(Options{NodeLabel: "pod", ReplicaLabels: []string{"replica"}}, "__name__", "lat", "instance", "web-1:80", "pod", "p1", "replica", "a", "prometheus_replica", "b")

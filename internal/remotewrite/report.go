@@ -37,7 +37,7 @@ var (
 	errZeros       = intake.NewRefusal("zero_threshold", "values that are not zero were counted as zero; leave the zero threshold of the client library at its default")
 	errName        = intake.NewRefusal("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
 	errLabel       = intake.NewRefusal("bad_label", "a label has more than 256 bytes, or characters that cannot be shown; drop it by write_relabel_configs")
-	errManyLabels  = intake.NewRefusal("too_many_labels", "there are more than 16 labels; drop some by write_relabel_configs")
+	errManyLabels  = intake.NewRefusal("too_many_labels", "there are more than 64 labels; drop some by write_relabel_configs")
 )
 
 func noNode(label string) *intake.Refusal {

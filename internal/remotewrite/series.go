@@ -2,7 +2,6 @@ package remotewrite
 
 import (
 	"cmp"
-	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -44,15 +44,20 @@ func nameOf(labels []label) string {
 
 // series is what labels say about a series.
 type series struct {
-	metric  window.Metric
-	node    string
-	key     [16]byte // of the stream
-	replica uint64   // never 0
+	metric   window.Metric
+	node     string
+	identity stream.Identity
+	replica  uint64 // never 0
 }
 
 // keyVersion begins every key, and tells them from those of other protocols. Another one
 // makes all series new ones.
 const keyVersion = "prometheus 1"
+
+// targetLabels identify a scrape target, together with the node. Remote write does not say
+// which labels are the target's, and addresses repeat across clusters. A label that is
+// missing here can make the first scrape of a target look like new series of another one.
+var targetLabels = []string{"job", DefaultNodeLabel, "cluster", "datacenter", "env", "environment", "namespace", "pod", "prometheus", "region"}
 
 // seriesOf reads the labels of a series. The one that names the node is no label of the
 // metric. Nor is instance, where another one names the node: each instance would be a metric
@@ -61,6 +66,7 @@ func seriesOf(labels []label, o Options) (s series, why *intake.Refusal) {
 	labels = slices.Clone(labels)
 	slices.SortStableFunc(labels, func(a, b label) int { return cmp.Compare(a.name, b.name) })
 	key, process, replica := appendText(nil, keyVersion), []byte(nil), []byte(nil)
+	target := appendText(nil, keyVersion)
 	name, of := "", make(intake.Labels, len(labels))
 	for _, l := range labels {
 		if l.value == "" {
@@ -74,6 +80,9 @@ func seriesOf(labels []label, o Options) (s series, why *intake.Refusal) {
 		if l.name == DefaultNodeLabel || l.name == "job" {
 			process = appendText(process, l.value)
 		}
+		if l.name == o.NodeLabel || slices.Contains(targetLabels, l.name) {
+			target = appendText(appendText(target, l.name), l.value)
+		}
 		switch l.name {
 		case o.NodeLabel:
 			s.node = l.value
@@ -84,9 +93,9 @@ func seriesOf(labels []label, o Options) (s series, why *intake.Refusal) {
 			of.Add(l.name, l.value)
 		}
 	}
-	s.key = intake.StreamKey(process, key)
-	sum := sha256.Sum256(replica)
-	s.replica = max(1, binary.BigEndian.Uint64(sum[:]))
+	k := intake.StreamKey(process, key)
+	s.identity = stream.Identity{Key: k, Legacy: k, Sender: &stream.Sender{ID: intake.Hash(target)}, Group: intake.GroupHash([]byte(name))}
+	s.replica = intake.Hash(replica)
 	if s.node == "" {
 		return s, noNode(o.NodeLabel)
 	}

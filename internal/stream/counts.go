@@ -98,6 +98,15 @@ func (c counts) at(scale int) counts {
 
 func (c counts) empty() bool { return c.zeros == 0 && len(c.negative)+len(c.positive) == 0 }
 
+// total returns the number of values.
+func (c counts) total() uint64 {
+	n := c.zeros
+	for _, b := range slices.Concat(c.negative, c.positive) {
+		n += b.Count
+	}
+	return n
+}
+
 // minus returns the values of c without those of an earlier histogram of the same values and
 // more. It returns false if that one has values which c has not.
 //

@@ -57,7 +57,7 @@ func nextCumulative(remembered []byte, p Point, now time.Time) (*sketch.Sketch, 
 	switch {
 	case !found:
 		begun := run{start: p.Start}
-		if !countsWhole(runs, p.Start, now) {
+		if p.unknownStart() || !countsWhole(runs, p.Start, now) {
 			what = Baseline
 			if !all.empty() || p.Start == 0 {
 				begun.since = p.At

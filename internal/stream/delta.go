@@ -42,15 +42,19 @@ func nextDelta(remembered []byte, p Point) (*sketch.Sketch, []byte, Verdict, err
 	if adds.Empty() {
 		return nil, remembered, Repeated, nil
 	}
-	in := interval{p.Start, p.At}
-	if p.Start == 0 || p.Start == p.At {
-		in.start = p.At - 1 // the moment alone
-	}
-	covered, what := cover(covered, in)
+	covered, what := cover(covered, intervalOf(p))
 	if what != Counted {
 		return nil, remembered, what, nil
 	}
 	return adds, encodeIntervals(covered), Counted, nil
+}
+
+// intervalOf returns the time that a delta point covers.
+func intervalOf(p Point) interval {
+	if p.Start == 0 || p.Start == p.At {
+		return interval{p.At - 1, p.At} // the moment alone
+	}
+	return interval{p.Start, p.At}
 }
 
 // cover adds an interval to those covered, unless the verdict is another one than Counted.

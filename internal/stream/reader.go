@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"encoding/binary"
 	"math"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
@@ -9,8 +10,11 @@ import (
 // The first byte of a memory: its kind in the high half, the version in the low one.
 const (
 	deltaVersion      = 0x11
+	piecesVersion     = 0x12
 	cumulativeVersion = 0x21
 	scrapedVersion    = 0x31
+	headerVersion     = 0x41
+	senderVersion     = 0x51
 )
 
 // reader decodes the checkpoint of a metric stream. Each has exactly one encoding.
@@ -27,6 +31,14 @@ func (r *reader) check(ok bool) {
 // time reads a time as the distance to one before it.
 func (r *reader) time(before int64) int64 {
 	return before + int64(r.Number("time", uint64(math.MaxInt64-before)))
+}
+
+func (r *reader) uint32() uint32 {
+	b := r.Next("hash", 4)
+	if r.Err != nil {
+		return 0
+	}
+	return binary.BigEndian.Uint32(b)
 }
 
 // float reads a finite number other than -0.

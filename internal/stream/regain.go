@@ -18,6 +18,24 @@ import (
 // What the sender sends later counts once in any case. All memories are of one key. The caller
 // makes sure that the stream cannot have counted the values and forgotten all about them.
 func Regain(remembered, from, to []byte) (next []byte, what Verdict, err error) {
+	own, ownBody := Split(remembered)
+	_, fromBody := Split(from)
+	header, toBody := Split(to)
+	if next, what, err = regainBody(ownBody, fromBody, toBody); what != Counted || err != nil {
+		return remembered, what, err
+	}
+	if own.LastMs > header.LastMs {
+		header = own
+	}
+	if header.Sender == 0 {
+		return next, Counted, nil
+	}
+	header.LastMs = max(header.LastMs, ceilMs(lastPoint(next)))
+	return header.wrap(next), Counted, nil
+}
+
+// regainBody is Regain for checkpoints without their headers.
+func regainBody(remembered, from, to []byte) (next []byte, what Verdict, err error) {
 	switch {
 	case len(to) == 0:
 		return remembered, Conflict, ErrCorrupt
@@ -27,7 +45,7 @@ func Regain(remembered, from, to []byte) (next []byte, what Verdict, err error) 
 		return to, Counted, nil
 	}
 	switch to[0] {
-	case deltaVersion:
+	case deltaVersion, piecesVersion:
 		next, what, err = regainDelta(remembered, from, to)
 	case cumulativeVersion:
 		next, what, err = regainCumulative(remembered, from, to)
@@ -42,14 +60,17 @@ func Regain(remembered, from, to []byte) (next []byte, what Verdict, err error) 
 
 // regainDelta compares the time that the other history has covered.
 func regainDelta(remembered, from, to []byte) ([]byte, Verdict, error) {
-	covered, err := decodeIntervals(remembered)
-	before, err1 := decodeIntervals(from)
-	after, err2 := decodeIntervals(to)
+	covered, err := decodeCovered(remembered)
+	before, err1 := decodeCovered(from)
+	after, err2 := decodeCovered(to)
 	if err := cmp.Or(err, err1, err2); err != nil {
 		return nil, Conflict, err
 	}
 	var all verdicts
 	for _, in := range after {
+		if in.start == 0 && len(before) == 0 && len(after) > 1 && to[0] == piecesVersion {
+			continue // the horizon of a new stream, which holds no values
+		}
 		for _, b := range before { // what is left of the interval
 			if b.end <= in.start || b.start >= in.end {
 				continue
@@ -63,7 +84,20 @@ func regainDelta(remembered, from, to []byte) ([]byte, Verdict, error) {
 			covered = all.cover(covered, in)
 		}
 	}
-	return encodeIntervals(covered), all.verdict(), nil
+	if to[0] == deltaVersion && (len(remembered) == 0 || remembered[0] == deltaVersion) {
+		return encodeIntervals(covered), all.verdict(), nil
+	}
+	pieces := make([]piece, len(covered))
+	for i, in := range covered {
+		pieces[i] = piece{in, true}
+	}
+	return encodePieces(pieces), all.verdict(), nil
+}
+
+// decodeCovered returns the counted time of a delta stream in either format.
+func decodeCovered(body []byte) ([]interval, error) {
+	pieces, err := decodePieces(body)
+	return joinPieces(pieces), err
 }
 
 // verdicts are those about parts of what was counted together.

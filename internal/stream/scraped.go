@@ -32,50 +32,50 @@ type scrape struct {
 // Fewer values than before mean that the process started again, if the same replica counted
 // both. From another one they may be older than its clock says. So they are late, until the
 // counts have stayed smaller for replicaSilence.
-func nextScraped(remembered []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
+func nextScraped(remembered []byte, p Point) (adds *sketch.Sketch, body []byte, what Verdict, restarted bool, err error) {
 	last, known, err := decodeScrape(remembered)
 	if err != nil {
-		return nil, nil, 0, err
+		return nil, nil, 0, false, err
 	}
 	all, err := newCounts(p.Histogram)
 	if err != nil {
-		return nil, nil, 0, err
+		return nil, nil, 0, false, err
 	}
 	next := scrape{at: p.At, since: last.since, replica: p.Replica, counts: all}
 	if !known {
 		next.since = p.At
-		return nil, next.encode(), Baseline, nil
+		return nil, next.encode(), Baseline, false, nil
 	}
 	if p.At < last.at {
-		return nil, remembered, Late, nil
+		return nil, remembered, Late, false, nil
 	}
 	added, grew := all.minus(last.counts)
 	switch since := p.At - last.at; {
 	case grew && added.empty() && last.doubt == 0 && since < int64(Refresh):
-		return nil, remembered, Repeated, nil // whoever says so
+		return nil, remembered, Repeated, false, nil // whoever says so
 	case p.Replica != last.replica && since < int64(replicaSilence):
-		return nil, remembered, Unheard, nil
+		return nil, remembered, Unheard, false, nil
 	case grew && added.empty():
-		return nil, next.encode(), Repeated, nil
+		return nil, next.encode(), Repeated, false, nil
 	case grew:
 		adds, err := added.sketch()
-		return adds, next.encode(), Counted, err
+		return adds, next.encode(), Counted, false, err
 	case since == 0:
-		return nil, remembered, Late, nil
+		return nil, remembered, Late, false, nil
 	case p.Replica == last.replica && last.doubt == 0: // the process started again
 	case last.doubt == 0:
 		next.doubt, next.counts = p.At, last.counts
-		return nil, next.encode(), Late, nil
+		return nil, next.encode(), Late, false, nil
 	case p.At-last.doubt < int64(replicaSilence):
 		next.doubt, next.counts = last.doubt, last.counts
-		return nil, next.encode(), Late, nil
+		return nil, next.encode(), Late, false, nil
 	}
 	next.since = p.At - 1 // unlike a baseline's, the values of this point are counted
 	if all.empty() {
-		return nil, next.encode(), Repeated, nil
+		return nil, next.encode(), Repeated, true, nil
 	}
-	adds, err := all.sketch()
-	return adds, next.encode(), Counted, err
+	adds, err = all.sketch()
+	return adds, next.encode(), Counted, true, err
 }
 
 // encode writes the memory of a scraped stream. Doubt is the time since it began plus one, and

@@ -52,6 +52,14 @@ type Point struct {
 	// has no Start.
 	Replica uint64
 
+	// Instant says that the sender's clock is so coarse that Start may equal At for values
+	// that are new. Otherwise such a cumulative point has an unknown start.
+	Instant bool
+
+	// End says that the point has no values, and declares the end of its stream. Only a
+	// Session takes such a point.
+	End bool
+
 	// Histogram counts the values. Next does not change its bins.
 	Histogram sketch.Exponential
 
@@ -74,9 +82,8 @@ const (
 	// all values of this one.
 	Late
 
-	// Baseline means that the point is the first one of a cumulative stream that started more
-	// than MaxStartAge ago, or at an unknown time, as a scraped one does. Its values are not counted, those that later
-	// points add to them are.
+	// Baseline means that the point is the first one of a cumulative stream, and may hold
+	// history. Its values are not counted, those that later points add to them are.
 	Baseline
 
 	// Conflict means that some values of the point may have been counted and others not, so
@@ -85,14 +92,24 @@ const (
 
 	// Unheard means that another replica is heard, whose points hold the same values.
 	Unheard
+
+	// Concurrent means that a delta point is of another process with the same identity. It
+	// must be applied again, to the stream Identity.Side.
+	Concurrent
+
+	// Ended means that the point has ended its stream.
+	Ended
 )
 
 // String returns the verdict in one word.
 func (v Verdict) String() string {
-	return [...]string{"counted", "repeated", "late", "baseline", "conflict", "unheard"}[v]
+	return [...]string{"counted", "repeated", "late", "baseline", "conflict", "unheard", "concurrent", "ended"}[v]
 }
 
-// Next returns the values that a point adds to those counted before, with precision
+// Next applies the rules of cluster format 1, which has one checkpoint for each key and
+// nothing else; later formats use a Session.
+//
+// It returns the values that a point adds to those counted before, with precision
 // sketch.MaxPrecision, and the memory to be kept together with them. It is given the memory
 // that the last call returned, nil for a new stream. adds is nil for every verdict but Counted.
 // next is remembered itself if nothing is to be written.
@@ -108,7 +125,7 @@ func Next(remembered []byte, p Point, now time.Time) (adds *sketch.Sketch, next 
 	}
 	switch {
 	case p.Replica != 0:
-		adds, next, what, err = nextScraped(remembered, p)
+		adds, next, what, _, err = nextScraped(remembered, p)
 	case p.Cumulative:
 		adds, next, what, err = nextCumulative(remembered, p, now)
 	default:
@@ -120,15 +137,16 @@ func Next(remembered []byte, p Point, now time.Time) (adds *sketch.Sketch, next 
 	return adds, next, what, nil
 }
 
-// Check returns ErrCorrupt unless a memory is of a form that Next returns.
-func Check(memory []byte) error {
+// Check returns ErrCorrupt unless a checkpoint is of a form that Next or a Session writes.
+func Check(checkpoint []byte) error {
+	_, memory := Split(checkpoint)
 	err := ErrCorrupt
 	if len(memory) == 0 {
 		return err
 	}
 	switch memory[0] {
-	case deltaVersion:
-		_, err = decodeIntervals(memory)
+	case deltaVersion, piecesVersion:
+		_, err = decodePieces(memory)
 	case cumulativeVersion:
 		_, err = decodeRuns(memory)
 	case scrapedVersion:
@@ -154,6 +172,10 @@ func (p Point) check(now time.Time) error {
 	}
 	return nil
 }
+
+// unknownStart reports whether a cumulative point marks its start as unknown, which
+// OpenTelemetry expresses by a start equal to the point's time.
+func (p Point) unknownStart() bool { return p.Start == p.At && !p.Instant }
 
 // values returns the values of a point that holds them alone.
 func (p Point) values() (*sketch.Sketch, error) {

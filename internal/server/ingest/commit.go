@@ -36,7 +36,7 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	if err := in.node.Coarsen(ctx, coarse); err != nil {
 		return nil, retryAfterUpgrade(err)
 	}
-	release, err := in.limiter.Reserve(in.node.Store(), batches, field)
+	release, err := in.reserve(ctx, batches, field)
 	if err != nil {
 		return nil, err
 	}
@@ -74,24 +74,28 @@ func (in *Ingester) proposeNumbered(ctx context.Context, batches []*validate.Bat
 }
 
 // proposeCheckpointed proposes the batches of metric streams. Those that are
-// rejected or leave their checkpoint unchanged stay out of the log. Their outcome
-// is storage.Duplicate, as they add nothing.
+// rejected or change nothing stay out of the log. The outcome is storage.Duplicate
+// for all that leave their checkpoint unchanged.
 func (in *Ingester) proposeCheckpointed(ctx context.Context, batches []*validate.Batch) ([]storage.Outcome, error) {
 	outcomes := make([]storage.Outcome, len(batches))
 	list, indexes := make([]storage.Marked, 0, len(batches)), make([]int, 0, len(batches))
 	for i, b := range batches {
-		if b.Rejected() || len(b.Checkpoints) == 0 {
+		if b.Rejected() || len(b.Checkpoints)+len(b.StreamFields.Reports) == 0 {
 			outcomes[i].Status = storage.Duplicate
 			continue
 		}
-		list, indexes = append(list, storage.Marked{Marks: b.Checkpoints, Deltas: b.Data.Deltas}), append(indexes, i)
+		m := b.StreamFields
+		m.Marks, m.Deltas = b.Checkpoints, b.Data.Deltas
+		list, indexes = append(list, m), append(indexes, i)
 	}
 	proposed, err := in.node.IngestMarked(ctx, list)
 	if err != nil {
 		return nil, retryAfterUpgrade(err)
 	}
 	for k, i := range indexes {
-		outcomes[i] = proposed[k]
+		if outcomes[i] = proposed[k]; len(list[k].Marks) == 0 {
+			outcomes[i].Status = storage.Duplicate // it had only reports
+		}
 	}
 	return outcomes, nil
 }

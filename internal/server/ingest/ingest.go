@@ -4,6 +4,9 @@
 package ingest
 
 import (
+	"context"
+	"sync"
+
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
@@ -38,22 +41,32 @@ type Ingester struct {
 	toLog     *coalescer // used while leading
 	producers producerPool
 	quota     nodeQuota
+
+	forgetting chan struct{} // holds a token while streams are chosen and forgotten
+	stop       context.CancelFunc
+	background sync.WaitGroup
 }
 
 // New returns an Ingester, which the caller must close.
 func New(cfg Config) *Ingester {
 	in := &Ingester{
 		node: cfg.Node, forwarder: cfg.Forwarder, limiter: cfg.Limiter, metrics: cfg.Metrics, errs: cfg.Errors, callerByName: cfg.CallerByName,
-		protocols: make(map[string]Protocol),
-		producers: producerPool{now: cfg.Node.Now},
+		protocols:  make(map[string]Protocol),
+		producers:  producerPool{now: cfg.Node.Now},
+		forgetting: make(chan struct{}, 1),
 	}
 	in.toLeader = newCoalescer(in.withRecover(in.forwardRequests), 0)
 	in.toLog = newCoalescer(in.withRecover(in.commitRequests), lingerTime)
+	var ctx context.Context
+	ctx, in.stop = context.WithCancel(context.Background())
+	in.background.Go(func() { in.expireStreams(ctx) })
 	return in
 }
 
-// Close cancels coalesced calls and waits for them.
+// Close cancels coalesced calls and background work, and waits for them.
 func (in *Ingester) Close() {
+	in.stop()
+	in.background.Wait()
 	in.toLeader.close()
 	in.toLog.close()
 }

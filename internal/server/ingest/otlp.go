@@ -34,7 +34,13 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 			case err != nil:
 				return nil, nil, invalidBody("%v", err)
 			}
-			return points, &otlpReport{Answer: answer, format: format, points: uint64(len(points)) + answer.Rejected(), metrics: m}, nil
+			report := &otlpReport{Answer: answer, format: format, points: answer.Rejected(), metrics: m}
+			for i := range points {
+				if !points[i].End {
+					report.points++
+				}
+			}
+			return points, report, nil
 		},
 	}
 }

@@ -1,7 +1,6 @@
 package ingest
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -10,10 +9,10 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
-	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Other systems do not number their requests. Instead the cluster keeps a
@@ -52,152 +51,281 @@ type streamUpdate struct {
 	outcomes []pointOutcome // by point; final once batch is committed
 }
 
-// pointOutcome is either a refusal or the result of stream.Next.
+// pointOutcome is either a refusal or a stream.Result.
 type pointOutcome struct {
-	refusal *intake.Refusal
-	verdict stream.Verdict
-	err     error
+	refusal  *intake.Refusal
+	verdict  stream.Verdict
+	baseline stream.Cause
+	err      error
+}
+
+// pointCommit is the state of one request while its points are committed.
+type pointCommit struct {
+	in     *Ingester
+	report Report
+
+	legacy  bool                 // the cluster has not reached storage.ClusterFormat2
+	heard   map[stream.Key]int64 // see stream.NewSession
+	pending []*streamUpdate
 }
 
 // commitPoints stores points on the leader and reports the outcome of each.
 // token names the sender's token if that is scoped.
 func (in *Ingester) commitPoints(ctx context.Context, token string, points []intake.Point, report Report) error {
-	var sender *auth.Caller
+	c := pointCommit{in: in, report: report, legacy: !in.node.FormatEnabled(storage.ClusterFormat2), heard: make(map[stream.Key]int64)}
 	if token != "" {
-		sender = in.callerByName(token)
+		sender := in.callerByName(token)
+		points = slices.DeleteFunc(points, func(p intake.Point) bool {
+			denied := sender == nil || sender.CheckWrite(string(p.Metric), p.Node) != nil
+			if denied && !p.End {
+				report.Refuse(p, errOutOfScope)
+			}
+			return denied
+		})
 	}
-	byStream := make(map[storage.MarkKey]*streamUpdate)
-	var pending []*streamUpdate
-	for _, p := range points {
-		if token != "" && (sender == nil || sender.CheckWrite(string(p.Metric), p.Node) != nil) {
-			report.Refuse(p, errOutOfScope)
-			continue
+	c.enqueue(points)
+	for len(c.pending) > 0 {
+		if c.legacy && in.node.FormatEnabled(storage.ClusterFormat2) {
+			c.leaveLegacy()
 		}
-		u := byStream[p.Stream]
-		if u == nil {
-			u = &streamUpdate{}
-			byStream[p.Stream] = u
-			pending = append(pending, u)
-		}
-		u.points = append(u.points, p)
-	}
-	for len(pending) > 0 {
-		var err error
-		if pending, err = in.commitUpdates(ctx, pending, report); err != nil {
+		if err := c.commitEntry(ctx); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// commitUpdates commits as many updates as fit into one log entry. It returns the rest,
-// and those whose checkpoint a concurrent request has changed.
-func (in *Ingester) commitUpdates(ctx context.Context, updates []*streamUpdate, report Report) (pending []*streamUpdate, err error) {
-	batches, err := in.prepareUpdates(ctx, updates)
-	if err != nil {
-		return nil, err
+// key returns the key of a point's checkpoint.
+func (c *pointCommit) key(p *intake.Point) stream.Key {
+	if c.legacy {
+		return p.Stream.Legacy
 	}
-	outcomes, err := in.commit(ctx, batches, func(int) string { return "body" })
-	if err != nil {
-		return nil, err
+	return p.Stream.Key
+}
+
+// enqueue groups points by stream. The streams with the oldest points go first, because
+// they are the evidence that a later one is new.
+func (c *pointCommit) enqueue(points []intake.Point) {
+	byStream := make(map[stream.Key]*streamUpdate)
+	for i := range points {
+		p := &points[i]
+		key := c.key(p)
+		u := byStream[key]
+		if u == nil {
+			u = &streamUpdate{}
+			byStream[key] = u
+			c.pending = append(c.pending, u)
+		}
+		if u.points = append(u.points, *p); !p.End {
+			c.heard[key] = max(c.heard[key], p.At)
+		}
 	}
-	pending = updates[len(batches):]
-	for i, u := range updates[:len(batches)] {
+	slices.SortStableFunc(c.pending, func(a, b *streamUpdate) int { return cmp.Compare(a.points[0].At, b.points[0].At) })
+}
+
+// leaveLegacy regroups the pending points after the cluster format has changed.
+func (c *pointCommit) leaveLegacy() {
+	var points []intake.Point
+	for _, u := range c.pending {
+		points = append(points, u.points...)
+	}
+	c.legacy, c.pending = false, nil
+	c.enqueue(points)
+}
+
+// commitEntry commits as many updates as fit into one log entry. The rest stay pending,
+// as do those whose checkpoint a concurrent request has changed.
+func (c *pointCommit) commitEntry(ctx context.Context) error {
+	prepared, err := c.prepareEntry(ctx)
+	if err != nil {
+		return err
+	}
+	batches := make([]*validate.Batch, len(prepared))
+	for i, u := range prepared {
+		batches[i] = &u.batch
+	}
+	outcomes, err := c.in.commit(ctx, batches, func(int) string { return "body" })
+	if err != nil {
+		return err
+	}
+	var moved []*streamUpdate
+	var concurrent []intake.Point
+	for i, u := range prepared {
 		switch outcomes[i].Status {
 		case storage.Applied, storage.Duplicate:
-			u.reportTo(report)
+			concurrent = append(concurrent, c.settle(u)...)
 		case storage.Moved:
-			pending = append(pending, u)
+			moved = append(moved, u)
 		default:
-			return nil, outcomeError(outcomes[i], "body")
+			return outcomeError(outcomes[i], "body")
 		}
 		u.batch, u.outcomes = validate.Batch{}, nil // frees the checkpoint
 	}
-	return pending, nil
+	if c.pending = append(moved, c.pending...); len(concurrent) > 0 {
+		c.enqueue(concurrent)
+	}
+	return nil
 }
 
-// prepareUpdates reads the current checkpoints and returns one batch for each of the
-// first updates, until maxCommitBytes is reached.
-func (in *Ingester) prepareUpdates(ctx context.Context, updates []*streamUpdate) ([]*validate.Batch, error) {
-	if err := in.node.Admits(); err != nil {
+// prepareEntry reads the current checkpoints, and takes updates from pending until their
+// batches reach maxCommitBytes.
+func (c *pointCommit) prepareEntry(ctx context.Context) (prepared []*streamUpdate, err error) {
+	if err := c.in.node.Admits(); err != nil {
 		return nil, err // before the work that commit would discard
 	}
-	validator, err := in.newValidator()
+	validator, err := c.in.newValidator()
 	if err != nil {
 		return nil, err
 	}
-	var batches []*validate.Batch
+	now := c.in.node.Now()
+	session := stream.NewSession(streamStore{ctx, c.in.node.Store()}, now, c.heard)
+	var deferred []*streamUpdate
 	var values uint64
-	size, now := 0, in.node.Now()
-	for group := range slices.Chunk(updates, checkpointsPerRead) {
+	for size := 0; size < maxCommitBytes && len(c.pending) > 0; {
+		group := c.pending[:min(len(c.pending), checkpointsPerRead)]
+		c.pending = c.pending[len(group):]
 		keys := make([]storage.MarkKey, len(group))
 		for i, u := range group {
-			keys[i] = u.points[0].Stream
+			keys[i] = c.key(&u.points[0])
 		}
-		checkpoints, err := in.node.Store().Marks(ctx, keys)
+		checkpoints, err := c.in.node.Store().Marks(ctx, keys)
 		if err != nil {
 			return nil, err
 		}
 		for i, u := range group {
-			if err := u.prepare(&validator, checkpoints[i], now); err != nil {
-				return nil, err
+			if c.legacy {
+				err = u.prepareLegacy(c.in, &validator, checkpoints[i], now)
+			} else {
+				err = u.prepare(c.in, &validator, checkpoints[i], session)
 			}
-			batches = append(batches, &u.batch)
-			values += u.batch.ValueCount()
-			size += u.sizeBytes()
-		}
-		if size >= maxCommitBytes {
-			break
+			switch {
+			case errors.Is(err, stream.ErrDeferred):
+				deferred = append(deferred, u)
+			case err != nil:
+				return nil, err
+			default:
+				prepared = append(prepared, u)
+				values += u.batch.ValueCount()
+				size += u.sizeBytes()
+			}
 		}
 	}
+	c.pending = append(deferred, c.pending...)
 	// A larger request might never pass the limit on the rate of values, and
 	// its sender would retry it forever.
-	return batches, validate.CheckValueCount(values, "body")
+	return prepared, validate.CheckValueCount(values, "body")
 }
 
-// prepare computes the values that the points add after the checkpoint before.
-func (u *streamUpdate) prepare(v *validate.Validator, before []byte, now time.Time) error {
-	u.batch, u.outcomes = validate.Batch{Stream: true, Atomic: true}, make([]pointOutcome, len(u.points))
-	checkpoint := before
+// prepare computes the values that the points add after a stored checkpoint.
+func (u *streamUpdate) prepare(in *Ingester, v *validate.Validator, stored []byte, session *stream.Session) error {
+	u.reset()
+	st, err := session.Open(u.points[0].Stream, stored, u.points[0].Point)
+	if err != nil {
+		return err
+	}
+	var reports []storage.SeriesReport
 	for i, p := range u.points {
-		added, next, verdict, err := stream.Next(checkpoint, p.Point, now)
-		if errors.Is(err, stream.ErrCorrupt) {
+		r, err := st.Next(p.Point)
+		if err != nil {
 			return err
 		}
-		switch {
-		case err != nil:
-			u.batch.CountRejected(intake.ReasonBadPoint)
-		case verdict == stream.Conflict:
-			u.batch.CountRejected(intake.ReasonSharedStream)
-		case added != nil:
-			// The point covers (Start, At], and goes into the last bucket that it touches.
-			start := v.Tiers.Base().Floor((p.At - 1) / int64(time.Second))
-			refusal, err := v.CheckTime(start)
-			if err != nil {
-				return err
-			}
-			if refusal != nil {
-				u.outcomes[i].refusal = intake.NewRefusal(refusal.Reason, refusal.Message)
-				u.batch.CountRejected(refusal.Reason)
-				continue
-			}
-			added.Coarsen(v.Precision)
-			encoded, err := added.MarshalBinary()
-			if err != nil {
-				return err
-			}
-			delta := storage.Delta{Metric: string(p.Metric), Node: p.Node, Start: start, Sketch: encoded, Count: added.Count()}
-			u.batch.Data.Deltas = append(u.batch.Data.Deltas, delta)
+		if ok, err := u.record(v, i, p.Metric, r); err != nil {
+			return err
+		} else if !ok {
+			continue
 		}
-		checkpoint, u.outcomes[i] = next, pointOutcome{verdict: verdict, err: err}
+		st.Accept(r)
+		if start := bucketOf(v, p); showsLiveness(p, r.Verdict) && start >= v.Oldest {
+			reports = append(reports, storage.SeriesReport{Metric: string(p.Metric), Node: p.Node, At: start, Ended: p.End})
+		}
 	}
-	switch {
-	case len(checkpoint) > storage.MaxMarkBytes:
-		u.batch.RejectAll(errLargeCheckpoint.Reason, errLargeCheckpoint.Message)
-	case !bytes.Equal(checkpoint, before):
-		u.batch.Checkpoints = []storage.Mark{{Key: u.points[0].Stream, Before: storage.MarkHash(before), Value: checkpoint}}
+	change, err := st.Change()
+	if err != nil {
+		return err
 	}
+	u.batch.StreamFields = storage.Marked{Sender: markOf(change.Sender), Family: change.Family, FamilySize: uint32(change.FamilySize)}
+	if len(reports) > 0 {
+		u.batch.StreamFields.Reports = in.node.Store().NeededReports(reports)
+	}
+	u.setCheckpoints(change.Writes...)
 	return nil
+}
+
+// showsLiveness reports whether a point tells of the life of its series without adding values.
+func showsLiveness(p intake.Point, what stream.Verdict) bool {
+	if p.End {
+		return what == stream.Ended
+	}
+	return what == stream.Repeated || what == stream.Baseline || what == stream.Unheard
+}
+
+func (u *streamUpdate) reset() {
+	u.batch, u.outcomes = validate.Batch{Stream: true, Atomic: true}, make([]pointOutcome, len(u.points))
+}
+
+// bucketOf returns the start of the last base bucket that a point, (Start, At], touches.
+func bucketOf(v *validate.Validator, p intake.Point) int64 {
+	return v.Tiers.Base().Floor((p.At - 1) / int64(time.Second))
+}
+
+// record notes the result of point i, and adds its values to the batch. It returns false
+// if the point is rejected and must leave the checkpoint unchanged.
+func (u *streamUpdate) record(v *validate.Validator, i int, metric window.Metric, r stream.Result) (bool, error) {
+	p := u.points[i]
+	u.outcomes[i] = pointOutcome{verdict: r.Verdict, baseline: r.Baseline, err: r.Invalid}
+	switch {
+	case p.End:
+		return r.Invalid == nil, nil
+	case r.Invalid != nil:
+		u.batch.CountRejected(intake.ReasonBadPoint)
+		return false, nil
+	case r.Verdict == stream.Conflict:
+		u.batch.CountRejected(intake.ReasonSharedStream)
+		return false, nil
+	case r.Adds == nil:
+		return true, nil
+	}
+	start := bucketOf(v, p)
+	refusal, err := v.CheckTime(start)
+	if err != nil {
+		return false, err
+	}
+	if refusal != nil {
+		u.reject(i, intake.NewRefusal(refusal.Reason, refusal.Message))
+		return false, nil
+	}
+	r.Adds.Coarsen(v.Precision)
+	encoded, err := r.Adds.MarshalBinary()
+	if err != nil {
+		return false, err
+	}
+	u.batch.Data.Deltas = append(u.batch.Data.Deltas, storage.Delta{Metric: string(metric), Node: p.Node, Start: start, Sketch: encoded, Count: r.Adds.Count()})
+	return true, nil
+}
+
+func (u *streamUpdate) reject(i int, why *intake.Refusal) {
+	u.outcomes[i].refusal = why
+	u.batch.CountRejected(why.Reason)
+}
+
+// setCheckpoints adds writes to the batch, or rejects it if one is too large.
+func (u *streamUpdate) setCheckpoints(writes ...stream.Write) {
+	for i := range writes {
+		if len(writes[i].After) > storage.MaxMarkBytes {
+			u.batch.Checkpoints = nil
+			u.batch.RejectAll(errLargeCheckpoint.Reason, errLargeCheckpoint.Message)
+			return
+		}
+		u.batch.Checkpoints = append(u.batch.Checkpoints, *markOf(&writes[i]))
+	}
+}
+
+// markOf converts a write, which may be nil.
+func markOf(w *stream.Write) *storage.Mark {
+	if w == nil {
+		return nil
+	}
+	return &storage.Mark{Key: w.Key, Before: storage.MarkHash(w.Before), Value: w.After}
 }
 
 // sizeBytes estimates the size of the prepared batch in the log.
@@ -209,21 +337,44 @@ func (u *streamUpdate) sizeBytes() int {
 	for _, d := range u.batch.Data.Deltas {
 		size += len(d.Metric) + len(d.Node) + len(d.Sketch)
 	}
+	if s := u.batch.StreamFields.Sender; s != nil {
+		size += len(s.Value)
+	}
+	for _, r := range u.batch.StreamFields.Reports {
+		size += len(r.Metric) + len(r.Node)
+	}
 	return size
 }
 
-// reportTo reports every point once the batch has been through commit.
-func (u *streamUpdate) reportTo(report Report) {
+// settle reports the points of an update that has been through commit. It returns those
+// that must be committed again, to a side stream.
+func (c *pointCommit) settle(u *streamUpdate) (concurrent []intake.Point) {
 	var all *intake.Refusal
 	if u.batch.Rejected() {
 		all = intake.NewRefusal(u.batch.Refusals[0].Reason, u.batch.Refusals[0].Message)
 	}
 	for i, p := range u.points {
 		o := u.outcomes[i]
-		if refusal := cmp.Or(all, o.refusal); refusal != nil {
-			report.Refuse(p, refusal)
-		} else {
-			report.Say(p, o.verdict, o.err)
+		switch refusal := cmp.Or(all, o.refusal); {
+		case p.End:
+		case refusal != nil:
+			c.report.Refuse(p, refusal)
+		case o.err == nil && o.verdict == stream.Concurrent:
+			p.Stream = p.Stream.Side(p.Start)
+			concurrent = append(concurrent, p)
+		default:
+			if c.report.Say(p, o.verdict, o.err); o.err == nil && o.verdict == stream.Baseline {
+				c.in.metrics.ObserveBaseline(o.baseline)
+			}
 		}
 	}
+	return concurrent
 }
+
+// streamStore is the stream.Store of one request.
+type streamStore struct {
+	ctx context.Context
+	*storage.DB
+}
+
+func (s streamStore) Read(keys []stream.Key) ([][]byte, error) { return s.Marks(s.ctx, keys) }

@@ -48,7 +48,8 @@ type Payload struct {
 	JSON bool // for protocols that have a JSON encoding besides protobuf
 }
 
-// Report receives the outcome of each point of a request exactly once.
+// Report receives the outcome of each point of a request exactly once, except for end
+// markers.
 type Report interface {
 	// Refuse records a rejected point.
 	Refuse(intake.Point, *intake.Refusal)

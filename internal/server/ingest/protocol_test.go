@@ -39,7 +39,7 @@ func wordProtocol(now time.Time) Protocol {
 					return nil, nil, invalidBody("bad age")
 				}
 				points = append(points, intake.Point{
-					Metric: "m", Node: f[0], Stream: intake.StreamKey(nil, []byte(f[1])),
+					Metric: "m", Node: f[0], Stream: identity(f[1]),
 					Point: stream.Point{At: now.Add(-age).UnixNano(), Value: new(sketch.Number)},
 				})
 			}
@@ -157,4 +157,10 @@ func TestProtocol_SplitsLargeRequestsIntoEntries(t *testing.T) {
 			t.Errorf("%d points reported and %d stored in %d entries, want %d in at least 2", counted, stored, after-before, streams)
 		}
 	})
+}
+
+// identity returns that of a stream that is its own sender.
+func identity(name string) stream.Identity {
+	key := intake.StreamKey(nil, []byte(name))
+	return stream.Identity{Key: key, Legacy: key, Sender: &stream.Sender{ID: intake.Hash([]byte(name))}}
 }

@@ -38,6 +38,9 @@ func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dm
 		if n := len(e.GetStream()); n != len(storage.MarkKey{}) {
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".stream", "16"), "%s.stream: %d bytes, want 16", field, n)
 		}
+		if !storage.IsStreamKey(storage.MarkKey(e.GetStream())) {
+			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".stream", ""), "%s.stream: the key is reserved", field)
+		}
 		if n := len(e.GetMemory()); n > storage.MaxMarkBytes {
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonTooLarge, field+".memory", fmt.Sprint(storage.MaxMarkBytes)),
 				"%s.memory: %d bytes, at most %d are accepted", field, n, storage.MaxMarkBytes)
@@ -74,6 +77,11 @@ func (in *Ingester) commitSalvaged(ctx context.Context, req *dmtv1.HandInStreams
 		res.Streams[i] = &dmtv1.StreamMemory{}
 		if len(e.GetMemory()) == 0 {
 			continue
+		}
+		if header, _ := stream.Split(e.GetMemory()); header.Sender != 0 {
+			if err := in.node.CheckStreams(); err != nil {
+				return nil, retryAfterUpgrade(err)
+			}
 		}
 		c, err := validator.Check(ctx, &dmtv1.Batch{Producer: e.GetStream(), ClusterId: req.GetClusterId(), Entries: e.GetEntries()}, i)
 		if err != nil {

@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"bytes"
 	"errors"
 	"slices"
 	"time"
@@ -9,7 +10,10 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -68,4 +72,38 @@ func (in *Ingester) checkMetrics(req *dmtv1.IngestRequest) error {
 // CheckMetric returns a retryable error if not all members can read a metric yet.
 func (in *Ingester) CheckMetric(m window.Metric) error {
 	return retryAfterUpgrade(in.node.CheckMetric(string(m)))
+}
+
+// errExtendedMetric is permanent, as in older releases: a retry would hold up all other
+// points of the sender until the upgrade is complete.
+var errExtendedMetric = intake.NewRefusal(api.ReasonMemberTooOld, "more than 16 labels or 1,024 bytes are accepted only once all members are upgraded")
+
+// prepareLegacy is prepare for a cluster that has not reached storage.ClusterFormat2. It
+// stores points as older members do: without resource labels, ends and senders.
+func (u *streamUpdate) prepareLegacy(in *Ingester, v *validate.Validator, stored []byte, now time.Time) error {
+	u.reset()
+	checkpoint := stored
+	for i, p := range u.points {
+		if p.End {
+			continue
+		}
+		metric := p.Metric.WithoutResource()
+		if in.node.CheckMetric(string(metric)) != nil {
+			u.reject(i, errExtendedMetric)
+			continue
+		}
+		adds, next, verdict, err := stream.Next(checkpoint, p.Point, now)
+		if errors.Is(err, stream.ErrCorrupt) {
+			return err
+		}
+		if ok, err := u.record(v, i, metric, stream.Result{Verdict: verdict, Adds: adds, Invalid: err}); err != nil {
+			return err
+		} else if ok {
+			checkpoint = next
+		}
+	}
+	if !bytes.Equal(checkpoint, stored) {
+		u.setCheckpoints(stream.Write{Key: u.points[0].Stream.Legacy, Before: stored, After: checkpoint})
+	}
+	return nil
 }

@@ -46,6 +46,8 @@ type Metrics struct {
 	otlpPoints            *prometheus.CounterVec // outcome
 	remoteWriteHistograms *prometheus.CounterVec // outcome
 	remoteWriteIgnored    *prometheus.CounterVec // kind
+	baselines             *prometheus.CounterVec // cause
+	forgottenStreams      prometheus.Counter
 
 	queries    *prometheus.HistogramVec // read
 	rowsMerged prometheus.Counter
@@ -88,6 +90,8 @@ func New() *Metrics {
 	m.refusedSketches = counters("dmt_ingest_refused_sketches_total", "Sketches and points that this member has rejected as the leader after decoding them, by reason.", "reason")
 	m.otlpPoints = counters("dmt_otlp_points_total", "Points of OpenTelemetry that this member has settled as the leader, by outcome.", "outcome")
 	m.remoteWriteHistograms = counters("dmt_remote_write_histograms_total", "Native histograms of Prometheus that this member has settled as the leader, by outcome.", "outcome")
+	m.baselines = counters("dmt_stream_baselines_total", "First points of cumulative streams whose values this member has not counted as the leader, by cause.", "cause")
+	m.forgottenStreams = counter("dmt_streams_forgotten_total", "Ended or silent metric streams that this member has forgotten as the leader.")
 	m.remoteWriteIgnored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides native histograms, by kind: taken by this member as the leader, and ignored.", "kind")
 	m.queries = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name: "dmt_query_seconds", Help: "Time to answer a query, by read level.", Buckets: secondsBuckets,
@@ -109,6 +113,9 @@ func New() *Metrics {
 		m.remoteWriteHistograms.WithLabelValues(v.String())
 	}
 	m.remoteWriteHistograms.WithLabelValues("refused")
+	for c := range stream.Causes {
+		m.baselines.WithLabelValues(c.String())
+	}
 	for k := range remotewrite.Kinds {
 		m.remoteWriteIgnored.WithLabelValues(k.String())
 	}
@@ -141,6 +148,14 @@ func (m *Metrics) ObserveOTLP(accepted, rejected, ignored uint64) {
 	m.otlpPoints.WithLabelValues("refused").Add(float64(rejected))
 	m.otlpPoints.WithLabelValues("ignored").Add(float64(ignored))
 }
+
+// ObserveBaseline records a first point whose values were not counted.
+func (m *Metrics) ObserveBaseline(cause stream.Cause) {
+	m.baselines.WithLabelValues(cause.String()).Inc()
+}
+
+// ObserveForgotten records that n metric streams were forgotten.
+func (m *Metrics) ObserveForgotten(n int) { m.forgottenStreams.Add(float64(n)) }
 
 // ObserveRemoteWrite records the outcomes of the samples of a remote write.
 func (m *Metrics) ObserveRemoteWrite(r *remotewrite.Report) {

@@ -26,6 +26,9 @@ type Batch struct {
 	Stream      bool
 	Checkpoints []storage.Mark
 
+	// StreamFields holds the fields of cluster format 2, without Marks and Deltas.
+	StreamFields storage.Marked
+
 	// Acked is the sequence number up to which the producer has seen
 	// acknowledgements, or 0. PreviousIncarnation is the same for its earlier ID.
 	Acked               uint64
@@ -53,8 +56,9 @@ func (b *Batch) CountRejected(reason string) {
 }
 
 // startsStream reports whether the batch stores the first checkpoint of a metric stream.
+// With a second checkpoint, a known stream moves to another key.
 func (b *Batch) startsStream() bool {
-	return len(b.Checkpoints) > 0 && b.Checkpoints[0].Before == storage.MarkHash(nil)
+	return len(b.Checkpoints) == 1 && b.Checkpoints[0].Before == storage.MarkHash(nil)
 }
 
 // ValueCount returns the number of values in the accepted entries.

@@ -124,6 +124,7 @@ type State interface {
 	Census() storage.Census
 	CensusAt(t int64) storage.Census
 	MarkCount() int
+	LiveStreams() int
 	KnowsProducer(storage.ProducerID) bool
 	Knows(metric, node string) (m, n, series bool)
 	LabelledAt(name string, t int64) int
@@ -131,7 +132,13 @@ type State interface {
 }
 
 // used returns the usage that status and alarms show.
-func used(s State) counts { return usage(s, s.Census()) }
+// used returns the usage that status and alarms show. It leaves out the streams that would
+// make room for new ones.
+func used(s State) counts {
+	c := usage(s, s.Census())
+	c[streamKind] = int64(s.LiveStreams())
+	return c
+}
 
 // usedAt returns the usage that data of time t are judged by. It never rises with t.
 func usedAt(s State, t int64) counts { return usage(s, s.CensusAt(t)) }

@@ -32,6 +32,7 @@ func (f *fakeState) CensusAt(int64) storage.Census { return f.Census() }
 func (f *fakeState) Census() storage.Census {
 	return storage.Census{Producers: len(f.producers), Metrics: len(f.metrics), Nodes: len(f.nodes), Series: len(f.series)}
 }
+func (f *fakeState) LiveStreams() int                         { return f.streams }
 func (f *fakeState) MarkCount() int                           { return f.streams }
 func (f *fakeState) KnowsProducer(id storage.ProducerID) bool { return f.producers[id] }
 func (f *fakeState) Knows(m, n string) (metric, node, series bool) {

@@ -50,7 +50,7 @@ func encodeAll(t testing.TB, clockMs int64, batches []storage.Batch) []byte {
 
 func encodeMarked(t testing.TB, clockMs int64, list []storage.Marked) []byte {
 	t.Helper()
-	p, err := MarkedPayload(list)
+	p, err := MarkedPayload(list, storage.ClusterFormat1)
 	if err != nil {
 		t.Fatalf("MarkedPayload = %v", err)
 	}

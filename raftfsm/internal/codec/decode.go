@@ -72,8 +72,8 @@ func (r *reader) entry(e *storage.Entry) error {
 			r.Fail("%v", err)
 		}
 		e.Kind, e.Token = storage.KindToken, &t
-	case KindMarked:
-		e.Kind, e.Marked = storage.KindMarked, r.marked()
+	case KindMarked, KindStreams:
+		e.Kind, e.Marked = storage.KindMarked, r.marked(kind)
 	case KindVerify:
 		e.Kind = storage.KindVerify
 		copy(e.Verification[:], r.Next("verification", len(e.Verification)))
@@ -209,21 +209,53 @@ func (r *reader) deltas() []storage.Delta {
 	return deltas
 }
 
-func (r *reader) marked() []storage.Marked {
+func (r *reader) marked(kind byte) []storage.Marked {
 	list := make([]storage.Marked, r.Number("marked", min(MaxBatches, uint64(len(r.Rest)/2))))
 	for i := range list {
 		m := &list[i]
 		m.Marks = make([]storage.Mark, r.Number("marks", uint64(len(r.Rest)/minMarkBytes)))
 		for k := range m.Marks {
-			copy(m.Marks[k].Key[:], r.Next("key", len(storage.MarkKey{})))
-			m.Marks[k].Before = r.Uint64("before")
-			m.Marks[k].Value = r.Bytes("value", storage.MaxMarkBytes)
+			r.mark(&m.Marks[k])
 		}
-		if m.Deltas = r.deltas(); r.Err != nil {
+		if m.Deltas = r.deltas(); kind == KindStreams {
+			r.streamFields(m)
+		}
+		if r.Err != nil {
 			return nil
 		}
 	}
 	return list
+}
+
+func (r *reader) mark(m *storage.Mark) {
+	copy(m.Key[:], r.Next("key", len(m.Key)))
+	m.Before = r.Uint64("before")
+	m.Value = r.Bytes("value", storage.MaxMarkBytes)
+}
+
+// streamFields reads the fields that KindStreams adds to KindMarked.
+func (r *reader) streamFields(m *storage.Marked) {
+	flags := r.Number("flags", streamFlags)
+	m.Forget = flags&forgets != 0
+	if flags&hasSender != 0 {
+		m.Sender = new(storage.Mark)
+		r.mark(m.Sender)
+	}
+	if flags&hasFamily != 0 {
+		if m.Family, m.FamilySize = r.Uint64("family"), uint32(r.Number("family size", math.MaxUint32)); m.Family == 0 {
+			r.Fail("family: 0")
+		}
+	}
+	if flags&hasReports == 0 {
+		return
+	}
+	var last storage.SeriesReport
+	for n := r.Number("reports", uint64(len(r.Rest))); n > 0 && r.Err == nil; n-- {
+		last.Metric, last.Node = r.name("metric", last.Metric), r.name("node", last.Node)
+		last.At += r.Varint("start")
+		last.Ended = r.Number("ended", 1) == 1
+		m.Reports = append(m.Reports, last)
+	}
 }
 
 // sums reads the sums of batches.

@@ -126,6 +126,17 @@ import (
 // kind 15, InitFormat: the body of kind 2, then that of kind 14. A new cluster thus
 // never exists without its format.
 //
+// kind 16, Streams: kind 13 with the additions of cluster format 2. Each element ends
+// with a byte of flags, and the fields that these announce:
+//
+//	+-------+----------------+-------------------+------------------------------------+
+//	| flags | 1: sender, one | 2: family, u64 BE | 4: uvarint n, then n reports:      |
+//	| u8    | mark as above  | . size, uvarint   | metric . node . start as in a      |
+//	|       |                |                   | delta . ended, uvarint, 0 or 1     |
+//	+-------+----------------+-------------------+------------------------------------+
+//
+// Flag 8 says that the removed checkpoints are forgotten.
+//
 // "As before" refers to the previous delta of the batch; the first start is relative
 // to zero. A batch usually has few metrics or few nodes, and one or two starts, so a
 // delta takes about 5 bytes plus its sketch and the name that changed.
@@ -153,6 +164,8 @@ const (
 	KindToken  = 12
 	KindMarked = 13
 
+	KindStreams = 16
+
 	// These two set the cluster format, so it does not gate them.
 
 	KindFormat     = 14
@@ -176,7 +189,16 @@ const (
 	minBatchBytes = 16 + 1 + 1 + 8 + 2 + 1
 	minDeltaBytes = 5
 	minMarkBytes  = 16 + 8 + 1
-	maxNameLen    = 1 << 12 // far above the limits of metric and node
+	maxNameLen    = 1 << 12 // window.MaxMetricBytes; nodes are shorter
+)
+
+// Flags of an element of KindStreams.
+const (
+	hasSender = 1 << iota
+	hasFamily
+	hasReports
+	forgets
+	streamFlags = hasSender | hasFamily | hasReports | forgets
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -21,7 +21,7 @@ type Payload struct {
 	sums  []batchSum
 }
 
-// Kind returns KindBatches or KindMarked.
+// Kind returns KindBatches, KindMarked or KindStreams.
 func (p *Payload) Kind() byte { return p.kind }
 
 // Size returns the encoded size in bytes, excluding sums.
@@ -49,16 +49,26 @@ func BatchPayload(batches []storage.Batch) (Payload, error) {
 	return p, nil
 }
 
-// MarkedPayload encodes values together with their stream checkpoints. The error is
-// ErrTooLarge or names an invalid element.
-func MarkedPayload(list []storage.Marked) (Payload, error) {
+// MarkedPayload encodes values together with their stream checkpoints, for a cluster of
+// the given format. The error is ErrTooLarge or names an invalid element.
+func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload, error) {
 	if len(list) > MaxBatches {
 		return Payload{}, ErrTooLarge
 	}
 	p := Payload{kind: KindMarked, count: len(list)}
+	if format >= storage.ClusterFormat2 {
+		p.kind = KindStreams
+	}
 	for i := range list {
 		var err error
-		if p.body, err = appendMarked(p.body, &list[i]); err != nil {
+		switch p.body, err = appendMarked(p.body, &list[i]); {
+		case err != nil:
+		case p.kind == KindStreams:
+			p.body, err = appendStreamFields(p.body, &list[i])
+		case list[i].Format() >= storage.ClusterFormat2:
+			err = errors.New("needs cluster format 2")
+		}
+		if err != nil {
 			return Payload{}, fmt.Errorf("marked[%d]: %w", i, err)
 		}
 		if len(p.body) > MaxEntryBytes-entryOverhead {
@@ -188,14 +198,56 @@ func appendDeltas(b []byte, deltas []storage.Delta) ([]byte, error) {
 func appendMarked(b []byte, m *storage.Marked) ([]byte, error) {
 	b = binary.AppendUvarint(b, uint64(len(m.Marks)))
 	for i := range m.Marks {
-		k := &m.Marks[i]
-		if len(k.Value) > storage.MaxMarkBytes {
-			return nil, fmt.Errorf("marks[%d]: %d bytes, at most %d", i, len(k.Value), storage.MaxMarkBytes)
+		var err error
+		if b, err = appendMark(b, &m.Marks[i]); err != nil {
+			return nil, fmt.Errorf("marks[%d]: %w", i, err)
 		}
-		b = binary.BigEndian.AppendUint64(append(b, k.Key[:]...), k.Before)
-		b = appendText(b, k.Value)
 	}
 	return appendDeltas(b, m.Deltas)
+}
+
+func appendMark(b []byte, m *storage.Mark) ([]byte, error) {
+	if len(m.Value) > storage.MaxMarkBytes {
+		return nil, fmt.Errorf("%d bytes, at most %d", len(m.Value), storage.MaxMarkBytes)
+	}
+	return appendText(binary.BigEndian.AppendUint64(append(b, m.Key[:]...), m.Before), m.Value), nil
+}
+
+// appendStreamFields encodes the fields that KindStreams adds to KindMarked.
+func appendStreamFields(b []byte, m *storage.Marked) (_ []byte, err error) {
+	flags := len(b)
+	b = append(b, 0)
+	if m.Forget {
+		b[flags] |= forgets
+	}
+	if m.Sender != nil {
+		b[flags] |= hasSender
+		if b, err = appendMark(b, m.Sender); err != nil {
+			return nil, fmt.Errorf("sender: %w", err)
+		}
+	}
+	if m.Family != 0 {
+		b[flags] |= hasFamily
+		b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, m.Family), uint64(m.FamilySize))
+	}
+	if len(m.Reports) == 0 {
+		return b, nil
+	}
+	b[flags] |= hasReports
+	b = binary.AppendUvarint(b, uint64(len(m.Reports)))
+	var last storage.SeriesReport
+	for i, r := range m.Reports {
+		if r.Metric == "" || r.Node == "" || len(r.Metric) > maxNameLen || len(r.Node) > maxNameLen {
+			return nil, fmt.Errorf("reports[%d]: metric or node is empty or too long", i)
+		}
+		b = appendName(appendName(b, r.Metric, last.Metric), r.Node, last.Node)
+		b = append(binary.AppendVarint(b, r.At-last.At), 0)
+		if r.Ended {
+			b[len(b)-1] = 1
+		}
+		last = r
+	}
+	return b, nil
 }
 
 func appendName(b []byte, name, before string) []byte {

@@ -1,0 +1,166 @@
+package otlp
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	serviceName = "service.name"
+	instanceID  = "service.instance.id"
+)
+
+// builtinLabels are the resource labels that need no setting.
+var builtinLabels = []string{"job", "service_name", "unit"}
+
+// MaxResourceLabels bounds Options.ResourceLabels.
+const MaxResourceLabels = window.MaxResourceLabels - 3
+
+// CheckResourceLabels returns an error if attributes cannot be Options.ResourceLabels.
+func CheckResourceLabels(attributes []string) error {
+	if len(attributes) > MaxResourceLabels {
+		return fmt.Errorf("%d attributes, at most %d are kept", len(attributes), MaxResourceLabels)
+	}
+	taken := slices.Clone(builtinLabels)
+	for _, a := range attributes {
+		name, ok := intake.LabelName(a)
+		switch {
+		case !ok || len(name) > window.MaxLabelValueBytes:
+			return fmt.Errorf("%.80q cannot name a label", a)
+		case slices.Contains(taken, name):
+			return fmt.Errorf("%q would be the label %s, which is already kept", a, name)
+		}
+		taken = append(taken, name)
+	}
+	return nil
+}
+
+// origin holds everything that the points of one resource share.
+type origin struct {
+	node        string
+	nodeRefused *intake.Refusal // why its points are refused, nil if they are not
+	nodeWarning *intake.Refusal // what to say of each of its points, or nil
+	language    string          // of the SDK
+	coarseClock bool            // see stream.Point.Instant
+	labels      []window.Label  // resource labels, without the unit
+
+	sender            *stream.Sender
+	service, instance string
+	process           key // begins the stream keys of cluster format 1
+}
+
+func newOrigin(from attributes, o Options) origin {
+	r := origin{language: textOf(from, "telemetry.sdk.language"), service: textOf(from, serviceName), instance: textOf(from, instanceID)}
+	r.node, r.nodeWarning, r.nodeRefused = nodeOf(from, o.NodeAttribute)
+	r.sender = senderOf(from, o.NodeAttribute)
+
+	// The JavaScript SDK has a clock of milliseconds. A Collector that scrapes such a
+	// program copies its language, and adds the scheme of the target.
+	scraped := textOf(from, "url.scheme")+textOf(from, "http.scheme") != ""
+	r.coarseClock = (r.language == "nodejs" || r.language == "webjs") && !scraped
+
+	job := r.service
+	if namespace := textOf(from, "service.namespace"); namespace != "" && job != "" {
+		job = namespace + "/" + job
+	}
+	r.labels = appendResourceLabel(appendResourceLabel(nil, "job", job), "service_name", r.service)
+	for _, name := range o.ResourceLabels {
+		r.labels = appendResourceLabel(r.labels, name, textOf(from, name))
+	}
+
+	r.process.text(keyVersion)
+	r.process.text(r.node)
+	for _, name := range processAttributes {
+		r.process.text(textOf(from, name))
+	}
+	return r
+}
+
+// appendResourceLabel adds a label unless its value is empty. A value that no label can
+// hold is repaired, because a view cannot drop it as it drops the attribute of a point.
+func appendResourceLabel(labels []window.Label, name, value string) []window.Label {
+	if value == "" {
+		return labels
+	}
+	value = strings.Map(func(r rune) rune {
+		if unicode.IsPrint(r) {
+			return r
+		}
+		return utf8.RuneError
+	}, value)
+	name, _ = intake.LabelName(name) // see CheckResourceLabels
+	return append(slices.Clip(labels), window.Label{Name: window.ResourcePrefix + name, Value: intake.Shorten(value, window.MaxLabelValueBytes)})
+}
+
+// senderOf identifies the process of a resource. Without an instance ID all attributes
+// count. With one, those that tell forked workers and nodes apart suffice, so that the
+// others may change.
+func senderOf(from attributes, nodeAttribute string) *stream.Sender {
+	hasID := textOf(from, instanceID) != ""
+	hashes := make([]uint64, 0, len(from))
+	var b key
+	for _, a := range from {
+		name := a.GetKey()
+		if hasID && name != nodeAttribute && !slices.Contains(processAttributes, name) && !slices.Contains(nodeAttributes, name) {
+			continue
+		}
+		b = b[:0]
+		b.text(name)
+		if _, text, ok := scalar(a.GetValue()); ok {
+			b = append(append(b, 0), text...)
+		} else {
+			// It fails only for text that is not UTF-8, which the decoder has rejected.
+			b, _ = proto.MarshalOptions{Deterministic: true}.MarshalAppend(append(b, 1), a.GetValue())
+		}
+		hashes = append(hashes, intake.Hash(b))
+	}
+	slices.Sort(hashes)
+	hashes = slices.Compact(hashes)
+
+	s := new(stream.Sender)
+	b = append(b[:0], "otlp sender"...)
+	for _, h := range hashes {
+		b = binary.BigEndian.AppendUint64(b, h)
+		s.Attributes = append(s.Attributes, uint32(h>>32))
+	}
+	if s.ID, s.Attributes = intake.Hash(b), slices.Compact(s.Attributes); len(s.Attributes) > stream.MaxSenderAttributes {
+		s.Attributes = nil
+	}
+	return s
+}
+
+// identify returns the identity of a point's stream. instrument holds its scope, name,
+// unit and type, and series adds its attributes. Both begin with r.process.
+func (r *origin) identify(instrument, series key, p stream.Point) stream.Identity {
+	id := stream.Identity{Legacy: intake.StreamKey(r.process, series), Sender: r.sender}
+	sender := binary.BigEndian.AppendUint64(nil, r.sender.ID)
+	start := binary.BigEndian.AppendUint64(nil, uint64(p.Start))
+	name := sha256.Sum256(series[len(r.process):])
+	if p.Cumulative {
+		id.Key = intake.StreamKey(sender, slices.Concat(sender, name[:], start))
+		id.Group = intake.GroupHash(slices.Concat(start, instrument[len(r.process):]))
+	} else {
+		id.Key = intake.StreamKey(sender, slices.Concat(sender, name[:]))
+	}
+	if p.Start == 0 {
+		return id
+	}
+	family := key(slices.Concat(name[:], start))
+	family.text(r.service)
+	if id.Family = intake.Hash(family); r.instance != "" {
+		family.text(r.instance)
+		id.Family, id.BareFamily = intake.Hash(family), id.Family
+	}
+	return id
+}

@@ -1,0 +1,91 @@
+package stream
+
+import (
+	"encoding/binary"
+	"math"
+	"time"
+)
+
+// Key is the key of a checkpoint or of a sender record.
+type Key = [16]byte
+
+// Header is the part of a checkpoint that the store indexes. Checkpoints of cluster
+// format 1 have none.
+type Header struct {
+	// LastMs is the time of the newest point that has changed the checkpoint, in Unix
+	// milliseconds, rounded up.
+	LastMs int64
+	// EndedMs is the time at which the sender has declared the end of the stream, or 0.
+	EndedMs int64
+
+	// Sender, Family and Group are those of the stream's Identity. Sender is not 0.
+	Sender, Family uint64
+	Group          uint32
+}
+
+// Flags of a header: which of the optional fields follow.
+const (
+	hasGroup = 1 << iota
+	hasFamily
+	hasEnd
+	headerFlags = hasGroup | hasFamily | hasEnd
+)
+
+// maxMs is the greatest time in milliseconds whose nanoseconds fit an int64.
+const maxMs = math.MaxInt64 / int64(time.Millisecond)
+
+// wrap returns a checkpoint with this header. body is the state of a delta, cumulative or
+// scraped stream. Times are uvarints, and a field that is 0 is omitted.
+//
+//	0      1       2
+//	+------+-------+--------------+------+-------------+--------------+-------+------+
+//	| 0x41 | flags | sender, 8 BE | last | group, 4 BE | family, 8 BE | ended | body |
+//	+------+-------+--------------+------+-------------+--------------+-------+------+
+func (h Header) wrap(body []byte) []byte {
+	b := append(make([]byte, 0, 40+len(body)), headerVersion, 0)
+	b = binary.AppendUvarint(binary.BigEndian.AppendUint64(b, h.Sender), uint64(h.LastMs))
+	if h.Group != 0 {
+		b[1] |= hasGroup
+		b = binary.BigEndian.AppendUint32(b, h.Group)
+	}
+	if h.Family != 0 {
+		b[1] |= hasFamily
+		b = binary.BigEndian.AppendUint64(b, h.Family)
+	}
+	if h.EndedMs != 0 {
+		b[1] |= hasEnd
+		b = binary.AppendUvarint(b, uint64(h.EndedMs))
+	}
+	return append(b, body...)
+}
+
+// Split returns the header and the body of a checkpoint. Without a valid header, it
+// returns the zero Header and the whole checkpoint.
+func Split(checkpoint []byte) (h Header, body []byte) {
+	if len(checkpoint) == 0 || checkpoint[0] != headerVersion {
+		return Header{}, checkpoint
+	}
+	r := newReader(checkpoint[1:])
+	flags := r.Byte("flags")
+	h.Sender = r.Uint64("sender")
+	h.LastMs = int64(r.Number("last", uint64(maxMs)))
+	if flags&hasGroup != 0 {
+		h.Group = r.uint32()
+		r.check(h.Group != 0)
+	}
+	if flags&hasFamily != 0 {
+		h.Family = r.Uint64("family")
+		r.check(h.Family != 0)
+	}
+	if flags&hasEnd != 0 {
+		h.EndedMs = int64(r.Number("ended", uint64(maxMs)))
+		r.check(h.EndedMs != 0)
+	}
+	if r.Err != nil || flags&^headerFlags != 0 || h.Sender == 0 || len(r.Rest) == 0 {
+		return Header{}, checkpoint
+	}
+	return h, r.Rest
+}
+
+// ceilMs converts positive Unix nanoseconds to milliseconds, rounding up.
+func ceilMs(ns int64) int64 { return (ns-1)/int64(time.Millisecond) + 1 }

@@ -1,0 +1,148 @@
+package storage
+
+import (
+	"cmp"
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/binread"
+)
+
+// From ClusterFormat2 on, streams are forgotten only through the log: the leader chooses
+// them, and a Marked with Forget removes them. The state keeps a watermark of all that
+// was removed, so that a replay of their points can be recognised.
+
+// StreamSilence is how long a stream has no point before it may make room for a new one.
+// It must exceed the export interval of live senders by stream.Refresh. A longer time
+// needs more room during a roll-out.
+const StreamSilence = time.Hour
+
+// watermarkKey is the key of the mark that holds the watermark.
+var watermarkKey = MarkKey([]byte("\xffforgotten marks"))
+
+// watermark holds the greatest times of all forgotten streams, in Unix milliseconds.
+type watermark struct {
+	lastMs    int64 // of a point
+	changedMs int64 // log clock
+}
+
+// encode writes the value of the watermark's mark:
+//
+//	zigzag point time (ms) . zigzag log clock (ms)
+func (w watermark) encode() []byte {
+	return binary.AppendVarint(binary.AppendVarint(nil, w.lastMs), w.changedMs)
+}
+
+// parseWatermark returns the zero watermark for an empty value.
+func parseWatermark(b []byte) watermark {
+	r := binread.Reader{Rest: b}
+	return watermark{r.Varint("point time"), r.Varint("log clock")}
+}
+
+// raiseForgotten includes a forgotten stream in the watermark.
+func (db *DB) raiseForgotten(m mark) {
+	w := db.marks.forgotten
+	db.setForgotten(watermark{max(w.lastMs, m.LastMs), max(w.changedMs, m.changedMs)})
+}
+
+// lowerForgotten follows a log clock that is set back. A watermark in the future would
+// make every new stream look like a replay.
+func (db *DB) lowerForgotten(clockMs int64) {
+	if w := db.marks.forgotten; w != (watermark{}) {
+		db.setForgotten(watermark{min(w.lastMs, clockMs), w.changedMs})
+	}
+}
+
+func (db *DB) setForgotten(w watermark) {
+	if w != db.marks.forgotten {
+		db.setMark(watermarkKey, w.encode())
+	}
+}
+
+// ForgottenMs returns the time of the newest point of all streams that were forgotten
+// through the log, in Unix milliseconds, or 0.
+func (db *DB) ForgottenMs() int64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.marks.forgotten.lastMs
+}
+
+// MarksKnownFrom returns the log clock, in unix milliseconds, after which no mark was set that
+// is forgotten by now.
+func (db *DB) MarksKnownFrom() int64 {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return max(db.marks.forgotten.changedMs, db.live.horizonMs()+(SeenHorizon-MarkMemory).Milliseconds())
+}
+
+// LiveStreams returns how many streams cannot make room for new ones: they have not ended,
+// and have had a point within StreamSilence. Before ClusterFormat2 that is all of them.
+func (db *DB) LiveStreams() int {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if db.cluster.Format < ClusterFormat2 {
+		return db.marks.streams
+	}
+	return db.marks.activeSince(silentBefore(db.live.clockMs))
+}
+
+// silentBefore returns the first slot of the streams that are not silent at a time.
+func silentBefore(ms int64) int64 { return (ms - StreamSilence.Milliseconds()) / activeSlotMs }
+
+func (t *marks) activeSince(slot int64) (n int) {
+	for s, count := range t.active {
+		if s >= slot {
+			n += count
+		}
+	}
+	return n
+}
+
+// IdleStream is a stream that may be forgotten.
+type IdleStream struct {
+	Key    MarkKey
+	Hash   uint64 // of its checkpoint
+	Sender uint64 // 0 for a checkpoint of ClusterFormat1
+	LastMs int64  // time of its newest point
+}
+
+// EndedStreams returns up to limit streams that have ended or are silent at the point time
+// atMs, oldest first. Their newest points are all before atMs.
+func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
+	db.mu.RLock()
+	atMs = min(atMs, db.live.clockMs)
+	slot := silentBefore(atMs)
+	none := db.marks.activeSince(slot) == db.marks.streams
+	db.mu.RUnlock()
+	if none { // spares a cluster at its limit the scan
+		return nil
+	}
+	return db.idleStreams(limit, func(m *mark) bool { return m.slot() < slot || m.EndedMs != 0 && m.LastMs < atMs })
+}
+
+// ExpiredStreams returns up to limit streams that have not changed for MarkMemory, oldest
+// first.
+func (db *DB) ExpiredStreams(limit int) []IdleStream {
+	return db.idleStreams(limit, func(m *mark) bool { return m.expired(db.live.expiryMs) })
+}
+
+// idleStreams calls match while it holds DB.mu.
+func (db *DB) idleStreams(limit int, match func(*mark) bool) []IdleStream {
+	var list []IdleStream
+	var m mark
+	var key MarkKey
+	db.mu.RLock()
+	if db.cluster.Format >= ClusterFormat2 {
+		for key, m = range db.marks.all {
+			if match(&m) && IsStreamKey(key) {
+				list = append(list, IdleStream{key, m.hash, m.Sender, m.LastMs})
+			}
+		}
+	}
+	db.mu.RUnlock()
+	slices.SortFunc(list, func(a, b IdleStream) int {
+		return cmp.Or(cmp.Compare(a.LastMs, b.LastMs), cmp.Compare(a.Sender, b.Sender))
+	})
+	return list[:min(limit, len(list))]
+}
