@@ -20,7 +20,7 @@ func (l *LimitFlags) Flags(cmd *cobra.Command) {
 	f.Int64Var(&l.metrics, "max-metrics", validate.DefaultMaxMetrics, "most `metrics` alive in the last hour, every combination of labels being one")
 	f.Int64Var(&l.nodes, "max-nodes", validate.DefaultMaxNodes, "most `nodes` alive in the last hour")
 	f.Int64Var(&l.series, "max-series", validate.DefaultMaxSeries, "most `pairs` of a metric and a node alive in the last hour")
-	f.Int64Var(&l.streams, "max-streams", validate.DefaultMaxStreams, "most metric `streams` of OTLP and remote write, each kept for a week; 0 is no limit")
+	f.Int64Var(&l.streams, "max-streams", validate.DefaultMaxStreams, "most metric `streams` of OTLP and remote write; ended ones and those silent for an hour make room, oldest first; 0 is no limit")
 }
 
 // Limits returns the limits, or an error if one is negative.
