@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -93,6 +94,10 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		}
 		if err := a.show(s, &d); err != nil {
 			return err
+		}
+		ask.WarnUnits(s.Err, d.current.answer)
+		if !slices.Equal(d.base.answer.Units, d.current.answer.Units) {
+			ask.WarnUnits(s.Err, d.base.answer)
 		}
 		switch {
 		case err1 != nil:

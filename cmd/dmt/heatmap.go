@@ -74,6 +74,7 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 			}
 		}
 		a.NoteZone(s.Err, answer)
+		ask.WarnUnits(s.Err, answer)
 		if err != nil {
 			return ask.NoData(answer)
 		}

@@ -100,6 +100,7 @@ func runHistogram(ctx context.Context, s cli.Streams, a *binsArgs) error {
 		if serr := a.show(s, answer); serr != nil {
 			return serr
 		}
+		ask.WarnUnits(s.Err, answer)
 		if err != nil {
 			return ask.NoData(answer)
 		}

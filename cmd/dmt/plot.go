@@ -70,6 +70,7 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 			return err
 		}
 		a.shown.NoteZone(s.Err, answer)
+		ask.WarnUnits(s.Err, answer)
 		series, err := plot.FromAnswer(answer, step)
 		if err != nil {
 			return err

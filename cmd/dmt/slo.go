@@ -95,6 +95,7 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 		if serr := a.show(s, q.Counts[0], objective, v, answer); serr != nil {
 			return serr
 		}
+		ask.WarnUnits(s.Err, answer)
 		if err != nil {
 			return ask.NoData(answer)
 		}

@@ -31,6 +31,7 @@ type watchView struct {
 	shown    int
 	history  []float64 // of the first estimate
 	utcUntil int64     // as the last answer had it
+	units    []string  // that the last answer merged
 }
 
 // maxHistory is how many answers the line of the history has room for.
@@ -70,6 +71,10 @@ func (v *watchView) show(u client.Update) error {
 		v.utcUntil = u.UTCUntil
 		v.output.NoteZone(v.notes, u.Answer)
 	}
+	if !slices.Equal(u.Units, v.units) {
+		v.units = u.Units
+		ask.WarnUnits(v.notes, u.Answer)
+	}
 	switch {
 	case v.output.Format == "csv":
 		t := ask.Table(v.output, u.Answer)
@@ -93,6 +98,9 @@ func (v *watchView) draw(u client.Update) error {
 	fmt.Fprintf(&b, "%s  %s\n", cli.Cell(string(u.Metric)), v.head(u))
 	if v.output.NoteZone(&b, u.Answer); u.UTCUntil != 0 {
 		rows -= 2 // that line is longer than most terminals are wide
+	}
+	if ask.WarnUnits(&b, u.Answer); len(u.Units) > 1 {
+		rows -= 2 // this line wraps too
 	}
 	var err error
 	if v.picture {

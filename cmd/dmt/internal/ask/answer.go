@@ -17,11 +17,12 @@ import (
 // Note tells on stderr what an answer leaves out.
 func Note(to io.Writer, o *cli.Output, answer window.Answer) {
 	o.NoteZone(to, answer)
-	for _, note := range []string{missingNote(o, answer), quarantineNote(o, answer.Quarantines), unitsNote(answer.Units)} {
+	for _, note := range []string{missingNote(o, answer), quarantineNote(o, answer.Quarantines)} {
 		if note != "" {
 			cli.Say(to, "%s", note)
 		}
 	}
+	WarnUnits(to, answer)
 }
 
 // NoData is client.ErrNoData in words that name the question.
@@ -85,14 +86,12 @@ func quarantineNote(o *cli.Output, quarantines int) string {
 	return fmt.Sprintf(`%d quarantines may leave values out of this; see "dmt quarantine"`, quarantines)
 }
 
-// unitsNote warns that an answer merges values of different units. It is empty if it
-// does not.
-func unitsNote(units []string) string {
-	if len(units) < 2 {
-		return ""
+// WarnUnits writes one line if an answer merges values of different units.
+func WarnUnits(to io.Writer, answer window.Answer) {
+	if units := answer.Units; len(units) > 1 {
+		cli.Say(to, `warning: values of different units are merged (%s); select one with unit=%q, or use "dmt query --group-by unit"`,
+			cli.Printable(strings.Join(units, ", ")), units[0])
 	}
-	return fmt.Sprintf("warning: values of different units are merged (%s); select one with unit=%q, or use --group-by unit",
-		cli.Printable(strings.Join(units, ", ")), units[0])
 }
 
 // missingNamed is how many missing nodes the note below a table names. JSON has
