@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -328,7 +329,11 @@ func TestDecode_RefusesPointsWithAReason(t *testing.T) {
 	f("zero_threshold", func(p *point) { p.ZeroCount, p.Count, p.ZeroThreshold = 1, 3, 0.001 })
 	f("bad_label", func(p *point) { p.Attributes = attrs("=x") })
 	f("bad_label", func(p *point) { p.Attributes = attrs("a=" + strings.Repeat("x", 257)) })
-	f("too_many_labels", func(p *point) { p.Attributes = attrs(strings.Fields("a b c d e f g h i j k l m n o p q")...) })
+	f("too_many_labels", func(p *point) {
+		for i := range window.MaxLabels + 1 {
+			p.Attributes = append(p.Attributes, attrs(strings.Repeat("a", i+1))...)
+		}
+	})
 	f("nested_attribute", func(p *point) {
 		p.Attributes = []*common.KeyValue{{Key: "a", Value: &common.AnyValue{Value: &common.AnyValue_BytesValue{}}}}
 	})
@@ -339,7 +344,7 @@ func TestDecode_RefusesPointsWithAReason(t *testing.T) {
 	// A point without a value ends a stream, and is nothing to complain about.
 	ended := fortyTwo(1)
 	ended.Flags = 1
-	if points, answer = decode(t, request(attrs("host.name=a"), histogram("m", delta, ended)), Options{}); len(points) != 0 || answer.Text() != "" {
+	if points, answer = decode(t, request(attrs("host.name=a"), histogram("m", delta, ended)), Options{}); len(points) != 1 || !points[0].End || answer.Text() != "" {
 		t.Errorf("%d points, %s", len(points), answer.Text())
 	}
 }

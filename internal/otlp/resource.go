@@ -9,6 +9,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	common "go.opentelemetry.io/proto/otlp/common/v1"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
@@ -63,7 +64,7 @@ type origin struct {
 func newOrigin(from attributes, o Options) origin {
 	r := origin{language: textOf(from, "telemetry.sdk.language"), service: textOf(from, serviceName), instance: textOf(from, instanceID)}
 	r.node, r.nodeWarning, r.nodeRefused = nodeOf(from, o.NodeAttribute)
-	r.sender = senderOf(from, o.NodeAttribute)
+	r.sender = senderOf(from, r.node, o.NodeAttribute)
 
 	// The JavaScript SDK has a clock of milliseconds. A Collector that scrapes such a
 	// program copies its language, and adds the scheme of the target.
@@ -104,40 +105,47 @@ func appendResourceLabel(labels []window.Label, name, value string) []window.Lab
 }
 
 // senderOf identifies the process of a resource. Without an instance ID all attributes
-// count. With one, those that tell forked workers and nodes apart suffice, so that the
-// others may change.
-func senderOf(from attributes, nodeAttribute string) *stream.Sender {
+// count. With one, the node and the attributes that tell forked workers apart suffice, so
+// that the others may change.
+func senderOf(from attributes, node, nodeAttribute string) *stream.Sender {
 	hasID := textOf(from, instanceID) != ""
-	hashes := make([]uint64, 0, len(from))
-	var b key
+	s := new(stream.Sender)
+	var identity []uint64
 	for _, a := range from {
 		name := a.GetKey()
-		if hasID && name != nodeAttribute && !slices.Contains(processAttributes, name) && !slices.Contains(nodeAttributes, name) {
+		identifies := !hasID || slices.Contains(processAttributes, name)
+		// An attribute that names the node now may be overruled by one that is added later.
+		if !identifies && name != nodeAttribute && !slices.Contains(nodeAttributes, name) {
 			continue
 		}
-		b = b[:0]
-		b.text(name)
-		if _, text, ok := scalar(a.GetValue()); ok {
-			b = append(append(b, 0), text...)
-		} else {
-			// It fails only for text that is not UTF-8, which the decoder has rejected.
-			b, _ = proto.MarshalOptions{Deterministic: true}.MarshalAppend(append(b, 1), a.GetValue())
+		hash := hashAttribute(a)
+		if s.Attributes = append(s.Attributes, uint32(hash)); identifies {
+			identity = append(identity, hash)
 		}
-		hashes = append(hashes, intake.Hash(b))
 	}
-	slices.Sort(hashes)
-	hashes = slices.Compact(hashes)
-
-	s := new(stream.Sender)
-	b = append(b[:0], "otlp sender"...)
-	for _, h := range hashes {
-		b = binary.BigEndian.AppendUint64(b, h)
-		s.Attributes = append(s.Attributes, uint32(h>>32))
-	}
-	if s.ID, s.Attributes = intake.Hash(b), slices.Compact(s.Attributes); len(s.Attributes) > stream.MaxSenderAttributes {
+	slices.Sort(s.Attributes)
+	if s.Attributes = slices.Compact(s.Attributes); len(s.Attributes) > stream.MaxSenderAttributes {
 		s.Attributes = nil
 	}
+	slices.Sort(identity)
+	b := key("otlp sender")
+	b.text(node)
+	for _, hash := range identity {
+		b = binary.BigEndian.AppendUint64(b, hash)
+	}
+	s.ID = intake.Hash(b)
 	return s
+}
+
+func hashAttribute(a *common.KeyValue) uint64 {
+	var b key
+	b.text(a.GetKey())
+	if _, text, ok := scalar(a.GetValue()); ok {
+		return intake.Hash(append(append(b, 0), text...))
+	}
+	// It fails only for text that is not UTF-8, which the decoder has rejected.
+	b, _ = proto.MarshalOptions{Deterministic: true}.MarshalAppend(append(b, 1), a.GetValue())
+	return intake.Hash(b)
 }
 
 // identify returns the identity of a point's stream. instrument holds its scope, name,

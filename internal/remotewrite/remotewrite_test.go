@@ -140,8 +140,15 @@ func TestDecode_IgnoresAndRefuses(t *testing.T) {
 		return protowire.AppendVarint(b, v)
 	}
 	f(writetest.Sample(labels(), noon, 1), Samples, "")
-	f(writetest.Sample(labels(), noon, math.Float64frombits(staleBits)), Kinds, "")
-	f(writetest.Histogram(labels(), noon, good, field(3, protowire.Fixed64Type, staleBits)...), Kinds, "")
+	for _, stale := range [][]byte{
+		writetest.Sample(labels(), noon, math.Float64frombits(staleBits)),
+		writetest.Histogram(labels(), noon, good, field(3, protowire.Fixed64Type, staleBits)...),
+	} {
+		points, report := decode(t, Options{}, stale, writetest.Histogram(labels(), noon, good))
+		if len(points) != 2 || !points[0].End || points[0].At != points[1].At || points[0].Stream.Key != points[1].Stream.Key || report.Ignored != [Kinds]uint64{} {
+			t.Errorf("Decode(stale marker) = %+v, ignored %v, want the end of the good stream", points, report.Ignored)
+		}
+	}
 	f(writetest.Histogram(labels(), noon, good, field(14, protowire.VarintType, gaugeHint)...), GaugeHistograms, "")
 	f(writetest.Histogram(labels(), noon, good, field(2, protowire.Fixed64Type, 0)...), FloatHistograms, "")
 	f(writetest.Histogram(labels(), noon, good, field(4, protowire.VarintType, protowire.EncodeZigZag(customBuckets))...), CustomBuckets, "")

@@ -50,7 +50,11 @@ func encodeAll(t testing.TB, clockMs int64, batches []storage.Batch) []byte {
 
 func encodeMarked(t testing.TB, clockMs int64, list []storage.Marked) []byte {
 	t.Helper()
-	p, err := MarkedPayload(list, storage.ClusterFormat1)
+	format := storage.ClusterFormat1
+	for i := range list {
+		format = max(format, list[i].Format())
+	}
+	p, err := MarkedPayload(list, format)
 	if err != nil {
 		t.Fatalf("MarkedPayload = %v", err)
 	}
@@ -101,6 +105,30 @@ func sampleMarked() []storage.Marked {
 }
 
 // The bytes of an entry are frozen: a change here breaks every log there is.
+func sampleStreams() []storage.Marked {
+	return []storage.Marked{{
+		Marks: []storage.Mark{{Key: storage.MarkKey{1}, Before: 2, Value: []byte{}}}, Deltas: []storage.Delta{},
+		Sender: &storage.Mark{Key: storage.MarkKey{3}, Before: 4, Value: []byte("s")}, Family: 5, FamilySize: 6, Forget: true,
+		Reports: []storage.SeriesReport{{Metric: "m", Node: "n", At: 10}, {Metric: "m", Node: "n", At: 20, Ended: true}},
+	}}
+}
+
+func TestEntry_DecodesStreams(t *testing.T) {
+	const want = "0110000201" + "01" + "01000000000000000000000000000000" + "0000000000000002" + "00" + "00" + "0f" +
+		"03000000000000000000000000000000" + "0000000000000004" + "0173" + "0000000000000005" + "06" + "02" + "016d016e1400" + "00001401"
+	entry := encodeMarked(t, 1, sampleStreams())
+	if !bytes.Equal(entry, withChecksum(want)) {
+		t.Errorf("Streams = %x, want %s and its checksum", entry, want)
+	}
+	got, err := Decode(entry)
+	if err != nil || len(got.Marked) != 1 || !reflect.DeepEqual(got.Marked[0].Reports, sampleStreams()[0].Reports) || !bytes.Equal(encodeMarked(t, 1, got.Marked), entry) {
+		t.Errorf("Decode(Streams) = %+v, %v", got, err)
+	}
+	if _, err := MarkedPayload(sampleStreams(), storage.ClusterFormat1); err == nil {
+		t.Error("MarkedPayload(streams, format 1) succeeds")
+	}
+}
+
 func TestEntry_BytesArePinned(t *testing.T) {
 	f := func(name string, entry []byte, want string) {
 		t.Helper()

@@ -1,0 +1,297 @@
+package stream
+
+import (
+	"bytes"
+	"encoding/hex"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"testing"
+	"time"
+)
+
+// fakeStore applies changes without concurrency.
+type fakeStore struct {
+	t           *testing.T
+	values      map[Key][]byte
+	forgottenMs int64
+}
+
+func newFakeStore(t *testing.T) *fakeStore { return &fakeStore{t: t, values: make(map[Key][]byte)} }
+
+func (s *fakeStore) Read(keys []Key) (values [][]byte, _ error) {
+	for _, k := range keys {
+		values = append(values, s.values[k])
+	}
+	return values, nil
+}
+
+func (s *fakeStore) members(match func(Header) bool) (list []Member, total int) {
+	for k, v := range s.values {
+		if h, _ := Split(v); h.Sender != 0 && match(h) {
+			list = append(list, Member{k, h.Sender})
+		}
+	}
+	return list, len(list)
+}
+
+func (s *fakeStore) StreamGroup(sender uint64, group uint32, _ int) ([]Member, int) {
+	return s.members(func(h Header) bool { return h.Sender == sender && h.Group == group })
+}
+
+func (s *fakeStore) StreamFamily(family uint64, _ int) ([]Member, int) {
+	return s.members(func(h Header) bool { return h.Family == family })
+}
+
+func (s *fakeStore) ForgottenMs() int64 { return s.forgottenMs }
+
+func (s *fakeStore) session() *Session { return NewSession(s, noon.Add(24*time.Hour), nil) }
+
+// send applies a point, and compares the number of values added or the verdict.
+func (s *fakeStore) send(id Identity, p Point, want string) {
+	s.t.Helper()
+	st, err := s.session().Open(id, s.values[id.Key], p)
+	if err != nil {
+		s.t.Fatalf("Open = %v", err)
+	}
+	r, err := st.Next(p)
+	if err != nil {
+		s.t.Fatalf("Next = %v", err)
+	}
+	got := r.Verdict.String()
+	switch {
+	case r.Invalid != nil:
+		got, r.next = "invalid", st.state
+	case r.Adds != nil:
+		got = fmt.Sprint(r.Adds.Count())
+	case r.Verdict == Baseline:
+		got = r.Baseline.String()
+	}
+	if got != want {
+		s.t.Errorf("Next(point at %v) = %s, want %s", time.Duration(p.At-at(0)), got, want)
+	}
+	st.Accept(r)
+	c, err := st.Change()
+	if err != nil {
+		s.t.Fatalf("Change = %v", err)
+	}
+	if c.Sender != nil {
+		s.values[c.Sender.Key] = c.Sender.After
+	}
+	for _, w := range c.Writes {
+		if !bytes.Equal(s.values[w.Key], w.Before) || w.After != nil && Check(w.After) != nil {
+			s.t.Fatalf("Change replaces %x by %x, and the store has %x", w.Before, w.After, s.values[w.Key])
+		}
+		s.values[w.Key] = w.After
+	}
+}
+
+func (s *fakeStore) forget(id Identity) {
+	s.t.Helper()
+	h, _ := Split(s.values[id.Key])
+	session := s.session()
+	if err := session.Forget(h.Sender, h.LastMs); err != nil {
+		s.t.Fatal(err)
+	}
+	w := session.SenderWrite(h.Sender)
+	s.values[w.Key], s.values[id.Key], s.forgottenMs = w.After, nil, max(s.forgottenMs, h.LastMs)
+}
+
+// identityOf returns the identity of a series of one metric name. Its sender has the given
+// attributes.
+func identityOf(series string, attributes ...uint32) Identity {
+	sender := &Sender{ID: 1 + uint64(crc32.ChecksumIEEE(fmt.Append(nil, attributes))), Attributes: attributes}
+	id := Identity{Sender: sender, Group: 1, Family: 1 + uint64(crc32.ChecksumIEEE([]byte(series)))}
+	copy(id.Key[:], fmt.Sprintf("%x%s", sender.ID, series))
+	copy(id.Legacy[:], series)
+	return id
+}
+
+// scrapedIdentity is identityOf for remote write.
+func scrapedIdentity(series string) Identity {
+	id := identityOf(series)
+	id.Legacy, id.Family = id.Key, 0
+	return id
+}
+
+func deltaIdentity() Identity {
+	id := identityOf("d", 1)
+	id.Group = 0
+	return id
+}
+
+func sinceStart(start, seconds float64, counts ...uint64) Point {
+	return Point{Start: at(start), At: at(seconds), Cumulative: true, Histogram: seen(counts...)}
+}
+
+func increment(start, seconds float64, counts ...uint64) Point {
+	return Point{Start: at(start), At: at(seconds), Histogram: seen(counts...)}
+}
+
+func TestSession_JudgesFirstPointsByTheirOwnTime(t *testing.T) {
+	s := newFakeStore(t)
+	s.send(identityOf("a", 1), sinceStart(0, 60, 5), "5") // arrives a day late
+	s.send(identityOf("a", 2), sinceStart(0, 700, 5), "unknown_age")
+	s.send(identityOf("a", 3), sinceStart(60, 60, 5), "unknown_age")
+	s.send(identityOf("a", 3), sinceStart(60, 90, 7), "2")
+	instant := sinceStart(60, 60, 5)
+	instant.Instant = true
+	s.send(identityOf("a", 4), instant, "5")
+}
+
+func TestSession_CountsLaterSeriesButNoHistory(t *testing.T) {
+	s := newFakeStore(t)
+	s.send(scrapedIdentity("200"), scrapedBy(1, 0, 100), "unknown_age")
+	s.send(scrapedIdentity("404"), scrapedBy(2, 7, 0, 30), "unheard") // the other replica's first scrape
+	s.send(scrapedIdentity("404"), scrapedBy(1, 0, 0, 30), "unknown_age")
+	s.send(scrapedIdentity("504"), scrapedBy(1, 15, 0, 0, 50), "50")
+	s.send(scrapedIdentity("503"), scrapedBy(2, 200, 0, 0, 0, 9), "9")
+	s.send(scrapedIdentity("2xx"), scrapedBy(1, 300, 110), "ambiguous") // relabelled
+	s.send(scrapedIdentity("302"), scrapedBy(1, 300, 0, 0, 0, 0, MaxFirstValues+1), "ambiguous")
+	otherName := scrapedIdentity("new")
+	otherName.Group = 2
+	s.send(otherName, scrapedBy(1, 300, 1), "ambiguous")
+}
+
+func TestSession_ForgottenStreamsCountNothingAgain(t *testing.T) {
+	s := newFakeStore(t)
+	ok, failed, deltas := scrapedIdentity("200"), scrapedIdentity("504"), deltaIdentity()
+	s.send(ok, scrapedBy(1, 0, 100), "unknown_age")
+	s.send(failed, scrapedBy(1, 15, 0, 5), "5")
+	s.send(failed, scrapedBy(1, 30, 0, 8), "3")
+	s.send(deltas, increment(0, 20, 4), "4")
+	s.forget(failed)
+	s.forget(deltas)
+
+	s.send(failed, scrapedBy(1, 15, 0, 5), "forgotten")
+	s.send(failed, scrapedBy(1, 30, 0, 8), "forgotten")
+	s.send(failed, scrapedBy(1, 45, 0, 9), "forgotten")
+	s.send(failed, scrapedBy(1, 60, 0, 10), "1")
+	s.send(deltas, increment(0, 20, 4), "invalid")
+	s.send(deltas, increment(20, 40, 2), "2")
+	s.send(deltas, increment(0, 20, 4), "conflict")
+	s.send(identityOf("a", 2), sinceStart(10, 60, 5), "forgotten")
+	s.send(identityOf("a", 3), sinceStart(31, 60, 5), "5")
+
+	// After a restart, no series can hold values that were counted.
+	s.send(ok, scrapedBy(1, 75, 2), "2")
+	s.send(scrapedIdentity("503"), scrapedBy(1, 90, 0, 0, 7), "7")
+}
+
+func TestSession_AttributesComeAndGo(t *testing.T) {
+	s := newFakeStore(t)
+	bare, full, other := identityOf("a", 1), identityOf("a", 1, 2), identityOf("a", 1, 3)
+	s.send(full, sinceStart(0, 20, 5), "5")
+	s.send(other, sinceStart(0, 20, 6), "6")
+	s.send(bare, sinceStart(0, 30, 5, 1), "1")
+	s.send(full, sinceStart(0, 20, 5), "late")
+	s.send(full, sinceStart(0, 40, 5, 3), "2")
+	if _, n := s.StreamFamily(bare.Family, 0); n != 2 {
+		t.Errorf("%d checkpoints, want 2", n)
+	}
+}
+
+func TestSession_ContinuesCheckpointsOfFormat1(t *testing.T) {
+	s := newFakeStore(t)
+	legacy := func(id Identity, p Point) {
+		t.Helper()
+		var err error
+		if _, s.values[id.Legacy], _, err = Next(s.values[id.Legacy], p, time.Unix(0, p.At)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	first, second, deltas, scraped := identityOf("a", 1), identityOf("a", 1), deltaIdentity(), scrapedIdentity("s")
+	second.Key[15], second.Family = 1, 7
+	legacy(first, sinceStart(0, 20, 5))
+	legacy(second, sinceStart(10, 20, 50))
+	legacy(deltas, increment(0, 20, 4))
+	legacy(scraped, scrapedBy(1, 20, 4))
+
+	s.send(first, sinceStart(0, 20, 5), "repeated")
+	s.send(first, sinceStart(0, 30, 7), "2")
+	s.send(second, sinceStart(10, 30, 53), "3")
+	s.send(deltas, increment(0, 20, 4), "repeated")
+	s.send(deltas, increment(20, 30, 1), "1")
+	s.send(scraped, scrapedBy(1, 35, 6), "2")
+	if s.values[first.Legacy] != nil || s.values[deltas.Legacy] != nil {
+		t.Error("a checkpoint of format 1 is left")
+	}
+}
+
+func TestSession_TellsOverlappingDeltaJobsApart(t *testing.T) {
+	s := newFakeStore(t)
+	id := deltaIdentity()
+	s.send(id, increment(0, 30, 1), "1")
+	for _, p := range []Point{increment(5, 10, 2), increment(20, 40, 2), increment(-5, 30, 2)} {
+		s.send(id, p, "concurrent")
+		s.send(id.Side(p.Start), p, "2")
+		s.send(id.Side(p.Start), p, "repeated")
+	}
+	s.send(id, increment(0, 40, 3), "conflict")
+	for i := 1.0; i < 100; i++ {
+		s.send(id, increment(30*i, 30*i+30, 1), "1")
+	}
+	s.send(id, increment(60, 90, 1), "repeated")
+	if n := len(s.values[id.Key]); n > 100 {
+		t.Errorf("the checkpoint has %d bytes, want at most 100", n)
+	}
+}
+
+func TestSession_LaterPointRevivesAnEndedStream(t *testing.T) {
+	s := newFakeStore(t)
+	id := scrapedIdentity("a")
+	step := func(p Point, end bool, want string, wantEnded bool) {
+		t.Helper()
+		p.End = end
+		s.send(id, p, want)
+		if h, _ := Split(s.values[id.Key]); (h.EndedMs != 0) != wantEnded {
+			t.Errorf("after %s: header = %+v, want ended %v", want, h, wantEnded)
+		}
+	}
+	step(scrapedBy(1, 0), true, "unheard", false)
+	step(scrapedBy(1, 10, 5), false, "unknown_age", false)
+	step(scrapedBy(1, 5), true, "late", false)
+	step(scrapedBy(1, 30), true, "ended", true)
+	step(scrapedBy(1, 20, 5), false, "repeated", true)
+	step(scrapedBy(1, 40, 5), false, "repeated", false)
+}
+
+const (
+	pinnedCheckpoint = "4107" + "0000000000000001" + "02" + "00000003" + "0000000000000004" + "05" + "12" + "010a" + "0405"
+	pinnedSender     = "51" + "0000000000000001" + "02030405" + "0000000600000007"
+)
+
+func TestCheckpoint_BytesArePinned(t *testing.T) {
+	pieces := encodePieces([]piece{{interval{0, 10}, true}, {interval{12, 17}, false}})
+	checkpoint := Header{Sender: 1, LastMs: 2, Group: 3, Family: 4, EndedMs: 5}.wrap(pieces)
+	sender := senderRecord{replica: 1, since: 2, floor: 3, forgotten: 4, restarted: 5, attributes: []uint32{6, 7}}
+	if got := hex.EncodeToString(checkpoint); got != pinnedCheckpoint {
+		t.Errorf("checkpoint = %s, want %s", got, pinnedCheckpoint)
+	}
+	if got := hex.EncodeToString(sender.encode()); got != pinnedSender {
+		t.Errorf("sender = %s, want %s", got, pinnedSender)
+	}
+}
+
+// FuzzCheckpoint checks that headers, pieces and sender records have one encoding each.
+func FuzzCheckpoint(f *testing.F) {
+	for _, seed := range []string{pinnedCheckpoint, pinnedSender} {
+		b, err := hex.DecodeString(seed)
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add(b)
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		h, body := Split(b)
+		if h.Sender != 0 && !bytes.Equal(h.wrap(body), b) {
+			t.Errorf("checkpoint %x is also %x", b, h.wrap(body))
+		}
+		if pieces, err := decodePieces(body); err == nil && slices.Index(body, piecesVersion) == 0 && !bytes.Equal(encodePieces(pieces), body) {
+			t.Errorf("pieces %x are also %x", body, encodePieces(pieces))
+		}
+		if s, err := decodeSender(b); err == nil && !bytes.Equal(s.encode(), b) {
+			t.Errorf("sender %x is also %x", b, s.encode())
+		}
+	})
+}
