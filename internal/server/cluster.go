@@ -102,7 +102,7 @@ func (s *Server) nodeStatus() raftfsm.Status {
 func (s *Server) scrapeState() *metrics.State {
 	st := &metrics.State{
 		Status: s.nodeStatus(), Stats: s.node.Stats(), Version: s.version,
-		Connections: s.listener.Stats(), Limits: s.limiter.Usage(s.node.Store()), MetricStreams: s.node.Store().MarkCount(),
+		Connections: s.listener.Stats(), Limits: s.limiter.Usage(s.node.Store()), MetricStreams: s.node.Store().LiveStreams(),
 		TokenExpiry: earliestTokenExpiry(s.node.Store().Tokens()),
 	}
 	if s.tls.certificates != nil {

@@ -33,7 +33,8 @@ type run struct {
 	counts    counts
 }
 
-// nextCumulative counts what a point adds to the last one with the same start.
+// nextCumulative counts what a point adds to the last one with the same start. From cluster
+// format 2 on, a checkpoint has one run, and Stream.begin judges the first point.
 //
 // A start that is not remembered begins a run. Its first point counts whole if none of it can
 // have been counted: because it started after all that is remembered, or lately. Otherwise it

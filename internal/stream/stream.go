@@ -1,13 +1,13 @@
 // Package stream counts the points of a metric stream once. A stream is what one process
 // says again and again about one metric, as OpenTelemetry and Prometheus do: either all
-// values since it started (cumulative) or those since the last point (delta). Next takes what
-// the stream remembers and a point, and returns the values that the point adds.
+// values since it started (cumulative) or those since the last point (delta). A Session takes a
+// checkpoint and a point, and returns the values that the point adds. See DESIGN.md.
 //
 // The package promises that no value is counted twice: not when a point is sent again, when
 // points arrive out of order, or when the process starts again. Where a point cannot be told
 // apart from what was counted, it is not counted, and the verdict says so.
 //
-// It is pure: no clock, no disk, no network, no goroutine. It leaves to others where the
+// It has no clock, disk, network or goroutine. It leaves to others where the
 // memory of a stream is kept, and that it changes together with the values counted.
 package stream
 

@@ -113,7 +113,7 @@ func (st *stateCollector) addStore(gauge, counter func(name, help string, read f
 	gauge("dmt_clock_held", "1 while expiry waits for a jump of the log clock to be accepted.", func(s *State) float64 { return boolValue(s.Stats.Storage.ClockHeld) })
 	gauge("dmt_disk_free_bytes", "Free bytes of the file system of the data directory.", func(s *State) float64 { return float64(s.Status.FreeDiskBytes) })
 	gauge("dmt_store_metrics", "Metrics that are alive.", func(s *State) float64 { return float64(s.Stats.Storage.Metrics) })
-	gauge("dmt_store_metric_streams", "Metric streams of OTLP and remote write that have a checkpoint.", func(s *State) float64 { return float64(s.MetricStreams) })
+	gauge("dmt_store_metric_streams", "Metric streams of OTLP and remote write that are alive.", func(s *State) float64 { return float64(s.MetricStreams) })
 	gauge("dmt_store_nodes", "Nodes that are alive.", func(s *State) float64 { return float64(s.Stats.Storage.Nodes) })
 	gauge("dmt_store_quarantines", "Quarantines in force, which leave values out of answers.", func(s *State) float64 {
 		return float64(s.Stats.Storage.Quarantines)

@@ -131,7 +131,6 @@ type State interface {
 	MostLabelled() (name string, metrics int)
 }
 
-// used returns the usage that status and alarms show.
 // used returns the usage that status and alarms show. It leaves out the streams that would
 // make room for new ones.
 func used(s State) counts {
