@@ -12,6 +12,12 @@ import "slices"
 // makes their first exports slower; beyond it, added attributes go unrecognised.
 const maxFamily = 2048
 
+// maxGuardedFamily is the size up to which a family admits one new stream at a time. With
+// a larger one, a fleet that starts at one instant retries its first exports more often.
+// Beyond it, a process is counted twice if its first two exports race with different
+// attributes.
+const maxGuardedFamily = 8
+
 // adopt looks for the state of a stream under other keys.
 func (st *Stream) adopt(p Point) error {
 	s, id := st.session, st.id

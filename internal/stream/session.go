@@ -328,7 +328,9 @@ func (st *Stream) register(c *Change) error {
 	s := st.session
 	if f := st.id.Family; f != 0 && st.source == nil {
 		// Two requests must not both create the stream, each under its own attributes.
-		c.Family, c.FamilySize = f, st.familySize+len(s.families[f])
+		if size := st.familySize + len(s.families[f]); size < maxGuardedFamily {
+			c.Family, c.FamilySize = f, size
+		}
 		s.families[f] = append(s.families[f], st.id.Sender)
 	}
 	if st.id.Group == 0 {
