@@ -298,7 +298,12 @@ func (st *Stream) Change() (Change, error) {
 	if n.LastMs == 0 { // a checkpoint of format 1
 		n.LastMs = ceilMs(lastPoint(n.body))
 	}
-	n.Sender, n.Group, n.Family = st.id.Sender.ID, st.id.Group, st.id.Family
+	n.Sender, n.Group = st.id.Sender.ID, st.id.Group
+	// A stream that has gained an instance ID stays in its bare family. A point without the
+	// ID would not find it in any other, and would be counted again.
+	if n.Family == 0 || n.Family != st.id.BareFamily {
+		n.Family = st.id.Family
+	}
 	c := Change{Writes: []Write{{Key: st.id.Key, Before: st.stored, After: n.wrap(n.body)}}}
 	if st.source != nil {
 		c.Writes = append(c.Writes, *st.source)
