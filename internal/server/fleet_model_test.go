@@ -1,0 +1,465 @@
+package server_test
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	dto "github.com/prometheus/client_model/go"
+	common "go.opentelemetry.io/proto/otlp/common/v1"
+	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// A fleet of OTLP senders and scraped targets is counted exactly, except for the baselines
+// of internal/stream/DESIGN.md, while requests are repeated and reordered and leaders change.
+// The seed alone decides the requests and the expected counts.
+func TestFleet_MatchesModel(t *testing.T) {
+	t.Parallel()
+	seeds := uint64(3)
+	if raceDetector {
+		seeds = 1
+	} else if testenv.Full() {
+		seeds = 20
+	}
+	for seed := range seeds {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) { runFleetModel(t, seed) })
+		})
+	}
+}
+
+func runFleetModel(t *testing.T, seed uint64) {
+	const sendingTime = 6 * time.Second
+	c := startCluster(t, 3)
+	waitForStreamFormat(t, c.Server(c.Leader()))
+	m := fleetModel{t: t, random: rand.New(rand.NewPCG(seed, 0)), begin: time.Now().Add(-40 * time.Minute), want: make(map[fleetMetric]uint64)}
+	m.addSenders()
+
+	addrs := c.Addrs()
+	var sending sync.WaitGroup
+	for i, requests := range m.senders {
+		sending.Go(func() {
+			random := rand.New(rand.NewPCG(seed, uint64(i+1)))
+			for _, r := range requests {
+				time.Sleep(sendingTime / time.Duration(len(requests)))
+				if !r.deliver(t, addrs, random) {
+					return
+				}
+			}
+		})
+	}
+	for _, end := range []func(int){c.Kill, c.Stop, c.Kill} {
+		time.Sleep(sendingTime / 5)
+		leader := c.Leader()
+		end(leader)
+		c.Leader()
+		c.Restart(leader)
+		c.WaitReady()
+	}
+	sending.Wait()
+	c.WaitEqual()
+	checkFleetCounts(t, c.Server(c.Leader()), m.want)
+}
+
+func waitForStreamFormat(t *testing.T, s *server.Server) {
+	t.Helper()
+	waitFor(t.Context(), t, "cluster format 2", func() bool { return s.Node().FormatEnabled(storage.ClusterFormat2) })
+}
+
+// fleetMetric is a metric name and the value of its label "route".
+type fleetMetric struct{ name, route string }
+
+func checkFleetCounts(t *testing.T, s *server.Server, want map[fleetMetric]uint64) {
+	t.Helper()
+	infos, _, err := s.Node().Store().Metrics(t.Context())
+	if err != nil {
+		t.Fatalf("Metrics: %v", err)
+	}
+	got := make(map[fleetMetric]uint64)
+	for _, info := range infos {
+		name, labels, _ := strings.Cut(string(info.Metric), "{")
+		_, route, _ := strings.Cut(labels, `route="`)
+		route, _, _ = strings.Cut(route, `"`)
+		got[fleetMetric{name, route}] += info.Count
+	}
+	all := maps.Clone(want)
+	maps.Copy(all, got)
+	for metric := range all {
+		if got[metric] != want[metric] {
+			t.Errorf("%v: %d values are counted, want %d", metric, got[metric], want[metric])
+		}
+	}
+}
+
+// fleetBins holds the counts of the bins (1, 2], (2, 4], and so on.
+type fleetBins [8]uint64
+
+func (b fleetBins) total() (n uint64) {
+	for _, count := range b {
+		n += count
+	}
+	return n
+}
+
+// fleetPoint is one histogram of an export or a scrape.
+type fleetPoint struct {
+	fleetMetric
+	start, at time.Time
+	bins      fleetBins
+}
+
+// fleetRequest is the body of an OTLP export or of a remote write request.
+type fleetRequest struct {
+	remoteWrite bool
+	body        []byte
+}
+
+func (r fleetRequest) post(t *testing.T, addr string) (status int, answer string) {
+	if r.remoteWrite {
+		return write(t, addr, r.body)
+	}
+	return postExport(t, addr, "application/x-protobuf", "", r.body)
+}
+
+// deliver retries until a member accepts the whole request, and reports whether one did.
+func (r fleetRequest) deliver(t *testing.T, addrs []string, random *rand.Rand) bool {
+	for deadline := time.Now().Add(hangTimeout); ; time.Sleep(50 * time.Millisecond) {
+		status, answer := r.post(t, addrs[random.IntN(len(addrs))])
+		if status/100 == 2 && !strings.Contains(answer, "refused") { // OTLP notes baselines
+			return true
+		}
+		if status != 0 && status != http.StatusServiceUnavailable || time.Now().After(deadline) {
+			t.Errorf("request: %d %q, want it accepted", status, answer)
+			return false
+		}
+	}
+}
+
+// fleetExport encodes the points of one resource, given as names and values in turns.
+func fleetExport(t *testing.T, resource []string, cumulative bool, points []fleetPoint) fleetRequest {
+	temporality := metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA
+	if cumulative {
+		temporality = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE
+	}
+	var export *metrics.MetricsData
+	var all []*metrics.Metric
+	for _, p := range points {
+		export = exportOf("", p.name, temporality, p.start, p.at, p.bins[:]...)
+		metric := export.ResourceMetrics[0].ScopeMetrics[0].Metrics[0]
+		metric.GetExponentialHistogram().DataPoints[0].Attributes = []*common.KeyValue{attribute("route", p.route)}
+		all = append(all, metric)
+	}
+	r := export.ResourceMetrics[0]
+	r.ScopeMetrics[0].Metrics, r.Resource.Attributes = all, nil
+	for pair := range slices.Chunk(resource, 2) {
+		r.Resource.Attributes = append(r.Resource.Attributes, attribute(pair[0], pair[1]))
+	}
+	body, err := proto.Marshal(export)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return fleetRequest{body: body}
+}
+
+func (p fleetPoint) labels(target []string) []byte {
+	return writetest.Labels(append([]string{"__name__", p.name, "route", p.route}, target...)...)
+}
+
+// scraped encodes the point as a series of remote write.
+func (p fleetPoint) scraped(target []string) []byte {
+	h := &dto.Histogram{
+		SampleCount:  proto.Uint64(p.bins.total()),
+		PositiveSpan: []*dto.BucketSpan{{Offset: proto.Int32(1), Length: proto.Uint32(uint32(len(p.bins)))}},
+	}
+	var last int64
+	for _, n := range p.bins {
+		h.PositiveDelta, last = append(h.PositiveDelta, int64(n)-last), int64(n)
+	}
+	return writetest.Histogram(p.labels(target), p.at, h)
+}
+
+// stale encodes the stale marker of the point's series.
+func (p fleetPoint) stale(target []string) []byte {
+	return writetest.Sample(p.labels(target), p.at, math.Float64frombits(0x7ff0000000000002))
+}
+
+// fleetModel generates the requests of a fleet, and predicts the counts.
+type fleetModel struct {
+	t      *testing.T
+	random *rand.Rand
+	begin  time.Time
+
+	senders [][]fleetRequest // each in the order of delivery; senders run concurrently
+	want    map[fleetMetric]uint64
+}
+
+func (m *fleetModel) addSenders() {
+	for _, cumulative := range []bool{true, false} {
+		kind := map[bool]string{true: "cumulative", false: "delta"}[cumulative]
+		add := func(name string, s otlpSender) {
+			s.name, s.cumulative = kind+"_"+name, cumulative
+			s.resource = append(s.resource, "service.name", s.name)
+			m.addOTLP(s)
+		}
+		add("instance", otlpSender{resource: []string{"host.name", "a", "service.instance.id", "1"}, restarts: true})
+		add("host", otlpSender{resource: []string{"host.name", "b"}, restarts: true})
+		add("old", otlpSender{resource: []string{"host.name", "c"}, age: 3 * time.Hour, restarts: true})
+		add("enriched", otlpSender{resource: []string{"host.name", "d"}, added: []string{"k8s.node.name", "n"}})
+		add("enriched_old", otlpSender{resource: []string{"host.name", "e"}, added: []string{"k8s.node.name", "n"}, age: time.Hour})
+		add("enriched_instance", otlpSender{resource: []string{"host.name", "f", "service.instance.id", "2"}, added: []string{"container.id", "c"}})
+		add("late_instance", otlpSender{resource: []string{"host.name", "g"}, added: []string{"service.instance.id", "3"}, addsInstance: true})
+		for pod := range 3 { // with one start time
+			add("pods", otlpSender{resource: []string{"host.name", "h", "k8s.pod.uid", fmt.Sprint(pod)}, added: []string{"k8s.namespace.name", "shop"}})
+		}
+		m.addJobs(kind+"_jobs", cumulative)
+	}
+	m.addTarget("scraped_series_label", "zone")
+	m.addTarget("scraped_target_label", "cluster")
+}
+
+// observe adds a few values, and returns their number.
+func (m *fleetModel) observe(b *fleetBins) uint64 {
+	n := 1 + m.random.Uint64N(5)
+	b[m.random.IntN(len(b)-1)] += n // the last bin is left to addTarget
+	return n
+}
+
+// deliveryOrder returns the indexes of n requests, of which some are delayed and some are
+// repeated later.
+func (m *fleetModel) deliveryOrder(n int) (order []int) {
+	indexes := make([]int, n)
+	for i := range indexes {
+		indexes[i] = i
+	}
+	for i := range indexes {
+		if m.random.IntN(4) == 0 {
+			j := min(n-1, i+1+m.random.IntN(3))
+			indexes[i], indexes[j] = indexes[j], indexes[i]
+		}
+		if order = append(order, indexes[i]); m.random.IntN(5) == 0 {
+			order = append(order, indexes[m.random.IntN(i+1)])
+		}
+	}
+	return order
+}
+
+// otlpSender describes a process that exports once a minute. Its first error comes after
+// more than ten minutes.
+type otlpSender struct {
+	name         string
+	cumulative   bool
+	resource     []string
+	added        []string      // attributes that a Collector adds late and drops again
+	addsInstance bool          // the added attribute is service.instance.id
+	age          time.Duration // of the process when the test begins
+	restarts     bool
+}
+
+// otlpExport is an export before it is encoded.
+type otlpExport struct {
+	enriched bool
+	points   []fleetPoint
+}
+
+func (m *fleetModel) addOTLP(s otlpSender) {
+	exports := m.exportsOf(s)
+	model := cumulativeModel{streams: make(map[cumulativeKey]*cumulativeState), heard: make(map[bool]time.Time), want: m.want}
+	var requests []fleetRequest
+	for _, i := range m.deliveryOrder(len(exports)) {
+		resource := s.resource
+		if exports[i].enriched {
+			resource = slices.Concat(resource, s.added)
+		}
+		requests = append(requests, fleetExport(m.t, resource, s.cumulative, exports[i].points))
+		if s.cumulative {
+			model.receive(exports[i])
+		}
+	}
+	m.senders = append(m.senders, requests)
+}
+
+// exportsOf simulates the process. It predicts the counts of a delta sender, which do not
+// depend on the order of delivery.
+func (m *fleetModel) exportsOf(s otlpSender) (exports []otlpExport) {
+	const minutes = 20
+	firstError, restart := 11+m.random.IntN(4), 16+m.random.IntN(3)
+	addAt, dropAt := 1+m.random.IntN(12), 13+m.random.IntN(6)
+	if s.addsInstance {
+		// Each stream must first arrive without the ID, see "Limits" in
+		// internal/stream/DESIGN.md.
+		addAt = 5 + addAt%5
+		dropAt = min(dropAt, firstError)
+	}
+	start := m.begin.Add(-s.age)
+	var bins [2]fleetBins // of the routes "ok" and "error"
+	bins[0][0] = uint64(s.age / time.Minute)
+	for n := range minutes {
+		at := m.begin.Add(time.Duration(n+1) * time.Minute)
+		if s.restarts && n == restart {
+			start, bins = at.Add(-30*time.Second), [2]fleetBins{}
+		}
+		m.observe(&bins[0])
+		if n == firstError || n > firstError && m.random.IntN(2) == 0 {
+			m.observe(&bins[1])
+		}
+		e := otlpExport{enriched: s.added != nil && n >= addAt && n < dropAt}
+		for i, route := range []string{"ok", "error"} {
+			if bins[i].total() > 0 {
+				e.points = append(e.points, fleetPoint{fleetMetric{s.name, route}, start, at, bins[i]})
+			}
+		}
+		if exports = append(exports, e); !s.cumulative {
+			for _, p := range e.points {
+				m.want[p.fleetMetric] += p.bins.total()
+			}
+			start, bins = at, [2]fleetBins{}
+		}
+	}
+	return exports
+}
+
+// cumulativeModel predicts the counts of one cumulative process. With and without the added
+// attributes it is two senders.
+type cumulativeModel struct {
+	streams map[cumulativeKey]*cumulativeState
+	heard   map[bool]time.Time // first export of each sender that has a stream, by otlpExport.enriched
+	want    map[fleetMetric]uint64
+}
+
+type cumulativeKey struct {
+	route string
+	start time.Time
+}
+
+type cumulativeState struct {
+	enriched bool
+	total    uint64 // counted or part of the baseline
+}
+
+func (c *cumulativeModel) receive(e otlpExport) {
+	if _, ok := c.heard[e.enriched]; !ok {
+		c.heard[e.enriched] = e.points[0].at
+	}
+	for _, p := range e.points {
+		key := cumulativeKey{p.route, p.start}
+		s := c.streams[key]
+		if s == nil {
+			s = new(cumulativeState)
+			c.streams[key] = s
+			if young := p.at.Sub(p.start) <= stream.MaxStartAge; !young && !p.at.After(c.heard[e.enriched]) {
+				s.total = p.bins.total() // a baseline
+			}
+		}
+		total := max(s.total, p.bins.total())
+		c.want[p.fleetMetric] += total - s.total
+		s.total, s.enriched = total, e.enriched
+	}
+	for _, s := range c.streams {
+		if s.enriched != e.enriched {
+			return
+		}
+	}
+	delete(c.heard, !e.enriched) // a sender's record goes with its last stream
+}
+
+// addJobs adds short, overlapping jobs that have one resource and export once.
+func (m *fleetModel) addJobs(name string, cumulative bool) {
+	var jobs, requests []fleetRequest
+	for n := range 12 {
+		p := fleetPoint{fleetMetric: fleetMetric{name, "ok"}, start: m.begin.Add(time.Duration(n) * 20 * time.Second)}
+		p.at = p.start.Add(time.Duration(m.random.IntN(60))*time.Second + 700*time.Millisecond)
+		m.want[p.fleetMetric] += m.observe(&p.bins)
+		jobs = append(jobs, fleetExport(m.t, []string{"host.name", "cron", "service.name", name}, cumulative, []fleetPoint{p}))
+	}
+	for _, i := range m.deliveryOrder(len(jobs)) {
+		requests = append(requests, jobs[i])
+	}
+	m.senders = append(m.senders, requests)
+}
+
+// addTarget adds a target that two replicas scrape every 15 s, until one of them dies. It has
+// three phases: from the first scrape, from a restart, and from a relabelling that adds a label.
+//
+// Values that no counted scrape has seen are lost at the end of a phase. To keep the counts
+// exact, the target is idle for the last scrapes of a phase, and only repeated requests arrive
+// in a later phase.
+func (m *fleetModel) addTarget(name, addedLabel string) {
+	const (
+		first, restarted, relabelled = 0, 1, 2
+		scrapes, idleScrapes         = 12, 3 // in each phase
+	)
+	dying, diesAt := m.random.IntN(2), 1+m.random.IntN(3*scrapes)
+	ok, failed := fleetPoint{fleetMetric: fleetMetric{name, "ok"}}, fleetPoint{fleetMetric: fleetMetric{name, "error"}}
+	ok.bins[len(ok.bins)-1] = 500 // history, in a bin whose decrease reveals the restart
+	labels := []string{"job", "web", "instance", name}
+	var requests []fleetRequest
+	for phase := range 3 {
+		var ended []fleetPoint
+		oldLabels := labels
+		switch phase {
+		case restarted:
+			ended = []fleetPoint{failed}
+			ok.bins, failed.bins = fleetBins{}, fleetBins{}
+		case relabelled:
+			ended = []fleetPoint{ok, failed}
+			labels = slices.Concat(labels, []string{addedLabel, "x"})
+		}
+		firstError := 1 + m.random.IntN(5)
+		var sent []fleetRequest
+		for n := range scrapes {
+			if n < scrapes-idleScrapes {
+				if added := m.observe(&ok.bins); n > 0 || phase == restarted { // else a baseline
+					m.want[ok.fleetMetric] += added
+				}
+				if n == firstError && phase == first {
+					failed.bins[len(failed.bins)-1]++
+					m.want[failed.fleetMetric]++
+				}
+				if n == firstError || n > firstError && m.random.IntN(2) == 0 {
+					m.want[failed.fleetMetric] += m.observe(&failed.bins)
+				}
+			}
+			for replica := range 2 {
+				if replica == dying && phase*scrapes+n >= diesAt {
+					continue
+				}
+				at := m.begin.Add(time.Duration((phase*scrapes+n)*15+replica*7) * time.Second)
+				from := []string{"prometheus_replica", fmt.Sprint(replica)}
+				var series [][]byte
+				for _, p := range ended {
+					p.at = at
+					series = append(series, p.stale(slices.Concat(oldLabels, from)))
+				}
+				for _, p := range []fleetPoint{ok, failed} {
+					if p.at = at; p.bins.total() > 0 {
+						series = append(series, p.scraped(slices.Concat(labels, from)))
+					}
+				}
+				sent = append(sent, fleetRequest{remoteWrite: true, body: writetest.Folded(series...)})
+			}
+			ended = nil
+		}
+		earlier := len(requests)
+		requests = append(requests, sent[0]) // it decides the baseline
+		for _, i := range m.deliveryOrder(len(sent)) {
+			if requests = append(requests, sent[i]); earlier > 0 && m.random.IntN(8) == 0 {
+				requests = append(requests, requests[m.random.IntN(earlier)])
+			}
+		}
+	}
+	m.senders = append(m.senders, requests)
+}
