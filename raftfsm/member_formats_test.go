@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"context"
 	"errors"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -186,8 +187,9 @@ func TestFormat_UpgradeKeepsTheFeaturesOfThePreviousRelease(t *testing.T) {
 		last.stop()
 		c.wantFormat(0)
 		leader := c.leader().running()
-		if held := leader.Status().HeldBack; len(held) != 1 || held[0].Entry != "cluster_format" || !slices.Equal(held[0].Members, []string{"c"}) {
-			t.Errorf("held back: %v, want only cluster_format, by c", held)
+		want := []HeldBack{{"cluster_format", []string{"c"}}, {"streams", []string{"c"}}}
+		if held := leader.Status().HeldBack; !reflect.DeepEqual(held, want) {
+			t.Errorf("held back: %v, want %v", held, want)
 		}
 		if _, err := leader.IngestMarked(t.Context(), []storage.Marked{{Marks: []storage.Mark{{Value: []byte("x")}}}}); err != nil {
 			t.Errorf("IngestMarked while the old member is down: %v", err)

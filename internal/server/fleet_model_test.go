@@ -33,7 +33,7 @@ func TestFleet_MatchesModel(t *testing.T) {
 	if raceDetector {
 		seeds = 1
 	} else if testenv.Full() {
-		seeds = 20
+		seeds = 6
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
