@@ -27,7 +27,11 @@ const (
 	// and streams that are forgotten through the log.
 	ClusterFormat2 ClusterFormat = 2
 
-	latestClusterFormat = ClusterFormat2
+	// ClusterFormat3 adds layered sketches (sketch encoding 2), and stream checkpoints with
+	// explicit buckets, sums and zero thresholds.
+	ClusterFormat3 ClusterFormat = 3
+
+	latestClusterFormat = ClusterFormat3
 )
 
 // LatestClusterFormat returns the highest format that this build supports.
