@@ -60,6 +60,16 @@ type Metrics struct {
 // election a second, and clients give up after ten.
 var secondsBuckets = []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 
+// nativeBucketFactor gives native histograms schema 4: 16 buckets for each factor of
+// two, each 4.4 % wide. A smaller factor narrows their quantiles and enlarges every scrape.
+const nativeBucketFactor = 1.05
+
+// histogramOpts describes a histogram that is exposed with both classic and native buckets.
+// The native ones need no limit: durations from 1 µs to an hour fill about 500.
+func histogramOpts(name, help string, buckets []float64) prometheus.HistogramOpts {
+	return prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets, NativeHistogramBucketFactor: nativeBucketFactor}
+}
+
 // New returns the metrics of one member in a registry of their own.
 func New() *Metrics {
 	m := &Metrics{registry: prometheus.NewRegistry()}
@@ -74,7 +84,7 @@ func New() *Metrics {
 		return c
 	}
 	histogram := func(name, help string, buckets []float64) prometheus.Histogram {
-		h := prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets})
+		h := prometheus.NewHistogram(histogramOpts(name, help, buckets))
 		m.registry.MustRegister(h)
 		return h
 	}
@@ -93,9 +103,7 @@ func New() *Metrics {
 	m.baselines = counters("dmt_stream_baselines_total", "First points of cumulative streams whose values this member has not counted as the leader, by cause.", "cause")
 	m.forgottenStreams = counter("dmt_streams_forgotten_total", "Ended or silent metric streams that this member has forgotten as the leader.")
 	m.remoteWriteIgnored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides native histograms, by kind: taken by this member as the leader, and ignored.", "kind")
-	m.queries = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "dmt_query_seconds", Help: "Time to answer a query, by read level.", Buckets: secondsBuckets,
-	}, []string{"read"})
+	m.queries = prometheus.NewHistogramVec(histogramOpts("dmt_query_seconds", "Time to answer a query, by read level.", secondsBuckets), []string{"read"})
 	m.registry.MustRegister(m.queries)
 	m.rowsMerged = counter("dmt_query_rows_merged_total", "Stored sketches that queries merged.")
 	m.entryBatches = histogram("dmt_entry_batches", "Batches of values that share a log entry.", prometheus.ExponentialBuckets(1, 2, 11))

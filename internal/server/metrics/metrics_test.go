@@ -1,6 +1,7 @@
 package metrics
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"log/slog"
@@ -11,9 +12,12 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	dto "github.com/prometheus/client_model/go"
+	"google.golang.org/protobuf/encoding/protodelim"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func scrape(t *testing.T, m *Metrics, want ...string) string {
@@ -58,5 +62,28 @@ func TestRegisterState_OmitsDisabledLimits(t *testing.T) {
 	text := scrape(t, m, `dmt_limit{limit="streams"} 5`, "dmt_store_metric_streams 3", "dmt_certificate_expiry_seconds 9")
 	if strings.Contains(text, `limit="nodes"`) {
 		t.Error("/metrics shows a disabled limit")
+	}
+}
+
+func TestHandler_OffersNativeHistogramsInProtobuf(t *testing.T) {
+	m := New()
+	m.ObserveQuery(window.Stale, 1, 3*time.Millisecond)
+	scrape(t, m, `dmt_query_seconds_bucket{read="stale",le="0.005"} 1`)
+
+	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/metrics", nil)
+	r.Header.Set("Accept", "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited")
+	m.Handler(slog.Default()).ServeHTTP(w, r)
+	filled, body := 0, bufio.NewReader(w.Body)
+	for family := new(dto.MetricFamily); protodelim.UnmarshalFrom(body, family) == nil; {
+		for _, series := range family.GetMetric() {
+			h := series.GetHistogram()
+			if h != nil && (h.GetSchema() != 4 || len(h.GetBucket()) == 0) {
+				t.Errorf("%s has schema %d and %d classic buckets, want schema 4 and both kinds", family.GetName(), h.GetSchema(), len(h.GetBucket()))
+			}
+			filled += len(h.GetPositiveDelta())
+		}
+	}
+	if filled != 1 {
+		t.Errorf("%d native buckets after one observation, want 1", filled)
 	}
 }
