@@ -65,8 +65,9 @@ func RoundEdges(p *sketch.Profile, bins int, scale BinScale) []sketch.Number {
 	if p.Count() == 0 {
 		return nil
 	}
-	linear := numbersOf(linearEdges(p.Min().Float64(), p.Max().Float64(), bins, p.Integers()))
-	if scale == LinearBins || p.Min().Cmp(sketch.Number{})*p.Max().Cmp(sketch.Number{}) < 0 || p.Nearest() == (sketch.Number{}) {
+	low, high := p.Extent()
+	linear := numbersOf(linearEdges(low.Float64(), high.Float64(), bins, p.Integers()))
+	if scale == LinearBins || low.Cmp(sketch.Number{})*high.Cmp(sketch.Number{}) < 0 || p.Nearest() == (sketch.Number{}) {
 		return linear
 	}
 	log := numbersOf(logEdges(p, bins))
@@ -166,7 +167,8 @@ var rungs = [][]float64{
 // logEdges are rungs from near to far, mirrored for negative values. A bin
 // beside zero holds the zeros.
 func logEdges(p *sketch.Profile, bins int) []float64 {
-	low, high, near := p.Min().Float64(), p.Max().Float64(), p.Nearest().Float64()
+	least, greatest := p.Extent()
+	low, high, near := least.Float64(), greatest.Float64(), p.Nearest().Float64()
 	far := max(math.Abs(low), math.Abs(high))
 	room := bins
 	if low == 0 || high == 0 {

@@ -17,6 +17,8 @@ type Accumulator struct {
 	in    decoded    // what MergeBinary reads
 	tmp   [2]scratch // by side: both parts are read before either is added
 
+	extra *extraAccumulator // nil until a layered sketch is merged
+
 	profile Profile // the last one that was asked for
 }
 
@@ -42,10 +44,18 @@ func (a *Accumulator) Reset(precision int) {
 	for i := range a.sides {
 		a.sides[i].clear()
 	}
+	if a.layered() {
+		a.extra.reset()
+	}
 }
 
 // Count returns how many values were merged.
-func (a *Accumulator) Count() uint64 { return a.head.count }
+func (a *Accumulator) Count() uint64 {
+	if a.extra != nil {
+		return a.head.count + a.extra.count
+	}
+	return a.head.count
+}
 
 // MergeBinary merges an encoded sketch of the accumulator's precision, and
 // returns ErrPrecision for one of another. It verifies checksum and structure and
@@ -53,16 +63,22 @@ func (a *Accumulator) Count() uint64 { return a.head.count }
 // is the one preferred and the sum one that the bins allow, as UnmarshalBinary
 // does. The accumulator is unchanged on error, and keeps no reference to b.
 func (a *Accumulator) MergeBinary(b []byte) error {
-	err := a.mergeBinary(b)
-	for side := range a.in.parts {
-		a.in.parts[side].bitmap = nil // it is in b
+	if isLayered(b) {
+		_, err := a.mergeLayered(b, false)
+		return err
 	}
+	err := a.mergeBinary(b)
+	a.in.release()
 	return err
 }
 
 func (a *Accumulator) mergeBinary(b []byte) error {
 	in := &a.in
-	if err := in.read(b, &a.tmp, true); err != nil {
+	body, err := unseal(b, MaxEncodedSize)
+	if err != nil {
+		return err
+	}
+	if err := in.read(body, &a.tmp, true); err != nil {
 		return err
 	}
 	if in.head.coarseness != a.head.coarseness {
@@ -84,7 +100,10 @@ func (a *Accumulator) add(in *decoded) {
 // Check is the function Check, and merges a sketch of the accumulator's precision
 // that it accepts: whoever does both reads it once.
 func (a *Accumulator) Check(b []byte) (Header, error) {
-	if err := a.in.readAndCheck(b, &a.tmp); err != nil {
+	if isLayered(b) {
+		return a.mergeLayered(b, true)
+	}
+	if err := a.in.unsealAndCheck(b, &a.tmp); err != nil {
 		return Header{}, err
 	}
 	if a.in.head.coarseness == a.head.coarseness {
@@ -99,6 +118,10 @@ func (a *Accumulator) Merge(s *Sketch) {
 	d := a.head.shift - min(a.head.shift, s.shift)
 	a.sides[negativeSide].addBins(s.negative, d)
 	a.sides[positiveSide].addBins(s.positive, d)
+	if s.extra != nil {
+		a.changeExtra().merge(s.extra)
+	}
+	a.alignLayers()
 }
 
 // MergeAccumulator merges what another accumulator holds, and leaves that alone. The
@@ -109,11 +132,18 @@ func (a *Accumulator) MergeAccumulator(o *Accumulator) {
 	for i := range a.sides {
 		a.sides[i].addCounters(&o.sides[i], d)
 	}
+	if o.layered() {
+		a.changeExtra().mergeAccumulator(o.extra)
+	}
+	a.alignLayers()
 }
 
 // absorb merges all but the bins, and brings the counters to the scale that the
 // merged bins will have at most.
 func (a *Accumulator) absorb(s *Sketch) {
+	if a.extra != nil {
+		a.extra.current = false
+	}
 	shift := a.head.absorb(s)
 	if d := shift - a.head.shift; d > 0 {
 		for i := range a.sides {
@@ -133,16 +163,23 @@ func (a *Accumulator) Sketch() *Sketch {
 // CopyTo makes s a sketch of what was merged, whatever it was before, in the memory that
 // it has.
 func (a *Accumulator) CopyTo(s *Sketch) {
-	negative, positive := s.negative[:0], s.positive[:0]
+	negative, positive, extra := s.negative[:0], s.positive[:0], s.extra
 	*s = a.head
 	s.negative = a.sides[negativeSide].appendTo(negative)
 	s.positive = a.sides[positiveSide].appendTo(positive)
 	s.fit()
+	if a.layered() {
+		s.extra = a.extra.copyTo(extra)
+	}
 }
 
 // AppendBinary appends what was merged as an encoded sketch. The error is always
 // nil.
 func (a *Accumulator) AppendBinary(b []byte) ([]byte, error) {
+	if a.layered() {
+		a.CopyTo(&a.extra.whole)
+		return a.extra.whole.appendLayered(b, &a.tmp[0]), nil
+	}
 	s, start := a.head, len(b)
 	for i, c := range a.sides {
 		a.tmp[i].bins = c.appendTo(slices.Grow(a.tmp[i].bins[:0], len(c.used())))
@@ -150,7 +187,7 @@ func (a *Accumulator) AppendBinary(b []byte) ([]byte, error) {
 	s.negative, s.positive = a.tmp[negativeSide].bins, a.tmp[positiveSide].bins
 	s.fit()
 	negatives := total(s.negative)
-	b = s.appendHeader(b, negatives)
+	b = s.appendHeader(append(b, version), negatives)
 	b = s.appendPart(b, true, s.negative, negatives, &a.tmp[negativeSide])
 	b = s.appendPart(b, false, s.positive, s.count-s.zeros-negatives, &a.tmp[positiveSide])
 	return seal(b, start), nil

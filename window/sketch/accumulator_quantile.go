@@ -4,20 +4,20 @@ package sketch
 // merged, without making a sketch of them first.
 
 // Min returns the least value, 0 if there is none. See Sketch.Min.
-func (a *Accumulator) Min() Number { return a.head.min }
+func (a *Accumulator) Min() Number { return a.summary().min }
 
 // Max returns the greatest value, 0 if there is none. See Sketch.Max.
-func (a *Accumulator) Max() Number { return a.head.max }
+func (a *Accumulator) Max() Number { return a.summary().max }
+
+// ExactExtremes tells whether Min and Max are values. See Sketch.ExactExtremes.
+func (a *Accumulator) ExactExtremes() bool { return !a.summary().bounds }
 
 // Median returns what Sketch().Median() does.
 func (a *Accumulator) Median() Estimate { return a.Quantile(0.5) }
 
 // Quantile returns what Sketch().Quantile(q) does, without making the sketch. It
 // panics for q outside [0, 1].
-func (a *Accumulator) Quantile(q float64) Estimate {
-	a.fit()
-	return quantile(a, a.head.count, q)
-}
+func (a *Accumulator) Quantile(q float64) Estimate { return quantile(a.orderer(), a.Count(), q) }
 
 // fit brings the counters to the scale of the sketch that they make, which is
 // coarser than theirs where there are more bins than a sketch may have. What is

@@ -1,6 +1,7 @@
 package sketch
 
 import (
+	"cmp"
 	"iter"
 	"math/bits"
 	"slices"
@@ -10,13 +11,24 @@ import (
 type Bin struct {
 	Lower, Upper Number
 	Count        uint64
+
+	// OpenBelow and OpenAbove are as in an Estimate.
+	OpenBelow, OpenAbove bool
 }
 
-// Bins yields the bins in ascending order of value, zero among them.
+// Bins yields the bins in ascending order of value, zero among them. The bins and explicit
+// buckets of a layered sketch may overlap, and come in the order of their lower ends.
 func (s *Sketch) Bins() iter.Seq[Bin] {
+	if s.extra != nil {
+		return slices.Values(s.layeredBins())
+	}
+	return s.baseBins()
+}
+
+func (s *Sketch) baseBins() iter.Seq[Bin] {
 	return func(yield func(Bin) bool) {
 		for _, b := range slices.Backward(s.negative) {
-			if l, u := s.span(b.index, true); !yield(Bin{l, u, b.count}) {
+			if l, u := s.span(b.index, true); !yield(Bin{Lower: l, Upper: u, Count: b.count}) {
 				return
 			}
 		}
@@ -24,7 +36,7 @@ func (s *Sketch) Bins() iter.Seq[Bin] {
 			return
 		}
 		for _, b := range s.positive {
-			if l, u := s.span(b.index, false); !yield(Bin{l, u, b.count}) {
+			if l, u := s.span(b.index, false); !yield(Bin{Lower: l, Upper: u, Count: b.count}) {
 				return
 			}
 		}
@@ -63,7 +75,7 @@ func findBin(bins []bin, i int32) (at int, found bool) {
 // their indexes differ in the lowest d bits only, so one pass tells how many
 // bins each scale would leave.
 func (s *Sketch) fit() {
-	if s.NumBins() <= MaxBins {
+	if s.numBaseBins() <= MaxBins {
 		return
 	}
 	var merging [33]int // by the number of halvings
@@ -72,7 +84,7 @@ func (s *Sketch) fit() {
 			merging[bits.Len32(uint32(bins[k].index^bins[k-1].index))]++
 		}
 	}
-	left, d := s.NumBins(), uint8(0)
+	left, d := s.numBaseBins(), uint8(0)
 	for left > MaxBins {
 		d++
 		left -= merging[d]
@@ -95,6 +107,12 @@ func shrinkBins(bins []bin, d uint8) []bin {
 		out = addBin(out, bin{b.index >> d, b.count})
 	}
 	return out
+}
+
+// sortBins sorts bins and joins equal ones, in place.
+func sortBins(bins []bin) []bin {
+	slices.SortFunc(bins, func(a, b bin) int { return cmp.Compare(a.index, b.index) })
+	return shrinkBins(bins, 0)
 }
 
 // addBin appends a bin, or adds it to the last one if that is the same.

@@ -39,7 +39,7 @@ func TestCheck_RefusesOtherForms(t *testing.T) {
 
 	s = sketchOf(7, lognormal(1, 3000))
 	bins, low, high := payloadOf(s)
-	head := append(s.appendHeader(nil, 0), formatRice)
+	head := append(s.appendHeader([]byte{version}, 0), formatRice)
 	for _, escape := range []int{0, 1, 2, 500, 501, 502, 503} {
 		rice := plainBits{escape: escape}
 		rice.writeRice(bins, s.count-2, low, high-low)
@@ -56,8 +56,8 @@ func TestCheck_RefusesOtherForms(t *testing.T) {
 	bins, low, high = payloadOf(s)
 	var rice plainBits
 	rice.writeRice(bins, s.count-2, low, high-low)
-	f("Rice instead of frames", append(s.appendHeader(nil, 0), append([]byte{formatRice}, rice.bytes()...)...))
-	head = append(s.appendHeader(nil, 0), formatFrames)
+	f("Rice instead of frames", append(s.appendHeader([]byte{version}, 0), append([]byte{formatRice}, rice.bytes()...)...))
+	head = append(s.appendHeader([]byte{version}, 0), formatFrames)
 	for _, wide := range []int{0, 1, 2, 50, 120} {
 		frames := plainBits{wide: wide}
 		frames.writeFrames(bins, low, high)
@@ -139,7 +139,7 @@ func TestMergeBinary_RefusesAGapThatWraps(t *testing.T) {
 		var rice plainBits
 		rice.rice(gap, m.gap.k())
 		rice.rice(0, m.extra.k())
-		b := seal(append(append(s.appendHeader(nil, 0), formatRice), rice.bytes()...), 0)
+		b := seal(append(append(s.appendHeader([]byte{version}, 0), formatRice), rice.bytes()...), 0)
 		refused(t, "a gap that wraps", b)
 		if err := NewAccumulator(7).MergeBinary(b); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("gap %d: MergeBinary = %v, want ErrCorrupt", gap, err)
@@ -192,7 +192,7 @@ func TestCheck_AllocatesNothingOnceWarm(t *testing.T) {
 	var buf buffers // what Check has from a pool, which may forget
 	round := func() {
 		for _, b := range all {
-			if err := buf.readAndCheck(b, &buf.tmp); err != nil {
+			if err := buf.unsealAndCheck(b, &buf.tmp); err != nil {
 				t.Fatal(err)
 			}
 		}

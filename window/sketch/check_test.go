@@ -13,6 +13,9 @@ import (
 // decoding plainly and encoding again accepts.
 func equalsReference(tb rapid.TB, b []byte) (accepted bool) {
 	tb.Helper()
+	if isLayered(b) { // the reference knows version 1 only
+		return false
+	}
 	want := referenceCheck(b)
 	h, err := Check(b)
 	if (err == nil) != want {
@@ -113,7 +116,7 @@ func mutated(r *rand.Rand, b []byte) []byte {
 // inTheOtherPayload returns the sketch with each payload in the format that the
 // encoder did not take, where both can be.
 func inTheOtherPayload(s *Sketch) []byte {
-	b := s.appendHeader(nil, total(s.negative))
+	b := s.appendHeader([]byte{version}, total(s.negative))
 	for _, negative := range [2]bool{true, false} {
 		source := s.positive
 		if negative {

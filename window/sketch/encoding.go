@@ -2,6 +2,7 @@ package sketch
 
 import (
 	"encoding/binary"
+	"fmt"
 	"hash/crc32"
 	"sync"
 )
@@ -9,7 +10,8 @@ import (
 // buffers is what encoding and decoding work in, kept between calls.
 type buffers struct {
 	decoded
-	tmp [2]scratch
+	tmp      [2]scratch
+	sections sections
 }
 
 var pool = sync.Pool{New: func() any { return new(buffers) }}
@@ -19,16 +21,40 @@ var pool = sync.Pool{New: func() any { return new(buffers) }}
 func (s *Sketch) AppendBinary(b []byte) ([]byte, error) {
 	buf := pool.Get().(*buffers)
 	defer pool.Put(buf)
-	start, negatives := len(b), total(s.negative)
+	if s.extra != nil {
+		return s.appendLayered(b, &buf.tmp[0]), nil
+	}
+	return seal(s.appendBody(append(b, version), &buf.tmp[0]), len(b)), nil
+}
+
+// appendBody appends the base in version 1, without version and checksum.
+func (s *Sketch) appendBody(b []byte, tmp *scratch) []byte {
+	negatives := total(s.negative)
 	b = s.appendHeader(b, negatives)
-	b = s.appendPart(b, true, s.negative, negatives, &buf.tmp[0])
-	b = s.appendPart(b, false, s.positive, s.count-s.zeros-negatives, &buf.tmp[0])
-	return seal(b, start), nil
+	b = s.appendPart(b, true, s.negative, negatives, tmp)
+	return s.appendPart(b, false, s.positive, s.count-s.zeros-negatives, tmp)
 }
 
 // seal appends the checksum of what was appended from start on.
 func seal(b []byte, start int) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[start:], castagnoli))
+}
+
+// unseal verifies length, version and checksum. It returns the bytes between the last two.
+func unseal(b []byte, maxSize int) ([]byte, error) {
+	switch {
+	case len(b) > maxSize:
+		return nil, corrupt("too long")
+	case len(b) < 3+checksumSize:
+		return nil, corrupt("too short")
+	case b[0] != version && b[0] != layeredVersion:
+		return nil, fmt.Errorf("%w: unknown version %d", ErrCorrupt, b[0])
+	}
+	end := len(b) - checksumSize
+	if crc32.Checksum(b[:end], castagnoli) != binary.LittleEndian.Uint32(b[end:]) {
+		return nil, corrupt("wrong checksum")
+	}
+	return b[1:end], nil
 }
 
 // MarshalBinary returns the encoded sketch. The error is always nil.
@@ -40,13 +66,13 @@ func (s *Sketch) MarshalBinary() ([]byte, error) { return s.AppendBinary(nil) }
 func (s *Sketch) UnmarshalBinary(b []byte) error {
 	buf := pool.Get().(*buffers)
 	defer pool.Put(buf)
-	d := &buf.decoded
-	if err := d.readAndCheck(b, &buf.tmp); err != nil {
+	if isLayered(b) {
+		return s.unmarshalLayered(b, buf)
+	}
+	if err := buf.unsealAndCheck(b, &buf.tmp); err != nil {
 		return err
 	}
-	negative, positive := s.negative[:0], s.positive[:0]
-	*s = d.head
-	s.negative, s.positive = d.parts[negativeSide].appendTo(negative), d.parts[positiveSide].appendTo(positive)
+	buf.copyTo(s)
 	return nil
 }
 
@@ -55,7 +81,10 @@ func (s *Sketch) UnmarshalBinary(b []byte) error {
 func Check(b []byte) (Header, error) {
 	buf := pool.Get().(*buffers)
 	defer pool.Put(buf)
-	if err := buf.readAndCheck(b, &buf.tmp); err != nil {
+	if isLayered(b) {
+		return buf.checkLayered(b, func(section) {})
+	}
+	if err := buf.unsealAndCheck(b, &buf.tmp); err != nil {
 		return Header{}, err
 	}
 	return buf.head.header(), nil
@@ -73,7 +102,30 @@ type decoded struct {
 	parts [2]part // by side; count is 0 where there is none
 }
 
-// read reads b, with the bins in tmp. Everything in it has but one form then, but
+// copyTo replaces s with a sketch that was read and checked, in the memory of s.
+func (d *decoded) copyTo(s *Sketch) {
+	negative, positive := s.negative[:0], s.positive[:0]
+	*s = d.head
+	s.negative, s.positive = d.parts[negativeSide].appendTo(negative), d.parts[positiveSide].appendTo(positive)
+}
+
+// release drops the bitmaps, which are part of the encoded bytes.
+func (d *decoded) release() {
+	for side := range d.parts {
+		d.parts[side].bitmap = nil
+	}
+}
+
+// unsealAndCheck is readAndCheck for a whole encoding of version 1.
+func (d *decoded) unsealAndCheck(b []byte, tmp *[2]scratch) error {
+	body, err := unseal(b, MaxEncodedSize)
+	if err != nil {
+		return err
+	}
+	return d.readAndCheck(body, tmp)
+}
+
+// read reads a body, with the bins in tmp. Everything in it has but one form then, but
 // for the choice between the payloads, and what the bins say must fit is not
 // looked at. If it is to be merged only, it may be read as values, see part.
 func (d *decoded) read(b []byte, tmp *[2]scratch, merging bool) error {

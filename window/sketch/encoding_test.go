@@ -108,7 +108,7 @@ func samples(tb testing.TB) map[string][]byte {
 		}
 		return s
 	}
-	return map[string][]byte{
+	all := map[string][]byte{
 		"empty":         encode(New(5)),
 		"one":           encode(many(1, func() Number { return Int(-5) })),
 		"few":           encode(many(5, func() Number { return Int(r.Int64N(100) - 50) })),
@@ -126,6 +126,10 @@ func samples(tb testing.TB) map[string][]byte {
 			s.AddIntN(3, MaxCount/3)
 		})),
 	}
+	for name, s := range layeredSamples(tb) {
+		all[name] = encode(s)
+	}
+	return all
 }
 
 func (s *Sketch) with(f func(*Sketch)) *Sketch {
@@ -210,7 +214,7 @@ func checkForged(tb testing.TB, what string, b []byte) (accepted bool) {
 	if err == nil && !bytes.Equal(encode(&s), b) {
 		tb.Fatalf("%s: %x accepted, but encodes as %x", what, b, encode(&s))
 	}
-	if err == nil && s.count > 0 {
+	if err == nil && !s.Empty() {
 		plausible(tb, what, &s)
 	}
 	precision := MaxPrecision
@@ -242,14 +246,16 @@ func plausible(tb testing.TB, what string, s *Sketch) {
 	n := uint64(0)
 	last := number(-math.MaxFloat64)
 	for b := range s.Bins() {
-		if b.Upper.less(b.Lower) || b.Lower.less(last) || b.Count == 0 || b.Lower.less(s.min) || s.max.less(b.Upper) {
-			tb.Fatalf("%s: bin %+v after %v, in [%v, %v]", what, b, last, s.min, s.max)
+		if b.Upper.less(b.Lower) || b.Lower.less(last) || b.Count == 0 || b.Lower.less(s.Min()) || s.Max().less(b.Upper) {
+			tb.Fatalf("%s: bin %+v after %v, in [%v, %v]", what, b, last, s.Min(), s.Max())
 		}
 		n += b.Count
-		last = b.Upper
+		if last = b.Upper; s.Layered() {
+			last = b.Lower
+		}
 	}
-	if n != s.count || s.NumBins() > MaxBins {
-		tb.Fatalf("%s: %d values in %d bins, want %d", what, n, s.NumBins(), s.count)
+	if n != s.Count() || s.numBaseBins() > MaxBins {
+		tb.Fatalf("%s: %d values in %d bins, want %d", what, n, s.NumBins(), s.Count())
 	}
 	for _, q := range []float64{0, 0.01, 0.5, 0.9, 1} {
 		if e := s.Quantile(q); e.Upper.less(e.Lower) || e.Value.less(e.Lower) || e.Upper.less(e.Value) {

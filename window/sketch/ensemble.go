@@ -14,6 +14,9 @@ type Ensemble struct {
 	whole   Sketch       // head of all meanwhile
 	wide    bool         // all has more bins than a sketch may have
 	others  *Accumulator // for what all cannot be given out for
+
+	precision int
+	path      []outside // if a part is layered
 }
 
 // NewEnsemble returns the ensemble of the parts, which it keeps and which are not
@@ -26,7 +29,7 @@ func NewEnsemble(precision int, parts []*Sketch) *Ensemble {
 // EnsembleOf is NewEnsemble for so many parts that are not all held as sketches: part
 // returns the i-th, which may be changed by its next call.
 func EnsembleOf(precision, parts int, part func(i int) *Sketch) *Ensemble {
-	e := &Ensemble{parts: parts, part: part, all: NewAccumulator(precision), others: NewAccumulator(precision)}
+	e := &Ensemble{precision: precision, parts: parts, part: part, all: NewAccumulator(precision), others: NewAccumulator(precision)}
 	e.heads.add(New(precision))
 	for i := range parts {
 		p := part(i)
@@ -66,8 +69,12 @@ func (e *Ensemble) putBack() {
 
 // Without returns the merge of all parts but the i-th: what merging the others
 // gives, to the last byte. It is only to be read, and until the next call of a
-// method of e. It panics if there is no such part.
+// method of e. It panics if there is no such part. With layered parts it is fast only
+// for calls in the order of i.
 func (e *Ensemble) Without(i int) *Accumulator {
+	if e.all.layered() {
+		return e.withoutLayered(i)
+	}
 	e.putBack()
 	all := e.all
 	e.left = e.part(i)
@@ -98,7 +105,7 @@ func (e *Ensemble) LeftOut() *Sketch { return e.left }
 // heads is all but the bins of many sketches, kept so that each can be left out. Of
 // each extreme there are the two outermost, and the scales are counted.
 type heads struct {
-	coarseness, ceiling, shift [maxScale - minScale + 1]int
+	coarseness, ceiling, shift [numScales]int
 
 	some, floats, bounds int // sketches that are not empty, have others than integers, or bounds
 	count, zeros         uint64
@@ -167,7 +174,7 @@ func (h *heads) without(s *Sketch) Sketch {
 
 // coarsest returns the coarsest scale that was counted, without one of the given one if
 // that is counted; 0 if there is none.
-func coarsest(counts *[maxScale - minScale + 1]int, without uint8, counted bool) uint8 {
+func coarsest(counts *[numScales]int, without uint8, counted bool) uint8 {
 	for i := len(counts) - 1; i > 0; i-- {
 		if n := counts[i]; n > 1 || n == 1 && !(counted && i == int(without)) {
 			return uint8(i)

@@ -23,6 +23,11 @@ type Estimate struct {
 
 	// Empty tells that there was no value to answer from; nothing else is set.
 	Empty bool
+
+	// OpenBelow and OpenAbove tell that the truth has no bound on that side, because it
+	// may lie in the first or last bucket of an explicit histogram. Lower or Upper is then
+	// the outermost float64, and MaxRelativeError is +Inf.
+	OpenBelow, OpenAbove bool
 }
 
 // Float64 returns the value, NaN if there is none.
@@ -35,6 +40,9 @@ func (e Estimate) Float64() float64 {
 
 // ErrorOf bounds |v-x|/|x| for every x in [Lower, Upper], as MaxRelativeError does for Value.
 func (e Estimate) ErrorOf(v Number) float64 {
+	if e.OpenBelow || e.OpenAbove {
+		return math.Inf(1)
+	}
 	return realError(v.Real(), e.Lower.Real(), e.Upper.Real())
 }
 
@@ -66,11 +74,20 @@ func relativeError(v, near, far float64) float64 {
 // order is what a sketch knows of one order statistic: its interval, and where
 // in its bin it stands.
 type order struct {
-	lower, upper Number
-	value        float64
+	lower, upper         Number
+	value                float64
+	openBelow, openAbove bool
 }
 
-func exactly(n Number) order { return order{n, n, n.Float64()} }
+func exactly(n Number) order { return order{lower: n, upper: n, value: n.Float64()} }
+
+func (a order) estimate() Estimate {
+	e := newEstimate(a.value, a.lower, a.upper)
+	if a.openBelow || a.openAbove {
+		e.OpenBelow, e.OpenAbove, e.MaxRelativeError = a.openBelow, a.openAbove, math.Inf(1)
+	}
+	return e
+}
 
 // order returns the r-th smallest value, 1 ≤ r ≤ count.
 func (s *Sketch) order(r uint64) order {
@@ -106,19 +123,18 @@ func (s *Sketch) order(r uint64) order {
 func (s *Sketch) inBin(b bin, negative bool, j, before, after uint64) order {
 	lower, upper := s.span(b.index, negative)
 	l, u := lower.Float64(), upper.Float64()
-	o := order{lower, upper, l}
+	o := order{lower: lower, upper: upper, value: l}
 	if l == u {
 		return o
 	}
-	// Where the neighbours are as full as the bin itself, values are spread over
-	// it and the rank inside the bin tells where. Elsewhere it holds a few equal
-	// or rounded values, and the centre is the safer guess.
-	quarter := (b.count + 3) / 4
-	if before < quarter || after < quarter {
+	if !s.wide() && isolated(b.count, before, after) {
 		o.value = centre(l, u)
 		return o
 	}
 	part := fraction(j, b.count+1)
+	if s.wide() {
+		part = tilt(part, slopeOf(b.count, negative, before, after))
+	}
 	if !s.floats && u-l <= 64 {
 		// j of c+1 parts of the staircase from l-½ to u+½.
 		o.value = (l - 0.5) + float64(part*(u-l+1))
@@ -127,6 +143,37 @@ func (s *Sketch) inBin(b bin, negative bool, j, before, after uint64) order {
 	}
 	o.value = math.Min(math.Max(o.value, l), u)
 	return o
+}
+
+// wide reports whether the bins were measured at a lower scale than any precision. The
+// position inside such a bin always matters.
+func (s *Sketch) wide() bool { return s.ceiling > maxScale-MinPrecision }
+
+// isolated reports whether a narrow bin is much fuller than a neighbour. It then holds a few
+// equal or rounded values, and its centre is a safer guess than the rank inside it.
+func isolated(count, before, after uint64) bool {
+	quarter := (count + 3) / 4
+	return before < quarter || after < quarter
+}
+
+// slopeOf returns how the density rises across a wide bin, from -1 to 1, given the counts of
+// its neighbours of smaller and of greater magnitude.
+func slopeOf(count uint64, negative bool, before, after uint64) float64 {
+	if negative {
+		before, after = after, before
+	}
+	return min(max((float64(after)-float64(before))/float64(4*float64(count)), -1), 1)
+}
+
+// tilt returns the position in [0, 1) below which a part of the values lie, if their density
+// rises evenly from 1-slope to 1+slope.
+func tilt(part, slope float64) float64 {
+	if part == 0 {
+		return 0
+	}
+	start := 1 - slope
+	t := 2 * part / (start + math.Sqrt(max(0, float64(start*start)+float64(4*slope*part))))
+	return min(t, 1-0x1p-32)
 }
 
 // neighbour returns the count of the bin next to bin k in the given direction.
@@ -152,7 +199,7 @@ func fraction(j, n uint64) float64 {
 	return float64(q) * 0x1p-32
 }
 
-// geometric returns l·(u/l)^part for a part that is a multiple of 2^-32.
+// geometric returns l·(u/l)^part for a part in [0, 1), to 32 bits.
 //
 // math.Pow may differ in its last bit between machines, and members of a cluster
 // must not. Square roots and products are rounded exactly everywhere, so the

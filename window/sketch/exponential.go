@@ -1,10 +1,8 @@
 package sketch
 
 import (
-	"cmp"
 	"fmt"
 	"math"
-	"slices"
 )
 
 // Exponential is a histogram whose bins grow by a factor of 2^(1/2^Scale): what
@@ -14,8 +12,7 @@ type Exponential struct {
 	// Scale is -11 to 20. Bins finer than those of a sketch are merged.
 	Scale int
 
-	// Zeros is how many values are 0. Where the zero threshold of the histogram is above
-	// 0, smaller magnitudes are among them and pass for 0.
+	// Zeros is how many values have a magnitude of at most ZeroThreshold.
 	Zeros uint64
 
 	// Negative and Positive are the bins of either sign, in any order.
@@ -28,6 +25,13 @@ type Exponential struct {
 	// Bounds says that Min and Max are bounds of the values, and perhaps none of them. So are
 	// those of a longer time than the histogram counts.
 	Bounds bool
+
+	// ZeroThreshold is finite and not negative.
+	ZeroThreshold float64
+
+	// Sum is the sum of the values, nil if unknown. It sets the estimates of sums and
+	// means, not their intervals. It is ignored if it contradicts the bins.
+	Sum *float64
 }
 
 // ExponentialBin counts values with a magnitude in
@@ -41,15 +45,69 @@ type ExponentialBin struct {
 // maxForeignScale is the finest scale that OpenTelemetry has.
 const maxForeignScale = 20
 
+var errTooManyValues = fmt.Errorf("sketch: more than %d values", uint64(MaxCount))
+
 // Sketch returns the values of the histogram as a sketch of a precision, and never a
 // finer one than the bins allow: Cap says so. Its intervals hold the true quantiles as
-// certainly as the bins hold their values. There is no sum. It returns an error for a
-// scale out of range, for a bin that no float64 falls into, and for more than MaxCount
-// values. It panics if the precision is none of 5 to 8.
+// certainly as the bins hold their values.
+//
+// The sketch is layered if the histogram has a Sum, or values below a ZeroThreshold. Call
+// Separate on any other before merging it with finer sketches; a cluster does that itself.
+//
+// It returns an error for a scale or threshold out of range, for a bin that no float64
+// falls into, and for more than MaxCount values. It panics if the precision is none of 5
+// to 8.
 func (h Exponential) Sketch(precision int) (*Sketch, error) {
 	if h.Scale < minScale || h.Scale > maxForeignScale {
 		return nil, fmt.Errorf("sketch: scale %d is not in %d..%d", h.Scale, minScale, maxForeignScale)
 	}
+	if !finite(h.ZeroThreshold) || h.ZeroThreshold < 0 {
+		return nil, fmt.Errorf("sketch: zero threshold %v is negative or not finite", h.ZeroThreshold)
+	}
+	nearZero, binned := h.splitZeros()
+	bins, err := binned.bins()
+	if err != nil {
+		return nil, err
+	}
+	if nearZero.count > MaxCount-bins.count {
+		return nil, errTooManyValues
+	}
+	s := New(precision)
+	switch {
+	case nearZero.count == 0 && bins.count == bins.zeros:
+		s.AddIntN(0, bins.zeros) // exact at any scale
+		return s, nil
+	case nearZero.count == 0 && h.Sum == nil:
+		bins.Coarsen(precision)
+		return bins, nil
+	}
+	s.extra = &extra{ranges: nearZero}
+	if bins.count > 0 {
+		s.extra.layers = []Sketch{*bins}
+	}
+	s.extra.setSum(h.Sum)
+	s.extra.setPrecision(precision)
+	return s, nil
+}
+
+// splitZeros returns the values below a zero threshold above 0, and all others. Each
+// extreme goes to the part that holds it.
+func (h Exponential) splitZeros() (ranges, Exponential) {
+	if h.Zeros == 0 || h.ZeroThreshold == 0 {
+		return ranges{}, h
+	}
+	r := newRanges([]valueRange{aroundZero(h.ZeroThreshold, h.Zeros)}, h.Min, h.Max, h.Bounds)
+	for _, v := range []**float64{&h.Min, &h.Max} {
+		if *v != nil && math.Abs(**v) <= h.ZeroThreshold {
+			*v = nil
+		}
+	}
+	h.Zeros = 0
+	return r, h
+}
+
+// bins returns zeros and bins as a sketch of the highest precision that is not layered.
+func (h Exponential) bins() (*Sketch, error) {
 	s := New(MaxPrecision)
 	s.ceiling = uint8(maxScale - min(h.Scale, maxScale))
 	s.shift = s.ceiling
@@ -65,18 +123,17 @@ func (h Exponential) Sketch(precision int) (*Sketch, error) {
 		return nil, err
 	}
 	if s.count == 0 {
-		return New(precision), nil
+		return New(MaxPrecision), nil
 	}
 	s.setExtremes(h.Min, h.Max, h.Bounds)
 	s.fit()
-	s.Coarsen(precision)
 	return s, nil
 }
 
 // addForeign counts n values.
 func (s *Sketch) addForeign(n uint64) error {
 	if n > MaxCount || s.count+n > MaxCount {
-		return fmt.Errorf("sketch: more than %d values", uint64(MaxCount))
+		return errTooManyValues
 	}
 	s.count += n
 	return nil
@@ -100,8 +157,7 @@ func (s *Sketch) foreignBins(from []ExponentialBin, scale int) ([]bin, error) {
 		}
 		bins = append(bins, bin{i, b.Count})
 	}
-	slices.SortFunc(bins, func(a, b bin) int { return cmp.Compare(a.index, b.index) })
-	return shrinkBins(bins, 0), nil
+	return sortBins(bins), nil
 }
 
 // setExtremes sets the extremes of a sketch that has its bins, from those that are known
@@ -110,7 +166,7 @@ func (s *Sketch) setExtremes(least, greatest *float64, bounds bool) {
 	s.floats, s.bounds = true, true
 	s.min, s.max = number(-math.MaxFloat64), number(math.MaxFloat64)
 	var first, last Bin
-	for b := range s.Bins() {
+	for b := range s.baseBins() {
 		if first.Count == 0 {
 			first = b
 		}

@@ -70,7 +70,10 @@ func TestExponential_QuantilesLieInTheirIntervals(t *testing.T) {
 		}
 		late.Coarsen(precision)
 		sameBytes(t, "coarsened later", late, s)
-		if s.Count() != uint64(len(vs)) || s.Precision() != precision || s.Cap() > min(scale, precision) {
+		if s.Zeros() == s.Count() { // exact, whatever the sender says
+			scale, known = precision, true
+		}
+		if s.Count() != uint64(len(vs)) || s.Precision() != precision || s.Cap() != min(scale, precision) {
 			t.Fatalf("scale %d, precision %d: %d of %d values, precision %d, cap %d", scale, precision, s.Count(), len(vs), s.Precision(), s.Cap())
 		}
 		if len(vs) == 0 {

@@ -64,13 +64,21 @@ type Header struct {
 	Min, Max      Number
 	Integers      bool // every value is an integer, and the sum is known
 	ExactExtremes bool // Min and Max are values, not bounds
+	Layered       bool // see Sketch.Layered
 }
 
 // ReadHeader checks version, checksum and header of an encoded sketch, and
 // returns the header. It does not look at the bins.
 func ReadHeader(b []byte) (Header, error) {
+	if isLayered(b) {
+		return readLayeredHeader(b)
+	}
+	body, err := unseal(b, MaxEncodedSize)
+	if err != nil {
+		return Header{}, err
+	}
 	var s Sketch
-	if _, _, err := s.readHeader(b); err != nil {
+	if _, _, err := s.readHeader(body); err != nil {
 		return Header{}, err
 	}
 	return s.header(), nil
@@ -78,13 +86,13 @@ func ReadHeader(b []byte) (Header, error) {
 
 func (s *Sketch) header() Header {
 	return Header{
-		Precision: s.Precision(), Cap: s.Cap(), Scale: s.Scale(),
+		Precision: s.Precision(), Cap: maxScale - int(s.ceiling), Scale: maxScale - int(s.shift),
 		Count: s.count, Zeros: s.zeros, Min: s.min, Max: s.max,
 		Integers: !s.floats, ExactExtremes: !s.bounds,
 	}
 }
 
-// appendHeader appends all that comes before the parts, given how many of the
+// appendHeader appends all between the version and the parts, given how many of the
 // values are negative.
 func (s *Sketch) appendHeader(b []byte, negatives uint64) []byte {
 	flags := s.coarseness
@@ -98,9 +106,9 @@ func (s *Sketch) appendHeader(b []byte, negatives uint64) []byte {
 	if scaled {
 		flags |= flagScaled
 	}
-	b = append(b, version, flags)
+	b = append(b, flags)
 	if scaled {
-		b = append(b, byte(int8(s.Cap())), byte(int8(s.Scale())))
+		b = append(b, maxScale-s.ceiling, maxScale-s.shift)
 	}
 	b = binary.AppendUvarint(b, s.count)
 	if s.count == 0 {
@@ -179,22 +187,10 @@ func appendUvarint128(b []byte, v int128) []byte {
 
 func corrupt(what string) error { return fmt.Errorf("%w: %s", ErrCorrupt, what) }
 
-// readHeader sets everything but the bins from an encoded sketch. It returns the
+// readHeader sets everything but the bins from the body of an encoding. It returns the
 // parts, and how many of the values are negative.
 func (s *Sketch) readHeader(b []byte) (parts []byte, negatives uint64, err error) {
-	switch {
-	case len(b) > MaxEncodedSize:
-		return nil, 0, corrupt("too long")
-	case len(b) < 3+checksumSize:
-		return nil, 0, corrupt("too short")
-	case b[0] != version:
-		return nil, 0, fmt.Errorf("%w: unknown version %d", ErrCorrupt, b[0])
-	}
-	end := len(b) - checksumSize
-	if crc32.Checksum(b[:end], castagnoli) != binary.LittleEndian.Uint32(b[end:]) {
-		return nil, 0, corrupt("wrong checksum")
-	}
-	r := reader{b: b[1:end]}
+	r := reader{b: b}
 	s.readFlags(&r)
 	s.count = r.uvarint()
 	if s.count > maxTotal {

@@ -30,7 +30,8 @@ type weight struct{ whole, part uint64 }
 
 // Sum returns the sum of all values: exactly if all are integers, else from
 // what the bins allow. The sum of floats may lie beyond all of them: then the
-// interval has no end on that side.
+// interval has no end on that side, as for values in an open bucket. The senders' sums
+// set the estimate.
 func (p *Profile) Sum() Measure { return p.over(1) }
 
 // Mean returns the sum by the count. The mean of integers is exact, but for
@@ -41,18 +42,25 @@ func (p *Profile) over(n uint64) Measure {
 	if p.head.count == 0 {
 		return Measure{Empty: true}
 	}
-	var lower, upper ledger
+	if p.overlay != nil {
+		return p.overlay.sum(n)
+	}
+	lower, upper := p.sumBounds()
+	return measure(&lower, &upper, new(big.Int).SetUint64(n))
+}
+
+// sumBounds returns the least and the greatest sum of all values.
+func (p *Profile) sumBounds() (lower, upper ledger) {
 	if !p.head.floats {
 		lower.addInt128(p.head.sum)
-		upper = lower
-	} else {
-		for i := range p.groups {
-			g := &p.groups[i]
-			lower.add(g.lower, g.count)
-			upper.add(g.upper, g.count)
-		}
+		return lower, lower
 	}
-	return measure(&lower, &upper, new(big.Int).SetUint64(n))
+	for i := range p.groups {
+		g := &p.groups[i]
+		lower.add(g.lower, g.count)
+		upper.add(g.upper, g.count)
+	}
+	return lower, upper
 }
 
 // Trimmed returns the mean of the values from the part from of all, in
@@ -83,13 +91,18 @@ func (p *Profile) Trimmed(from, to Billionths) Measure {
 	if n == 0 {
 		return Measure{Empty: true}
 	}
+	if p.overlay != nil && from == 0 && to == Whole {
+		return p.Mean()
+	}
 	var inside, outside [2]sum // lower and upper ends
+	estimate := p.weightedMean()
 	first, last := product(int64(from), n), product(int64(to), n)
 	for i := range p.groups {
 		g := &p.groups[i]
 		start, end := product(int64(Whole), g.below), product(int64(Whole), g.below+g.count)
 		in := overlap(first, last, start, end)
 		weigh(&inside, g, in)
+		estimate.add(g, in)
 		if !p.head.floats {
 			weigh(&outside, g, end.sub(start).sub(in))
 		}
@@ -98,7 +111,7 @@ func (p *Profile) Trimmed(from, to Billionths) Measure {
 	if !p.head.floats {
 		p.narrow(&lower, &upper, outside[0].billionths(), outside[1].billionths())
 	}
-	return measure(&lower, &upper, last.sub(first).big())
+	return estimate.apply(measure(&lower, &upper, last.sub(first).big()))
 }
 
 func checkParts(from, to Billionths) {
@@ -165,7 +178,10 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 	}
 	low, _ := from.Of(n)          // values replaced, 0 ≤ low
 	high, _ := (Whole - to).Of(n) // and low + high < n, since from < to
-	floor, ceiling := p.groupOf(low+1), p.groupOf(n-high)
+	if p.overlay != nil && low+high == 0 {
+		return p.Mean()
+	}
+	floor, ceiling, estimate := p.groupOf(low+1), p.groupOf(n-high), p.weightedMean()
 	var lower, upper ledger
 	for i := range p.groups {
 		g := &p.groups[i]
@@ -184,6 +200,7 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 		if count > 0 {
 			lower.add(g.lower, count)
 			upper.add(g.upper, count)
+			estimate.add(g, int128{0, count})
 		}
 	}
 	if !p.head.floats {
@@ -195,7 +212,7 @@ func (p *Profile) Winsorised(from, to Billionths) Measure {
 			upper = most
 		}
 	}
-	return measure(&lower, &upper, new(big.Int).SetUint64(n))
+	return estimate.apply(measure(&lower, &upper, new(big.Int).SetUint64(n)))
 }
 
 // groupOf returns the group of the r-th smallest value.
@@ -263,17 +280,9 @@ func (p *Profile) Range(from, to float64) Measure {
 	}
 	upper.add(high.Upper, 1)
 	upper.add(low.Lower.neg(), 1)
-	m := measure(&lower, &upper, big.NewInt(1))
-	if m.Exact {
-		return m
-	}
 	value.add(high.Value, 1)
 	value.add(low.Value.neg(), 1)
 	n, e := value.big()
-	m.Value, _ = quotient(n, e, big.NewInt(1))
-	if m.Value.Cmp(m.Lower) < 0 {
-		m.Value = m.Lower
-	}
-	m.MaxRelativeError = realError(m.Value, m.Lower, m.Upper)
-	return m
+	estimate, _ := quotient(n, e, big.NewInt(1))
+	return measure(&lower, &upper, big.NewInt(1)).with(estimate, false, low.OpenBelow || high.OpenAbove)
 }

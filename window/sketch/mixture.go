@@ -28,6 +28,8 @@ type Mixture struct {
 	zeros  uint64      // the weight of the values that are zero
 	tmp    []bin       // the weights of one part
 	levels []level
+
+	weighted *overlay // in place of those, if a part is layered
 }
 
 // NewMixture returns the mixture of parts, which it keeps and which are not to be
@@ -39,10 +41,10 @@ func NewMixture(precision int, parts []*Sketch, weights []uint64) *Mixture {
 	for i, p := range parts {
 		m.pooled.Merge(p)
 		m.whole += weights[i]
-		if p.count == 0 || weights[i] == 0 || m.whole > 1<<32 {
+		if p.Empty() || weights[i] == 0 || m.whole > 1<<32 {
 			panic("sketch: weight out of range")
 		}
-		m.even = m.even && sameQuotient(weights[i], p.count, weights[0], parts[0].count)
+		m.even = m.even && sameQuotient(weights[i], p.Count(), weights[0], parts[0].Count())
 	}
 	m.pooled.fit()
 	m.unit = 1 << 62 / m.whole
@@ -84,9 +86,11 @@ func (m *Mixture) NearestRank(q float64) Estimate {
 	if m.even {
 		return m.pooled.NearestRank(q)
 	}
+	if m.pooled.layered() {
+		return m.layeredQuantile(decimal(q), true)
+	}
 	k, rank, _ := m.find(decimal(q))
-	a := m.order(k, rank)
-	return newEstimate(a.value, a.lower, a.upper)
+	return m.order(k, rank).estimate()
 }
 
 // MedianBeside returns the interval that holds the median of the mixture and of
@@ -102,20 +106,27 @@ func (m *Mixture) MedianBeside(weight uint64) (lower, upper Number) {
 
 // quantile answers for a part of the whole, with even weights too.
 func (m *Mixture) quantile(part *big.Rat) Estimate {
+	if m.pooled.layered() {
+		return m.layeredQuantile(part, false)
+	}
 	k, rank, tie := m.find(part)
 	a := m.order(k, rank)
 	if tie && k+1 < len(m.levels) {
 		return a.mix(m.order(k+1, 0), 0.5)
 	}
-	return newEstimate(a.value, a.lower, a.upper)
+	return a.estimate()
+}
+
+func checkPart(part *big.Rat) {
+	if part.Sign() < 0 || part.Cmp(big.NewRat(1, 1)) > 0 {
+		panic("sketch: q out of range")
+	}
 }
 
 // find returns the first level up to which values weigh a part of the whole, or
 // more, the rank of that among all weights, and whether it is exactly that part.
 func (m *Mixture) find(part *big.Rat) (k int, rank uint64, exactly bool) {
-	if part.Sign() < 0 || part.Cmp(big.NewRat(1, 1)) > 0 {
-		panic("sketch: q out of range")
-	}
+	checkPart(part)
 	if m.levels == nil {
 		m.lay()
 	}

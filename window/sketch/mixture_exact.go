@@ -20,20 +20,25 @@ func decimal(q float64) *big.Rat {
 // whole numbers. It takes the time of all bins, and is for what m.levels leaves
 // open.
 func (m *Mixture) compare(k int, part *big.Rat) int {
+	return m.compareExactly(func(p *Sketch) uint64 { return m.countUpTo(p, &m.levels[k]) }, part)
+}
+
+// compareExactly compares the weight of some values of each part with a part of the whole.
+func (m *Mixture) compareExactly(count func(*Sketch) uint64, part *big.Rat) int {
 	// Parts that share a denominator, as equally many values make them, are added
 	// first: what is left are fractions that differ.
 	byDenominator := make(map[uint64]*big.Int)
 	term, factor := new(big.Int), new(big.Int)
 	for i, p := range m.parts {
-		n := m.countUpTo(p, &m.levels[k])
+		n, all := count(p), p.Count()
 		if n == 0 {
 			continue
 		}
-		g := gcd(n, p.count)
-		sum := byDenominator[p.count/g]
+		g := gcd(n, all)
+		sum := byDenominator[all/g]
 		if sum == nil {
 			sum = new(big.Int)
-			byDenominator[p.count/g] = sum
+			byDenominator[all/g] = sum
 		}
 		sum.Add(sum, term.Mul(term.SetUint64(n/g), factor.SetUint64(m.weights[i])))
 	}

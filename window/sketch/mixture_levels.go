@@ -24,7 +24,7 @@ const (
 // weightOf returns what n values of a part weigh, rounded down.
 func (m *Mixture) weightOf(part int, n uint64) uint64 {
 	high, low := bits.Mul64(n, m.weights[part]*m.unit)
-	w, _ := bits.Div64(high, low, m.parts[part].count)
+	w, _ := bits.Div64(high, low, m.parts[part].Count())
 	return w
 }
 

@@ -6,14 +6,11 @@ import "math/big"
 // for q = 0: a value that was added, with the interval that is certain to hold
 // it. q counts as the shortest decimal that reads as it, so that 0.07 of 100
 // values is the 7th. It panics for any other q.
-func (s *Sketch) NearestRank(q float64) Estimate { return nearestRank(s, s.count, q) }
+func (s *Sketch) NearestRank(q float64) Estimate { return nearestRank(s.orderer(), s.Count(), q) }
 
 // NearestRank returns what Sketch().NearestRank(q) does, without making the
 // sketch.
-func (a *Accumulator) NearestRank(q float64) Estimate {
-	a.fit()
-	return nearestRank(a, a.head.count, q)
-}
+func (a *Accumulator) NearestRank(q float64) Estimate { return nearestRank(a.orderer(), a.Count(), q) }
 
 func nearestRank(s orderer, count uint64, q float64) Estimate {
 	if !(q >= 0 && q <= 1) {
@@ -22,8 +19,7 @@ func nearestRank(s orderer, count uint64, q float64) Estimate {
 	if count == 0 {
 		return Estimate{Empty: true}
 	}
-	o := s.order(max(1, ceilOf(decimal(q), count)))
-	return newEstimate(o.value, o.lower, o.upper)
+	return s.order(max(1, ceilOf(decimal(q), count))).estimate()
 }
 
 // ceilOf returns ⌈part·n⌉.

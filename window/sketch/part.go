@@ -52,7 +52,8 @@ type scratch struct {
 	bins   []bin
 	words  []uint64
 
-	frames []byte
+	frames  []byte
+	section []byte // of a layered encoding
 }
 
 // sizedBins returns n bins, whatever is in them.

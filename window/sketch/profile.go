@@ -9,13 +9,14 @@ import (
 // questions about the shape of the distribution cost little: groups of values
 // in ascending order, each with the interval that holds all of them.
 type Profile struct {
-	head   Sketch // all but the bins
-	source orderer
-	groups []group
+	head    Sketch // all but the bins
+	source  orderer
+	groups  []group
+	overlay *overlay // nil unless the sketch is layered
 }
 
 // group is count values that lie in [lower, upper]. Groups ascend: no value of
-// one is greater than any of the next.
+// one is greater than any of the next. In a layered sketch their intervals may overlap.
 type group struct {
 	lower, upper Number
 	count        uint64
@@ -25,8 +26,12 @@ type group struct {
 // Profile returns what s knows of its values. It is valid until s changes.
 func (s *Sketch) Profile() *Profile {
 	p := new(Profile)
+	if s.extra != nil {
+		p.setOverlay(s.overlay())
+		return p
+	}
 	p.begin(s, s)
-	for b := range s.Bins() {
+	for b := range s.baseBins() {
 		p.push(b.Lower, b.Upper, b.Count)
 	}
 	p.end()
@@ -36,8 +41,12 @@ func (s *Sketch) Profile() *Profile {
 // Profile returns what Sketch().Profile() does, without making the sketch. It is
 // valid until the accumulator changes, or is asked for another.
 func (a *Accumulator) Profile() *Profile {
-	a.fit()
 	p := &a.profile
+	if a.layered() {
+		p.setOverlay(a.overlay())
+		return p
+	}
+	a.fit()
 	p.begin(&a.head, a)
 	side := &a.sides[negativeSide]
 	counts := side.used()
@@ -61,10 +70,17 @@ func (a *Accumulator) Profile() *Profile {
 	return p
 }
 
+func (p *Profile) setOverlay(o *overlay) {
+	*p = Profile{head: o.head, source: o, groups: o.appendGroups(p.groups[:0]), overlay: o}
+	if layer := o.source.onlyLayer(); layer != nil {
+		p.source = layer
+	}
+}
+
 // begin empties the profile. The least value is a group of its own where it is
 // known: the bin that it is taken from holds one less.
 func (p *Profile) begin(head *Sketch, source orderer) {
-	p.head, p.source, p.groups = *head, source, p.groups[:0]
+	p.head, p.source, p.groups, p.overlay = *head, source, p.groups[:0], nil
 	p.head.negative, p.head.positive = nil, nil
 	if !p.head.bounds && p.head.count > 0 {
 		p.groups = append(p.groups, group{p.head.min, p.head.min, 1, 0})
@@ -111,11 +127,24 @@ func (p *Profile) Min() Number { return p.head.min }
 // Max returns the greatest value. See Sketch.Max.
 func (p *Profile) Max() Number { return p.head.max }
 
+// Extent returns a finite range of the values, for an axis. It is Min and Max, unless
+// they are open: then it begins at 0 or at the first edge, and ends at the last edge.
+func (p *Profile) Extent() (low, high Number) {
+	low, high = p.head.min, p.head.max
+	if o := p.overlay; o != nil && o.openMin {
+		low = number(o.spreads.from)
+	}
+	if o := p.overlay; o != nil && o.openMax {
+		high = number(o.spreads.to)
+	}
+	return low, high
+}
+
 // Integers tells whether every value is an integer in the range of int64.
 func (p *Profile) Integers() bool { return !p.head.floats }
 
 // Nearest returns the least magnitude that a value other than zero can have, 0
-// if there is none.
+// if there is none. Explicit buckets that reach zero are left out.
 func (p *Profile) Nearest() Number {
 	var nearest Number
 	for i := range p.groups {
@@ -199,6 +228,9 @@ func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 // rank counts the groups that are all at or below x. If x cuts the next one, any
 // part of that may be; its least value alone would not be cut.
 func (p *Profile) rank(x Real, strict bool, whole func(*group) bool) Ranks {
+	if p.overlay != nil {
+		return p.overlay.rank(x, strict)
+	}
 	k := sort.Search(len(p.groups), func(k int) bool { return !whole(&p.groups[k]) })
 	if k == len(p.groups) {
 		return Ranks{p.head.count, p.head.count, p.head.count}

@@ -7,16 +7,17 @@ import (
 
 // Median returns the middle value, of an even count the mean of the two middle
 // values, with the interval that is certain to hold it.
-func (s *Sketch) Median() Estimate { return median(s, s.count) }
+func (s *Sketch) Median() Estimate { return s.Quantile(0.5) }
 
 // Quantile returns the q-quantile of the values, 0 ≤ q ≤ 1, with the interval
 // that is certain to hold it. It panics for any other q. Quantiles that lie
 // between two values are interpolated as numpy does by default: the quantile is
 // the value at (count-1)·q of the sorted values. So 0 is the minimum, 0.5 the
 // median and 1 the maximum, and a greater q never gives a smaller value.
-func (s *Sketch) Quantile(q float64) Estimate { return quantile(s, s.count, q) }
+func (s *Sketch) Quantile(q float64) Estimate { return quantile(s.orderer(), s.Count(), q) }
 
-// orderer knows the order statistics of values: a Sketch, or an Accumulator.
+// orderer knows the order statistics of values: the base of a Sketch or an Accumulator, or
+// an overlay.
 type orderer interface {
 	// order returns the r-th smallest value, 1 ≤ r ≤ count.
 	order(r uint64) order
@@ -33,6 +34,13 @@ func quantile(s orderer, count uint64, q float64) Estimate {
 	if !(q >= 0 && q <= 1) {
 		panic("sketch: q out of range")
 	}
+	if o, ok := s.(*overlay); ok {
+		return o.refine(interpolate(s, count, q), q)
+	}
+	return interpolate(s, count, q)
+}
+
+func interpolate(s orderer, count uint64, q float64) Estimate {
 	switch {
 	case q == 0.5 || count == 0:
 		return median(s, count)
@@ -52,7 +60,7 @@ func quantile(s orderer, count uint64, q float64) Estimate {
 func between(s orderer, k uint64, part float64) Estimate {
 	a := s.order(k + 1)
 	if part == 0 {
-		return newEstimate(a.value, a.lower, a.upper)
+		return a.estimate()
 	}
 	return a.mix(s.order(k+2), part)
 }
@@ -68,7 +76,13 @@ func (a order) mix(b order, part float64) Estimate {
 	if b.value-a.value > math.MaxFloat64 {
 		value = float64((1-part)*a.value) + float64(part*b.value)
 	}
-	return newEstimate(math.Min(value, b.value), lower, upper)
+	if a.openBelow {
+		lower = a.lower
+	}
+	if b.openAbove {
+		upper = b.upper
+	}
+	return order{lower, upper, math.Min(value, b.value), a.openBelow, b.openAbove}.estimate()
 }
 
 // mixPrecision holds a·(1-part) + b·part of any float64 exactly, down to the

@@ -19,7 +19,7 @@ func referenceCheck(b []byte) bool {
 }
 
 func referenceEncode(s *Sketch) []byte {
-	b := s.appendHeader(nil, total(s.negative))
+	b := s.appendHeader([]byte{version}, total(s.negative))
 	b = referencePart(s, b, true, s.negative)
 	b = referencePart(s, b, false, s.positive)
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))

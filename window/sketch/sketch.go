@@ -13,8 +13,12 @@
 // factor of 2^(1/2^s); s, the scale, is the precision of the sketch until it
 // would need more than MaxBins bins, and then the finest that does not.
 //
+// Histograms that were measured elsewhere become sketches too, see Exponential and
+// Explicit. A layered sketch keeps parts of different resolutions side by side, so
+// an interval is only as wide as the data near its rank requires.
+//
 // The package imports the standard library only. It has no clock, no
-// randomness, no goroutine, and adds no float anywhere, so that every machine
+// randomness and no goroutine, and merging adds no float, so that every machine
 // computes the same bytes. DESIGN.md says why it is built so.
 package sketch
 
@@ -25,7 +29,7 @@ import (
 )
 
 const (
-	// MaxBins is the most bins a sketch holds, both signs together. More would
+	// MaxBins is the most bins in one layer of a sketch, both signs together. More would
 	// keep wide data at a finer scale, for more bytes; the figure is part of the
 	// encoding, version 1, and cannot change without another version.
 	MaxBins = 4096
@@ -38,8 +42,8 @@ const (
 	// DefaultPrecision is what clusters have unless told otherwise.
 	DefaultPrecision = 7
 
-	// MaxEncodedSize bounds an encoded sketch in bytes. TestEncodedSize_Worst
-	// shows that none comes near it.
+	// MaxEncodedSize bounds an encoded sketch of one layer in bytes, and any sketch
+	// that a cluster accepts. TestEncodedSize_Worst shows that no layer comes near it.
 	MaxEncodedSize = 256 << 10
 
 	// MaxCount is the most values a sketch may hold that is to be stored. Merging
@@ -64,6 +68,9 @@ var (
 //
 // A sketch counts right up to 2^62 values.
 type Sketch struct {
+	extra *extra // nil unless the sketch is layered
+
+	// All other fields describe the base: the values that are not in extra.
 	negative, positive []bin // by magnitude, ascending
 
 	count    uint64
@@ -152,12 +159,20 @@ func (s *Sketch) addNumber(v Number, n uint64) {
 }
 
 // Merge adds every value of o, which it leaves alone. The precision and the cap
-// become the smaller of both. Merging a sketch with itself doubles its counts.
+// become the smaller of both. Layers keep their resolution; all other bins get the
+// coarser scale of both, see Separate. Merging a sketch with itself doubles its counts.
 func (s *Sketch) Merge(o *Sketch) {
 	s.shrink(s.absorb(o))
 	s.negative = union(s.negative, o.negative, s.shift-min(s.shift, o.shift))
 	s.positive = union(s.positive, o.positive, s.shift-min(s.shift, o.shift))
 	s.fit()
+	if o.extra != nil {
+		if s.extra == nil {
+			s.extra = new(extra)
+		}
+		s.extra.merge(o.extra)
+	}
+	s.extra.setPrecision(s.Precision())
 }
 
 // absorb merges everything but the bins of o. It returns the shift that the bins
@@ -197,6 +212,7 @@ func (s *Sketch) Coarsen(precision int) {
 	s.coarseness = c
 	s.ceiling = max(s.ceiling, c)
 	s.shrink(max(s.shift, c))
+	s.extra.setPrecision(precision)
 }
 
 // Refine raises the precision. What the sketch holds gets no finer by it, and Cap stays:
@@ -212,6 +228,7 @@ func (s *Sketch) Refine(precision int) {
 	if s.count == 0 {
 		s.ceiling, s.shift = c, c
 	}
+	s.extra.setPrecision(precision)
 }
 
 func coarsenessOf(precision int) uint8 {
@@ -225,6 +242,10 @@ func coarsenessOf(precision int) uint8 {
 func (s *Sketch) Clone() *Sketch {
 	c := *s
 	c.negative, c.positive = slices.Clone(s.negative), slices.Clone(s.positive)
+	if s.extra != nil {
+		c.extra = new(extra)
+		c.extra.merge(s.extra)
+	}
 	return &c
 }
 
@@ -241,32 +262,41 @@ func (s *Sketch) Reset() {
 }
 
 // Empty tells whether the sketch holds no value.
-func (s *Sketch) Empty() bool { return s.count == 0 }
+func (s *Sketch) Empty() bool { return s.count == 0 && s.extra == nil }
 
 // Count returns how many values were added.
-func (s *Sketch) Count() uint64 { return s.count }
+func (s *Sketch) Count() uint64 {
+	n := s.count
+	if s.extra != nil {
+		n += s.extra.ranges.count
+		for i := range s.extra.layers {
+			n += s.extra.layers[i].count
+		}
+	}
+	return n
+}
 
-// Zeros returns how many of the values are zero.
-func (s *Sketch) Zeros() uint64 { return s.zeros }
+// Zeros returns how many of the values are known to be zero.
+func (s *Sketch) Zeros() uint64 { return s.summary().zeros }
 
 // Min returns the least value, 0 for an empty sketch. It is a lower bound of it
-// if ExactExtremes is false.
-func (s *Sketch) Min() Number { return s.min }
+// if ExactExtremes is false, and the least float64 if there is no bound: Quantile(0) tells.
+func (s *Sketch) Min() Number { return s.summary().min }
 
 // Max returns the greatest value, 0 for an empty sketch. It is an upper bound of
-// it if ExactExtremes is false.
-func (s *Sketch) Max() Number { return s.max }
+// it if ExactExtremes is false, and the greatest float64 if there is no bound: Quantile(1) tells.
+func (s *Sketch) Max() Number { return s.summary().max }
 
 // ExactExtremes tells whether Min and Max are values that were added. They are,
 // unless a part came from a histogram that knew its bins only.
-func (s *Sketch) ExactExtremes() bool { return !s.bounds }
+func (s *Sketch) ExactExtremes() bool { return !s.summary().bounds }
 
 // Integers tells whether every value is an integer in the range of int64.
-func (s *Sketch) Integers() bool { return !s.floats }
+func (s *Sketch) Integers() bool { return !s.summary().floats }
 
 // Sum returns the exact sum, if every value is an integer.
 func (s *Sketch) Sum() (sum *big.Int, ok bool) {
-	if s.floats {
+	if s = s.summary(); s.floats {
 		return nil, false
 	}
 	return s.sum.big(), true
@@ -276,12 +306,24 @@ func (s *Sketch) Sum() (sum *big.Int, ok bool) {
 func (s *Sketch) Precision() int { return maxScale - int(s.coarseness) }
 
 // Cap returns the coarsest scale that any part was measured at, the precision if
-// all were measured by this package.
-func (s *Sketch) Cap() int { return maxScale - int(s.ceiling) }
+// all were measured by this package. Explicit buckets have no scale, see Resolutions.
+func (s *Sketch) Cap() int { return maxScale - int(s.summary().ceiling) }
 
 // Scale returns the scale of the bins: the finest up to Cap at which there are
-// no more than MaxBins.
-func (s *Sketch) Scale() int { return maxScale - int(s.shift) }
+// no more than MaxBins. Of a layered sketch it is that of the coarsest layer.
+func (s *Sketch) Scale() int { return maxScale - int(s.summary().shift) }
 
-// NumBins returns the number of bins that are not empty, zero not counted.
-func (s *Sketch) NumBins() int { return len(s.negative) + len(s.positive) }
+// NumBins returns the number of bins and explicit buckets that are not empty, zero not
+// counted.
+func (s *Sketch) NumBins() int {
+	n := s.numBaseBins()
+	if s.extra != nil {
+		n += len(s.extra.ranges.list)
+		for i := range s.extra.layers {
+			n += s.extra.layers[i].numBaseBins()
+		}
+	}
+	return n
+}
+
+func (s *Sketch) numBaseBins() int { return len(s.negative) + len(s.positive) }

@@ -1,0 +1,422 @@
+package sketch
+
+import (
+	"bytes"
+	"encoding/binary"
+	"math"
+)
+
+// Version 2 of the encoding holds a layered sketch. Numbers are uvarints in their
+// shortest form unless said otherwise.
+//
+//	0         1         2
+//	+---------+---------+-----+------+--------+- - - - -+---------+
+//	| version | flags   | sum | base | layers | ranges  | CRC-32C |
+//	|   = 2   |         |     |      |        |         |         |
+//	+---------+---------+-----+------+--------+- - - - -+---------+
+//
+// flags: bits 0-1 are 8 less the precision; bit 2: there are ranges; bits 3-7 are the
+// number of layers. There are layers or ranges.
+//
+// The sum is the bytes of a ledger, little endian, without low zeros and without high
+// bytes that only repeat the sign: their number, and unless that is 0 the zigzag of the
+// position of the first less sumOrigin, and the bytes.
+//
+// The base and each layer, finest first, are a length and version 1 of the encoding
+// without its version and checksum. An empty base has length 0.
+//
+//	ranges:  u8 flags | u8 rounding | min | max | range | range | …
+//	range:   count·2 + (1 if low is the high before) | low | high
+//
+// Their flags: bits 0 and 1: min and max are exact; bits 2 and 3: min and max are written,
+// being other than the outermost edges; bit 4: rounding is written, being above 0.
+//
+// An edge or extreme is zigzag(m)·16 + k for the decimal m/10^k with the least k up to 13;
+// else 14 and a float64 of 8 bytes, little endian; or 15 for +Inf and 31 for -Inf.
+const (
+	layeredVersion = 2
+
+	// maxLayeredSize bounds a layered sketch. Each layer is smaller than half of
+	// MaxEncodedSize, and those below scale 0 have few bins.
+	maxLayeredSize = 2 << 20
+
+	flagRanges      = 1 << 2
+	flagLayersShift = 3
+
+	rangesMinExact   = 1 << 0
+	rangesMaxExact   = 1 << 1
+	rangesMinWritten = 1 << 2
+	rangesMaxWritten = 1 << 3
+	rangesRounded    = 1 << 4
+
+	sumOrigin = -unit / 8 // the byte of a ledger that holds 1
+
+	edgeKindBits = 4
+	edgeFloat    = 14
+	edgeInfinite = 15
+	maxDecimal   = 1e13 // longer ones would take more bytes than a float64
+)
+
+func isLayered(b []byte) bool { return len(b) > 0 && b[0] == layeredVersion }
+
+func (s *Sketch) appendLayered(b []byte, tmp *scratch) []byte {
+	e, start := s.extra, len(b)
+	flags := s.coarseness | byte(len(e.layers))<<flagLayersShift
+	if e.ranges.count > 0 {
+		flags |= flagRanges
+	}
+	b = e.sum.appendTo(append(b, layeredVersion, flags))
+	if s.count == 0 {
+		b = append(b, 0)
+	}
+	for part := range s.parts() {
+		tmp.section = part.appendBody(tmp.section[:0], tmp)
+		b = append(binary.AppendUvarint(b, uint64(len(tmp.section))), tmp.section...)
+	}
+	if e.ranges.count > 0 {
+		b = e.ranges.appendTo(b)
+	}
+	return seal(b, start)
+}
+
+func (l *ledger) appendTo(b []byte) []byte {
+	if *l == (ledger{}) {
+		return append(b, 0)
+	}
+	at := func(i int) byte { return byte(l[i/8] >> (i % 8 * 8)) }
+	first, last := 0, 8*len(l)-1
+	for l[first/8] == 0 {
+		first += 8
+	}
+	for at(first) == 0 {
+		first++
+	}
+	for last > first && at(last) == signFill(at(last-1)) {
+		last--
+	}
+	b = binary.AppendVarint(binary.AppendUvarint(b, uint64(last-first+1)), int64(first-sumOrigin))
+	for i := first; i <= last; i++ {
+		b = append(b, at(i))
+	}
+	return b
+}
+
+// signFill returns the byte that extends the sign of b.
+func signFill(b byte) byte { return byte(int8(b) >> 7) }
+
+// readFrom reads a sum into a ledger that is zero.
+func (l *ledger) readFrom(r *reader) {
+	n := r.uvarint()
+	if n == 0 {
+		return
+	}
+	first := r.varint()
+	digits := r.bytes(n)
+	if first < -sumOrigin || first > int64(8*len(l)-sumOrigin-len(digits)) || r.bad != "" {
+		r.fail("sum out of range")
+		return
+	}
+	top := digits[n-1]
+	if digits[0] == 0 || n > 1 && top == signFill(digits[n-2]) {
+		r.fail("sum not in its shortest form")
+	}
+	at := int(first) + sumOrigin
+	for i, d := range digits {
+		l[(at+i)/8] |= uint64(d) << ((at + i) % 8 * 8)
+	}
+	if end := at + len(digits); top >= 0x80 && end < 8*len(l) {
+		l[end/8] |= math.MaxUint64 << (end % 8 * 8)
+		for i := end/8 + 1; i < len(l); i++ {
+			l[i] = math.MaxUint64
+		}
+	}
+}
+
+// outermostEdges returns the least and the greatest edge of ranges that are not empty.
+func (r *ranges) outermostEdges() (low, high float64) {
+	low, high = r.list[0].low, r.list[0].high
+	for _, x := range r.list {
+		if x.high > high {
+			high = x.high
+		}
+	}
+	return low, high
+}
+
+func (r *ranges) appendTo(b []byte) []byte {
+	low, high := r.outermostEdges()
+	flags := one(r.min.exact)*rangesMinExact | one(r.max.exact)*rangesMaxExact | one(r.rounding > 0)*rangesRounded |
+		one(r.min.value != low)*rangesMinWritten | one(r.max.value != high)*rangesMaxWritten
+	b = append(b, byte(flags))
+	if flags&rangesRounded != 0 {
+		b = append(b, r.rounding)
+	}
+	if flags&rangesMinWritten != 0 {
+		b = appendEdge(b, r.min.value)
+	}
+	if flags&rangesMaxWritten != 0 {
+		b = appendEdge(b, r.max.value)
+	}
+	for i, x := range r.list {
+		adjacent := i > 0 && x.low == r.list[i-1].high
+		b = binary.AppendUvarint(b, x.count<<1|uint64(one(adjacent)))
+		if !adjacent {
+			b = appendEdge(b, x.low)
+		}
+		b = appendEdge(b, x.high)
+	}
+	return b
+}
+
+// decode replaces r with the ranges in b. It checks that they are consistent, but not
+// that b is their only encoding.
+func (r *ranges) decode(b []byte) error {
+	r.reset()
+	in := reader{b: b}
+	flags := in.byte()
+	if flags&rangesRounded != 0 {
+		r.rounding = in.byte()
+	}
+	r.min.exact, r.max.exact = flags&rangesMinExact != 0, flags&rangesMaxExact != 0
+	if flags&rangesMinWritten != 0 {
+		r.min.value = in.edge()
+	}
+	if flags&rangesMaxWritten != 0 {
+		r.max.value = in.edge()
+	}
+	for last := (valueRange{}); len(in.b) > 0 || len(r.list) == 0; {
+		first := in.uvarint()
+		x := valueRange{low: last.high, count: first >> 1}
+		if first&1 == 0 {
+			x.low = in.edge()
+		}
+		x.high = in.edge()
+		r.count += x.count
+		if x.count == 0 || r.count > maxTotal || x.low >= x.high || len(r.list) == MaxRanges || len(r.list) > 0 && compareRanges(last, x) >= 0 {
+			in.fail("ranges empty, too many or out of order")
+		}
+		r.list, last = append(r.list, x), x
+	}
+	if in.bad != "" {
+		return in.err()
+	}
+	low, high := r.outermostEdges()
+	if flags&rangesMinWritten == 0 {
+		r.min.value = low
+	}
+	if flags&rangesMaxWritten == 0 {
+		r.max.value = high
+	}
+	return r.check(low, high)
+}
+
+// check rejects ranges that no values lead to, given their outermost edges.
+func (r *ranges) check(low, high float64) error {
+	least, greatest := r.min, r.max
+	switch {
+	case least.value < low || greatest.value > high || least.value > greatest.value,
+		math.IsInf(least.value, 1) || math.IsInf(greatest.value, -1),
+		least.exact && least.value == low || greatest.exact && !finite(greatest.value),
+		least.exact && greatest.exact && r.count == 1 && least != greatest:
+		return corrupt("min and max do not fit the ranges")
+	case r.rounding > maxRounding || r.rounding > 0 && r.count <= MaxRanges:
+		return corrupt("ranges rounded without need")
+	}
+	for _, x := range r.list {
+		if x.high < least.value || x.low >= greatest.value || x.rounded(r.rounding) != x {
+			return corrupt("range outside min and max, or not rounded")
+		}
+	}
+	return nil
+}
+
+func appendEdge(b []byte, x float64) []byte {
+	if !finite(x) {
+		return append(b, byte(one(x < 0)<<edgeKindBits|edgeInfinite))
+	}
+	for k := range edgeFloat {
+		m := math.Round(x * math.Pow10(k))
+		if math.Abs(m) >= maxDecimal {
+			break
+		}
+		if m/math.Pow10(k) == x {
+			zigzag := uint64(int64(m)<<1 ^ int64(m)>>63)
+			return binary.AppendUvarint(b, zigzag<<edgeKindBits|uint64(k))
+		}
+	}
+	return binary.LittleEndian.AppendUint64(append(b, edgeFloat), math.Float64bits(x))
+}
+
+func (r *reader) edge() float64 {
+	u := r.uvarint()
+	kind, zigzag := int(u&(1<<edgeKindBits-1)), u>>edgeKindBits
+	m := int64(zigzag>>1) ^ -int64(zigzag&1)
+	switch kind {
+	case edgeInfinite:
+		return math.Inf(int(m))
+	case edgeFloat:
+		if b := r.bytes(8); r.bad == "" {
+			if x := math.Float64frombits(binary.LittleEndian.Uint64(b)); finite(x) {
+				return x + 0
+			}
+		}
+		r.fail("edge is not finite")
+		return 0
+	}
+	return float64(m) / math.Pow10(kind)
+}
+
+// sections is a layered encoding whose base and layers have not been decoded yet.
+type sections struct {
+	coarseness uint8
+	sum        ledger
+	parts      []section // the base first, unless it is empty
+	ranges     ranges
+	encoded    []byte // of the ranges
+	count      uint64 // of the ranges and the parts that were admitted
+}
+
+type section struct {
+	body    []byte
+	base    bool
+	ceiling uint8
+}
+
+// split verifies the checksum, decodes the sum and the ranges, and finds the parts.
+func (x *sections) split(b []byte) error {
+	body, err := unseal(b, maxLayeredSize)
+	if err != nil {
+		return err
+	}
+	r := reader{b: body}
+	flags := r.byte()
+	x.coarseness, x.sum, x.parts = flags&flagCoarseness, ledger{}, x.parts[:0]
+	x.sum.readFrom(&r)
+	layers, finest := int(flags>>flagLayersShift), uint8(0)
+	for i := 0; i <= layers && r.bad == ""; i++ {
+		part := section{body: r.bytes(r.uvarint()), base: i == 0}
+		if part.base && len(part.body) == 0 {
+			continue
+		}
+		var head Sketch
+		head.readFlags(&reader{b: part.body}) // an error is found again when the part is read
+		if part.ceiling = head.ceiling; head.coarseness != x.coarseness || part.ceiling < finest {
+			r.fail("layers out of order, or of another precision")
+		}
+		if !part.base {
+			finest = part.ceiling + 1
+		}
+		x.parts = append(x.parts, part)
+	}
+	x.ranges.reset()
+	switch x.encoded = r.b; {
+	case r.bad != "":
+		err = r.err()
+	case flags&flagRanges != 0:
+		err = x.ranges.decode(x.encoded)
+	case layers == 0 || len(x.encoded) > 0:
+		err = corrupt("no layers, or trailing bytes")
+	}
+	x.count = x.ranges.count
+	return err
+}
+
+// admit checks the count of a part that was read.
+func (x *sections) admit(head *Sketch) error {
+	if x.count += head.count; head.count == 0 || x.count > maxTotal {
+		return corrupt("empty layer, or count too large")
+	}
+	return nil
+}
+
+// checkRanges rejects ranges that AppendBinary would have written otherwise.
+func (x *sections) checkRanges(tmp *scratch) error {
+	if x.ranges.count > 0 {
+		if tmp.section = x.ranges.appendTo(tmp.section[:0]); !bytes.Equal(tmp.section, x.encoded) {
+			return corrupt("ranges not in their shortest form")
+		}
+	}
+	return nil
+}
+
+// release drops the references to the encoded bytes.
+func (x *sections) release() {
+	clear(x.parts)
+	x.encoded = nil
+}
+
+// readLayered reads a layered encoding and returns its header. It calls read to decode
+// each part, which returns the part's header.
+func (x *sections) readLayered(b []byte, read func(section) (*Sketch, error)) (Header, error) {
+	if err := x.split(b); err != nil {
+		return Header{}, err
+	}
+	t := totals{head: Sketch{coarseness: x.coarseness}}
+	for _, part := range x.parts {
+		head, err := read(part)
+		if err == nil {
+			err = x.admit(head)
+		}
+		if err != nil {
+			return Header{}, err
+		}
+		t.add(head)
+	}
+	t.addRanges(&x.ranges)
+	h := t.head.header()
+	h.Layered = true
+	return h, nil
+}
+
+// checkLayered is Check for a layered encoding. It calls visit for each part while that is
+// in buf.decoded.
+func (buf *buffers) checkLayered(b []byte, visit func(section)) (Header, error) {
+	defer buf.sections.release()
+	h, err := buf.sections.readLayered(b, func(part section) (*Sketch, error) {
+		err := buf.readAndCheck(part.body, &buf.tmp)
+		if err == nil {
+			visit(part)
+		}
+		return &buf.head, err
+	})
+	if err == nil {
+		err = buf.sections.checkRanges(&buf.tmp[0])
+	}
+	if err != nil {
+		return Header{}, err
+	}
+	return h, nil
+}
+
+func (s *Sketch) unmarshalLayered(b []byte, buf *buffers) error {
+	var base Sketch
+	e := new(extra)
+	h, err := buf.checkLayered(b, func(part section) {
+		if part.base {
+			buf.copyTo(&base)
+		} else {
+			e.layers = append(e.layers, Sketch{})
+			buf.copyTo(&e.layers[len(e.layers)-1])
+		}
+	})
+	if err != nil {
+		return err
+	}
+	base.Coarsen(h.Precision) // if it is empty
+	e.sum = buf.sections.sum
+	e.ranges.merge(&buf.sections.ranges)
+	*s = base
+	s.extra = e
+	return nil
+}
+
+func readLayeredHeader(b []byte) (Header, error) {
+	buf := pool.Get().(*buffers)
+	defer pool.Put(buf)
+	defer buf.sections.release()
+	return buf.sections.readLayered(b, func(part section) (*Sketch, error) {
+		buf.head = Sketch{}
+		_, _, err := buf.head.readHeader(part.body)
+		return &buf.head, err
+	})
+}
