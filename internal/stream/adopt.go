@@ -101,6 +101,6 @@ func (r run) fits(p Point) bool {
 	if p.End {
 		return true
 	}
-	c, err := newCounts(p.Histogram)
+	c, err := newCounts(p)
 	return err == nil && (p.At < r.at || c.holds(r.counts)) && (p.At > r.at || r.counts.holds(c))
 }

@@ -67,7 +67,7 @@ func (st *Stream) begin(p Point, r *Result) error {
 		r.Verdict = Unheard
 		return nil
 	}
-	all, err := newCounts(p.Histogram)
+	all, err := newCounts(p)
 	if err != nil {
 		return r.fail(err)
 	}

@@ -20,18 +20,36 @@ const (
 	maxTotal = 1 << 62
 )
 
-// counts is a histogram in normal form: no finer than a sketch, and with ascending bins that
-// are not empty. So there is one for the same values at the same scale.
+var errTooLarge = errors.New("the counts are too large")
+
+// counts is a histogram in normal form. An exponential one is no finer than a sketch, and has
+// ascending bins that are not empty. So there is one for the same values at the same scale.
 type counts struct {
 	scale              int
 	zeros              uint64
+	threshold          float64 // of the zeros; 0 or above maxZeroThreshold
 	negative, positive []sketch.ExponentialBin
-	least, greatest    float64 // NaN where not known
-	bounds             bool    // the extremes are bounds; never so in a memory
+
+	explicit buckets // if it has counts, the fields above are zero
+
+	least, greatest, sum float64 // NaN where not known
+	bounds               bool    // the extremes are bounds; never so in a memory
 }
 
-// newCounts returns a histogram in normal form.
-func newCounts(h sketch.Exponential) (counts, error) {
+// newCounts returns the histogram of a point in normal form.
+func newCounts(p Point) (c counts, err error) {
+	if p.Explicit != nil {
+		c, err = newExplicit(p.Explicit)
+	} else {
+		c, err = newExponential(p.Histogram)
+	}
+	if c.empty() {
+		c.sum = math.NaN() // not worth its bytes
+	}
+	return c, err
+}
+
+func newExponential(h sketch.Exponential) (counts, error) {
 	if h.Scale < minScale || h.Scale > maxScale {
 		return counts{}, fmt.Errorf("scale %d is not in %d..%d", h.Scale, minScale, maxScale)
 	}
@@ -39,30 +57,46 @@ func newCounts(h sketch.Exponential) (counts, error) {
 	for _, bins := range [][]sketch.ExponentialBin{h.Negative, h.Positive} {
 		for _, b := range bins {
 			if total > maxTotal || b.Count > maxTotal-total {
-				return counts{}, errors.New("the counts are too large")
+				return counts{}, errTooLarge
 			}
 			total += b.Count
 		}
 	}
 	if total > maxTotal {
-		return counts{}, errors.New("the counts are too large")
+		return counts{}, errTooLarge
+	}
+	threshold, err := zeroThreshold(h)
+	if err != nil {
+		return counts{}, err
 	}
 	c := counts{
-		scale: h.Scale, zeros: h.Zeros, negative: ascending(h.Negative), positive: ascending(h.Positive),
-		least: finite(h.Min), greatest: finite(h.Max),
+		scale: h.Scale, zeros: h.Zeros, threshold: threshold, negative: ascending(h.Negative), positive: ascending(h.Positive),
+		least: finite(h.Min), greatest: finite(h.Max), sum: finite(h.Sum),
 	}
 	return c.at(min(h.Scale, sketch.MaxPrecision)), nil
 }
 
 // finite returns a number, or NaN if it is not known or infinite.
 func finite(v *float64) float64 {
-	switch {
-	case v == nil || math.IsInf(*v, 0):
+	if v == nil || math.IsInf(*v, 0) {
 		return math.NaN()
-	case *v == 0:
-		return 0 // and not -0
 	}
-	return *v
+	return withoutNegativeZero(*v)
+}
+
+func withoutNegativeZero(v float64) float64 {
+	if v == 0 {
+		return 0
+	}
+	return v
+}
+
+// optional is the inverse of finite.
+func optional(v float64) *float64 {
+	if !known(v) {
+		return nil
+	}
+	return &v
 }
 
 // ascending returns a copy of the bins that are not empty, each index once.
@@ -96,37 +130,83 @@ func (c counts) at(scale int) counts {
 	return c
 }
 
-func (c counts) empty() bool { return c.zeros == 0 && len(c.negative)+len(c.positive) == 0 }
+func (c counts) isExplicit() bool { return c.explicit.counts != nil }
+
+func (c counts) empty() bool { return c.total() == 0 }
 
 // total returns the number of values.
 func (c counts) total() uint64 {
-	n := c.zeros
-	for _, b := range slices.Concat(c.negative, c.positive) {
-		n += b.Count
+	n := c.zeros + c.explicit.total()
+	for _, bins := range [][]sketch.ExponentialBin{c.negative, c.positive} {
+		for _, b := range bins {
+			n += b.Count
+		}
 	}
 	return n
 }
+
+// layered reports whether only members of cluster format 3 can decode the histogram.
+func (c counts) layered() bool { return c.isExplicit() || c.threshold > 0 || known(c.sum) }
 
 // minus returns the values of c without those of an earlier histogram of the same values and
 // more. It returns false if that one has values which c has not.
 //
 // The extremes of both are those since the start, and bound those of the difference. They are
 // values of the difference if they are new, or if all values of c are equal.
-func (c counts) minus(earlier counts) (counts, bool) {
-	scale := min(c.scale, earlier.scale)
-	d, earlier := c.at(scale), earlier.at(scale)
-	if d.zeros < earlier.zeros {
+func (c counts) minus(earlier counts) (d counts, ok bool) {
+	switch {
+	case earlier.empty():
+		return c, true
+	case c.isExplicit() && earlier.isExplicit():
+		d.explicit, ok = c.explicit.minus(earlier.explicit)
+	case c.isExplicit(): // the two kinds share no edge, only their totals
+		d.explicit, ok = c.explicit.minus(buckets{counts: []uint64{earlier.total()}})
+	case earlier.isExplicit():
+		d.explicit, ok = c.enclose().minus(buckets{counts: []uint64{earlier.total()}})
+	default:
+		d, ok = c.minusExponential(earlier)
+	}
+	if !ok {
 		return counts{}, false
 	}
-	d.zeros -= earlier.zeros
-	var ok, also bool
-	d.negative, ok = minusBins(d.negative, earlier.negative)
-	d.positive, also = minusBins(d.positive, earlier.positive)
-	if !ok || !also {
-		return counts{}, false
-	}
-	d.bounds = !earlier.empty() && c.least != c.greatest && !(c.least < earlier.least && c.greatest > earlier.greatest)
+	sum := c.sum - earlier.sum
+	d.least, d.greatest, d.sum = c.least, c.greatest, finite(&sum)
+	d.bounds = c.bounds || c.least != c.greatest && !(c.least < earlier.least && c.greatest > earlier.greatest)
 	return d, true
+}
+
+func (c counts) minusExponential(earlier counts) (counts, bool) {
+	c, earlier = alignThresholds(c, earlier)
+	if len(earlier.negative)+len(earlier.positive) > 0 { // zeros have no scale
+		scale := min(c.scale, earlier.scale)
+		c, earlier = c.at(scale), earlier.at(scale)
+	}
+	if c.zeros < earlier.zeros {
+		return counts{}, false
+	}
+	c.zeros -= earlier.zeros
+	var ok, also bool
+	c.negative, ok = minusBins(c.negative, earlier.negative)
+	c.positive, also = minusBins(c.positive, earlier.positive)
+	return c, ok && also
+}
+
+// refine is given a later histogram that adds no values to c. It returns the one from which the
+// next values are best subtracted, and whether that is worth a write: a partial scrape must not
+// replace a whole one, and a whole one must replace a partial one.
+func (c counts) refine(later counts) (best counts, better bool) {
+	best = later
+	switch {
+	case c.empty():
+	case c.isExplicit() != later.isExplicit(), c.isExplicit() && c.explicit.covers(later.explicit):
+		best = c
+	default:
+		better = c.isExplicit()
+	}
+	if best.sum = c.sum; !known(c.sum) && known(later.sum) {
+		best.sum, better = later.sum, true
+	}
+	return best, better
 }
 
 func minusBins(from, earlier []sketch.ExponentialBin) ([]sketch.ExponentialBin, bool) {
@@ -148,47 +228,76 @@ func minusBins(from, earlier []sketch.ExponentialBin) ([]sketch.ExponentialBin, 
 
 // sketch returns the values as a sketch.
 func (c counts) sketch() (*sketch.Sketch, error) {
-	h := sketch.Exponential{Scale: c.scale, Zeros: c.zeros, Negative: c.negative, Positive: c.positive, Bounds: c.bounds}
-	if known(c.least) {
-		h.Min = &c.least
+	least, greatest, sum := optional(c.least), optional(c.greatest), optional(c.sum)
+	if c.isExplicit() {
+		h := sketch.Explicit{Edges: c.explicit.edges, Counts: c.explicit.counts, Min: least, Max: greatest, Sum: sum, Bounds: c.bounds}
+		return h.Sketch(sketch.MaxPrecision)
 	}
-	if known(c.greatest) {
-		h.Max = &c.greatest
+	return sketchOf(sketch.Exponential{
+		Scale: c.scale, Zeros: c.zeros, ZeroThreshold: c.threshold, Negative: c.negative, Positive: c.positive,
+		Min: least, Max: greatest, Sum: sum, Bounds: c.bounds,
+	})
+}
+
+// sketchOf returns the values of an exponential histogram as a sketch.
+func sketchOf(h sketch.Exponential) (_ *sketch.Sketch, err error) {
+	if h.ZeroThreshold, err = zeroThreshold(h); err != nil {
+		return nil, err
+	}
+	if h.Zeros == 0 {
+		h.ZeroThreshold = 0
 	}
 	return h.Sketch(sketch.MaxPrecision)
 }
 
+// The first byte of an encoded histogram.
 const (
-	scaleBits     = 1<<5 - 1
+	kindBits      = 1<<5 - 1
 	leastKnown    = 1 << 5
 	greatestKnown = 1 << 6
+	sumKnown      = 1 << 7
+
+	thresholdKind = 30
+	explicitKind  = 31
 )
 
-// append writes the histogram. The first byte holds the scale plus 11 in its low 5 bits, and
-// two flags that say whether the extremes follow.
+// append writes the histogram. The first byte holds the kind in its low 5 bits, and three
+// flags that say whether the extremes and the sum follow.
 //
-//	0              1
-//	+--------------+-----------+-----------+-------+----------+----------+
-//	| scale, flags | least,    | greatest, | zeros | negative | positive |
-//	|              | 0 or 8 BE | 0 or 8 BE |       |   bins   |   bins   |
-//	+--------------+-----------+-----------+-------+----------+----------+
+//	0             1
+//	+-------------+-----------+-----------+-----------+------+
+//	| kind, flags | least,    | greatest, | sum,      | rest |
+//	|             | 0 or 8 BE | 0 or 8 BE | 0 or 8 BE |      |
+//	+-------------+-----------+-----------+-----------+------+
+//
+//	kind            rest
+//	scale + 11      zeros | negative bins | positive bins
+//	30              scale + 11, 1 byte | threshold, a decimal | zeros | negative bins | positive bins
+//	31              explicit buckets
+//
+// The sum and the kinds 30 and 31 need cluster format 3.
 //
 // Bins are their number and, if there are any, the first index as a varint and the counts. A 0
 // among the counts stands for a gap, and the number after it says how many indexes are left
 // out, less one. So most bins take a byte or two.
 func (c counts) append(b []byte) []byte {
-	first := byte(c.scale - minScale)
-	if known(c.least) {
-		first |= leastKnown
-	}
-	if known(c.greatest) {
-		first |= greatestKnown
-	}
-	b = append(b, first)
-	for _, v := range []float64{c.least, c.greatest} {
+	first := len(b)
+	b = append(b, 0)
+	for i, v := range []float64{c.least, c.greatest, c.sum} {
 		if known(v) {
+			b[first] |= leastKnown << i
 			b = binary.BigEndian.AppendUint64(b, math.Float64bits(v))
 		}
+	}
+	switch {
+	case c.isExplicit():
+		b[first] |= explicitKind
+		return c.explicit.append(b)
+	case c.threshold > 0:
+		b[first] |= thresholdKind
+		b = appendDecimal(append(b, byte(c.scale-minScale)), c.threshold)
+	default:
+		b[first] |= byte(c.scale - minScale)
 	}
 	b = binary.AppendUvarint(b, c.zeros)
 	return appendBins(appendBins(b, c.negative), c.positive)
@@ -209,15 +318,25 @@ func appendBins(b []byte, bins []sketch.ExponentialBin) []byte {
 
 // counts reads what append wrote.
 func (r *reader) counts() counts {
-	first := r.Byte("scale and flags")
-	c := counts{scale: int(first&scaleBits) + minScale, least: math.NaN(), greatest: math.NaN()}
-	r.check(c.scale <= sketch.MaxPrecision && first < 1<<7)
-	if first&leastKnown != 0 {
-		c.least = r.float()
+	first := r.Byte("kind and flags")
+	float := func(flag byte) float64 {
+		if first&flag == 0 {
+			return math.NaN()
+		}
+		return r.float()
 	}
-	if first&greatestKnown != 0 {
-		c.greatest = r.float()
+	c := counts{least: float(leastKnown), greatest: float(greatestKnown), sum: float(sumKnown)}
+	switch kind := first & kindBits; kind {
+	case explicitKind:
+		c.explicit = r.buckets()
+		return c
+	case thresholdKind:
+		c.scale, c.threshold = int(r.Byte("scale"))+minScale, r.decimal()
+		r.check(c.threshold > maxZeroThreshold)
+	default:
+		c.scale = int(kind) + minScale
 	}
+	r.check(c.scale <= sketch.MaxPrecision)
 	left := uint64(maxTotal)
 	c.zeros = r.count(&left)
 	c.negative = r.bins(&left)

@@ -49,7 +49,7 @@ func nextCumulative(remembered []byte, p Point, now time.Time) (*sketch.Sketch, 
 	if err != nil {
 		return nil, nil, 0, err
 	}
-	all, err := newCounts(p.Histogram)
+	all, err := newCounts(p)
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -71,7 +71,8 @@ func nextCumulative(remembered []byte, p Point, now time.Time) (*sketch.Sketch, 
 		d, grew := all.minus(runs[i].counts)
 		switch {
 		case grew && d.empty():
-			if p.At-runs[i].at < int64(Refresh) {
+			var better bool
+			if all, better = runs[i].counts.refine(all); !better && p.At-runs[i].at < int64(Refresh) {
 				return nil, remembered, Repeated, nil
 			}
 			what = Repeated

@@ -200,8 +200,11 @@ func regainScraped(remembered, from, to []byte) ([]byte, Verdict, error) {
 	return after.encode(), Counted, nil
 }
 
-// equal tells whether both are the same counts of the same values.
-func (c counts) equal(o counts) bool { return bytes.Equal(c.append(nil), o.append(nil)) }
+// equal tells whether both can be histograms of the same values. They may differ in their
+// layout, and in whether the sum is known.
+func (c counts) equal(o counts) bool {
+	return c.holds(o) && o.holds(c) && (c.sum == o.sum || !known(c.sum) || !known(o.sum))
+}
 
 // holds tells whether c can be a later histogram of a process than the other one.
 func (c counts) holds(earlier counts) bool {

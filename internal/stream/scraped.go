@@ -37,7 +37,7 @@ func nextScraped(remembered []byte, p Point) (adds *sketch.Sketch, body []byte, 
 	if err != nil {
 		return nil, nil, 0, false, err
 	}
-	all, err := newCounts(p.Histogram)
+	all, err := newCounts(p)
 	if err != nil {
 		return nil, nil, 0, false, err
 	}
@@ -50,8 +50,12 @@ func nextScraped(remembered []byte, p Point) (adds *sketch.Sketch, body []byte, 
 		return nil, remembered, Late, false, nil
 	}
 	added, grew := all.minus(last.counts)
+	better := false
+	if grew && added.empty() {
+		next.counts, better = last.counts.refine(all)
+	}
 	switch since := p.At - last.at; {
-	case grew && added.empty() && last.doubt == 0 && since < int64(Refresh):
+	case grew && added.empty() && !better && last.doubt == 0 && since < int64(Refresh):
 		return nil, remembered, Repeated, false, nil // whoever says so
 	case p.Replica != last.replica && since < int64(replicaSilence):
 		return nil, remembered, Unheard, false, nil

@@ -15,6 +15,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -60,12 +61,27 @@ type Point struct {
 	// Session takes such a point.
 	End bool
 
-	// Histogram counts the values. Next does not change its bins.
+	// Histogram counts the values. Next does not change its bins. Its zeros pass for zero if
+	// its threshold is at most 2^-128.
 	Histogram sketch.Exponential
+
+	// Explicit, if not nil, counts the values, and Histogram is not read. The points of a
+	// stream may differ in their edges, and in whether they have explicit buckets at all.
+	Explicit *sketch.Explicit
 
 	// Value, if not nil, is the only value, and Histogram is not read. Such a point is not
 	// cumulative.
 	Value *sketch.Number
+}
+
+// Flat returns the point without its sum, so that neither its values nor its checkpoint need
+// cluster format 3. It returns false if they still would: for explicit buckets, and for zeros
+// that do not pass for zero.
+func (p Point) Flat() (Point, bool) {
+	h := &p.Histogram
+	ok := p.Explicit == nil && (h.Zeros == 0 || h.ZeroThreshold <= maxZeroThreshold)
+	h.Sum, h.ZeroThreshold = nil, 0
+	return p, ok
 }
 
 // Verdict is what became of a point.
@@ -155,6 +171,17 @@ func Check(checkpoint []byte) error {
 	return err
 }
 
+// Layered reports whether a checkpoint needs cluster format 3, because it has explicit
+// buckets, a sum or a zero threshold. It is false for bytes that Check rejects.
+func Layered(checkpoint []byte) bool {
+	_, body := Split(checkpoint)
+	if s, known, _ := decodeScrape(body); known {
+		return s.counts.layered()
+	}
+	runs, _ := decodeRuns(body) // none for a checkpoint of another kind
+	return slices.ContainsFunc(runs, func(r run) bool { return r.counts.layered() })
+}
+
 // check refuses times that cannot be. A point far in the future would make all that follow
 // late ones.
 func (p Point) check(now time.Time) error {
@@ -179,8 +206,12 @@ func (p Point) unknownStart() bool { return p.Start == p.At && !p.Instant }
 
 // values returns the values of a point that holds them alone.
 func (p Point) values() (*sketch.Sketch, error) {
-	if p.Value == nil {
-		return p.Histogram.Sketch(sketch.MaxPrecision)
+	switch {
+	case p.Value != nil:
+	case p.Explicit != nil:
+		return p.Explicit.Sketch(sketch.MaxPrecision)
+	default:
+		return sketchOf(p.Histogram)
 	}
 	s := sketch.New(sketch.MaxPrecision)
 	if i, ok := p.Value.Int64(); ok {

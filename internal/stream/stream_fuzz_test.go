@@ -3,6 +3,7 @@ package stream
 import (
 	"bytes"
 	"encoding/hex"
+	"math"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -11,11 +12,11 @@ import (
 // FuzzNext gives Next any memory and any point. There is one encoding of each memory, and a
 // point that was counted never counts again.
 func FuzzNext(f *testing.F) {
-	for i, memory := range []string{
+	for i, memory := range append([]string{
 		"", "11006401ffffffffffffffff7f", // no memories
 		"11e807640a01", "21e80764002dbff800000000000003010001030305ac020005010100000b000000", "2100dc0bdd0b0b0000010004e807f403f5030b0000010001",
 		"31f8109c05000000000000000b000b0000010005", "31f8e88ee16f9cdd8ee16f000000000000000c010b0000010004",
-	} {
+	}, layeredCheckpoints...) {
 		b, err := hex.DecodeString(memory)
 		if err == nil && i > 1 {
 			err = Check(b)
@@ -23,11 +24,14 @@ func FuzzNext(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		f.Add(b, int64(1000), int64(1200), true, 2, uint64(3), int32(-2), []byte{5, 255, 0, 1}, -1.5, 3.0)
-		f.Add(b, int64(0), int64(30_000_010_000), true, 0, uint64(0), int32(0), []byte{3}, 1.5, 1.5)
-		f.Add(b, int64(0), int64(1105), false, 20, uint64(0), int32(5654254), []byte{1}, 42.0, 42.0)
+		f.Add(b, int64(1000), int64(1200), true, 2, uint64(3), int32(-2), []byte{5, 255, 0, 1}, -1.5, 3.0, false, 0.0, math.NaN())
+		f.Add(b, int64(0), int64(30_000_010_000), true, 0, uint64(0), int32(0), []byte{3}, 1.5, 1.5, false, 1.25, 4.5)
+		f.Add(b, int64(0), int64(1105), false, 20, uint64(0), int32(5654254), []byte{1}, 42.0, 42.0, false, 0.0, 42.0)
+		f.Add(b, int64(1000), int64(1200), true, 0, uint64(2), int32(-3), []byte{5, 255, 0, 255, 9}, -1.5, 3.0, true, 0.5, 7.0)
 	}
-	f.Fuzz(func(t *testing.T, memory []byte, start, at int64, cumulative bool, scale int, zeros uint64, offset int32, counts []byte, least, greatest float64) {
+	f.Fuzz(func(t *testing.T, memory []byte, start, at int64, cumulative bool, scale int, zeros uint64, offset int32, counts []byte, least, greatest float64,
+		explicit bool, threshold, sum float64,
+	) {
 		if covered, err := decodeIntervals(memory); err == nil && len(memory) > 0 && !bytes.Equal(encodeIntervals(covered), memory) {
 			t.Errorf("intervals %x are also %x", memory, encodeIntervals(covered))
 		}
@@ -37,7 +41,7 @@ func FuzzNext(f *testing.F) {
 		if s, known, err := decodeScrape(memory); err == nil && known && !bytes.Equal(s.encode(), memory) {
 			t.Errorf("scrape %x is also %x", memory, s.encode())
 		}
-		h := sketch.Exponential{Scale: scale, Zeros: zeros, Min: &least, Max: &greatest}
+		h := sketch.Exponential{Scale: scale, Zeros: zeros, Min: &least, Max: &greatest, ZeroThreshold: threshold, Sum: &sum}
 		total := zeros
 		for i, n := range counts {
 			side := &h.Positive
@@ -48,6 +52,13 @@ func FuzzNext(f *testing.F) {
 			total += uint64(n)
 		}
 		p := Point{Start: start, At: at, Cumulative: cumulative, Histogram: h}
+		if explicit { // with edges at multiples of the threshold
+			p.Explicit = &sketch.Explicit{Counts: []uint64{zeros}, Min: &least, Max: &greatest, Sum: &sum}
+			for i, n := range counts {
+				p.Explicit.Edges = append(p.Explicit.Edges, threshold*(float64(offset)+float64(i)))
+				p.Explicit.Counts = append(p.Explicit.Counts, uint64(n))
+			}
+		}
 		if len(memory) > 0 && memory[0]&0xf0 == scrapedVersion&0xf0 {
 			p.Replica = 11 + uint64(len(counts)%2)
 		}

@@ -1,0 +1,315 @@
+package stream
+
+import (
+	"bytes"
+	"encoding/hex"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// inBuckets is a point with explicit buckets, given as counts and edges in turns.
+func inBuckets(numbers ...float64) Point {
+	h := new(sketch.Explicit)
+	for i, v := range numbers {
+		if i%2 == 0 {
+			h.Counts = append(h.Counts, uint64(v))
+		} else {
+			h.Edges = append(h.Edges, v)
+		}
+	}
+	return Point{Explicit: h}
+}
+
+func (p Point) withSum(sum float64) Point {
+	if p.Histogram.Sum = &sum; p.Explicit != nil {
+		p.Explicit.Sum = &sum
+	}
+	return p
+}
+
+func (p Point) cumulativeAt(seconds float64) Point {
+	p.Start, p.At, p.Cumulative = at(-60), at(seconds), true
+	return p
+}
+
+func (p Point) scrapedAt(seconds float64) Point {
+	p.At, p.Cumulative, p.Replica = at(seconds), true, 11
+	return p
+}
+
+func mustCounts(t *testing.T, p Point) counts {
+	t.Helper()
+	c, err := newCounts(p)
+	if err != nil {
+		t.Fatalf("newCounts(%+v) = %v", p, err)
+	}
+	return c
+}
+
+// difference describes the values that later adds to earlier.
+func difference(t *testing.T, earlier, later Point) string {
+	t.Helper()
+	d, ok := mustCounts(t, later).minus(mustCounts(t, earlier))
+	if !ok {
+		return "decrease"
+	}
+	var parts []string
+	for i, n := range d.explicit.counts {
+		if low, high := d.explicit.span(i); n > 0 {
+			parts = append(parts, fmt.Sprintf("%d in (%v, %v]", n, low, high))
+		}
+	}
+	if d.zeros > 0 {
+		parts = append(parts, fmt.Sprintf("%d up to %.6g", d.zeros, d.threshold))
+	}
+	for _, b := range d.positive {
+		low, high := binEdges(b.Index, d.scale)
+		parts = append(parts, fmt.Sprintf("%d in bin (%.6g, %.6g]", b.Count, low, high))
+	}
+	if known(d.sum) {
+		parts = append(parts, fmt.Sprint("sum ", d.sum))
+	}
+	return strings.Join(parts, ", ")
+}
+
+func TestCounts_Minus(t *testing.T) {
+	f := func(what string, earlier, later Point, want string) {
+		t.Helper()
+		if got := difference(t, earlier, later); got != want {
+			t.Errorf("%s: %q, want %q", what, got, want)
+		}
+	}
+	b := inBuckets
+	f("one layout", b(1, 10, 2, 20, 3), b(2, 10, 2, 20, 5), "1 in (-Inf, 10], 2 in (20, +Inf]")
+	f("an edge less", b(1, 10, 2, 20, 3, 30, 0), b(1, 10, 7, 30, 0), "2 in (10, 30]")
+	f("an edge more", b(1, 10, 5, 30, 0), b(1, 10, 3, 20, 4, 30, 0), "2 in (10, 30]")
+	f("new edges in an empty bucket", b(1, 10, 0), b(1, 10, 3, 20, 4, 30, 0), "3 in (10, 20], 4 in (20, 30]")
+	f("no shared edge", b(5), b(0, 10, 3, 20, 4, 30, 0), "2 in (10, 30]")
+	f("an empty point", b(0), b(0, 10, 3, 20, 0), "3 in (10, 20]")
+	f("fewer values", b(1, 10, 2), b(1, 10, 1), "decrease")
+	f("fewer up to an edge", b(0, 10, 5, 20, 0), b(0, 20, 70, 30, 0), "decrease")
+	f("fewer in a bucket", b(1, 10, 5, 20, 0), b(9, 10, 4, 20, 0), "decrease")
+	f("a value that was scraped in too high a bucket", b(50, 10, 50, 20, 9, 30, 0), b(53, 10, 49, 20, 10, 30, 1), "3 in (-Inf, 30], 1 in (30, +Inf]")
+	f("the same in the last bucket", b(50, 10, 1), b(53, 10, 0), "2 in (-Inf, 10]")
+
+	e := func(counts ...uint64) Point { return Point{Histogram: seen(counts...)} }
+	f("to explicit", e(1, 2), b(0, 1, 4, 2.5, 1, 5, 0), "2 in (1, 5]")
+	f("to exponential", b(0, 1, 3, 5, 0), e(1, 2, 4), "4 in (1, 8]")
+	f("to exponential, and fewer", b(0, 1, 3, 5, 0), e(1, 1), "decrease")
+
+	f("sums", b(1).withSum(1.5), b(3).withSum(5), "2 in (-Inf, +Inf], sum 3.5")
+	f("exponential sums", e(1).withSum(1.5), e(2).withSum(3), "1 in bin (1, 2], sum 1.5")
+	f("no sum before", e(1), e(2).withSum(3), "1 in bin (1, 2]")
+	f("no values before", e(), e(2).withSum(3), "2 in bin (1, 2], sum 3")
+	f("a sum that is no number", e(1).withSum(1.5), e(2).withSum(math.NaN()), "1 in bin (1, 2]")
+	f("a sum that overflows", e(1).withSum(-math.MaxFloat64), e(2).withSum(math.MaxFloat64), "1 in bin (1, 2]")
+
+	z := func(scale int, threshold float64, zeros uint64, counts ...uint64) Point {
+		h := seen(counts...)
+		h.Scale, h.ZeroThreshold, h.Zeros = scale, threshold, zeros
+		return Point{Histogram: h}
+	}
+	f("only zeros before", z(0, 0, 1), z(1, 0, 1, 2), "2 in bin (1, 1.41421]")
+	f("the default threshold", z(0, 0x1p-128, 1), z(0, 0x1p-128, 3), "2 up to 0")
+	f("a threshold inside a bin", z(0, 1.5, 1, 1), z(0, 1.5, 2, 3), "1 up to 1.5, 2 in bin (1, 2]")
+	f("raised to an edge", z(1, 0x1p-128, 1, 5, 5), z(1, math.Sqrt2, 7, 0, 7), "1 up to 1.41421, 2 in bin (1.41421, 2]")
+	f("raised, and a coarser scale", z(1, 0, 1, 5, 5), z(0, math.Sqrt2, 7, 7), "1 up to 1.41421, 2 in bin (1, 2]")
+	f("raised into a bin", z(0, 0, 0, 5, 1), z(0, 1.5, 3, 4, 2), "2 up to 2, 1 in bin (2, 4]")
+	f("raised, and fewer", z(0, 0, 1, 5), z(0, 2, 5, 0, 9), "decrease")
+	f("back at its default after a reset", z(0, 2, 6, 0, 9), z(0, 0, 0, 1, 20), "decrease")
+}
+
+func TestScraped_KeepsTheFinerOfEqualPoints(t *testing.T) {
+	m := memory{t: t}
+	upper := func(s *sketch.Sketch) float64 { return s.Quantile(1).Upper.Float64() }
+	m.send(inBuckets(5, 20, 0).scrapedAt(0), Baseline, 0)
+	m.send(inBuckets(2, 10, 3, 20, 0).withSum(50).scrapedAt(0), Repeated, 0) // the rest of the scrape
+	whole := m.bytes
+	if m.send(inBuckets(5).scrapedAt(15), Repeated, 0); !bytes.Equal(m.bytes, whole) {
+		t.Errorf("a partial scrape without new values has changed the checkpoint")
+	}
+	if s := m.send(inBuckets(3, 10, 3, 20, 0).scrapedAt(30), Counted, 1); upper(s) != 10 {
+		t.Errorf("the new value is up to %v, want 10", upper(s))
+	}
+	m.send(inBuckets(1, 10, 0, 20, 1).scrapedAt(45), Counted, 2) // a restart
+}
+
+// An idle stream learns its sum at the upgrade, so that its next values have one.
+func TestCumulative_GainsASum(t *testing.T) {
+	m := memory{t: t}
+	p := Point{Histogram: seen(2)}
+	m.send(p.cumulativeAt(0), Counted, 2)
+	if Layered(m.bytes) {
+		t.Errorf("Layered(%x) = true without a sum", m.bytes)
+	}
+	m.send(p.withSum(3).cumulativeAt(10), Repeated, 0)
+	if runs, err := decodeRuns(m.bytes); err != nil || runs[0].counts.sum != 3 || !Layered(m.bytes) {
+		t.Errorf("checkpoint %x, %v, want it layered with the sum 3", m.bytes, err)
+	}
+}
+
+func TestPoint_Flat(t *testing.T) {
+	f := func(what string, p Point, want bool) {
+		t.Helper()
+		p, ok := p.withSum(1.5).Flat()
+		if ok != want {
+			t.Errorf("%s: Flat = %v, want %v", what, ok, want)
+		}
+		for _, p := range []Point{p.cumulativeAt(0), p.scrapedAt(0)} {
+			adds, next, _, err := Next(nil, p, noon)
+			if err != nil || ok && (Layered(next) || adds != nil && adds.Layered()) {
+				t.Errorf("%s: Next = %v, %x, %v, want nothing layered", what, adds, next, err)
+			}
+		}
+	}
+	threshold := func(t float64, zeros uint64) Point {
+		return Point{Histogram: sketch.Exponential{ZeroThreshold: t, Zeros: zeros, Positive: seen(1).Positive}}
+	}
+	f("explicit buckets", inBuckets(1), false)
+	f("the default threshold", threshold(0x1p-128, 1), true)
+	f("a threshold without zeros", threshold(0.5, 0), true)
+	f("a threshold with zeros", threshold(0.5, 1), false)
+}
+
+func TestNext_RefusesBadBuckets(t *testing.T) {
+	for what, p := range map[string]Point{
+		"no counts":              {Explicit: new(sketch.Explicit)},
+		"a count too few":        inBuckets(1, 10),
+		"descending edges":       inBuckets(1, 10, 0, 5, 0),
+		"equal edges":            inBuckets(1, 10, 0, 10, 0),
+		"an infinite edge":       inBuckets(1, math.Inf(1), 0),
+		"an edge that is NaN":    inBuckets(1, math.NaN(), 0),
+		"counts that overflow":   inBuckets(0x1p63, 1, 0x1p63),
+		"an infinite threshold":  {Histogram: sketch.Exponential{Zeros: 1, ZeroThreshold: math.Inf(1)}},
+		"a threshold that's NaN": {Histogram: sketch.Exponential{Zeros: 1, ZeroThreshold: math.NaN()}},
+	} {
+		p.At = at(0)
+		for _, p := range []Point{p, p.cumulativeAt(0), p.scrapedAt(0)} {
+			if _, next, _, err := Next(nil, p, noon); err == nil || next != nil {
+				t.Errorf("%s: Next = %x, %v, want an error", what, next, err)
+			}
+		}
+	}
+}
+
+// layeredCheckpoints are pinned: clusters keep these bytes.
+var layeredCheckpoints = []string{
+	"21" + "e807" + "64" + "00" + "9f" + "4004000000000000" + "04" + "01" + "0f03" + "00" + "050a" + "ac02" + "190a" + "00" + "0110" + "02",
+	"31" + "cc08" + "00" + "000000000000000b" + "00" + "9e" + "4004000000000000" + "0e" + "010a" + "03" + "00" + "01" + "00" + "05",
+}
+
+func TestMemory_LayeredFormat(t *testing.T) {
+	explicit := inBuckets(1, -1.5, 0, 0, 0, 0.005, 300, 0.025, 0, 7, 0, 10000, 2).withSum(2.5)
+	explicit.Start = 1000
+	threshold := Point{Replica: 11, Histogram: sketch.Exponential{Scale: 3, Zeros: 3, ZeroThreshold: 0.001, Positive: seen(5).Positive}}.withSum(2.5)
+	for i, p := range []Point{explicit, threshold} {
+		p.At, p.Cumulative = 1100, true
+		_, next, _, err := Next(nil, p, time.Unix(0, 2000))
+		if got := hex.EncodeToString(next); err != nil || got != layeredCheckpoints[i] || !Layered(next) || Check(next) != nil {
+			t.Errorf("checkpoint %s, %v, want %s", got, err, layeredCheckpoints[i])
+		}
+	}
+}
+
+func TestDecimal_RoundTrips(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		v := withoutNegativeZero(rapid.Float64().Draw(t, "v"))
+		r := newReader(appendDecimal(nil, v))
+		if got := r.decimal(); got != v || r.Done() != nil {
+			t.Errorf("decimal = %v, %v, want %v", got, r.Err, v)
+		}
+	})
+	for _, other := range []string{"0a00", "0001", "0004", "01d409", "019e0a"} { // 10e0, -0, 0e1, 1e309, 1e-328
+		b, _ := hex.DecodeString(other)
+		r := newReader(b)
+		if r.decimal(); r.Err == nil {
+			t.Errorf("decimal reads %s", other)
+		}
+	}
+}
+
+// anyHistogram puts values into a histogram of any kind, layout and threshold.
+func anyHistogram(t *rapid.T, values []float64) Point {
+	if rapid.Bool().Draw(t, "exponential") {
+		threshold := rapid.SampledFrom([]float64{0, 0, 0.3, 1, math.Sqrt2, 4, 100}).Draw(t, "threshold")
+		h := histogramOf(scales.Draw(t, "scale"), slices.DeleteFunc(slices.Clone(values), func(v float64) bool { return math.Abs(v) <= threshold }))
+		h.ZeroThreshold, h.Zeros, h.Min, h.Max = threshold, uint64(len(values)-len(h.Negative)-len(h.Positive)), nil, nil
+		return Point{Histogram: h}
+	}
+	h := new(sketch.Explicit)
+	for _, edge := range []float64{-10, 0, 0.25, 1, 2.5, 10, 75, 250} {
+		if rapid.IntRange(0, 3).Draw(t, "edge") > 0 {
+			h.Edges = append(h.Edges, edge)
+		}
+	}
+	h.Counts = make([]uint64, len(h.Edges)+1)
+	for _, v := range values {
+		i, _ := slices.BinarySearch(h.Edges, v)
+		h.Counts[i]++
+	}
+	if len(values) > 0 && rapid.Bool().Draw(t, "extremes") {
+		h.Min, h.Max = new(slices.Min(values)), new(slices.Max(values))
+	}
+	return Point{Explicit: h}
+}
+
+// Each point of a process has another layout, and they arrive in any order.
+func TestCumulative_AnyLayoutsCountOnceWithinTheirIntervals(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		var points []Point
+		var all []float64
+		for i := range rapid.IntRange(1, 8).Draw(t, "points") {
+			all = append(all, values.Draw(t, "values")...)
+			points = append(points, anyHistogram(t, all).cumulativeAt(float64(i)))
+		}
+		got := deliver(t, points)
+		if got.Count() != uint64(len(all)) {
+			t.Fatalf("%d values are counted, want %d", got.Count(), len(all))
+		}
+		// The k-th value lies between the k-th lower end and the k-th upper end.
+		var lower, upper []float64
+		for b := range got.Bins() {
+			for range b.Count {
+				lower, upper = append(lower, b.Lower.Float64()), append(upper, b.Upper.Float64())
+			}
+		}
+		slices.Sort(all)
+		slices.Sort(lower)
+		slices.Sort(upper)
+		for i, v := range all {
+			if v < lower[i] || v > upper[i] {
+				t.Errorf("value %d is %v, outside %v to %v", i, v, lower[i], upper[i])
+			}
+		}
+	})
+}
+
+func TestRegain_ComparesAcrossLayouts(t *testing.T) {
+	checkpoint := func(points ...Point) (memory []byte) {
+		for _, p := range points {
+			_, memory, _, _ = Next(memory, p, noon)
+		}
+		return memory
+	}
+	for _, when := range []func(Point, float64) Point{Point.cumulativeAt, Point.scrapedAt} {
+		first, refined := when(inBuckets(5), 0), when(inBuckets(2, 10, 3).withSum(60), 1)
+		from, to := checkpoint(first, refined), checkpoint(first, refined, when(inBuckets(4, 10, 3).withSum(70), 10))
+		f := func(remembered []byte, want Verdict) {
+			t.Helper()
+			if _, got, err := Regain(remembered, from, to); got != want || err != nil {
+				t.Errorf("Regain(%x, %x, %x) = %v, %v, want %v", remembered, from, to, got, err, want)
+			}
+		}
+		f(checkpoint(first), Counted)
+		f(checkpoint(first, when(inBuckets(6), 5)), Conflict)
+		f(checkpoint(first, when(inBuckets(8, 20, 1), 20)), Late)
+	}
+}
