@@ -196,7 +196,7 @@ func (n *Node) upgradeKind() gatedKind { return gatedKind{clusterFormatKey, n.su
 // heldBack lists the kinds of entry that wait for members, sorted by name.
 func (n *Node) heldBack() []HeldBack {
 	var list []HeldBack
-	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), n.upgradeKind()) {
+	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), layeredSketch, n.upgradeKind()) {
 		held := HeldBack{Entry: g.name}
 		for _, e := range n.blockers(g) {
 			if e.Member != "" {

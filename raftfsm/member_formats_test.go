@@ -187,7 +187,7 @@ func TestFormat_UpgradeKeepsTheFeaturesOfThePreviousRelease(t *testing.T) {
 		last.stop()
 		c.wantFormat(0)
 		leader := c.leader().running()
-		want := []HeldBack{{"cluster_format", []string{"c"}}, {"streams", []string{"c"}}}
+		want := []HeldBack{{"cluster_format", []string{"c"}}, {"layered_sketch", []string{"c"}}, {"streams", []string{"c"}}}
 		if held := leader.Status().HeldBack; !reflect.DeepEqual(held, want) {
 			t.Errorf("held back: %v, want %v", held, want)
 		}

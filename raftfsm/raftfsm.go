@@ -331,7 +331,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 // Ingest commits batches and returns one outcome per batch, in order. Batches
 // of concurrent calls share log entries. Only the leader accepts; others return
 // a NotLeaderError. See ErrIndeterminate for what an error may leave behind, and
-// CheckMetric for a *FormatError.
+// CheckMetric and CheckSketch for a *FormatError.
 //
 // Sketches must have been validated: they are not decoded here.
 func (n *Node) Ingest(ctx context.Context, batches []storage.Batch) ([]storage.Outcome, error) {
@@ -339,6 +339,9 @@ func (n *Node) Ingest(ctx context.Context, batches []storage.Batch) ([]storage.O
 		return nil, err
 	}
 	if err := n.checkBatchMetrics(batches); err != nil {
+		return nil, err
+	}
+	if err := n.checkBatchSketches(batches); err != nil {
 		return nil, err
 	}
 	return n.prop.submit(ctx, n.ctx.Done(), batches)
@@ -360,6 +363,9 @@ func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]stora
 		if err := n.CheckStreams(); err != nil {
 			return nil, err
 		}
+	}
+	if err := n.checkMarkedSketches(list); err != nil {
+		return nil, err
 	}
 	cluster, _ := n.db.Cluster()
 	return n.prop.submitMarked(ctx, n.ctx.Done(), list, cluster.Format)

@@ -28,7 +28,7 @@ func (in *Ingester) Batches(ctx context.Context, req *connect.Request[dmtv1.Inge
 	if err := in.checkWidths(req.Msg); err != nil {
 		return nil, err
 	}
-	if err := in.checkMetrics(req.Msg); err != nil {
+	if err := in.checkEntries(req.Msg); err != nil {
 		return nil, err
 	}
 	forwarded := api.IsForwarded(req.Header())
@@ -77,7 +77,7 @@ func (in *Ingester) commitRequests(ctx context.Context, reqs []*dmtv1.IngestRequ
 	batches := make([]*validate.Batch, 0, len(reqs))
 	for i, req := range reqs {
 		// A follower of an older release forwards requests without this check.
-		if results[i].err = in.checkMetrics(req); results[i].err != nil {
+		if results[i].err = in.checkEntries(req); results[i].err != nil {
 			continue
 		}
 		if batches, err = validator.AppendBatches(ctx, batches, req); err != nil {

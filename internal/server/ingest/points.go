@@ -39,7 +39,7 @@ var (
 
 	// errLargeCheckpoint rejects one stream, where the log would reject the whole request.
 	errLargeCheckpoint = intake.NewRefusal("too_many_buckets",
-		"the histograms have more buckets than the cluster remembers of a stream; set a smaller maximum size, or a smaller scale")
+		"the histograms have more buckets than the cluster remembers of a stream; set a smaller maximum size or scale, or fewer boundaries")
 )
 
 // streamUpdate holds the points of one metric stream in one request.
@@ -82,6 +82,9 @@ func (in *Ingester) commitPoints(ctx context.Context, token string, points []int
 			}
 			return denied
 		})
+	}
+	if !in.node.FormatEnabled(storage.ClusterFormat3) {
+		points = flattenPoints(points, report)
 	}
 	c.enqueue(points)
 	for len(c.pending) > 0 {
@@ -294,8 +297,7 @@ func (u *streamUpdate) record(v *validate.Validator, i int, metric window.Metric
 		u.reject(i, intake.NewRefusal(refusal.Reason, refusal.Message))
 		return false, nil
 	}
-	r.Adds.Coarsen(v.Precision)
-	encoded, err := r.Adds.MarshalBinary()
+	encoded, err := v.Encode(r.Adds)
 	if err != nil {
 		return false, err
 	}

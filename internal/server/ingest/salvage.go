@@ -51,6 +51,9 @@ func (in *Ingester) SalvagedStreams(ctx context.Context, req *connect.Request[dm
 			return nil, api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, field+".memory", ""), "%s.memory: not what a cluster of this version remembers of a stream", field)
 		}
 	}
+	if err := in.checkSalvaged(req.Msg); err != nil {
+		return nil, err
+	}
 	res, err := forward.AtLeader(ctx, in.forwarder, req, in.commitSalvaged, dmtv1connect.TrackerClient.HandInStreams)
 	if err != nil {
 		return nil, err

@@ -2,6 +2,7 @@ package ingest
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"slices"
 	"time"
@@ -52,18 +53,32 @@ func (in *Ingester) checkWidths(req *dmtv1.IngestRequest) error {
 	return nil
 }
 
-// checkMetrics rejects a request with a metric that not all members can read yet.
-// Followers must check this before they forward, because a leader of an older release
+// checkEntries rejects a request with a metric or a sketch that not all members can read
+// yet. Followers must check this before they forward, because a leader of an older release
 // would reject the entry permanently.
-func (in *Ingester) checkMetrics(req *dmtv1.IngestRequest) error {
-	if in.node.FormatEnabled(storage.ClusterFormat2) {
+func (in *Ingester) checkEntries(req *dmtv1.IngestRequest) error {
+	if in.node.FormatEnabled(storage.ClusterFormat3) {
 		return nil
 	}
 	for _, b := range req.GetBatches() {
 		for _, e := range b.GetEntries() {
-			if err := in.node.CheckMetric(e.GetMetric()); err != nil {
+			if err := cmp.Or(in.node.CheckMetric(e.GetMetric()), in.node.CheckSketch(e.GetSketch())); err != nil {
 				return retryAfterUpgrade(err)
 			}
+		}
+	}
+	return nil
+}
+
+// checkSalvaged is checkEntries for the checkpoints and sketches of salvaged streams.
+func (in *Ingester) checkSalvaged(req *dmtv1.HandInStreamsRequest) error {
+	for _, s := range req.GetStreams() {
+		err := in.node.CheckCheckpoint(s.GetMemory())
+		for _, e := range s.GetEntries() {
+			err = cmp.Or(err, in.node.CheckSketch(e.GetSketch()))
+		}
+		if err != nil {
+			return retryAfterUpgrade(err)
 		}
 	}
 	return nil
@@ -77,6 +92,24 @@ func (in *Ingester) CheckMetric(m window.Metric) error {
 // errExtendedMetric is permanent, as in older releases: a retry would hold up all other
 // points of the sender until the upgrade is complete.
 var errExtendedMetric = intake.NewRefusal(api.ReasonMemberTooOld, "more than 16 labels or 1,024 bytes are accepted only once all members are upgraded")
+
+// errLayeredPoint is permanent for the same reason.
+var errLayeredPoint = intake.NewRefusal(api.ReasonMemberTooOld, "explicit buckets and zero thresholds are accepted only once all members are upgraded")
+
+// flattenPoints returns the points as a cluster below storage.ClusterFormat3 stores them,
+// and refuses those that it cannot store. It reuses the slice.
+func flattenPoints(points []intake.Point, report Report) []intake.Point {
+	kept := points[:0]
+	for _, p := range points {
+		var ok bool
+		if p.Point, ok = p.Flat(); ok || p.End {
+			kept = append(kept, p)
+		} else {
+			report.Refuse(p, errLayeredPoint)
+		}
+	}
+	return kept
+}
 
 // prepareLegacy is prepare for a cluster that has not reached storage.ClusterFormat2. It
 // stores points as older members do: without resource labels, ends and senders.

@@ -1,6 +1,7 @@
 package validate
 
 import (
+	"bytes"
 	"sync"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -114,20 +115,22 @@ func (s *partialSums) merge() {
 	}
 }
 
-// encode returns the sums for the log. It omits those of rejected buckets, and those
-// that are incomplete because entries spell the metric differently.
-func (s *sums) encode(deltas []storage.Delta, refused []*dmtv1.Refusal) (list []storage.Sum) {
+// encode returns the sums for the log. It omits those of rejected buckets, those that are
+// incomplete because entries spell the metric differently, and those with a sketch that
+// does not enter the log as it was sent.
+func (s *sums) encode(entries []*dmtv1.Entry, deltas []storage.Delta, refused []*dmtv1.Refusal) (list []storage.Sum) {
 	if s == nil {
 		return nil
 	}
 	for _, sum := range s.all {
-		first, n := &deltas[sum.first], 0
+		first, n, asSent := &deltas[sum.first], 0, true
 		for i := range deltas {
 			if d := &deltas[i]; d.Start == first.Start && d.Metric == first.Metric {
 				n++
+				asSent = asSent && bytes.Equal(d.Sketch, entries[i].GetSketch())
 			}
 		}
-		if n == sum.entries && refused[sum.first] == nil { // entries of one bucket are rejected together
+		if n == sum.entries && asSent && refused[sum.first] == nil { // entries of one bucket are rejected together
 			b, _ := sum.acc.AppendBinary(nil) // its error is always nil
 			list = append(list, storage.Sum{Metric: first.Metric, Start: first.Start, Deltas: n, Sketch: b})
 		}

@@ -58,3 +58,30 @@ func TestSums_EqualTheMergedDeltas(t *testing.T) {
 		}
 	}
 }
+
+// A coarse sketch gets a layer from cluster format 3 on. No sum may keep it without one.
+func TestCheck_SeparatesCoarseSketches(t *testing.T) {
+	entries := make([]*dmtv1.Entry, minSumEntries)
+	for i := range entries {
+		s, err := sketch.Exponential{Scale: min(i, 7), Positive: []sketch.ExponentialBin{{Index: 3, Count: 2}}}.Sketch(7)
+		if err != nil {
+			t.Fatal(err)
+		}
+		entries[i] = &dmtv1.Entry{Metric: "m", Node: fmt.Sprint("n", i)}
+		entries[i].Sketch, _ = s.MarshalBinary()
+	}
+	hash := HashEntries(entries)
+	for _, format := range []storage.ClusterFormat{storage.ClusterFormat2, storage.ClusterFormat3} {
+		layers := format == storage.ClusterFormat3
+		v := NewValidator(storage.Cluster{ID: "c", Precision: 7, Tiers: window.ForeverTiers(), Format: format}, 1000_000)
+		c, err := v.Check(t.Context(), &dmtv1.Batch{Producer: make([]byte, 16), Seq: 1, Entries: entries}, 0)
+		if err != nil || (len(c.Data.Sums) == 0) != layers || c.Data.Hash != hash {
+			t.Fatalf("format %d: %d sums, hash %x, %v, want a sum only without layers, and hash %x", format, len(c.Data.Sums), c.Data.Hash, err, hash)
+		}
+		for i, d := range c.Data.Deltas {
+			if h, err := sketch.Check(d.Sketch); err != nil || h.Layered != (layers && i < 7) || h.Count != 2 {
+				t.Errorf("format %d, scale %d: header %+v, %v, want a layer only for a coarse sketch at format 3", format, min(i, 7), h, err)
+			}
+		}
+	}
+}

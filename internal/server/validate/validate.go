@@ -45,6 +45,8 @@ type Validator struct {
 	Oldest, newest int64
 	ClockUnsynced  bool // the log clock may not have advanced past an outage yet
 
+	layers bool // the cluster has reached storage.ClusterFormat3
+
 	lastMetric window.Metric // saves parsing, as consecutive batches often share a metric
 }
 
@@ -55,6 +57,7 @@ func NewValidator(c storage.Cluster, clockMs int64) Validator {
 		ClusterID: c.ID,
 		Precision: c.Precision,
 		Tiers:     c.Tiers,
+		layers:    c.Format >= storage.ClusterFormat3,
 		clock:     clock,
 		Oldest:    c.Tiers.MaxPast(clock),
 		newest:    clock + int64(window.MaxFuture/time.Second),
@@ -136,7 +139,7 @@ func (v *Validator) Check(ctx context.Context, b *dmtv1.Batch, n int) (Batch, er
 		Seq:      b.GetSeq(),
 		SeenMs:   b.GetSeenMs(),
 		Hash:     HashEntries(entries),
-		Sums:     sums.encode(deltas, refused),
+		Sums:     sums.encode(entries, deltas, refused),
 		Deltas:   deltas[:0],
 	}, Acked: b.GetAcked(), PreviousIncarnation: b.GetBefore()}
 	if old := b.GetSalvaged(); old != nil {
@@ -242,7 +245,7 @@ func (v *Validator) checkEntry(e *dmtv1.Entry, known window.Metric, acc *sketch.
 	if err := window.CheckNode(e.Node); err != nil {
 		return storage.Delta{}, nil, err
 	}
-	count, err := v.checkSketch(e.Sketch, acc)
+	encoded, count, err := v.checkSketch(e.Sketch, acc)
 	if err != nil {
 		return storage.Delta{}, nil, err
 	}
@@ -253,13 +256,14 @@ func (v *Validator) checkEntry(e *dmtv1.Entry, known window.Metric, acc *sketch.
 	if w := window.Width(e.GetWidthS()); w > window.Day {
 		return storage.Delta{}, nil, &fieldError{connect.CodeInvalidArgument, api.ReasonRange, "width_s", fmt.Sprint(int64(window.Day)), fmt.Errorf("%d s is more than a day", int64(w))}
 	}
-	return storage.Delta{Metric: string(metric), Node: e.Node, Start: e.Start, Sketch: e.Sketch, Count: count}, refusal, nil
+	return storage.Delta{Metric: string(metric), Node: e.Node, Start: e.Start, Sketch: encoded, Count: count}, refusal, nil
 }
 
-// checkSketch fully decodes a sketch. No later stage validates it.
-func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (count uint64, err error) {
-	fail := func(code connect.Code, reason, limit string, err error) (uint64, error) {
-		return 0, &fieldError{code, reason, "sketch", limit, err}
+// checkSketch fully decodes a sketch, and returns it as it enters the log. No later stage
+// validates it. acc receives the sketch as it was sent.
+func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (encoded []byte, count uint64, err error) {
+	fail := func(code connect.Code, reason, limit string, err error) ([]byte, uint64, error) {
+		return nil, 0, &fieldError{code, reason, "sketch", limit, err}
 	}
 	if len(b) > sketch.MaxEncodedSize {
 		return fail(connect.CodeInvalidArgument, api.ReasonTooLarge, fmt.Sprint(sketch.MaxEncodedSize),
@@ -284,7 +288,25 @@ func (v *Validator) checkSketch(b []byte, acc *sketch.Accumulator) (count uint64
 		return fail(connect.CodeInvalidArgument, api.ReasonRange, fmt.Sprint(uint64(sketch.MaxCount)),
 			fmt.Errorf("holds %d values, at most %d are accepted in one sketch", h.Count, uint64(sketch.MaxCount)))
 	}
-	return h.Count, nil
+	if !v.layers || h.Cap >= h.Precision {
+		return b, h.Count, nil
+	}
+	var s sketch.Sketch
+	if err := s.UnmarshalBinary(b); err != nil {
+		return fail(connect.CodeInvalidArgument, api.ReasonCorruptSketch, "", err)
+	}
+	encoded, err = v.Encode(&s)
+	return encoded, h.Count, err
+}
+
+// Encode returns a sketch as it enters the log, and may change s. A sketch that is coarser
+// than the cluster's precision gets a layer of its own as soon as all members support that.
+// Otherwise it would coarsen every sketch that it is merged with.
+func (v *Validator) Encode(s *sketch.Sketch) ([]byte, error) {
+	if s.Coarsen(v.Precision); v.layers {
+		s.Separate()
+	}
+	return s.MarshalBinary()
 }
 
 // checkStart returns an error if start is not the start of a bucket, and a refusal

@@ -1,0 +1,61 @@
+package raftfsm
+
+import (
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// layeredSketch gates entries of any kind that contain a layered sketch, or a checkpoint
+// for which stream.Layered is true.
+var layeredSketch = gatedKind{"layered_sketch", storage.ClusterFormat3}
+
+// CheckSketch returns a *FormatError if an encoded sketch may not enter the log until all
+// members are upgraded, because it is layered. It does not validate the sketch. It works
+// on followers too, and reads nothing once the upgrade is complete.
+func (n *Node) CheckSketch(encoded []byte) error {
+	if n.FormatEnabled(layeredSketch.since) || !isLayered(encoded) {
+		return nil
+	}
+	return n.checkGate(layeredSketch)
+}
+
+// CheckCheckpoint is CheckSketch for the checkpoint of a stream.
+func (n *Node) CheckCheckpoint(checkpoint []byte) error {
+	if n.FormatEnabled(layeredSketch.since) || !stream.Layered(checkpoint) {
+		return nil
+	}
+	return n.checkGate(layeredSketch)
+}
+
+// checkBatchSketches is CheckSketch for all deltas of the batches. A sum is layered only if
+// one of its deltas is.
+func (n *Node) checkBatchSketches(batches []storage.Batch) error {
+	if n.FormatEnabled(layeredSketch.since) || !slices.ContainsFunc(batches, func(b storage.Batch) bool { return hasLayers(b.Deltas) }) {
+		return nil
+	}
+	return n.checkGate(layeredSketch)
+}
+
+// checkMarkedSketches is checkBatchSketches for streams, with their checkpoints.
+func (n *Node) checkMarkedSketches(list []storage.Marked) error {
+	needsLayers := func(m storage.Marked) bool {
+		return hasLayers(m.Deltas) || slices.ContainsFunc(m.Marks, func(c storage.Mark) bool { return stream.Layered(c.Value) })
+	}
+	if n.FormatEnabled(layeredSketch.since) || !slices.ContainsFunc(list, needsLayers) {
+		return nil
+	}
+	return n.checkGate(layeredSketch)
+}
+
+func hasLayers(deltas []storage.Delta) bool {
+	return slices.ContainsFunc(deltas, func(d storage.Delta) bool { return isLayered(d.Sketch) })
+}
+
+// isLayered is false for bytes that are no sketch.
+func isLayered(encoded []byte) bool {
+	h, err := sketch.ReadHeader(encoded)
+	return err == nil && h.Layered
+}
