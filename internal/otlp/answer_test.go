@@ -61,11 +61,6 @@ func TestAnswer_TextIsBounded(t *testing.T) {
 	if len(text) > 8<<10 || !utf8.ValidString(text) || a.Rejected() != 200 || !strings.HasSuffix(text, "refused 184 points for other reasons") {
 		t.Errorf("%d bytes for %d points: %s", len(text), a.Rejected(), text)
 	}
-	for _, language := range []string{"", "go", "java", "python", "dotnet", "nodejs"} {
-		if why := explicitBuckets(language); len(why.Message) > maxReasonText {
-			t.Errorf("the remedy for %q has %d bytes, and is cut", language, len(why.Message))
-		}
-	}
 }
 
 func TestFormatOf(t *testing.T) {

@@ -2,9 +2,9 @@
 // of streams, and collects the answer that tells the sender what was not taken, and which
 // setting helps.
 //
-// Exponential histograms are taken as they are, for their bins are those of a sketch.
-// Histograms with explicit buckets are refused, as their intervals would be as wide as the
-// buckets. Gauges and sums hold one value a point, and are taken if asked for.
+// Histograms are taken as they are, with exponential or explicit buckets. Summaries are
+// refused, as quantiles cannot be merged. Gauges and sums hold one value a point, and are
+// taken if asked for.
 //
 // The package is pure: no clock, no network, no state. Which values a point adds to those
 // counted before, package stream says.
@@ -55,7 +55,7 @@ func (f Format) ContentType() string {
 	return "application/x-protobuf"
 }
 
-// Options say what is taken. The zero value takes exponential histograms only.
+// Options say what is taken. The zero value takes histograms only.
 type Options struct {
 	// NodeAttribute is the resource attribute that names the node. Where it is empty, or a
 	// resource does not have it, the first that is there names the node: host.name,
@@ -143,10 +143,18 @@ func (d *decoder) metric(m *metrics.Metric, scope key) {
 	switch data := m.Data.(type) {
 	case *metrics.Metric_ExponentialHistogram:
 		temporality := data.ExponentialHistogram.GetAggregationTemporality()
-		in.key.text("histogram " + temporality.String())
+		in.key.text(histogramType(temporality))
 		for _, p := range data.ExponentialHistogram.GetDataPoints() {
-			point, why := histogramPoint(p, temporality)
-			point.Instant = d.current.coarseClock && p.Count <= maxInstantValues
+			point, why := exponentialPoint(p, temporality)
+			point.Instant = d.current.isInstant(p.Count)
+			d.add(&in, p.Attributes, p.Flags, point, why)
+		}
+	case *metrics.Metric_Histogram:
+		temporality := data.Histogram.GetAggregationTemporality()
+		in.key.text(histogramType(temporality))
+		for _, p := range data.Histogram.GetDataPoints() {
+			point, why := explicitPoint(p, temporality)
+			point.Instant = d.current.isInstant(p.Count)
 			d.add(&in, p.Attributes, p.Flags, point, why)
 		}
 	case *metrics.Metric_Gauge:
@@ -155,12 +163,14 @@ func (d *decoder) metric(m *metrics.Metric, scope key) {
 	case *metrics.Metric_Sum:
 		in.key.text("sum " + data.Sum.GetAggregationTemporality().String())
 		d.values(&in, data.Sum.GetDataPoints(), sumKind(data.Sum))
-	case *metrics.Metric_Histogram:
-		d.answer.refuse(m.Name, uint64(len(data.Histogram.GetDataPoints())), explicitBuckets(d.current.language))
 	case *metrics.Metric_Summary:
 		d.answer.refuse(m.Name, uint64(len(data.Summary.GetDataPoints())), errSummary)
 	}
 }
+
+// histogramType names the type of a histogram in its key. It is the same for both kinds of
+// buckets, so that a stream continues when a Collector begins or ceases to convert it.
+func histogramType(t metrics.AggregationTemporality) string { return "histogram " + t.String() }
 
 // values takes points of single values, if asked for.
 func (d *decoder) values(in *instrument, points []*metrics.NumberDataPoint, kind valueKind) {

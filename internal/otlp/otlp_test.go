@@ -118,28 +118,6 @@ func TestDecode_TakesExponentialHistograms(t *testing.T) {
 	}
 }
 
-func TestDecode_RefusesExplicitBucketsWithTheRemedyOfTheSDK(t *testing.T) {
-	explicit := &metrics.Metric{Name: "http.duration", Data: &metrics.Metric_Histogram{
-		Histogram: &metrics.Histogram{DataPoints: []*metrics.HistogramDataPoint{{Count: 1}, {Count: 2}}},
-	}}
-	f := func(language, remedy string) {
-		t.Helper()
-		points, answer := decode(t, request(attrs("telemetry.sdk.language="+language), explicit), Options{})
-		if len(points) != 0 || answer.Rejected() != 2 || rejectedFor(answer, "explicit_buckets") != 2 {
-			t.Errorf("%d points taken, %d refused", len(points), answer.Rejected())
-		}
-		if text := answer.Text(); !strings.HasPrefix(text, `refused 2 points of "http.duration": `) || !strings.Contains(text, remedy) {
-			t.Errorf("%s is told: %s", language, text)
-		}
-	}
-	f("go", "set OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION=base2_exponential_bucket_histogram")
-	f("python", "set OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION=")
-	f("java", "autoconfigure")
-	f("dotnet", "Base2ExponentialBucketHistogramConfiguration()")
-	f("nodejs", "startNodeSDK()")
-	f("rust", "a view")
-}
-
 func TestDecode_TakesValuesIfAskedFor(t *testing.T) {
 	number := func(v float64) []*metrics.NumberDataPoint {
 		return []*metrics.NumberDataPoint{{StartTimeUnixNano: nanos(-60), TimeUnixNano: nanos(0), Value: &metrics.NumberDataPoint_AsDouble{AsDouble: v}}}
@@ -180,7 +158,7 @@ func TestDecode_ReadsWhatTheGoSDKSends(t *testing.T) {
 			t.Fatal(err)
 		}
 		points, answer, err := Decode(body, Protobuf, Options{})
-		if err != nil || len(points) != 1 || rejectedFor(answer, "explicit_buckets") != 1 || answer.Ignored != 1 {
+		if err != nil || len(points) != 2 || points[1].Explicit == nil || answer.Rejected() != 0 || answer.Ignored != 1 {
 			t.Fatalf("%s: %d points, %+v, %v", file, len(points), answer, err)
 		}
 		p := points[0]
@@ -326,7 +304,7 @@ func TestDecode_RefusesPointsWithAReason(t *testing.T) {
 	f("bad_count", func(p *point) { p.Positive.BucketCounts = []uint64{math.MaxUint64, 3} })
 	f("bad_bucket", func(p *point) { p.Positive.Offset, p.Positive.BucketCounts = math.MaxInt32, []uint64{0, 2} })
 	f("bad_time", func(p *point) { p.TimeUnixNano = math.MaxUint64 })
-	f("zero_threshold", func(p *point) { p.ZeroCount, p.Count, p.ZeroThreshold = 1, 3, 0.001 })
+	f("zero_threshold", func(p *point) { p.ZeroCount, p.Count, p.ZeroThreshold = 1, 3, math.NaN() })
 	f("bad_label", func(p *point) { p.Attributes = attrs("=x") })
 	f("bad_label", func(p *point) { p.Attributes = attrs("a=" + strings.Repeat("x", 257)) })
 	f("too_many_labels", func(p *point) {

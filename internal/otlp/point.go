@@ -12,10 +12,6 @@ import (
 )
 
 const (
-	// maxZeroThreshold is the magnitude up to which values may pass for zero. Prometheus has it
-	// by default, and the SDKs of OpenTelemetry have 0.
-	maxZeroThreshold = 0x1p-128
-
 	// maxExact is the least integer whose float64 may stand for another one too. SDKs send the
 	// extremes of integers as float64.
 	maxExact = 1 << 53
@@ -24,8 +20,15 @@ const (
 	maxInstantValues = 10_000
 )
 
-// histogramPoint reads a point of an exponential histogram.
-func histogramPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
+// histogramData is a point of either kind of histogram.
+type histogramData interface {
+	GetStartTimeUnixNano() uint64
+	GetTimeUnixNano() uint64
+	GetFlags() uint32
+}
+
+// histogramTimes reads a point without its values.
+func histogramTimes(p histogramData, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
 	var point stream.Point
 	switch t {
 	case metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA:
@@ -35,13 +38,20 @@ func histogramPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.Aggregat
 		return point, errTemporality
 	}
 	var ok bool
-	if point.Start, point.At, ok = times(p.StartTimeUnixNano, p.TimeUnixNano); !ok {
+	if point.Start, point.At, ok = times(p.GetStartTimeUnixNano(), p.GetTimeUnixNano()); !ok {
 		return point, errTime
 	}
-	if point.End = !recorded(p.Flags); point.End {
-		return point, nil
+	point.End = !recorded(p.GetFlags())
+	return point, nil
+}
+
+// exponentialPoint reads a point of an exponential histogram.
+func exponentialPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
+	point, why := histogramTimes(p, t)
+	if why != nil || point.End {
+		return point, why
 	}
-	if p.ZeroCount > 0 && !(p.ZeroThreshold <= maxZeroThreshold) {
+	if p.ZeroCount > 0 && !(p.ZeroThreshold <= math.MaxFloat64) {
 		return point, errZeros
 	}
 	left := p.Count
@@ -49,8 +59,7 @@ func histogramPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.Aggregat
 		return point, errCount
 	}
 	left -= p.ZeroCount
-	h := sketch.Exponential{Scale: int(p.Scale), Zeros: p.ZeroCount, Min: exact(p.Min), Max: exact(p.Max)}
-	var why *intake.Refusal
+	h := sketch.Exponential{Scale: int(p.Scale), Zeros: p.ZeroCount, ZeroThreshold: p.ZeroThreshold, Min: exact(p.Min), Max: exact(p.Max), Sum: p.Sum}
 	if h.Negative, why = bins(p.Negative, &left); why != nil {
 		return point, why
 	}

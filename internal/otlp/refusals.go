@@ -3,48 +3,32 @@ package otlp
 import "github.com/distributed-median-tracker/dmt/internal/intake"
 
 const (
-	aggregationSetting = "OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION=base2_exponential_bucket_histogram"
 	temporalitySetting = "OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE=delta"
 	instanceSetting    = "OTEL_RESOURCE_ATTRIBUTES=service.instance.id=..."
 )
 
 // Why points are refused. Each says what to change where the sender can.
 var (
-	errSummary     = intake.NewRefusal("summary", "a summary holds quantiles, from which no others follow; send an exponential histogram")
-	errTotal       = intake.NewRefusal("running_total", "the running total of a counter has no quantiles that mean anything; set "+temporalitySetting)
-	errTemporality = intake.NewRefusal("no_temporality", "the metric is neither delta nor cumulative")
-	errTime        = intake.NewRefusal("bad_time", "the time of the point is out of range")
-	errCount       = intake.NewRefusal("bad_count", "the count of the point is not the sum of its buckets")
-	errIndex       = intake.NewRefusal("bad_bucket", "the index of a bucket is out of range")
-	errManyBuckets = intake.NewRefusal("too_many_buckets", "the histogram has more than 65,536 buckets; set a smaller maximum size")
-	errZeros       = intake.NewRefusal("zero_threshold", "values that are not zero were counted as zero; set the zero threshold to 0")
-	errNotFinite   = intake.NewRefusal("not_finite", "the value is infinite or not a number")
-	errNoValue     = intake.NewRefusal("no_value", "the point has no value")
-	errName        = intake.NewRefusal("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
-	errLabel       = intake.NewRefusal("bad_label", "an attribute cannot be a label: it has no name, more than 256 bytes, or characters that cannot be shown; leave it out with a view")
-	errManyLabels  = intake.NewRefusal("too_many_labels", "there are more than 64 attributes; leave some out with a view")
-	errNested      = intake.NewRefusal("nested_attribute", "an attribute holds bytes or a list of attributes, which cannot be a label; leave it out with a view")
-	errNoNode      = intake.NewRefusal("no_node", "the resource does not say which node it is; set "+instanceSetting)
-	errShared      = intake.NewRefusal(intake.ReasonSharedStream, "the values were counted in part: several processes send as one; give each its own "+instanceSetting+
+	errSummary      = intake.NewRefusal("summary", "a summary holds quantiles, from which no others follow; send a histogram")
+	errTotal        = intake.NewRefusal("running_total", "the running total of a counter has no quantiles that mean anything; set "+temporalitySetting)
+	errTemporality  = intake.NewRefusal("no_temporality", "the metric is neither delta nor cumulative")
+	errTime         = intake.NewRefusal("bad_time", "the time of the point is out of range")
+	errCount        = intake.NewRefusal("bad_count", "the count of the point is not the sum of its buckets")
+	errIndex        = intake.NewRefusal("bad_bucket", "the index of a bucket is out of range")
+	errBounds       = intake.NewRefusal("bad_bucket", "the bucket boundaries are not ascending numbers; correct them in the view or the advice of the instrument")
+	errBucketCounts = intake.NewRefusal("bad_bucket", "the point does not have one more bucket count than boundaries")
+	errManyBuckets  = intake.NewRefusal("too_many_buckets", "the histogram has more than 65,536 buckets; set a smaller maximum size, or fewer boundaries")
+	errZeros        = intake.NewRefusal("zero_threshold", "the zero threshold is infinite or not a number")
+	errNotFinite    = intake.NewRefusal("not_finite", "the value is infinite or not a number")
+	errNoValue      = intake.NewRefusal("no_value", "the point has no value")
+	errName         = intake.NewRefusal("bad_name", "the metric name is empty or too long, or has characters that cannot be shown")
+	errLabel        = intake.NewRefusal("bad_label", "an attribute cannot be a label: it has no name, more than 256 bytes, or characters that cannot be shown; leave it out with a view")
+	errManyLabels   = intake.NewRefusal("too_many_labels", "there are more than 64 attributes; leave some out with a view")
+	errNested       = intake.NewRefusal("nested_attribute", "an attribute holds bytes or a list of attributes, which cannot be a label; leave it out with a view")
+	errNoNode       = intake.NewRefusal("no_node", "the resource does not say which node it is; set "+instanceSetting)
+	errShared       = intake.NewRefusal(intake.ReasonSharedStream, "the values were counted in part: several processes send as one; give each its own "+instanceSetting+
 		"; workers inherit that when they are forked, so start the SDK in each of them, with a service.instance.id of its own")
 
 	warnService  = intake.NewRefusal("node_by_service", "the node is named after the service, so all its processes are one node; set "+instanceSetting)
 	warnBaseline = intake.NewRefusal("baseline", "the first point of the stream may hold old values; only those from now on are counted")
 )
-
-// explicitBuckets returns the refusal of a histogram with explicit buckets, with the remedy for
-// the SDK of a language as telemetry.sdk.language names it.
-func explicitBuckets(language string) *intake.Refusal {
-	remedy := "choose the base2 exponential bucket histogram aggregation, by a view or, where the SDK reads it, by " + aggregationSetting
-	switch language {
-	case "go", "python":
-		remedy = "set " + aggregationSetting
-	case "java":
-		remedy = "set " + aggregationSetting + ", which the agent and the autoconfigure module read"
-	case "dotnet":
-		remedy = "set " + aggregationSetting + " (SDK 1.15.0 or later), or call AddView(name, new Base2ExponentialBucketHistogramConfiguration())"
-	case "nodejs":
-		remedy = "set " + aggregationSetting + " if the SDK is started by startNodeSDK(); with new NodeSDK() set aggregationPreference of the exporter, or a view"
-	}
-	return intake.NewRefusal("explicit_buckets", "a histogram with explicit buckets gives no narrow intervals; "+remedy)
-}

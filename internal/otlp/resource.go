@@ -52,7 +52,6 @@ type origin struct {
 	node        string
 	nodeRefused *intake.Refusal // why its points are refused, nil if they are not
 	nodeWarning *intake.Refusal // what to say of each of its points, or nil
-	language    string          // of the SDK
 	coarseClock bool            // see stream.Point.Instant
 	labels      []window.Label  // resource labels, without the unit
 
@@ -62,14 +61,15 @@ type origin struct {
 }
 
 func newOrigin(from attributes, o Options) origin {
-	r := origin{language: textOf(from, "telemetry.sdk.language"), service: textOf(from, serviceName), instance: textOf(from, instanceID)}
+	r := origin{service: textOf(from, serviceName), instance: textOf(from, instanceID)}
 	r.node, r.nodeWarning, r.nodeRefused = nodeOf(from, o.NodeAttribute)
 	r.sender = senderOf(from, r.node, o.NodeAttribute)
 
 	// The JavaScript SDK has a clock of milliseconds. A Collector that scrapes such a
 	// program copies its language, and adds the scheme of the target.
 	scraped := textOf(from, "url.scheme")+textOf(from, "http.scheme") != ""
-	r.coarseClock = (r.language == "nodejs" || r.language == "webjs") && !scraped
+	language := textOf(from, "telemetry.sdk.language")
+	r.coarseClock = (language == "nodejs" || language == "webjs") && !scraped
 
 	job := r.service
 	if namespace := textOf(from, "service.namespace"); namespace != "" && job != "" {
@@ -87,6 +87,9 @@ func newOrigin(from attributes, o Options) origin {
 	}
 	return r
 }
+
+// isInstant returns stream.Point.Instant for a point of count values.
+func (r *origin) isInstant(count uint64) bool { return r.coarseClock && count <= maxInstantValues }
 
 // appendResourceLabel adds a label unless its value is empty. A value that no label can
 // hold is repaired, because a view cannot drop it as it drops the attribute of a point.

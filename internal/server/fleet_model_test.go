@@ -26,6 +26,7 @@ import (
 
 // A fleet of OTLP senders and scraped targets is counted exactly, except for the baselines
 // of internal/stream/DESIGN.md, while requests are repeated and reordered and leaders change.
+// OTLP senders change between exponential buckets and explicit ones of several layouts.
 // The seed alone decides the requests and the expected counts.
 func TestFleet_MatchesModel(t *testing.T) {
 	t.Parallel()
@@ -77,7 +78,7 @@ func runFleetModel(t *testing.T, seed uint64) {
 
 func waitForStreamFormat(t *testing.T, s *server.Server) {
 	t.Helper()
-	waitFor(t.Context(), t, "cluster format 2", func() bool { return s.Node().FormatEnabled(storage.ClusterFormat2) })
+	waitFor(t.Context(), t, "cluster format 3", func() bool { return s.Node().FormatEnabled(storage.ClusterFormat3) })
 }
 
 // fleetMetric is a metric name and the value of its label "route".
@@ -120,6 +121,22 @@ type fleetPoint struct {
 	fleetMetric
 	start, at time.Time
 	bins      fleetBins
+	step      int // if not 0, OTLP has explicit buckets that are this many bins wide
+}
+
+// explicit converts the exponential histogram of a point to explicit buckets.
+func (p fleetPoint) explicit(from *metrics.ExponentialHistogram) *metrics.Metric_Histogram {
+	e := from.DataPoints[0]
+	h := &metrics.HistogramDataPoint{
+		Attributes: e.Attributes, StartTimeUnixNano: e.StartTimeUnixNano, TimeUnixNano: e.TimeUnixNano,
+		Count: e.Count, BucketCounts: make([]uint64, (len(p.bins)-1)/p.step+1),
+	}
+	for i, n := range p.bins {
+		if h.BucketCounts[i/p.step] += n; i > 0 && i%p.step == 0 {
+			h.ExplicitBounds = append(h.ExplicitBounds, math.Ldexp(1, i))
+		}
+	}
+	return &metrics.Metric_Histogram{Histogram: &metrics.Histogram{AggregationTemporality: from.AggregationTemporality, DataPoints: []*metrics.HistogramDataPoint{h}}}
 }
 
 // fleetRequest is the body of an OTLP export or of a remote write request.
@@ -161,6 +178,9 @@ func fleetExport(t *testing.T, resource []string, cumulative bool, points []flee
 		export = exportOf("", p.name, temporality, p.start, p.at, p.bins[:]...)
 		metric := export.ResourceMetrics[0].ScopeMetrics[0].Metrics[0]
 		metric.GetExponentialHistogram().DataPoints[0].Attributes = []*common.KeyValue{attribute("route", p.route)}
+		if p.step > 0 {
+			metric.Data = p.explicit(metric.GetExponentialHistogram())
+		}
 		all = append(all, metric)
 	}
 	r := export.ResourceMetrics[0]
@@ -307,7 +327,11 @@ func (m *fleetModel) exportsOf(s otlpSender) (exports []otlpExport) {
 	start := m.begin.Add(-s.age)
 	var bins [2]fleetBins // of the routes "ok" and "error"
 	bins[0][0] = uint64(s.age / time.Minute)
+	step := m.random.IntN(3)
 	for n := range minutes {
+		if s.restarts && n == restart || m.random.IntN(10) == 0 { // a deploy, or a Collector that converts
+			step = m.random.IntN(4)
+		}
 		at := m.begin.Add(time.Duration(n+1) * time.Minute)
 		if s.restarts && n == restart {
 			start, bins = at.Add(-30*time.Second), [2]fleetBins{}
@@ -319,7 +343,7 @@ func (m *fleetModel) exportsOf(s otlpSender) (exports []otlpExport) {
 		e := otlpExport{enriched: s.added != nil && n >= addAt && n < dropAt}
 		for i, route := range []string{"ok", "error"} {
 			if bins[i].total() > 0 {
-				e.points = append(e.points, fleetPoint{fleetMetric{s.name, route}, start, at, bins[i]})
+				e.points = append(e.points, fleetPoint{fleetMetric{s.name, route}, start, at, bins[i], step})
 			}
 		}
 		if exports = append(exports, e); !s.cumulative {
@@ -380,7 +404,7 @@ func (c *cumulativeModel) receive(e otlpExport) {
 func (m *fleetModel) addJobs(name string, cumulative bool) {
 	var jobs, requests []fleetRequest
 	for n := range 12 {
-		p := fleetPoint{fleetMetric: fleetMetric{name, "ok"}, start: m.begin.Add(time.Duration(n) * 20 * time.Second)}
+		p := fleetPoint{fleetMetric: fleetMetric{name, "ok"}, start: m.begin.Add(time.Duration(n) * 20 * time.Second), step: n % 3}
 		p.at = p.start.Add(time.Duration(m.random.IntN(60))*time.Second + 700*time.Millisecond)
 		m.want[p.fleetMetric] += m.observe(&p.bins)
 		jobs = append(jobs, fleetExport(m.t, []string{"host.name", "cron", "service.name", name}, cumulative, []fleetPoint{p}))

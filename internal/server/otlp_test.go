@@ -130,13 +130,13 @@ func TestOTLP_Forms(t *testing.T) {
 			t.Error(err)
 		}
 
-		explicit := one(5)
-		explicit.ResourceMetrics[0].ScopeMetrics[0].Metrics[0].Data = &metrics.Metric_Histogram{Histogram: &metrics.Histogram{DataPoints: []*metrics.HistogramDataPoint{{Count: 1, BucketCounts: []uint64{1}}}}}
-		refused, err := proto.Marshal(explicit)
+		summary := one(5)
+		summary.ResourceMetrics[0].ScopeMetrics[0].Metrics[0].Data = &metrics.Metric_Summary{Summary: &metrics.Summary{DataPoints: []*metrics.SummaryDataPoint{{Count: 1}}}}
+		refused, err := proto.Marshal(summary)
 		if err != nil {
 			t.Fatal(err)
 		}
-		f(protobuf, "", refused, 200, "base2_exponential_bucket_histogram")
+		f(protobuf, "", refused, 200, "send a histogram")
 
 		a, err := c.Client().Query(t.Context(), window.Query{Metric: `lat{route="/cart"}`})
 		if err != nil || a.Count() != 4*3 {

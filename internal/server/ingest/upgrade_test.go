@@ -18,26 +18,29 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// oldPeer is a member of the first release, which is down until up is set.
+// oldPeer is a member that is down until up is set. Without formats it is of the first release.
 type oldPeer struct {
 	raftfsm.Peers
-	up atomic.Bool
+	up      atomic.Bool
+	formats map[string]uint32
 }
 
 func (p *oldPeer) Heartbeat(context.Context, string) (raftfsm.Heartbeat, error) {
 	if !p.up.Load() {
 		return raftfsm.Heartbeat{}, errors.New("down")
 	}
-	return raftfsm.Heartbeat{ID: "old", WallMs: time.Now().UnixMilli()}, nil
+	return raftfsm.Heartbeat{ID: "old", WallMs: time.Now().UnixMilli(), Formats: p.formats}, nil
 }
 
 func (*oldPeer) Hello(context.Context, string, raftfsm.Hello) (raftfsm.Hello, error) {
@@ -167,4 +170,93 @@ func TestUpgrade_ExtendedMetricsWaitAndOthersDoNot(t *testing.T) {
 			t.Errorf("commitRequest without the old member = %v, %v, want it accepted", res, err)
 		}
 	})
+}
+
+// exportTo commits one OTLP export with a cumulative point of each kind, all with a sum, and
+// returns the response. Each point has n values.
+func exportTo(t *testing.T, in *Ingester, start time.Time, n int) string {
+	t.Helper()
+	metric := func(name, kind, buckets string) string {
+		return fmt.Sprintf(`{"name":%q,%q:{"aggregationTemporality":2,"dataPoints":[{"startTimeUnixNano":%d,"timeUnixNano":%d,"count":%d,"sum":%v,%s}]}}`,
+			name, kind, start.UnixNano(), time.Now().UnixNano(), n, 1.5*float64(n), fmt.Sprintf(buckets, n))
+	}
+	body := `{"resourceMetrics":[{"resource":{"attributes":[{"key":"host.name","value":{"stringValue":"n"}}]},"scopeMetrics":[{"metrics":[` +
+		metric("exponential", "exponentialHistogram", `"positive":{"bucketCounts":[%d]}`) + "," +
+		metric("threshold", "exponentialHistogram", `"zeroThreshold":2,"zeroCount":%d`) + "," +
+		metric("explicit", "histogram", `"explicitBounds":[2],"bucketCounts":[%d,0]`) + `]}]}]}`
+	points, report, err := OTLP(otlp.Options{}, in.metrics).Decode(Payload{Body: []byte(body), JSON: true})
+	if err == nil {
+		err = in.commitPoints(t.Context(), "", points, report)
+	}
+	if err != nil {
+		t.Fatalf("export: %v", err)
+	}
+	return string(report.Finish())
+}
+
+func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
+	for _, format := range []storage.ClusterFormat{0, storage.ClusterFormat2} {
+		synctest.Test(t, func(t *testing.T) {
+			peer := &oldPeer{formats: map[string]uint32{"cluster_format": uint32(format), "coarse": 1, "token": 1, "marked": 1, "requests": 1}}
+			peer.up.Store(true)
+			in, start := newUpgradingIngester(t, peer), time.Now()
+			time.Sleep(2 * time.Second)
+			if c, _ := in.node.Store().Cluster(); c.Format != format {
+				t.Fatalf("cluster format %d, want %d", c.Format, format)
+			}
+			wantCounts := func(want string) {
+				t.Helper()
+				infos, _, err := in.node.Store().Metrics(t.Context())
+				var got string
+				for _, info := range infos {
+					got += fmt.Sprintf("%s=%d ", info.Metric, info.Count)
+				}
+				if err != nil || got != want {
+					t.Errorf("format %d: counts %q, %v, want %q", format, got, err, want)
+				}
+			}
+			if answer := exportTo(t, in, start, 2); !strings.Contains(answer, "refused 2 points") || !strings.Contains(answer, "all members are upgraded") {
+				t.Errorf("format %d: answer %s, want two points refused until the upgrade", format, answer)
+			}
+			wantCounts("exponential=2 ")
+
+			point := stream.Point{At: 1, Cumulative: true, Explicit: &sketch.Explicit{Counts: []uint64{1}}}
+			s, err := point.Explicit.Sketch(sketch.DefaultPrecision)
+			if err != nil {
+				t.Fatal(err)
+			}
+			encoded, _ := s.MarshalBinary()
+			_, checkpoint, _, _ := stream.Next(nil, point, start)
+			key := []byte("0123456789abcdef")
+			entries := []*dmtv1.Entry{{Metric: "sketch", Node: "n", Start: window.TenSeconds.Floor(start.Unix()), Sketch: encoded}}
+			request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{{Producer: key, Seq: 1, SeenMs: in.node.ClockMs(), Entries: entries}}}
+			errs := make(map[string]error)
+			_, errs["Batches"] = in.Batches(t.Context(), connect.NewRequest(request))
+			_, errs["commitRequest"] = in.commitRequest(t.Context(), request)
+			for call, s := range map[string]*dmtv1.SalvagedStream{"checkpoint": {Stream: key, Memory: checkpoint}, "sketch": {Stream: key, Memory: []byte{0x11, 1, 1}, Entries: entries}} {
+				salvaged := &dmtv1.HandInStreamsRequest{Streams: []*dmtv1.SalvagedStream{s}}
+				errs["checkSalvaged of a "+call] = in.checkSalvaged(salvaged)
+				_, errs["commitSalvaged of a "+call] = in.commitSalvaged(t.Context(), salvaged)
+			}
+			_, err = in.node.Ingest(t.Context(), []storage.Batch{{Seq: 1, Deltas: []storage.Delta{{Metric: "sketch", Node: "n", Sketch: encoded, Count: 1}}}})
+			errs["Node.Ingest"] = retryAfterUpgrade(err)
+			for call, err := range errs {
+				if d, _ := api.FromError(err); connect.CodeOf(err) != connect.CodeUnavailable || d.GetReason() != api.ReasonMemberTooOld {
+					t.Errorf("format %d: %s = %v, want unavailable with reason member_too_old", format, call, err)
+				}
+			}
+
+			if err := in.node.Remove(t.Context(), "old"); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(2 * time.Second)
+			if answer := exportTo(t, in, start, 5); answer != "{}" {
+				t.Errorf("answer after the upgrade: %s, want {}", answer)
+			}
+			if _, err := in.commitRequest(t.Context(), request); err != nil {
+				t.Errorf("commitRequest after the upgrade: %v", err)
+			}
+			wantCounts("explicit=5 exponential=5 sketch=1 threshold=5 ")
+		})
+	}
 }
