@@ -156,23 +156,26 @@ func isolated(count, before, after uint64) bool {
 	return before < quarter || after < quarter
 }
 
-// slopeOf returns how the density rises across a wide bin, from -1 to 1, given the counts of
-// its neighbours of smaller and of greater magnitude.
+// slopeOf returns how the density rises across a wide bin, from -1/2 to 1/2, given the counts
+// of its neighbours of smaller and of greater magnitude. It takes the smaller of the two steps,
+// and none at a peak: steeper slopes suit smooth data better, and rounded data worse.
 func slopeOf(count uint64, negative bool, before, after uint64) float64 {
 	if negative {
 		before, after = after, before
 	}
-	return min(max((float64(after)-float64(before))/float64(4*float64(count)), -1), 1)
+	n := float64(count)
+	into, outOf := n-float64(before), float64(after)-n
+	if into > 0 != (outOf > 0) {
+		return 0
+	}
+	return math.Copysign(min(math.Abs(into), math.Abs(outOf))/n/2, into)
 }
 
 // tilt returns the position in [0, 1) below which a part of the values lie, if their density
 // rises evenly from 1-slope to 1+slope.
 func tilt(part, slope float64) float64 {
-	if part == 0 {
-		return 0
-	}
 	start := 1 - slope
-	t := 2 * part / (start + math.Sqrt(max(0, float64(start*start)+float64(4*slope*part))))
+	t := 2 * part / (start + math.Sqrt(float64(start*start)+float64(4*slope*part)))
 	return min(t, 1-0x1p-32)
 }
 

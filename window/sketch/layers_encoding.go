@@ -192,7 +192,7 @@ func (r *ranges) decode(b []byte) error {
 		}
 		x.high = in.edge()
 		r.count += x.count
-		if x.count == 0 || r.count > maxTotal || x.low >= x.high || len(r.list) == MaxRanges || len(r.list) > 0 && compareRanges(last, x) >= 0 {
+		if x.count == 0 || r.count > maxTotal || x.low >= x.high || len(r.list) == MaxRanges || len(r.list) > 0 && !last.before(x) {
 			in.fail("ranges empty, too many or out of order")
 		}
 		r.list, last = append(r.list, x), x

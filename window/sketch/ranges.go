@@ -22,11 +22,8 @@ type valueRange struct {
 	count     uint64
 }
 
-func compareRanges(a, b valueRange) int {
-	if a.low != b.low {
-		return cmp.Compare(a.low, b.low)
-	}
-	return cmp.Compare(a.high, b.high)
+func (r valueRange) before(o valueRange) bool {
+	return r.low < o.low || r.low == o.low && r.high < o.high
 }
 
 // aroundZero returns the range of the magnitudes up to a threshold.
@@ -117,13 +114,16 @@ func (r *ranges) merge(o *ranges) {
 	if o.rounding > r.rounding {
 		r.round(o.rounding)
 	}
-	known := len(r.list)
+	known, at := len(r.list), 0
 	for _, x := range o.list {
 		x = x.rounded(r.rounding)
-		if at, found := slices.BinarySearchFunc(r.list[:known], x, compareRanges); found {
+		for at < known && r.list[at].before(x) {
+			at++
+		}
+		if at < known && !x.before(r.list[at]) {
 			r.list[at].count += x.count
 		} else {
-			r.list = append(r.list, x)
+			r.list = append(r.list, x) // new, or out of order after rounding
 		}
 	}
 	if len(r.list) > known {
@@ -144,10 +144,10 @@ func (r *ranges) round(bits uint8) {
 	for i, x := range r.list {
 		r.list[i] = x.rounded(bits)
 	}
-	slices.SortFunc(r.list, compareRanges)
+	slices.SortFunc(r.list, func(a, b valueRange) int { return one(b.before(a)) - one(a.before(b)) })
 	joined := r.list[:0]
 	for _, x := range r.list {
-		if last := len(joined) - 1; last >= 0 && compareRanges(joined[last], x) == 0 {
+		if last := len(joined) - 1; last >= 0 && !joined[last].before(x) {
 			joined[last].count += x.count
 		} else {
 			joined = append(joined, x)
