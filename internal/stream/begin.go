@@ -230,9 +230,18 @@ func (g *group) heardBefore(t int64) bool {
 // that member is not known to exist at t, and the point contains all its values.
 func (g *group) mayContinue(all counts, t int64, heard map[Key]int64) bool {
 	for _, m := range g.members {
-		if t-max(m.at, heard[m.key]) > int64(sameExport) && !m.counts.empty() && all.holds(m.counts) {
+		if t-max(m.at, heard[m.key]) > int64(sameExport) && !m.counts.empty() && all.mayExtend(m.counts) {
 			return true
 		}
 	}
 	return g.tooLarge
+}
+
+// mayExtend reports whether c may hold the very values of an earlier histogram. In wide
+// buckets, the first values of two series often differ in nothing but their sums.
+func (c counts) mayExtend(earlier counts) bool {
+	if c.total() == earlier.total() {
+		return c.equal(earlier)
+	}
+	return c.holds(earlier)
 }

@@ -58,6 +58,7 @@ func (l *ledger) send(t *rapid.T, p Point, process int, total uint64) {
 func TestRegain_CountsOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		kind := rapid.SampledFrom([]string{"delta", "cumulative", "scraped"}).Draw(t, "kind")
+		explicit := rapid.Bool().Draw(t, "explicit")
 		old, now := &ledger{values: make(map[string]bool)}, &ledger{values: make(map[string]bool)}
 		process, total, told := 0, uint64(0), uint64(0)
 		clock := -7000.0
@@ -77,6 +78,13 @@ func TestRegain_CountsOnce(t *testing.T) {
 				// That a process started again shows by its smaller counts alone.
 				p.Histogram = sketch.Exponential{Positive: []sketch.ExponentialBin{{Index: int32(process), Count: total}}}
 				p.Start, p.Replica = 0, rapid.Uint64Range(a, b).Draw(t, "replica")
+			}
+			if explicit && kind != "delta" { // with an edge that comes and goes
+				low := float64(process)
+				p.Explicit = inBuckets(0, low, float64(total), low+1, 0).Explicit
+				if rapid.Bool().Draw(t, "edge") {
+					p.Explicit = inBuckets(0, low, float64(total), low+0.5, 0, low+1, 0).withSum(float64(total) * (low + 0.25)).Explicit
+				}
 			}
 			last, told = clock, total
 			for _, l := range to {

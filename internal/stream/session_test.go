@@ -153,6 +153,14 @@ func TestSession_CountsLaterSeriesButNoHistory(t *testing.T) {
 	s.send(otherName, scrapedBy(1, 300, 1), "ambiguous")
 }
 
+func TestSession_TellsNewSeriesApartByTheirSums(t *testing.T) {
+	s := newFakeStore(t)
+	s.send(scrapedIdentity("200"), inBuckets(100, 5, 0).scrapedAt(0), "unknown_age")
+	s.send(scrapedIdentity("500"), inBuckets(1, 5, 0).withSum(0.3).scrapedAt(15), "1")
+	s.send(scrapedIdentity("503"), inBuckets(1, 5, 0).withSum(0.7).scrapedAt(30), "1")
+	s.send(scrapedIdentity("5xx"), inBuckets(1, 5, 0).withSum(0.7).scrapedAt(45), "ambiguous")
+}
+
 func TestSession_ForgottenStreamsCountNothingAgain(t *testing.T) {
 	s := newFakeStore(t)
 	ok, failed, deltas := scrapedIdentity("200"), scrapedIdentity("504"), deltaIdentity()
