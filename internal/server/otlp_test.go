@@ -151,6 +151,63 @@ func TestOTLP_Forms(t *testing.T) {
 	})
 }
 
+// A cumulative stream with explicit buckets arrives in each form, changes its boundaries, and
+// is merged with an exponential one.
+func TestOTLP_ExplicitBuckets(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		follower, start := c.Addr((c.Leader()+1)%3), time.Now().Add(-time.Minute)
+		const cumulative = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE
+		export := func(second int, sum float64, bounds []float64, counts ...uint64) *metrics.MetricsData {
+			data := exportOf("web-1", "lat", cumulative, start, start.Add(time.Duration(second)*time.Second), counts...)
+			m := data.ResourceMetrics[0].ScopeMetrics[0].Metrics[0]
+			e := m.GetExponentialHistogram().DataPoints[0]
+			if e.Sum = &sum; bounds != nil {
+				m.Data = &metrics.Metric_Histogram{Histogram: &metrics.Histogram{AggregationTemporality: cumulative, DataPoints: []*metrics.HistogramDataPoint{{
+					Attributes: e.Attributes, StartTimeUnixNano: e.StartTimeUnixNano, TimeUnixNano: e.TimeUnixNano,
+					Count: e.Count, Sum: e.Sum, ExplicitBounds: bounds, BucketCounts: counts,
+				}}}}
+			} else {
+				data.ResourceMetrics[0].Resource.Attributes[0] = attribute("host.name", "web-2")
+			}
+			return data
+		}
+		post := func(contentType string, marshal func(proto.Message) ([]byte, error), data *metrics.MetricsData) {
+			t.Helper()
+			body, err := marshal(data)
+			if status, answer := postExport(t, follower, contentType, "", body); err != nil || status != http.StatusOK || len(answer) > len("{}") {
+				t.Errorf("%s: %d %q, %v, want it accepted", contentType, status, answer, err)
+			}
+		}
+		post("application/x-protobuf", proto.Marshal, export(1, 35, []float64{0, 10, 20}, 0, 1, 2, 0))
+		post("application/json", protojson.Marshal, export(2, 50, []float64{0, 10, 20}, 0, 1, 3, 0))
+		post("application/x-protobuf", proto.Marshal, export(2, 4, nil, 3))
+		body, err := proto.Marshal(export(3, 76, []float64{0, 10, 15, 20, 50}, 0, 1, 3, 0, 1, 0))
+		if err != nil {
+			t.Fatal(err)
+		}
+		raw := &emptypb.Empty{}
+		raw.ProtoReflect().SetUnknown(body)
+		grpc := connect.NewClient[emptypb.Empty, emptypb.Empty](h2(t), "http://"+follower+"/opentelemetry.proto.collector.metrics.v1.MetricsService/Export", connect.WithGRPC())
+		if _, err := grpc.CallUnary(t.Context(), connect.NewRequest(raw)); err != nil {
+			t.Error(err)
+		}
+
+		a, err := c.Client().Query(t.Context(), window.Query{Metric: `lat{route="/cart"}`, Quantiles: []float64{0, 1}, Stats: []window.Stat{{Kind: window.Mean}}})
+		if err != nil || a.Count() != 8 {
+			t.Fatalf("%d values, %v, want 8", a.Count(), err)
+		}
+		r := a.Results[0]
+		if least, greatest := r.Estimates[0], r.Estimates[1]; least.Upper.Float64() != 2 || int(greatest.Lower.Float64()) != 20 || greatest.Upper.Float64() != 50 {
+			t.Errorf("extremes %+v and %+v, want up to 2, and 20 to 50", least, greatest)
+		}
+		if mean := r.Stats[0].Value.Float64(); mean != 10 {
+			t.Errorf("mean %v, want the senders' 10", mean)
+		}
+	})
+}
+
 // Streams of both kinds are counted once, while answers are lost, points come late, processes
 // start again and the leader is killed.
 func TestOTLP_CountsOnceThroughFailover(t *testing.T) {
