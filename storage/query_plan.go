@@ -157,6 +157,7 @@ func (s *search) result(acc *sketch.Accumulator, p *pendingResult) window.Result
 	r := window.Result{Labels: s.group.labels, Node: p.node, Span: p.at, Nodes: p.nodes}
 	if acc.Count() > 0 {
 		s.query.Describe(&r, acc)
+		r.Explain(acc, s.cluster.Precision)
 	}
 	return r
 }

@@ -56,6 +56,9 @@ type Result struct {
 	// Count is how many values Min, Max and Estimates speak for. It is not 0.
 	Count    uint64
 	Min, Max sketch.Number
+	// Extremes is nil if Min and Max are exact. Otherwise they are only bounds: the lower end
+	// of Extremes.Min and the upper end of Extremes.Max, which may be open.
+	Extremes *Extremes
 	// Nodes is how many nodes the result stands for.
 	Nodes int
 	// Estimates are one per quantile, in the order they were asked for.
@@ -65,8 +68,15 @@ type Result struct {
 	Stats  []StatMeasure
 	// Histogram is nil unless it was asked for.
 	Histogram *sketch.Histogram
+	// Closed is ClosedLeft or ClosedRight. With the latter, each bin of Histogram includes
+	// its upper edge instead of its lower one, and so do the counts of Histogram.Below.
+	Closed Closed
 	// Votes is nil unless the query weighs nodes.
 	Votes *Votes
+	// Resolutions explains a wide interval: how many values came in which resolution, finest
+	// first. It is nil unless coarse values make an interval of this result wider than three
+	// bins of the cluster's precision.
+	Resolutions []sketch.Resolution
 }
 
 // QuantileEstimate is the Q-quantile with the interval certain to hold it.

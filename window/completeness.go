@@ -31,6 +31,8 @@ type Completeness struct {
 	// have, and however much, unless they are as many as those that reported.
 	Bounded      bool
 	Lower, Upper sketch.Number
+	// OpenBelow and OpenAbove say that an end of that interval is open, as in sketch.Estimate.
+	OpenBelow, OpenAbove bool
 }
 
 // MissingNode is a node that was expected, and is silent without having ended.
@@ -64,7 +66,8 @@ func (c *Completeness) Bound(there Positions) {
 		return
 	}
 	c.Bounded = true
-	c.Lower, c.Upper = there.AtHalf(n-1-k).Lower, there.AtHalf(n-1+k).Upper
+	low, high := there.AtHalf(n-1-k), there.AtHalf(n-1+k)
+	c.Lower, c.OpenBelow, c.Upper, c.OpenAbove = low.Lower, low.OpenBelow, high.Upper, high.OpenAbove
 }
 
 // BoundVotes is Bound for one vote per node, given the mixture of the nodes that are
@@ -75,6 +78,9 @@ func (c *Completeness) BoundVotes(there *sketch.Mixture) {
 	}
 	c.Bounded = true
 	c.Lower, c.Upper = there.MedianBeside(uint64(c.Missing))
+	if x := ExtremesOf(there.Pooled()); x != nil {
+		c.OpenBelow, c.OpenAbove = x.Min.OpenBelow && c.Lower == x.Min.Lower, x.Max.OpenAbove && c.Upper == x.Max.Upper
+	}
 }
 
 // Positions are sorted values: a *sketch.Sketch or a *sketch.Accumulator.

@@ -80,6 +80,9 @@ type Outliers struct {
 	NodeMedian, MAD Interval
 	// List is the ranked nodes that move Median the most, at most Top.
 	List []Outlier
+	// Resolutions is as in a Result, for the values of all nodes. The medians of the ranked
+	// nodes count as intervals of the answer.
+	Resolutions []sketch.Resolution
 }
 
 // Outlier is a node, and what the median of all is without it.
@@ -103,7 +106,7 @@ type Outlier struct {
 }
 
 // Interval is a number with the interval that is certain to hold it, rounded
-// outward: the ends are infinite beyond the largest float64.
+// outward: an end is infinite where it is open, and beyond the largest float64.
 type Interval struct{ Value, Lower, Upper float64 }
 
 // noInterval stands for a number that is not defined.
@@ -132,6 +135,12 @@ func minus(a, b sketch.Estimate) Interval {
 	value, _, _ := sketch.Difference(a.Value, b.Value)
 	_, lower, _ := sketch.Difference(a.Lower, b.Upper)
 	_, _, upper := sketch.Difference(a.Upper, b.Lower)
+	if a.OpenBelow || b.OpenAbove {
+		lower = math.Inf(-1)
+	}
+	if a.OpenAbove || b.OpenBelow {
+		upper = math.Inf(1)
+	}
 	return Interval{value, lower, upper}
 }
 
@@ -156,6 +165,8 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) Outliers 
 	if len(nodes) == 0 {
 		return o
 	}
+	precision := all.Sketch().Precision()
+	resolutions, limit := coarseResolutions(all, precision), wideLimit(precision)
 	var medians []sketch.Estimate
 	for i, node := range nodes {
 		others, p := e.Without(i), e.LeftOut()
@@ -173,6 +184,10 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) Outliers 
 	o.cut(q.Top)
 	o.List = slices.Clone(o.List)
 	o.spread(medians)
+	if limit.exceededBy(o.Median) || slices.ContainsFunc(medians, limit.exceededBy) ||
+		slices.ContainsFunc(o.List, func(n Outlier) bool { return limit.exceededBy(n.Without) }) {
+		o.Resolutions = resolutions
+	}
 	return o
 }
 
@@ -225,6 +240,17 @@ func middleOf(es []sketch.Estimate) sketch.Estimate {
 		Lower: end(func(e sketch.Estimate) sketch.Number { return e.Lower }).Lower,
 		Upper: end(func(e sketch.Estimate) sketch.Number { return e.Upper }).Upper,
 	}
+	var below, above int
+	for _, x := range es {
+		if x.OpenBelow {
+			below++
+		}
+		if x.OpenAbove {
+			above++
+		}
+	}
+	// Open ends sort outermost, so they reach the middle if they are half of all.
+	e.OpenBelow, e.OpenAbove = 2*below >= len(es), 2*above >= len(es)
 	return e
 }
 

@@ -144,13 +144,15 @@ type Query struct {
 	Bins int
 	// BinScale is how those are spaced.
 	BinScale BinScale
+	// Closed is which edge belongs to a bin of the histogram.
+	Closed Closed
 }
 
 // Check returns the query with its span resolved at now, its metric canonical
 // and its defaults filled in, or an *InputError that names metric, from, to,
 // last, quantiles, nodes, exclude, vote, max_share, group_by, tz, step, range, offset,
-// align, read, max_staleness, method, between, stats, edges, bins or bin_scale. base
-// is the finest width that is stored. The slices of q are not written to.
+// align, read, max_staleness, method, between, stats, edges, bins, bin_scale or closed.
+// base is the finest width that is stored. The slices of q are not written to.
 //
 // MaxPoints is checked only for spans with two ends: how many steps all time
 // has depends on the data.

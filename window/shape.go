@@ -118,6 +118,12 @@ func (q Query) checkShape() error {
 	if q.Method > NearestRank {
 		return badInput("method", ReasonUnknown, "%v is none of %q", q.Method, methodNames)
 	}
+	if q.Closed > ClosedAuto {
+		return badInput("closed", ReasonUnknown, "%v is none of %q", q.Closed, closedNames)
+	}
+	if q.Closed != ClosedLeft && q.Bins == 0 && len(q.Edges) == 0 {
+		return badInput("closed", ReasonConflict, "it needs bins or edges")
+	}
 	if len(q.Counts) > MaxCounts {
 		return tooLong("between", ReasonTooMany, len(q.Counts), MaxCounts, "ranges")
 	}

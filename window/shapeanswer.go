@@ -68,7 +68,7 @@ func (q Query) Estimates() int {
 // Describe sets what r says of the values in d: count, extremes and the answer
 // to each question of q, in the order of the question.
 func (q Query) Describe(r *Result, d Distribution) {
-	r.Count, r.Min, r.Max = d.Count(), d.Min(), d.Max()
+	r.Count, r.Min, r.Max, r.Extremes = d.Count(), d.Min(), d.Max(), ExtremesOf(d)
 	r.Estimates = q.estimates(d)
 	if q.Estimates() == len(q.Quantiles) {
 		return
@@ -80,14 +80,7 @@ func (q Query) Describe(r *Result, d Distribution) {
 	for _, s := range q.Stats {
 		r.Stats = append(r.Stats, StatMeasure{s, s.of(p)})
 	}
-	edges := q.Edges
-	if q.Bins > 0 {
-		edges = RoundEdges(p, q.Bins, q.BinScale)
-	}
-	if len(edges) > 0 {
-		h := p.Histogram(edges)
-		r.Histogram = &h
-	}
+	q.describeHistogram(r, d, p)
 }
 
 // estimates answers the quantiles of q.

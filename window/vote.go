@@ -101,7 +101,8 @@ func (q Query) Weigh(r *Result, precision int, nodes []string, parts []*sketch.S
 	m, capped := q.mixture(precision, parts)
 	pooled := m.Pooled()
 	r.Count, r.Min, r.Max, r.Nodes = pooled.Count(), pooled.Min(), pooled.Max(), len(nodes)
-	r.Estimates = q.estimates(m)
+	r.Estimates, r.Extremes = q.estimates(m), ExtremesOf(pooled)
+	r.Explain(pooled, precision)
 	top := 0
 	for i, p := range parts {
 		if c := cmp.Compare(p.Count(), parts[top].Count()); c > 0 || c == 0 && nodes[i] < nodes[top] {

@@ -1,0 +1,114 @@
+package window
+
+import (
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// Closed says which of its two edges a bin of a histogram includes.
+type Closed uint8
+
+const (
+	// ClosedLeft bins hold a ≤ value < b.
+	ClosedLeft Closed = iota
+	// ClosedRight bins hold a < value ≤ b, as the buckets of classic histograms do. Their
+	// counts are exact between edges that all senders share.
+	ClosedRight
+	// ClosedAuto is ClosedRight if most values came in explicit buckets, else ClosedLeft.
+	// In the first case, Query.Bins prefers the senders' shared edges to round ones, except
+	// with LinearBins.
+	ClosedAuto
+)
+
+var closedNames = [...]string{"left", "right", "auto"}
+
+// String returns "left", "right" or "auto".
+func (c Closed) String() string { return name(closedNames[:], int(c)) }
+
+// ParseClosed reads what String writes; the empty text is ClosedLeft.
+func ParseClosed(s string) (Closed, error) {
+	i, err := parseName("closed", s, closedNames[:])
+	return Closed(i), err
+}
+
+// describeHistogram sets the histogram of r, if q asks for one. p is the profile of d.
+func (q Query) describeHistogram(r *Result, d Distribution, p *sketch.Profile) {
+	edges, closed := q.Edges, q.Closed
+	if len(edges) == 0 && q.Bins == 0 {
+		return
+	}
+	if closed == ClosedAuto {
+		closed = ClosedLeft
+		if full, ok := d.(detailed); ok && mostlyExplicit(full) {
+			closed = ClosedRight
+			if q.Bins > 0 && q.BinScale != LinearBins {
+				edges = sharedEdges(full, p, q.Bins)
+			}
+		}
+	}
+	if len(edges) == 0 {
+		edges = RoundEdges(p, q.Bins, q.BinScale)
+	}
+	switch {
+	case len(edges) == 0:
+	case closed == ClosedRight:
+		r.Histogram, r.Closed = rightClosed(p, edges), ClosedRight
+	default:
+		h := p.Histogram(edges)
+		r.Histogram = &h
+	}
+}
+
+func mostlyExplicit(d detailed) bool {
+	return slices.ContainsFunc(d.Resolutions(), func(r sketch.Resolution) bool { return r.Explicit && r.Count > d.Count()/2 })
+}
+
+// rightClosed is Profile.Histogram for ClosedRight. Below counts the values up to each edge.
+func rightClosed(p *sketch.Profile, edges []sketch.Number) *sketch.Histogram {
+	h := &sketch.Histogram{Edges: edges}
+	from := sketch.Inf(-1)
+	for _, e := range edges {
+		h.Below = append(h.Below, p.AtMost(e.Real()))
+		h.Counts = append(h.Counts, p.Between(from, e.Real(), true, false))
+		from = e.Real()
+	}
+	h.Counts = append(h.Counts, p.Between(from, sketch.Inf(1), true, true))
+	return h
+}
+
+// maxBucketsWalked bounds the search for shared edges. Default layouts have 11 to 15
+// buckets; far more mean that fine sketches are mixed in, which share no edge.
+const maxBucketsWalked = 128
+
+// sharedEdges returns the ends of the filled buckets at which the count is exact, thinned
+// out to at most bins+1. It returns nil if they would separate the values poorly.
+func sharedEdges(d detailed, p *sketch.Profile, bins int) []sketch.Number {
+	var edges []sketch.Number
+	add := func(e sketch.Number, open bool) {
+		if !open && (len(edges) == 0 || edges[len(edges)-1].Cmp(e) < 0) && p.AtMost(e.Real()).Exact() {
+			edges = append(edges, e)
+		}
+	}
+	walked := 0
+	for rank := uint64(0); rank < d.Count(); walked++ {
+		if walked == maxBucketsWalked {
+			return nil
+		}
+		e := d.AtHalf(2 * rank)
+		add(e.Lower, e.OpenBelow || e.Exact)
+		if add(e.Upper, e.OpenAbove || e.Exact && rank == 0); e.OpenAbove {
+			break
+		}
+		rank = max(rank+1, p.AtMost(e.Upper.Real()).Lower)
+	}
+	if len(edges) == 0 || 2*len(edges) < walked-2 { // exact extremes are two more steps
+		return nil
+	}
+	every := (len(edges) + bins) / (bins + 1)
+	var kept []sketch.Number
+	for some := range slices.Chunk(edges, every) {
+		kept = append(kept, some[len(some)-1])
+	}
+	return kept
+}

@@ -1,0 +1,111 @@
+package window
+
+import (
+	"math"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// wideBins is the number of bins of the cluster's precision that an interval must exceed
+// to be explained. A few coarse values among many fine ones shift ranks by a bin or two,
+// which a smaller number would report. A larger one would hide coarser scales.
+const wideBins = 3
+
+// Extremes holds the least and the greatest value with their intervals.
+type Extremes struct{ Min, Max sketch.Estimate }
+
+// detailed is the part of *sketch.Sketch and *sketch.Accumulator that Distribution omits.
+type detailed interface {
+	Distribution
+	Positions
+	ExactExtremes() bool
+	Resolutions() []sketch.Resolution
+}
+
+// ExtremesOf returns the intervals of the least and the greatest value of d, or nil if
+// both are exact.
+func ExtremesOf(d Distribution) *Extremes {
+	if full, ok := d.(detailed); ok && full.ExactExtremes() {
+		return nil
+	}
+	least, greatest := d.Quantile(0), d.Quantile(1)
+	if least.Empty || least.Exact && greatest.Exact {
+		return nil
+	}
+	return &Extremes{least, greatest}
+}
+
+// Explain sets r.Resolutions if values that are coarser than precision widen an interval
+// of r. The rest of r must describe the same values.
+func (r *Result) Explain(values *sketch.Accumulator, precision int) {
+	all := coarseResolutions(values, precision)
+	if all != nil && r.hasWideInterval(values, wideLimit(precision)) {
+		r.Resolutions = all
+	}
+}
+
+// coarseResolutions returns the resolutions of values, or nil if all were sent at precision.
+func coarseResolutions(values *sketch.Accumulator, precision int) []sketch.Resolution {
+	all := values.Resolutions()
+	if !slices.ContainsFunc(all, func(r sketch.Resolution) bool { return r.Explicit || r.Scale < precision }) {
+		return nil
+	}
+	if len(all) == 1 && !all[0].Explicit && values.ExactExtremes() {
+		if s := values.Sketch(); !s.Layered() && s.Cap() == s.Precision() {
+			return nil // fine values that fill too many bins: no sender can improve them
+		}
+	}
+	return all
+}
+
+// widthLimit is the relative width above which an interval is wide.
+type widthLimit float64
+
+// wideLimit approximates the width of a bin by ln 2/2^precision, which unlike a power is
+// the same on every machine.
+func wideLimit(precision int) widthLimit {
+	return widthLimit(math.Ldexp(wideBins*math.Ln2, -precision))
+}
+
+func (w widthLimit) exceeds(lower, upper float64) bool {
+	width := upper/2 - lower/2
+	return math.IsInf(width, 0) || width > float64(w)/2*max(math.Abs(lower), math.Abs(upper))
+}
+
+func (w widthLimit) exceededBy(e sketch.Estimate) bool {
+	return e.OpenBelow || e.OpenAbove || w.exceeds(e.Lower.Float64(), e.Upper.Float64())
+}
+
+// exceededAt reports whether the values that may lie on either side of a threshold, given
+// its rank, span a wide interval.
+func (w widthLimit) exceededAt(rank sketch.Ranks, values Positions) bool {
+	if rank.Exact() {
+		return false
+	}
+	first, last := values.AtHalf(2*rank.Lower), values.AtHalf(2*(rank.Upper-1))
+	return w.exceeds(first.Lower.Float64(), last.Upper.Float64())
+}
+
+// hasWideInterval reports whether a quantile, statistic, count or bin of r is wide.
+func (r *Result) hasWideInterval(values *sketch.Accumulator, w widthLimit) bool {
+	switch {
+	case slices.ContainsFunc(r.Estimates, func(e QuantileEstimate) bool { return w.exceededBy(e.Estimate) }),
+		slices.ContainsFunc(r.Stats, func(s StatMeasure) bool { return w.exceeds(s.Lower.Float64(), s.Upper.Float64()) }),
+		r.Histogram != nil && slices.ContainsFunc(r.Histogram.Below, func(rank sketch.Ranks) bool { return w.exceededAt(rank, values) }):
+		return true
+	case !slices.ContainsFunc(r.Counts, func(c RangeCount) bool { return !c.Exact() }):
+		return false
+	}
+	p := values.Profile()
+	return slices.ContainsFunc(r.Counts, func(c RangeCount) bool {
+		from, to := p.Below, p.AtMost
+		if c.OpenFrom {
+			from = p.AtMost
+		}
+		if c.OpenTo {
+			to = p.Below
+		}
+		return w.exceededAt(from(c.From), values) || w.exceededAt(to(c.To), values)
+	})
+}
