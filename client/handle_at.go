@@ -71,14 +71,16 @@ func (h *Handle) AddNAt(t time.Time, f float64, n uint64) error {
 
 // AddSketchAt counts every value that s holds in the bucket that holds t, as if each had
 // been added with AddAt: for what was sketched elsewhere, such as by a gateway or from
-// the bins of a histogram (sketch.Exponential). AddSketchAt does not change s and does
-// not keep it.
+// the bins of a histogram (sketch.Exponential, sketch.Explicit). AddSketchAt does not
+// change s and does not keep it.
 //
 // What was measured more coarsely than the cluster stores, as s.Cap tells, is counted as
-// it is: all answers that it is part of have the intervals of that scale. Where a bucket
-// would hold more than sketch.MaxCount values, s is refused as a whole; so it is where t
-// is the zero time.Time or out of range. The *RefusedError that is returned is in Flush
-// and Err, too.
+// it is. Unless s is layered, other values of this handle in the same bucket get its scale
+// too; see sketch.Sketch.Separate. A layered sketch waits until all members are upgraded.
+//
+// Where a bucket would hold more than sketch.MaxCount values, s is refused as a whole; so
+// it is where t is the zero time.Time or out of range. The *RefusedError that is returned is
+// in Flush and Err, too.
 func (h *Handle) AddSketchAt(t time.Time, s *sketch.Sketch) error {
 	n := s.Count()
 	if n == 0 {

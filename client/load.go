@@ -168,7 +168,7 @@ func (l *Load) add(ctx context.Context, metric, node string, at time.Time, v ske
 // AddSketch is AddInt for every value that s holds, as Client.Sketches has it: they were
 // measured within width from a time. It does not change s and does not keep it. A bucket
 // with nothing but s is then stored byte for byte as s is, unless s is more precise than the
-// cluster.
+// cluster, or is coarser and becomes a layer.
 func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time, width time.Duration, s *sketch.Sketch) error {
 	row := loadRow{metric: metric, node: node, start: at.Unix(), width: int64(width / time.Second)}
 	if row.width <= int64(l.base) {

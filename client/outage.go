@@ -141,6 +141,9 @@ func (c *Client) mergeInto(f, d *delta) bool {
 	}
 	x.Merge(&y)
 	data, _ := x.AppendBinary(nil)
+	if len(data) > sketch.MaxEncodedSize {
+		return false // many layers and ranges: neither the spool nor the cluster would take it
+	}
 	c.queue.bytes += int64(len(data)) - int64(len(f.data))
 	f.data, f.count, f.precision = data, f.count+d.count, uint8(x.Precision())
 	f.width = max(f.width, d.width)

@@ -72,6 +72,18 @@ func checkUnderstood(q *dmtv1.QueryRequest, res *dmtv1.QueryResponse) error {
 		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "tz"},
 			"the member that answered knows only days of UTC: upgrade it, or ask with tz UTC")
 	}
+	return checkClosed(q, res.GetResults())
+}
+
+// checkClosed refuses bins that are closed on the left if the right was asked for.
+func checkClosed(q *dmtv1.QueryRequest, results []*dmtv1.Result) error {
+	if q.GetClosed() != window.ClosedRight.String() || len(results) == 0 {
+		return nil
+	}
+	if h := results[0].GetShape().GetHistogram(); h != nil && h.GetClosed() == "" {
+		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "closed"},
+			"the member that answered knows only bins that are closed on the left: upgrade it")
+	}
 	return nil
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 func TestRecord_TakesTheLargestBatch(t *testing.T) {
@@ -412,5 +413,35 @@ func TestSpool_KeepsWhatWasNeverSent(t *testing.T) {
 			t.Errorf("%d values arrived, %d dropped; want 3, 2", n, c.Stats().Dropped)
 		}
 		closeNow(t, c)
+	})
+}
+
+func TestSpool_KeepsAndMergesLayeredSketches(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		classic, err := sketch.Explicit{Edges: []float64{1, 10}, Counts: []uint64{1, 2, 3}}.Sketch(sketch.MaxPrecision)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l := newLives(t)
+		l.w.make(func(string, string) trouble { return lost })
+		c := l.start(t, Options{MaxPendingBytes: 4 << 10})
+		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
+		for range 100 {
+			h.AddInt(5)
+			if err := h.AddSketchAt(time.Now(), classic); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(10 * time.Second)
+		}
+		if err := c.Sync(t.Context()); err != nil || c.Stats().Coarsened == 0 {
+			t.Fatalf("Sync = %v with %+v, want merged buckets", err, c.Stats())
+		}
+		kill(c)
+		l.w.make(nil)
+		closeWell(t, l.start(t, Options{}))
+		if n := l.f.sum("m"); n != 700 {
+			t.Errorf("%d values arrived, want 700", n)
+		}
 	})
 }

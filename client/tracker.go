@@ -131,6 +131,10 @@ func (t *MedianTracker) AddFloat(nodeID string, value float64) error {
 // the two middle values have one sign. It first waits until what this process
 // has added is counted. NaN means that there is nothing, or no answer within
 // 30 s, which Err then reports.
+//
+// If others send coarser histograms for the same metric, the error may be larger. A median
+// above the last edge of a classic histogram is returned as that edge; Median reports the
+// open end.
 func (t *MedianTracker) EstimateMedian() float64 {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()

@@ -75,6 +75,9 @@ func resultToProto(r window.Result) *dmtv1.Result {
 		Labels:    labelsToProto(r.Labels),
 		Shape:     shapeToProto(r),
 		Votes:     votesToProto(r.Votes),
+
+		Extremes:    extremesToProto(r.Extremes),
+		Resolutions: resolutionsToProto(r.Resolutions),
 	}
 	m.From, m.To = SpanToProto(r.Span)
 	return m
@@ -95,6 +98,7 @@ func estimateToProto(e window.QuantileEstimate) *dmtv1.QuantileEstimate {
 		return m
 	}
 	m.Value, m.Lower, m.Upper = number(e.Value), number(e.Lower), number(e.Upper)
+	m.OpenBelow, m.OpenAbove = ifSet(e.OpenBelow), ifSet(e.OpenAbove)
 	if !math.IsInf(e.MaxRelativeError, 0) && !math.IsNaN(e.MaxRelativeError) {
 		m.MaxRelativeError = structpb.NewNumberValue(e.MaxRelativeError)
 	}
@@ -142,14 +146,16 @@ func resultsFromProto(list []*dmtv1.Result) ([]window.Result, error) {
 
 func resultFromProto(m *dmtv1.Result) (window.Result, error) {
 	r := window.Result{Node: m.GetNode(), Count: m.GetCount(), Nodes: int(m.GetNodes())}
-	var errs [7]error
+	var errs [9]error
 	r.Labels, errs[0] = labelsFromProto(m.GetLabels())
 	r.Span, errs[1] = SpanFromProto(m.GetFrom(), m.GetTo())
-	r.Min, errs[2] = numberFrom("min", m.GetMin())
-	r.Max, errs[3] = numberFrom("max", m.GetMax())
+	r.Min, errs[2] = endFrom("min", m.GetMin(), m.GetExtremes().GetMin().GetOpenBelow(), -1)
+	r.Max, errs[3] = endFrom("max", m.GetMax(), m.GetExtremes().GetMax().GetOpenAbove(), 1)
 	r.Estimates, errs[4] = estimatesFromProto("estimates", m.GetEstimates())
 	r.Votes, errs[5] = votesFromProto(m.GetVotes())
 	errs[5], errs[6] = within("votes.", errs[5]), within("shape.", shapeFromAnswer(m.GetShape(), &r))
+	r.Extremes, errs[7] = extremesFromProto(m.GetExtremes())
+	r.Resolutions, errs[8] = resolutionsFromProto(m.GetResolutions())
 	return r, cmp.Or(errs[:]...)
 }
 
@@ -170,11 +176,11 @@ func estimateFromProto(m *dmtv1.QuantileEstimate) (window.QuantileEstimate, erro
 		e.Empty = true
 		return e, nil
 	}
-	e.Exact = m.GetExact()
+	e.Exact, e.OpenBelow, e.OpenAbove = m.GetExact(), m.GetOpenBelow(), m.GetOpenAbove()
 	var errs [4]error
 	e.Value, errs[0] = numberFrom("value", m.GetValue())
-	e.Lower, errs[1] = numberFrom("lower", m.GetLower())
-	e.Upper, errs[2] = numberFrom("upper", m.GetUpper())
+	e.Lower, errs[1] = endFrom("lower", m.GetLower(), e.OpenBelow, -1)
+	e.Upper, errs[2] = endFrom("upper", m.GetUpper(), e.OpenAbove, 1)
 	e.MaxRelativeError, errs[3] = floatFrom("max_relative_error", m.GetMaxRelativeError(), math.Inf(1))
 	return e, cmp.Or(errs[:]...)
 }

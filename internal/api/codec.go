@@ -17,9 +17,9 @@ import (
 
 // MarshalJSON writes the one JSON of a message: snake_case keys in the order of
 // the .proto file, no blanks, default values included but for messages that are
-// absent. Equal messages give equal bytes.
+// absent. Open ends are "inf" or "-inf". Equal messages give equal bytes.
 func MarshalJSON(m proto.Message) ([]byte, error) {
-	loose, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(m)
+	loose, err := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}.Marshal(spellOpenEnds(m))
 	if err != nil {
 		return nil, fmt.Errorf("write %s as JSON: %w", m.ProtoReflect().Descriptor().Name(), err)
 	}

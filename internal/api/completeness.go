@@ -33,6 +33,7 @@ func completenessToProto(c *window.Completeness) *dmtv1.Completeness {
 	}
 	if c.Bounded {
 		m.MedianLower, m.MedianUpper = number(c.Lower), number(c.Upper)
+		m.OpenBelow, m.OpenAbove = ifSet(c.OpenBelow), ifSet(c.OpenAbove)
 	}
 	return m
 }
@@ -60,10 +61,10 @@ func completenessFromProto(m *dmtv1.Completeness) (*window.Completeness, error) 
 	if isNull(m.GetMedianLower()) && isNull(m.GetMedianUpper()) {
 		return c, nil
 	}
-	c.Bounded = true
-	if c.Lower, err = numberFrom("median_lower", m.GetMedianLower()); err != nil {
+	c.Bounded, c.OpenBelow, c.OpenAbove = true, m.GetOpenBelow(), m.GetOpenAbove()
+	if c.Lower, err = endFrom("median_lower", m.GetMedianLower(), c.OpenBelow, -1); err != nil {
 		return nil, err
 	}
-	c.Upper, err = numberFrom("median_upper", m.GetMedianUpper())
+	c.Upper, err = endFrom("median_upper", m.GetMedianUpper(), c.OpenAbove, 1)
 	return c, err
 }

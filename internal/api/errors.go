@@ -78,6 +78,8 @@ const (
 	ReasonHTTPMethod    = "http_method"    // not a POST
 	ReasonContentType   = "content_type"
 
+	ReasonClientTooOld = "client_too_old" // unimplemented: the caller cannot read the answer
+
 	ReasonDamagedRecord = "damaged_record" // data_loss
 
 	// Who asks, and what they may: unauthenticated, and permission_denied from

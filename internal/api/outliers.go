@@ -60,19 +60,20 @@ func OutliersAnswerToProto(o window.Outliers) *dmtv1.OutliersResponse {
 		Metric: string(o.Metric), Read: o.Read.String(), AppliedIndex: o.AppliedIndex,
 		BucketsMerged: int32(min(o.BucketsMerged, math.MaxInt32)),
 		Nodes:         int32(min(o.Nodes, math.MaxInt32)), Ranked: int32(min(o.Ranked, math.MaxInt32)), Count: o.Count,
-		Outliers: make([]*dmtv1.Outlier, len(o.List)),
+		Outliers: make([]*dmtv1.Outlier, len(o.List)), Resolutions: resolutionsToProto(o.Resolutions),
 	}
+	coarse := o.Resolutions != nil
 	r.From, r.To = SpanToProto(o.Span)
 	r.AskedFrom, r.AskedTo = SpanToProto(o.Asked)
 	if o.Nodes > 0 {
-		r.Median, r.NodeMedian, r.Mad = medianToProto(o.Median), intervalToProto(o.NodeMedian), intervalToProto(o.MAD)
+		r.Median, r.NodeMedian, r.Mad = medianToProto(o.Median), intervalToProto(o.NodeMedian, coarse), intervalToProto(o.MAD, coarse)
 	}
 	for i, n := range o.List {
 		r.Outliers[i] = &dmtv1.Outlier{
 			Node: n.Node, Count: n.Count, Share: n.Share, Median: medianToProto(n.Median), Mads: floatValue(n.Distance),
 		}
 		if n.Shift.Defined() {
-			r.Outliers[i].Without, r.Outliers[i].Shift = medianToProto(n.Without), intervalToProto(n.Shift)
+			r.Outliers[i].Without, r.Outliers[i].Shift = medianToProto(n.Without), intervalToProto(n.Shift, coarse)
 		}
 	}
 	return r
@@ -91,11 +92,16 @@ func floatValue(f float64) *structpb.Value {
 	return number(n)
 }
 
-func intervalToProto(i window.Interval) *dmtv1.Interval {
+// intervalToProto writes an interval. Only coarse values leave an end open; without them,
+// an infinite end is an overflow.
+func intervalToProto(i window.Interval, coarse bool) *dmtv1.Interval {
 	if !i.Defined() {
 		return nil
 	}
-	return &dmtv1.Interval{Value: floatValue(i.Value), Lower: floatValue(i.Lower), Upper: floatValue(i.Upper)}
+	return &dmtv1.Interval{
+		Value: floatValue(i.Value), Lower: floatValue(i.Lower), Upper: floatValue(i.Upper),
+		OpenBelow: ifSet(coarse && math.IsInf(i.Lower, -1)), OpenAbove: ifSet(coarse && math.IsInf(i.Upper, 1)),
+	}
 }
 
 // OutliersAnswerFromProto reads which nodes move the median. Errors are
@@ -105,7 +111,7 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 		Metric: window.Metric(r.GetMetric()), AppliedIndex: r.GetAppliedIndex(), BucketsMerged: int(r.GetBucketsMerged()),
 		Nodes: int(r.GetNodes()), Ranked: int(r.GetRanked()), Count: r.GetCount(),
 	}
-	var errs [6]error
+	var errs [7]error
 	o.Read, errs[0] = window.ParseRead(r.GetRead())
 	o.Span, errs[1] = SpanFromProto(r.GetFrom(), r.GetTo())
 	o.Asked, errs[2] = SpanFromProto(r.GetAskedFrom(), r.GetAskedTo())
@@ -113,6 +119,7 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 	o.Median, errs[3] = medianFromProto("median.", r.GetMedian())
 	o.NodeMedian, errs[4] = intervalFromProto("node_median.", r.GetNodeMedian())
 	o.MAD, errs[5] = intervalFromProto("mad.", r.GetMad())
+	o.Resolutions, errs[6] = resolutionsFromProto(r.GetResolutions())
 	if err := cmp.Or(errs[:]...); err != nil {
 		return o, err
 	}
@@ -159,10 +166,17 @@ func intervalFromProto(prefix string, m *dmtv1.Interval) (i window.Interval, err
 	if m == nil {
 		return window.Interval{Value: math.NaN(), Lower: math.NaN(), Upper: math.NaN()}, nil
 	}
-	if i.Lower, err = floatFrom("lower", m.GetLower(), math.Inf(-1)); err != nil {
+	lower, upper := m.GetLower(), m.GetUpper()
+	if m.GetOpenBelow() {
+		lower = structpb.NewNullValue()
+	}
+	if m.GetOpenAbove() {
+		upper = structpb.NewNullValue()
+	}
+	if i.Lower, err = floatFrom("lower", lower, math.Inf(-1)); err != nil {
 		return i, within(prefix, err)
 	}
-	if i.Upper, err = floatFrom("upper", m.GetUpper(), math.Inf(1)); err != nil {
+	if i.Upper, err = floatFrom("upper", upper, math.Inf(1)); err != nil {
 		return i, within(prefix, err)
 	}
 	// A value beyond the largest float64 is infinite on the side that is open.

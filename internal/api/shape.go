@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/big"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/structpb"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -51,6 +52,9 @@ func shapeFromProto(r *dmtv1.QueryRequest, q *window.Query) error {
 	var err error
 	q.Bins = int(min(r.GetBins(), math.MaxInt32)) // beyond all limits, on any machine
 	if q.BinScale, err = window.ParseBinScale(r.GetBinScale()); err != nil {
+		return err
+	}
+	if q.Closed, err = window.ParseClosed(r.GetClosed()); err != nil {
 		return err
 	}
 	q.Method, err = window.ParseMethod(r.GetMethod())
@@ -103,6 +107,9 @@ func shapeToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	if q.BinScale != window.AutoBins {
 		r.BinScale = q.BinScale.String()
 	}
+	if q.Closed != window.ClosedLeft {
+		r.Closed = proto.String(q.Closed.String())
+	}
 	if q.Method != window.Linear {
 		r.Method = q.Method.String()
 	}
@@ -124,9 +131,15 @@ func shapeToProto(r window.Result) *dmtv1.Shape {
 	}
 	for i, s := range r.Stats {
 		m.Stats[i] = statToProto(s)
+		if r.Resolutions != nil { // without coarse values, an infinite end is an overflow
+			m.Stats[i].OpenBelow, m.Stats[i].OpenAbove = ifSet(s.Lower.Infinite() < 0), ifSet(s.Upper.Infinite() > 0)
+		}
 	}
 	if h := r.Histogram; h != nil {
 		m.Histogram = &dmtv1.Histogram{Counts: binCounts(h.Counts), Below: binCounts(h.Below)}
+		if r.Closed != window.ClosedLeft {
+			m.Histogram.Closed = proto.String(r.Closed.String())
+		}
 		for _, e := range h.Edges {
 			m.Histogram.Edges = append(m.Histogram.Edges, number(e))
 		}
@@ -195,7 +208,9 @@ func shapeFromAnswer(m *dmtv1.Shape, r *window.Result) error {
 		return nil
 	}
 	h, err := histogramFromProto(m.GetHistogram(), r.Count)
-	r.Histogram = h
+	if r.Histogram = h; err == nil {
+		r.Closed, err = window.ParseClosed(m.GetHistogram().GetClosed())
+	}
 	return within("histogram.", err)
 }
 

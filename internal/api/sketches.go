@@ -7,6 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// LayeredEncoding is the encoding of layered sketches, the newest that this program reads.
+const LayeredEncoding = 2
+
 // SketchesFromProto reads which sketches are asked for, as QueryFromProto reads a question.
 func SketchesFromProto(r *dmtv1.SketchesRequest, now time.Time) (window.Query, error) {
 	return QueryFromProto(&dmtv1.QueryRequest{
@@ -22,5 +25,6 @@ func SketchesToProto(query window.Query) *dmtv1.SketchesRequest {
 	return &dmtv1.SketchesRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(),
 		Read: q.GetRead(), Align: q.GetAlign(), MaxStaleness: q.GetMaxStaleness(), Exclude: q.GetExclude(), Offset: q.GetOffset(),
+		MaxEncoding: LayeredEncoding,
 	}
 }

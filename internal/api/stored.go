@@ -10,9 +10,15 @@ import (
 func StoredSketchToProto(b window.Bucket, s *sketch.Sketch, bins bool) *dmtv1.StoredSketch {
 	m := &dmtv1.StoredSketch{Width: b.Width.String(), Count: s.Count(), Min: number(s.Min()), Max: number(s.Max()), Scale: int32(s.Scale())}
 	m.From, m.To = SpanToProto(b.Span())
+	m.Extremes = extremesToProto(window.ExtremesOf(s))
+	if s.Layered() {
+		m.Resolutions = resolutionsToProto(s.Resolutions())
+	}
 	if bins {
 		for bin := range s.Bins() {
-			m.Bins = append(m.Bins, &dmtv1.StoredBin{Lower: number(bin.Lower), Upper: number(bin.Upper), Count: bin.Count})
+			m.Bins = append(m.Bins, &dmtv1.StoredBin{
+				Lower: number(bin.Lower), Upper: number(bin.Upper), Count: bin.Count, OpenBelow: ifSet(bin.OpenBelow), OpenAbove: ifSet(bin.OpenAbove),
+			})
 		}
 	}
 	return m

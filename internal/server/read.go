@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"connectrpc.com/connect"
@@ -11,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 const (
@@ -86,7 +88,13 @@ func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.Sketch
 	}
 	defer s.results.release()
 	index, err := s.reader.Sketches(ctx, q, now, func(rows []storage.Row) error {
-		return sendWithin(ctx, stream, &dmtv1.SketchesResponse{Sketches: sketchesToProto(rows)})
+		sketches := sketchesToProto(rows)
+		if req.Msg.GetMaxEncoding() < api.LayeredEncoding {
+			if err := flattenSketches(sketches); err != nil {
+				return err
+			}
+		}
+		return sendWithin(ctx, stream, &dmtv1.SketchesResponse{Sketches: sketches})
 	})
 	if err != nil {
 		return s.streamError(ctx, err)
@@ -102,6 +110,30 @@ func sketchesToProto(rows []storage.Row) []*dmtv1.BucketSketch {
 		}
 	}
 	return sketches
+}
+
+// flattenSketches converts layered sketches to encoding 1, for a client that reads no other.
+//
+// Its error has the code Unimplemented, which such clients report as a refusal even in the
+// middle of a stream. Most other codes would pass for an outage there.
+func flattenSketches(sketches []*dmtv1.BucketSketch) error {
+	for _, m := range sketches {
+		if h, err := sketch.ReadHeader(m.GetSketch()); err != nil || !h.Layered {
+			continue // the client reports a damaged sketch
+		}
+		var s sketch.Sketch
+		if err := s.UnmarshalBinary(m.GetSketch()); err != nil {
+			return fmt.Errorf("decode %s of %s at %s: %w", m.GetMetric(), m.GetNode(), window.FormatTime(m.GetStart()), err)
+		}
+		flat, err := s.Flatten()
+		if err != nil {
+			return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonClientTooOld, "max_encoding", fmt.Sprint(api.LayeredEncoding)),
+				"update the client: it reads only sketch encoding 1, which cannot hold the histogram buckets of %s, node %s, at %s",
+				m.GetMetric(), m.GetNode(), window.FormatTime(m.GetStart()))
+		}
+		m.Sketch, _ = flat.AppendBinary(nil) // the error is always nil
+	}
+	return nil
 }
 
 // listRequest is a request for a listing.

@@ -1471,6 +1471,10 @@ type QueryRequest struct {
 	BinScale string `protobuf:"bytes,26,opt,name=bin_scale,json=binScale,proto3" json:"bin_scale,omitempty"`
 	// "linear" (default) or "nearest-rank".
 	Method string `protobuf:"bytes,27,opt,name=method,proto3" json:"method,omitempty"`
+	// With bins or edges: the edge that a bin includes. "left" (default), "right" as in
+	// classic histograms, or "auto": right if most values came in classic buckets, whose
+	// edges are then preferred to round ones.
+	Closed *string `protobuf:"bytes,28,opt,name=closed,proto3,oneof" json:"closed,omitempty"`
 	// Who has a vote: every "value" (default), or every "node", whose values share it.
 	// For quantiles; excludes by.
 	Vote string `protobuf:"bytes,30,opt,name=vote,proto3" json:"vote,omitempty"`
@@ -1678,6 +1682,13 @@ func (x *QueryRequest) GetBinScale() string {
 func (x *QueryRequest) GetMethod() string {
 	if x != nil {
 		return x.Method
+	}
+	return ""
+}
+
+func (x *QueryRequest) GetClosed() string {
+	if x != nil && x.Closed != nil {
+		return *x.Closed
 	}
 	return ""
 }
@@ -2033,8 +2044,11 @@ type Completeness struct {
 	MissingValuesEstimated *structpb.Value `protobuf:"bytes,7,opt,name=missing_values_estimated,json=missingValuesEstimated,proto3" json:"missing_values_estimated,omitempty"`
 	// The median lies between these whatever values the missing ones are, if they
 	// are that many. Null: nothing bounds it, the missing ones are half or more.
-	MedianLower   *structpb.Value `protobuf:"bytes,8,opt,name=median_lower,json=medianLower,proto3" json:"median_lower,omitempty"`
-	MedianUpper   *structpb.Value `protobuf:"bytes,9,opt,name=median_upper,json=medianUpper,proto3" json:"median_upper,omitempty"`
+	MedianLower *structpb.Value `protobuf:"bytes,8,opt,name=median_lower,json=medianLower,proto3" json:"median_lower,omitempty"`
+	MedianUpper *structpb.Value `protobuf:"bytes,9,opt,name=median_upper,json=medianUpper,proto3" json:"median_upper,omitempty"`
+	// Of those two, as in QuantileEstimate.
+	OpenBelow     *bool `protobuf:"varint,10,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
+	OpenAbove     *bool `protobuf:"varint,11,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2132,6 +2146,20 @@ func (x *Completeness) GetMedianUpper() *structpb.Value {
 	return nil
 }
 
+func (x *Completeness) GetOpenBelow() bool {
+	if x != nil && x.OpenBelow != nil {
+		return *x.OpenBelow
+	}
+	return false
+}
+
+func (x *Completeness) GetOpenAbove() bool {
+	if x != nil && x.OpenAbove != nil {
+		return *x.OpenAbove
+	}
+	return false
+}
+
 type MissingNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -2192,7 +2220,8 @@ type Result struct {
 	From  *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	To    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
 	Count uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
-	// Numbers; integers beyond 2^53 as strings.
+	// Numbers; integers beyond 2^53 as strings. With extremes, they are only bounds: the
+	// lower end of extremes.min and the upper end of extremes.max, which may be open.
 	Min *structpb.Value `protobuf:"bytes,5,opt,name=min,proto3" json:"min,omitempty"`
 	Max *structpb.Value `protobuf:"bytes,6,opt,name=max,proto3" json:"max,omitempty"`
 	// How many nodes the result stands for.
@@ -2203,7 +2232,12 @@ type Result struct {
 	// Absent unless something of it was asked for.
 	Shape *Shape `protobuf:"bytes,20,opt,name=shape,proto3" json:"shape,omitempty"`
 	// Absent unless nodes were weighed by vote or max_share.
-	Votes         *Votes `protobuf:"bytes,40,opt,name=votes,proto3" json:"votes,omitempty"`
+	Votes *Votes `protobuf:"bytes,40,opt,name=votes,proto3" json:"votes,omitempty"`
+	// Absent where min and max are exact.
+	Extremes *Extremes `protobuf:"bytes,50,opt,name=extremes,proto3" json:"extremes,omitempty"`
+	// Explains a wide interval. Absent unless coarse values make an interval of this result
+	// wider than three bins of the cluster's precision.
+	Resolutions   *Resolutions `protobuf:"bytes,51,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2315,6 +2349,190 @@ func (x *Result) GetVotes() *Votes {
 	return nil
 }
 
+func (x *Result) GetExtremes() *Extremes {
+	if x != nil {
+		return x.Extremes
+	}
+	return nil
+}
+
+func (x *Result) GetResolutions() *Resolutions {
+	if x != nil {
+		return x.Resolutions
+	}
+	return nil
+}
+
+// Extremes has the intervals of the least and the greatest value.
+type Extremes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Min           *QuantileEstimate      `protobuf:"bytes,1,opt,name=min,proto3" json:"min,omitempty"`
+	Max           *QuantileEstimate      `protobuf:"bytes,2,opt,name=max,proto3" json:"max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Extremes) Reset() {
+	*x = Extremes{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Extremes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Extremes) ProtoMessage() {}
+
+func (x *Extremes) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
+func (*Extremes) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *Extremes) GetMin() *QuantileEstimate {
+	if x != nil {
+		return x.Min
+	}
+	return nil
+}
+
+func (x *Extremes) GetMax() *QuantileEstimate {
+	if x != nil {
+		return x.Max
+	}
+	return nil
+}
+
+// Resolutions tells how many values came in which resolution.
+type Resolutions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Finest first, explicit buckets last.
+	Parts         []*Resolution `protobuf:"bytes,1,rep,name=parts,proto3" json:"parts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Resolutions) Reset() {
+	*x = Resolutions{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Resolutions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Resolutions) ProtoMessage() {}
+
+func (x *Resolutions) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
+func (*Resolutions) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *Resolutions) GetParts() []*Resolution {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+type Resolution struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The values came in the explicit buckets of classic histograms, or below a zero threshold.
+	Explicit bool `protobuf:"varint,1,opt,name=explicit,proto3" json:"explicit,omitempty"`
+	// Otherwise in bins that grow by a factor of 2^(1/2^scale).
+	Scale *int32 `protobuf:"zigzag32,2,opt,name=scale,proto3,oneof" json:"scale,omitempty"`
+	Count uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	// Of the count of all parts.
+	Share         float64 `protobuf:"fixed64,4,opt,name=share,proto3" json:"share,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Resolution) Reset() {
+	*x = Resolution{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Resolution) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Resolution) ProtoMessage() {}
+
+func (x *Resolution) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
+func (*Resolution) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *Resolution) GetExplicit() bool {
+	if x != nil {
+		return x.Explicit
+	}
+	return false
+}
+
+func (x *Resolution) GetScale() int32 {
+	if x != nil && x.Scale != nil {
+		return *x.Scale
+	}
+	return 0
+}
+
+func (x *Resolution) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Resolution) GetShare() float64 {
+	if x != nil {
+		return x.Share
+	}
+	return 0
+}
+
 // Votes tells how the nodes behind a result were weighed.
 type Votes struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2333,7 +2551,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2345,7 +2563,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2358,7 +2576,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Votes) GetNode() string {
@@ -2409,7 +2627,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2421,7 +2639,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2434,7 +2652,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -2478,7 +2696,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2490,7 +2708,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2503,7 +2721,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -2567,7 +2785,7 @@ type StatEstimate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Stat  string                 `protobuf:"bytes,1,opt,name=stat,proto3" json:"stat,omitempty"`
 	// Numbers; integers beyond 2^53 as strings, and "inf" or "-inf" for an end
-	// beyond every float64.
+	// that is open or beyond every float64.
 	Value *structpb.Value `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Lower *structpb.Value `protobuf:"bytes,3,opt,name=lower,proto3" json:"lower,omitempty"`
 	Upper *structpb.Value `protobuf:"bytes,4,opt,name=upper,proto3" json:"upper,omitempty"`
@@ -2575,14 +2793,17 @@ type StatEstimate struct {
 	// is claimed.
 	MaxRelativeError *structpb.Value `protobuf:"bytes,5,opt,name=max_relative_error,json=maxRelativeError,proto3" json:"max_relative_error,omitempty"`
 	// lower == upper.
-	Exact         bool `protobuf:"varint,6,opt,name=exact,proto3" json:"exact,omitempty"`
+	Exact bool `protobuf:"varint,6,opt,name=exact,proto3" json:"exact,omitempty"`
+	// As in QuantileEstimate, but the end is a string in binary protobuf too.
+	OpenBelow     *bool `protobuf:"varint,7,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
+	OpenAbove     *bool `protobuf:"varint,8,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2815,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2828,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -2652,6 +2873,20 @@ func (x *StatEstimate) GetExact() bool {
 	return false
 }
 
+func (x *StatEstimate) GetOpenBelow() bool {
+	if x != nil && x.OpenBelow != nil {
+		return *x.OpenBelow
+	}
+	return false
+}
+
+func (x *StatEstimate) GetOpenAbove() bool {
+	if x != nil && x.OpenAbove != nil {
+		return *x.OpenAbove
+	}
+	return false
+}
+
 // Histogram counts every value once: the counts add up to that of the result.
 type Histogram struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2662,14 +2897,17 @@ type Histogram struct {
 	// a sketch's bin that an edge cuts are divided in proportion.
 	Counts []*BinCount `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty"`
 	// One per edge: the values below it.
-	Below         []*BinCount `protobuf:"bytes,3,rep,name=below,proto3" json:"below,omitempty"`
+	Below []*BinCount `protobuf:"bytes,3,rep,name=below,proto3" json:"below,omitempty"`
+	// "right" if each bin includes its upper edge instead of its lower one, and below
+	// counts the values up to and including each edge. Otherwise absent.
+	Closed        *string `protobuf:"bytes,4,opt,name=closed,proto3,oneof" json:"closed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2681,7 +2919,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2694,7 +2932,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -2718,6 +2956,13 @@ func (x *Histogram) GetBelow() []*BinCount {
 	return nil
 }
 
+func (x *Histogram) GetClosed() string {
+	if x != nil && x.Closed != nil {
+		return *x.Closed
+	}
+	return ""
+}
+
 // BinCount: lower <= truth <= upper, always.
 type BinCount struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2730,7 +2975,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2742,7 +2987,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2755,7 +3000,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -2791,14 +3036,19 @@ type QuantileEstimate struct {
 	// is claimed.
 	MaxRelativeError *structpb.Value `protobuf:"bytes,5,opt,name=max_relative_error,json=maxRelativeError,proto3" json:"max_relative_error,omitempty"`
 	// lower == upper.
-	Exact         bool `protobuf:"varint,6,opt,name=exact,proto3" json:"exact,omitempty"`
+	Exact bool `protobuf:"varint,6,opt,name=exact,proto3" json:"exact,omitempty"`
+	// Set where nothing bounds the truth on that side. In JSON the end is then "-inf" or
+	// "inf". In binary protobuf it is the largest float64, for clients that do not know
+	// these fields.
+	OpenBelow     *bool `protobuf:"varint,7,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
+	OpenAbove     *bool `protobuf:"varint,8,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2810,7 +3060,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2823,7 +3073,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -2868,6 +3118,20 @@ func (x *QuantileEstimate) GetExact() bool {
 	return false
 }
 
+func (x *QuantileEstimate) GetOpenBelow() bool {
+	if x != nil && x.OpenBelow != nil {
+		return *x.OpenBelow
+	}
+	return false
+}
+
+func (x *QuantileEstimate) GetOpenAbove() bool {
+	if x != nil && x.OpenAbove != nil {
+		return *x.OpenAbove
+	}
+	return false
+}
+
 type WatchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Query *QueryRequest          `protobuf:"bytes,1,opt,name=query,proto3" json:"query,omitempty"`
@@ -2884,7 +3148,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2896,7 +3160,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2909,7 +3173,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -2947,7 +3211,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2959,7 +3223,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2972,7 +3236,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -3002,7 +3266,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3014,7 +3278,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3027,7 +3291,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -3062,7 +3326,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3074,7 +3338,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3087,7 +3351,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -3119,7 +3383,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3131,7 +3395,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3144,7 +3408,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -3201,7 +3465,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3213,7 +3477,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3226,7 +3490,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -3261,7 +3525,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3273,7 +3537,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3286,7 +3550,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -3317,7 +3581,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3329,7 +3593,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3342,7 +3606,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -3383,23 +3647,27 @@ func (x *NodeInfo) GetBuckets() uint64 {
 type SketchesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// All as in QueryRequest.
-	Metric        string   `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
-	Last          string   `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
-	From          string   `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
-	To            string   `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
-	Nodes         []string `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Read          string   `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
-	Align         string   `protobuf:"bytes,7,opt,name=align,proto3" json:"align,omitempty"`
-	MaxStaleness  string   `protobuf:"bytes,8,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
-	Exclude       []string `protobuf:"bytes,9,rep,name=exclude,proto3" json:"exclude,omitempty"`
-	Offset        string   `protobuf:"bytes,10,opt,name=offset,proto3" json:"offset,omitempty"`
+	Metric       string   `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
+	Last         string   `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
+	From         string   `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To           string   `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	Nodes        []string `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Read         string   `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
+	Align        string   `protobuf:"bytes,7,opt,name=align,proto3" json:"align,omitempty"`
+	MaxStaleness string   `protobuf:"bytes,8,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
+	Exclude      []string `protobuf:"bytes,9,rep,name=exclude,proto3" json:"exclude,omitempty"`
+	Offset       string   `protobuf:"bytes,10,opt,name=offset,proto3" json:"offset,omitempty"`
+	// The newest encoding of sketches that the caller reads; 0 means 1. For a caller of
+	// encoding 1, newer sketches are converted, with wider intervals. Where that is
+	// impossible the stream ends with the reason "client_too_old".
+	MaxEncoding   uint32 `protobuf:"varint,11,opt,name=max_encoding,json=maxEncoding,proto3" json:"max_encoding,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3411,7 +3679,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3424,7 +3692,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -3497,6 +3765,13 @@ func (x *SketchesRequest) GetOffset() string {
 	return ""
 }
 
+func (x *SketchesRequest) GetMaxEncoding() uint32 {
+	if x != nil {
+		return x.MaxEncoding
+	}
+	return 0
+}
+
 type SketchesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sorted by metric, start and node, over all messages. A message may have none.
@@ -3509,7 +3784,7 @@ type SketchesResponse struct {
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3521,7 +3796,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3534,7 +3809,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -3566,7 +3841,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3578,7 +3853,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3591,7 +3866,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -3652,7 +3927,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3664,7 +3939,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3677,7 +3952,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -3755,7 +4030,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3767,7 +4042,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3780,7 +4055,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -3858,7 +4133,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3870,7 +4145,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3883,7 +4158,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -3928,7 +4203,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3940,7 +4215,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3953,7 +4228,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -4038,7 +4313,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4050,7 +4325,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4063,7 +4338,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -4140,7 +4415,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4152,7 +4427,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4165,7 +4440,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -4194,7 +4469,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4206,7 +4481,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4219,7 +4494,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -4259,7 +4534,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4271,7 +4546,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4284,7 +4559,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -4382,7 +4657,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4394,7 +4669,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4407,7 +4682,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -4518,14 +4793,16 @@ type OutliersResponse struct {
 	Mad        *Interval `protobuf:"bytes,14,opt,name=mad,proto3" json:"mad,omitempty"`
 	// The node that moves the median the most first. Empty: no data, or no node has
 	// enough values.
-	Outliers      []*Outlier `protobuf:"bytes,15,rep,name=outliers,proto3" json:"outliers,omitempty"`
+	Outliers []*Outlier `protobuf:"bytes,15,rep,name=outliers,proto3" json:"outliers,omitempty"`
+	// As in Result, for the values of all nodes.
+	Resolutions   *Resolutions `protobuf:"bytes,16,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4537,7 +4814,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4550,7 +4827,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -4658,6 +4935,13 @@ func (x *OutliersResponse) GetOutliers() []*Outlier {
 	return nil
 }
 
+func (x *OutliersResponse) GetResolutions() *Resolutions {
+	if x != nil {
+		return x.Resolutions
+	}
+	return nil
+}
+
 type Outlier struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -4679,7 +4963,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4691,7 +4975,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4704,7 +4988,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Outlier) GetNode() string {
@@ -4759,17 +5043,21 @@ func (x *Outlier) GetMads() *structpb.Value {
 // Interval: lower <= truth <= upper, always. Numbers; integers beyond 2^53 as
 // strings; null beyond the largest float64.
 type Interval struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Value         *structpb.Value        `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
-	Lower         *structpb.Value        `protobuf:"bytes,2,opt,name=lower,proto3" json:"lower,omitempty"`
-	Upper         *structpb.Value        `protobuf:"bytes,3,opt,name=upper,proto3" json:"upper,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Value *structpb.Value        `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	Lower *structpb.Value        `protobuf:"bytes,2,opt,name=lower,proto3" json:"lower,omitempty"`
+	Upper *structpb.Value        `protobuf:"bytes,3,opt,name=upper,proto3" json:"upper,omitempty"`
+	// Set where nothing bounds the truth on that side. In JSON the end is then "-inf" or
+	// "inf". In binary protobuf it is null.
+	OpenBelow     *bool `protobuf:"varint,4,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
+	OpenAbove     *bool `protobuf:"varint,5,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4781,7 +5069,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4794,7 +5082,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -4818,6 +5106,20 @@ func (x *Interval) GetUpper() *structpb.Value {
 	return nil
 }
 
+func (x *Interval) GetOpenBelow() bool {
+	if x != nil && x.OpenBelow != nil {
+		return *x.OpenBelow
+	}
+	return false
+}
+
+func (x *Interval) GetOpenAbove() bool {
+	if x != nil && x.OpenAbove != nil {
+		return *x.OpenAbove
+	}
+	return false
+}
+
 type StatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -4826,7 +5128,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4838,7 +5140,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4851,7 +5153,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 type StatusResponse struct {
@@ -4911,7 +5213,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4923,7 +5225,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4936,7 +5238,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -5132,7 +5434,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5144,7 +5446,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5157,7 +5459,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -5186,7 +5488,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5198,7 +5500,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5211,7 +5513,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -5241,7 +5543,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5253,7 +5555,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5266,7 +5568,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Limit) GetName() string {
@@ -5302,7 +5604,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5314,7 +5616,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5327,7 +5629,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Tier) GetWidth() string {
@@ -5372,7 +5674,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5384,7 +5686,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5397,7 +5699,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Member) GetId() string {
@@ -5492,7 +5794,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5504,7 +5806,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5517,7 +5819,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -5589,7 +5891,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5601,7 +5903,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5614,7 +5916,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -5654,7 +5956,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5666,7 +5968,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5679,7 +5981,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -5697,7 +5999,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5709,7 +6011,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5722,7 +6024,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 type TransferRequest struct {
@@ -5735,7 +6037,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5747,7 +6049,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5760,7 +6062,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -5779,7 +6081,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5791,7 +6093,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5804,7 +6106,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -5822,7 +6124,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5834,7 +6136,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5847,7 +6149,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 type TokensResponse struct {
@@ -5860,7 +6162,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5872,7 +6174,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5885,7 +6187,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -5917,7 +6219,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5929,7 +6231,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5942,7 +6244,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Token) GetName() string {
@@ -6010,7 +6312,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6022,7 +6324,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6035,7 +6337,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -6077,7 +6379,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6089,7 +6391,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6102,7 +6404,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -6127,7 +6429,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6139,7 +6441,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6152,7 +6454,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 type PeerExportRequest struct {
@@ -6172,7 +6474,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6184,7 +6486,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6197,7 +6499,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -6248,7 +6550,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6260,7 +6562,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6273,7 +6575,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -6304,7 +6606,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6316,7 +6618,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6329,7 +6631,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -6370,7 +6672,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6382,7 +6684,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6395,7 +6697,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -6420,7 +6722,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6432,7 +6734,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6445,7 +6747,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 type RetentionRequest struct {
@@ -6458,7 +6760,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6470,7 +6772,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6483,7 +6785,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -6503,7 +6805,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6515,7 +6817,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6528,7 +6830,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -6548,7 +6850,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6560,7 +6862,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6573,7 +6875,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -6604,7 +6906,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6616,7 +6918,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6629,7 +6931,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -6703,7 +7005,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6715,7 +7017,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6728,7 +7030,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 type ClockResponse struct {
@@ -6749,7 +7051,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6761,7 +7063,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6774,7 +7076,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -6820,7 +7122,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6832,7 +7134,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6845,7 +7147,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 type SetClockRequest struct {
@@ -6858,7 +7160,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6870,7 +7172,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6883,7 +7185,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -6901,7 +7203,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6913,7 +7215,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6926,7 +7228,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 type VerifyResponse struct {
@@ -6941,7 +7243,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6953,7 +7255,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6966,7 +7268,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -6992,7 +7294,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7004,7 +7306,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7017,7 +7319,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -7042,7 +7344,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7054,7 +7356,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7067,7 +7369,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -7127,7 +7429,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7139,7 +7441,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7152,7 +7454,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -7258,7 +7560,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7270,7 +7572,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7283,7 +7585,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -7318,7 +7620,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7330,7 +7632,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7343,7 +7645,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -7373,7 +7675,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7385,7 +7687,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7398,7 +7700,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -7460,7 +7762,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7472,7 +7774,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7485,7 +7787,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -7508,7 +7810,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7520,7 +7822,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7533,7 +7835,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -7574,7 +7876,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7586,7 +7888,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7599,7 +7901,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BackupHead) GetId() string {
@@ -7647,7 +7949,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7659,7 +7961,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7672,7 +7974,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -7704,7 +8006,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7716,7 +8018,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7729,7 +8031,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -7822,14 +8124,18 @@ type StoredSketch struct {
 	// Whether it is set aside.
 	Quarantined bool `protobuf:"varint,11,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
 	// Absent unless asked for.
-	Bins          []*StoredBin `protobuf:"bytes,12,rep,name=bins,proto3" json:"bins,omitempty"`
+	Bins []*StoredBin `protobuf:"bytes,12,rep,name=bins,proto3" json:"bins,omitempty"`
+	// As in Result.
+	Extremes *Extremes `protobuf:"bytes,13,opt,name=extremes,proto3" json:"extremes,omitempty"`
+	// Absent for encoding 1. Otherwise bins may overlap, and this replaces scale.
+	Resolutions   *Resolutions `protobuf:"bytes,14,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7841,7 +8147,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7854,7 +8160,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -7941,19 +8247,36 @@ func (x *StoredSketch) GetBins() []*StoredBin {
 	return nil
 }
 
+func (x *StoredSketch) GetExtremes() *Extremes {
+	if x != nil {
+		return x.Extremes
+	}
+	return nil
+}
+
+func (x *StoredSketch) GetResolutions() *Resolutions {
+	if x != nil {
+		return x.Resolutions
+	}
+	return nil
+}
+
 // StoredBin counts the values from lower to upper, both included.
 type StoredBin struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Lower         *structpb.Value        `protobuf:"bytes,1,opt,name=lower,proto3" json:"lower,omitempty"`
-	Upper         *structpb.Value        `protobuf:"bytes,2,opt,name=upper,proto3" json:"upper,omitempty"`
-	Count         uint64                 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Lower *structpb.Value        `protobuf:"bytes,1,opt,name=lower,proto3" json:"lower,omitempty"`
+	Upper *structpb.Value        `protobuf:"bytes,2,opt,name=upper,proto3" json:"upper,omitempty"`
+	Count uint64                 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	// As in QuantileEstimate.
+	OpenBelow     *bool `protobuf:"varint,4,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
+	OpenAbove     *bool `protobuf:"varint,5,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7965,7 +8288,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7978,7 +8301,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -8002,6 +8325,20 @@ func (x *StoredBin) GetCount() uint64 {
 	return 0
 }
 
+func (x *StoredBin) GetOpenBelow() bool {
+	if x != nil && x.OpenBelow != nil {
+		return *x.OpenBelow
+	}
+	return false
+}
+
+func (x *StoredBin) GetOpenAbove() bool {
+	if x != nil && x.OpenAbove != nil {
+		return *x.OpenAbove
+	}
+	return false
+}
+
 type PeerVerificationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -8012,7 +8349,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8024,7 +8361,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8037,7 +8374,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -8081,7 +8418,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8093,7 +8430,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8106,7 +8443,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -8228,7 +8565,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8240,7 +8577,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8253,7 +8590,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -8367,7 +8704,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8379,7 +8716,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8392,7 +8729,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -8431,7 +8768,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8443,7 +8780,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8456,7 +8793,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -8518,7 +8855,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8530,7 +8867,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8543,7 +8880,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -8653,7 +8990,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8665,7 +9002,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8678,7 +9015,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -8702,7 +9039,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8714,7 +9051,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8727,7 +9064,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -8784,7 +9121,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8796,7 +9133,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8809,7 +9146,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -8951,7 +9288,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06number\x18\v \x01(\x04R\x06number\"G\n" +
 	"\x11AddValuesResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1c\n" +
-	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xa8\x05\n" +
+	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xd0\x05\n" +
 	"\fQueryRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -8976,13 +9313,15 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05edges\x18\x18 \x03(\tR\x05edges\x12\x12\n" +
 	"\x04bins\x18\x19 \x01(\rR\x04bins\x12\x1b\n" +
 	"\tbin_scale\x18\x1a \x01(\tR\bbinScale\x12\x16\n" +
-	"\x06method\x18\x1b \x01(\tR\x06method\x12\x12\n" +
+	"\x06method\x18\x1b \x01(\tR\x06method\x12\x1b\n" +
+	"\x06closed\x18\x1c \x01(\tH\x00R\x06closed\x88\x01\x01\x12\x12\n" +
 	"\x04vote\x18\x1e \x01(\tR\x04vote\x12\x1b\n" +
 	"\tmax_share\x18\x1f \x01(\tR\bmaxShare\x12 \n" +
 	"\vquarantined\x18# \x01(\bR\vquarantined\x12\x0e\n" +
 	"\x02tz\x18$ \x01(\tR\x02tz\x12\x1d\n" +
 	"\n" +
-	"tz_offsets\x18% \x03(\x12R\ttzOffsets\"\xfa\x05\n" +
+	"tz_offsets\x18% \x03(\x12R\ttzOffsetsB\t\n" +
+	"\a_closed\"\xfa\x05\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -9013,7 +9352,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\aresults\x18\x02 \x03(\v2\x0e.dmt.v1.ResultR\aresults\x12(\n" +
 	"\x03end\x18\x03 \x01(\v2\x16.dmt.v1.QueryStreamEndR\x03end\"*\n" +
 	"\x0eQueryStreamEnd\x12\x18\n" +
-	"\aresults\x18\x01 \x01(\x04R\aresults\"\xe0\x03\n" +
+	"\aresults\x18\x01 \x01(\x04R\aresults\"\xc6\x04\n" +
 	"\fCompleteness\x12?\n" +
 	"\rexpected_from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\fexpectedFrom\x12;\n" +
 	"\vexpected_to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
@@ -9024,10 +9363,17 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\rmissing_nodes\x18\x06 \x03(\v2\x13.dmt.v1.MissingNodeR\fmissingNodes\x12P\n" +
 	"\x18missing_values_estimated\x18\a \x01(\v2\x16.google.protobuf.ValueR\x16missingValuesEstimated\x129\n" +
 	"\fmedian_lower\x18\b \x01(\v2\x16.google.protobuf.ValueR\vmedianLower\x129\n" +
-	"\fmedian_upper\x18\t \x01(\v2\x16.google.protobuf.ValueR\vmedianUpper\"Z\n" +
+	"\fmedian_upper\x18\t \x01(\v2\x16.google.protobuf.ValueR\vmedianUpper\x12\"\n" +
+	"\n" +
+	"open_below\x18\n" +
+	" \x01(\bH\x00R\topenBelow\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"open_above\x18\v \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
+	"\v_open_belowB\r\n" +
+	"\v_open_above\"Z\n" +
 	"\vMissingNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x127\n" +
-	"\tlast_seen\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"\xab\x03\n" +
+	"\tlast_seen\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\"\x90\x04\n" +
 	"\x06Result\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -9040,7 +9386,21 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06labels\x18\n" +
 	" \x01(\v2\x17.google.protobuf.StructR\x06labels\x12#\n" +
 	"\x05shape\x18\x14 \x01(\v2\r.dmt.v1.ShapeR\x05shape\x12#\n" +
-	"\x05votes\x18( \x01(\v2\r.dmt.v1.VotesR\x05votes\"\xa5\x01\n" +
+	"\x05votes\x18( \x01(\v2\r.dmt.v1.VotesR\x05votes\x12,\n" +
+	"\bextremes\x182 \x01(\v2\x10.dmt.v1.ExtremesR\bextremes\x125\n" +
+	"\vresolutions\x183 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\"b\n" +
+	"\bExtremes\x12*\n" +
+	"\x03min\x18\x01 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03min\x12*\n" +
+	"\x03max\x18\x02 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03max\"7\n" +
+	"\vResolutions\x12(\n" +
+	"\x05parts\x18\x01 \x03(\v2\x12.dmt.v1.ResolutionR\x05parts\"y\n" +
+	"\n" +
+	"Resolution\x12\x1a\n" +
+	"\bexplicit\x18\x01 \x01(\bR\bexplicit\x12\x19\n" +
+	"\x05scale\x18\x02 \x01(\x11H\x00R\x05scale\x88\x01\x01\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\x12\x14\n" +
+	"\x05share\x18\x04 \x01(\x01R\x05shareB\b\n" +
+	"\x06_scale\"\xa5\x01\n" +
 	"\x05Votes\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1f\n" +
 	"\vvalue_share\x18\x02 \x01(\x01R\n" +
@@ -9062,29 +9422,43 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bfraction\x18\x05 \x01(\x01R\bfraction\x12%\n" +
 	"\x0efraction_lower\x18\x06 \x01(\x01R\rfractionLower\x12%\n" +
 	"\x0efraction_upper\x18\a \x01(\x01R\rfractionUpper\x12\x14\n" +
-	"\x05exact\x18\b \x01(\bR\x05exact\"\x88\x02\n" +
+	"\x05exact\x18\b \x01(\bR\x05exact\"\xee\x02\n" +
 	"\fStatEstimate\x12\x12\n" +
 	"\x04stat\x18\x01 \x01(\tR\x04stat\x12,\n" +
 	"\x05value\x18\x02 \x01(\v2\x16.google.protobuf.ValueR\x05value\x12,\n" +
 	"\x05lower\x18\x03 \x01(\v2\x16.google.protobuf.ValueR\x05lower\x12,\n" +
 	"\x05upper\x18\x04 \x01(\v2\x16.google.protobuf.ValueR\x05upper\x12D\n" +
 	"\x12max_relative_error\x18\x05 \x01(\v2\x16.google.protobuf.ValueR\x10maxRelativeError\x12\x14\n" +
-	"\x05exact\x18\x06 \x01(\bR\x05exact\"\x8b\x01\n" +
+	"\x05exact\x18\x06 \x01(\bR\x05exact\x12\"\n" +
+	"\n" +
+	"open_below\x18\a \x01(\bH\x00R\topenBelow\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"open_above\x18\b \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
+	"\v_open_belowB\r\n" +
+	"\v_open_above\"\xb3\x01\n" +
 	"\tHistogram\x12,\n" +
 	"\x05edges\x18\x01 \x03(\v2\x16.google.protobuf.ValueR\x05edges\x12(\n" +
 	"\x06counts\x18\x02 \x03(\v2\x10.dmt.v1.BinCountR\x06counts\x12&\n" +
-	"\x05below\x18\x03 \x03(\v2\x10.dmt.v1.BinCountR\x05below\"L\n" +
+	"\x05below\x18\x03 \x03(\v2\x10.dmt.v1.BinCountR\x05below\x12\x1b\n" +
+	"\x06closed\x18\x04 \x01(\tH\x00R\x06closed\x88\x01\x01B\t\n" +
+	"\a_closed\"L\n" +
 	"\bBinCount\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x14\n" +
 	"\x05lower\x18\x02 \x01(\x04R\x05lower\x12\x14\n" +
-	"\x05upper\x18\x03 \x01(\x04R\x05upper\"\x86\x02\n" +
+	"\x05upper\x18\x03 \x01(\x04R\x05upper\"\xec\x02\n" +
 	"\x10QuantileEstimate\x12\f\n" +
 	"\x01q\x18\x01 \x01(\x01R\x01q\x12,\n" +
 	"\x05value\x18\x02 \x01(\v2\x16.google.protobuf.ValueR\x05value\x12,\n" +
 	"\x05lower\x18\x03 \x01(\v2\x16.google.protobuf.ValueR\x05lower\x12,\n" +
 	"\x05upper\x18\x04 \x01(\v2\x16.google.protobuf.ValueR\x05upper\x12D\n" +
 	"\x12max_relative_error\x18\x05 \x01(\v2\x16.google.protobuf.ValueR\x10maxRelativeError\x12\x14\n" +
-	"\x05exact\x18\x06 \x01(\bR\x05exact\"q\n" +
+	"\x05exact\x18\x06 \x01(\bR\x05exact\x12\"\n" +
+	"\n" +
+	"open_below\x18\a \x01(\bH\x00R\topenBelow\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"open_above\x18\b \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
+	"\v_open_belowB\r\n" +
+	"\v_open_above\"q\n" +
 	"\fWatchRequest\x12*\n" +
 	"\x05query\x18\x01 \x01(\v2\x14.dmt.v1.QueryRequestR\x05query\x12\x14\n" +
 	"\x05every\x18\x02 \x01(\tR\x05every\x12\x1f\n" +
@@ -9121,7 +9495,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x120\n" +
 	"\x05first\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05first\x12.\n" +
 	"\x04last\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x18\n" +
-	"\abuckets\x18\x05 \x01(\x04R\abuckets\"\xf8\x01\n" +
+	"\abuckets\x18\x05 \x01(\x04R\abuckets\"\x9b\x02\n" +
 	"\x0fSketchesRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -9133,7 +9507,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\rmax_staleness\x18\b \x01(\tR\fmaxStaleness\x12\x18\n" +
 	"\aexclude\x18\t \x03(\tR\aexclude\x12\x16\n" +
 	"\x06offset\x18\n" +
-	" \x01(\tR\x06offset\"i\n" +
+	" \x01(\tR\x06offset\x12!\n" +
+	"\fmax_encoding\x18\v \x01(\rR\vmaxEncoding\"i\n" +
 	"\x10SketchesResponse\x120\n" +
 	"\bsketches\x18\x01 \x03(\v2\x14.dmt.v1.BucketSketchR\bsketches\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\"\x81\x01\n" +
@@ -9218,7 +9593,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	" \x01(\x04R\bminCount\x12\x18\n" +
 	"\aexclude\x18\v \x03(\tR\aexclude\x12\x16\n" +
 	"\x06offset\x18\f \x01(\tR\x06offsetB\x06\n" +
-	"\x04_top\"\xd2\x04\n" +
+	"\x04_top\"\x89\x05\n" +
 	"\x10OutliersResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -9237,7 +9612,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vnode_median\x18\r \x01(\v2\x10.dmt.v1.IntervalR\n" +
 	"nodeMedian\x12\"\n" +
 	"\x03mad\x18\x0e \x01(\v2\x10.dmt.v1.IntervalR\x03mad\x12+\n" +
-	"\boutliers\x18\x0f \x03(\v2\x0f.dmt.v1.OutlierR\boutliers\"\x83\x02\n" +
+	"\boutliers\x18\x0f \x03(\v2\x0f.dmt.v1.OutlierR\boutliers\x125\n" +
+	"\vresolutions\x18\x10 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\"\x83\x02\n" +
 	"\aOutlier\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
@@ -9245,11 +9621,17 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06median\x18\x04 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x06median\x122\n" +
 	"\awithout\x18\x05 \x01(\v2\x18.dmt.v1.QuantileEstimateR\awithout\x12&\n" +
 	"\x05shift\x18\x06 \x01(\v2\x10.dmt.v1.IntervalR\x05shift\x12*\n" +
-	"\x04mads\x18\a \x01(\v2\x16.google.protobuf.ValueR\x04mads\"\x94\x01\n" +
+	"\x04mads\x18\a \x01(\v2\x16.google.protobuf.ValueR\x04mads\"\xfa\x01\n" +
 	"\bInterval\x12,\n" +
 	"\x05value\x18\x01 \x01(\v2\x16.google.protobuf.ValueR\x05value\x12,\n" +
 	"\x05lower\x18\x02 \x01(\v2\x16.google.protobuf.ValueR\x05lower\x12,\n" +
-	"\x05upper\x18\x03 \x01(\v2\x16.google.protobuf.ValueR\x05upper\"\x0f\n" +
+	"\x05upper\x18\x03 \x01(\v2\x16.google.protobuf.ValueR\x05upper\x12\"\n" +
+	"\n" +
+	"open_below\x18\x04 \x01(\bH\x00R\topenBelow\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"open_above\x18\x05 \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
+	"\v_open_belowB\r\n" +
+	"\v_open_above\"\x0f\n" +
 	"\rStatusRequest\"\xbc\a\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
@@ -9476,7 +9858,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tproducers\x18\b \x01(\x04R\tproducers\x12\x12\n" +
 	"\x04size\x18\t \x01(\x03R\x04size\x12,\n" +
 	"\ametrics\x18\n" +
-	" \x03(\v2\x12.dmt.v1.MetricInfoR\ametrics\"\x89\x03\n" +
+	" \x03(\v2\x12.dmt.v1.MetricInfoR\ametrics\"\xee\x03\n" +
 	"\fStoredSketch\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05width\x18\x02 \x01(\tR\x05width\x12.\n" +
@@ -9490,11 +9872,19 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05bytes\x18\n" +
 	" \x01(\x05R\x05bytes\x12 \n" +
 	"\vquarantined\x18\v \x01(\bR\vquarantined\x12%\n" +
-	"\x04bins\x18\f \x03(\v2\x11.dmt.v1.StoredBinR\x04bins\"}\n" +
+	"\x04bins\x18\f \x03(\v2\x11.dmt.v1.StoredBinR\x04bins\x12,\n" +
+	"\bextremes\x18\r \x01(\v2\x10.dmt.v1.ExtremesR\bextremes\x125\n" +
+	"\vresolutions\x18\x0e \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\"\xe3\x01\n" +
 	"\tStoredBin\x12,\n" +
 	"\x05lower\x18\x01 \x01(\v2\x16.google.protobuf.ValueR\x05lower\x12,\n" +
 	"\x05upper\x18\x02 \x01(\v2\x16.google.protobuf.ValueR\x05upper\x12\x14\n" +
-	"\x05count\x18\x03 \x01(\x04R\x05count\"H\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\x12\"\n" +
+	"\n" +
+	"open_below\x18\x04 \x01(\bH\x00R\topenBelow\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"open_above\x18\x05 \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
+	"\v_open_belowB\r\n" +
+	"\v_open_above\"H\n" +
 	"\x17PeerVerificationRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -9634,7 +10024,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 115)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 118)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -9664,104 +10054,107 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*Completeness)(nil),            // 25: dmt.v1.Completeness
 	(*MissingNode)(nil),             // 26: dmt.v1.MissingNode
 	(*Result)(nil),                  // 27: dmt.v1.Result
-	(*Votes)(nil),                   // 28: dmt.v1.Votes
-	(*Shape)(nil),                   // 29: dmt.v1.Shape
-	(*RangeCount)(nil),              // 30: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 31: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 32: dmt.v1.Histogram
-	(*BinCount)(nil),                // 33: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 34: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 35: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 36: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 37: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 38: dmt.v1.MetricsResponse
-	(*MetricInfo)(nil),              // 39: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 40: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 41: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 42: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 43: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 44: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 45: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 46: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 47: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 48: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 49: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 50: dmt.v1.QuarantineResponse
-	(*QuarantinesRequest)(nil),      // 51: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 52: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 53: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 54: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 55: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 56: dmt.v1.Outlier
-	(*Interval)(nil),                // 57: dmt.v1.Interval
-	(*StatusRequest)(nil),           // 58: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 59: dmt.v1.StatusResponse
-	(*AlarmDetail)(nil),             // 60: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 61: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 62: dmt.v1.Limit
-	(*Tier)(nil),                    // 63: dmt.v1.Tier
-	(*Member)(nil),                  // 64: dmt.v1.Member
-	(*JoinRequest)(nil),             // 65: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 66: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 67: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 68: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 69: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 70: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 71: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 72: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 73: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 74: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 75: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 76: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 77: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 78: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 79: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 80: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 81: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 82: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 83: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 84: dmt.v1.RetentionResponse
-	(*KeptTier)(nil),                // 85: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 86: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 87: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 88: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 89: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 90: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 91: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 92: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 93: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 94: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 95: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 96: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 97: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 98: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 99: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 100: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 101: dmt.v1.BackupEnd
-	(*StoredFile)(nil),              // 102: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 103: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 104: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 105: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 106: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 107: dmt.v1.HelloResponse
-	(*EntryMark)(nil),               // 108: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 109: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 110: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 111: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 112: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 113: dmt.v1.ErrorDetail
-	nil,                             // 114: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 115: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 116: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 117: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 118: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 119: google.protobuf.Struct
+	(*Extremes)(nil),                // 28: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 29: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 30: dmt.v1.Resolution
+	(*Votes)(nil),                   // 31: dmt.v1.Votes
+	(*Shape)(nil),                   // 32: dmt.v1.Shape
+	(*RangeCount)(nil),              // 33: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 34: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 35: dmt.v1.Histogram
+	(*BinCount)(nil),                // 36: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 37: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 38: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 39: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 40: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 41: dmt.v1.MetricsResponse
+	(*MetricInfo)(nil),              // 42: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 43: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 44: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 45: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 46: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 47: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 48: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 49: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 50: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 51: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 52: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 53: dmt.v1.QuarantineResponse
+	(*QuarantinesRequest)(nil),      // 54: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 55: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 56: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 57: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 58: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 59: dmt.v1.Outlier
+	(*Interval)(nil),                // 60: dmt.v1.Interval
+	(*StatusRequest)(nil),           // 61: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 62: dmt.v1.StatusResponse
+	(*AlarmDetail)(nil),             // 63: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 64: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 65: dmt.v1.Limit
+	(*Tier)(nil),                    // 66: dmt.v1.Tier
+	(*Member)(nil),                  // 67: dmt.v1.Member
+	(*JoinRequest)(nil),             // 68: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 69: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 70: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 71: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 72: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 73: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 74: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 75: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 76: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 77: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 78: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 79: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 80: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 81: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 82: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 83: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 84: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 85: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 86: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 87: dmt.v1.RetentionResponse
+	(*KeptTier)(nil),                // 88: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 89: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 90: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 91: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 92: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 93: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 94: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 95: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 96: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 97: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 98: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 99: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 100: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 101: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 102: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 103: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 104: dmt.v1.BackupEnd
+	(*StoredFile)(nil),              // 105: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 106: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 107: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 108: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 109: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 110: dmt.v1.HelloResponse
+	(*EntryMark)(nil),               // 111: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 112: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 113: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 114: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 115: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 116: dmt.v1.ErrorDetail
+	nil,                             // 117: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 118: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 119: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 120: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 121: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 122: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	113, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	116, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -9774,210 +10167,218 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	116, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	116, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	116, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	116, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	119, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	119, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	119, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	119, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	27,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	25,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	116, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	117, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	119, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	120, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	22,  // 24: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	27,  // 25: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	24,  // 26: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	116, // 27: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	116, // 28: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	119, // 27: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	119, // 28: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	26,  // 29: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	118, // 30: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	118, // 31: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	118, // 32: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	116, // 33: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	116, // 34: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	116, // 35: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	118, // 36: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	118, // 37: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	34,  // 38: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	119, // 39: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	29,  // 40: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	28,  // 41: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	34,  // 42: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	30,  // 43: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	31,  // 44: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	32,  // 45: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	118, // 46: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	118, // 47: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	118, // 48: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	118, // 49: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	118, // 50: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	33,  // 51: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	33,  // 52: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	118, // 53: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	118, // 54: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	118, // 55: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	118, // 56: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	21,  // 57: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	22,  // 58: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	39,  // 59: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	116, // 60: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	116, // 61: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	42,  // 62: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	116, // 63: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	116, // 64: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	45,  // 65: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	116, // 66: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	116, // 67: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	48,  // 68: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	116, // 69: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	116, // 70: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	116, // 71: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	116, // 72: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	48,  // 73: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	53,  // 74: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	116, // 75: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	116, // 76: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	116, // 77: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	116, // 78: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	116, // 79: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	116, // 80: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	116, // 81: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	116, // 82: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	34,  // 83: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	57,  // 84: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	57,  // 85: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	56,  // 86: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	34,  // 87: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	34,  // 88: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	57,  // 89: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	118, // 90: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	118, // 91: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	118, // 92: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	118, // 93: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	116, // 94: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	63,  // 95: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	64,  // 96: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	61,  // 97: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	62,  // 98: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	60,  // 99: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	116, // 100: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	114, // 101: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	64,  // 102: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	73,  // 103: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	116, // 104: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	116, // 105: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	116, // 106: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	73,  // 107: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	79,  // 108: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	85,  // 109: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	116, // 110: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	116, // 111: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	116, // 112: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	116, // 113: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	116, // 114: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	116, // 115: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	116, // 116: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	64,  // 117: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	94,  // 118: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	95,  // 119: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	100, // 120: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	101, // 121: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	116, // 122: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	116, // 123: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	63,  // 124: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	39,  // 125: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	116, // 126: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	116, // 127: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	118, // 128: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	118, // 129: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	104, // 130: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	118, // 131: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	118, // 132: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	108, // 133: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	108, // 134: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	115, // 135: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	108, // 136: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	60,  // 137: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	108, // 138: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	1,   // 139: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 140: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 141: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 142: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	35,  // 143: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	37,  // 144: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	40,  // 145: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	40,  // 146: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	43,  // 147: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	46,  // 148: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	49,  // 149: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	51,  // 150: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	12,  // 151: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 152: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	54,  // 153: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	58,  // 154: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	65,  // 155: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	67,  // 156: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	69,  // 157: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	82,  // 158: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	83,  // 159: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	86,  // 160: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	88,  // 161: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	89,  // 162: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	71,  // 163: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	74,  // 164: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	75,  // 165: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	90,  // 166: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	92,  // 167: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	96,  // 168: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	98,  // 169: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	106, // 170: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	109, // 171: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	111, // 172: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 173: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	105, // 174: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	77,  // 175: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	80,  // 176: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	9,   // 177: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 178: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 179: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	23,  // 180: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	36,  // 181: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	38,  // 182: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	41,  // 183: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	41,  // 184: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	44,  // 185: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	47,  // 186: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	50,  // 187: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	52,  // 188: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	13,  // 189: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 190: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	55,  // 191: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	59,  // 192: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	66,  // 193: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	68,  // 194: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	70,  // 195: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	84,  // 196: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	84,  // 197: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	87,  // 198: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	87,  // 199: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	87,  // 200: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	72,  // 201: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	73,  // 202: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	76,  // 203: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	91,  // 204: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	93,  // 205: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	97,  // 206: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	99,  // 207: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	107, // 208: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	110, // 209: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	112, // 210: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 211: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	94,  // 212: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	78,  // 213: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	81,  // 214: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	177, // [177:215] is the sub-list for method output_type
-	139, // [139:177] is the sub-list for method input_type
-	139, // [139:139] is the sub-list for extension type_name
-	139, // [139:139] is the sub-list for extension extendee
-	0,   // [0:139] is the sub-list for field type_name
+	121, // 30: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	121, // 31: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	121, // 32: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	119, // 33: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	119, // 34: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	119, // 35: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	121, // 36: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	121, // 37: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	37,  // 38: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	122, // 39: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	32,  // 40: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	31,  // 41: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	28,  // 42: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	29,  // 43: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	37,  // 44: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	37,  // 45: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	30,  // 46: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	37,  // 47: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	33,  // 48: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	34,  // 49: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	35,  // 50: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	121, // 51: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	121, // 52: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	121, // 53: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	121, // 54: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	121, // 55: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	36,  // 56: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	36,  // 57: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	121, // 58: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	121, // 59: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	121, // 60: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	121, // 61: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	21,  // 62: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	22,  // 63: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	42,  // 64: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	119, // 65: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	119, // 66: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	45,  // 67: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	119, // 68: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	119, // 69: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	48,  // 70: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	119, // 71: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	119, // 72: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	51,  // 73: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	119, // 74: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	119, // 75: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	119, // 76: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	119, // 77: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	51,  // 78: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	56,  // 79: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	119, // 80: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	119, // 81: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	119, // 82: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	119, // 83: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	119, // 84: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	119, // 85: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	119, // 86: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	119, // 87: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	37,  // 88: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 89: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	60,  // 90: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	59,  // 91: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	29,  // 92: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	37,  // 93: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	37,  // 94: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	60,  // 95: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	121, // 96: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	121, // 97: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	121, // 98: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	121, // 99: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	119, // 100: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	66,  // 101: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	67,  // 102: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	64,  // 103: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	65,  // 104: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	63,  // 105: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	119, // 106: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	117, // 107: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	67,  // 108: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	76,  // 109: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	119, // 110: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	119, // 111: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	119, // 112: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	76,  // 113: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	82,  // 114: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	88,  // 115: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	119, // 116: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	119, // 117: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	119, // 118: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	119, // 119: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	119, // 120: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	119, // 121: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	119, // 122: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	67,  // 123: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	97,  // 124: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	98,  // 125: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	103, // 126: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	104, // 127: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	119, // 128: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	119, // 129: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	66,  // 130: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	42,  // 131: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	119, // 132: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	119, // 133: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	121, // 134: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	121, // 135: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	107, // 136: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	28,  // 137: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	29,  // 138: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	121, // 139: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	121, // 140: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	111, // 141: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	111, // 142: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	118, // 143: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	111, // 144: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	63,  // 145: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	111, // 146: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	1,   // 147: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 148: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 149: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 150: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	38,  // 151: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	40,  // 152: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	43,  // 153: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	43,  // 154: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	46,  // 155: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	49,  // 156: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	52,  // 157: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	54,  // 158: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	12,  // 159: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 160: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	57,  // 161: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	61,  // 162: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	68,  // 163: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	70,  // 164: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	72,  // 165: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	85,  // 166: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	86,  // 167: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	89,  // 168: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	91,  // 169: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	92,  // 170: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	74,  // 171: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	77,  // 172: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	78,  // 173: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	93,  // 174: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	95,  // 175: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	99,  // 176: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	101, // 177: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	109, // 178: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	112, // 179: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	114, // 180: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 181: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	108, // 182: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	80,  // 183: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	83,  // 184: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	9,   // 185: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 186: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 187: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	23,  // 188: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	39,  // 189: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	41,  // 190: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	44,  // 191: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	44,  // 192: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	47,  // 193: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	50,  // 194: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	53,  // 195: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	55,  // 196: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	13,  // 197: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 198: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	58,  // 199: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	62,  // 200: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	69,  // 201: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	71,  // 202: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	73,  // 203: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	87,  // 204: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	87,  // 205: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	90,  // 206: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	90,  // 207: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	90,  // 208: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	75,  // 209: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	76,  // 210: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	79,  // 211: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	94,  // 212: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	96,  // 213: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	100, // 214: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	102, // 215: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	110, // 216: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	113, // 217: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	115, // 218: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 219: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	97,  // 220: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	81,  // 221: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	84,  // 222: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	185, // [185:223] is the sub-list for method output_type
+	147, // [147:185] is the sub-list for method input_type
+	147, // [147:147] is the sub-list for extension type_name
+	147, // [147:147] is the sub-list for extension extendee
+	0,   // [0:147] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -9985,18 +10386,26 @@ func file_dmt_v1_tracker_proto_init() {
 	if File_dmt_v1_tracker_proto != nil {
 		return
 	}
+	file_dmt_v1_tracker_proto_msgTypes[20].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[21].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[46].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[53].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[58].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[108].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[24].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[29].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[33].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[34].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[36].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[59].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[106].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[111].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   115,
+			NumMessages:   118,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -1,0 +1,61 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// resolutionsToProto returns nil for none.
+func resolutionsToProto(list []sketch.Resolution) *dmtv1.Resolutions {
+	if len(list) == 0 {
+		return nil
+	}
+	total := uint64(0)
+	for _, r := range list {
+		total += r.Count
+	}
+	m := new(dmtv1.Resolutions)
+	for _, r := range list {
+		part := &dmtv1.Resolution{Explicit: r.Explicit, Count: r.Count, Share: float64(r.Count) / float64(max(1, total))}
+		if !r.Explicit {
+			part.Scale = proto.Int32(int32(r.Scale))
+		}
+		m.Parts = append(m.Parts, part)
+	}
+	return m
+}
+
+func resolutionsFromProto(m *dmtv1.Resolutions) (list []sketch.Resolution, err error) {
+	for i, r := range m.GetParts() {
+		if r.GetCount() == 0 {
+			return nil, &window.InputError{Field: fmt.Sprintf("resolutions.parts[%d].count", i), Reason: ReasonRange, Message: "a resolution without values"}
+		}
+		list = append(list, sketch.Resolution{Explicit: r.GetExplicit(), Scale: int(r.GetScale()), Count: r.GetCount()})
+	}
+	return list, nil
+}
+
+func extremesToProto(x *window.Extremes) *dmtv1.Extremes {
+	if x == nil {
+		return nil
+	}
+	return &dmtv1.Extremes{
+		Min: estimateToProto(window.QuantileEstimate{Q: 0, Estimate: x.Min}),
+		Max: estimateToProto(window.QuantileEstimate{Q: 1, Estimate: x.Max}),
+	}
+}
+
+func extremesFromProto(m *dmtv1.Extremes) (*window.Extremes, error) {
+	if m == nil {
+		return nil, nil
+	}
+	least, errMin := estimateFromProto(m.GetMin())
+	greatest, errMax := estimateFromProto(m.GetMax())
+	return &window.Extremes{Min: least.Estimate, Max: greatest.Estimate}, cmp.Or(within("extremes.min.", errMin), within("extremes.max.", errMax))
+}
