@@ -58,7 +58,7 @@ func TestImports_PointOneWay(t *testing.T) {
 		}
 	}
 	for _, i := range deps(t, "./internal/plot")["internal/plot"] {
-		if strings.Contains(i, ".") && !matches(i, []string{module + "window", module + "window/sketch", "github.com/guptarohit/asciigraph"}) {
+		if strings.Contains(i, ".") && !matches(i, []string{module + "window", module + "window/sketch", module + "internal/display", "github.com/guptarohit/asciigraph"}) {
 			t.Errorf("internal/plot imports %s; it draws what window says, wherever that came from", i)
 		}
 	}

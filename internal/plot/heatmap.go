@@ -17,6 +17,7 @@ import (
 type Heatmap struct {
 	series Series // steps that have data, without estimates
 	edges  []sketch.Number
+	closed window.Closed
 	counts [][]uint64 // by point, then by row
 	first  int        // bin that is the lowest row
 	rows   int
@@ -40,10 +41,10 @@ func HeatmapOf(a window.Answer, step window.Width) (Heatmap, error) {
 			return Heatmap{}, fmt.Errorf("plot %s: node %q in %v is no next step of one series", name, r.Node, r.Span)
 		case r.Histogram == nil || len(r.Histogram.Edges) == 0 || len(r.Histogram.Counts) != len(r.Histogram.Edges)+1:
 			return Heatmap{}, fmt.Errorf("plot %s: no histogram in %v", name, r.Span)
-		case h.edges != nil && !slices.Equal(h.edges, r.Histogram.Edges):
+		case h.edges != nil && (!slices.Equal(h.edges, r.Histogram.Edges) || h.closed != r.Closed):
 			return Heatmap{}, fmt.Errorf("plot %s: other edges in %v", name, r.Span)
 		}
-		h.edges, end = r.Histogram.Edges, r.Span.To
+		h.edges, h.closed, end = r.Histogram.Edges, r.Closed, r.Span.To
 		h.series.Points = append(h.series.Points, Point{Span: r.Span, Count: r.Count})
 		counts := make([]uint64, len(r.Histogram.Counts))
 		for i, c := range r.Histogram.Counts {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -19,9 +20,10 @@ type Histogram struct {
 	Span   window.Span
 	Count  uint64
 	Bars   []Bar
+	Closed window.Closed
 }
 
-// Bar is how many values lie in [From, To).
+// Bar is how many values lie in [From, To), or in (From, To] with window.ClosedRight.
 type Bar struct {
 	From, To sketch.Real
 	sketch.Ranks
@@ -30,7 +32,7 @@ type Bar struct {
 // HistogramOf returns the histogram of a result that has one. The outermost
 // bins, of values beyond all edges, are left out where there is none.
 func HistogramOf(metric window.Metric, r window.Result) (Histogram, error) {
-	h := Histogram{Metric: string(metric), Node: r.Node, Nodes: r.Nodes, Span: r.Span, Count: r.Count}
+	h := Histogram{Metric: string(metric), Node: r.Node, Nodes: r.Nodes, Span: r.Span, Count: r.Count, Closed: r.Closed}
 	if r.Histogram == nil || len(r.Histogram.Counts) != len(r.Histogram.Edges)+1 {
 		return Histogram{}, fmt.Errorf("plot %s: no histogram in %v", clean(h.Metric), r.Span)
 	}
@@ -86,6 +88,14 @@ func edge(x sketch.Real) string {
 	return x.String()
 }
 
+// binText names a bin. The outermost bins of classic histograms read as their quantiles do.
+func binText(from, to sketch.Real, closed window.Closed) string {
+	if closed == window.ClosedRight {
+		return display.Between(edge(from), edge(to))
+	}
+	return edge(from) + " to " + edge(to)
+}
+
 // certain writes what a count is for certain.
 func certain(r sketch.Ranks) string {
 	if r.Exact() {
@@ -104,6 +114,9 @@ func part(count, n uint64) string {
 func (h Histogram) Terminal(o TerminalOptions) string {
 	o = o.withDefaults()
 	rows := [][]string{{"FROM", "TO", "COUNT", "CERTAIN", "PART"}}
+	if h.Closed == window.ClosedRight {
+		rows[0][0], rows[0][1] = "ABOVE", "AT MOST"
+	}
 	for _, b := range h.Bars {
 		rows = append(rows, []string{edge(b.From), edge(b.To), grouped(strconv.FormatUint(b.Value, 10)), certain(b.Ranks), part(b.Value, h.Count)})
 	}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strconv"
 	"unicode/utf8"
+
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // The looks of counts: for certain, and what may be more.
@@ -50,11 +52,15 @@ func (h Histogram) summary(o SVGOptions) string {
 func (d *drawing) bars(h Histogram) {
 	wide := (d.right - d.left) / float64(max(1, len(h.Bars)))
 	gap := min(2, wide/8)
+	interval := "[%s, %s)"
+	if h.Closed == window.ClosedRight {
+		interval = "(%s, %s]"
+	}
 	for i, b := range h.Bars {
 		x := d.left + float64(float64(i)*wide)
 		low, high := d.y(float64(b.Lower)), d.y(float64(b.Upper))
 		d.put(`<g><title>`)
-		d.escape(fmt.Sprintf("[%s, %s): %s, %s, %s", edge(b.From), edge(b.To), grouped(strconv.FormatUint(b.Value, 10)), part(b.Value, h.Count), certain(b.Ranks)))
+		d.escape(fmt.Sprintf(interval+": %s, %s, %s", edge(b.From), edge(b.To), grouped(strconv.FormatUint(b.Value, 10)), part(b.Value, h.Count), certain(b.Ranks)))
 		d.put("</title>")
 		d.put(`<rect x="%s" y="%s" width="%s" height="%s" %s/>`, px(x+gap/2), px(low), px(wide-gap), px(d.bottom-low), solidLook)
 		if b.Upper > b.Lower {

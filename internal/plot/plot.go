@@ -19,6 +19,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -127,14 +128,71 @@ func (s Series) gaps() []window.Span {
 	return gaps
 }
 
+// headroom extends the value axis beyond an estimate that is open above, by this part of
+// its value, so that its interval and its arrow can be seen.
+const headroom = 0.1
+
+// top returns the highest quantile that is drawn.
+func (p Point) top(tail bool) sketch.Estimate {
+	if tail {
+		return p.Tail
+	}
+	return p.Upper
+}
+
+// certain returns the interval of the median. An open end is infinite.
+func (p Point) certain() (lower, upper float64) {
+	lower, upper = p.Median.Lower.Float64(), p.Median.Upper.Float64()
+	if p.Median.OpenBelow {
+		lower = math.Inf(-1)
+	}
+	if p.Median.OpenAbove {
+		upper = math.Inf(1)
+	}
+	return lower, upper
+}
+
+// openNote names the lowest quantile that is open above in some step, since it and those
+// above it are drawn too low there. It is empty if there is none.
+func (s Series) openNote(tail bool) string {
+	names := []string{"p25", "the median", "p75", "p99"}
+	if !tail {
+		names = names[:3]
+	}
+	for i, name := range names {
+		steps, least := uint64(0), sketch.Estimate{}
+		for _, p := range s.Points {
+			if e := [...]sketch.Estimate{p.Lower, p.Median, p.Upper, p.Tail}[i]; e.OpenAbove {
+				if steps++; steps == 1 || e.Lower.Cmp(least.Lower) < 0 {
+					least = e
+				}
+			}
+		}
+		if steps > 0 {
+			return fmt.Sprintf("%s is %s in %s, and may be higher than drawn", name, display.Range(least), number(steps, "step"))
+		}
+	}
+	return ""
+}
+
 // values returns everything that must find its place on the value axis, with or without
 // the tail.
 func (s Series) values(tail bool) []float64 {
 	values := make([]float64, 0, 6*len(s.Points))
 	for _, p := range s.Points {
-		values = append(values, p.Lower.Float64(), p.Median.Float64(), p.Upper.Float64(), p.Median.Lower.Float64(), p.Median.Upper.Float64())
+		values = append(values, p.Lower.Float64(), p.Median.Float64(), p.Upper.Float64())
+		if !p.Median.OpenBelow {
+			values = append(values, p.Median.Lower.Float64())
+		}
+		if !p.Median.OpenAbove {
+			values = append(values, p.Median.Upper.Float64())
+		}
 		if tail {
 			values = append(values, p.Tail.Float64())
+		}
+		if top := p.top(tail); top.OpenAbove {
+			v := top.Float64()
+			values = append(values, min(v+math.Abs(v)*headroom, math.MaxFloat64))
 		}
 	}
 	return values
@@ -162,9 +220,23 @@ func (s Series) summary(o SVGOptions) string {
 		}
 	}
 	last := s.Points[len(s.Points)-1].Median
-	fmt.Fprintf(&b, "the median moves between %v and %v; at last it is %v, and certainly in [%v, %v].",
-		least.Value, most.Value, last.Value, last.Lower, last.Upper)
+	fmt.Fprintf(&b, "the median moves between %s and %s; at last it is %s", inFull(least), inFull(most), inFull(last))
+	if !last.OpenBelow && !last.OpenAbove {
+		fmt.Fprintf(&b, ", and certainly in [%v, %v]", last.Lower, last.Upper)
+	}
+	if note := s.openNote(!o.NoTail); note != "" {
+		b.WriteString("; " + note)
+	}
+	b.WriteString(".")
 	return b.String()
+}
+
+// inFull writes the value of e with all its digits, or its open interval in words.
+func inFull(e sketch.Estimate) string {
+	if e.OpenBelow || e.OpenAbove {
+		return display.Range(e)
+	}
+	return e.Value.String()
 }
 
 // caption says what the axes do not: the whole span, the step, how much of it

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window"
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // mark points out a part of the time.
@@ -57,9 +57,9 @@ func (p Point) times(zone *time.Location) string {
 // readout is what is said of a step, in lines, with no more digits than are certain.
 func (s Series) readout(point int) string {
 	p := s.Points[point]
-	text := func(e sketch.Estimate) string { return e.Value.Within(e.Lower, e.Upper) }
-	return fmt.Sprintf("median %s\ncertainly %s to %s\np25 to p75: %s to %s\np99 %s\nvalues %s",
-		text(p.Median), p.Median.Lower.Rounded(-1), p.Median.Upper.Rounded(1),
+	text := display.Value
+	return fmt.Sprintf("median %s\ncertainly %s\np25 to p75: %s to %s\np99 %s\nvalues %s",
+		text(p.Median), display.Range(p.Median),
 		text(p.Lower), text(p.Upper), text(p.Tail), grouped(strconv.FormatUint(p.Count, 10)))
 }
 
@@ -69,7 +69,7 @@ func (h Heatmap) readout(point int) string {
 	for row := h.rows - 1; row >= 0; row-- {
 		if count := h.counts[point][h.first+row]; count > 0 {
 			from, to := h.row(row)
-			fmt.Fprintf(&b, "%s to %s: %s\n", edge(from), edge(to), grouped(strconv.FormatUint(count, 10)))
+			fmt.Fprintf(&b, "%s: %s\n", binText(from, to, h.closed), grouped(strconv.FormatUint(count, 10)))
 		}
 	}
 	return strings.TrimSuffix(b.String(), "\n")

@@ -165,12 +165,15 @@ func decimal(v float64, decimals int) string {
 // at returns the height of a value in [0, 1].
 func (a axis) at(v float64) float64 {
 	var h float64
-	if a.log {
+	switch {
+	case math.IsInf(v, 0):
+		h = v // an open end reaches the border
+	case a.log:
 		h = (math.Log10(math.Abs(v)) - a.lo) / (a.hi - a.lo)
 		if a.negative {
 			h = 1 - h
 		}
-	} else {
+	default:
 		lo, hi := math.Ldexp(a.lo, a.shift), math.Ldexp(a.hi, a.shift)
 		h = (math.Ldexp(v, a.shift) - lo) / (hi - lo)
 	}

@@ -79,10 +79,14 @@ func (s Series) SVG(o SVGOptions) []byte {
 	d.mark()
 	d.grid()
 	d.curves()
+	open := d.arrows()
 	d.title()
 	swatches := []swatch{{"median", lineShape + medianLook}, {"certified interval", boxShape + certainLook}, {"p25 to p75", boxShape + bandLook}, {"p99", lineShape + tailLook}}
 	if o.NoTail {
 		swatches = swatches[:3]
+	}
+	if open {
+		swatches = slices.Insert(swatches, 1, swatch{"no upper bound", arrowShape + quietLook})
 	}
 	d.legend(swatches...)
 	d.text(12, float64(o.Height)-10, quietLook, d.caption())
@@ -226,12 +230,27 @@ func (d *drawing) grid() {
 func (d *drawing) curves() {
 	for _, run := range d.runs() {
 		d.band(run, bandLook, func(p Point) (float64, float64) { return p.Lower.Float64(), p.Upper.Float64() })
-		d.band(run, certainLook, func(p Point) (float64, float64) { return p.Median.Lower.Float64(), p.Median.Upper.Float64() })
+		d.band(run, certainLook, Point.certain)
 		if !d.o.NoTail {
 			d.line(run, tailLook, func(p Point) float64 { return p.Tail.Float64() })
 		}
 		d.line(run, medianLook, func(p Point) float64 { return p.Median.Float64() })
 	}
+}
+
+// arrows marks each step whose highest quantile is open above, and reports whether there is one.
+func (d *drawing) arrows() bool {
+	var path strings.Builder
+	for _, p := range d.Points {
+		if top := p.top(!d.o.NoTail); top.OpenAbove {
+			x, y := (d.x(p.Span.From)+d.x(p.Span.To))/2, d.y(top.Float64())
+			fmt.Fprintf(&path, "M%s %sH%sL%s %sZ", px(x-3), px(y-3), px(x+3), px(x), px(y-9))
+		}
+	}
+	if path.Len() > 0 {
+		d.put(`<path d="%s" %s/>`+"\n", path.String(), quietLook)
+	}
+	return path.Len() > 0
 }
 
 func (d *drawing) line(run []Point, look string, value func(Point) float64) {
@@ -260,8 +279,9 @@ func (d *drawing) trace(run []Point, value func(Point) float64) []string {
 
 // The shapes of a legend, which begin at an x.
 const (
-	lineShape = `<path d="M%s 38h20" `
-	boxShape  = `<rect x="%s" y="32" width="20" height="11" `
+	lineShape  = `<path d="M%s 38h20" `
+	boxShape   = `<rect x="%s" y="32" width="20" height="11" `
+	arrowShape = `<path d="M%s 42h10l-5 -9Z" `
 )
 
 // swatch is a shape and its look, with what it stands for.

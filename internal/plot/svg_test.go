@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -187,6 +188,27 @@ func TestSVG_TellsOfEachStep(t *testing.T) {
 	for _, want := range []string{" to ", "&#xA;median ", "&#xA;certainly ", "&#xA;p25 to p75: ", "&#xA;p99 ", "&#xA;values 1"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in %s", want, got)
+		}
+	}
+}
+
+func TestSeries_OpenEnds(t *testing.T) {
+	classic, err := sketch.Explicit{Edges: []float64{0.01, 10}, Counts: []uint64{1, 1, 8}}.Sketch(sketch.DefaultPrecision)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := series(t, "m", "2026-11-23 10:00:00", window.Minute, 3, func(int) []sketch.Number { return []sketch.Number{float(0.5), float(3)} })
+	s.Points[1].Median, s.Points[1].Upper, s.Points[1].Tail = classic.Median(), classic.Median(), classic.Median()
+	s.Points[2].Lower, s.Points[2].Median = classic.Quantile(0), classic.Quantile(0)
+	if values := s.values(true); slices.Min(values) < 0 || slices.Max(values) != 11 {
+		t.Errorf("the axis holds %v, want 0 to 11", values)
+	}
+	for _, scale := range []Scale{Linear, Log} {
+		text := string(s.SVG(SVGOptions{Scale: scale, Steps: true})) + s.Terminal(TerminalOptions{Scale: scale})
+		for _, want := range []string{"median above 10", "median at most 0.01", "no upper bound", "\nthe median is above 10 in 1 step"} {
+			if !strings.Contains(text, want) || strings.Contains(text, "e+308") || strings.Contains(text, "NaN") {
+				t.Errorf("scale %d: want %q and no invented bound in\n%s", scale, want, text)
+			}
 		}
 	}
 }

@@ -99,6 +99,9 @@ func (s Series) Terminal(o TerminalOptions) string {
 	b.WriteString(body + "\n")
 	b.WriteString(s.timeAxis(left, wide, o.Zone))
 	b.WriteString(s.caption(o.Zone) + "\n")
+	if note := s.openNote(true); note != "" {
+		b.WriteString(note + "\n")
+	}
 	return b.String()
 }
 

@@ -88,6 +88,11 @@ func (v *evaluation) answers(m *merged, q window.Query) ([]group, error) {
 		if len(a.Units) > 0 {
 			v.warnings = note(v.warnings, "%s mixes the units %s: select one with unit=%q, or group by unit", q.Metric.Name(), strings.Join(a.Units, ", "), a.Units[0])
 		}
+		if len(q.Quantiles) > 0 {
+			v.widths.AddResults(a.Results)
+		} else if len(q.Counts) > 0 {
+			v.widths.AddCounts(a.Results)
+		}
 		if groups, err = v.sort(groups, byLabels, m, &a, ends, i, n); err != nil {
 			return nil, err
 		}

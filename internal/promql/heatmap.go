@@ -14,11 +14,11 @@ func (v *evaluation) shown(m *merged) ([]Series, error) {
 	if m.part != whole || slices.Contains(m.labels, LeLabel) {
 		return v.force(m, nil)
 	}
-	edges, err := v.edges(m)
+	edges, closed, err := v.edges(m)
 	if err != nil || len(edges) == 0 {
 		return nil, err
 	}
-	groups, err := v.answers(m, window.Query{Edges: edges, Stats: []window.Stat{{Kind: window.Sum}}})
+	groups, err := v.answers(m, window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}})
 	var all []Series
 	for _, g := range groups {
 		s := Series{Labels: g.labels, Histograms: make([]*Histogram, len(g.at))}
@@ -34,13 +34,20 @@ func (v *evaluation) shown(m *merged) ([]Series, error) {
 
 func (m *merged) histogram(r *window.Result) *Histogram {
 	scale := m.scale(r)
-	h := &Histogram{Count: float64(r.Count) * scale, Sum: m.stat(r) * scale}
+	h := &Histogram{Count: float64(r.Count) * scale, Sum: m.stat(r) * scale, ClosedRight: r.Closed == window.ClosedRight}
+	least, greatest := r.Min.Float64(), r.Max.Float64()
+	if x := r.Extremes; x != nil {
+		least, greatest = lowerEnd(x.Min), upperEnd(x.Max)
+	}
+	if !h.ClosedRight {
+		greatest = math.Nextafter(greatest, math.Inf(1))
+	}
 	edges := r.Histogram.Edges
 	for i, c := range r.Histogram.Counts {
 		if c.Value == 0 {
 			continue
 		}
-		from, to := r.Min.Float64(), math.Nextafter(r.Max.Float64(), math.Inf(1))
+		from, to := least, greatest
 		if i > 0 {
 			from = edges[i-1].Float64()
 		}
@@ -56,25 +63,25 @@ func (m *merged) histogram(r *window.Result) *Histogram {
 const bins = 40
 
 // edges returns round edges between which all values of the expression's time lie, so that
-// all instants have the same rows.
-func (v *evaluation) edges(m *merged) ([]sketch.Number, error) {
+// all instants have the same rows. For classic histograms they are the senders' edges.
+func (v *evaluation) edges(m *merged) ([]sketch.Number, window.Closed, error) {
 	ends := v.ends(m)
 	if m.nothing || len(ends) == 0 {
-		return nil, nil
+		return nil, 0, nil
 	}
 	q := m.query
 	q.Span = window.Span{From: max(window.MinTime, ends[0]-m.window), To: ends[len(ends)-1]}
-	q.Bins, q.BinScale = bins, window.LogBins
+	q.Bins, q.BinScale, q.Closed = bins, window.LogBins, window.ClosedAuto
 	a, err := v.source.Query(v.ctx, q)
-	if none, err := unknown(err); none || err != nil || len(a.Results) == 0 {
-		return nil, err
+	if none, err := unknown(err); none || err != nil || len(a.Results) == 0 || a.Results[0].Histogram == nil {
+		return nil, 0, err
 	}
-	return a.Results[0].Histogram.Edges, nil
+	return a.Results[0].Histogram.Edges, a.Results[0].Closed, nil
 }
 
 // classic returns the series of a classic histogram: how many values there are up to each le.
 func (v *evaluation) classic(m *merged) ([]Series, error) {
-	edges, err := v.edges(m)
+	edges, _, err := v.edges(m)
 	if err != nil || len(edges) == 0 {
 		return nil, err
 	}

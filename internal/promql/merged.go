@@ -121,11 +121,27 @@ func (v *evaluation) quantile(m *merged, q float64) ([]Series, error) {
 		beyond = math.Inf(1)
 	case !math.IsNaN(q):
 		return v.ask(m, window.Query{Quantiles: []float64{q}}, func(r *window.Result) float64 {
-			e := r.Estimates[0]
-			return pick(m, e.Lower, e.Value, e.Upper).Float64()
+			e := r.Estimates[0].Estimate
+			return pick(m, lowerEnd(e), e.Float64(), upperEnd(e))
 		})
 	}
 	return v.ask(m, window.Query{}, func(*window.Result) float64 { return beyond })
+}
+
+// lowerEnd returns the lower end of e, -Inf if it is open.
+func lowerEnd(e sketch.Estimate) float64 {
+	if e.OpenBelow {
+		return math.Inf(-1)
+	}
+	return e.Lower.Float64()
+}
+
+// upperEnd returns the upper end of e, +Inf if it is open.
+func upperEnd(e sketch.Estimate) float64 {
+	if e.OpenAbove {
+		return math.Inf(1)
+	}
+	return e.Upper.Float64()
 }
 
 // fraction answers which part of the values lies in (from, to].

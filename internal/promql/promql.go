@@ -16,6 +16,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -88,11 +89,12 @@ type Series struct {
 
 // Histogram is what a heat map shows of one instant.
 type Histogram struct {
-	Count, Sum float64
-	Bins       []Bin // that are not empty, ascending
+	Count, Sum  float64
+	Bins        []Bin // that are not empty, ascending
+	ClosedRight bool
 }
 
-// Bin has the values in [From, To).
+// Bin has the values in [From, To), or in (From, To] with ClosedRight.
 type Bin struct{ From, To, Count float64 }
 
 // absent is a NaN that no calculation gives.
@@ -121,6 +123,9 @@ func Eval(ctx context.Context, source Source, clock Clock, expression string, at
 			return nil, err
 		}
 	}
+	if v.widths.Wide() {
+		v.infos = append(v.infos, v.widths.Line())
+	}
 	r := &Result{Warnings: v.warnings, Infos: v.infos}
 	if n, ok := result.(float64); ok {
 		r.Scalar = &n
@@ -148,6 +153,7 @@ type evaluation struct {
 	points    int
 
 	warnings, infos []string
+	widths          display.Widths
 }
 
 // note adds a sentence that is not there yet.

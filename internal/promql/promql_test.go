@@ -271,7 +271,7 @@ func TestEval_Numbers(t *testing.T) {
 	// Heat maps, as they are now and as they were.
 	f("sum(increase(x{node='n0'}[1m]))", `{} {"Count":30,"Sum":900,"Bins":[{"From":1,"To":1.25,"Count":1},{"From":2.5,"To":3.15,"Count":1},{"From":5,"To":6.3,"Count":1},{"From":6.3,"To":8,"Count":1},`+
 		`{"From":8,"To":10,"Count":1},{"From":10,"To":12.5,"Count":1},{"From":12.5,"To":16,"Count":2},{"From":16,"To":20,"Count":2},{"From":20,"To":25,"Count":2},`+
-		`{"From":25,"To":31.5,"Count":4},{"From":31.5,"To":40,"Count":4},{"From":40,"To":50,"Count":5},{"From":50,"To":63,"Count":5}]}`)
+		`{"From":25,"To":31.5,"Count":4},{"From":31.5,"To":40,"Count":4},{"From":40,"To":50,"Count":5},{"From":50,"To":63,"Count":5}],"ClosedRight":false}`)
 	f("sum(increase(x_bucket[1m])) by (le) > 30", `{le="31.5"} 31; {le="40"} 40; {le="50"} 50; {le="63"} 60; {le="+Inf"} 60`)
 }
 

@@ -18,7 +18,7 @@ type (
 
 func distance(a, b point) float64 { return math.Hypot(b.x-a.x, b.y-a.y) }
 
-// parsePath reads M, L, H, V and Z, and h and v.
+// parsePath reads M, L, H, V and Z, and l, h and v.
 func parsePath(d string) ([]line, error) {
 	var lines []line
 	for len(d) > 0 {
@@ -48,7 +48,7 @@ func parsePath(d string) ([]line, error) {
 
 // step carries out one command of a path.
 func step(lines []line, command byte, numbers []float64) ([]line, error) {
-	want := map[byte]int{'M': 2, 'L': 2, 'H': 1, 'V': 1, 'h': 1, 'v': 1, 'Z': 0}
+	want := map[byte]int{'M': 2, 'L': 2, 'l': 2, 'H': 1, 'V': 1, 'h': 1, 'v': 1, 'Z': 0}
 	if n, known := want[command]; !known || len(numbers) != n || len(lines) == 0 && command != 'M' {
 		return nil, fmt.Errorf("path: %c with %d numbers", command, len(numbers))
 	}
@@ -60,6 +60,8 @@ func step(lines []line, command byte, numbers []float64) ([]line, error) {
 	switch command {
 	case 'L':
 		at = point{numbers[0], numbers[1]}
+	case 'l':
+		at = point{at.x + numbers[0], at.y + numbers[1]}
 	case 'H':
 		at.x = numbers[0]
 	case 'V':

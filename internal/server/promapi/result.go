@@ -130,7 +130,11 @@ func (w *resultWriter) histogram(i int, h *promql.Histogram) {
 		if k > 0 {
 			w.text(",")
 		}
-		w.text("[1,")
+		if h.ClosedRight {
+			w.text("[0,")
+		} else {
+			w.text("[1,")
+		}
 		w.number(b.From)
 		w.text(",")
 		w.number(b.To)

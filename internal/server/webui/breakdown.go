@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -39,7 +40,7 @@ func (ui *UI) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, err
 	if err != nil {
 		return h, err
 	}
-	q.Bins = heatRows
+	q.Bins, q.Closed = heatRows, window.ClosedAuto
 	res, err := ui.Reader.Query(ctx, q, now)
 	if err != nil {
 		return h, err
@@ -51,7 +52,7 @@ func (ui *UI) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, err
 		q.Span = res.Span
 	}
 	step := plot.Step(res.Span, tiers.Base(), heatSteps)
-	q.Step, q.Edges, q.Bins = step.Duration(), res.Results[0].Histogram.Edges, 0
+	q.Step, q.Edges, q.Bins, q.Closed = step.Duration(), res.Results[0].Histogram.Edges, 0, res.Results[0].Closed
 	if res, err = ui.Reader.Query(ctx, q, now); err != nil {
 		return h, err
 	}
@@ -100,9 +101,10 @@ type groupLine struct {
 
 // groupsView is the table of groups.
 type groupsView struct {
-	By    string
-	Lines []groupLine
-	Left  int
+	By     string
+	Lines  []groupLine
+	Left   int
+	Widths display.Widths
 }
 
 // groups evaluates q grouped by the labels in the parameter "by".
@@ -119,9 +121,10 @@ func (ui *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest
 	}
 	v := &groupsView{By: strings.Join(by, ", "), Left: max(0, len(res.Results)-maxGroupRows)}
 	for _, r := range res.Results[:len(res.Results)-v.Left] {
+		v.Widths.Add(r.Resolutions)
 		line := groupLine{pageLink: pageLink{Text: labelsText(r.Labels), Link: groupLink(form, r.Labels)}, Count: strconv.FormatUint(r.Count, 10), Nodes: strconv.Itoa(r.Nodes)}
 		if e, ok := r.Quantile(0.5); ok {
-			line.Median, line.Lower, line.Upper = e.Value.Within(e.Lower, e.Upper), e.Lower.Rounded(-1), e.Upper.Rounded(1)
+			line.Median, line.Lower, line.Upper = display.Value(e), display.Lower(e), display.Upper(e)
 		}
 		v.Lines = append(v.Lines, line)
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -37,6 +38,8 @@ type metricView struct {
 	Found   *foundView // set if only the window is empty
 
 	Count, NodeCount, From, To, Min, Max string
+	Bounds                               bool      // Min and Max are words, since they are not both exact
+	Wide                                 string    // explains wide intervals
 	Marked                               *pageLink // clears the marked span, if there is one
 	Estimates                            []estimateLine
 	Missing                              *missingView // nil if no nodes are expected
@@ -192,12 +195,15 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, p
 	r := res.Results[0]
 	v.Count, v.NodeCount = strconv.FormatUint(r.Count, 10), strconv.Itoa(r.Nodes)
 	v.From, v.To, v.Min, v.Max = pageTime(r.Span.From, v.zone), pageTime(r.Span.To, v.zone), r.Min.Rounded(-1), r.Max.Rounded(1)
+	if v.Bounds = r.Extremes != nil; v.Bounds {
+		v.Min, v.Max = display.Extremes(r.Extremes)
+	}
 	for _, e := range r.Estimates {
 		name := "median"
 		if e.Q != 0.5 {
 			name = "p" + strconv.FormatFloat(e.Q*100, 'g', 4, 64)
 		}
-		v.Estimates = append(v.Estimates, estimateLine{name, e.Value.Within(e.Lower, e.Upper), e.Lower.Rounded(-1), e.Upper.Rounded(1)})
+		v.Estimates = append(v.Estimates, estimateLine{name, display.Value(e.Estimate), display.Lower(e.Estimate), display.Upper(e.Estimate)})
 	}
 	v.Missing = newMissingView(res.Completeness, v.zone)
 	if len(res.Units) > 0 {
@@ -207,6 +213,11 @@ func (ui *UI) fillSummary(ctx context.Context, v *metricView, form url.Values, p
 	if v.Groups, err = ui.groups(ctx, form, part); err != nil {
 		return err
 	}
+	var widths display.Widths
+	if widths.Add(r.Resolutions); !widths.Wide() && v.Groups != nil {
+		widths = v.Groups.Widths
+	}
+	v.Wide = widths.Line()
 	if r.Nodes > maxAutoCompareNodes {
 		if !compare {
 			v.Compared = &nodesView{Link: "./metric?" + compareAll + "&" + form.Encode()}

@@ -11,7 +11,9 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 const (
@@ -31,7 +33,7 @@ type missingView struct {
 	Nodes             []missingLine
 	Left              int    // nodes that are not listed
 	Values            string // estimated number of missing values; empty if unknown
-	Lower, Upper      string // bounds of the median for any missing values; empty if unbounded
+	Bounds            string // where the median lies for any missing values; empty if unbounded
 }
 
 type missingLine struct{ Node, LastSeen string }
@@ -50,7 +52,7 @@ func newMissingView(c *window.Completeness, zone *time.Location) *missingView {
 		v.Values = strconv.FormatUint(c.Estimated, 10)
 	}
 	if c.Bounded {
-		v.Lower, v.Upper = c.Lower.Rounded(-1), c.Upper.Rounded(1)
+		v.Bounds = display.MedianBounds(c, sketch.Number.Rounded)
 	}
 	return v
 }
@@ -105,12 +107,12 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 		line := nodeLine{
 			pageLink: pageLink{Text: n.Node, Link: metricLink(form, "node", globEscaper.Replace(n.Node))},
 			Count:    strconv.FormatUint(n.Count, 10), Share: strconv.FormatFloat(100*n.Share, 'f', 2, 64) + " %",
-			Median: n.Median.Value.Within(n.Median.Lower, n.Median.Upper), Within: n.Median.Lower.Rounded(-1) + " to " + n.Median.Upper.Rounded(1),
+			Median: display.Value(n.Median), Within: display.Range(n.Median),
 			Shift: "-", ShiftWithin: "-", Distance: strconv.FormatFloat(n.Distance, 'f', 1, 64),
 		}
 		if n.Shift.Defined() { // undefined for a single node
-			shift := n.Shift.Rounded()
-			line.Shift, line.ShiftWithin = shift[0], shift[1]+" to "+shift[2]
+			shift, lower, upper := display.Interval(n.Shift)
+			line.Shift, line.ShiftWithin = shift, display.Between(lower, upper)
 		}
 		v.Nodes = append(v.Nodes, line)
 	}

@@ -1,0 +1,114 @@
+// Package display words estimates for people, so that tables, plots and the page agree.
+//
+// An open end is written as "inf" or "-inf", or in words. The placeholder that
+// sketch.Estimate holds for it is never shown.
+package display
+
+import (
+	"math"
+
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+const (
+	// wideError is above the error of every precision of a cluster.
+	wideError = 0.025
+
+	// wideRounding bounds how far rounding moves the value of a wide interval. The shortest
+	// decimal anywhere in the interval would lose the estimate: 1 for 1.4 in (1, 2.5].
+	wideRounding = 0.002
+)
+
+// Value returns the estimate with few digits, or words such as "above 10" if an end is open.
+func Value(e sketch.Estimate) string {
+	if e.OpenBelow || e.OpenAbove {
+		return Range(e)
+	}
+	lower, upper := e.Lower, e.Upper
+	if e.MaxRelativeError > wideError && (lower.Cmp(sketch.Number{}) >= 0 || upper.Cmp(sketch.Number{}) <= 0) {
+		v := e.Value.Float64()
+		if near, err := sketch.Float(v - math.Abs(v)*wideRounding); err == nil && near.Cmp(lower) > 0 {
+			lower = near
+		}
+		if near, err := sketch.Float(v + math.Abs(v)*wideRounding); err == nil && near.Cmp(upper) < 0 {
+			upper = near
+		}
+	}
+	return e.Value.Within(lower, upper)
+}
+
+// Lower returns the lower end of e, rounded down, or "-inf".
+func Lower(e sketch.Estimate) string {
+	if e.OpenBelow {
+		return "-inf"
+	}
+	return e.Lower.Rounded(-1)
+}
+
+// Upper returns the upper end of e, rounded up, or "inf".
+func Upper(e sketch.Estimate) string {
+	if e.OpenAbove {
+		return "inf"
+	}
+	return e.Upper.Rounded(1)
+}
+
+// Range returns the interval of e: "5 to 10", "above 10", "at most 0.005" or "unknown".
+func Range(e sketch.Estimate) string { return Between(Lower(e), Upper(e)) }
+
+// Between is Range for ends that are text already.
+func Between(lower, upper string) string {
+	switch {
+	case lower == "-inf" && upper == "inf":
+		return "unknown"
+	case lower == "-inf":
+		return "at most " + upper
+	case upper == "inf":
+		return "above " + lower
+	}
+	return lower + " to " + upper
+}
+
+// Extremes returns the least and the greatest value. A bound reads "at least 4" for the
+// least and "at most 10" for the greatest, and an open end as in Range.
+func Extremes(x *window.Extremes) (least, greatest string) {
+	word := func(e sketch.Estimate, open bool, bound string) string {
+		switch {
+		case e.Exact:
+			return e.Value.Rounded(0)
+		case open:
+			return Range(e)
+		}
+		return bound
+	}
+	return word(x.Min, x.Min.OpenBelow, "at least "+Lower(x.Min)), word(x.Max, x.Max.OpenAbove, "at most "+Upper(x.Max))
+}
+
+// Interval returns the value and the ends of i as Value, Lower and Upper do.
+func Interval(i window.Interval) (value, lower, upper string) {
+	if texts := i.Rounded(); math.IsInf(i.Value, 0) {
+		return texts[0], texts[1], texts[2]
+	}
+	var e sketch.Estimate
+	var errBelow, errAbove error
+	e.Value, _ = sketch.Float(i.Value)
+	e.Lower, errBelow = sketch.Float(i.Lower)
+	e.Upper, errAbove = sketch.Float(i.Upper)
+	e.OpenBelow, e.OpenAbove = errBelow != nil, errAbove != nil
+	return Value(e), Lower(e), Upper(e)
+}
+
+// MedianBounds says where missing nodes could put the median of a bounded c: "from 5 to 10",
+// "above 10", "at or below 0.005" or "anywhere". number writes an end, rounded outwards.
+func MedianBounds(c *window.Completeness, number func(n sketch.Number, towards int) string) string {
+	switch {
+	case c.OpenBelow && c.OpenAbove:
+		return "anywhere"
+	case c.OpenBelow:
+		return "at or below " + number(c.Upper, 1)
+	case c.OpenAbove:
+		return "above " + number(c.Lower, -1)
+	}
+	return "from " + number(c.Lower, -1) + " to " + number(c.Upper, 1)
+}
