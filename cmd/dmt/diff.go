@@ -99,6 +99,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		if !slices.Equal(d.base.answer.Units, d.current.answer.Units) {
 			ask.WarnUnits(s.Err, d.base.answer)
 		}
+		ask.ExplainQuantiles(s.Err, &a.Output, d.current.answer, d.base.answer)
 		switch {
 		case err1 != nil:
 			return ask.NoData(d.current.answer)
@@ -260,7 +261,7 @@ func diffTable(o *cli.Output, c *comparison) cli.Table {
 		*interval
 	}{{"difference", c.difference}, {"ratio", c.ratio}} {
 		if d.interval != nil {
-			t.Add(d.name, "", "", "", "", "", "", "", d.value.text(o, 0), d.lower.text(o, -1), d.upper.text(o, 1), d.bound(o))
+			t.Add(d.name, "", "", "", "", "", "", "", d.valueText(o), d.lower.text(o, -1), d.upper.text(o, 1), d.bound(o))
 		}
 	}
 	t.Add("verdict", "", "", "", "", "", "", "", c.verdict)

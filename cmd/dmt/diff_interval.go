@@ -6,7 +6,9 @@ import (
 	"math"
 	"math/big"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -37,16 +39,28 @@ func exact(n sketch.Number) *big.Float {
 	return x.SetFloat64(n.Float64())
 }
 
+// ends returns the interval of an estimate without rounding. An open end is infinite.
+func ends(e sketch.Estimate) (lower, upper *big.Float) {
+	lower, upper = exact(e.Lower), exact(e.Upper)
+	if e.OpenBelow {
+		lower.SetInf(true)
+	}
+	if e.OpenAbove {
+		upper.SetInf(false)
+	}
+	return lower, upper
+}
+
 // difference returns current minus base, whatever the two are within their
 // intervals.
 func difference(current, base sketch.Estimate) *interval {
-	minus := func(x, y sketch.Number) end {
-		return end{new(big.Float).SetPrec(exactBits).Sub(exact(x), exact(y))}
-	}
+	minus := func(x, y *big.Float) end { return end{new(big.Float).SetPrec(exactBits).Sub(x, y)} }
+	currentLower, currentUpper := ends(current)
+	baseLower, baseUpper := ends(base)
 	return &interval{
-		value: minus(current.Value, base.Value),
-		lower: minus(current.Lower, base.Upper),
-		upper: minus(current.Upper, base.Lower),
+		value: minus(exact(current.Value), exact(base.Value)),
+		lower: minus(currentLower, baseUpper),
+		upper: minus(currentUpper, baseLower),
 	}
 }
 
@@ -56,13 +70,18 @@ func ratio(current, base sketch.Estimate) *interval {
 	if base.Lower.Cmp(zero) <= 0 && base.Upper.Cmp(zero) >= 0 {
 		return nil
 	}
-	by := func(x, y sketch.Number, mode big.RoundingMode) *big.Float {
-		return new(big.Float).SetPrec(quotientBits).SetMode(mode).Quo(exact(x), exact(y))
+	by := func(x, y *big.Float, mode big.RoundingMode) *big.Float {
+		return new(big.Float).SetPrec(quotientBits).SetMode(mode).Quo(x, y)
 	}
-	r := &interval{value: end{by(current.Value, base.Value, big.ToNearestEven)}}
+	r := &interval{value: end{by(exact(current.Value), exact(base.Value), big.ToNearestEven)}}
+	currentLower, currentUpper := ends(current)
+	baseLower, baseUpper := ends(base)
 	// Where the divisor has one sign the extremes are those of the corners.
-	for _, x := range []sketch.Number{current.Lower, current.Upper} {
-		for _, y := range []sketch.Number{base.Lower, base.Upper} {
+	for _, x := range []*big.Float{currentLower, currentUpper} {
+		for _, y := range []*big.Float{baseLower, baseUpper} {
+			if x.IsInf() && y.IsInf() {
+				continue // the adjacent corners give infinity and zero
+			}
 			if low := by(x, y, big.ToNegativeInf); r.lower.Float == nil || low.Cmp(r.lower.Float) < 0 {
 				r.lower = end{low}
 			}
@@ -80,9 +99,22 @@ func (i *interval) exact() bool {
 	return i.lower.Cmp(i.upper.Float) == 0 && (whole || i.lower.round(-1) == i.upper.round(1))
 }
 
+// open reports whether an end is open.
+func (i *interval) open() bool { return i.lower.IsInf() || i.upper.IsInf() }
+
+// valueText writes the value; for people, that of an open interval in words.
+func (i *interval) valueText(o *cli.Output) string {
+	if i.open() && o.Format == "table" {
+		return display.Between(i.lower.text(o, -1), i.upper.text(o, 1))
+	}
+	return i.value.text(o, 0)
+}
+
 // bound says of people's tables whether anything is open.
 func (i *interval) bound(o *cli.Output) string {
 	switch {
+	case i.open():
+		return ask.OpenBound
 	case o.Format == "csv":
 		return ""
 	case i.exact():
@@ -106,12 +138,18 @@ func (x end) round(towards int) float64 {
 
 // digits returns an integer that a difference of two int64 can be, in full.
 func (x end) digits() (string, bool) {
+	if x.IsInf() {
+		return "", false
+	}
 	i, off := x.Int(nil)
 	return i.String(), off == big.Exact && i.BitLen() <= 64
 }
 
 // text writes the number as output.number does. What cannot be said is empty.
 func (x end) text(o *cli.Output, towards int) string {
+	if x.IsInf() {
+		return sketch.Inf(x.Sign()).String()
+	}
 	if text, whole := x.digits(); whole {
 		return text
 	}
@@ -125,6 +163,9 @@ func (x end) text(o *cli.Output, towards int) string {
 // json writes a number as a Number does, a string for integers that many
 // readers would round, or null.
 func (x end) json(towards int) (json.RawMessage, error) {
+	if x.IsInf() {
+		return sketch.Inf(x.Sign()).MarshalJSON()
+	}
 	if text, whole := x.digits(); whole {
 		if x.Cmp(big.NewFloat(1<<53)) > 0 || x.Cmp(big.NewFloat(-1<<53)) < 0 {
 			text = `"` + text + `"`
@@ -138,7 +179,7 @@ func (x end) json(towards int) (json.RawMessage, error) {
 	return n.MarshalJSON()
 }
 
-// MarshalJSON writes value, lower, upper and exact.
+// MarshalJSON writes value, lower, upper and exact, and which ends are open.
 func (i *interval) MarshalJSON() ([]byte, error) {
 	value, err1 := i.value.json(0)
 	lower, err2 := i.lower.json(-1)
@@ -151,5 +192,8 @@ func (i *interval) MarshalJSON() ([]byte, error) {
 		Lower json.RawMessage `json:"lower"`
 		Upper json.RawMessage `json:"upper"`
 		Exact bool            `json:"exact"`
-	}{value, lower, upper, i.exact()})
+
+		OpenBelow bool `json:"open_below,omitempty"`
+		OpenAbove bool `json:"open_above,omitempty"`
+	}{value, lower, upper, i.exact(), i.lower.IsInf(), i.upper.IsInf()})
 }

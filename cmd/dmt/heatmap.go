@@ -29,8 +29,8 @@ func newHeatmapCmd(s cli.Streams) *cobra.Command {
 darker a cell, the more values it has, by the square root. A step without data stays
 empty. --save x.svg or x.png writes a picture instead.
 
---bins and --edges are those of "dmt histogram". --step auto takes the shortest round
-step for which there is room. Without data in the window the exit code is 3.`,
+--bins, --edges and --closed are those of "dmt histogram". --step auto takes the shortest
+round step for which there is room. Without data in the window the exit code is 3.`,
 		Example: `  dmt heatmap latency_us --last 1h
   dmt heatmap latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --step 1m --bins 10
   dmt heatmap latency_us --last 1d --scale log --save latency.svg
@@ -75,6 +75,7 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 		}
 		a.NoteZone(s.Err, answer)
 		ask.WarnUnits(s.Err, answer)
+		ask.ExplainCounts(s.Err, &a.Output, answer)
 		if err != nil {
 			return ask.NoData(answer)
 		}
@@ -104,5 +105,6 @@ func (a *heatmapArgs) steps(ctx context.Context, c *client.Client, q window.Quer
 	if h := answer.Results[0].Histogram; q.Bins > 0 && h != nil {
 		q.Edges, q.Bins, q.BinScale = h.Edges, 0, window.AutoBins
 	}
+	q.Closed = answer.Results[0].Closed // the same for every step
 	return a.Query(ctx, c, q)
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"time"
 
@@ -31,6 +32,8 @@ func (a *binsArgs) flags(cmd *cobra.Command) {
 	ask.QueryFlags(cmd, &a.question)
 	f.IntVar(&a.bins, "bins", 20, "round edges that make at most this `number` of bins")
 	f.StringSliceVar(&a.question.Edges, "edges", nil, "`edges` of the bins instead, ascending")
+	a.question.Closed = new(string)
+	cli.ChoiceVar(cmd, a.question.Closed, "closed", "which edge a bin includes; auto is right for classic histograms", "auto", "left", "right")
 	a.Picture.Flags(cmd)
 	f.Lookup("scale").Usage = "how round edges are spaced"
 	a.Asker.Flags(cmd)
@@ -64,6 +67,9 @@ x.png writes a picture instead.
 --bins makes round edges; --edges takes your own. A bin from a to b holds the values
 a <= value < b; values beyond the edges are counted too, so that the counts add up to
 all values. Without data in the window the exit code is 3.
+
+If most values came in classic histograms, a bin holds a < value <= b as their buckets
+do, and --bins prefers their edges, at which counts are exact. --closed overrides this.
 
 docs/asking.md describes the counts in JSON and CSV.`,
 		Example: `  dmt histogram latency_us --last 1h
@@ -101,6 +107,7 @@ func runHistogram(ctx context.Context, s cli.Streams, a *binsArgs) error {
 			return serr
 		}
 		ask.WarnUnits(s.Err, answer)
+		ask.ExplainCounts(s.Err, &a.Output, answer)
 		if err != nil {
 			return ask.NoData(answer)
 		}
@@ -133,6 +140,10 @@ func (a *binsArgs) show(s cli.Streams, answer window.Answer) error {
 // binTable has one row per result and bin.
 func binTable(o *cli.Output, answer window.Answer) cli.Table {
 	t := cli.Table{Header: []string{"from", "to", "node", "nodes", "count", "bin_from", "bin_to", "values", "lower", "upper", "below", "below_lower", "below_upper"}}
+	right := slices.ContainsFunc(answer.Results, func(r window.Result) bool { return r.Closed == window.ClosedRight })
+	if right {
+		t.Header = append(t.Header, "closed")
+	}
 	for _, r := range answer.Results {
 		h := r.Histogram
 		if h == nil {
@@ -147,6 +158,9 @@ func binTable(o *cli.Output, answer window.Answer) cli.Table {
 			row := []string{o.Time(r.Span.From), o.Time(r.Span.To), r.Node, strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10), from.String(), to.String()}
 			for _, n := range []uint64{c.Value, c.Lower, c.Upper, below.Value, below.Lower, below.Upper} {
 				row = append(row, strconv.FormatUint(n, 10))
+			}
+			if right {
+				row = append(row, r.Closed.String())
 			}
 			t.Add(row...)
 			from = to

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -36,7 +37,8 @@ func newInspectCmd(s cli.Streams) *cobra.Command {
 		Short: "Say what is in a backup",
 		Long: `Inspect checks a backup, every page and record, and says what it holds: which
 cluster, up to when, and the metrics. With METRIC it lists the stored sketches, one
-per node and bucket, and with --bins every counter in them.
+per node and bucket, and with --bins every counter in them. A sketch of several
+resolutions lists them as its scale, as in "7+3+explicit"; its bins may overlap.
 
 FILE may be the data directory of a member that does not run, too; the newest
 entries, which only its log has, are not shown then.
@@ -188,9 +190,10 @@ func (a *inspectArgs) sketch(w *cli.PartWriter, r storage.Row) error {
 		node += " (quarantined)"
 	}
 	t := cli.Table{Header: []string{"width", "from", "node", "nodes", "count", "min", "max", "scale", "bytes"}}
+	least, greatest := a.Extremes(sk.Min(), sk.Max(), window.ExtremesOf(&sk))
 	head := []string{
 		r.Bucket.Width.String(), a.Time(r.Bucket.Start), node, strconv.Itoa(max(1, len(r.Nodes))), strconv.FormatUint(sk.Count(), 10),
-		a.Number(sk.Min(), 0), a.Number(sk.Max(), 0), strconv.Itoa(sk.Scale()), strconv.Itoa(len(r.Sketch)),
+		least, greatest, scalesOf(&sk), strconv.Itoa(len(r.Sketch)),
 	}
 	if !a.bins {
 		t.Add(head...)
@@ -198,7 +201,23 @@ func (a *inspectArgs) sketch(w *cli.PartWriter, r storage.Row) error {
 	}
 	t.Header = append(t.Header, "bin_lower", "bin_upper", "bin_count")
 	for bin := range sk.Bins() {
-		t.Add(append(head[:len(head):len(head)], a.Number(bin.Lower, -1), a.Number(bin.Upper, 1), strconv.FormatUint(bin.Count, 10))...)
+		t.Add(append(head[:len(head):len(head)], a.Edge(bin.Lower, -1, bin.OpenBelow), a.Edge(bin.Upper, 1, bin.OpenAbove), strconv.FormatUint(bin.Count, 10))...)
 	}
 	return w.Rows(t)
+}
+
+// scalesOf returns the scale of a sketch, or all resolutions of a layered one.
+func scalesOf(s *sketch.Sketch) string {
+	if !s.Layered() {
+		return strconv.Itoa(s.Scale())
+	}
+	var names []string
+	for _, r := range s.Resolutions() {
+		if r.Explicit {
+			names = append(names, "explicit")
+		} else {
+			names = append(names, strconv.Itoa(r.Scale))
+		}
+	}
+	return strings.Join(names, "+")
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -76,6 +77,9 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 		if werr := a.Write(s.Out, outliersTable(&a.Output, o), api.OutliersAnswerToProto(o)); werr != nil {
 			return werr
 		}
+		var widths display.Widths
+		widths.Add(o.Resolutions)
+		ask.Explain(s.Err, &a.Output, &widths)
 		if err != nil {
 			return ask.NoData(window.Answer{Metric: o.Metric, Asked: o.Asked})
 		}
@@ -93,10 +97,14 @@ func outliersTable(o *cli.Output, answer window.Outliers) cli.Table {
 		t.Add(append(append([]string{node, strconv.FormatUint(count, 10), o.Share(share)}, o.Estimate(median)...), rest...)...)
 	}
 	row(window.AllNodes, answer.Count, 1, answer.Median, "", "", "", "", "")
+	interval := o.Interval
+	if answer.Resolutions != nil {
+		interval = o.OpenInterval
+	}
 	for _, n := range answer.List {
 		rest := []string{"", "", "", ""}
 		if n.Shift.Defined() {
-			rest = append(o.Estimate(n.Without)[:1], o.Interval(n.Shift)...)
+			rest = append(o.Estimate(n.Without)[:1], interval(n.Shift)...)
 		}
 		mads := o.Float(n.Distance, 0)
 		if o.Format == "table" && !math.IsInf(n.Distance, 0) {

@@ -71,6 +71,7 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 		}
 		a.shown.NoteZone(s.Err, answer)
 		ask.WarnUnits(s.Err, answer)
+		ask.ExplainQuantiles(s.Err, &a.shown, answer)
 		series, err := plot.FromAnswer(answer, step)
 		if err != nil {
 			return err

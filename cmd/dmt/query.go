@@ -32,6 +32,7 @@ func newQueryCmd(s cli.Streams) *cobra.Command {
 		Use:   "query METRIC",
 		Short: "Ask for medians and quantiles over a window",
 		Long: `Query answers with a quantile of METRIC, and the interval that is certain to hold it.
+Beyond the last edge of a classic histogram the interval is open: "above 10".
 docs/asking.md describes answers, selectors such as 'name{*}', steps, counts and votes.`,
 		Example: `  dmt query latency_us --last 1h -q 0.5,0.9,0.99
   dmt query latency_us --node 'web-*' --by node --json`,
@@ -91,6 +92,9 @@ func (a *queryArgs) show(s cli.Streams, answer window.Answer) error {
 		return err
 	}
 	ask.Note(s.Err, &a.Output, answer)
+	var coarse ask.CoarseNotes
+	coarse.Add(answer.Results)
+	coarse.Write(s.Err, &a.Output)
 	if len(answer.Results) == 0 {
 		return ask.NoData(answer)
 	}
@@ -122,6 +126,7 @@ func (a *queryArgs) stream(ctx context.Context, s cli.Streams, q window.Query) e
 			return werr
 		}
 		ask.Note(s.Err, &a.Output, head)
+		w.Coarse.Write(s.Err, &a.Output)
 		if errors.Is(err, client.ErrNoData) {
 			return ask.NoData(head)
 		}

@@ -46,7 +46,7 @@ values, --objective, is at most a number (--at-most), below one (--below) or in 
 The objective is "met" or "missed" where that is certain, else "undecided". The exit
 code is 0 if it is met, 1 if missed, 6 if undecided and 3 without data. With --by node
 or --step each result has its verdict; the exit code is 1 if one is missed, else 6 if
-one is undecided.
+one is undecided. For classic histograms, --at-most with one of their edges is exact.
 
 docs/asking.md describes the JSON.`,
 		Example: `  dmt slo latency_us --at-most 20000 --objective 0.99 --last 1h
@@ -96,6 +96,7 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 			return serr
 		}
 		ask.WarnUnits(s.Err, answer)
+		ask.ExplainCounts(s.Err, &a.Output, answer)
 		if err != nil {
 			return ask.NoData(answer)
 		}

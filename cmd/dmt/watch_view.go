@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // watchView shows the answers of a watch.
@@ -32,6 +33,7 @@ type watchView struct {
 	history  []float64 // of the first estimate
 	utcUntil int64     // as the last answer had it
 	units    []string  // that the last answer merged
+	coarse   bool      // the last answer had notes about coarse values
 }
 
 // maxHistory is how many answers the line of the history has room for.
@@ -75,6 +77,11 @@ func (v *watchView) show(u client.Update) error {
 		v.units = u.Units
 		ask.WarnUnits(v.notes, u.Answer)
 	}
+	if notes := v.coarseNotes(u); v.coarse != (notes != "") { // their shares change with every answer
+		if v.coarse = notes != ""; v.coarse {
+			cli.Say(v.notes, "%s", strings.TrimSuffix(notes, "\n"))
+		}
+	}
 	switch {
 	case v.output.Format == "csv":
 		t := ask.Table(v.output, u.Answer)
@@ -90,6 +97,15 @@ func (v *watchView) show(u client.Update) error {
 	return v.output.Write(v.w, ask.Table(v.output, u.Answer), updateToProto(u))
 }
 
+// coarseNotes returns the lines about the coarse values of an answer.
+func (v *watchView) coarseNotes(u client.Update) string {
+	var notes ask.CoarseNotes
+	var b strings.Builder
+	notes.Add(u.Results)
+	notes.Write(&b, v.output)
+	return b.String()
+}
+
 // draw renews the screen in one write, so that it does not flicker.
 func (v *watchView) draw(u client.Update) error {
 	columns, rows := v.size()
@@ -101,6 +117,10 @@ func (v *watchView) draw(u client.Update) error {
 	}
 	if ask.WarnUnits(&b, u.Answer); len(u.Units) > 1 {
 		rows -= 2 // this line wraps too
+	}
+	if notes := v.coarseNotes(u); notes != "" {
+		b.WriteString(notes)
+		rows -= 1 + len(notes)/max(1, columns)
 	}
 	var err error
 	if v.picture {
@@ -127,7 +147,7 @@ func (v *watchView) head(u client.Update) string {
 // table shows as many results as there is room for, the newest ones.
 func (v *watchView) table(b *bytes.Buffer, u client.Update, rows int) error {
 	t := ask.Table(v.output, u.Answer)
-	if len(u.Results) == 1 && len(u.Results[0].Estimates) > 0 && !u.Results[0].Estimates[0].Empty {
+	if len(u.Results) == 1 && len(u.Results[0].Estimates) > 0 && hasLevel(u.Results[0].Estimates[0].Estimate) {
 		v.history = append(v.history, u.Results[0].Estimates[0].Float64())
 		v.history = v.history[max(0, len(v.history)-maxHistory):]
 	}
@@ -148,6 +168,10 @@ func (v *watchView) table(b *bytes.Buffer, u client.Update, rows int) error {
 	}
 	return nil
 }
+
+// hasLevel reports whether e belongs in the history. Above the last bucket, its value is
+// only a lower bound.
+func hasLevel(e sketch.Estimate) bool { return !e.Empty && !e.OpenAbove }
 
 func (v *watchView) plot(b *bytes.Buffer, u client.Update, columns, rows int) error {
 	series, err := plot.FromAnswer(u.Answer, window.Width(v.query.Step/time.Second))

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -44,10 +45,8 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 		t.Header = append(t.Header, voteColumns...)
 	}
 	for _, r := range answer.Results {
-		head := []string{
-			o.Time(r.Span.From), o.Time(r.Span.To), r.Node, strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10),
-			o.Number(r.Min, 0), o.Number(r.Max, 0),
-		}
+		least, greatest := o.Extremes(r.Min, r.Max, r.Extremes)
+		head := []string{o.Time(r.Span.From), o.Time(r.Span.To), r.Node, strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10), least, greatest}
 		if grouped {
 			head = slices.Insert(head, 2, labelText(r.Labels))
 		}
@@ -64,9 +63,15 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 	return t
 }
 
+// OpenBound stands in the column "bound" of an interval with an open end.
+const OpenBound = "open"
+
 // Bound writes the certified relative error of the value as it is shown: a number for
 // programs, words and percent, rounded up, for people.
 func Bound(o *cli.Output, e window.QuantileEstimate) string {
+	if e.OpenBelow || e.OpenAbove {
+		return OpenBound
+	}
 	bound := e.MaxRelativeError
 	if shown, err := sketch.ParseNumber(o.Estimate(e.Estimate)[0]); err == nil && o.Format == "table" {
 		bound = e.ErrorOf(shown)
@@ -124,7 +129,7 @@ func missingNote(o *cli.Output, answer window.Answer) string {
 	}
 	switch {
 	case c.Bounded:
-		fmt.Fprintf(&b, "; whatever they hold, %s the median of all lies from %s to %s", with, o.Number(c.Lower, -1), o.Number(c.Upper, 1))
+		fmt.Fprintf(&b, "; whatever they hold, %s the median of all lies %s", with, display.MedianBounds(c, o.Number))
 	case c.Unknown && answer.Vote == window.PerValue:
 		b.WriteString("; how many values they had is not kept any more")
 	default:

@@ -33,7 +33,11 @@ func addShape(t *cli.Table, o *cli.Output, r window.Result, head []string) {
 		line(RangeName(c.Range), strconv.FormatUint(c.Value, 10), strconv.FormatUint(c.Lower, 10), strconv.FormatUint(c.Upper, 10), share(o, c.Ranks, r.Count))
 	}
 	for _, s := range r.Stats {
-		line(s.Stat.String(), o.Real(s.Value, 0), o.Real(s.Lower, -1), o.Real(s.Upper, 1), cli.Relative(o, s.MaxRelativeError, s.Exact))
+		bound := cli.Relative(o, s.MaxRelativeError, s.Exact)
+		if r.Resolutions != nil && (s.Lower.Infinite() != 0 || s.Upper.Infinite() != 0) {
+			bound = OpenBound // without coarse values, an infinite end is an overflow
+		}
+		line(s.Stat.String(), o.Real(s.Value, 0), o.Real(s.Lower, -1), o.Real(s.Upper, 1), bound)
 	}
 }
 

@@ -14,7 +14,8 @@ import (
 // of the whole answer.
 type StreamWriter struct {
 	cli.PartWriter
-	behind []byte // what follows the results as JSON
+	Coarse CoarseNotes // of the results so far
+	behind []byte      // what follows the results as JSON
 }
 
 // WriteAll writes all parts, and returns the first, which has no results. If the
@@ -31,6 +32,7 @@ func (w *StreamWriter) WriteAll(parts func(func(window.Answer, error) bool)) (he
 			some, head = true, part
 			err = w.head(head)
 		default:
+			w.Coarse.Add(part.Results)
 			err = w.results(part)
 		}
 		if err != nil {

@@ -1,11 +1,13 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"strconv"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -19,13 +21,34 @@ func (o *Output) Number(n sketch.Number, towards int) string {
 	return n.Rounded(towards)
 }
 
-// Estimate writes value, lower and upper end of an estimate.
+// Estimate writes value, lower and upper end of an estimate. For people, the value of an
+// open interval is in words.
 func (o *Output) Estimate(e sketch.Estimate) []string {
 	value := e.Value.String()
 	if o.Format == "table" {
-		value = e.Value.Within(e.Lower, e.Upper)
+		value = display.Value(e)
 	}
-	return []string{value, o.Number(e.Lower, -1), o.Number(e.Upper, 1)}
+	return []string{value, o.Edge(e.Lower, -1, e.OpenBelow), o.Edge(e.Upper, 1, e.OpenAbove)}
+}
+
+// Edge is Number for an end of an interval, which is "-inf" or "inf" if it is open.
+func (o *Output) Edge(n sketch.Number, towards int, open bool) string {
+	if open {
+		return sketch.Inf(towards).String()
+	}
+	return o.Number(n, towards)
+}
+
+// Extremes writes the least and the greatest value. x is nil if they are exact; otherwise
+// people read that they are bounds.
+func (o *Output) Extremes(least, greatest sketch.Number, x *window.Extremes) (string, string) {
+	switch {
+	case x == nil:
+		return o.Number(least, 0), o.Number(greatest, 0)
+	case o.Format == "table":
+		return display.Extremes(x)
+	}
+	return o.Edge(least, -1, x.Min.OpenBelow), o.Edge(greatest, 1, x.Max.OpenAbove)
 }
 
 // Float writes a float as number does; what is infinite is empty for programs.
@@ -46,6 +69,15 @@ func (o *Output) Interval(i window.Interval) []string {
 		return i.Rounded()
 	}
 	return []string{o.Float(i.Value, 0), o.Float(i.Lower, -1), o.Float(i.Upper, 1)}
+}
+
+// OpenInterval is Interval if an infinite end is an open one, and not an overflow.
+func (o *Output) OpenInterval(i window.Interval) []string {
+	if o.Format == "table" {
+		value, lower, upper := display.Interval(i)
+		return []string{value, lower, upper}
+	}
+	return []string{o.Float(i.Value, 0), cmp.Or(o.Float(i.Lower, -1), "-inf"), cmp.Or(o.Float(i.Upper, 1), "inf")}
 }
 
 // Share writes a part of a whole: a number for programs, percent for people.

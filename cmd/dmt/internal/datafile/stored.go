@@ -23,7 +23,9 @@ type Stored struct {
 // AppendStored appends the line that "dmt export" writes for a row, with its end. Count,
 // min, max and bins follow from the sketch, and are there for other programs. The values
 // of a bin lie from its lower to its upper bound, both included. Integers beyond 2^53 are
-// strings, and so is every count.
+// strings, and so is every count. An open end is "-inf" or "inf", followed by "open_below"
+// or "open_above". "bounds" says that min and max are only bounds, and "encoding":2 that
+// the sketch is layered, so that bins may overlap.
 //
 //	{"metric":"m","node":"a","start":"2026-11-23T10:00:00Z","width":"10s","count":"3","min":1,"max":9,
 //	 "bins":[{"lower":1,"upper":1,"count":"2"},{"lower":9,"upper":9,"count":"1"}],"sketch":"BASE64"}
@@ -38,13 +40,18 @@ func AppendStored(b []byte, r *Row) ([]byte, error) {
 	b = appendText(append(b, `,"start":`...), window.FormatTime(r.Unix))
 	b = appendText(append(b, `,"width":`...), window.FormatDuration(time.Duration(r.Stored.Width)*time.Second))
 	b = appendCount(append(b, ','), s.Count())
-	b = appendNumber(append(b, `,"min":`...), s.Min())
-	b = appendNumber(append(b, `,"max":`...), s.Max())
+	x := window.ExtremesOf(s)
+	b = appendEnds(append(b, ','), `"min":`, s.Min(), `,"max":`, s.Max(), x != nil && x.Min.OpenBelow, x != nil && x.Max.OpenAbove)
+	if x != nil {
+		b = append(b, `,"bounds":true`...)
+	}
+	if s.Layered() {
+		b = append(b, `,"encoding":2`...)
+	}
 	b = append(b, `,"bins":`...)
 	before := byte('[')
 	for bin := range s.Bins() {
-		b = appendNumber(append(append(b, before), `{"lower":`...), bin.Lower)
-		b = appendNumber(append(b, `,"upper":`...), bin.Upper)
+		b = appendEnds(append(b, before), `{"lower":`, bin.Lower, `,"upper":`, bin.Upper, bin.OpenBelow, bin.OpenAbove)
 		b = append(appendCount(append(b, ','), bin.Count), '}')
 		before = ','
 	}
@@ -60,6 +67,19 @@ func appendText(b []byte, s string) []byte {
 func appendNumber(b []byte, n sketch.Number) []byte {
 	text, _ := n.MarshalJSON() // never fails
 	return append(b, text...)
+}
+
+// appendEnds appends two ends behind their keys, and which of them are open.
+func appendEnds(b []byte, lowerKey string, lower sketch.Number, upperKey string, upper sketch.Number, openBelow, openAbove bool) []byte {
+	if b = append(b, lowerKey...); openBelow {
+		b = append(b, `"-inf","open_below":true`...)
+	} else {
+		b = appendNumber(b, lower)
+	}
+	if b = append(b, upperKey...); openAbove {
+		return append(b, `"inf","open_above":true`...)
+	}
+	return appendNumber(b, upper)
 }
 
 func appendCount(b []byte, n uint64) []byte {
