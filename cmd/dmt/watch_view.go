@@ -78,8 +78,9 @@ func (v *watchView) show(u client.Update) error {
 		ask.WarnUnits(v.notes, u.Answer)
 	}
 	if notes := v.coarseNotes(u); v.coarse != (notes != "") { // their shares change with every answer
-		if v.coarse = notes != ""; v.coarse {
-			cli.Say(v.notes, "%s", strings.TrimSuffix(notes, "\n"))
+		v.coarse = notes != ""
+		for line := range strings.Lines(notes) {
+			cli.Say(v.notes, "%s", strings.TrimSuffix(line, "\n"))
 		}
 	}
 	switch {
