@@ -256,7 +256,11 @@ func TestUpgrade_LayersWaitForFormat3(t *testing.T) {
 			if _, err := in.commitRequest(t.Context(), request); err != nil {
 				t.Errorf("commitRequest after the upgrade: %v", err)
 			}
-			wantCounts("explicit=5 exponential=5 sketch=1 threshold=5 ")
+			salvaged := &dmtv1.HandInStreamsRequest{Streams: []*dmtv1.SalvagedStream{{Stream: key, Before: storage.MarkHash(nil), Memory: checkpoint, Entries: entries}}}
+			if _, err := in.commitSalvaged(t.Context(), salvaged); err != nil {
+				t.Errorf("commitSalvaged after the upgrade: %v", err)
+			}
+			wantCounts("explicit=5 exponential=5 sketch=2 threshold=5 ")
 		})
 	}
 }
