@@ -146,11 +146,6 @@ func (m *metric) extend(s window.Span) {
 	}
 }
 
-// overlaps reports whether the metric may have values in a span. DB.mu is held.
-func (m *metric) overlaps(s window.Span) bool {
-	return max(m.extent.From, s.From) < min(m.extent.To, s.To)
-}
-
 // readExtents sets the extents of the metrics from the file. The records have been read
 // before. A metric whose record fails now is selected by every query, which reports it.
 func (c *catalogue) readExtents(tx *bbolt.Tx) {

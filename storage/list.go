@@ -34,7 +34,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 	db.mu.RLock()
 	kept := retained(true)(&db.live)
 	for _, m := range db.names.metrics {
-		if m.seen != nil && !m.shadow && m.overlaps(kept) {
+		if m.seen != nil && !m.shadow && m.extent.Overlaps(kept) {
 			names = append(names, m.name)
 		}
 	}

@@ -154,8 +154,6 @@ func liveTime(s rows.LiveSpan, base window.Width) window.Span {
 	return span
 }
 
-func overlaps(a, b window.Span) bool { return a.From < b.To && b.From < a.To }
-
 // joins reports whether signals in the buckets at earlier and later belong to one span.
 func joins(earlier, later int64, base window.Width) bool {
 	return later-earlier-int64(base) <= maxLiveGap

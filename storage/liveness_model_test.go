@@ -110,9 +110,9 @@ func (m *tierModel) isSilent(sel window.Selector, node string, before, now windo
 		var earlier *modelSpan
 		for _, span := range m.spansOf(s) {
 			switch {
-			case overlaps(span.Span, now) && sel.Match(metric) && span.reported:
+			case span.Overlaps(now) && sel.Match(metric) && span.reported:
 				return false
-			case overlaps(span.Span, now) && !sel.Match(metric):
+			case span.Overlaps(now) && !sel.Match(metric):
 				reporting[service] = true
 			case span.From < now.To && span.To > before.From && sel.Match(metric):
 				earlier = &span

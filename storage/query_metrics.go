@@ -118,7 +118,7 @@ func (c *selection) find(span window.Span) (found []*metric) {
 		wide = span.Outward(c.widest)
 	}
 	for i, m := range c.candidates {
-		if !c.judged[i] && (m.overlaps(span) || m.coarsened && m.overlaps(wide)) {
+		if !c.judged[i] && (m.extent.Overlaps(span) || m.coarsened && m.extent.Overlaps(wide)) {
 			c.judged[i] = true
 			found = append(found, m)
 		}

@@ -46,7 +46,7 @@ func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, erro
 		switch {
 		case !ok || liveTime(last, base).To <= before.From:
 			return
-		case last.Reported && overlaps(liveTime(last, base), s.covered):
+		case last.Reported && liveTime(last, base).Overlaps(s.covered):
 			// Without reports, the rows already show that the series sent nothing.
 			a.live = true
 			return
@@ -67,7 +67,7 @@ func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, erro
 	sibling := func(m *metric) bool { return named(m) && !selected(m) }
 	err = s.eachSeriesOf(absent, sibling, func(i int, m *metric, spans []rows.LiveSpan) {
 		a := &found[i]
-		if last, ok := lastSpanBefore(spans, s.covered.To); ok && !a.live && overlaps(liveTime(last, base), s.covered) {
+		if last, ok := lastSpanBefore(spans, s.covered.To); ok && !a.live && liveTime(last, base).Overlaps(s.covered) {
 			a.live = slices.Contains(a.services, services.of(m))
 		}
 	})

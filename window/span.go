@@ -88,6 +88,9 @@ func (s Span) Empty() bool { return s.form == formEmpty || s.From >= s.To }
 // Contains reports whether the second t lies in a resolved span.
 func (s Span) Contains(t int64) bool { return s.From <= t && t < s.To }
 
+// Overlaps reports whether two resolved spans share a second.
+func (s Span) Overlaps(o Span) bool { return max(s.From, o.From) < min(s.To, o.To) }
+
 // Intersect returns what two resolved spans share. Nothing shared is a span for
 // which Empty is true.
 func (s Span) Intersect(o Span) Span {

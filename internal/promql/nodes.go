@@ -59,7 +59,7 @@ func (v *evaluation) matching(c matcher, metrics []window.Metric, span window.Sp
 		for _, n := range nodes {
 			if c.re.MatchString(n.Node) {
 				pattern := escapeGlob(n.Node)
-				live[pattern] = live[pattern] || overlap(n.Span, span)
+				live[pattern] = live[pattern] || n.Span.Overlaps(span)
 			}
 		}
 	}

@@ -73,8 +73,6 @@ func (v *evaluation) span(m *merged) window.Span {
 	return window.Span{From: ends[0] - m.window, To: ends[len(ends)-1]}
 }
 
-func overlap(a, b window.Span) bool { return a.From < b.To && b.From < a.To }
-
 // metricsNear returns the metrics that may have values in a span. The margin allows for
 // windows that are widened to whole buckets.
 func (v *evaluation) metricsNear(span window.Span, all []MetricSpan) []window.Metric {
@@ -82,7 +80,7 @@ func (v *evaluation) metricsNear(span window.Span, all []MetricSpan) []window.Me
 	span = window.Span{From: span.From - margin, To: span.To + margin}
 	var near []window.Metric
 	for _, m := range all {
-		if overlap(m.Span, span) {
+		if m.Span.Overlaps(span) {
 			near = append(near, m.Metric)
 		}
 	}
