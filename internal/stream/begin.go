@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"errors"
 	"time"
 )
@@ -77,6 +78,13 @@ func (st *Stream) begin(p Point, r *Result) error {
 			return err
 		}
 	}
+	if p.Provisional {
+		g := st.session.group(st.id)
+		if err := g.load(st.session.store); err != nil || whole && !all.empty() || g.heardBefore(p.At) {
+			r.Verdict = Unheard
+			return err
+		}
+	}
 	r.next.body = firstBody(p, all, whole)
 	switch {
 	case all.empty():
@@ -113,7 +121,7 @@ func firstBody(p Point, all counts, whole bool) []byte {
 		since = max(1, p.At-1)
 	}
 	if p.Replica != 0 {
-		return scrape{at: p.At, since: since, replica: p.Replica, counts: all}.encode()
+		return scrape{at: p.At, since: since, start: p.Start, replica: p.Replica, counts: all}.encode()
 	}
 	if whole && p.Start != 0 {
 		since = 0
@@ -127,7 +135,8 @@ func (st *Stream) isNew(p Point, all counts, sender *cachedSender) (bool, Cause,
 		return false, UnknownAge, nil
 	}
 	young := p.Start != 0 && p.At-p.Start <= int64(MaxStartAge)
-	later := sender.exists && p.At-sender.since > int64(sameExport)
+	appeared := cmp.Or(p.Appeared, p.At)
+	later := sender.exists && appeared-sender.since > int64(sameExport)
 	switch {
 	case p.Start != 0 && p.Start <= sender.horizon():
 		return false, Forgotten, nil
@@ -142,7 +151,7 @@ func (st *Stream) isNew(p Point, all counts, sender *cachedSender) (bool, Cause,
 	if err := g.load(st.session.store); err != nil {
 		return false, 0, err
 	}
-	if !young && p.Start < sender.since && !g.heardBefore(p.At) {
+	if !young && p.Start < sender.since && !g.heardBefore(appeared) {
 		return false, Ambiguous, nil // the whole metric is new here, as when a filter is lifted
 	}
 	return !g.mayContinue(all, p.At, st.session.heard), Ambiguous, nil
@@ -204,7 +213,7 @@ func (g *group) add(key Key, body []byte) error {
 	if g.tooLarge = g.tooLarge || len(g.members) >= maxGroup; g.tooLarge || len(body) == 0 {
 		return nil
 	}
-	if body[0] == scrapedVersion {
+	if body[0] == scrapedVersion || body[0] == scrapedVersion2 {
 		s, _, err := decodeScrape(body)
 		g.members = append(g.members, groupMember{key, run{at: s.at, since: s.since, counts: s.counts}})
 		return err

@@ -13,6 +13,7 @@ const (
 	piecesVersion     = 0x12
 	cumulativeVersion = 0x21
 	scrapedVersion    = 0x31
+	scrapedVersion2   = 0x32
 	headerVersion     = 0x41
 	senderVersion     = 0x51
 )

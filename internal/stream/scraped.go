@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"encoding/binary"
 	"time"
 
@@ -13,12 +14,14 @@ import (
 // more, the values since the last point of a replica that died are counted later.
 const replicaSilence = 30 * time.Second
 
-// scrape is the memory of a stream that is scraped, whose start nobody knows.
+// scrape is the memory of a stream that is scraped.
 type scrape struct {
 	at      int64  // of the last point of the replica that is heard
 	since   int64  // time from which on values of the process are counted
 	replica uint64 // which that is
 	doubt   int64  // time of the first point since a switch whose counts are smaller; 0 if the last ones were not
+	start   int64  // of the counts, or 0 if unknown
+	ahead   int64  // time of the first classic point that no native one has followed, or 0
 	counts  counts // last counted
 }
 
@@ -31,56 +34,80 @@ type scrape struct {
 //
 // Fewer values than before mean that the process started again, if the same replica counted
 // both. From another one they may be older than its clock says. So they are late, until the
-// counts have stayed smaller for replicaSilence.
+// counts have stayed smaller for replicaSilence. A new start shows a restart whatever the counts.
 func nextScraped(remembered []byte, p Point) (adds *sketch.Sketch, body []byte, what Verdict, restarted bool, err error) {
 	last, known, err := decodeScrape(remembered)
 	if err != nil {
 		return nil, nil, 0, false, err
 	}
 	all, err := newCounts(p)
-	if err != nil {
+	switch {
+	case err != nil:
 		return nil, nil, 0, false, err
-	}
-	next := scrape{at: p.At, since: last.since, replica: p.Replica, counts: all}
-	if !known {
-		next.since = p.At
-		return nil, next.encode(), Baseline, false, nil
-	}
-	if p.At < last.at {
+	case !known:
+		return nil, firstBody(p, all, false), Baseline, false, nil
+	case p.At < last.at:
 		return nil, remembered, Late, false, nil
 	}
-	added, grew := all.minus(last.counts)
-	better := false
-	if grew && added.empty() {
-		next.counts, better = last.counts.refine(all)
+	next, added, what := last.follow(p, all)
+	if what == Counted {
+		adds, err = added.sketch()
 	}
-	switch since := p.At - last.at; {
-	case grew && added.empty() && !better && last.doubt == 0 && since < int64(Refresh):
-		return nil, remembered, Repeated, false, nil // whoever says so
-	case p.Replica != last.replica && since < int64(replicaSilence):
-		return nil, remembered, Unheard, false, nil
-	case grew && added.empty():
-		return nil, next.encode(), Repeated, false, nil
+	return adds, next.encode(), what, next.since != last.since && what != Baseline, err
+}
+
+// follow returns the memory after a point that is not older than s, and the values that the
+// point adds if the verdict is Counted.
+func (s scrape) follow(p Point, all counts) (next scrape, added counts, what Verdict) {
+	if p.Provisional && (p.At != s.at || all.total() != s.counts.total()) {
+		return s, counts{}, Unheard
+	}
+	if p.Classic {
+		if waiting, wait := s.awaitNative(p, all); wait {
+			return waiting, counts{}, Unheard
+		}
+	}
+	next = scrape{at: p.At, since: s.since, start: p.Start, replica: p.Replica, counts: all}
+	added, grew := all.minus(s.counts)
+	newStart := s.restartedBy(p)
+	grew = grew && !newStart
+	same, better := grew && added.empty(), false
+	if same {
+		next.counts, better = s.refine(p, all)
+	}
+	switch since := p.At - s.at; {
+	case same && !better && s.doubt == 0 && s.ahead == 0 && since < int64(Refresh):
+		return s, added, Repeated // whoever says so
+	case p.Replica != s.replica && since < int64(replicaSilence):
+		return s, added, Unheard
+	case same:
+		return next, added, Repeated
 	case grew:
-		adds, err := added.sketch()
-		return adds, next.encode(), Counted, false, err
+		return next, added, Counted
+	case newStart:
+	case s.hidesValues(p):
+		next.since = p.At
+		return next, added, Baseline
 	case since == 0:
-		return nil, remembered, Late, false, nil
-	case p.Replica == last.replica && last.doubt == 0: // the process started again
-	case last.doubt == 0:
-		next.doubt, next.counts = p.At, last.counts
-		return nil, next.encode(), Late, false, nil
-	case p.At-last.doubt < int64(replicaSilence):
-		next.doubt, next.counts = last.doubt, last.counts
-		return nil, next.encode(), Late, false, nil
+		return s, added, Late
+	case p.Replica == s.replica && s.doubt == 0: // the process started again
+	case s.doubt == 0 || p.At-s.doubt < int64(replicaSilence):
+		next.doubt, next.start, next.counts = cmp.Or(s.doubt, p.At), s.start, s.counts
+		if p.Classic {
+			next.ahead = s.ahead
+		}
+		return next, added, Late
 	}
 	next.since = p.At - 1 // unlike a baseline's, the values of this point are counted
 	if all.empty() {
-		return nil, next.encode(), Repeated, true, nil
+		return next, all, Repeated
 	}
-	adds, err = all.sketch()
-	return adds, next.encode(), Counted, true, err
+	return next, all, Counted
 }
+
+// restartedBy reports whether the start of a point shows that all its values are newer than s.
+// Starts are from the clock of the target, so a start after s.at alone proves nothing.
+func (s scrape) restartedBy(p Point) bool { return s.start != 0 && p.Start > s.at }
 
 // encode writes the memory of a scraped stream. Doubt is the time since it began plus one, and
 // 0 where there is none. All numbers but the replica are shortest uvarints.
@@ -89,6 +116,13 @@ func nextScraped(remembered []byte, p Point) (adds *sketch.Sketch, body []byte, 
 //	+------+----+------------+---------------+-------+--------+
 //	| 0x31 | at | at - since | replica, 8 BE | doubt | counts |
 //	+------+----+------------+---------------+-------+--------+
+//
+// With a start or a classic point ahead it needs cluster format 3. Both are times since 1970,
+// or 0, and one at least is not.
+//
+//	+------+----+------------+---------------+-------+-------+-------+--------+
+//	| 0x32 | at | at - since | replica, 8 BE | doubt | start | ahead | counts |
+//	+------+----+------------+---------------+-------+-------+-------+--------+
 func (s scrape) encode() []byte {
 	b := binary.AppendUvarint([]byte{scrapedVersion}, uint64(s.at))
 	b = binary.AppendUvarint(b, uint64(s.at-s.since))
@@ -97,8 +131,15 @@ func (s scrape) encode() []byte {
 	if s.doubt != 0 {
 		doubt = uint64(s.at-s.doubt) + 1
 	}
-	return s.counts.append(binary.AppendUvarint(b, doubt))
+	if b = binary.AppendUvarint(b, doubt); s.extended() {
+		b[0] = scrapedVersion2
+		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.start)), uint64(s.ahead))
+	}
+	return s.counts.append(b)
 }
+
+// extended reports whether s needs the second encoding.
+func (s scrape) extended() bool { return s.start != 0 || s.ahead != 0 }
 
 // decodeScrape returns false for a new stream.
 func decodeScrape(b []byte) (s scrape, known bool, err error) {
@@ -106,7 +147,8 @@ func decodeScrape(b []byte) (s scrape, known bool, err error) {
 		return scrape{}, false, nil
 	}
 	r := newReader(b)
-	if r.Byte("version") != scrapedVersion {
+	version := r.Byte("version")
+	if version != scrapedVersion && version != scrapedVersion2 {
 		return scrape{}, false, ErrCorrupt
 	}
 	s.at = r.time(0)
@@ -117,6 +159,10 @@ func decodeScrape(b []byte) (s scrape, known bool, err error) {
 	if doubt := r.Uvarint("doubt"); doubt > 0 {
 		r.check(doubt <= uint64(s.at))
 		s.doubt = s.at - int64(doubt-1)
+	}
+	if version == scrapedVersion2 {
+		s.start, s.ahead = r.time(0), r.time(0)
+		r.check(s.extended() && s.start <= s.at)
 	}
 	s.counts = r.counts()
 	if r.Err != nil || len(r.Rest) > 0 || s.at == 0 || s.replica == 0 {

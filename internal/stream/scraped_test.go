@@ -112,7 +112,7 @@ func TestScraped_Refuses(t *testing.T) {
 			t.Errorf("%s: %v, %v", what, adds, err)
 		}
 	}
-	f("a start", nil, func(p *Point) { p.Start = at(-1) })
+	f("a later start", nil, func(p *Point) { p.Start = at(1) })
 	f("a difference", nil, func(p *Point) { p.Cumulative = false })
 	f("a scale out of range", nil, func(p *Point) { p.Histogram = sketch.Exponential{Scale: 21} })
 	f("the memory of another kind", other, func(*Point) {})

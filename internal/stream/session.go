@@ -249,6 +249,8 @@ func (st *Stream) end(p Point, r *Result) {
 	switch at := ceilMs(p.At); {
 	case st.state.body == nil && p.Replica != 0:
 		r.Verdict = Unheard // Prometheus also ends gauges and counters
+	case p.Classic && hearsNative(st.state.body):
+		r.Verdict = Unheard
 	case at < st.state.LastMs:
 		r.Verdict = Late
 	default:
@@ -265,6 +267,9 @@ func (st *Stream) advance(p Point, r *Result) error {
 	var err error
 	switch {
 	case p.Replica != 0:
+		if ceilMs(p.At) == st.state.EndedMs {
+			p.Classic = false // this scrape has ended the native form, so there is none to wait for
+		}
 		var restarted bool
 		if r.Adds, r.next.body, r.Verdict, restarted, err = nextScraped(body, p); restarted {
 			r.next.restarted = p.At

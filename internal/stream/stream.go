@@ -47,11 +47,22 @@ type Point struct {
 	// hold them again. Otherwise no other point holds them.
 	Cumulative bool
 
-	// Replica, if not 0, says that the histogram was scraped by somebody who does not know its
-	// start, and by whom: several may do so for the same process, as the replicas of one
-	// Prometheus do. One of them is heard while it sends. Such a point is cumulative and
-	// has no Start.
+	// Replica, if not 0, says that the histogram was scraped, and by whom: several may do so
+	// for the same process, as the replicas of one Prometheus do. One of them is heard while
+	// it sends. Such a point is cumulative. Its Start needs cluster format 3.
 	Replica uint64
+
+	// Classic says that a scraped point was assembled from the series of a classic histogram.
+	// It yields to the native points of its stream.
+	Classic bool
+
+	// Appeared, if not 0, is the earliest time at which the series may have existed without a
+	// point, because assembly has delayed, skipped or lost its first scrapes.
+	Appeared int64
+
+	// Provisional says that a classic point may still lack buckets. It never adds values: it
+	// only becomes the baseline in the first scrape of its group, or refines that baseline.
+	Provisional bool
 
 	// Instant says that the sender's clock is so coarse that Start may equal At for values
 	// that are new. Otherwise such a cumulative point has an unknown start.
@@ -106,7 +117,7 @@ const (
 	// that none are counted now. Mostly two processes send under one identity.
 	Conflict
 
-	// Unheard means that another replica is heard, whose points hold the same values.
+	// Unheard means that another replica or the native form is heard, whose points hold the same values.
 	Unheard
 
 	// Concurrent means that a delta point is of another process with the same identity. It
@@ -165,7 +176,7 @@ func Check(checkpoint []byte) error {
 		_, err = decodePieces(memory)
 	case cumulativeVersion:
 		_, err = decodeRuns(memory)
-	case scrapedVersion:
+	case scrapedVersion, scrapedVersion2:
 		_, _, err = decodeScrape(memory)
 	}
 	return err
@@ -176,7 +187,7 @@ func Check(checkpoint []byte) error {
 func Layered(checkpoint []byte) bool {
 	_, body := Split(checkpoint)
 	if s, known, _ := decodeScrape(body); known {
-		return s.counts.layered()
+		return s.extended() || s.counts.layered()
 	}
 	runs, _ := decodeRuns(body) // none for a checkpoint of another kind
 	return slices.ContainsFunc(runs, func(r run) bool { return r.counts.layered() })
@@ -194,8 +205,8 @@ func (p Point) check(now time.Time) error {
 		return fmt.Errorf("the time of the point, %s, is in the future", window.FormatTime(p.At/int64(time.Second)))
 	case p.Cumulative && p.Value != nil:
 		return errors.New("a single value is not cumulative")
-	case p.Replica != 0 && (!p.Cumulative || p.Start != 0):
-		return errors.New("a scraped point is cumulative and has no start")
+	case p.Replica != 0 && !p.Cumulative:
+		return errors.New("a scraped point is cumulative")
 	}
 	return nil
 }

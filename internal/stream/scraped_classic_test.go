@@ -1,0 +1,150 @@
+package stream
+
+import (
+	"encoding/hex"
+	"slices"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// classicAt is the classic form of nativeAt, with the edges 2 and 4.
+func classicAt(seconds float64, low, high uint64) Point {
+	return Point{Cumulative: true, Replica: a, Classic: true, At: at(seconds), Explicit: &sketch.Explicit{Edges: []float64{2, 4}, Counts: []uint64{low, high, 0}}}
+}
+
+func nativeAt(seconds float64, low, high uint64) Point {
+	p := scrapedBy(a, seconds, low, high)
+	p.Histogram.Sum = new(float64(2*low + 4*high))
+	return p
+}
+
+func endAt(seconds float64, classic bool) Point {
+	return Point{Cumulative: true, Replica: a, Classic: classic, At: at(seconds), End: true}
+}
+
+func startedAt(start float64, p Point) Point {
+	p.Start = at(start)
+	return p
+}
+
+func TestScraped_PrefersTheNativeForm(t *testing.T) {
+	s, id := newFakeStore(t), scrapedIdentity("x")
+	s.send(id, classicAt(0, 5, 0), "unknown_age")
+	s.send(id, nativeAt(0, 5, 0), "repeated")
+	s.send(id, classicAt(15, 6, 0), "unheard")
+	s.send(id, nativeAt(15, 6, 0), "1")
+	s.send(id, nativeAt(30, 6, 2), "2")
+	s.send(id, classicAt(30, 6, 2), "unheard")
+
+	s.send(id, classicAt(300, 6, 2), "repeated")
+	s.send(id, classicAt(315, 7, 2), "unheard") // the checkpoint is old, but the native form is alive
+	s.send(id, classicAt(330, 8, 2), "unheard")
+	s.send(id, nativeAt(315, 7, 2), "1")
+	s.send(id, classicAt(345, 9, 2), "unheard")
+	s.send(id, nativeAt(345, 9, 2), "2")
+
+	s.send(id, classicAt(360, 1, 0), "unheard") // a restart
+	s.send(id, nativeAt(360, 1, 0), "1")
+
+	s.send(id, endAt(375, true), "unheard")
+	s.send(id, endAt(375, false), "ended") // a failed scrape
+	s.send(id, classicAt(390, 2, 0), "unheard")
+	s.send(id, nativeAt(390, 2, 0), "1")
+}
+
+func TestScraped_MigratesBetweenForms(t *testing.T) {
+	s, id := newFakeStore(t), scrapedIdentity("x")
+	s.send(id, classicAt(0, 5, 0), "unknown_age")
+	s.send(id, endAt(15, true), "ended")
+	s.send(id, nativeAt(15, 6, 1), "2")
+
+	s.send(id, endAt(30, false), "ended")
+	s.send(id, classicAt(30, 7, 1), "1")
+	s.send(id, nativeAt(45, 2, 0), "2") // with a restart
+
+	s.send(id, classicAt(60, 3, 0), "unheard") // without a stale marker
+	s.send(id, classicAt(75, 4, 0), "unheard")
+	s.send(id, classicAt(90, 5, 0), "3")
+	s.send(id, classicAt(105, 6, 0), "1")
+
+	s.send(id, nativeAt(120, 6, 0), "repeated")
+	s.send(id, classicAt(135, 1, 0), "unheard") // with a restart, after which the counts catch up
+	s.send(id, classicAt(165, 9, 0), "9")
+}
+
+// A native histogram leaves out NaN, which the +Inf bucket of the classic one has.
+func TestScraped_FewerNativeValuesWithoutASumAreNoRestart(t *testing.T) {
+	s, id := newFakeStore(t), scrapedIdentity("x")
+	s.send(id, classicAt(0, 50, 1), "unknown_age")
+	s.send(id, scrapedBy(a, 15, 50), "unknown_age")
+	s.send(id, scrapedBy(a, 30, 52), "2")
+}
+
+func TestScraped_UsesStarts(t *testing.T) {
+	s, id := newFakeStore(t), scrapedIdentity("x")
+	s.send(id, startedAt(-20, scrapedBy(a, 0, 5)), "5")
+	s.send(id, startedAt(10, scrapedBy(a, 15, 7)), "7")
+	s.send(id, startedAt(10, scrapedBy(b, 60, 8)), "1")
+	s.send(id, startedAt(70, scrapedBy(a, 100, 2)), "2") // no doubt after the change of replica
+
+	s.send(id, scrapedBy(a, 115, 1), "1") // the clock of the target is ahead
+	s.send(id, startedAt(125, scrapedBy(a, 130, 3)), "2")
+
+	s = newFakeStore(t)
+	s.send(id, startedAt(-3600, scrapedBy(a, 0, 5)), "unknown_age")
+}
+
+func TestScraped_JudgesAFirstPointByWhenItAppeared(t *testing.T) {
+	s := newFakeStore(t)
+	s.send(scrapedIdentity("x"), classicAt(0, 0, 9), "unknown_age")
+	p := classicAt(15, 3, 0)
+	p.Appeared = at(0)
+	s.send(scrapedIdentity("old"), p, "unknown_age")
+	p.Appeared = at(15)
+	s.send(scrapedIdentity("new"), p, "3")
+}
+
+func TestScraped_ProvisionalPointsAreOnlyBaselines(t *testing.T) {
+	provisional := func(p Point) Point {
+		p.Provisional = true
+		return p
+	}
+	s, id := newFakeStore(t), scrapedIdentity("x")
+	total := provisional(classicAt(0, 0, 0))
+	total.Explicit = &sketch.Explicit{Counts: []uint64{9}}
+	s.send(id, total, "unknown_age")
+	s.send(id, provisional(classicAt(0, 4, 5)), "repeated")
+	if got := LayoutOf(s.values[id.Key]).Edges; len(got) != 2 {
+		t.Errorf("the baseline has the edges %v, want 2 and 4", got)
+	}
+	s.send(id, provisional(classicAt(15, 5, 5)), "unheard")
+	s.send(id, classicAt(15, 5, 5), "1")
+
+	s.send(scrapedIdentity("young"), provisional(startedAt(-5, classicAt(0, 1, 0))), "unheard")
+	s.send(scrapedIdentity("later"), provisional(classicAt(15, 2000, 0)), "unheard")
+}
+
+func TestScraped_SecondEncoding(t *testing.T) {
+	none, _ := newCounts(Point{})
+	body := scrape{at: 9, since: 5, replica: 1, start: 3, ahead: 10, counts: none}.encode()
+	if got, want := hex.EncodeToString(body), "320904"+"0000000000000001"+"00030a"+"0b000000"; got != want {
+		t.Errorf("encode = %s, want %s", got, want)
+	}
+	if err := Check(body); err != nil || !Layered(body) {
+		t.Errorf("Check = %v, Layered = %t, want nil and true", err, Layered(body))
+	}
+	if body[12], body[13] = 0, 0; Check(body) == nil {
+		t.Error("Check(second encoding without start and ahead) = nil, want an error")
+	}
+}
+
+func TestLayoutOf(t *testing.T) {
+	s, id := newFakeStore(t), scrapedIdentity("x")
+	p := classicAt(0, 1, 1)
+	p.Explicit.Sum = new(5.0)
+	s.send(id, p, "unknown_age")
+	if got := LayoutOf(s.values[id.Key]); !slices.Equal(got.Edges, []float64{2, 4}) || !got.HasSum {
+		t.Errorf("LayoutOf = %+v, want the edges 2 and 4, and a sum", got)
+	}
+}
