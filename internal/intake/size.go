@@ -1,6 +1,10 @@
 package intake
 
-import "errors"
+import (
+	"errors"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
 
 // A decoder estimates the memory of a request's elements before it allocates them.
 const (
@@ -21,7 +25,7 @@ const (
 
 	// maxExpansion bounds the estimate for one byte of a request. Two bytes can be a
 	// point whose metric has the maximum length.
-	maxExpansion = 1200
+	maxExpansion = (pointBytes + window.MaxMetricBytes) / 2
 )
 
 // ErrTooLarge means that a request would take too much memory to decode.
@@ -49,6 +53,9 @@ func SizeOf(points []Point) (size int64) {
 	for i := range points {
 		p := &points[i]
 		size += int64(pointBytes + len(p.Metric) + BucketBytes*(len(p.Histogram.Negative)+len(p.Histogram.Positive)))
+		if p.Explicit != nil {
+			size += int64(BucketBytes * len(p.Explicit.Counts))
+		}
 	}
 	return size
 }
