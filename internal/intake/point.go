@@ -3,6 +3,7 @@ package intake
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"math"
 
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -38,3 +39,11 @@ func Hash(b []byte) uint64 {
 
 // GroupHash is Hash for stream.Identity.Group.
 func GroupHash(b []byte) uint32 { return max(1, uint32(Hash(b)>>32)) }
+
+// Finite returns a pointer to v, or nil if v is infinite or NaN.
+func Finite(v float64) *float64 {
+	if math.IsNaN(v) || math.IsInf(v, 0) {
+		return nil
+	}
+	return &v
+}

@@ -1,0 +1,344 @@
+package assembly
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math"
+	"runtime"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+var noon = time.Date(2026, 12, 20, 12, 0, 0, 0, time.UTC)
+
+// scrapeTime returns the time of scrape k.
+func scrapeTime(k int) int64 { return noon.Add(time.Duration(k) * 15 * time.Second).UnixNano() }
+
+// labelSet returns a histogram of the only target and metric name.
+func labelSet(n int) *Series {
+	s := &Series{Metric: window.Metric(fmt.Sprintf(`lat{set="%d"}`, n)), Node: "a", Replica: 1, Stream: stream.Identity{Sender: &stream.Sender{ID: 1}, Group: 1}}
+	binary.BigEndian.PutUint64(s.Stream.Key[:], uint64(n))
+	s.Stream.Legacy = s.Stream.Key
+	return s
+}
+
+// samples parses words like "2.5=7", "inf=stale", "sum=3" and "gcount=1" as samples of scrape k.
+func samples(s *Series, k int, text string) (in Input) {
+	for word := range strings.FieldsSeq(text) {
+		name, value, _ := strings.Cut(word, "=")
+		sample := Sample{Series: s, At: scrapeTime(k), Stale: value == "stale", Part: map[string]Part{"sum": Sum, "gcount": GaugeMark}[name]}
+		sample.Edge, _ = strconv.ParseFloat(name, 64)
+		sample.Value, _ = strconv.ParseFloat(value, 64)
+		in.Samples = append(in.Samples, sample)
+	}
+	return in
+}
+
+// fixture drives an Assembler, and commits its batches at once.
+type fixture struct {
+	Assembler
+	t      *testing.T
+	now    time.Time
+	stored map[stream.Key]stream.Layout
+	counts [Events]uint64
+}
+
+func newFixture(t *testing.T) *fixture { return &fixture{t: t, now: noon} }
+
+// settledFixture has released scrape 0 of label set 0.
+func settledFixture(t *testing.T) *fixture {
+	f := newFixture(t)
+	f.send(0, "1=0 2=0 inf=0 sum=0", "")
+	f.wait(settleTime, "0:[1 2][0 0 0]0")
+	return f
+}
+
+// describe writes each point as scrape:[edges][counts]sum, except for provisional ones.
+func describe(b *Batch) string {
+	var words []string
+	for _, p := range b.Points {
+		if p.Provisional {
+			continue
+		}
+		word := fmt.Sprint((p.At-scrapeTime(0))/(scrapeTime(1)-scrapeTime(0)), ":")
+		if p.End {
+			word += "end"
+		} else if word += fmt.Sprintf("%v%v", p.Explicit.Edges, p.Explicit.Counts); p.Explicit.Sum != nil {
+			word += fmt.Sprint(*p.Explicit.Sum)
+		}
+		words = append(words, word)
+	}
+	return strings.Join(words, " ")
+}
+
+func (f *fixture) commit(b *Batch) {
+	for e, n := range b.Events {
+		f.counts[e] += n
+	}
+	f.Finish(b, false)
+}
+
+func (f *fixture) send(k int, text, want string) {
+	f.t.Helper()
+	b := f.Add(samples(labelSet(0), k, text), f.stored, f.now)
+	if got := describe(b); got != want {
+		f.t.Errorf("Add(scrape %d: %s) = %q, want %q", k, text, got, want)
+	}
+	f.commit(b)
+}
+
+func (f *fixture) wait(d time.Duration, want string) {
+	f.t.Helper()
+	f.now = f.now.Add(d)
+	b := f.Due(f.now)
+	if got := describe(b); got != want {
+		f.t.Errorf("Due(%v later) = %q, want %q", d, got, want)
+	}
+	f.commit(b)
+}
+
+func (f *fixture) wantEvents(e Event, want uint64) {
+	f.t.Helper()
+	if got := f.counts[e]; got != want {
+		f.t.Errorf("%d events %s, want %d", got, e, want)
+	}
+}
+
+func TestAssembler_WaitsOnlyForTheFirstScrape(t *testing.T) {
+	f := newFixture(t)
+	f.send(0, "sum=5", "")
+	f.send(0, "inf=3", "")
+	f.wait(settleTime-time.Second, "")
+	f.send(0, "2=3 1=1", "")
+	f.wait(settleTime-time.Second, "")
+	f.wait(time.Second, "0:[1 2][1 2 0]5")
+	f.send(1, "inf=4 sum=9", "")
+	f.send(1, "inf=4 sum=9", "")
+	f.send(1, "2=3", "")
+	f.send(1, "1=1", "1:[1 2][1 2 1]9")
+	f.send(1, "1=1", "")
+	f.wait(time.Hour, "")
+	if len(f.histograms)+len(f.groups)+f.sizeBytes != 0 {
+		t.Errorf("after an hour: %d histograms, %d groups, %d bytes, want none", len(f.histograms), len(f.groups), f.sizeBytes)
+	}
+}
+
+func TestAssembler_WaitsForAShardWhileItMakesProgress(t *testing.T) {
+	f := settledFixture(t)
+	const lag = 12 // scrapes, more than partialWait
+	for k := 1; k <= lag; k++ {
+		f.send(k, "1=0 inf=0 sum=0", "")
+	}
+	for k := 1; k <= lag; k++ {
+		f.wait(15*time.Second, "")
+		f.send(k, "2=0", fmt.Sprintf("%d:[1 2][0 0 0]0", k))
+	}
+}
+
+func TestAssembler_UsesAPartialScrapeOnlyIfNothingCoversIt(t *testing.T) {
+	f := settledFixture(t)
+	f.send(1, "1=1 inf=2", "")
+	f.send(2, "1=1 2=2 inf=3 sum=6", "2:[1 2][1 1 1]6")
+	f.wantEvents(Skipped, 1)
+
+	f.send(3, "2=4 inf=5", "")
+	f.send(4, "1=1 2=1 inf=1 sum=1", "3:[2][4 1] 4:[1 2][1 0 0]1") // a restart
+	f.send(5, "1=2 inf=2", "")
+	f.send(6, "1=stale 2=stale inf=stale sum=stale", "5:[1][2 0] 6:end")
+	f.send(7, "1=2 2=2 inf=2 sum=2", "7:[1 2][2 0 0]2") // the layout has outlasted a failed scrape
+
+	f.send(8, "1=3 inf=3", "")
+	f.send(9, "1=4", "")
+	f.wait(partialWait-time.Second, "")
+	f.wait(time.Second, "8:[1][3 0]")
+	f.wantEvents(Partial, 3)
+	f.wantEvents(Incomplete, 1)
+}
+
+func TestAssembler_TakesTheLayoutFromTheCheckpoint(t *testing.T) {
+	f := newFixture(t)
+	f.stored = map[stream.Key]stream.Layout{labelSet(0).Stream.Key: {Edges: []float64{1}}}
+	if keys := f.Unknown(samples(labelSet(0), 0, "1=0 2=0")); len(keys) != 1 {
+		t.Errorf("Unknown = %x, want one key", keys)
+	}
+	f.send(0, "2=1 inf=1", "") // the former leader has the rest
+	f.wait(time.Minute, "")
+	f.send(1, "1=2 inf=2", "") // the checkpoint omits the edge 2
+	f.send(1, "2=2", "")
+	f.wait(settleTime, "1:[1 2][2 0 0]")
+}
+
+func TestAssembler_FollowsChangesOfLayout(t *testing.T) {
+	f := settledFixture(t)
+	f.send(1, "1=stale 2=1 3=1 inf=1 sum=1", "")
+	f.send(1, "4=1", "")
+	f.wait(settleTime, "1:[2 3 4][1 0 0 0]1")
+	f.send(0, "1=0", "") // a repeated request
+	f.send(2, "2=1 3=1 4=1 inf=1 sum=1", "2:[2 3 4][1 0 0 0]1")
+
+	f.send(3, "2=stale 2.0=1 3=1 4=1 inf=1 sum=1", "3:[2 3 4][1 0 0 0]1")
+
+	f.send(4, "5=1 inf=1 sum=1", "") // without stale markers
+	f.wait(settleTime, "4:[5][1 0]1")
+
+	f.send(5, "inf=2 sum=2", "") // like a shard that is stuck
+	f.send(6, "inf=3 sum=3", "")
+	f.wait(partialWait, "6:[][3]3")
+	f.send(7, "inf=4 sum=4", "7:[][4]4")
+	f.send(5, "5=2", "") // it was one
+	f.send(8, "inf=4 sum=4", "")
+	f.send(8, "5=4", "8:[5][4 0]4")
+}
+
+func TestAssembler_DiscardsWhatIsNoCumulativeCount(t *testing.T) {
+	f := settledFixture(t)
+	for k, text := range []string{"1=0.5 2=1 inf=1", "1=2 2=1 inf=2", "1=-1 2=0 inf=0", "1=0 2=0 inf=nan", "1=0 2=0 inf=inf"} {
+		f.send(1+k, text+" sum=0", "")
+	}
+	f.wantEvents(Invalid, 5)
+	f.send(6, "1=0 2=0 inf=1 sum=nan", "6:[1 2][0 0 1]")
+
+	f.commit(f.Add(Input{GaugeNames: []string{"lat"}}, nil, f.now))
+	f.send(7, "1=0 2=0 inf=1 sum=1", "")
+	f.wantEvents(Gauge, 1)
+
+	f = newFixture(t)
+	f.send(0, "gcount=1", "")
+	f.send(0, "inf=1", "")
+	f.wait(settleTime, "")
+	f.wantEvents(Gauge, 1)
+}
+
+func TestAssembler_CommitsInOrderAndRetries(t *testing.T) {
+	f := settledFixture(t)
+	failing := f.Add(samples(labelSet(0), 1, "1=1 2=1 inf=1 sum=1"), nil, f.now)
+	f.send(2, "1=2 2=2 inf=2 sum=2", "")
+	f.Finish(failing, true)
+	f.wait(0, "1:[1 2][1 0 0]1 2:[1 2][2 0 0]2")
+
+	deposed := f.Add(samples(labelSet(0), 3, "1=2 2=2 inf=2 sum=2"), nil, f.now)
+	f.Reset()
+	f.Finish(deposed, true)
+	f.wait(time.Hour, "")
+}
+
+func TestAssembler_TellsWhenALabelSetAppeared(t *testing.T) {
+	appeared := func(firstScrape string) int64 {
+		f := newFixture(t)
+		f.send(0, firstScrape, "")
+		f.commit(f.Add(samples(labelSet(1), 1, "1=1 inf=1"), nil, f.now))
+		f.send(1, "1=1 inf=1", "")
+		b := f.Due(noon.Add(settleTime))
+		if got := b.Heard[labelSet(0).Stream.Key]; got != scrapeTime(1) {
+			t.Errorf("the sibling was heard at %d, want %d", got, scrapeTime(1))
+		}
+		return b.Points[len(b.Points)-1].Appeared
+	}
+	if got := appeared("1=1 inf=1"); got != scrapeTime(1) {
+		t.Errorf("after a complete scrape: Appeared = %d, want %d", got, scrapeTime(1))
+	}
+	if got, want := appeared("inf=1"), scrapeTime(1)-int64(unseenAge); got != want {
+		t.Errorf("after a partial scrape: Appeared = %d, want %d", got, want)
+	}
+}
+
+func TestAssembler_OffersAFirstScrapeAsBaselineAtOnce(t *testing.T) {
+	f := newFixture(t)
+	for _, c := range []struct {
+		set, scrape int
+		text, want  string
+	}{{0, 0, "1=1", ""}, {0, 0, "inf=2", "[1 1]"}, {0, 0, "inf=2", ""}, {0, 0, "2=2", "[1 1 0]"}, {0, 1, "inf=2", ""}, {1, 1, "inf=2", ""}} {
+		b, got := f.Add(samples(labelSet(c.set), c.scrape, c.text), nil, f.now), ""
+		for _, p := range b.Points {
+			if got += fmt.Sprint(p.Explicit.Counts); !p.Provisional {
+				t.Errorf("Add(%+v) = %+v, want a provisional point", c, p)
+			}
+		}
+		if f.commit(b); got != c.want {
+			t.Errorf("Add(%+v) has the counts %q", c, got)
+		}
+	}
+}
+
+func TestAssembler_HoldsANewHistogramWhileItsTargetIsStalled(t *testing.T) {
+	f := settledFixture(t)
+	f.send(1, "1=0 inf=0 sum=0", "")
+	f.Add(samples(labelSet(1), 1, "1=1 inf=1"), nil, f.now)
+	f.wait(time.Minute, "")
+	f.send(1, "2=0", "1:[1 2][0 0 0]0")
+	f.wait(time.Second, "")
+	f.Add(samples(labelSet(1), 1, "2=1"), nil, f.now)
+	f.wait(settleTime, "1:[1 2][1 0 0]")
+}
+
+func TestAssembler_BoundsItsMemory(t *testing.T) {
+	f := settledFixture(t)
+	f.MaxBytes = 64 << 10
+	add := func(set int, text string) {
+		b := f.Add(samples(labelSet(set), 1, text), nil, f.now)
+		if f.commit(b); b.SizeBytes > f.MaxBytes+1<<10 {
+			t.Fatalf("%d bytes, want about %d at most", b.SizeBytes, f.MaxBytes)
+		}
+	}
+	for set := range 2*maxOrphans + 1 {
+		add(1+set, "sum=1")
+	}
+	if n := len(f.orphans.newer) + len(f.orphans.older); n > 2*maxOrphans {
+		t.Errorf("%d orphans, want at most %d", n, 2*maxOrphans)
+	}
+	f.wantEvents(Evicted, 0)
+
+	for set := range 200 {
+		add(1+set, "1=1 inf=1")
+	}
+	f.wantEvents(Evicted, 1)
+	if f.counts[Overflow] == 0 {
+		t.Error("no sample was dropped")
+	}
+	if b := f.Due(f.now.Add(settleTime)); len(b.Points) < 40 {
+		t.Errorf("Due = %d points, want the 40 or more that were admitted", len(b.Points))
+	}
+}
+
+func TestAssembler_BoundsOneHistogram(t *testing.T) {
+	f := newFixture(t)
+	var in Input
+	for i := range maxEdges + 1 {
+		in.Samples = append(in.Samples, Sample{Series: labelSet(0), At: scrapeTime(0), Edge: float64(i)})
+	}
+	for k := range maxPending + 1 {
+		in.Samples = append(in.Samples, Sample{Series: labelSet(1), At: scrapeTime(1 + k)})
+	}
+	in.Samples = append(in.Samples, Sample{Series: labelSet(0), At: scrapeTime(0), Edge: math.Inf(1)})
+	f.commit(f.Add(in, nil, noon))
+	f.wantEvents(Overflow, 2)
+	if b := f.Due(noon.Add(settleTime)); len(b.Points) != 1 || len(b.Points[0].Explicit.Edges) != maxEdges {
+		t.Errorf("Due = %d points, want one with %d edges", len(b.Points), maxEdges)
+	}
+}
+
+func TestAssembler_EstimatesItsMemory(t *testing.T) {
+	heap := func() int {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return int(m.HeapAlloc)
+	}
+	const n = 2000
+	for _, groups := range []int{1, n} {
+		a, before := new(Assembler), heap()
+		for set := range n {
+			s := labelSet(set)
+			s.Stream.Group = uint32(set % groups)
+			a.Add(samples(s, 0, "1=0 2=0 3=0 4=0 5=0 6=0 7=0 8=0 9=0 10=0 11=0 inf=0 sum=0"), nil, noon)
+		}
+		if got := heap() - before; got > a.sizeBytes*11/10 || got < a.sizeBytes*2/3 {
+			t.Errorf("%d groups: a histogram takes %d bytes, and is estimated at %d", groups, got/n, a.sizeBytes/n)
+		}
+	}
+}

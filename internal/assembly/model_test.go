@@ -1,0 +1,155 @@
+package assembly
+
+import (
+	"cmp"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+)
+
+// cluster stands for the replicated state: it applies points with a stream.Session.
+type cluster struct {
+	t           *testing.T
+	checkpoints map[stream.Key][]byte
+	counted     uint64
+}
+
+func (c *cluster) Read(keys []stream.Key) (values [][]byte, _ error) {
+	for _, k := range keys {
+		values = append(values, c.checkpoints[k])
+	}
+	return values, nil
+}
+
+func (c *cluster) StreamGroup(uint64, uint32, int) (members []stream.Member, _ int) {
+	for k := range c.checkpoints {
+		if !stream.IsSenderKey(k) {
+			members = append(members, stream.Member{Key: k, Sender: 1})
+		}
+	}
+	return members, len(members)
+}
+
+func (c *cluster) StreamFamily(uint64, int) ([]stream.Member, int) { return nil, 0 }
+func (c *cluster) ForgottenMs() int64                              { return 0 }
+
+func (c *cluster) layouts(keys []stream.Key) map[stream.Key]stream.Layout {
+	layouts := make(map[stream.Key]stream.Layout)
+	for _, k := range keys {
+		if checkpoint := c.checkpoints[k]; checkpoint != nil {
+			layouts[k] = stream.LayoutOf(checkpoint)
+		}
+	}
+	return layouts
+}
+
+func (c *cluster) commit(b *Batch, now time.Time) {
+	for _, p := range b.Points {
+		st, err := stream.NewSession(c, now, b.Heard).Open(p.Stream, c.checkpoints[p.Stream.Key], p.Point)
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		r, err := st.Next(p.Point)
+		if err := cmp.Or(err, r.Invalid); err != nil {
+			c.t.Fatal(err)
+		}
+		if st.Accept(r); r.Adds != nil {
+			c.counted += r.Adds.Count()
+		}
+		change, err := st.Change()
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		if change.Sender != nil {
+			change.Writes = append(change.Writes, *change.Sender)
+		}
+		for _, w := range change.Writes {
+			c.checkpoints[w.Key] = w.After
+		}
+	}
+}
+
+// shard is a queue of Prometheus. It sends in order, but stalls now and then.
+type shard struct {
+	queue   []Sample
+	resumes int // second
+}
+
+// Two replicas with four shards each scrape a target whose label sets appear over time. Shards
+// stall for several scrapes, requests are repeated, commits fail with or without effect, and
+// the leader changes. Every value since the first scrape counts once, from complete scrapes.
+func TestAssembler_CountsLikeTheSender(t *testing.T) {
+	const (
+		seconds  = 900
+		quiet    = 200 // seconds without faults at the beginning and at the end
+		sets     = 6
+		maxStall = 60 // seconds
+	)
+	edges := []float64{1, 2, 3, 4, 5, math.Inf(1)}
+	for seed := range uint64(16) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		c := &cluster{t: t, checkpoints: make(map[stream.Key][]byte)}
+		var a Assembler
+		var shards [2][4]shard
+		var counts [sets][6]float64
+		var observed uint64
+		born := [sets]int{0, 0, 20, 300, 450, 600}
+		counts[0] = [6]float64{7, 7, 7, 7, 7, 7} // history
+		for second := range seconds {
+			now, faults := noon.Add(time.Duration(second)*time.Second), second > quiet && second < seconds-quiet
+			if set := random.IntN(sets); second > born[set] && second < seconds-quiet {
+				for i := random.IntN(len(edges)); i < len(edges); i++ {
+					counts[set][i]++
+				}
+				observed++
+			}
+			commit := func(b *Batch) {
+				for _, p := range b.Points {
+					if len(p.Explicit.Counts) != len(edges) && !p.Provisional {
+						t.Errorf("seed %d: a point at second %d has only the edges %v", seed, second, p.Explicit.Edges)
+					}
+				}
+				fails := faults && random.IntN(10) == 0
+				if !fails || random.IntN(2) == 0 {
+					c.commit(b, now)
+				}
+				a.Finish(b, fails)
+			}
+			for replica := range shards {
+				for set := 0; second%15 == 7*replica && set < sets && born[set] <= second; set++ {
+					s := labelSet(set)
+					s.Replica += uint64(replica)
+					for i, le := range edges {
+						q := &shards[replica][(set+i)%4]
+						q.queue = append(q.queue, Sample{Series: s, Edge: le, Value: counts[set][i], At: now.UnixNano()})
+					}
+				}
+				for i := range shards[replica] {
+					q := &shards[replica][i]
+					if second < q.resumes {
+						continue
+					}
+					in := Input{Samples: slices.Clone(q.queue)}
+					commit(a.Add(in, c.layouts(a.Unknown(in)), now))
+					if !faults || random.IntN(5) > 0 { // otherwise the response is lost
+						q.queue = nil
+					}
+					if q.resumes = second + 1 + random.IntN(5); faults && random.IntN(100) == 0 {
+						q.resumes += random.IntN(maxStall)
+					}
+				}
+			}
+			commit(a.Due(now))
+			if faults && random.IntN(150) == 0 || second == int(seed) { // also during the first scrapes
+				a.Reset()
+			}
+		}
+		if c.counted != observed {
+			t.Errorf("seed %d: counted %d values, want %d", seed, c.counted, observed)
+		}
+	}
+}
