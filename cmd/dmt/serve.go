@@ -115,6 +115,7 @@ alarms; docs/settings.md the settings; docs/limits.md the limits; docs/security.
 	f.StringVar(&a.otlp.NodeAttribute, "otlp-node", "", "resource `attribute` of OpenTelemetry that names the node (default: the first of host.name, k8s.pod.name, service.instance.id, service.name)")
 	f.StringSliceVar(&a.otlp.ResourceLabels, "otlp-resource-labels", nil, "resource `attributes` of OpenTelemetry to keep as labels, besides the service and the unit")
 	f.BoolVar(&a.otlp.Values, "otlp-values", false, "take gauges and sums of OpenTelemetry too, each point as one value")
+	f.BoolVar(&a.prometheus.IgnoreClassic, "prometheus-ignore-classic", false, "ignore the series of classic histograms in remote writes")
 	f.StringVar(&a.prometheus.NodeLabel, "prometheus-node", remotewrite.DefaultNodeLabel, "`label` of Prometheus that names the node")
 	f.StringSliceVar(&a.prometheus.ReplicaLabels, "prometheus-replica", remotewrite.DefaultReplicaLabels(), "external `labels` that tell the replicas of one Prometheus apart; of these one is heard")
 	a.settings.Flags(cmd)

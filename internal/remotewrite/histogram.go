@@ -23,12 +23,11 @@ const (
 	// staleBits is the NaN that ends a series.
 	staleBits = 0x7ff0000000000002
 
-	// maxZeroThreshold is the magnitude up to which values may pass for zero. It is the
-	// default of Prometheus' client libraries.
-	maxZeroThreshold = 0x1p-128
+	// maxFloatCount bounds a count that is sent as a float, so that it fits an int64.
+	maxFloatCount = 1 << 62
 )
 
-// histogram is a native histogram as it is sent:
+// histogram is a native histogram as both versions send it:
 //
 //	message Histogram {
 //	  oneof count { uint64 count_int = 1; double count_float = 2; }
@@ -45,24 +44,28 @@ const (
 //	  ResetHint reset_hint = 14;
 //	  int64 timestamp = 15; // milliseconds
 //	  repeated double custom_values = 16;
+//	  int64 start_timestamp = 17; // 2.0 only
 //	}
 type histogram struct {
 	count, zeros       uint64
-	floats             bool // its counts are floats, which are not read
+	floats             bool // the counts were sent as floats
+	fractional         bool // one of them is not a whole number of values
 	sum                float64
 	schema             int64
 	zeroThreshold      float64
 	negative, positive buckets
+	custom             buckets // only floats: the upper edges of custom buckets
 	hint               uint64
-	timestamp          int64
+	startMs, timestamp int64
 }
 
-// buckets are counts, each as the difference to the one before, in runs without a gap.
+// buckets are counts in runs without a gap.
 type buckets struct {
 	spans  []span
-	deltas []uint64 // zigzag
+	deltas []uint64 // zigzag, each the difference to the count before
+	floats []uint64 // bits, until readHistogram converts them to deltas
 
-	truncated bool // spans or deltas beyond intake.MaxBuckets were skipped
+	truncated bool // spans or counts beyond intake.MaxBuckets were skipped
 }
 
 // span is a run of buckets:
@@ -74,37 +77,82 @@ type span struct {
 }
 
 func readHistogram(b []byte) (h histogram, err error) {
-	err = eachField(b, func(f field) error {
-		var err error
-		switch {
-		case f.is(1, protowire.VarintType):
-			h.count = f.bits
-		case f.is(2, protowire.Fixed64Type), f.is(7, protowire.Fixed64Type):
-			h.floats = true
-		case f.is(3, protowire.Fixed64Type):
-			h.sum = math.Float64frombits(f.bits)
-		case f.is(4, protowire.VarintType):
-			h.schema = protowire.DecodeZigZag(f.bits)
-		case f.is(5, protowire.Fixed64Type):
-			h.zeroThreshold = math.Float64frombits(f.bits)
-		case f.is(6, protowire.VarintType):
-			h.zeros = f.bits
-		case f.is(8, protowire.BytesType):
-			err = h.negative.addSpan(f.bytes)
-		case f.number == 9:
-			err = h.negative.addDeltas(f)
-		case f.is(11, protowire.BytesType):
-			err = h.positive.addSpan(f.bytes)
-		case f.number == 12:
-			err = h.positive.addDeltas(f)
-		case f.is(14, protowire.VarintType):
-			h.hint = f.bits
-		case f.is(15, protowire.VarintType):
-			h.timestamp = int64(f.bits)
+	if err := eachField(b, h.readField); err != nil {
+		return h, err
+	}
+	for _, b := range []*buckets{&h.negative, &h.positive} {
+		var last uint64
+		for _, bits := range b.floats {
+			n := h.wholeCount(bits)
+			b.deltas, last = append(b.deltas, protowire.EncodeZigZag(int64(n-last))), n
 		}
-		return err
-	})
-	return h, err
+	}
+	return h, nil
+}
+
+func (h *histogram) readField(f field) error {
+	switch {
+	case f.is(1, protowire.VarintType):
+		h.count = f.bits
+	case f.is(2, protowire.Fixed64Type):
+		h.count = h.wholeCount(f.bits)
+	case f.is(3, protowire.Fixed64Type):
+		h.sum = math.Float64frombits(f.bits)
+	case f.is(4, protowire.VarintType):
+		h.schema = protowire.DecodeZigZag(f.bits)
+	case f.is(5, protowire.Fixed64Type):
+		h.zeroThreshold = math.Float64frombits(f.bits)
+	case f.is(6, protowire.VarintType):
+		h.zeros = f.bits
+	case f.is(7, protowire.Fixed64Type):
+		h.zeros = h.wholeCount(f.bits)
+	case f.is(8, protowire.BytesType):
+		return h.negative.addSpan(f.bytes)
+	case f.number == 9:
+		return h.negative.addDeltas(f)
+	case f.number == 10:
+		return h.negative.addFloats(f)
+	case f.is(11, protowire.BytesType):
+		return h.positive.addSpan(f.bytes)
+	case f.number == 12:
+		return h.positive.addDeltas(f)
+	case f.number == 13:
+		return h.positive.addFloats(f)
+	case f.is(14, protowire.VarintType):
+		h.hint = f.bits
+	case f.is(15, protowire.VarintType):
+		h.timestamp = int64(f.bits)
+	case f.number == 16:
+		return h.custom.addFloats(f)
+	case f.is(17, protowire.VarintType):
+		h.startMs = int64(f.bits)
+	}
+	return nil
+}
+
+// wholeCount converts a count that was sent as a float, or marks the histogram as fractional.
+func (h *histogram) wholeCount(bits uint64) uint64 {
+	v := math.Float64frombits(bits)
+	h.floats = true
+	if v != math.Trunc(v) || v < 0 || v > maxFloatCount {
+		h.fractional = true
+		return 0
+	}
+	return uint64(v)
+}
+
+// buckets returns the number of counts and edges.
+func (h *histogram) buckets() int {
+	return len(h.negative.deltas) + len(h.positive.deltas) + len(h.custom.floats)
+}
+
+func (b *buckets) addFloats(f field) (err error) {
+	if len(b.floats)+max(1, len(f.bytes)/8) > intake.MaxBuckets {
+		b.truncated = true
+		return nil
+	}
+	b.floats, err = f.appendFixed64s(b.floats)
+	return err
 }
 
 func (b *buckets) addDeltas(f field) (err error) {
@@ -139,34 +187,34 @@ func (b *buckets) addSpan(from []byte) error {
 	return err
 }
 
-// readSample returns the time of a sample, and whether it is a stale marker:
+// sample is a float sample as both versions send it:
 //
-//	message Sample { double value = 1; int64 timestamp = 2; }
-func readSample(b []byte) (timestamp int64, stale bool, err error) {
+//	message Sample {
+//	  double value = 1;
+//	  int64 timestamp = 2;
+//	  int64 start_timestamp = 3; // 2.0 only
+//	}
+type sample struct {
+	value              float64
+	startMs, timestamp int64
+}
+
+func readSample(b []byte) (s sample, err error) {
 	err = eachField(b, func(f field) error {
-		stale = stale || f.is(1, protowire.Fixed64Type) && f.bits == staleBits
-		if f.is(2, protowire.VarintType) {
-			timestamp = int64(f.bits)
+		switch {
+		case f.is(1, protowire.Fixed64Type):
+			s.value = math.Float64frombits(f.bits)
+		case f.is(2, protowire.VarintType):
+			s.timestamp = int64(f.bits)
+		case f.is(3, protowire.VarintType):
+			s.startMs = int64(f.bits)
 		}
 		return nil
 	})
-	return timestamp, stale, err
+	return s, err
 }
 
-func (h *histogram) isStale() bool { return math.Float64bits(h.sum) == staleBits }
-
-// ignored returns what a histogram is that holds no values measured since a start.
-func (h *histogram) ignored() (Kind, bool) {
-	switch {
-	case h.schema == customBuckets:
-		return CustomBuckets, true
-	case h.hint == gaugeHint:
-		return GaugeHistograms, true
-	case h.floats:
-		return FloatHistograms, true
-	}
-	return 0, false
-}
+func isStale(v float64) bool { return math.Float64bits(v) == staleBits }
 
 // pointTime converts a timestamp to nanoseconds. It returns 0 for one that is out of range.
 func pointTime(ms int64) int64 {
@@ -182,64 +230,110 @@ func (h *histogram) point() (stream.Point, *intake.Refusal) {
 	if p.At = pointTime(h.timestamp); p.At == 0 {
 		return p, errTime
 	}
-	if h.schema < minSchema || h.schema > maxSchema {
-		return p, errSchema
-	}
-	if h.zeros > 0 && !(h.zeroThreshold <= maxZeroThreshold) {
-		return p, errZeros
-	}
 	left := h.count
-	if h.zeros > left {
-		return p, errCount
-	}
-	left -= h.zeros
-	p.Histogram = sketch.Exponential{Scale: int(h.schema), Zeros: h.zeros}
 	var why *intake.Refusal
-	if p.Histogram.Negative, why = h.negative.bins(int(h.schema), &left); why != nil {
-		return p, why
+	if h.schema == customBuckets {
+		p.Explicit, why = h.explicit(&left)
+	} else {
+		p.Histogram, why = h.exponential(&left)
 	}
-	if p.Histogram.Positive, why = h.positive.bins(int(h.schema), &left); why != nil {
-		return p, why
+	if why == nil && left > 0 && !math.IsNaN(h.sum) { // values that are NaN are in the count and in no bucket
+		why = errCount
 	}
-	if left > 0 && !math.IsNaN(h.sum) { // values that are NaN are in the count and in no bucket
-		return p, errCount
+	return p, why
+}
+
+// exponential converts a histogram of a standard schema, and subtracts its values from left.
+func (h *histogram) exponential(left *uint64) (e sketch.Exponential, why *intake.Refusal) {
+	switch {
+	case h.schema < minSchema || h.schema > maxSchema:
+		return e, errSchema
+	case !(h.zeroThreshold >= 0 && h.zeroThreshold <= math.MaxFloat64):
+		return e, errThreshold
+	case h.zeros > *left:
+		return e, errCount
 	}
-	return p, nil
+	*left -= h.zeros
+	e = sketch.Exponential{Scale: int(h.schema), Zeros: h.zeros, ZeroThreshold: h.zeroThreshold, Sum: intake.Finite(h.sum)}
+	if e.Negative, why = h.negative.bins(e.Scale, left); why == nil {
+		e.Positive, why = h.positive.bins(e.Scale, left)
+	}
+	return e, why
+}
+
+// explicit converts a histogram with custom buckets, and subtracts its values from left.
+// The index of a bucket is that of its upper edge, and the one after the last edge is +Inf.
+func (h *histogram) explicit(left *uint64) (*sketch.Explicit, *intake.Refusal) {
+	switch {
+	case h.custom.truncated:
+		return nil, errManyBuckets
+	case h.zeros > 0 || len(h.negative.deltas) > 0:
+		return nil, errCustom
+	}
+	n := len(h.custom.floats)
+	e := &sketch.Explicit{Edges: make([]float64, n), Counts: make([]uint64, n+1), Sum: intake.Finite(h.sum)}
+	below := math.Inf(-1)
+	for i, bits := range h.custom.floats {
+		edge := math.Float64frombits(bits)
+		if !(below < edge && edge <= math.MaxFloat64) {
+			return nil, errCustom
+		}
+		e.Edges[i], below = edge, edge
+	}
+	why := h.positive.each(left, func(index int64, count uint64) bool {
+		if index < 0 || index > int64(n) {
+			return false
+		}
+		e.Counts[index] += count
+		return true
+	})
+	// The classic form has NaN in its +Inf bucket, and the totals of both forms must agree.
+	e.Counts[n] += *left
+	return e, why
 }
 
 // bins returns the buckets that are not empty. The bucket i of Prometheus is (b^(i-1), b^i],
 // which is bin i-1 of a sketch. The first one beyond all floats counts infinite values, which
-// are left out. left is how many of the values of the histogram are not in buckets before.
+// are left out.
 func (b *buckets) bins(schema int, left *uint64) ([]sketch.ExponentialBin, *intake.Refusal) {
-	if b.truncated {
-		return nil, errManyBuckets
-	}
 	infinite := int64(1024) << max(0, schema) >> max(0, -schema)
 	bins := make([]sketch.ExponentialBin, 0, len(b.deltas))
-	deltas, index, count := b.deltas, int64(-1), int64(0)
+	why := b.each(left, func(index int64, count uint64) bool {
+		if index--; index != infinite {
+			bins = append(bins, sketch.ExponentialBin{Index: int32(index), Count: count})
+		}
+		return index == int64(int32(index))
+	})
+	return bins, why
+}
+
+// each calls add for the buckets that are not empty, and subtracts their counts from left.
+// add returns false for an index that is out of range.
+func (b *buckets) each(left *uint64, add func(index int64, count uint64) bool) *intake.Refusal {
+	if b.truncated {
+		return errManyBuckets
+	}
+	deltas, index, count := b.deltas, int64(0), int64(0)
 	for _, s := range b.spans {
 		index += s.offset
 		if s.length > uint64(len(deltas)) {
-			return nil, errBuckets
+			return errBuckets
 		}
 		for _, delta := range deltas[:s.length] {
 			count += protowire.DecodeZigZag(delta) // what overflows is negative, or more than is left
 			if count < 0 || uint64(count) > *left {
-				return nil, errCount
+				return errCount
 			}
 			*left -= uint64(count)
-			if count > 0 && index != infinite {
-				if index != int64(int32(index)) {
-					return nil, errBuckets
-				}
-				bins = append(bins, sketch.ExponentialBin{Index: int32(index), Count: uint64(count)})
+			if count > 0 && !add(index, uint64(count)) {
+				return errBuckets
 			}
 			index++
 		}
 		deltas = deltas[s.length:]
 	}
 	if len(deltas) > 0 {
-		return nil, errBuckets
+		return errBuckets
 	}
-	return bins, nil
+	return nil
 }

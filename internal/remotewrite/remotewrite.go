@@ -1,21 +1,18 @@
-// Package remotewrite reads what Prometheus sends by remote write 1.0: it turns the native
-// histograms of a request into points of streams, and collects a report of what was not
-// taken, and why.
+// Package remotewrite decodes the requests of Prometheus' remote write 1.0 and 2.0. It turns
+// native histograms into points of streams, passes the series of classic histograms on to
+// package assembly, and reports what was ignored or refused.
 //
-// Native histograms are taken as they are, for their buckets are those of a sketch.
-// Everything else that Prometheus sends, like gauges and classic histograms, is ignored and
-// only counted.
-//
-// The package is pure: no clock, no network, no state. Which values a point adds to those
-// counted before, package stream says.
+// The package has no clock, network or state. Package stream decides which values a point
+// adds to those counted before.
 package remotewrite
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/klauspost/compress/snappy"
-	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
@@ -28,6 +25,13 @@ type Options struct {
 
 	// NodeLabel names the node. Empty is instance.
 	NodeLabel string
+
+	// IgnoreClassic ignores the series of classic histograms.
+	IgnoreClassic bool
+
+	// Flat ignores classic histograms, custom buckets and start times, which a cluster below
+	// storage.ClusterFormat3 cannot store.
+	Flat bool
 }
 
 // DefaultReplicaLabels are those that Options.ReplicaLabels has by default.
@@ -43,6 +47,9 @@ const (
 	// maxLabels bounds the labels of a series that are read.
 	maxLabels = 1000
 )
+
+// SampleBytes estimates the memory of a sample until it is committed.
+const SampleBytes = 128
 
 // Unfold returns the request in a body, which Prometheus compresses by snappy in the block
 // format. It allocates nothing for a body that would be longer than limit.
@@ -61,123 +68,176 @@ func Unfold(body []byte, limit int) ([]byte, error) {
 	return b, nil
 }
 
-// Decode reads a request and returns the points taken, in their order, and a report that
-// holds the refusals of others. An error means that the request as a whole cannot be read,
-// and that sending it again does not help.
-//
-//	message WriteRequest { repeated TimeSeries timeseries = 1; repeated MetricMetadata metadata = 3; }
-//	message TimeSeries {
-//	  repeated Label labels = 1;
-//	  repeated Sample samples = 2;
-//	  repeated Exemplar exemplars = 3;
-//	  repeated Histogram histograms = 4;
-//	}
-func Decode(request []byte, o Options) ([]intake.Point, *Report, error) {
+// Request is a decoded request.
+type Request struct {
+	// Points are the native histograms and the stale markers, in their order.
+	Points []intake.Point
+	// Classic holds the samples that may belong to classic histograms.
+	Classic assembly.Input
+	// Report holds the refusals of other histograms.
+	Report *Report
+}
+
+// decoder collects a Request from the series of either version.
+type decoder struct {
+	options Options
+	request Request
+	current timeSeries
+	classic map[string]*classicSeries // by the labels of the histogram
+	key     []byte                    // scratch space for keys of classic
+
+	histogramCount int
+	memory         intake.Estimate
+}
+
+// timeSeries is one series of a request.
+type timeSeries struct {
+	labels     []label
+	samples    []sample
+	histograms [][]byte
+	kind       metricType // 2.0 only
+	startMs    int64      // 2.0 only: applies to samples and histograms without their own
+}
+
+// metricType is the type in the metadata of both versions.
+type metricType uint64
+
+const (
+	gaugeType          metricType = 2
+	gaugeHistogramType metricType = 4
+	summaryType        metricType = 5
+)
+
+// decode runs the reader of one version.
+func decode(o Options, read func(*decoder) error) (*Request, error) {
 	if o.ReplicaLabels == nil {
 		o.ReplicaLabels = DefaultReplicaLabels()
 	}
 	if o.NodeLabel == "" {
 		o.NodeLabel = DefaultNodeLabel
 	}
-	d := decoder{options: o, report: new(Report)}
-	if err := eachField(request, func(f field) error {
-		switch {
-		case f.is(1, protowire.BytesType):
-			return d.timeSeries(f.bytes)
-		case f.is(3, protowire.BytesType):
-			d.report.ignore(Metadata)
-		}
-		return nil
-	}); err != nil {
-		return nil, nil, fmt.Errorf("read the write request: %w", err)
+	d := &decoder{options: o, request: Request{Report: new(Report)}, classic: make(map[string]*classicSeries)}
+	if err := read(d); err != nil {
+		return nil, fmt.Errorf("read the write request: %w", err)
 	}
-	return d.points, d.report, nil
+	return &d.request, nil
 }
 
-// decoder collects the points of a request.
-type decoder struct {
-	options    Options
-	points     []intake.Point
-	report     *Report
-	labels     []label  // of the series at hand
-	histograms [][]byte // likewise
-	endedMs    int64    // likewise: time of the newest stale marker, or 0
-
-	histogramCount int // so far
-	memory         intake.Estimate
+// beginSeries empties the current series, and keeps its buffers.
+func (d *decoder) beginSeries() {
+	t := &d.current
+	*t = timeSeries{labels: t.labels[:0], samples: t.samples[:0], histograms: t.histograms[:0]}
 }
 
-func (d *decoder) timeSeries(b []byte) error {
-	d.labels, d.histograms, d.endedMs = d.labels[:0], d.histograms[:0], 0
-	if err := eachField(b, func(f field) error {
-		switch {
-		case f.is(1, protowire.BytesType) && len(d.labels) < maxLabels:
-			l, err := readLabel(f.bytes)
-			d.labels = append(d.labels, l)
-			return err
-		case f.is(2, protowire.BytesType):
-			timestamp, stale, err := readSample(f.bytes)
-			if stale {
-				d.endedMs = max(d.endedMs, timestamp)
-			} else {
-				d.report.ignore(Samples)
-			}
-			return err
-		case f.is(3, protowire.BytesType):
-			d.report.ignore(Exemplars)
-		case f.is(4, protowire.BytesType):
-			if d.histogramCount++; d.histogramCount > maxHistograms {
-				return intake.ErrTooLarge
-			}
-			d.histograms = append(d.histograms, f.bytes)
-		}
-		return nil
-	}); err != nil || len(d.histograms) == 0 && d.endedMs == 0 {
+func (d *decoder) addSample(b []byte) error {
+	s, err := readSample(b)
+	if err != nil {
 		return err
 	}
-	return d.series()
+	d.current.samples = append(d.current.samples, s)
+	d.request.Report.Written.Samples++
+	return d.memory.Add(SampleBytes)
 }
 
-// series takes the histograms and the stale marker of the series at hand. Prometheus ends
-// a histogram by either type of sample, and sends the same marker for gauges and counters.
-func (d *decoder) series() error {
-	s, seriesRefused := seriesOf(d.labels, d.options)
-	for _, b := range d.histograms {
+func (d *decoder) addHistogram(b []byte) error {
+	if d.histogramCount++; d.histogramCount > maxHistograms {
+		return intake.ErrTooLarge
+	}
+	d.current.histograms = append(d.current.histograms, b)
+	d.request.Report.Written.Histograms++
+	return nil
+}
+
+func (d *decoder) addExemplar() {
+	d.request.Report.ignore(Exemplars, 1)
+	d.request.Report.Written.Exemplars++
+}
+
+// endSeries converts the current series.
+func (d *decoder) endSeries() error {
+	isBucket, err := d.classicSamples()
+	if err != nil {
+		return err
+	}
+	// Prometheus ends a native histogram by either type of sample, and sends the same marker
+	// for gauges and counters.
+	var endedMs int64
+	for _, s := range d.current.samples {
+		if isStale(s.value) && !isBucket {
+			endedMs = max(endedMs, s.timestamp)
+		}
+	}
+	if len(d.current.histograms) == 0 && endedMs == 0 {
+		return nil
+	}
+	return d.nativeHistograms(endedMs)
+}
+
+// nativeHistograms converts the histograms of the current series, and its newest stale marker.
+func (d *decoder) nativeHistograms(endedMs int64) error {
+	t, report := &d.current, d.request.Report
+	if err := d.memory.Add(labelBytes(t.labels)); err != nil {
+		return err
+	}
+	s, seriesRefused := seriesOf(t.labels, d.options)
+	for _, b := range t.histograms {
 		h, err := readHistogram(b)
 		if err != nil {
 			return err
 		}
-		if err := d.memory.Add(int64(len(h.negative.deltas)+len(h.positive.deltas)) * intake.BucketBytes); err != nil {
+		if err := d.memory.Add(int64(h.buckets()) * intake.BucketBytes); err != nil {
 			return err
 		}
-		if h.isStale() {
-			d.endedMs = max(d.endedMs, h.timestamp)
+		if isStale(h.sum) {
+			endedMs = max(endedMs, h.timestamp)
 			continue
 		}
-		if kind, ok := h.ignored(); ok {
-			d.report.ignore(kind)
+		if kind, ok := d.ignoresHistogram(&h, &s); ok {
+			report.ignore(kind, 1)
 			continue
 		}
 		point, why := h.point()
-		if seriesRefused != nil {
-			why = seriesRefused
-		}
-		if why != nil {
-			d.report.refuse(nameOf(d.labels), why)
+		if why = cmp.Or(seriesRefused, why); why != nil {
+			report.Written.Histograms--
+			report.refuse(nameOf(t.labels), why)
 			continue
 		}
-		if err := d.add(&s, point); err != nil {
+		point.Start = d.startTime(h.startMs, point.At)
+		if err := d.addPoint(&s, point); err != nil {
 			return err
 		}
 	}
-	if at := pointTime(d.endedMs); at != 0 && seriesRefused == nil {
-		return d.add(&s, stream.Point{At: at, Cumulative: true, End: true})
+	if at := pointTime(endedMs); at != 0 && seriesRefused == nil {
+		return d.addPoint(&s, stream.Point{At: at, Cumulative: true, End: true})
 	}
 	return nil
 }
 
-func (d *decoder) add(s *series, p stream.Point) error {
-	p.Replica = s.replica
-	d.points = append(d.points, intake.Point{Metric: s.metric, Node: s.node, Stream: s.identity, Point: p})
-	return d.memory.AddPoint(&d.points[len(d.points)-1])
+// ignoresHistogram returns the kind of a histogram that does not count the values of a process.
+func (d *decoder) ignoresHistogram(h *histogram, s *assembly.Series) (Kind, bool) {
+	switch {
+	case h.hint == gaugeHint || d.current.kind == gaugeHistogramType:
+		return GaugeHistograms, true
+	case h.fractional || h.floats && s.Node == "":
+		return ComputedHistograms, true
+	case h.schema == customBuckets && d.options.Flat:
+		return CustomBuckets, true
+	}
+	return 0, false
+}
+
+// startTime returns the start of a point at time at, or 0 if it is unknown. The start is
+// from the clock of the target, which may be ahead of that of Prometheus.
+func (d *decoder) startTime(ownMs, at int64) int64 {
+	if start := pointTime(cmp.Or(ownMs, d.current.startMs)); start < at && !d.options.Flat {
+		return start
+	}
+	return 0
+}
+
+func (d *decoder) addPoint(s *assembly.Series, p stream.Point) error {
+	p.Replica = s.Replica
+	point := intake.Point{Metric: s.Metric, Node: s.Node, Stream: s.Stream, Point: p}
+	d.request.Points = append(d.request.Points, point)
+	return d.memory.AddPoint(&point)
 }

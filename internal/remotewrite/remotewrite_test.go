@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"math"
+	"reflect"
 	"runtime"
 	"slices"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -24,7 +26,21 @@ var noon = time.Date(2026, 12, 20, 12, 0, 0, 0, time.UTC)
 
 // observed is the native histogram of values, as the client library of Prometheus makes it.
 func observed(t testing.TB, factor float64, values ...float64) *dto.Histogram {
-	h := prometheus.NewHistogram(prometheus.HistogramOpts{Name: "x", NativeHistogramBucketFactor: factor})
+	return observe(t, prometheus.HistogramOpts{Name: "x", NativeHistogramBucketFactor: factor}, values)
+}
+
+// observedClassic is observed for the edges 1 and 2.5.
+func observedClassic(t testing.TB, values ...float64) *dto.Histogram {
+	return observe(t, prometheus.HistogramOpts{Name: "x", Buckets: []float64{1, 2.5}}, values)
+}
+
+// lat returns the labels of a native histogram.
+func lat(more ...string) []byte {
+	return writetest.Labels(append([]string{"__name__", "lat", "instance", "a"}, more...)...)
+}
+
+func observe(t testing.TB, o prometheus.HistogramOpts, values []float64) *dto.Histogram {
+	h := prometheus.NewHistogram(o)
 	for _, v := range values {
 		h.Observe(v)
 	}
@@ -35,24 +51,52 @@ func observed(t testing.TB, factor float64, values ...float64) *dto.Histogram {
 	return m.Histogram
 }
 
-func decode(t testing.TB, o Options, series ...[]byte) ([]intake.Point, *Report) {
+// decodeBoth decodes series in both versions, which must agree.
+func decodeBoth(t testing.TB, o Options, series ...[]byte) *Request {
 	t.Helper()
 	body, err := Unfold(writetest.Folded(series...), 1<<20)
 	if err != nil {
 		t.Fatal(err)
 	}
-	points, report, err := Decode(body, o)
+	v1, err := DecodeV1(body, o)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return points, report
+	v2 := decodeV2(t, o, series...)
+	if !reflect.DeepEqual(v1.Points, v2.Points) || !reflect.DeepEqual(v1.Report, v2.Report) || len(v1.Classic.Samples) != len(v2.Classic.Samples) {
+		t.Errorf("DecodeV1 = %+v, but DecodeV2 = %+v", v1, v2)
+	}
+	return v1
+}
+
+func decodeV2(t testing.TB, o Options, series ...[]byte) *Request {
+	t.Helper()
+	r, err := DecodeV2(writetest.RequestV2(series...), o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+func decodePoints(t testing.TB, o Options, series ...[]byte) ([]intake.Point, *Report) {
+	t.Helper()
+	r := decodeBoth(t, o, series...)
+	return r.Points, r.Report
+}
+
+func varintField(n protowire.Number, v uint64) []byte {
+	return protowire.AppendVarint(protowire.AppendTag(nil, n, protowire.VarintType), v)
+}
+
+func doubleField(n protowire.Number, v float64) []byte {
+	return protowire.AppendFixed64(protowire.AppendTag(nil, n, protowire.Fixed64Type), math.Float64bits(v))
 }
 
 // Every value lies in the bin that it was counted in, at every schema.
 func TestDecode_BinsHoldTheirValues(t *testing.T) {
 	for _, factor := range []float64{1.002, 1.01, 1.1, 2, 4, 300, 70000} {
 		for _, v := range []float64{1, 2, 1024, 0.5, 0.3, 7, 1e300, 1e-30, math.MaxFloat64, -1, -2, -0.7, 0} {
-			points, report := decode(t, Options{}, writetest.Histogram(writetest.Labels("__name__", "x", "instance", "a"), noon, observed(t, factor, v, v)))
+			points, report := decodePoints(t, Options{}, writetest.Histogram(writetest.Labels("__name__", "x", "instance", "a"), noon, observed(t, factor, v, v)))
 			if len(points) != 1 || report.Refused != 0 {
 				t.Fatalf("%v at %v: %d points, %s", v, factor, len(points), report.Text())
 			}
@@ -77,7 +121,7 @@ func TestDecode_BinsHoldTheirValues(t *testing.T) {
 func TestDecode_LeavesOutWhatIsNoNumber(t *testing.T) {
 	for _, factor := range []float64{1.002, 1.1, 70000} {
 		h := observed(t, factor, 5, math.Inf(1), math.Inf(-1), math.NaN(), math.MaxFloat64)
-		points, report := decode(t, Options{}, writetest.Histogram(writetest.Labels("__name__", "x", "instance", "a"), noon, h))
+		points, report := decodePoints(t, Options{}, writetest.Histogram(writetest.Labels("__name__", "x", "instance", "a"), noon, h))
 		if len(points) != 1 {
 			t.Fatal(report.Text())
 		}
@@ -91,7 +135,7 @@ func TestDecode_Series(t *testing.T) {
 	h := observed(t, 1.1, 3)
 	of := func(o Options, pairs ...string) intake.Point {
 		t.Helper()
-		points, report := decode(t, o, writetest.Histogram(writetest.Labels(pairs...), noon, h))
+		points, report := decodePoints(t, o, writetest.Histogram(writetest.Labels(pairs...), noon, h))
 		if len(points) != 1 {
 			t.Fatalf("%v: %s", pairs, report.Text())
 		}
@@ -119,7 +163,7 @@ func TestDecode_IgnoresAndRefuses(t *testing.T) {
 	good := observed(t, 1.1, 3)
 	f := func(series []byte, ignored Kind, refused string) {
 		t.Helper()
-		points, report := decode(t, Options{}, series, writetest.Histogram(labels(), noon, good))
+		points, report := decodePoints(t, Options{}, series, writetest.Histogram(labels(), noon, good))
 		if len(points) != 1 {
 			t.Errorf("%d points, want the good one", len(points))
 		}
@@ -132,35 +176,28 @@ func TestDecode_IgnoresAndRefuses(t *testing.T) {
 			t.Errorf("%q, want %q", text, refused)
 		}
 	}
-	field := func(n protowire.Number, kind protowire.Type, v uint64) []byte {
-		b := protowire.AppendTag(nil, n, kind)
-		if kind == protowire.Fixed64Type {
-			return protowire.AppendFixed64(b, v)
-		}
-		return protowire.AppendVarint(b, v)
-	}
 	f(writetest.Sample(labels(), noon, 1), Samples, "")
 	for _, stale := range [][]byte{
 		writetest.Sample(labels(), noon, math.Float64frombits(staleBits)),
-		writetest.Histogram(labels(), noon, good, field(3, protowire.Fixed64Type, staleBits)...),
+		writetest.Histogram(labels(), noon, good, doubleField(3, math.Float64frombits(staleBits))...),
 	} {
-		points, report := decode(t, Options{}, stale, writetest.Histogram(labels(), noon, good))
+		points, report := decodePoints(t, Options{}, stale, writetest.Histogram(labels(), noon, good))
 		if len(points) != 2 || !points[0].End || points[0].At != points[1].At || points[0].Stream.Key != points[1].Stream.Key || report.Ignored != [Kinds]uint64{} {
 			t.Errorf("Decode(stale marker) = %+v, ignored %v, want the end of the good stream", points, report.Ignored)
 		}
 	}
-	f(writetest.Histogram(labels(), noon, good, field(14, protowire.VarintType, gaugeHint)...), GaugeHistograms, "")
-	f(writetest.Histogram(labels(), noon, good, field(2, protowire.Fixed64Type, 0)...), FloatHistograms, "")
-	f(writetest.Histogram(labels(), noon, good, field(4, protowire.VarintType, protowire.EncodeZigZag(customBuckets))...), CustomBuckets, "")
+	f(writetest.Histogram(labels(), noon, good, varintField(14, gaugeHint)...), GaugeHistograms, "")
+	f(writetest.Histogram(labels(), noon, good, doubleField(2, 0.5)...), ComputedHistograms, "")
+	f(writetest.Histogram(writetest.Labels("__name__", "lat"), noon, good, doubleField(2, 1)...), ComputedHistograms, "")
 
-	f(writetest.Histogram(labels(), noon, good, field(4, protowire.VarintType, protowire.EncodeZigZag(9))...), Kinds, "1 like lat: the schema")
-	f(writetest.Histogram(labels(), noon, good, field(1, protowire.VarintType, 7)...), Kinds, "the count")
-	f(writetest.Histogram(labels(), noon, good, field(12, protowire.VarintType, 7)...), Kinds, "the buckets")
+	f(writetest.Histogram(labels(), noon, good, varintField(4, protowire.EncodeZigZag(9))...), Kinds, "1 like lat: the schema")
+	f(writetest.Histogram(labels(), noon, good, varintField(1, 7)...), Kinds, "the count")
+	f(writetest.Histogram(labels(), noon, good, varintField(12, 7)...), Kinds, "the buckets")
 	f(writetest.Histogram(labels(), time.UnixMilli(-1), good), Kinds, "the time")
 	f(writetest.Histogram(writetest.Labels("__name__", "lat\nx"), noon, good), Kinds, "1 like lat x: there is no label instance")
 	f(writetest.Histogram(writetest.Labels("__name__", "lat", "instance", "a", "b", strings.Repeat("x", 257)), noon, good), Kinds, "a label has more")
 	wide := observed(t, 1.1, 0)
-	*wide.ZeroThreshold = 1e-3
+	*wide.ZeroThreshold = -1e-3
 	f(writetest.Histogram(labels(), noon, wide), Kinds, "zero threshold")
 }
 
@@ -181,12 +218,12 @@ func TestDecode_BoundsWhatItReads(t *testing.T) {
 	for range maxHistograms + 1 {
 		series = append(series, 4<<3|2, 0) // an empty one
 	}
-	if _, _, err := Decode(writetest.Request(series), Options{}); !errors.Is(err, intake.ErrTooLarge) {
+	if _, err := DecodeV1(writetest.Request(series), Options{}); !errors.Is(err, intake.ErrTooLarge) {
 		t.Errorf("%v, want ErrTooLarge", err)
 	}
 	h := observed(t, 1.1, 3)
 	h.PositiveDelta = make([]int64, intake.MaxBuckets)
-	if _, _, err := Decode(bytes.Repeat(writetest.Request(writetest.Histogram(nil, noon, h)), 100), Options{}); !errors.Is(err, intake.ErrTooLarge) {
+	if _, err := DecodeV1(bytes.Repeat(writetest.Request(writetest.Histogram(nil, noon, h)), 100), Options{}); !errors.Is(err, intake.ErrTooLarge) {
 		t.Errorf("%v, want ErrTooLarge", err)
 	}
 }
@@ -196,15 +233,19 @@ func TestDecode_RejectsHugeHistogramsBeforeAllocating(t *testing.T) {
 	for name, fields := range map[string][]byte{
 		"spans":           bytes.Repeat([]byte{11<<3 | 2, 0}, 1<<20),
 		"unpacked deltas": bytes.Repeat([]byte{12 << 3, 0}, 1<<20),
+		"float counts":    append([]byte{13<<3 | 2, 0x80, 0x80, 0x40}, make([]byte, 1<<20)...),
 		"packed deltas":   append([]byte{12<<3 | 2, 0x80, 0x80, 0x40}, make([]byte, 1<<20)...),
 	} {
 		request := writetest.Request(writetest.Histogram(labels, noon, h, fields...), writetest.Histogram(labels, noon, h))
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		points, report, err := Decode(request, Options{})
+		r, err := DecodeV1(request, Options{})
 		runtime.ReadMemStats(&after)
-		if err != nil || len(points) != 1 || report.Refused != 1 || report.Tally()[0].Reason != "too_many_buckets" {
-			t.Errorf("Decode(%s) = %d points, %+v, %v, want one point and too_many_buckets", name, len(points), report, err)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if points, report := r.Points, r.Report; len(points) != 1 || report.Refused != 1 || report.Tally()[0].Reason != "too_many_buckets" {
+			t.Errorf("Decode(%s) = %d points, %+v, want one point and too_many_buckets", name, len(points), report)
 		}
 		if got := after.TotalAlloc - before.TotalAlloc; got > 8<<20 {
 			t.Errorf("Decode(%s) allocated %d MiB, want at most 8", name, got>>20)
@@ -212,28 +253,107 @@ func TestDecode_RejectsHugeHistogramsBeforeAllocating(t *testing.T) {
 	}
 }
 
-// FuzzDecode gives Decode any request. Each point that it takes has bins which add up.
+func TestDecode_KeepsSumAndZeroThreshold(t *testing.T) {
+	h := observed(t, 1.1, 0, 3)
+	*h.ZeroThreshold = 1e-3
+	points, _ := decodePoints(t, Options{}, writetest.Histogram(lat(), noon, h), writetest.Histogram(lat(), noon, observed(t, 1.1, math.Inf(1))))
+	if got := points[0].Histogram; got.Sum == nil || *got.Sum != 3 || got.ZeroThreshold != 1e-3 || got.Zeros != 1 {
+		t.Errorf("Decode = %+v, want the sum 3 and one value up to 0.001", got)
+	}
+	if sum := points[1].Histogram.Sum; sum != nil {
+		t.Errorf("Decode(infinite value) has the sum %v, want none", *sum)
+	}
+}
+
+func TestDecode_CountsWholeFloats(t *testing.T) {
+	h := observed(t, 2, -3, 0, 1, 1, 2)
+	want, _ := decodePoints(t, Options{}, writetest.Histogram(lat(), noon, h))
+	h.NegativeDelta, h.PositiveDelta = nil, nil
+	floats := slices.Concat(doubleField(2, 5), doubleField(7, 1), doubleField(10, 1), doubleField(13, 2), doubleField(13, 1))
+	if got, report := decodePoints(t, Options{}, writetest.Histogram(lat(), noon, h, floats...)); !reflect.DeepEqual(got, want) {
+		t.Errorf("Decode(float histogram) = %+v, %q, want %+v", got, report.Text(), want)
+	}
+	for _, count := range []float64{0.5, -1, 1e30, math.NaN()} {
+		if _, report := decodePoints(t, Options{}, writetest.Histogram(lat(), noon, h, doubleField(13, count)...)); report.Ignored[ComputedHistograms] != 1 {
+			t.Errorf("Decode(count %v) = %+v, want it ignored", count, report)
+		}
+	}
+}
+
+func TestDecode_CustomBuckets(t *testing.T) {
+	h := observedClassic(t, 0.5, 1, 7, 7, math.NaN())
+	points, _ := decodePoints(t, Options{IgnoreClassic: true}, writetest.CustomBuckets(lat(), noon, observedClassic(t, 0.5, 1, 7)), writetest.CustomBuckets(lat(), noon, h))
+	for i, want := range []*sketch.Explicit{
+		{Edges: []float64{1, 2.5}, Counts: []uint64{2, 0, 1}, Sum: new(8.5)},
+		{Edges: []float64{1, 2.5}, Counts: []uint64{2, 0, 3}},
+	} {
+		if !reflect.DeepEqual(points[i].Explicit, want) || points[i].Classic {
+			t.Errorf("Decode = %+v, want %+v", points[i].Explicit, want)
+		}
+	}
+	if _, report := decodePoints(t, Options{Flat: true}, writetest.CustomBuckets(lat(), noon, h)); report.Ignored[CustomBuckets] != 1 {
+		t.Errorf("Decode(Flat) = %+v, want custom buckets ignored", report)
+	}
+	for name, more := range map[string][]byte{
+		"descending edge":    doubleField(16, 2),
+		"infinite edge":      doubleField(16, math.Inf(1)),
+		"zero bucket":        varintField(6, 1),
+		"bucket beyond +Inf": slices.Concat([]byte{11<<3 | 2, 2}, varintField(2, 1), varintField(12, 0), varintField(1, 8)),
+	} {
+		if _, report := decodePoints(t, Options{}, writetest.CustomBuckets(lat(), noon, h, more...)); report.Refused != 1 || report.Tally()[0].Reason != "bad_buckets" {
+			t.Errorf("Decode(%s) = %+v, want bad_buckets", name, report)
+		}
+	}
+}
+
+func fuzzSeeds(t testing.TB) [][][]byte {
+	labels := func() []byte { return lat("prometheus_replica", "b") }
+	return [][][]byte{
+		{writetest.Sample(labels(), noon, 1)},
+		{writetest.Histogram(labels(), noon, observed(t, 1.1, 1, 2, 3, -5, 0, math.Inf(1)))},
+		{writetest.Histogram(labels(), noon, observed(t, 70000, 1, 1e300), doubleField(13, 1)...)},
+		{writetest.CreatedV2(writetest.TypeV2(writetest.CustomBuckets(labels(), noon, observedClassic(t, 1, 3)), 3), noon.Add(-time.Hour))},
+		writetest.Classic("lat", noon, observedClassic(t, 1, 3), "instance", "a"),
+	}
+}
+
 func FuzzDecode(f *testing.F) {
-	labels := writetest.Labels("__name__", "lat", "instance", "a", "prometheus_replica", "b")
-	f.Add(writetest.Request(writetest.Sample(labels, noon, 1)))
-	f.Add(writetest.Request(writetest.Histogram(labels, noon, observed(f, 1.1, 1, 2, 3, -5, 0, math.Inf(1)))))
-	f.Add(writetest.Request(writetest.Histogram(labels, noon, observed(f, 70000, 1, 1e300))))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		points, report, err := Decode(b, Options{})
-		if (err == nil) == (report == nil) {
-			t.Errorf("%v and %v", report, err)
-		}
-		for _, p := range points {
-			sum := p.Histogram.Zeros
-			for _, bin := range slices.Concat(p.Histogram.Negative, p.Histogram.Positive) {
-				if bin.Count == 0 || bin.Count > math.MaxUint64-sum {
-					t.Errorf("%d values after %d", bin.Count, sum)
-				}
-				sum += bin.Count
+	for _, series := range fuzzSeeds(f) {
+		f.Add(writetest.Request(series...))
+	}
+	f.Fuzz(func(t *testing.T, b []byte) { checkDecoded(t, DecodeV1, b) })
+}
+
+func FuzzDecodeV2(f *testing.F) {
+	for _, series := range fuzzSeeds(f) {
+		f.Add(writetest.RequestV2(series...))
+	}
+	f.Fuzz(func(t *testing.T, b []byte) { checkDecoded(t, DecodeV2, b) })
+}
+
+// checkDecoded checks that the points of any request, also the assembled ones, are well formed.
+func checkDecoded(t *testing.T, decode func([]byte, Options) (*Request, error), b []byte) {
+	r, err := decode(b, Options{})
+	if err != nil {
+		return
+	}
+	if w := r.Report.Written; max(w.Samples, w.Histograms, w.Exemplars) > uint64(len(b)) {
+		t.Errorf("%d bytes have written %+v", len(b), w)
+	}
+	var a assembly.Assembler
+	for _, p := range slices.Concat(r.Points, a.Add(r.Classic, nil, noon).Points, a.Due(noon.Add(time.Hour)).Points) {
+		sum := p.Histogram.Zeros
+		for _, bin := range slices.Concat(p.Histogram.Negative, p.Histogram.Positive) {
+			if bin.Count == 0 || bin.Count > math.MaxUint64-sum {
+				t.Errorf("%d values after %d", bin.Count, sum)
 			}
-			if p.Replica == 0 || p.Node == "" || p.Metric == "" {
-				t.Errorf("%+v", p)
-			}
+			sum += bin.Count
 		}
-	})
+		if e := p.Explicit; e != nil && (len(e.Counts) != len(e.Edges)+1 || !slices.IsSorted(e.Edges)) {
+			t.Errorf("buckets %+v", e)
+		}
+		if p.Replica == 0 || p.Node == "" || p.Metric == "" || p.Start < 0 || p.Start >= p.At {
+			t.Errorf("%+v", p)
+		}
+	}
 }

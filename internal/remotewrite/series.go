@@ -6,8 +6,7 @@ import (
 	"errors"
 	"slices"
 
-	"google.golang.org/protobuf/encoding/protowire"
-
+	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -17,37 +16,24 @@ type label struct{ name, value string }
 
 const nameLabel = "__name__"
 
-// readLabel reads a label:
-//
-//	message Label { string name = 1; string value = 2; }
-func readLabel(b []byte) (l label, err error) {
-	err = eachField(b, func(f field) error {
-		switch {
-		case f.is(1, protowire.BytesType):
-			l.name = string(f.bytes)
-		case f.is(2, protowire.BytesType):
-			l.value = string(f.bytes)
-		}
-		return nil
-	})
-	return l, err
-}
+func nameOf(labels []label) string { return valueOf(labels, nameLabel) }
 
-func nameOf(labels []label) string {
+func valueOf(labels []label, name string) string {
 	for _, l := range labels {
-		if l.name == nameLabel {
+		if l.name == name {
 			return l.value
 		}
 	}
 	return ""
 }
 
-// series is what labels say about a series.
-type series struct {
-	metric   window.Metric
-	node     string
-	identity stream.Identity
-	replica  uint64 // never 0
+// labelBytes returns the length of all names and values. The symbols of remote write 2.0 let
+// it exceed the size of the request, so it is charged before the labels are hashed.
+func labelBytes(labels []label) (n int64) {
+	for _, l := range labels {
+		n += int64(len(l.name) + len(l.value))
+	}
+	return n
 }
 
 // keyVersion begins every key, and tells them from those of other protocols. Another one
@@ -62,7 +48,7 @@ var targetLabels = []string{"job", DefaultNodeLabel, "cluster", "datacenter", "e
 // seriesOf reads the labels of a series. The one that names the node is no label of the
 // metric. Nor is instance, where another one names the node: each instance would be a metric
 // of its own.
-func seriesOf(labels []label, o Options) (s series, why *intake.Refusal) {
+func seriesOf(labels []label, o Options) (s assembly.Series, why *intake.Refusal) {
 	labels = slices.Clone(labels)
 	slices.SortStableFunc(labels, func(a, b label) int { return cmp.Compare(a.name, b.name) })
 	key, process, replica := appendText(nil, keyVersion), []byte(nil), []byte(nil)
@@ -85,7 +71,7 @@ func seriesOf(labels []label, o Options) (s series, why *intake.Refusal) {
 		}
 		switch l.name {
 		case o.NodeLabel:
-			s.node = l.value
+			s.Node = l.value
 		case nameLabel:
 			name = l.value
 		case DefaultNodeLabel:
@@ -94,19 +80,19 @@ func seriesOf(labels []label, o Options) (s series, why *intake.Refusal) {
 		}
 	}
 	k := intake.StreamKey(process, key)
-	s.identity = stream.Identity{Key: k, Legacy: k, Sender: &stream.Sender{ID: intake.Hash(target)}, Group: intake.GroupHash([]byte(name))}
-	s.replica = intake.Hash(replica)
-	if s.node == "" {
+	s.Stream = stream.Identity{Key: k, Legacy: k, Sender: &stream.Sender{ID: intake.Hash(target)}, Group: intake.GroupHash([]byte(name))}
+	s.Replica = intake.Hash(replica)
+	if s.Node == "" {
 		return s, noNode(o.NodeLabel)
 	}
-	if err := window.CheckNode(s.node); err != nil {
+	if err := window.CheckNode(s.Node); err != nil {
 		return s, intake.NewRefusal("bad_node", "the label "+o.NodeLabel+" cannot name a node: "+err.Error())
 	}
 	if len(of) > window.MaxLabels {
 		return s, errManyLabels
 	}
 	var err error
-	if s.metric, err = intake.Metric(name, of); err != nil {
+	if s.Metric, err = intake.Metric(name, of); err != nil {
 		if errors.Is(err, intake.ErrTag) {
 			return s, errLabel
 		}

@@ -1,7 +1,9 @@
 package remotewrite
 
 import (
+	"encoding/binary"
 	"errors"
+	"slices"
 
 	"google.golang.org/protobuf/encoding/protowire"
 )
@@ -64,4 +66,19 @@ func (f field) appendVarints(to []uint64) ([]uint64, error) {
 		return to, nil
 	}
 	return nil, errors.New("a repeated number of another type")
+}
+
+// appendFixed64s is appendVarints for the bits of a repeated double.
+func (f field) appendFixed64s(to []uint64) ([]uint64, error) {
+	switch {
+	case f.kind == protowire.Fixed64Type:
+		return append(to, f.bits), nil
+	case f.kind != protowire.BytesType || len(f.bytes)%8 != 0:
+		return nil, errors.New("a repeated double of another type or length")
+	}
+	to = slices.Grow(to, len(f.bytes)/8)
+	for b := range slices.Chunk(f.bytes, 8) {
+		to = append(to, binary.LittleEndian.Uint64(b))
+	}
+	return to, nil
 }

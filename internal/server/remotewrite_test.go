@@ -29,13 +29,17 @@ func startProcess(t testing.TB) process {
 	return process{t, prometheus.NewHistogram(prometheus.HistogramOpts{Name: "lat", NativeHistogramBucketFactor: 1.1})}
 }
 
-// scrape is the series that a replica sends of the process.
-func (p process) scrape(node, replica string, at time.Time) []byte {
+func (p process) state() *dto.Histogram {
 	var m dto.Metric
 	if err := p.Write(&m); err != nil {
 		p.t.Error(err)
 	}
-	return writetest.Histogram(writetest.Labels("__name__", "lat", "instance", node, "job", "web", "prometheus_replica", replica), at, m.Histogram)
+	return m.Histogram
+}
+
+// scrape is the series that a replica sends of the process.
+func (p process) scrape(node, replica string, at time.Time) []byte {
+	return writetest.Histogram(writetest.Labels("__name__", "lat", "instance", node, "job", "web", "prometheus_replica", replica), at, p.state())
 }
 
 // write sends a body as Prometheus does, and returns status and answer. Headers are pairs
@@ -90,7 +94,7 @@ func TestRemoteWrite_Answers(t *testing.T) {
 		f(400, "1 histogram was refused, and the others counted. 1 like lat: there is no label instance",
 			writetest.Folded(p.scrape("", "a", now), p.scrape("web-1", "a", now)))
 
-		f(415, "protobuf_message", writetest.Folded(next), "Content-Type", "application/x-protobuf;proto=io.prometheus.write.v2.Request", "X-Prometheus-Remote-Write-Version", "2.0.0")
+		f(415, "io.prometheus.write.v2.Request", writetest.Folded(next), "Content-Type", "application/x-protobuf;proto=io.prometheus.write.v3.Request")
 		f(204, "", writetest.Folded(next), "Content-Type", "application/x-protobuf;proto=prometheus.WriteRequest")
 		f(415, "application/x-protobuf", writetest.Folded(next), "Content-Type", "application/json")
 		f(415, "snappy", writetest.Folded(next), "Content-Encoding", "gzip")

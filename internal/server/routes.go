@@ -92,16 +92,15 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 func (s *Server) protocolRoutes(o Options, options connect.HandlerOption) []route.Route {
 	const otlpProcedure = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export"
 	otlp := ingest.OTLP(o.OTLP, s.metrics)
-	remoteWrite := ingest.RemoteWrite(o.RemoteWrite, s.metrics, s.log)
-	post := func(pattern, name string, p ingest.Protocol, writeError route.ErrorWriter, payload string) route.Route {
-		h := httpjson.RequirePost(payload, s.ingester.HTTPHandler(p))
+	post := func(pattern, name string, h http.Handler, writeError route.ErrorWriter, payload string) route.Route {
+		h = httpjson.RequirePost(payload, h)
 		return route.Route{Pattern: pattern, Permission: route.Write, Kind: route.Ingest, Protocol: name, Handler: h, WriteError: writeError}
 	}
 	return []route.Route{
 		{Pattern: otlpProcedure, Permission: route.Write, Kind: route.Ingest, Protocol: "otlp", Handler: s.ingester.GRPCHandler(otlp, otlpProcedure, options)},
-		post("/v1/metrics", "otlp", otlp, route.WriteTextError, "metrics by OTLP, as an exporter of OpenTelemetry does"),
-		post("/api/v1/write", "remote_write", remoteWrite, remoteWrite.WriteError,
-			"samples by remote write 1.0, as Prometheus does with this address as url of a remote_write"),
+		post("/v1/metrics", "otlp", s.ingester.HTTPHandler(otlp), route.WriteTextError, "metrics by OTLP, as an exporter of OpenTelemetry does"),
+		post("/api/v1/write", "remote_write", s.ingester.RemoteWriteHandler(o.RemoteWrite), ingest.WriteRemoteWriteError,
+			"samples by remote write, as Prometheus does with this address as url of a remote_write"),
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"context"
 	"sync"
 
+	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
@@ -22,6 +23,9 @@ type Config struct {
 	Limiter   *validate.Limiter
 	Metrics   *metrics.Metrics
 	Errors    rpcerr.Mapper
+
+	// MemoryScale multiplies the memory for the assembly of classic histograms. Zero means 1.
+	MemoryScale float64
 
 	// CallerByName returns the holder of the named token, or nil.
 	CallerByName func(name string) *auth.Caller
@@ -41,6 +45,7 @@ type Ingester struct {
 	toLog     *coalescer // used while leading
 	producers producerPool
 	quota     nodeQuota
+	assembler assembly.Assembler // used while leading
 
 	forgetting chan struct{} // holds a token while streams are chosen and forgotten
 	stop       context.CancelFunc
@@ -53,6 +58,7 @@ func New(cfg Config) *Ingester {
 		node: cfg.Node, forwarder: cfg.Forwarder, limiter: cfg.Limiter, metrics: cfg.Metrics, errs: cfg.Errors, callerByName: cfg.CallerByName,
 		protocols:  make(map[string]Protocol),
 		producers:  producerPool{now: cfg.Node.Now},
+		assembler:  assembly.Assembler{MaxBytes: int(cfg.MemoryScale * assembly.DefaultMaxBytes)},
 		forgetting: make(chan struct{}, 1),
 	}
 	in.toLeader = newCoalescer(in.withRecover(in.forwardRequests), 0)
@@ -60,6 +66,7 @@ func New(cfg Config) *Ingester {
 	var ctx context.Context
 	ctx, in.stop = context.WithCancel(context.Background())
 	in.background.Go(func() { in.expireStreams(ctx) })
+	in.background.Go(func() { in.assembleClassic(ctx) })
 	return in
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -70,9 +71,11 @@ type pointCommit struct {
 }
 
 // commitPoints stores points on the leader and reports the outcome of each.
-// token names the sender's token if that is scoped.
-func (in *Ingester) commitPoints(ctx context.Context, token string, points []intake.Point, report Report) error {
+// token names the sender's token if that is scoped. heard may add streams to those of the
+// points; see stream.NewSession.
+func (in *Ingester) commitPoints(ctx context.Context, token string, points []intake.Point, heard map[stream.Key]int64, report Report) error {
 	c := pointCommit{in: in, report: report, legacy: !in.node.FormatEnabled(storage.ClusterFormat2), heard: make(map[stream.Key]int64)}
+	maps.Copy(c.heard, heard)
 	if token != "" {
 		sender := in.callerByName(token)
 		points = slices.DeleteFunc(points, func(p intake.Point) bool {

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
@@ -151,8 +152,14 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	if err != nil {
 		return nil, err
 	}
-	memory.Shrink(intake.SizeOf(points))
-	if err := in.commitPoints(ctx, req.GetToken(), points, report); err != nil {
+	if write, ok := report.(*remoteWriteReport); ok {
+		memory.Shrink(intake.SizeOf(points) + int64(len(write.classic.Samples))*remotewrite.SampleBytes)
+		err = in.commitRemoteWrite(ctx, req.GetToken(), points, write)
+	} else {
+		memory.Shrink(intake.SizeOf(points))
+		err = in.commitPoints(ctx, req.GetToken(), points, nil, report)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return &dmtv1.PeerExportResponse{Body: report.Finish(), Refusals: tallyToProto(report.Tally())}, nil

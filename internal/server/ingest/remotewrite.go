@@ -1,43 +1,113 @@
 package ingest
 
 import (
+	"cmp"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"mime"
 	"net/http"
-	"strings"
+	"strconv"
 	"sync"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/assembly"
+	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-const remoteWriteName = "remote_write"
+const (
+	remoteWriteName   = "remote_write"
+	remoteWriteV2Name = "remote_write_2"
 
-// RemoteWrite returns version 1.0 of the remote write protocol of Prometheus.
-func RemoteWrite(o remotewrite.Options, m *metrics.Metrics, log *slog.Logger) Protocol {
+	// The values of the proto parameter in Content-Type.
+	messageV1 = "prometheus.WriteRequest"
+	messageV2 = "io.prometheus.write.v2.Request"
+)
+
+// writtenHeaders confirm the samples, histograms and exemplars of a 2.0 request.
+var writtenHeaders = [...]string{
+	"X-Prometheus-Remote-Write-Samples-Written",
+	"X-Prometheus-Remote-Write-Histograms-Written",
+	"X-Prometheus-Remote-Write-Exemplars-Written",
+}
+
+// RemoteWriteHandler registers both versions of Prometheus' remote write, and returns a
+// handler that selects one by Content-Type. Call it before serving requests.
+func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 	logLimit := &logLimiter{}
-	return Protocol{
-		Name: remoteWriteName, Method: "RemoteWrite",
-		Read: readRemoteWrite, Respond: respondRemoteWrite, WriteError: writeRemoteWriteError,
-		Decode: func(p Payload) ([]intake.Point, Report, error) {
-			points, report, err := remotewrite.Decode(p.Body, o)
+	decoder := func(decode func([]byte, remotewrite.Options) (*remotewrite.Request, error), confirms bool) func(Payload) ([]intake.Point, Report, error) {
+		return func(p Payload) ([]intake.Point, Report, error) {
+			o := o
+			o.Flat = !in.node.FormatEnabled(storage.ClusterFormat3)
+			r, err := decode(p.Body, o)
 			switch {
 			case errors.Is(err, intake.ErrTooLarge):
 				return nil, nil, errWriteTooLarge()
 			case err != nil:
 				return nil, nil, invalidBody("%v", err)
 			}
-			return points, &remoteWriteReport{Report: report, metrics: m, log: log, logLimit: logLimit}, nil
-		},
+			return r.Points, &remoteWriteReport{
+				Report: r.Report, classic: r.Classic, confirms: confirms, metrics: in.metrics, log: in.errs.Log, logLimit: logLimit,
+			}, nil
+		}
 	}
+	v1 := in.HTTPHandler(Protocol{
+		Name: remoteWriteName, Method: "RemoteWrite",
+		Read: readRemoteWrite, Decode: decoder(remotewrite.DecodeV1, false), Respond: respondRemoteWrite, WriteError: WriteRemoteWriteError,
+	})
+	v2 := in.HTTPHandler(Protocol{
+		Name: remoteWriteV2Name, Method: "RemoteWrite",
+		Read: in.readRemoteWriteV2, Decode: decoder(remotewrite.DecodeV2, true), Respond: respondRemoteWriteV2, WriteError: WriteRemoteWriteError,
+	})
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if remoteWriteMessage(r.Header) == messageV2 {
+			v2.ServeHTTP(w, r)
+		} else {
+			v1.ServeHTTP(w, r)
+		}
+	})
+}
+
+// remoteWriteMessage returns the protobuf message that Content-Type names, or "" for another type.
+func remoteWriteMessage(h http.Header) string {
+	kind, parameters, err := mime.ParseMediaType(h.Get("Content-Type"))
+	if err != nil || kind != "application/x-protobuf" {
+		return ""
+	}
+	return cmp.Or(parameters["proto"], messageV1)
+}
+
+// readRemoteWriteV2 holds requests back until all members are upgraded. An older leader
+// would take the body for an empty OTLP export and acknowledge it, or reject it for good.
+func (in *Ingester) readRemoteWriteV2(r *http.Request) (Payload, error) {
+	p, err := readRemoteWrite(r)
+	if err == nil && !in.node.FormatEnabled(storage.ClusterFormat3) {
+		detail := api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "content_type", RetryAfterMs: upgradeRetryAfter.Milliseconds()}
+		err = api.Error(connect.CodeUnavailable, detail,
+			"remote write 2.0 is accepted only once all members are upgraded and have a leader; until then set protobuf_message to %s", messageV1)
+	}
+	return p, err
+}
+
+// respondRemoteWriteV2 writes the response for the result of remoteWriteReport.Finish.
+func respondRemoteWriteV2(w http.ResponseWriter, r *http.Request, body []byte) error {
+	result := binread.Reader{Rest: body}
+	for _, name := range writtenHeaders {
+		w.Header().Set(name, strconv.FormatUint(result.Uvarint(name), 10))
+	}
+	if result.Err != nil {
+		return fmt.Errorf("read the leader's response: %w", result.Err)
+	}
+	return respondRemoteWrite(w, r, result.Rest)
 }
 
 // respondRemoteWrite turns rejected histograms into an error, because the
@@ -50,10 +120,15 @@ func respondRemoteWrite(w http.ResponseWriter, _ *http.Request, rejected []byte)
 	return nil
 }
 
-// writeRemoteWriteError writes err for Prometheus, which retries after any 5xx and
+// WriteRemoteWriteError writes err for Prometheus, which retries after any 5xx and
 // drops the data after any 4xx, including 429. A 4xx is therefore used for permanent
 // errors only.
-func writeRemoteWriteError(w http.ResponseWriter, _ *http.Request, err *connect.Error) {
+func WriteRemoteWriteError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
+	if remoteWriteMessage(r.Header) == messageV2 && w.Header().Get(writtenHeaders[0]) == "" {
+		for _, name := range writtenHeaders {
+			w.Header().Set(name, "0")
+		}
+	}
 	status, reason := http.StatusServiceUnavailable, ""
 	if d, ok := api.FromError(err); ok {
 		reason = d.GetReason()
@@ -77,18 +152,16 @@ func writeRemoteWriteError(w http.ResponseWriter, _ *http.Request, err *connect.
 	_, _ = io.WriteString(w, err.Message()) // fails only if the client has disconnected
 }
 
-// checkRemoteWriteHeaders rejects other protocol versions and encodings.
+// checkRemoteWriteHeaders rejects other messages and encodings.
 func checkRemoteWriteHeaders(h http.Header) error {
 	fail := func(field, want, format string, args ...any) error {
 		return api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, field, want), format, args...)
 	}
-	kind, parameters, err := mime.ParseMediaType(h.Get("Content-Type"))
-	message := parameters["proto"]
-	switch {
-	case err != nil || kind != "application/x-protobuf":
+	switch message := remoteWriteMessage(h); {
+	case message == "":
 		return fail("content_type", "application/x-protobuf", "Content-Type: %.80q is not application/x-protobuf", h.Get("Content-Type"))
-	case message != "" && message != "prometheus.WriteRequest", strings.HasPrefix(h.Get("X-Prometheus-Remote-Write-Version"), "2"):
-		return fail("content_type", "prometheus.WriteRequest", "remote write 2.0 is not supported: remove protobuf_message from this remote_write in prometheus.yml, or set it to prometheus.WriteRequest")
+	case message != messageV1 && message != messageV2:
+		return fail("content_type", messageV1+", "+messageV2, "Content-Type: the message %.80q is neither %s nor %s", message, messageV1, messageV2)
 	case h.Get("Content-Encoding") != "snappy":
 		return fail("content_encoding", "snappy", "Content-Encoding: %.80q is not snappy", h.Get("Content-Encoding"))
 	}
@@ -121,21 +194,35 @@ func errWriteTooLarge() error {
 
 type remoteWriteReport struct {
 	*remotewrite.Report
+	classic  assembly.Input
+	confirms bool // the response has the writtenHeaders
+
 	metrics  *metrics.Metrics
 	log      *slog.Logger
 	logLimit *logLimiter
 }
 
-// Finish returns the description of the rejected histograms, if any.
+// Finish returns the description of the rejected histograms, if any. For version 2.0, the
+// values of the writtenHeaders precede it as uvarints.
+//
+//	+---------+------------+-----------+------+
+//	| samples | histograms | exemplars | text |
+//	+---------+------------+-----------+------+
 func (r *remoteWriteReport) Finish() []byte {
 	r.metrics.ObserveRemoteWrite(r.Report)
 	for kind, n := range r.Ignored {
 		kind := remotewrite.Kind(kind)
 		if n > 0 && kind != remotewrite.Metadata && r.logLimit.allow(kind.String(), time.Hour) {
-			r.log.Info("ignored what Prometheus sends besides native histograms; write_relabel_configs can keep it from being sent", "kind", kind)
+			r.log.Info("ignored what Prometheus sends besides histograms; write_relabel_configs can keep it from being sent", "kind", kind)
 		}
 	}
-	return []byte(r.Text())
+	var body []byte
+	if r.confirms {
+		for _, n := range []uint64{r.Written.Samples, r.Written.Histograms, r.Written.Exemplars} {
+			body = binary.AppendUvarint(body, n)
+		}
+	}
+	return append(body, r.Text()...)
 }
 
 // logLimiter limits how often each kind of message is logged.

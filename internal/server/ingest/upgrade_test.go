@@ -186,7 +186,7 @@ func exportTo(t *testing.T, in *Ingester, start time.Time, n int) string {
 		metric("explicit", "histogram", `"explicitBounds":[2],"bucketCounts":[%d,0]`) + `]}]}]}`
 	points, report, err := OTLP(otlp.Options{}, in.metrics).Decode(Payload{Body: []byte(body), JSON: true})
 	if err == nil {
-		err = in.commitPoints(t.Context(), "", points, report)
+		err = in.commitPoints(t.Context(), "", points, nil, report)
 	}
 	if err != nil {
 		t.Fatalf("export: %v", err)

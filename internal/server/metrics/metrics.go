@@ -18,6 +18,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server/refusal"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
@@ -46,6 +47,8 @@ type Metrics struct {
 	otlpPoints            *prometheus.CounterVec // outcome
 	remoteWriteHistograms *prometheus.CounterVec // outcome
 	remoteWriteIgnored    *prometheus.CounterVec // kind
+	classicEvents         *prometheus.CounterVec // event
+	assemblyBytes         prometheus.Gauge
 	baselines             *prometheus.CounterVec // cause
 	forgottenStreams      prometheus.Counter
 
@@ -99,10 +102,13 @@ func New() *Metrics {
 	m.bytes = counter("dmt_ingest_bytes_total", "Bytes of the sketches counted by this member as the leader.")
 	m.refusedSketches = counters("dmt_ingest_refused_sketches_total", "Sketches and points that this member has rejected as the leader after decoding them, by reason.", "reason")
 	m.otlpPoints = counters("dmt_otlp_points_total", "Points of OpenTelemetry that this member has settled as the leader, by outcome.", "outcome")
-	m.remoteWriteHistograms = counters("dmt_remote_write_histograms_total", "Native histograms of Prometheus that this member has settled as the leader, by outcome.", "outcome")
+	m.remoteWriteHistograms = counters("dmt_remote_write_histograms_total", "Native and assembled classic histograms of Prometheus that this member has settled as the leader, by outcome.", "outcome")
 	m.baselines = counters("dmt_stream_baselines_total", "First points of cumulative streams whose values this member has not counted as the leader, by cause.", "cause")
 	m.forgottenStreams = counter("dmt_streams_forgotten_total", "Ended or silent metric streams that this member has forgotten as the leader.")
-	m.remoteWriteIgnored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides native histograms, by kind: taken by this member as the leader, and ignored.", "kind")
+	m.remoteWriteIgnored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides histograms, by kind: taken by this member as the leader, and ignored.", "kind")
+	m.classicEvents = counters("dmt_remote_write_assembly_total", "Events in the assembly of classic histograms on this member as the leader.", "event")
+	m.assemblyBytes = prometheus.NewGauge(prometheus.GaugeOpts{Name: "dmt_remote_write_assembly_bytes", Help: "Estimated memory for the assembly of classic histograms."})
+	m.registry.MustRegister(m.assemblyBytes)
 	m.queries = prometheus.NewHistogramVec(histogramOpts("dmt_query_seconds", "Time to answer a query, by read level.", secondsBuckets), []string{"read"})
 	m.registry.MustRegister(m.queries)
 	m.rowsMerged = counter("dmt_query_rows_merged_total", "Stored sketches that queries merged.")
@@ -123,6 +129,9 @@ func New() *Metrics {
 	m.remoteWriteHistograms.WithLabelValues("refused")
 	for c := range stream.Causes {
 		m.baselines.WithLabelValues(c.String())
+	}
+	for e := range assembly.Events {
+		m.classicEvents.WithLabelValues(e.String())
 	}
 	for k := range remotewrite.Kinds {
 		m.remoteWriteIgnored.WithLabelValues(k.String())
@@ -174,6 +183,16 @@ func (m *Metrics) ObserveRemoteWrite(r *remotewrite.Report) {
 	for kind, n := range r.Ignored {
 		m.remoteWriteIgnored.WithLabelValues(remotewrite.Kind(kind).String()).Add(float64(n))
 	}
+}
+
+// ObserveAssembly records events of the assembly of classic histograms, and its current size.
+func (m *Metrics) ObserveAssembly(events [assembly.Events]uint64, sizeBytes int) {
+	for e, n := range events {
+		if n > 0 {
+			m.classicEvents.WithLabelValues(assembly.Event(e).String()).Add(float64(n))
+		}
+	}
+	m.assemblyBytes.Set(float64(sizeBytes))
 }
 
 // Commit summarizes one commit of batches.

@@ -1,0 +1,120 @@
+package remotewrite
+
+import (
+	"fmt"
+	"math"
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/assembly"
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite/writetest"
+)
+
+func named(name string, v float64, pairs ...string) []byte {
+	return writetest.Sample(writetest.Labels(append([]string{"__name__", name}, pairs...)...), noon, v)
+}
+
+func TestDecode_ClassicIsTheStreamOfItsNativeForm(t *testing.T) {
+	series := writetest.Classic("lat", noon, observedClassic(t, 1, 3), "instance", "a", "prometheus_replica", "b", "path", "/")
+	r := decodeBoth(t, Options{}, append(series, writetest.Histogram(lat("path", "/", "prometheus_replica", "b"), noon, observed(t, 1.1, 1, 3)))...)
+	native := r.Points[0]
+	want := &assembly.Series{Metric: `lat{path="/"}`, Node: "a", Stream: native.Stream, Replica: native.Replica}
+	at := noon.UnixNano()
+	if got, want := r.Classic.Samples, []assembly.Sample{
+		{Series: want, Edge: 1, Value: 1, At: at},
+		{Series: want, Edge: 2.5, Value: 1, At: at},
+		{Series: want, Edge: math.Inf(1), Value: 2, At: at},
+		{Series: want, Part: assembly.Sum, Value: 4, At: at},
+	}; !reflect.DeepEqual(got, want) {
+		t.Errorf("Decode = %+v, want %+v", got, want)
+	}
+	for _, o := range []Options{{IgnoreClassic: true}, {Flat: true}} {
+		if r := decodeBoth(t, o, series...); len(r.Classic.Samples) != 0 || r.Report.Ignored[Samples] != 5 || r.Report.Written.Samples != 5 {
+			t.Errorf("Decode(%+v) = %+v, %+v, want 5 samples written and ignored", o, r, r.Report)
+		}
+	}
+}
+
+func TestDecode_Edges(t *testing.T) {
+	for le, want := range map[string]string{
+		"1": "1", "1.0": "1", "1e0": "1", "-2.50": "-2.5", "+Inf": "+Inf", "inf": "+Inf", "Infinity": "+Inf",
+		"": "", "NaN": "", "-Inf": "", "1e999": "", "fast": "",
+	} {
+		got := ""
+		for _, s := range decodeBoth(t, Options{}, named("lat_bucket", 1, "instance", "a", "le", le)).Classic.Samples {
+			got = fmt.Sprint(s.Edge)
+		}
+		if got != want {
+			t.Errorf("Decode(le=%q) has the edge %q, want %q", le, got, want)
+		}
+	}
+}
+
+func TestDecode_ClassicWithoutANode(t *testing.T) {
+	h := observedClassic(t, 1)
+	if r := decodeBoth(t, Options{}, writetest.Classic("lat", noon, h)...).Report; r.Refused != 1 || r.Tally()[0].Reason != "no_node" || r.Written.Samples != 4 {
+		t.Errorf("Decode(histogram) = %+v, want one refusal", r)
+	}
+	if r := decodeBoth(t, Options{}, append(writetest.Classic("job:lat", noon, h), named("bytes_sum", 1))...).Report; r.Refused != 0 {
+		t.Errorf("Decode(recording rule, counter) = %+v, want no refusal", r)
+	}
+}
+
+func TestDecode_ClassicStaleMarkers(t *testing.T) {
+	stale := math.Float64frombits(staleBits)
+	r := decodeBoth(t, Options{}, named("lat_bucket", stale, "instance", "a", "le", "+Inf"), named("lat_sum", stale, "instance", "a"))
+	if s := r.Classic.Samples; len(s) != 2 || !s[0].Stale || !s[1].Stale {
+		t.Errorf("Decode = %+v, want two stale samples", s)
+	}
+	if len(r.Points) != 1 || r.Points[0].Metric != "lat_sum" {
+		t.Errorf("Decode = %+v, want the end of a native histogram that might be called lat_sum", r.Points)
+	}
+}
+
+func TestDecode_RecognisesGaugeHistograms(t *testing.T) {
+	bucket := func() []byte { return named("lat_bucket", 1, "instance", "a", "le", "+Inf") }
+	for kind, want := range map[metricType]int{0: 1, 1: 1, gaugeType: 0, 3: 1, gaugeHistogramType: 0, summaryType: 0} {
+		if got := decodeV2(t, Options{}, writetest.TypeV2(bucket(), uint64(kind))).Classic.Samples; len(got) != want {
+			t.Errorf("DecodeV2(type %d) has %d samples, want %d", kind, len(got), want)
+		}
+	}
+	metadata := []byte{3<<3 | 2, 7, 1 << 3, byte(gaugeHistogramType), 2<<3 | 2, 3, 'a', '.', 'b'}
+	r, err := DecodeV1(append(writetest.Request(named("lat_gcount", 1, "instance", "a")), metadata...), Options{})
+	if err != nil || !slices.Equal(r.Classic.GaugeNames, []string{"a_b"}) || r.Classic.Samples[0].Part != assembly.GaugeMark {
+		t.Errorf("DecodeV1 = %+v, %v, want the name a_b and a gauge mark", r, err)
+	}
+}
+
+// BenchmarkClassic decodes and assembles a scrape of 8,000 samples, with each histogram spread
+// over four shards.
+func BenchmarkClassic(b *testing.B) {
+	h := observedClassic(b, 1, 3)
+	for i := range 9 {
+		h.Bucket = append(h.Bucket, observedClassic(b, 1, 3).Bucket[1])
+		h.Bucket[2+i].UpperBound = new(float64(3 + i))
+	}
+	var a assembly.Assembler
+	var requests [4][]byte
+	for i := range 4 * b.N {
+		at := noon.Add(time.Duration(i/4) * 15 * time.Second)
+		if i%4 == 0 {
+			b.StopTimer()
+			requests = [4][]byte{}
+			for set := range 8000 / 14 {
+				for k, s := range writetest.Classic("http_request_duration_seconds", at, h, "code", "200", "handler", fmt.Sprint("/api/v1/", set), "instance", "10.0.0.1:8080", "job", "shop") {
+					requests[(set+k)%4] = append(requests[(set+k)%4], writetest.Request(s)...)
+				}
+			}
+			b.StartTimer()
+		}
+		r, err := DecodeV1(requests[i%4], Options{})
+		if err != nil {
+			b.Fatal(err)
+		}
+		a.Unknown(r.Classic)
+		a.Finish(a.Add(r.Classic, nil, at), false)
+	}
+	b.ReportMetric(float64(b.Elapsed())/float64(8000*b.N), "ns/sample")
+}

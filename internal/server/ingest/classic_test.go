@@ -1,0 +1,78 @@
+package ingest
+
+import (
+	"bytes"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+)
+
+// totalOf returns a classic histogram that has only the +Inf bucket.
+func totalOf(node string, at time.Time, count float64) []byte {
+	return writetest.Sample(writetest.Labels("__name__", "lat_bucket", "instance", node, "le", "+Inf"), at, count)
+}
+
+func postRemoteWrite(t *testing.T, h http.Handler, message string, series ...[]byte) *httptest.ResponseRecorder {
+	w, ctx := httptest.NewRecorder(), route.NewContext(t.Context(), &route.Route{Kind: route.Ingest})
+	r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/", bytes.NewReader(writetest.Folded(series...)))
+	r.Header.Set("Content-Type", "application/x-protobuf;proto="+message)
+	r.Header.Set("Content-Encoding", "snappy")
+	h.ServeHTTP(w, r)
+	return w
+}
+
+func TestClassic_RefusalsReachTheSender(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newTestIngester(t, validate.Limits{Streams: 1})
+		h := in.RemoteWriteHandler(remotewrite.Options{})
+		f := func(want string, series ...[]byte) {
+			t.Helper()
+			if got := postRemoteWrite(t, h, messageV1, series...).Body.String(); !strings.Contains(got, want) {
+				t.Errorf("POST = %q, want %q", got, want)
+			}
+		}
+		f("in the future", totalOf("a", time.Now().Add(time.Hour), 9))
+		f("max_streams", totalOf("a", time.Now(), 1), totalOf("b", time.Now(), 1))
+		time.Sleep(15 * time.Second)
+		f("max_streams", totalOf("a", time.Now(), 3), totalOf("b", time.Now(), 3))
+		wantMetrics(t, in, "dmt_ingest_values_total 2", `dmt_remote_write_assembly_total{event="complete"} 4`, `dmt_remote_write_histograms_total{outcome="refused"} 4`)
+	})
+}
+
+// The background loop commits without a token, so the scope must hold before assembly.
+func TestClassic_ChecksTheTokenBeforeAssembly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newTestIngester(t, validate.Limits{})
+		in.RemoteWriteHandler(remotewrite.Options{})
+		in.callerByName = func(string) *auth.Caller { return nil }
+		res, err := in.commitPayload(t.Context(), &dmtv1.PeerExportRequest{Protocol: remoteWriteName, Token: "revoked", Body: writetest.Request(totalOf("a", time.Now(), 1))})
+		if err != nil || len(res.GetRefusals()) != 1 {
+			t.Errorf("commitPayload = %v, %v, want one refusal", res, err)
+		}
+		wantMetrics(t, in, "dmt_remote_write_assembly_bytes 0")
+	})
+}
+
+func TestUpgrade_ClassicIsIgnoredAndVersion2Waits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newUpgradingIngester(t, &oldPeer{})
+		h := in.RemoteWriteHandler(remotewrite.Options{})
+		if _, err := in.commitPayload(t.Context(), &dmtv1.PeerExportRequest{Prometheus: true, Body: writetest.Request(totalOf("a", time.Now(), 1))}); err != nil {
+			t.Errorf("commitPayload(1.0) = %v, want nil", err)
+		}
+		wantMetrics(t, in, `dmt_remote_write_ignored_total{kind="sample"} 1`)
+		if w := postRemoteWrite(t, h, messageV2); w.Code != http.StatusServiceUnavailable || w.Header().Get("Retry-After") == "" {
+			t.Errorf("POST(2.0) = %d %q, want 503 with Retry-After", w.Code, w.Body)
+		}
+	})
+}

@@ -1,0 +1,120 @@
+package server_test
+
+import (
+	"bytes"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/klauspost/compress/snappy"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// startDualProcess returns a process whose histogram is both classic and native.
+func startDualProcess(t testing.TB) process {
+	return process{t, prometheus.NewHistogram(prometheus.HistogramOpts{Name: "lat", Buckets: []float64{1, 2.5, 5, 10}, NativeHistogramBucketFactor: 1.01})}
+}
+
+// wantMedian checks the count of a metric, and that the interval of its median is within bounds.
+func wantMedian(t *testing.T, c *clustertest.Cluster, metric window.Metric, count uint64, lower, upper float64) {
+	t.Helper()
+	a, err := c.Client().Query(t.Context(), window.Query{Metric: metric})
+	if err != nil || a.Count() != count {
+		t.Fatalf("Query(%s) = %d values, %v, want %d", metric, a.Count(), err, count)
+	}
+	if e := a.Results[0].Estimates[0]; e.Lower.Float64() < lower || e.Upper.Float64() > upper {
+		t.Errorf("the median of %s is between %v and %v, want it within %v and %v", metric, e.Lower, e.Upper, lower, upper)
+	}
+}
+
+// Three shards send to three members, and the leader is killed between the parts of a scrape.
+func TestRemoteWrite_AssemblesClassicHistogramsThroughFailover(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c, p := startCluster(t, 3), startDualProcess(t)
+		send := func(member int, series ...[]byte) {
+			t.Helper()
+			if status, answer := write(t, c.Addr(member), writetest.Folded(series...)); status != http.StatusNoContent {
+				t.Fatalf("write = %d %q, want 204", status, answer)
+			}
+		}
+		begin := time.Now().Add(-time.Hour)
+		for n := range 6 {
+			p.Observe(3)
+			at, h := begin.Add(time.Duration(n)*15*time.Second), p.state()
+			series := writetest.Classic("classic", at, h, "instance", "a")
+			series = append(series, writetest.Classic("dual", at, h, "instance", "a")...)
+			var shards [3][][]byte
+			for i, s := range series {
+				shards[i%3] = append(shards[i%3], s)
+			}
+			for _, i := range []int{1, 0, 1, 2} {
+				if send(i, shards[i]...); n == 3 && i == 0 {
+					old := c.Leader()
+					c.Kill(old)
+					c.Leader()
+					c.Restart(old)
+				}
+			}
+			send(0, writetest.Histogram(writetest.Labels("__name__", "dual", "instance", "a"), at, h))
+			if n == 0 || n == 4 {
+				time.Sleep(12 * time.Second) // the layout is new to the leader
+			}
+		}
+		wantMedian(t, c, "classic", 5, 2.5, 5)
+		wantMedian(t, c, "dual", 5, 2.95, 3.05)
+		if _, metrics := dial(t, c.Addr(c.Leader())).get("/metrics"); !strings.Contains(metrics, `dmt_remote_write_assembly_total{event="partial"} 0`) {
+			t.Error("/metrics shows a partial scrape")
+		}
+	})
+}
+
+func TestRemoteWrite_Version2(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c, p, now := startCluster(t, 3), startDualProcess(t), time.Now()
+		f := func(body []byte, wantStatus int, wantWritten, wantText string) {
+			t.Helper()
+			req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+c.Addr(c.Follower())+"/api/v1/write", bytes.NewReader(snappy.Encode(nil, body)))
+			if err != nil {
+				t.Fatal(err)
+			}
+			req.Header.Set("Content-Type", "application/x-protobuf;proto=io.prometheus.write.v2.Request")
+			req.Header.Set("Content-Encoding", "snappy")
+			res, err := httpClient(t).Do(req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer res.Body.Close()
+			text, _ := io.ReadAll(res.Body) // a short text fails the comparison
+			written := ""
+			for _, kind := range []string{"Samples", "Histograms", "Exemplars"} {
+				written += res.Header.Get("X-Prometheus-Remote-Write-" + kind + "-Written")
+			}
+			if res.StatusCode != wantStatus || written != wantWritten || !strings.HasPrefix(string(text), wantText) {
+				t.Errorf("write = %d, written %s, %q, want %d, %s, %q", res.StatusCode, written, text, wantStatus, wantWritten, wantText)
+			}
+		}
+		custom := func(node string, at time.Time) []byte {
+			return writetest.CreatedV2(writetest.CustomBuckets(writetest.Labels("__name__", "lat", "instance", node), at, p.state()), now.Add(-time.Minute))
+		}
+		up := writetest.Sample(writetest.Labels("__name__", "up"), now, 1)
+		p.Observe(3)
+		f(writetest.RequestV2(up), 204, "100", "")
+		f(writetest.RequestV2(custom("a", now.Add(-30*time.Second))), 204, "010", "")
+		p.Observe(4)
+		f(writetest.RequestV2(up, custom("a", now.Add(-15*time.Second)), custom("", now)), 400, "110", "1 histogram was refused")
+		f(writetest.Request(up), 400, "000", "read the write request")
+		f(nil, 204, "000", "")
+		p.Observe(4)
+		f(writetest.RequestV2(writetest.Classic("lat", now, p.state(), "instance", "a")...), 204, "700", "")
+		time.Sleep(12 * time.Second)
+		wantMedian(t, c, "lat", 3, 2.5, 5) // the first value too, since the process is young
+	})
+}
