@@ -23,9 +23,6 @@ const (
 // Answer collects what the sender of a request is told. The zero value is the answer to a
 // request that was taken in full. It is not safe for concurrent use.
 type Answer struct {
-	// Warned counts points by the reason of their warning.
-	Warned map[string]uint64
-
 	// Ignored is how many points of gauges and sums were left out. The sender is not told:
 	// nearly all send some, and would log an error at every export.
 	Ignored uint64
@@ -73,10 +70,6 @@ func (a *Answer) refuse(metric string, points uint64, why *intake.Refusal) {
 }
 
 func (a *Answer) warn(metric string, points uint64, why *intake.Refusal) {
-	if a.Warned == nil {
-		a.Warned = make(map[string]uint64)
-	}
-	a.Warned[why.Reason] += points
 	a.note(note{false, *why, metric, false, points})
 }
 

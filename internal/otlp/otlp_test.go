@@ -232,6 +232,7 @@ func TestDecode_NamesTheNode(t *testing.T) {
 	}
 	f("", "h", "", "service.name=s", "service.instance.id=i", "k8s.pod.name=p", "host.name=h")
 	f("", "p", "", "service.instance.id=i", "k8s.pod.name=p")
+	f("", "s", "", "service.name=s", "telemetry.sdk.language=go")
 	f("", "i", "", "service.name=s", "service.instance.id=i")
 	f("rack", "7", "", "rack=7", "host.name=h")
 	f("rack", "h", "", "host.name=h")

@@ -71,6 +71,12 @@ func newOrigin(from attributes, o Options) origin {
 	language := textOf(from, "telemetry.sdk.language")
 	r.coarseClock = (language == "nodejs" || language == "webjs") && !scraped
 
+	// The Go SDK has no attribute for its node by default, and turns a warning into an error
+	// of every export.
+	if language == "go" {
+		r.nodeWarning = nil
+	}
+
 	job := r.service
 	if namespace := textOf(from, "service.namespace"); namespace != "" && job != "" {
 		job = namespace + "/" + job
