@@ -51,8 +51,9 @@ var targetLabels = []string{"job", DefaultNodeLabel, "cluster", "datacenter", "e
 func seriesOf(labels []label, o Options) (s assembly.Series, why *intake.Refusal) {
 	labels = slices.Clone(labels)
 	slices.SortStableFunc(labels, func(a, b label) int { return cmp.Compare(a.name, b.name) })
-	key, process, replica := appendText(nil, keyVersion), []byte(nil), []byte(nil)
-	target := appendText(nil, keyVersion)
+	var buffers [4][256]byte // enough for most series, and on the stack
+	key, target := appendText(buffers[0][:0], keyVersion), appendText(buffers[1][:0], keyVersion)
+	process, replica := buffers[2][:0], buffers[3][:0]
 	name, of := "", make(intake.Labels, len(labels))
 	for _, l := range labels {
 		if l.value == "" {
