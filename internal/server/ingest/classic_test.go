@@ -2,9 +2,11 @@ package ingest
 
 import (
 	"bytes"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -74,5 +76,29 @@ func TestUpgrade_ClassicIsIgnoredAndVersion2Waits(t *testing.T) {
 		if w := postRemoteWrite(t, h, messageV2); w.Code != http.StatusServiceUnavailable || w.Header().Get("Retry-After") == "" {
 			t.Errorf("POST(2.0) = %d %q, want 503 with Retry-After", w.Code, w.Body)
 		}
+	})
+}
+
+func TestClassic_ConcurrentShardsCountOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newTestIngester(t, validate.Limits{})
+		h, begin := in.RemoteWriteHandler(remotewrite.Options{}), time.Now()
+		var shards sync.WaitGroup
+		for _, le := range []string{"1", "1", "2", "+Inf", "+Inf"} {
+			shards.Go(func() {
+				for k := range 15 {
+					var series [][]byte
+					for node := range 5 {
+						labels := writetest.Labels("__name__", "lat_bucket", "instance", fmt.Sprint(node), "le", le)
+						series = append(series, writetest.Sample(labels, begin.Add(time.Duration(k)*time.Second), float64(7+k)))
+					}
+					postRemoteWrite(t, h, messageV1, series...)
+					time.Sleep(time.Second)
+				}
+			})
+		}
+		shards.Wait()
+		time.Sleep(2 * assembleEvery)
+		wantMetrics(t, in, "dmt_ingest_values_total 70", `dmt_remote_write_assembly_total{event="complete"} 75`)
 	})
 }
