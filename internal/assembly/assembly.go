@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// DefaultMaxBytes holds about 100,000 histograms of 12 buckets between their scrapes.
+	// DefaultMaxBytes holds about 75,000 histograms of 12 buckets between their scrapes.
 	// With less, more of them are evicted and wait for settleTime at every scrape.
 	DefaultMaxBytes = 128 << 20
 
