@@ -142,7 +142,7 @@ func (a *Accumulator) MergeAccumulator(o *Accumulator) {
 // merged bins will have at most.
 func (a *Accumulator) absorb(s *Sketch) {
 	if a.extra != nil {
-		a.extra.current = false
+		a.extra.invalidate()
 	}
 	shift := a.head.absorb(s)
 	if d := shift - a.head.shift; d > 0 {
@@ -177,8 +177,7 @@ func (a *Accumulator) CopyTo(s *Sketch) {
 // nil.
 func (a *Accumulator) AppendBinary(b []byte) ([]byte, error) {
 	if a.layered() {
-		a.CopyTo(&a.extra.whole)
-		return a.extra.whole.appendLayered(b, &a.tmp[0]), nil
+		return a.whole().appendLayered(b, &a.tmp[0]), nil
 	}
 	s, start := a.head, len(b)
 	for i, c := range a.sides {

@@ -15,7 +15,8 @@ type extraAccumulator struct {
 	// Answers come from a copy of all values, which is made once after a change.
 	whole   Sketch
 	overlay overlay
-	current bool
+	locator locator
+	current struct{ whole, overlay, locator bool }
 }
 
 func (a *Accumulator) layered() bool { return a.extra != nil && a.extra.count > 0 }
@@ -25,7 +26,7 @@ func (a *Accumulator) changeExtra() *extraAccumulator {
 	if a.extra == nil {
 		a.extra = new(extraAccumulator)
 	}
-	a.extra.current = false
+	a.extra.invalidate()
 	return a.extra
 }
 
@@ -36,7 +37,12 @@ func (e *extraAccumulator) reset() {
 		}
 	}
 	e.ranges.reset()
-	e.sum, e.count, e.current = ledger{}, 0, false
+	e.sum, e.count = ledger{}, 0
+	e.invalidate()
+}
+
+func (e *extraAccumulator) invalidate() {
+	e.current.whole, e.current.overlay, e.current.locator = false, false, false
 }
 
 // layer returns the accumulator for a cap. It takes its precision from its first sketch.
@@ -158,13 +164,22 @@ func (e *extraAccumulator) copyTo(out *extra) *extra {
 	return out
 }
 
+// whole returns the values of a layered accumulator. It is valid until that changes.
+func (a *Accumulator) whole() *Sketch {
+	e := a.extra
+	if !e.current.whole {
+		a.CopyTo(&e.whole)
+		e.current.whole = true
+	}
+	return &e.whole
+}
+
 // overlay returns the layout of a layered accumulator. It is valid until that changes.
 func (a *Accumulator) overlay() *overlay {
 	e := a.extra
-	if !e.current {
-		a.CopyTo(&e.whole)
-		e.overlay.build(&e.whole)
-		e.current = true
+	if !e.current.overlay {
+		e.overlay.build(a.whole(), allKeys)
+		e.current.overlay = true
 	}
 	return &e.overlay
 }
@@ -180,7 +195,15 @@ func (a *Accumulator) orderer() orderer {
 			return layer.orderer()
 		}
 	}
-	return a.overlay()
+	e := a.extra
+	if e.ranges.count == a.Count() {
+		return a.overlay()
+	}
+	if !e.current.locator {
+		e.locator.build(a.whole())
+		e.current.locator = true
+	}
+	return &e.locator
 }
 
 // summary is Sketch.summary. Its scale may be finer than that of the sketch.

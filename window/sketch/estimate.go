@@ -28,6 +28,10 @@ type Estimate struct {
 	// may lie in the first or last bucket of an explicit histogram. Lower or Upper is then
 	// the outermost float64, and MaxRelativeError is +Inf.
 	OpenBelow, OpenAbove bool
+
+	// AboveLower is set only with OpenAbove, and tells that the truth cannot be Lower itself:
+	// it is "above 10" rather than "at least 10".
+	AboveLower bool
 }
 
 // Float64 returns the value, NaN if there is none.
@@ -77,6 +81,7 @@ type order struct {
 	lower, upper         Number
 	value                float64
 	openBelow, openAbove bool
+	aboveLower           bool // the lower end is excluded
 }
 
 func exactly(n Number) order { return order{lower: n, upper: n, value: n.Float64()} }
@@ -85,6 +90,7 @@ func (a order) estimate() Estimate {
 	e := newEstimate(a.value, a.lower, a.upper)
 	if a.openBelow || a.openAbove {
 		e.OpenBelow, e.OpenAbove, e.MaxRelativeError = a.openBelow, a.openAbove, math.Inf(1)
+		e.AboveLower = a.openAbove && a.aboveLower
 	}
 	return e
 }

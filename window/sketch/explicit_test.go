@@ -52,7 +52,7 @@ func TestExplicit_EstimateIsThatOfPrometheus(t *testing.T) {
 func TestExplicit_OpenEnds(t *testing.T) {
 	h := Explicit{Edges: []float64{1, 10}, Counts: []uint64{10, 80, 10}}
 	s, most := mustSketch(t, h), number(math.MaxFloat64)
-	if got, want := s.Quantile(0.99), (Estimate{Value: Int(10), Lower: Int(10), Upper: most, MaxRelativeError: math.Inf(1), OpenAbove: true}); got != want {
+	if got, want := s.Quantile(0.99), (Estimate{Value: Int(10), Lower: Int(10), Upper: most, MaxRelativeError: math.Inf(1), OpenAbove: true, AboveLower: true}); got != want {
 		t.Errorf("Quantile(0.99) = %+v, want %+v", got, want)
 	}
 	if got, want := s.Quantile(0.05), (Estimate{Value: number(0.5), Lower: most.neg(), Upper: Int(1), MaxRelativeError: math.Inf(1), OpenBelow: true}); got != want {
@@ -68,6 +68,24 @@ func TestExplicit_OpenEnds(t *testing.T) {
 	}
 	if bounded.Merge(s); !bounded.Quantile(0.99).OpenAbove {
 		t.Errorf("with a sender without extremes, Quantile(0.99) = %+v, want it open", bounded.Quantile(0.99))
+	}
+}
+
+func TestExplicit_EstimatesOfOpenBuckets(t *testing.T) {
+	tail := mustSketch(t, Explicit{Edges: []float64{10}, Counts: []uint64{900, 100}, Max: new(30000.0)})
+	if e := tail.Quantile(0.99); e.Value != Int(10) || e.Upper != Int(30000) {
+		t.Errorf("with a far maximum, Quantile(0.99) = %+v, want 10 as in Prometheus", e)
+	}
+	if e := mustSketch(t, Explicit{Counts: []uint64{4}, Sum: new(42.0)}).Median(); e.Value != number(10.5) {
+		t.Errorf("without edges, Median = %+v, want the mean 10.5", e)
+	}
+	s := mustSketch(t, Explicit{Edges: []float64{10}, Counts: []uint64{0, 1}})
+	if s.AddInt(42); s.Quantile(1).Lower != Int(42) || s.Quantile(1).AboveLower {
+		t.Errorf("Quantile(1) = %+v, want at least 42", s.Quantile(1))
+	}
+	s = mustSketch(t, Exponential{Zeros: 1, ZeroThreshold: 1e-6, Positive: []ExponentialBin{{3, 5}}})
+	if low, _ := s.Profile().Extent(); low != Int(0) {
+		t.Errorf("with a zero threshold, Extent begins at %v, want 0", low)
 	}
 }
 

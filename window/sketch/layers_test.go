@@ -150,6 +150,9 @@ func checkInterval(t *testing.T, what string, q float64, e Estimate, exact *big.
 	if e.OpenBelow && e.Lower != number(-math.MaxFloat64) || e.OpenAbove && e.Upper != number(math.MaxFloat64) {
 		t.Fatalf("%s: Quantile(%v) = %+v: an open end has a bound", what, q, e)
 	}
+	if e.AboveLower && exact.Cmp(e.Lower.big()) == 0 {
+		t.Fatalf("%s: Quantile(%v) = %+v excludes the truth", what, q, e)
+	}
 }
 
 func TestLayers_IntervalsHoldTheTruth(t *testing.T) {
@@ -175,6 +178,41 @@ func TestLayers_IntervalsHoldTheTruth(t *testing.T) {
 		checkCounts(t, what, s.Profile(), sorted, slices.Compact(edges))
 		checkMeans(t, what, s.Profile(), sorted, [][2]Billionths{{0, Whole}, {Whole / 4, 3 * (Whole / 4)}, {0, Whole / 10}, {Whole / 100, Whole}})
 	})
+}
+
+func TestLocator_EqualsTheWholeOverlay(t *testing.T) {
+	eachFleet(t, 200, func(r *rand.Rand, what string, _ [][]Number, parts []*Sketch) {
+		s := mergeAll(parts)
+		if !s.Layered() {
+			return
+		}
+		var l locator
+		l.build(s)
+		for _, rank := range []uint64{1, 1 + r.Uint64N(s.Count()), 1 + r.Uint64N(s.Count()), s.Count()} {
+			got, want := l.order(rank), s.overlay().order(rank)
+			if math.Abs(got.value-want.value) <= 1e-9*math.Abs(want.value) {
+				got.value = want.value
+			}
+			if got != want {
+				t.Fatalf("%s: order(%d) = %+v, want %+v", what, rank, got, want)
+			}
+		}
+	})
+}
+
+func TestBetween_WideRangeCancelsNothing(t *testing.T) {
+	for _, sign := range []int64{1, -1} {
+		s := mustSketch(t, Explicit{Edges: []float64{-50, 0, 50}, Counts: []uint64{0, 1000, 1000, 0}})
+		s.Merge(mustSketch(t, Exponential{Scale: -1, Positive: []ExponentialBin{{2, 100}}, Negative: []ExponentialBin{{2, 100}}, Sum: new(0.0)}))
+		s.AddIntN(sign*35, 900)
+		edges := []Number{Int(sign*35 - 5), Int(sign*35 + 5)}
+		p := s.Profile()
+		for _, r := range []Ranks{p.Between(edges[0].Real(), edges[1].Real(), false, false), p.Histogram(edges).Counts[1]} {
+			if r.Lower != 900 || r.Upper != 2000 {
+				t.Errorf("between %v there are %+v values, want 900 to 2000", edges, r)
+			}
+		}
+	}
 }
 
 func TestLayers_SameBytesInAnyMergeTree(t *testing.T) {
@@ -258,7 +296,13 @@ func TestLayers_MixtureHoldsTheTruth(t *testing.T) {
 			whole += weights[i]
 		}
 		m, all := NewMixture(DefaultPrecision, parts, weights), weighedValues(values, weights)
+		last := number(-math.MaxFloat64)
 		for _, q := range []float64{0, 0.1, 0.25, 0.5, 0.75, 0.99, 1} {
+			v := m.Quantile(q).Value
+			if v.less(last) {
+				t.Fatalf("%s: Quantile(%v) = %v, less than %v", what, q, v, last)
+			}
+			last = v
 			below, above := weighedTruth(all, decimal(q))
 			if !m.even || q == 0.5 {
 				checkInterval(t, what, q, m.Quantile(q), middleOf(below, above))

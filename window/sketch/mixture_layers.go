@@ -13,8 +13,13 @@ import (
 // layeredQuantile is Mixture.quantile, or NearestRank if nearest is set.
 func (m *Mixture) layeredQuantile(part *big.Rat, nearest bool) Estimate {
 	checkPart(part)
-	if part.IsInt() {
-		return m.pooled.Quantile(float64(part.Sign()))
+	if m.weighted == nil {
+		m.weighted = m.weighParts().overlay()
+	}
+	if part.IsInt() { // an extreme
+		o := m.pooled.overlay()
+		lower, upper := o.bounds(max(1, uint64(part.Sign())*o.head.count))
+		return o.orderWithin(lower, upper, &m.weighted.spreads, float64(uint64(part.Sign())*m.weighted.head.count)).estimate()
 	}
 	a, tie := m.layeredOrder(part, 0)
 	if !tie || nearest {
@@ -36,19 +41,15 @@ func (m *Mixture) layeredOrder(part *big.Rat, least int) (a order, tie bool) {
 	}
 	i := sort.Search(len(o.lowers), func(k int) bool {
 		return reaches(func(p *Sketch) uint64 {
-			return p.countBins(func(lower, _ Number) bool { return lower.less(o.lowers[k].value) })
+			return p.countBins(func(lower end, _ Number) bool { return compareEnds(lower, o.lowers[k]) < 0 })
 		})
 	})
 	j := sort.Search(len(o.uppers), func(k int) bool {
 		return reaches(func(p *Sketch) uint64 {
-			return p.countBins(func(_, upper Number) bool { return !o.uppers[k].value.less(upper) })
+			return p.countBins(func(_ end, upper Number) bool { return !o.uppers[k].value.less(upper) })
 		})
 	})
-	lower, upper := o.lowers[i-1].value, o.uppers[j].value
-	if m.weighted == nil {
-		m.weighted = m.weighParts().overlay()
-	}
-	return o.orderWithin(lower, upper, m.weighted.spreads.invert(float64(rank), lower.Float64(), upper.Float64())), tie
+	return o.orderWithin(o.lowers[i-1], o.uppers[j].value, &m.weighted.spreads, float64(rank)), tie
 }
 
 // compareWeight compares the weight of some values of each part with a part of the whole,
@@ -69,18 +70,22 @@ func (m *Mixture) compareWeight(count func(*Sketch) uint64, part *big.Rat, rank 
 
 // countBins returns the number of values in the bins and ranges that satisfy a condition.
 // If a bin satisfies it, all lower bins of the same layer must.
-func (s *Sketch) countBins(satisfies func(lower, upper Number) bool) (n uint64) {
+func (s *Sketch) countBins(satisfies func(lower end, upper Number) bool) (n uint64) {
 	for part := range s.parts() {
+		holds := func(b bin, negative bool) bool {
+			lower, upper := part.span(b.index, negative)
+			return satisfies(end{value: lower}, upper)
+		}
 		negative, positive := part.negative, part.positive
-		n += total(negative[sort.Search(len(negative), func(k int) bool { return satisfies(part.span(negative[k].index, true)) }):])
-		if satisfies(Number{}, Number{}) {
+		n += total(negative[sort.Search(len(negative), func(k int) bool { return holds(negative[k], true) }):])
+		if satisfies(end{}, Number{}) {
 			n += part.zeros
 		}
-		n += total(positive[:sort.Search(len(positive), func(k int) bool { return !satisfies(part.span(positive[k].index, false)) })])
+		n += total(positive[:sort.Search(len(positive), func(k int) bool { return !holds(positive[k], false) })])
 	}
 	if s.extra != nil {
 		for _, x := range s.extra.ranges.list {
-			if low, high, _ := s.extra.ranges.clip(x); satisfies(edgeNumber(low), edgeNumber(high)) {
+			if satisfies(s.extra.ranges.ends(x)) {
 				n += x.count
 			}
 		}

@@ -35,83 +35,95 @@ func compareEnds(a, b end) int {
 	return cmp.Compare(one(a.exclusive), one(b.exclusive))
 }
 
+// ends returns the ends of a range within the extremes.
+func (r *ranges) ends(x valueRange) (lower end, upper Number) {
+	low, high, exclusive := r.clip(x)
+	return end{edgeNumber(low), exclusive && finite(low), x.count}, edgeNumber(high)
+}
+
 func (s *Sketch) overlay() *overlay {
 	o := new(overlay)
-	o.build(s)
+	o.build(s, allKeys)
 	return o
 }
 
 // orderer returns the source of order statistics. A layer that has all values answers
 // alone, which is faster.
 func (s *Sketch) orderer() orderer {
-	if s.extra == nil {
+	switch e := s.extra; {
+	case e == nil:
 		return s
-	}
-	if layer := s.onlyLayer(); layer != nil {
-		return layer
-	}
-	return s.overlay()
-}
-
-// onlyLayer returns the layer that has all values of a layered sketch, or nil.
-func (s *Sketch) onlyLayer() *Sketch {
-	if e := s.extra; s.count == 0 && e.ranges.count == 0 && len(e.layers) == 1 {
+	case e.ranges.count == s.Count():
+		return s.overlay()
+	case len(e.layers) == 1 && e.layers[0].count == s.Count():
 		return &e.layers[0]
 	}
-	return nil
+	l := new(locator)
+	l.build(s)
+	return l
 }
 
-// build lays out a layered sketch, which it keeps.
-func (o *overlay) build(s *Sketch) {
+// build lays out the bins and ranges of a layered sketch that reach into a window of keys,
+// and counts the values below it. It keeps the sketch.
+func (o *overlay) build(s *Sketch, window keyRange) {
 	o.totals, o.source = s.totals(), s
-	o.lowers, o.uppers, o.spreads.list = o.lowers[:0], o.uppers[:0], o.spreads.list[:0]
+	o.lowers, o.uppers, o.spreads.list, o.spreads.below = o.lowers[:0], o.uppers[:0], o.spreads.list[:0], 0
 	negative := false
 	for part := range s.parts() {
-		o.addBins(part)
+		o.addBins(part, window)
 		negative = negative || len(part.negative) > 0
 	}
-	o.addRanges(&s.extra.ranges, negative)
+	o.addRanges(s.extra, window, negative)
 	for _, ends := range [][]end{o.lowers, o.uppers} {
-		for k := 1; k < len(ends); k++ {
-			ends[k].count += ends[k-1].count
+		upTo := o.spreads.below
+		for k := range ends {
+			upTo += ends[k].count
+			ends[k].count = upTo
 		}
 	}
 }
 
-func (o *overlay) addBins(part *Sketch) {
+// admit reports whether values reach into the window, and counts them if they are below it.
+func (o *overlay) admit(values, window keyRange, count uint64) bool {
+	if values.last < window.first {
+		o.spreads.below += count
+		return false
+	}
+	return values.first <= window.last
+}
+
+func (o *overlay) addBins(part *Sketch, window keyRange) {
 	add := func(bins []bin, k int, negative bool) {
 		lower, upper := part.span(bins[k].index, negative)
 		o.push(end{value: lower, count: bins[k].count}, upper)
 		o.spreads.add(part.spreadOf(lower.Float64(), upper.Float64(), bins[k].count, negative, neighbour(bins, k, -1), neighbour(bins, k, +1)))
 	}
-	for k := range slices.Backward(part.negative) {
-		add(part.negative, k, true)
+	for k, b := range slices.Backward(part.negative) {
+		if o.admit(binKeys(b.index, part.shift, true), window, b.count) {
+			add(part.negative, k, true)
+		}
 	}
-	if part.zeros > 0 {
+	if part.zeros > 0 && o.admit(keyRange{}, window, part.zeros) {
 		o.push(end{count: part.zeros}, Number{})
 		o.spreads.add(spread{count: part.zeros})
 	}
-	for k := range part.positive {
-		add(part.positive, k, false)
+	for k, b := range part.positive {
+		if o.admit(binKeys(b.index, part.shift, false), window, b.count) {
+			add(part.positive, k, false)
+		}
 	}
 	o.mergeRuns()
 }
 
 // addRanges adds the ranges. negative says whether a bin has negative values.
-func (o *overlay) addRanges(r *ranges, negative bool) {
+func (o *overlay) addRanges(e *extra, window keyRange, negative bool) {
+	r := &e.ranges
 	negative = negative || slices.ContainsFunc(r.list, func(x valueRange) bool { return x.high < 0 })
 	for _, x := range r.list {
-		low, high, exclusive := r.clip(x)
-		o.push(end{edgeNumber(low), exclusive && finite(low), x.count}, edgeNumber(high))
-		if x.isAroundZero() && !negative && high > 0 {
-			low = max(low, 0) // as Prometheus assumes
+		if window == allKeys || o.admit(r.keys(x), window, x.count) {
+			o.push(r.ends(x))
+			o.spreads.add(e.spreadOf(x, negative))
 		}
-		from, to := assumedEnds(low, high)
-		s := spread{from: from, to: to, count: x.count}
-		if !finite(x.high) && from > 0 {
-			s.makeGeometric() // a tail, up to the sender's maximum
-		}
-		o.spreads.add(s)
 	}
 	slices.SortFunc(o.runs[0], compareEnds)
 	slices.SortFunc(o.runs[1], compareEnds)
@@ -145,19 +157,19 @@ func mergeEnds(a, b []end) []end {
 }
 
 // nth returns the r-th smallest end.
-func nth(ends []end, r uint64) Number {
-	return ends[sort.Search(len(ends), func(k int) bool { return ends[k].count >= r })].value
+func nth(ends []end, r uint64) end {
+	return ends[sort.Search(len(ends), func(k int) bool { return ends[k].count >= r })]
 }
 
 // bounds returns the interval of the r-th smallest value.
-func (o *overlay) bounds(r uint64) (lower, upper Number) {
+func (o *overlay) bounds(r uint64) (lower end, upper Number) {
 	switch {
 	case r == 1 && o.exactMin:
-		return o.head.min, o.head.min
+		return end{value: o.head.min}, o.head.min
 	case r == o.head.count && o.exactMax:
-		return o.head.max, o.head.max
+		return end{value: o.head.max}, o.head.max
 	}
-	return nth(o.lowers, r), nth(o.uppers, r)
+	return nth(o.lowers, r), nth(o.uppers, r).value
 }
 
 // open reports which ends of an interval stand for no bound at all.
@@ -167,12 +179,14 @@ func (t *totals) open(lower, upper Number) (below, above bool) {
 
 func (o *overlay) order(r uint64) order {
 	lower, upper := o.bounds(r)
-	return o.orderWithin(lower, upper, o.spreads.invert(float64(r)-0.5, lower.Float64(), upper.Float64()))
+	return o.orderWithin(lower, upper, &o.spreads, float64(r)-0.5)
 }
 
-func (t *totals) orderWithin(lower, upper Number, value float64) order {
-	a := order{lower: lower, upper: upper, value: value}
-	a.openBelow, a.openAbove = t.open(lower, upper)
+// orderWithin returns an order statistic with the estimate at a rank among spreads.
+func (t *totals) orderWithin(lower end, upper Number, s *spreads, rank float64) order {
+	a := order{lower: lower.value, upper: upper, value: s.invert(rank, lower.value.Float64(), upper.Float64())}
+	a.openBelow, a.openAbove = t.open(lower.value, upper)
+	a.aboveLower = lower.exclusive
 	return a
 }
 
@@ -183,32 +197,70 @@ func (o *overlay) refine(e Estimate, q float64) Estimate {
 		return e
 	}
 	value := o.spreads.invert(float64(q*float64(o.head.count)), e.Lower.Float64(), e.Upper.Float64())
-	return order{e.Lower, e.Upper, value, e.OpenBelow, e.OpenAbove}.estimate()
+	return order{e.Lower, e.Upper, value, e.OpenBelow, e.OpenAbove, e.AboveLower}.estimate()
 }
 
-// rank counts the values at or below x, or below x if strict is set: at least those whose
-// upper end is, and at most those whose lower end is.
-func (o *overlay) rank(x Real, strict bool) Ranks {
-	within := func(e end) bool {
-		c := e.value.Real().Cmp(x)
-		return c < 0 || c == 0 && !strict && !e.exclusive
+// limit stands for the numbers up to x, or below x if strict is set.
+type limit struct {
+	x      Real
+	strict bool
+}
+
+// includes reports whether values at an end are within the limit.
+func (l limit) includes(e end) bool {
+	c := e.value.Real().Cmp(l.x)
+	return c < 0 || c == 0 && !l.strict && !e.exclusive
+}
+
+func (l limit) count(ends []end) uint64 {
+	if k := sort.Search(len(ends), func(k int) bool { return !l.includes(ends[k]) }); k > 0 {
+		return ends[k-1].count
 	}
-	count := func(ends []end) uint64 {
-		if k := sort.Search(len(ends), func(k int) bool { return !within(ends[k]) }); k > 0 {
-			return ends[k-1].count
+	return 0
+}
+
+// inside counts the values whose bin or range lies wholly beyond one limit and within a
+// higher one. The difference of the counts of the ends misses those that span both limits.
+func (o *overlay) inside(from, to limit) uint64 {
+	n := to.count(o.uppers)
+	addSpanning := func(lower end, upper Number) {
+		if from.includes(lower) && !to.includes(end{value: upper}) {
+			n += lower.count
 		}
-		return 0
 	}
-	r := Ranks{Lower: count(o.uppers), Upper: count(o.lowers)}
-	if o.exactMin && within(end{value: o.head.min}) {
+	for part := range o.source.parts() {
+		for side, bins := range part.sides() {
+			negative := side == negativeSide
+			k := sort.Search(len(bins), func(k int) bool {
+				_, upper := part.span(bins[k].index, negative)
+				return to.includes(end{value: upper}) == negative
+			}) - one(negative) // the lowest bin that ends beyond to
+			if k >= 0 && k < len(bins) {
+				lower, upper := part.span(bins[k].index, negative)
+				addSpanning(end{value: lower, count: bins[k].count}, upper)
+			}
+		}
+	}
+	r := &o.source.extra.ranges
+	for _, x := range r.list {
+		addSpanning(r.ends(x))
+	}
+	return n - min(n, from.count(o.lowers))
+}
+
+// rank counts the values within a limit: at least those whose upper end is, and at most
+// those whose lower end is.
+func (o *overlay) rank(l limit) Ranks {
+	r := Ranks{Lower: l.count(o.uppers), Upper: l.count(o.lowers)}
+	if o.exactMin && l.includes(end{value: o.head.min}) {
 		r.Lower = max(r.Lower, 1)
 	}
-	if o.exactMax && !within(end{value: o.head.max}) {
+	if o.exactMax && !l.includes(end{value: o.head.max}) {
 		r.Upper = min(r.Upper, o.head.count-1)
 	}
 	r.Value = r.Lower
 	if !r.Exact() {
-		r.Value = min(max(uint64(math.Round(o.spreads.countUpTo(x.Float64(), strict))), r.Lower), r.Upper)
+		r.Value = min(max(uint64(math.Round(o.spreads.countUpTo(l.x.Float64(), l.strict))), r.Lower), r.Upper)
 	}
 	return r
 }
@@ -221,7 +273,8 @@ func (o *overlay) appendGroups(groups []group) []group {
 		last := min(o.lowers[i].count, o.uppers[j].count)
 		if below == 0 || below == n-1 { // an extreme, which may be exact
 			last = below + 1
-			g.lower, g.upper = o.bounds(last)
+			lower, upper := o.bounds(last)
+			g.lower, g.upper = lower.value, upper
 		} else if last == n {
 			last--
 		}

@@ -72,8 +72,8 @@ func (a *Accumulator) Profile() *Profile {
 
 func (p *Profile) setOverlay(o *overlay) {
 	*p = Profile{head: o.head, source: o, groups: o.appendGroups(p.groups[:0]), overlay: o}
-	if layer := o.source.onlyLayer(); layer != nil {
-		p.source = layer
+	if layers := o.source.extra.layers; len(layers) == 1 && layers[0].count == o.head.count {
+		p.source = &layers[0]
 	}
 }
 
@@ -129,9 +129,10 @@ func (p *Profile) Max() Number { return p.head.max }
 
 // Extent returns a finite range of the values, for an axis. It is Min and Max, unless
 // they are open: then it begins at 0 or at the first edge, and ends at the last edge.
+// A zero threshold alone does not make it begin below 0.
 func (p *Profile) Extent() (low, high Number) {
 	low, high = p.head.min, p.head.max
-	if o := p.overlay; o != nil && o.openMin {
+	if o := p.overlay; o != nil && (o.openMin || !o.exactMin && o.spreads.from == 0) {
 		low = number(o.spreads.from)
 	}
 	if o := p.overlay; o != nil && o.openMax {
@@ -210,7 +211,7 @@ func (p *Profile) Below(x Real) Ranks {
 //
 // Where both ends cut the same bin nothing is known of it, and where they cut
 // two, each leaves its own bin open: so the difference of the ranks says all
-// that the bins say.
+// that the bins say, unless they overlap.
 func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 	upTo, before := p.AtMost, p.Below
 	if openTo {
@@ -222,14 +223,23 @@ func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 	if from == to && (openFrom || openTo) {
 		return Ranks{}
 	}
-	return upTo(to).minus(before(from))
+	return p.raiseLower(upTo(to).minus(before(from)), limit{from, !openFrom}, limit{to, openTo})
+}
+
+// raiseLower improves the count between two limits in a layered sketch. There a range that
+// spans both would cancel values that are certainly between them.
+func (p *Profile) raiseLower(r Ranks, from, to limit) Ranks {
+	if p.overlay != nil && r.Lower < r.Value {
+		r.Lower = max(r.Lower, min(r.Value, p.overlay.inside(from, to)))
+	}
+	return r
 }
 
 // rank counts the groups that are all at or below x. If x cuts the next one, any
 // part of that may be; its least value alone would not be cut.
 func (p *Profile) rank(x Real, strict bool, whole func(*group) bool) Ranks {
 	if p.overlay != nil {
-		return p.overlay.rank(x, strict)
+		return p.overlay.rank(limit{x, strict})
 	}
 	k := sort.Search(len(p.groups), func(k int) bool { return !whole(&p.groups[k]) })
 	if k == len(p.groups) {

@@ -82,7 +82,7 @@ func (a order) mix(b order, part float64) Estimate {
 	if b.openAbove {
 		upper = b.upper
 	}
-	return order{lower, upper, math.Min(value, b.value), a.openBelow, b.openAbove}.estimate()
+	return order{lower, upper, math.Min(value, b.value), a.openBelow, b.openAbove, !a.openBelow && (a.aboveLower || b.aboveLower)}.estimate()
 }
 
 // mixPrecision holds a·(1-part) + b·part of any float64 exactly, down to the

@@ -1,6 +1,9 @@
 package sketch
 
-import "math"
+import (
+	"math"
+	"math/big"
+)
 
 // Estimates inside the intervals of a layered sketch assume how the values of each bin and
 // range are spread. Nothing here affects an interval. Every product is rounded before it is
@@ -44,6 +47,27 @@ func (s *Sketch) spreadOf(l, u float64, count uint64, negative bool, before, aft
 	return x
 }
 
+// spreadOf returns the spread of a range. negative says whether the sketch has negative values.
+func (e *extra) spreadOf(r valueRange, negative bool) spread {
+	low, high, exclusive := e.ranges.clip(r)
+	x := spread{count: r.count}
+	switch {
+	case !finite(low) && !finite(high): // only the sum says anything
+		n, exponent := e.sum.big()
+		mean, _ := quotient(n, exponent, new(big.Int).SetUint64((&Sketch{extra: e}).Count()))
+		low = edgeNumber(mean.Float64()).Float64()
+		high = low
+	case r.isAroundZero() && !negative && high > 0:
+		low = max(low, 0) // as Prometheus assumes
+	case !finite(r.high) && exclusive && finite(low):
+		high = low // a maximum may be far from all other values
+	}
+	if x.from, x.to = assumedEnds(low, high); !finite(r.high) && x.from > 0 {
+		x.makeGeometric() // between the sender's extremes
+	}
+	return x
+}
+
 // makeGeometric spreads values of one sign over the logarithm.
 func (x *spread) makeGeometric() {
 	x.logFrom = logarithm(x.from)
@@ -52,12 +76,16 @@ func (x *spread) makeGeometric() {
 	}
 }
 
-// countUpTo returns how many values are at or below v, for from < v < to.
-func (x *spread) countUpTo(v float64) float64 {
+// countUpTo returns how many values are at or below v, for from < v < to. logV is the
+// logarithm of v, or NaN until that is needed.
+func (x *spread) countUpTo(v float64, logV *float64) float64 {
 	var t float64
 	switch width := x.to - x.from; {
 	case x.logWidth != 0:
-		t = (logarithm(v) - x.logFrom) / x.logWidth
+		if math.IsNaN(*logV) {
+			*logV = logarithm(v)
+		}
+		t = (*logV - x.logFrom) / x.logWidth
 	case finite(width):
 		t = (v - x.from) / width
 	default:
@@ -83,6 +111,7 @@ func logarithm(x float64) float64 {
 // spreads is the assumed distribution of all values.
 type spreads struct {
 	list     []spread
+	below    uint64   // values that are not listed, all below those that are asked for
 	from, to float64  // the outermost ends
 	active   []spread // memory for invert
 }
@@ -104,13 +133,14 @@ func (s *spreads) countUpTo(v float64, strict bool) float64 {
 }
 
 func sumUpTo(list []spread, v float64, strict bool) (whole uint64, part float64) {
+	logV := math.NaN()
 	for i := range list {
 		switch x := &list[i]; {
 		case v < x.from, v == x.from && (strict || x.from < x.to):
 		case v >= x.to:
 			whole += x.count
 		default:
-			part += x.countUpTo(v)
+			part += x.countUpTo(v, &logV)
 		}
 	}
 	return whole, part
@@ -122,7 +152,7 @@ func sumUpTo(list []spread, v float64, strict bool) (whole uint64, part float64)
 func (s *spreads) invert(rank, low, high float64) float64 {
 	low, high = max(low, min(s.from, high)), min(high, max(s.to, low))
 	first, last := floatOrdinal(low), floatOrdinal(high)
-	below, active := uint64(0), s.list
+	below, active := s.below, s.list
 	for first < last {
 		low, high = floatAt(first), floatAt(last)
 		kept := s.active[:0]
