@@ -220,9 +220,9 @@ func (s side) globs() string {
 // open.
 func verdict(current, base sketch.Estimate) string {
 	switch {
-	case current.Lower.Cmp(base.Upper) > 0:
+	case current.Lower.Cmp(base.Upper) > 0, current.AboveLower && current.Lower == base.Upper:
 		return "up"
-	case current.Upper.Cmp(base.Lower) < 0:
+	case current.Upper.Cmp(base.Lower) < 0, base.AboveLower && current.Upper == base.Lower:
 		return "down"
 	}
 	return "undecided"

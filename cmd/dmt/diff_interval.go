@@ -105,7 +105,7 @@ func (i *interval) open() bool { return i.lower.IsInf() || i.upper.IsInf() }
 // valueText writes the value; for people, that of an open interval in words.
 func (i *interval) valueText(o *cli.Output) string {
 	if i.open() && o.Format == "table" {
-		return display.Between(i.lower.text(o, -1), i.upper.text(o, 1))
+		return display.Between(i.lower.text(o, -1), i.upper.text(o, 1), false)
 	}
 	return i.value.text(o, 0)
 }

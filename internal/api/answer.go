@@ -98,7 +98,7 @@ func estimateToProto(e window.QuantileEstimate) *dmtv1.QuantileEstimate {
 		return m
 	}
 	m.Value, m.Lower, m.Upper = number(e.Value), number(e.Lower), number(e.Upper)
-	m.OpenBelow, m.OpenAbove = ifSet(e.OpenBelow), ifSet(e.OpenAbove)
+	m.OpenBelow, m.OpenAbove, m.AboveLower = ifSet(e.OpenBelow), ifSet(e.OpenAbove), ifSet(e.AboveLower)
 	if !math.IsInf(e.MaxRelativeError, 0) && !math.IsNaN(e.MaxRelativeError) {
 		m.MaxRelativeError = structpb.NewNumberValue(e.MaxRelativeError)
 	}
@@ -176,7 +176,7 @@ func estimateFromProto(m *dmtv1.QuantileEstimate) (window.QuantileEstimate, erro
 		e.Empty = true
 		return e, nil
 	}
-	e.Exact, e.OpenBelow, e.OpenAbove = m.GetExact(), m.GetOpenBelow(), m.GetOpenAbove()
+	e.Exact, e.OpenBelow, e.OpenAbove, e.AboveLower = m.GetExact(), m.GetOpenBelow(), m.GetOpenAbove(), m.GetAboveLower()
 	var errs [4]error
 	e.Value, errs[0] = numberFrom("value", m.GetValue())
 	e.Lower, errs[1] = endFrom("lower", m.GetLower(), e.OpenBelow, -1)

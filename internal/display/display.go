@@ -54,18 +54,21 @@ func Upper(e sketch.Estimate) string {
 	return e.Upper.Rounded(1)
 }
 
-// Range returns the interval of e: "5 to 10", "above 10", "at most 0.005" or "unknown".
-func Range(e sketch.Estimate) string { return Between(Lower(e), Upper(e)) }
+// Range returns the interval of e: "5 to 10", "above 10", "at least 42", "at most 0.005" or
+// "unknown".
+func Range(e sketch.Estimate) string { return Between(Lower(e), Upper(e), e.AboveLower) }
 
 // Between is Range for ends that are text already.
-func Between(lower, upper string) string {
+func Between(lower, upper string, lowerExcluded bool) string {
 	switch {
 	case lower == "-inf" && upper == "inf":
 		return "unknown"
 	case lower == "-inf":
 		return "at most " + upper
-	case upper == "inf":
+	case upper == "inf" && lowerExcluded:
 		return "above " + lower
+	case upper == "inf":
+		return "at least " + lower
 	}
 	return lower + " to " + upper
 }
@@ -100,7 +103,7 @@ func Interval(i window.Interval) (value, lower, upper string) {
 }
 
 // MedianBounds says where missing nodes could put the median of a bounded c: "from 5 to 10",
-// "above 10", "at or below 0.005" or "anywhere". number writes an end, rounded outwards.
+// "at or above 10", "at or below 0.005" or "anywhere". number writes an end, rounded outwards.
 func MedianBounds(c *window.Completeness, number func(n sketch.Number, towards int) string) string {
 	switch {
 	case c.OpenBelow && c.OpenAbove:
@@ -108,7 +111,7 @@ func MedianBounds(c *window.Completeness, number func(n sketch.Number, towards i
 	case c.OpenBelow:
 		return "at or below " + number(c.Upper, 1)
 	case c.OpenAbove:
-		return "above " + number(c.Lower, -1)
+		return "at or above " + number(c.Lower, -1)
 	}
 	return "from " + number(c.Lower, -1) + " to " + number(c.Upper, 1)
 }

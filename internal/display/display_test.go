@@ -8,12 +8,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// estimate returns an estimate whose infinite ends are open.
+// estimate returns an estimate whose infinite ends are open. One that is open above
+// excludes its lower end if that is 10.
 func estimate(value, lower, upper float64) sketch.Estimate {
 	e := sketch.Estimate{OpenBelow: math.IsInf(lower, 0), OpenAbove: math.IsInf(upper, 0), Exact: lower == upper}
 	e.Value, _ = sketch.Float(value)
 	e.Lower, _ = sketch.Float(max(lower, -math.MaxFloat64))
 	e.Upper, _ = sketch.Float(min(upper, math.MaxFloat64))
+	e.AboveLower = e.OpenAbove && lower == 10
 	e.MaxRelativeError = e.ErrorOf(e.Value)
 	return e
 }
@@ -22,6 +24,7 @@ func TestValue_WordsAndDigits(t *testing.T) {
 	inf := math.Inf(1)
 	for want, e := range map[string]sketch.Estimate{
 		"above 10":      estimate(10, 10, inf),
+		"at least 42":   estimate(42, 42, inf),
 		"at most 0.005": estimate(0.0025, -inf, 0.005),
 		"unknown":       estimate(0, -inf, inf),
 		"1.43":          estimate(1.4312, 1, 2.5),

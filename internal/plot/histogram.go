@@ -91,7 +91,7 @@ func edge(x sketch.Real) string {
 // binText names a bin. The outermost bins of classic histograms read as their quantiles do.
 func binText(from, to sketch.Real, closed window.Closed) string {
 	if closed == window.ClosedRight {
-		return display.Between(edge(from), edge(to))
+		return display.Between(edge(from), edge(to), true)
 	}
 	return edge(from) + " to " + edge(to)
 }

@@ -163,7 +163,7 @@ func (s Series) openNote(tail bool) string {
 		steps, least := uint64(0), sketch.Estimate{}
 		for _, p := range s.Points {
 			if e := [...]sketch.Estimate{p.Lower, p.Median, p.Upper, p.Tail}[i]; e.OpenAbove {
-				if steps++; steps == 1 || e.Lower.Cmp(least.Lower) < 0 {
+				if steps++; steps == 1 || e.Lower.Cmp(least.Lower) < 0 || e.Lower == least.Lower && !e.AboveLower {
 					least = e
 				}
 			}

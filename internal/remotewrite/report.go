@@ -26,7 +26,7 @@ const (
 
 // String returns the kind in one word.
 func (k Kind) String() string {
-	return [...]string{"sample", "exemplar", "metadata", "gauge_histogram", "computed_histogram", "custom_buckets"}[k]
+	return [...]string{"sample", "exemplar", "metadata", "gauge_histogram", "float_histogram", "custom_buckets"}[k]
 }
 
 // Why histograms are refused. Each says what to change where that can be said.

@@ -112,7 +112,7 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 		}
 		if n.Shift.Defined() { // undefined for a single node
 			shift, lower, upper := display.Interval(n.Shift)
-			line.Shift, line.ShiftWithin = shift, display.Between(lower, upper)
+			line.Shift, line.ShiftWithin = shift, display.Between(lower, upper, false)
 		}
 		v.Nodes = append(v.Nodes, line)
 	}

@@ -3040,8 +3040,10 @@ type QuantileEstimate struct {
 	// Set where nothing bounds the truth on that side. In JSON the end is then "-inf" or
 	// "inf". In binary protobuf it is the largest float64, for clients that do not know
 	// these fields.
-	OpenBelow     *bool `protobuf:"varint,7,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
-	OpenAbove     *bool `protobuf:"varint,8,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
+	OpenBelow *bool `protobuf:"varint,7,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
+	OpenAbove *bool `protobuf:"varint,8,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
+	// Set with open_above if the truth cannot be lower itself.
+	AboveLower    *bool `protobuf:"varint,9,opt,name=above_lower,json=aboveLower,proto3,oneof" json:"above_lower,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3128,6 +3130,13 @@ func (x *QuantileEstimate) GetOpenBelow() bool {
 func (x *QuantileEstimate) GetOpenAbove() bool {
 	if x != nil && x.OpenAbove != nil {
 		return *x.OpenAbove
+	}
+	return false
+}
+
+func (x *QuantileEstimate) GetAboveLower() bool {
+	if x != nil && x.AboveLower != nil {
+		return *x.AboveLower
 	}
 	return false
 }
@@ -9445,7 +9454,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bBinCount\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x14\n" +
 	"\x05lower\x18\x02 \x01(\x04R\x05lower\x12\x14\n" +
-	"\x05upper\x18\x03 \x01(\x04R\x05upper\"\xec\x02\n" +
+	"\x05upper\x18\x03 \x01(\x04R\x05upper\"\xa2\x03\n" +
 	"\x10QuantileEstimate\x12\f\n" +
 	"\x01q\x18\x01 \x01(\x01R\x01q\x12,\n" +
 	"\x05value\x18\x02 \x01(\v2\x16.google.protobuf.ValueR\x05value\x12,\n" +
@@ -9456,9 +9465,12 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"open_below\x18\a \x01(\bH\x00R\topenBelow\x88\x01\x01\x12\"\n" +
 	"\n" +
-	"open_above\x18\b \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
+	"open_above\x18\b \x01(\bH\x01R\topenAbove\x88\x01\x01\x12$\n" +
+	"\vabove_lower\x18\t \x01(\bH\x02R\n" +
+	"aboveLower\x88\x01\x01B\r\n" +
 	"\v_open_belowB\r\n" +
-	"\v_open_above\"q\n" +
+	"\v_open_aboveB\x0e\n" +
+	"\f_above_lower\"q\n" +
 	"\fWatchRequest\x12*\n" +
 	"\x05query\x18\x01 \x01(\v2\x14.dmt.v1.QueryRequestR\x05query\x12\x14\n" +
 	"\x05every\x18\x02 \x01(\tR\x05every\x12\x1f\n" +
