@@ -105,6 +105,9 @@ type Batch struct {
 	Events [Events]uint64
 	// SizeBytes is the estimated memory of the Assembler.
 	SizeBytes int
+	// Backlog says that samples of the input were not taken, because too many scrapes of
+	// their histogram are waiting. The sender must repeat them later.
+	Backlog bool
 
 	histograms []*histogram
 	groups     map[*group]bool // whose members are in Heard
@@ -156,6 +159,7 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.declareGauges(in.GaugeNames, now)
+	b := new(Batch)
 	var touched []*histogram
 	seen := make(map[*histogram]bool)
 	// Buckets go first, because they show which sums belong to a histogram.
@@ -165,12 +169,11 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 			if (s.Part == Bucket) != buckets {
 				continue
 			}
-			if h := a.addSample(s, stored, now); h != nil && !seen[h] {
+			if h := a.addSample(s, stored, b, now); h != nil && !seen[h] {
 				touched, seen[h] = append(touched, h), true
 			}
 		}
 	}
-	b := new(Batch)
 	for _, h := range touched {
 		a.collect(h, b, nil, now)
 	}
@@ -178,7 +181,7 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 }
 
 // addSample returns the histogram of the sample, or nil if it has none.
-func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, now time.Time) *histogram {
+func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, b *Batch, now time.Time) *histogram {
 	h := a.histograms[s.Series.id()]
 	known := h != nil
 	switch {
@@ -201,10 +204,14 @@ func (a *Assembler) addSample(s *Sample, stored map[stream.Key]stream.Layout, no
 	limit := a.maxBytes()
 	c := h.scrapeAt(s.At)
 	opens := c == nil && s.At > h.released
+	if opens && len(h.pending) >= maxPending {
+		b.Backlog = true
+		return h
+	}
 	if opens && known {
 		limit = a.openLimit()
 	}
-	if !a.makeRoom(limit) || opens && len(h.pending) >= maxPending || !h.add(s, now) {
+	if !a.makeRoom(limit) || !h.add(s, now) {
 		a.overflow(now)
 		return h
 	}
@@ -222,11 +229,12 @@ func (a *Assembler) create(s *Sample, stored map[stream.Key]stream.Layout) *hist
 		a.histograms, a.groups = make(map[seriesID]*histogram), make(map[groupID]*group)
 	}
 	h := &histogram{Series: *s.Series, first: s.At, gauge: a.orphans.isGauge(s.Series)}
-	if layout, ok := stored[h.Stream.Key]; ok {
+	layout, ok := stored[h.Stream.Key]
+	if ok {
 		h.expect(layout)
 	}
 	a.histograms[h.id()] = h
-	a.join(h)
+	a.join(h, ok && layout.Replica == h.Replica)
 	a.moveTo(&a.busy, h)
 	a.resize(h)
 	return h

@@ -247,6 +247,20 @@ func TestAssembler_TellsWhenALabelSetAppeared(t *testing.T) {
 	}
 }
 
+// When classic intake begins, one replica's first scrape is cut short. A label set that it
+// has missed is no newer for the other replica.
+func TestAssembler_InheritsNothingFromAnotherReplica(t *testing.T) {
+	for replica, want := range map[uint64]int64{1: scrapeTime(0), 2: scrapeTime(0) - int64(unseenAge)} {
+		f := newFixture(t)
+		in := samples(labelSet(0), 0, "1=1 inf=1")
+		in.Samples = append(in.Samples, samples(labelSet(1), 0, "1=200 inf=200").Samples...)
+		f.commit(f.Add(in, map[stream.Key]stream.Layout{labelSet(0).Stream.Key: {Replica: replica}}, f.now))
+		if b := f.Due(noon.Add(settleTime)); len(b.Points) != 2 || b.Points[1].Appeared != want {
+			t.Errorf("with a checkpoint of replica %d: Due = %+v, want the second point to have appeared at %d", replica, b.Points, want)
+		}
+	}
+}
+
 func TestAssembler_OffersAFirstScrapeAsBaselineAtOnce(t *testing.T) {
 	f := newFixture(t)
 	for _, c := range []struct {
@@ -315,8 +329,12 @@ func TestAssembler_BoundsOneHistogram(t *testing.T) {
 		in.Samples = append(in.Samples, Sample{Series: labelSet(1), At: scrapeTime(1 + k)})
 	}
 	in.Samples = append(in.Samples, Sample{Series: labelSet(0), At: scrapeTime(0), Edge: math.Inf(1)})
-	f.commit(f.Add(in, nil, noon))
-	f.wantEvents(Overflow, 2)
+	b := f.Add(in, nil, noon)
+	if !b.Backlog {
+		t.Errorf("Add of %d scrapes reports no backlog", maxPending+1)
+	}
+	f.commit(b)
+	f.wantEvents(Overflow, 1)
 	if b := f.Due(noon.Add(settleTime)); len(b.Points) != 1 || len(b.Points[0].Explicit.Edges) != maxEdges {
 		t.Errorf("Due = %d points, want one with %d edges", len(b.Points), maxEdges)
 	}

@@ -25,7 +25,7 @@ type group struct {
 	first     int64 // time of the oldest sample
 	torn      int64 // newest time at which a member has shown that its first scrape was partial
 	started   bool  // a member has a checkpoint
-	inherited bool  // a member had one when it joined
+	inherited bool  // a member had one from this replica when it joined
 }
 
 type groupID struct {
@@ -35,16 +35,16 @@ type groupID struct {
 
 func (s *Series) groupID() groupID { return groupID{s.targetID(), s.Stream.Group} }
 
-func (a *Assembler) join(h *histogram) {
+// join adds a histogram to its group. inherited says that its own replica has sent its
+// checkpoint. That of another replica may be from a first scrape that is still arriving.
+func (a *Assembler) join(h *histogram, inherited bool) {
 	g := a.groups[h.groupID()]
 	if g == nil {
 		g = &group{members: make(map[*histogram]struct{}), first: h.first}
 		a.groups[h.groupID()] = g
 	}
 	h.group, g.members[h] = g, struct{}{}
-	if h.committed {
-		g.started, g.inherited = true, true
-	}
+	g.started, g.inherited = g.started || h.committed, g.inherited || inherited
 }
 
 func (a *Assembler) leave(h *histogram) {

@@ -31,8 +31,8 @@ const (
 	// Further edges are dropped, which leaves a true but coarser histogram.
 	maxEdges = 2048
 
-	// maxPending bounds the waiting scrapes of one histogram likewise. It holds the two hours
-	// that Prometheus sends after an outage, at an interval of 15 s.
+	// maxPending bounds the waiting scrapes of one histogram. Beyond it the sender must wait.
+	// It holds the two hours that Prometheus sends after an outage, at an interval of 15 s.
 	maxPending = 512
 
 	// maxCount is the greatest count that package stream takes.
@@ -276,9 +276,9 @@ func (h *histogram) changesLayout(c *scrape) bool {
 }
 
 // isTorn reports whether c is a first scrape that the next one shows to be partial, and covers.
-// The first scrape of a group is needed all the same, as its baseline.
+// The first scrape of a group is needed all the same, as a baseline that it still lacks.
 func (h *histogram) isTorn(c *scrape) bool {
-	if h.settled || len(h.pending) < 2 || !h.group.inherited && h.first == h.group.first {
+	if h.settled || len(h.pending) < 2 || !h.committed && !h.group.inherited && h.first == h.group.first {
 		return false
 	}
 	next := h.pending[1]

@@ -3,6 +3,7 @@ package stream
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -20,6 +21,10 @@ const (
 	// target. It must exceed a scrape interval, so that the first scrape of another replica
 	// is not taken for a later one. A longer time delays values if the first replica dies.
 	replicaLead = 2 * time.Minute
+
+	// scrapeSlack exceeds a scrape interval, and the time for which assembly holds a scrape.
+	// Events of a sender that are further apart are not of the same or adjacent scrapes.
+	scrapeSlack = 2 * time.Minute
 
 	// MaxFirstValues bounds a first point that counts whole only because its series was
 	// absent before. A filter that is lifted looks the same, and reveals history. A larger
@@ -151,10 +156,10 @@ func (st *Stream) isNew(p Point, all counts, sender *cachedSender) (bool, Cause,
 	if err := g.load(st.session.store); err != nil {
 		return false, 0, err
 	}
-	if !young && p.Start < sender.since && !g.heardBefore(appeared) {
+	if !young && p.Start < sender.since && !g.heardBefore(appeared) && !g.restartedNear(appeared, sender.restarted) {
 		return false, Ambiguous, nil // the whole metric is new here, as when a filter is lifted
 	}
-	return !g.mayContinue(all, p.At, st.session.heard), Ambiguous, nil
+	return !g.mayContinue(p, all, sender.restarted, st.session.heard), Ambiguous, nil
 }
 
 type groupKey struct {
@@ -170,8 +175,9 @@ type group struct {
 }
 
 type groupMember struct {
-	key Key
-	run // start is not set
+	key   Key
+	ended int64 // time of its end marker, or 0
+	run
 }
 
 func (s *Session) group(id Identity) *group {
@@ -200,8 +206,8 @@ func (g *group) load(store Store) error {
 		return err
 	}
 	for i, value := range values {
-		_, body := Split(value)
-		if err := g.add(keys[i], body); err != nil {
+		header, body := Split(value)
+		if err := g.add(keys[i], header, body); err != nil {
 			return err
 		}
 	}
@@ -209,18 +215,19 @@ func (g *group) load(store Store) error {
 }
 
 // add adds a member. An empty body is that of a stream that was forgotten meanwhile.
-func (g *group) add(key Key, body []byte) error {
+func (g *group) add(key Key, header Header, body []byte) error {
 	if g.tooLarge = g.tooLarge || len(g.members) >= maxGroup; g.tooLarge || len(body) == 0 {
 		return nil
 	}
+	ended := header.EndedMs * int64(time.Millisecond)
 	if body[0] == scrapedVersion || body[0] == scrapedVersion2 {
 		s, _, err := decodeScrape(body)
-		g.members = append(g.members, groupMember{key, run{at: s.at, since: s.since, counts: s.counts}})
+		g.members = append(g.members, groupMember{key, ended, run{start: s.start, at: s.at, since: s.since, counts: s.counts}})
 		return err
 	}
 	runs, err := decodeRuns(body)
 	if err == nil {
-		g.members = append(g.members, groupMember{key, runs[0]})
+		g.members = append(g.members, groupMember{key, ended, runs[0]})
 	}
 	return err
 }
@@ -235,11 +242,32 @@ func (g *group) heardBefore(t int64) bool {
 	return false
 }
 
-// mayContinue reports whether a first point at time t may be a member under new labels:
-// that member is not known to exist at t, and the point contains all its values.
-func (g *group) mayContinue(all counts, t int64, heard map[Key]int64) bool {
+// restartedNear reports whether a member has shown the sender's last restart in the scrape at
+// t or one soon after. It was heard before t then, although its counts begin later.
+func (g *group) restartedNear(t, restarted int64) bool {
+	return restarted-t < int64(scrapeSlack) && slices.ContainsFunc(g.members, func(m groupMember) bool { return m.since == restarted-1 })
+}
+
+// mayContinue reports whether a first point may be a member under new labels: that member is
+// not known to exist at the time of the point, nor to have gone for another reason, and the
+// point contains all its values.
+func (g *group) mayContinue(p Point, all counts, restarted int64, heard map[Key]int64) bool {
+	// A relabelled series follows its predecessor at once. It does not if the members that
+	// keep their labels have gone on for long without either.
+	var wentOn int64
 	for _, m := range g.members {
-		if t-max(m.at, heard[m.key]) > int64(sameExport) && !m.counts.empty() && all.mayExtend(m.counts) {
+		if p.At-m.since > int64(scrapeSlack) {
+			wentOn = max(wentOn, m.at, heard[m.key])
+		}
+	}
+	for _, m := range g.members {
+		seen := max(m.at, heard[m.key])
+		switch {
+		case p.At-seen <= int64(sameExport), m.counts.empty():
+		case p.Replica != 0 && p.Start != 0 && m.start != 0 && p.Start > seen: // it began after the member's values
+		case m.ended != 0 && (m.ended <= restarted || wentOn-m.ended > int64(scrapeSlack)):
+		case wentOn-seen > int64(2*Refresh):
+		case all.mayExtend(m.counts):
 			return true
 		}
 	}

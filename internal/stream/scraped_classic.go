@@ -18,16 +18,20 @@ type Layout struct {
 	// Edges are ascending, and omit those between two empty buckets.
 	Edges  []float64
 	HasSum bool
+
+	// Replica is the one that is heard.
+	Replica uint64
 }
 
-// LayoutOf returns the layout in a checkpoint. It is empty unless that is of a scraped stream
-// with explicit buckets.
+// LayoutOf returns the layout in a checkpoint. It has no edges unless that is of a scraped
+// stream with explicit buckets.
 func LayoutOf(checkpoint []byte) Layout {
 	_, body := Split(checkpoint)
-	if s, _, _ := decodeScrape(body); s.counts.isExplicit() {
-		return Layout{s.counts.explicit.edges, known(s.counts.sum)}
+	s, _, _ := decodeScrape(body)
+	if !s.counts.isExplicit() {
+		return Layout{Replica: s.replica}
 	}
-	return Layout{}
+	return Layout{s.counts.explicit.edges, known(s.counts.sum), s.replica}
 }
 
 // hearsNative reports whether a scraped stream has native points that no classic one is ahead of.

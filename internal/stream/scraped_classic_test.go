@@ -105,6 +105,57 @@ func TestScraped_JudgesAFirstPointByWhenItAppeared(t *testing.T) {
 	s.send(scrapedIdentity("new"), p, "3")
 }
 
+// In wide buckets, the first values of a label set often contain those of another one.
+func TestScraped_SiblingsThatHaveGoneHideNoNewSeries(t *testing.T) {
+	ok, gone, born := scrapedIdentity("200"), scrapedIdentity("500"), scrapedIdentity("503")
+	begin := func() *fakeStore {
+		s := newFakeStore(t)
+		s.send(ok, classicAt(0, 0, 900), "unknown_age")
+		s.send(gone, classicAt(0, 1, 0), "unknown_age")
+		return s
+	}
+	s := begin()
+	s.send(gone, endAt(15, true), "ended")
+	s.send(ok, classicAt(15, 0, 901), "1")
+	s.send(born, classicAt(15, 5, 0), "ambiguous")
+
+	s = begin()
+	s.send(gone, endAt(15, true), "ended")
+	s.send(ok, classicAt(15, 0, 1), "1") // a restart
+	s.send(born, classicAt(30, 5, 0), "5")
+
+	s = begin()
+	s.send(gone, endAt(15, true), "ended")
+	s.send(ok, classicAt(300, 0, 901), "1")
+	s.send(born, classicAt(300, 5, 0), "5")
+
+	s = begin() // an outage, after which all are relabelled
+	s.send(gone, endAt(15, true), "ended")
+	s.send(scrapedIdentity("2xx"), classicAt(3600, 0, 950), "ambiguous")
+	s.send(born, classicAt(3600, 5, 0), "ambiguous")
+
+	for seconds, want := range map[float64]string{600: "ambiguous", 3600: "5"} { // no end marker
+		s = begin()
+		s.send(ok, classicAt(seconds, 0, 901), "1")
+		s.send(born, classicAt(seconds, 5, 0), want)
+	}
+
+	for start, want := range map[float64]string{-5000: "ambiguous", 10: "5"} {
+		s = newFakeStore(t)
+		s.send(gone, startedAt(-5000, classicAt(0, 1, 0)), "unknown_age")
+		s.send(born, startedAt(start, classicAt(15, 5, 0)), want)
+	}
+}
+
+func TestScraped_CountsASeriesBornAroundARestart(t *testing.T) {
+	for _, seconds := range []float64{3585, 3600} {
+		s := newFakeStore(t)
+		s.send(scrapedIdentity("200"), classicAt(0, 0, 900), "unknown_age")
+		s.send(scrapedIdentity("200"), classicAt(3600, 0, 10), "10")
+		s.send(scrapedIdentity("500"), classicAt(seconds, 4, 0), "4")
+	}
+}
+
 func TestScraped_ProvisionalPointsAreOnlyBaselines(t *testing.T) {
 	provisional := func(p Point) Point {
 		p.Provisional = true

@@ -346,7 +346,7 @@ func (st *Stream) register(c *Change) error {
 	if st.id.Group == 0 {
 		return nil
 	}
-	return s.group(st.id).add(st.id.Key, st.state.body)
+	return s.group(st.id).add(st.id.Key, st.state.Header, st.state.body)
 }
 
 // lastPoint returns the time of the newest point in a valid body, and 1 for any other.

@@ -8,6 +8,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
@@ -33,7 +34,12 @@ func (in *Ingester) commitRemoteWrite(ctx context.Context, token string, points 
 	if err != nil {
 		return err
 	}
-	return in.commitAssembled(ctx, token, points, in.assembler.Add(input, stored, time.Now()), report)
+	b := in.assembler.Add(input, stored, time.Now())
+	if err := in.commitAssembled(ctx, token, points, b, report); err != nil || !b.Backlog {
+		return err
+	}
+	detail := api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: assembleEvery.Milliseconds()}
+	return api.Error(connect.CodeUnavailable, detail, "too many scrapes of a classic histogram wait for their other series; send the request again")
 }
 
 // admitSamples refuses the samples that a token may not write, and those from the future,

@@ -51,6 +51,24 @@ func TestClassic_RefusalsReachTheSender(t *testing.T) {
 	})
 }
 
+func TestClassic_BacklogIsRepeatedAndNotDropped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newTestIngester(t, validate.Limits{})
+		h := in.RemoteWriteHandler(remotewrite.Options{})
+		var series [][]byte
+		for k := range 720 {
+			series = append(series, totalOf("a", time.Now().Add(time.Duration(k-720)*5*time.Second), float64(k)))
+		}
+		for _, want := range []int{http.StatusServiceUnavailable, http.StatusNoContent} {
+			if w := postRemoteWrite(t, h, messageV1, series...); w.Code != want {
+				t.Errorf("POST = %d %s, want %d", w.Code, w.Body, want)
+			}
+			time.Sleep(15 * time.Second)
+		}
+		wantMetrics(t, in, "dmt_ingest_values_total 719")
+	})
+}
+
 // The background loop commits without a token, so the scope must hold before assembly.
 func TestClassic_ChecksTheTokenBeforeAssembly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
