@@ -76,3 +76,21 @@ func ExampleSketch_Rank() {
 	// Output:
 	// 24996 to 25132 values, about 25001
 }
+
+// A classic histogram merges with fine values. Only ranks near its buckets lose precision.
+func ExampleExplicit() {
+	h := sketch.Explicit{Edges: []float64{1000, 5000}, Counts: []uint64{0, 8, 2}}
+	s, err := h.Sketch(sketch.DefaultPrecision)
+	if err != nil {
+		panic(err)
+	}
+	for v := range int64(90) {
+		s.AddInt(v)
+	}
+	median, tail := s.Median(), s.Quantile(0.99)
+	fmt.Println("median from", median.Lower, "to", median.Upper)
+	fmt.Println("p99 above", tail.Lower, tail.OpenAbove)
+	// Output:
+	// median from 49.5 to 49.5
+	// p99 above 5000 true
+}

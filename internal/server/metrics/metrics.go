@@ -105,7 +105,7 @@ func New() *Metrics {
 	m.remoteWriteHistograms = counters("dmt_remote_write_histograms_total", "Native and assembled classic histograms of Prometheus that this member has settled as the leader, by outcome.", "outcome")
 	m.baselines = counters("dmt_stream_baselines_total", "First points of cumulative streams whose values this member has not counted as the leader, by cause.", "cause")
 	m.forgottenStreams = counter("dmt_streams_forgotten_total", "Ended or silent metric streams that this member has forgotten as the leader.")
-	m.remoteWriteIgnored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides histograms, by kind: taken by this member as the leader, and ignored.", "kind")
+	m.remoteWriteIgnored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides histograms, by kind: taken by this member as the leader, and ignored. The kind float_histogram stands for all results of recording rules.", "kind")
 	m.classicEvents = counters("dmt_remote_write_assembly_total", "Events in the assembly of classic histograms on this member as the leader.", "event")
 	m.assemblyBytes = prometheus.NewGauge(prometheus.GaugeOpts{Name: "dmt_remote_write_assembly_bytes", Help: "Estimated memory for the assembly of classic histograms."})
 	m.registry.MustRegister(m.assemblyBytes)
