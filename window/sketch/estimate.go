@@ -87,11 +87,12 @@ type order struct {
 func exactly(n Number) order { return order{lower: n, upper: n, value: n.Float64()} }
 
 func (a order) estimate() Estimate {
-	e := newEstimate(a.value, a.lower, a.upper)
-	if a.openBelow || a.openAbove {
-		e.OpenBelow, e.OpenAbove, e.MaxRelativeError = a.openBelow, a.openAbove, math.Inf(1)
-		e.AboveLower = a.openAbove && a.aboveLower
+	if !a.openBelow && !a.openAbove {
+		return newEstimate(a.value, a.lower, a.upper)
 	}
+	e := newEstimate(a.value, a.lower, a.upper)
+	e.OpenBelow, e.OpenAbove, e.MaxRelativeError = a.openBelow, a.openAbove, math.Inf(1)
+	e.AboveLower = a.openAbove && a.aboveLower
 	return e
 }
 

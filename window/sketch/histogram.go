@@ -25,7 +25,7 @@ func (p *Profile) Histogram(edges []Number) Histogram {
 		}
 		h.Below[i] = p.Below(e.Real())
 		h.Counts[i] = h.Below[i].minus(before)
-		if i > 0 {
+		if i > 0 && p.overlay != nil {
 			h.Counts[i] = p.raiseLower(h.Counts[i], limit{edges[i-1].Real(), true}, limit{e.Real(), true})
 		}
 		before = h.Below[i]

@@ -7,7 +7,12 @@ import (
 
 // Median returns the middle value, of an even count the mean of the two middle
 // values, with the interval that is certain to hold it.
-func (s *Sketch) Median() Estimate { return s.Quantile(0.5) }
+func (s *Sketch) Median() Estimate {
+	if s.extra == nil {
+		return median(s, s.count)
+	}
+	return s.Quantile(0.5)
+}
 
 // Quantile returns the q-quantile of the values, 0 ≤ q ≤ 1, with the interval
 // that is certain to hold it. It panics for any other q. Quantiles that lie
