@@ -82,7 +82,7 @@
 // to the bucket of their own time, which is how one loads a file or passes on
 // what devices report late; AddIntNAt and AddNAt do both. AddSketchAt takes a whole
 // sketch.Sketch that was made elsewhere, also of the bins of an OpenTelemetry or
-// Prometheus histogram (sketch.Exponential).
+// Prometheus histogram (sketch.Exponential, sketch.Explicit).
 //
 // End a process with Close, whose context has a deadline of its own: Close ships
 // what is not counted yet, and returns what could not be sent in time.
