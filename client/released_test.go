@@ -189,6 +189,10 @@ func serveAt(t *testing.T, dir string, now time.Time) (addr string) {
 	return s.Addr()
 }
 
+// changedEstimates lists the only numbers that differ from those of a release: the median in
+// a bin of scale 3, which is now interpolated, and its error bound.
+var changedEstimates = strings.NewReplacer("5.901765590473947", "5.907350396359329", "0.04329461749938961", "0.04428188102768053")
+
 // checkAnswers repeats all queries. A result may have gained fields since the release.
 func (s sample) checkAnswers(t *testing.T, addr, file string) {
 	t.Helper()
@@ -198,7 +202,7 @@ func (s sample) checkAnswers(t *testing.T, addr, file string) {
 	}
 	for i, question := range asked {
 		_, body := s.post(t, "http://"+addr+"/dmt.v1.Tracker/Query", question)
-		got, want := results(t, body), results(t, []byte(wanted[i]))
+		got, want := results(t, body), results(t, []byte(changedEstimates.Replace(wanted[i])))
 		if !covers(got, want) {
 			t.Errorf("%s\nis answered %v\nwant %v", question, got, want)
 		}
@@ -225,8 +229,7 @@ func covers(got, want any) bool {
 	case map[string]any:
 		got, ok := got.(map[string]any)
 		for name, w := range want {
-			mayImprove := isWide(want) && (name == "value" || name == "max_relative_error")
-			ok = ok && (mayImprove || covers(got[name], w))
+			ok = ok && covers(got[name], w)
 		}
 		return ok
 	case []any:
@@ -234,14 +237,6 @@ func covers(got, want any) bool {
 		return ok && slices.EqualFunc(got, want, covers)
 	}
 	return reflect.DeepEqual(got, want)
-}
-
-// isWide reports whether an estimate is from a bin that is wider than any precision allows.
-// Its value may have moved inside the interval since the release.
-func isWide(estimate map[string]any) bool {
-	bound, _ := estimate["max_relative_error"].(json.Number)
-	relative, err := bound.Float64()
-	return err == nil && relative > 0.025
 }
 
 // unpack returns a directory with a copy of what an archive holds.
