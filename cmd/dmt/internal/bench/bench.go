@@ -1,5 +1,5 @@
 // Package bench is the command that measures a cluster. A file has the scenarios of one
-// kind, as ingest.go, query.go and faults.go; load.go and producer.go make the load, and
+// kind, as ingest.go, query.go, faults.go and fleet*.go; load.go and producer.go make the load, and
 // cluster.go and process.go the members that --local starts.
 package bench
 
@@ -38,27 +38,34 @@ type options struct {
 	size                      int
 	targetLeader              bool
 	seed                      uint64
+
+	fleet fleetOptions
 }
 
 // scenario is one thing that bench measures.
 type scenario struct {
-	name  string
-	local bool // needs members that it may kill
-	run   func(*bench, context.Context) error
-	data  func(*options) stock // that members have before they start; nil: none
+	name     string
+	local    bool // needs members that it may kill
+	separate bool // is not part of "all"
+	run      func(*bench, context.Context) error
+	start    func(*bench, context.Context) error // starts the members for --local; nil: three empty ones
 }
 
 func scenarios() []scenario {
+	with := func(data func(*options) stock) func(*bench, context.Context) error {
+		return func(b *bench, ctx context.Context) error { return b.preloadedCluster(ctx, data(b.args)) }
+	}
 	return []scenario{
-		{"ingest", false, (*bench).ingest, nil},
-		{"single", false, (*bench).single, nil},
-		{"paced", false, (*bench).paced, nil},
-		{"query", false, (*bench).query, nil},
-		{"nodes", true, (*bench).byNodes, tenThousand},
-		{"disk", false, (*bench).disk, stockOf},
-		{"failover", true, (*bench).failover, nil},
-		{"restart", true, (*bench).restart, stockOf},
-		{"catchup", true, (*bench).catchup, stockOf},
+		{name: "ingest", run: (*bench).ingest},
+		{name: "single", run: (*bench).single},
+		{name: "paced", run: (*bench).paced},
+		{name: "query", run: (*bench).query},
+		{name: "nodes", local: true, run: (*bench).byNodes, start: with(tenThousand)},
+		{name: "disk", run: (*bench).disk, start: with(stockOf)},
+		{name: "failover", local: true, run: (*bench).failover},
+		{name: "restart", local: true, run: (*bench).restart, start: with(stockOf)},
+		{name: "catchup", local: true, run: (*bench).catchup, start: with(stockOf)},
+		{name: "fleet", separate: true, run: (*bench).fleet, start: (*bench).startFleetMembers},
 	}
 }
 
@@ -72,9 +79,14 @@ func New(s cli.Streams, serve *cobra.Command) *cobra.Command {
 its own for each scenario, else on the cluster at --addr, where the data stays. Scenarios
 are ` + strings.Join(scenarioNames(), ", ") + `, or all.
 
+Fleet is not part of all. It sends the histograms of a simulated Kubernetes fleet by
+remote write, and runs the queries of a dashboard. With --local it starts one member,
+and with --baseline a second one of another build, which gets the same data and queries.
+
 docs/performance.md describes the scenarios. Those that kill members need --local.`,
 		Example: `  dmt bench all --local
-  dmt bench ingest --addr 10.0.0.1:7171,10.0.0.2:7171 --clients 16 --batch 1000`,
+  dmt bench ingest --addr 10.0.0.1:7171,10.0.0.2:7171 --clients 16 --batch 1000
+  dmt bench fleet --local --series 2000 --baseline ./dmt-old`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return errors.New("SCENARIO is missing: " + strings.Join(scenarioNames(), ", ") + " or all")
@@ -88,6 +100,7 @@ docs/performance.md describes the scenarios. Those that kill members need --loca
 		},
 	}
 	a.declare(cmd)
+	a.fleet.declare(cmd)
 	a.Asker.Flags(cmd)
 	cmd.AddCommand(newMemberCmd(s, serve))
 	return cmd
@@ -95,15 +108,15 @@ docs/performance.md describes the scenarios. Those that kill members need --loca
 
 func (a *options) declare(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.BoolVar(&a.local, "local", false, "start three members for each scenario instead of using --addr")
+	f.BoolVar(&a.local, "local", false, "start three members for each scenario, or one for fleet, instead of using --addr")
 	f.StringVar(&a.dir, "dir", "", "with --local: `directory` in which theirs are made and removed (default: the system's for temporary files)")
 	f.StringVar(&a.retention, "retention", "forever", "with --local: standard, forever or a `file`")
 	f.IntVar(&a.precision, "precision", 7, "with --local: of stored sketches, 5 to 8")
-	f.StringVar(&a.cpuProfile, "cpu-profile", "", "with --local: `directory` for a CPU profile of each member")
+	f.StringVar(&a.cpuProfile, "cpu-profile", "", "with --local: `directory` for a CPU profile of each member; in fleet, of the live phase and of each query, repeated for --duration")
 	cli.DurationVar(f, &a.duration, "duration", 10*time.Second, "how long each load is measured, up to 10m")
 	cli.DurationVar(f, &a.warmUp, "warm-up", 0, "how long a load goes on before it is measured (default: a quarter of --duration); with 100s, members roll up as much as they take in")
 	cli.DurationVar(f, &a.maxLoad, "max-load", 2*time.Minute, "most time that a scenario spends on writing the data that it then measures; it says what fitted in")
-	f.IntVar(&a.clients, "clients", 0, "`number` of clients at once (default 8 with batches, 256 with single sketches)")
+	f.IntVar(&a.clients, "clients", 0, "`number` of clients at once (default 8 with batches, 256 with single sketches, 1 in fleet)")
 	f.IntVar(&a.batch, "batch", 500, "sketches in a batch")
 	f.IntVar(&a.nodes, "nodes", 0, "`number` of nodes that ship sketches (default 100000 written in ingest, 100 for each client in single, 1000 asked in query)")
 	f.IntVar(&a.metrics, "metrics", 64, "`number` of metrics that a node has at most: it ships one sketch of each in a bucket, and only where all are used up another one")
@@ -138,7 +151,7 @@ func (a *options) chosen() ([]scenario, error) {
 		switch {
 		case named && sc.local && !a.local:
 			return nil, cli.Usagef("%s: kills members, and so needs --local", sc.name)
-		case named, all && (a.local || !sc.local):
+		case named, all && !sc.separate && (a.local || !sc.local):
 			list = append(list, sc)
 		}
 	}
@@ -148,12 +161,6 @@ func (a *options) chosen() ([]scenario, error) {
 func (a *options) check() error {
 	if _, err := member.ReadRetention(a.retention); err != nil {
 		return err
-	}
-	in := func(flag string, n, least, most int) error {
-		if n < least || n > most {
-			return cli.Usagef("--%s: %d is not in %d..%d", flag, n, least, most)
-		}
-		return nil
 	}
 	switch {
 	case a.duration < time.Second || a.duration > 10*time.Minute:
@@ -170,8 +177,15 @@ func (a *options) check() error {
 		return cli.Usagef("--dir, --cpu-profile: are for --local")
 	}
 	return errors.Join(
-		in("clients", a.clients, 0, 4096), in("batch", a.batch, 1, 10_000), in("nodes", a.nodes, 0, 999_999), in("metrics", a.metrics, 1, 1000),
-		in("rounds", a.rounds, 1, 1000), in("size", a.size, 1, 16<<10), in("precision", a.precision, 5, 8))
+		checkRange("clients", a.clients, 0, 4096), checkRange("batch", a.batch, 1, 10_000), checkRange("nodes", a.nodes, 0, 999_999), checkRange("metrics", a.metrics, 1, 1000),
+		checkRange("rounds", a.rounds, 1, 1000), checkRange("size", a.size, 1, 16<<10), checkRange("precision", a.precision, 5, 8), a.checkFleet())
+}
+
+func checkRange(flag string, n, least, most int) error {
+	if n < least || n > most {
+		return cli.Usagef("--%s: %d is not in %d..%d", flag, n, least, most)
+	}
+	return nil
 }
 
 func run(ctx context.Context, s cli.Streams, a *options) error {
@@ -206,13 +220,14 @@ func (a *options) one(ctx context.Context, s cli.Streams, sc scenario, r *figure
 	o := client.Options{Logger: cli.Discard, MaxMetrics: -1}
 	if a.local {
 		defer func() {
-			if b.local != nil {
-				err = errors.Join(err, b.local.close())
+			for _, c := range []*cluster{b.baseline, b.local} {
+				if c != nil {
+					err = errors.Join(err, c.close())
+				}
 			}
 		}()
-		if sc.data != nil {
-			// Somebody else's cluster gets its data through the front door.
-			err = b.preloadedCluster(ctx, sc.data(a))
+		if sc.start != nil {
+			err = sc.start(b, ctx)
 		} else {
 			b.local, err = startCluster(ctx, a)
 		}

@@ -27,6 +27,8 @@ type cluster struct {
 	args    *options
 	dir     string
 	members []*process
+	profile string // directory for a CPU profile of each member's whole run; empty for none
+	keep    bool   // close leaves the files
 }
 
 // startCluster starts the members and waits until all of them vote.
@@ -35,7 +37,7 @@ func startCluster(ctx context.Context, a *options) (*cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &cluster{args: a, dir: dir}
+	c := &cluster{args: a, dir: dir, profile: a.cpuProfile}
 	if err := c.form(ctx); err != nil {
 		return nil, errors.Join(err, c.close())
 	}
@@ -65,8 +67,8 @@ func (c *cluster) place(addr string) *process {
 		"bench", "member", "--id", name, "--dir", m.dir, "--addr", addr, "--log-level", "warn",
 		"--retention", c.args.retention, "--precision", fmt.Sprint(c.args.precision),
 	}
-	if c.args.cpuProfile != "" {
-		m.flags = append(m.flags, "--cpu-profile", filepath.Join(c.args.cpuProfile, name+".cpu"))
+	if c.profile != "" {
+		m.flags = append(m.flags, "--cpu-profile", filepath.Join(c.profile, name+".cpu"))
 	}
 	c.members = append(c.members, m)
 	return m
@@ -80,18 +82,21 @@ func (c *cluster) addrs() []string {
 	return addrs
 }
 
-// close ends all processes and removes their files. A profile is written by a
-// process that stops, so then they are asked to.
+// close ends all processes, and removes their files unless they are to be kept. Members
+// whose profile or files are wanted stop cleanly; the others are killed.
 func (c *cluster) close() error {
 	var errs []error
 	for _, m := range c.members {
-		if c.args.cpuProfile != "" {
+		if c.profile != "" || c.keep {
 			errs = append(errs, m.stop())
 		} else {
 			errs = append(errs, m.kill())
 		}
 	}
-	return errors.Join(append(errs, os.RemoveAll(c.dir))...)
+	if !c.keep {
+		errs = append(errs, os.RemoveAll(c.dir))
+	}
+	return errors.Join(errs...)
 }
 
 // until repeats f until it succeeds, and says what was missing when it does not

@@ -37,6 +37,7 @@ type bench struct {
 	scenario string
 	figures  *figures
 	local    *cluster // nil: somebody else's
+	baseline *cluster // of another build, in the scenario fleet; nil for none
 	client   *client.Client
 
 	metric    string

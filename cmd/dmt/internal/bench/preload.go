@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
@@ -51,7 +50,7 @@ func (b *bench) preloadedCluster(ctx context.Context, f stock) (err error) {
 	if err != nil {
 		return err
 	}
-	b.local = &cluster{args: b.args, dir: dir}
+	b.local = &cluster{args: b.args, dir: dir, profile: b.args.cpuProfile}
 	addrs, err := loopback.FreeAddrs(clusterSize)
 	if err != nil {
 		return err
@@ -88,7 +87,7 @@ func (b *bench) preload(ctx context.Context, m *process, f stock) (*dataset, err
 	if err := b.found(ctx, &source, time.Unix(from, 0)); err != nil {
 		return nil, err
 	}
-	state := filepath.Join(source.dir, "group-0", "state.db")
+	state := source.stateFile()
 	db, err := storage.Open(state, storage.Options{FlushEvery: -1})
 	if err != nil {
 		return nil, err

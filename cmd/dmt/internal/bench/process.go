@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime/pprof"
 	"strings"
 	"sync"
@@ -60,6 +62,7 @@ func newMemberCmd(s cli.Streams, cmd *cobra.Command) *cobra.Command {
 // that run there one after another.
 type process struct {
 	name, addr, dir string
+	binary          string // empty for this program
 	flags           []string
 	cmd             *exec.Cmd     // nil while it is down
 	exited          chan struct{} // closed when cmd has exited
@@ -74,7 +77,7 @@ func (m *process) start() error {
 		return err
 	}
 	m.stderr = &tail{}
-	cmd := exec.Command(self, m.flags...)
+	cmd := exec.Command(cmp.Or(m.binary, self), m.flags...)
 	cmd.Args[0] = "dmt" // a test binary is dmt by this name
 	cmd.Stderr = m.stderr
 	for _, v := range os.Environ() {
@@ -96,6 +99,9 @@ func (m *process) start() error {
 	m.cmd, m.exited = cmd, exited
 	return nil
 }
+
+// stateFile returns the path of the member's database.
+func (m *process) stateFile() string { return filepath.Join(m.dir, "group-0", "state.db") }
 
 // exitError reports, once, that the process has exited without kill or stop.
 func (m *process) exitError() error {

@@ -28,7 +28,7 @@ func (b *bench) usage() usage {
 			continue
 		}
 		proc := fmt.Sprintf("/proc/%d/", m.cmd.Process.Pid)
-		cpu, err := processCPU(proc + "stat")
+		cpu, err := processCPU(m.cmd.Process.Pid)
 		written, werr := procField(proc+"io", "write_bytes")
 		if err != nil || werr != nil {
 			return usage{} // another system, which does not tell
@@ -36,31 +36,11 @@ func (b *bench) usage() usage {
 		u.cpu, u.written, u.members = u.cpu+cpu, u.written+written, u.members+1
 	}
 	var err error
-	if u.own, err = processCPU("/proc/self/stat"); err != nil {
+	if u.own, err = processCPU(os.Getpid()); err != nil {
 		return usage{}
 	}
 	u.device = deviceWritten(b.local.dir)
 	return u
-}
-
-// processCPU reads the time that a process spent in user and system mode.
-func processCPU(path string) (time.Duration, error) {
-	b, err := os.ReadFile(path)
-	if err != nil {
-		return 0, err
-	}
-	// The name in parentheses may hold blanks; user and system time are the
-	// 12th and 13th field behind it, in ticks of 10 ms on every Linux.
-	fields := strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:]))
-	if len(fields) < 13 {
-		return 0, fmt.Errorf("%s: %d fields", path, len(fields))
-	}
-	user, err := strconv.ParseUint(fields[11], 10, 64)
-	if err != nil {
-		return 0, err
-	}
-	system, err := strconv.ParseUint(fields[12], 10, 64)
-	return time.Duration(user+system) * 10 * time.Millisecond, err
 }
 
 // procField reads the number behind "name:".

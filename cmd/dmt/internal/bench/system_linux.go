@@ -6,7 +6,21 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
 )
+
+// processCPU returns the user and system time of all threads of a process. It reads the
+// clock of clock_getcpuclockid(3), because /proc counts in ticks of 10 ms.
+func processCPU(pid int) (time.Duration, error) {
+	const schedulerClock = 2
+	var t unix.Timespec
+	if err := unix.ClockGettime(int32(^pid<<3|schedulerClock), &t); err != nil {
+		return 0, fmt.Errorf("read CPU time of process %d: %w", pid, err)
+	}
+	return time.Duration(t.Nano()), nil
+}
 
 // sectorBytes is the unit in which Linux counts, whatever the disk's own is.
 const sectorBytes = 512
