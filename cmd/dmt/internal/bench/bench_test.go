@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,6 +41,8 @@ func TestBench_ChoosesScenarios(t *testing.T) {
 	f(true, "all", "ingest single paced query nodes disk failover restart catchup")
 	f(false, "all", "ingest single paced query disk")
 	f(true, "disk ingest disk", "ingest disk")
+	f(true, "fleet all", "ingest single paced query nodes disk failover restart catchup fleet")
+	f(false, "fleet", "fleet")
 	f(false, "ingest failover", "exit code 2")
 	f(true, "ingest speed", "exit code 2")
 }
@@ -83,11 +86,8 @@ func (s *stub) Ingest(_ context.Context, req *connect.Request[dmtv1.IngestReques
 func against(t *testing.T, s *stub) *bench {
 	t.Helper()
 	_, handler := dmtv1connect.NewTrackerHandler(s)
-	srv := httptest.NewServer(handler)
-	t.Cleanup(srv.Close)
-	b := &bench{args: &options{}, transport: &http.Transport{}, metric: "m", samples: make([][]byte, sampleCount)}
-	t.Cleanup(b.transport.CloseIdleConnections)
-	b.targets = []target{b.target(srv.URL)}
+	b := serving(t, handler)
+	b.metric, b.samples, b.targets = "m", make([][]byte, sampleCount), []target{b.target(b.addrs[0])}
 	return b
 }
 
@@ -150,12 +150,102 @@ func TestFill_WritesEveryBucketOnceInOrder(t *testing.T) {
 	s := &stub{take: func(int) error { return nil }}
 	b := against(t, s)
 	b.args.batch, b.args.clients, b.args.seed = 4, 3, 1
-	b.streams.Err = io.Discard
-	done, perSecond, err := b.fill(t.Context(), 10, 0, 7, time.Minute)
-	if err != nil || done != 7 || perSecond <= 0 {
-		t.Fatalf("fill = %d, %v, %v, want all 7 buckets", done, perSecond, err)
+	got, err := b.fill(t.Context(), 10, 0, 7, time.Minute)
+	if err != nil || got.buckets != 7 || got.sketches != 70 || got.perSecond <= 0 {
+		t.Fatalf("fill = %+v, %v, want all 7 buckets", got, err)
 	}
 	if len(s.seen) != 3*7 {
 		t.Errorf("%d batches, want 3 of at most 4 nodes in each of 7 buckets", len(s.seen))
 	}
+}
+
+// More clients than the cluster can serve leave a queue at the end of a load. The members
+// spend CPU time on it, so it belongs to the work and to the elapsed time.
+func TestDrive_CountsTheCallsInFlightAtTheEnd(t *testing.T) {
+	const serviceTime = 10 * time.Millisecond
+	f := func(l load) {
+		t.Helper()
+		s := &stub{take: func(int) error {
+			time.Sleep(serviceTime) // one call at a time
+			return nil
+		}}
+		got, err := against(t, s).drive(t.Context(), l)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got.calls != uint64(len(s.seen)) {
+			t.Errorf("drive(%+v) counts %d calls, the member served %d", l, got.calls, len(s.seen))
+		}
+		if busy := time.Duration(len(s.seen)) * serviceTime; got.elapsed < busy {
+			t.Errorf("drive(%+v) reports %v, the member was busy for %v", l, got.elapsed, busy)
+		}
+	}
+	f(load{duration: 30 * time.Millisecond, clients: 10, batch: 1, nodes: 10})
+	f(load{duration: 30 * time.Millisecond, clients: 10, batch: 1, nodes: 10, rate: 300})
+}
+
+func TestDrive_CountsOnlyItsOwnRetries(t *testing.T) {
+	b := against(t, &stub{take: func(int) error { return nil }})
+	b.retries.Store(5) // of the warm-up
+	got, err := b.drive(t.Context(), load{duration: time.Millisecond, clients: 1, batch: 1, nodes: 1})
+	if err != nil || got.retries != 0 {
+		t.Errorf("drive = %+v, %v, want no retries", got, err)
+	}
+}
+
+func TestFill_CountsAnIncompleteBucket(t *testing.T) {
+	const within = 200 * time.Millisecond
+	s := &stub{take: func(call int) error {
+		if call == 4 {
+			time.Sleep(within)
+		}
+		return nil
+	}}
+	b := against(t, s)
+	b.args.batch, b.args.clients = 4, 1
+	got, err := b.fill(t.Context(), 10, 0, 7, within)
+	if len(s.seen) < 4 {
+		t.Skip("the machine stalled before the second bucket")
+	}
+	if err != nil || got.buckets != 1 || got.sketches != 14 {
+		t.Errorf("fill = %+v, %v, want one bucket of 10 sketches, and 4 more", got, err)
+	}
+}
+
+// flushingMember has an empty head, and a flush that ends after its metrics were read twice.
+type flushingMember struct {
+	dmtv1connect.UnimplementedTrackerHandler
+	scrapes atomic.Int64
+}
+
+func (m *flushingMember) Status(context.Context, *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
+	if m.scrapes.Load() <= 2 {
+		return connect.NewResponse(&dmtv1.StatusResponse{DataBytes: 100}), nil
+	}
+	return connect.NewResponse(&dmtv1.StatusResponse{DataBytes: 900}), nil
+}
+
+func TestSettled_WaitsForTheRunningFlush(t *testing.T) {
+	m := &flushingMember{}
+	mux := http.NewServeMux()
+	mux.Handle(dmtv1connect.NewTrackerHandler(m))
+	mux.HandleFunc("/metrics", func(w http.ResponseWriter, _ *http.Request) {
+		if m.scrapes.Add(1) <= 2 {
+			fmt.Fprintln(w, "dmt_store_flushing 1")
+		}
+	})
+	b := serving(t, mux)
+	if got, err := b.settled(t.Context()); got != 900 || err != nil {
+		t.Errorf("settled = %d, %v, want the 900 bytes after the flush", got, err)
+	}
+}
+
+// serving returns a bench whose only member is a handler.
+func serving(t *testing.T, h http.Handler) *bench {
+	t.Helper()
+	srv := httptest.NewServer(h)
+	t.Cleanup(srv.Close)
+	b := &bench{args: &options{}, transport: &http.Transport{}, addrs: []string{srv.URL}, streams: cli.Streams{Err: io.Discard}}
+	t.Cleanup(b.transport.CloseIdleConnections)
+	return b
 }

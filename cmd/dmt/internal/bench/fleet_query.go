@@ -100,6 +100,10 @@ func (s *subject) queryFirst(ctx context.Context, q fleet.Query, t *trials) erro
 	if err != nil {
 		return err
 	}
+	// Reading the metrics may have started a garbage collection.
+	if err := s.awaitIdle(ctx, queryWindow); err != nil {
+		return err
+	}
 	cost, body, err := s.query(ctx, q)
 	if err != nil && !errors.As(err, &t.failure) {
 		return err

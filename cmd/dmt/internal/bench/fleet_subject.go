@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -187,21 +188,21 @@ func (r *fleetRun) profile(ctx context.Context, name string, length time.Duratio
 	s := r.subjects[0]
 	ctx, cancel := context.WithTimeout(ctx, length+s.requestTimeout())
 	defer cancel()
-	saved := make(chan error, 1)
-	go func() {
-		body, err := r.get(ctx, fmt.Sprintf("%s/debug/pprof/profile?seconds=%d", s.url, seconds(length)))
-		if err == nil {
-			err = os.WriteFile(filepath.Join(r.args.cpuProfile, name+".cpu"), body, 0o600)
+	var profiler sync.WaitGroup
+	var profileErr error
+	profiler.Go(func() {
+		var body []byte
+		if body, profileErr = r.get(ctx, fmt.Sprintf("%s/debug/pprof/profile?seconds=%d", s.url, seconds(length))); profileErr == nil {
+			profileErr = os.WriteFile(filepath.Join(r.args.cpuProfile, name+".cpu"), body, 0o600)
 		}
-		saved <- err
-	}()
-	if err := work(); err != nil {
+	})
+	err := work()
+	if err != nil {
 		cancel()
-		<-saved
-		return err
 	}
-	if err := <-saved; err != nil {
-		return fmt.Errorf("profile %s: %w", name, err)
+	profiler.Wait()
+	if err == nil && profileErr != nil {
+		return fmt.Errorf("profile %s: %w", name, profileErr)
 	}
-	return nil
+	return err
 }

@@ -3,6 +3,7 @@ package bench
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -62,7 +63,7 @@ func (b *bench) ingest(ctx context.Context) error {
 // acks reports how long acknowledgements took.
 func (b *bench) acks(got *loaded) {
 	b.report("ack_p50", got.ms(0.5), "ms", "%s calls", cli.Grouped(got.calls))
-	b.report("ack_p99", got.ms(0.99), "ms", "max %.1f ms, %d retries", got.ms(1), b.retries.Load())
+	b.report("ack_p99", got.ms(0.99), "ms", "max %.1f ms, %d retries", got.ms(1), got.retries)
 }
 
 func (b *bench) singleLoad() load {
@@ -112,14 +113,21 @@ func (b *bench) paced(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.report("rate", got.perSecond(), "sketches/s", "%d clients, one sketch in each call", l.clients)
+	b.report("rate", float64(got.sketches)/l.duration.Seconds(), "sketches/s", "offered by %d clients, one sketch in each call", l.clients)
+	b.report("sketches", got.perSecond(), "sketches/s", "acknowledged; below the rate if the cluster does not keep up")
 	b.acks(got)
 	return nil
 }
 
-// fill writes nodes x buckets sketches in the order of time, as many whole
-// buckets as fit into the time, and returns how many those were.
-func (b *bench) fill(ctx context.Context, nodes int, from int64, buckets int, within time.Duration) (int, float64, error) {
+// filled is the outcome of a fill.
+type filled struct {
+	buckets   int // that are complete
+	sketches  int // including those of a last, incomplete bucket
+	perSecond float64
+}
+
+// fill writes nodes x buckets sketches in the order of time, as many as fit into the time.
+func (b *bench) fill(ctx context.Context, nodes int, from int64, buckets int, within time.Duration) (filled, error) {
 	size := min(b.args.batch, nodes)
 	per := (nodes + size - 1) / size // batches in a bucket
 	b.say("writing %s sketches, in %v at most", cli.Grouped(uint64(nodes)*uint64(buckets)), within)
@@ -146,13 +154,15 @@ func (b *bench) fill(ctx context.Context, nodes int, from int64, buckets int, wi
 	}
 	clients.Wait()
 	if err := context.Cause(ctx); err != nil {
-		return 0, 0, err
+		return filled{}, err
 	}
-	done := min(int(taken.Load()), per*buckets) / per
+	batches := min(int(taken.Load()), per*buckets)
+	done := batches / per
 	if done == 0 {
-		return 0, 0, cli.Failuref("not one bucket of %d nodes was written in %v", nodes, within)
+		return filled{}, cli.Failuref("not one bucket of %d nodes was written in %v", nodes, within)
 	}
-	return done, float64(done*nodes) / time.Since(began).Seconds(), nil
+	sketches := done*nodes + batches%per*size
+	return filled{done, sketches, float64(sketches) / time.Since(began).Seconds()}, nil
 }
 
 func (b *bench) fillBatch(ctx context.Context, p *producer, bucket, first, size, nodes int, from int64) error {
@@ -168,8 +178,8 @@ func (b *bench) fillSize(ctx context.Context) (rows int, err error) {
 	const nodes = 100
 	buckets := max(1, int(float64(b.args.size<<20)/b.mean/nodes))
 	from := b.bucket() - 10*int64(buckets) - 60
-	done, _, err := b.fill(ctx, nodes, from, buckets, b.args.maxLoad)
-	return done * nodes, err
+	done, err := b.fill(ctx, nodes, from, buckets, b.args.maxLoad)
+	return done.sketches, err
 }
 
 // disk writes a known number of rows and looks at how much the files grew.
@@ -211,22 +221,15 @@ func (b *bench) reportDisk(bytes int64, rows int, more string) {
 // settled waits until what was counted is in the database files of all members,
 // not only in their logs, and returns the size of the greatest.
 func (b *bench) settled(ctx context.Context) (int64, error) {
-	const quiet, patience = 64 << 10, 30 * time.Second
+	const quiet = 64 << 10
 	b.say("waiting until it is in the files")
-	var most int64
 	err := until(ctx, patience, "written data", func(ctx context.Context) error {
+		all, err := b.statuses(ctx)
 		var commit uint64
-		var all []*dmtv1.StatusResponse
-		for _, m := range b.members {
-			st, err := m.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
-			if err != nil {
-				return err
-			}
-			commit = max(commit, st.Msg.GetCommitIndex())
-			all = append(all, st.Msg)
+		for _, st := range all {
+			commit = max(commit, st.GetCommitIndex())
 		}
 		for _, st := range all {
-			most = max(most, st.GetDataBytes())
 			switch {
 			case st.GetAppliedIndex() < commit:
 				return fmt.Errorf("%s has applied %d of %d", st.GetId(), st.GetAppliedIndex(), commit)
@@ -234,7 +237,47 @@ func (b *bench) settled(ctx context.Context) (int64, error) {
 				return fmt.Errorf("%s has %s in memory", st.GetId(), cli.Size(st.GetHeadBytes()))
 			}
 		}
-		return nil
+		return err
 	})
+	if err != nil {
+		return 0, err
+	}
+	// The head is empty from the start of a flush, but the file grows only at its end.
+	for _, addr := range b.addrs {
+		if err := until(ctx, patience, "written data", func(ctx context.Context) error { return b.checkNotFlushing(ctx, addr) }); err != nil {
+			return 0, err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	all, err := b.statuses(ctx)
+	var most int64
+	for _, st := range all {
+		most = max(most, st.GetDataBytes())
+	}
 	return most, err
+}
+
+func (b *bench) statuses(ctx context.Context) (all []*dmtv1.StatusResponse, err error) {
+	for _, addr := range b.addrs {
+		st, err := b.tracker(addr).Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, st.Msg)
+	}
+	return all, nil
+}
+
+// checkNotFlushing only warns about a member whose metrics a proxy or the token hides.
+func (b *bench) checkNotFlushing(ctx context.Context, addr string) error {
+	metrics, err := b.scrape(ctx, b.url(addr))
+	switch {
+	case errors.As(err, new(*statusError)):
+		b.say("cannot tell whether %s is still flushing: %v", addr, err)
+		return nil
+	case metrics["dmt_store_flushing"] > 0:
+		return fmt.Errorf("%s is flushing", addr)
+	}
+	return err
 }

@@ -44,8 +44,8 @@ type bench struct {
 	transport *http.Transport
 	token     string      // empty for none
 	secure    *tls.Config // nil without TLS
-	members   []dmtv1connect.TrackerClient
-	targets   []target // of writes
+	addrs     []string    // of the members
+	targets   []target    // of writes
 	clusterID string
 	ahead     time.Duration // log clock minus the clock here
 	samples   [][]byte
@@ -68,8 +68,8 @@ func (b *bench) prepare(ctx context.Context, addrs []string) error {
 		b.metric = fmt.Sprintf(`bench{run="%08x",scenario=%q}`, rand.Uint32(), b.scenario)
 	}
 	b.transport = &http.Transport{MaxIdleConnsPerHost: 8192, DisableCompression: true, TLSClientConfig: b.secure.Clone()}
+	b.addrs = addrs
 	for _, addr := range addrs {
-		b.members = append(b.members, b.tracker(addr))
 		b.targets = append(b.targets, b.target(addr))
 	}
 	if b.args.targetLeader && st.LeaderAddress != "" {
@@ -162,10 +162,12 @@ type load struct {
 	rate     float64 // sketches per second; 0 is as fast as they are acknowledged
 }
 
-// loaded is what became of a load.
+// loaded is the outcome of a load. All fields cover the same interval: from its start
+// to its last acknowledgement, and at least its duration.
 type loaded struct {
 	sketches, calls uint64
 	wire            uint64 // bytes of requests
+	retries         uint64
 	elapsed         time.Duration
 	latency         *sketch.Sketch // nanoseconds
 }
@@ -177,11 +179,13 @@ func (l *loaded) ms(q float64) float64 { return l.latency.Quantile(q).Float64() 
 // drive puts a load on the cluster. At a rate, a call is due at its time
 // whether those before it are acknowledged or not, and its latency counts from
 // then: a stall is seen by everybody who would have called during it.
-// A load lasts at least until its first acknowledgement.
+//
+// No call starts after the duration, unless none was acknowledged yet. Calls in flight at
+// that time are awaited and counted: the members work on them, and they are the slowest.
 func (b *bench) drive(ctx context.Context, l load) (*loaded, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	began := time.Now()
+	began, retriesBefore := time.Now(), b.retries.Load()
 	var due atomic.Int64 // calls handed out, at a rate
 	var mu sync.Mutex    // guards total
 	l.first = int(b.drives.Add(1)-1) * l.metrics
@@ -205,6 +209,7 @@ func (b *bench) drive(ctx context.Context, l load) (*loaded, error) {
 	if err := context.Cause(ctx); err != nil {
 		return nil, err
 	}
+	total.retries = b.retries.Load() - retriesBefore
 	return total, nil
 }
 
@@ -233,12 +238,8 @@ func (b *bench) oneClient(ctx context.Context, l load, i int, began time.Time, d
 			return err
 		}
 		acked := time.Now()
-		if first := !anyAcked.Swap(true); l.rate == 0 && acked.After(end) {
-			if !first {
-				return nil // begun in time, but not done
-			}
-			out.elapsed = acked.Sub(began)
-		}
+		anyAcked.Store(true)
+		out.elapsed = acked.Sub(began)
 		latency.AddInt(int64(acked.Sub(start)))
 		out.sketches, out.calls, out.wire = out.sketches+uint64(l.batch), out.calls+1, out.wire+uint64(wire)
 	}

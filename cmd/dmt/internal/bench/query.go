@@ -38,10 +38,10 @@ func (b *bench) write(ctx context.Context, nodes int, span, within time.Duration
 	b.metric = fmt.Sprintf(`bench{run="%08x",scenario="query"}`, time.Now().UnixNano()&0xffffffff)
 	d.metric = b.metric
 	d.from = b.bucket() - 300 - 10*int64(wanted+queryShifts)
-	done, perSec, err := b.fill(ctx, nodes, d.from, wanted+queryShifts, within)
-	d.buckets, d.perSec = done-queryShifts, perSec
+	done, err := b.fill(ctx, nodes, d.from, wanted+queryShifts, within)
+	d.buckets, d.perSec = done.buckets-queryShifts, done.perSecond
 	if err == nil && d.buckets < 1 {
-		err = cli.Failuref("only %d buckets of %d nodes were written in %v; --max-load allows more", done, nodes, within)
+		err = cli.Failuref("only %d buckets of %d nodes were written in %v; --max-load allows more", done.buckets, nodes, within)
 	}
 	return d, err
 }

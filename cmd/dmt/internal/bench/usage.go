@@ -11,6 +11,7 @@ import (
 // usage is what the members of a local cluster took from the machine so far,
 // as far as it tells: Linux does, in /proc.
 type usage struct {
+	at      time.Time
 	cpu     time.Duration // of all of them
 	own     time.Duration // of this process, which makes the load
 	device  uint64        // bytes sent to the disk by everybody
@@ -19,7 +20,7 @@ type usage struct {
 }
 
 func (b *bench) usage() usage {
-	var u usage
+	u := usage{at: time.Now()}
 	if b.local == nil {
 		return u
 	}
@@ -57,17 +58,18 @@ func procField(path, name string) (uint64, error) {
 	return 0, fmt.Errorf("%s: no %s", path, name)
 }
 
-// reportUsage says what a load cost the members.
+// reportUsage reports the cost of a load. No other load may run between before and after.
 func (b *bench) reportUsage(before, after usage, got *loaded) {
 	if before.members == 0 || before.members != after.members {
 		return
 	}
 	n := float64(after.members)
 	payload := float64(got.sketches) * b.mean
+	elapsed := after.at.Sub(before.at).Seconds()
 	cpu := after.cpu - before.cpu
-	b.report("member_cpu", cpu.Seconds()*1e6/float64(got.sketches), "us/sketch", "all %d members together, %.2f cores", after.members, cpu.Seconds()/got.elapsed.Seconds())
+	b.report("member_cpu", cpu.Seconds()*1e6/float64(got.sketches), "us/sketch", "all %d members together, %.2f cores", after.members, cpu.Seconds()/elapsed)
 	own := after.own - before.own
-	b.report("generator_cpu", own.Seconds()*1e6/float64(got.sketches), "us/sketch", "bench itself, %.2f cores", own.Seconds()/got.elapsed.Seconds())
+	b.report("generator_cpu", own.Seconds()*1e6/float64(got.sketches), "us/sketch", "bench itself, %.2f cores", own.Seconds()/elapsed)
 	if device := after.device - before.device; device > 0 && before.device > 0 {
 		b.report("device_written", float64(device)/n/payload, "B/B", "bytes to the disk by everybody on this machine, for each byte of sketches and member")
 	}

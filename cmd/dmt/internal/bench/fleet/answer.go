@@ -85,7 +85,7 @@ func (a *Answer) readSeries(data []byte) error {
 				samples = append(samples, *one)
 			}
 		}
-		labels := strings.TrimPrefix(fmt.Sprint(s.Metric), "map") // fmt sorts the keys
+		labels := "{" + strings.TrimSuffix(strings.TrimPrefix(fmt.Sprint(s.Metric), "map["), "]") + "}" // fmt sorts the keys
 		for k, one := range samples {
 			v, err := a.readSample(position{series: labels, time: string(one[0])}, one[1])
 			if err != nil {
@@ -152,7 +152,7 @@ func (a *Answer) Diff(b *Answer) string {
 	}
 	var parts []string
 	if unequal > 0 {
-		parts = append(parts, fmt.Sprintf("%d of %d numbers differ, by up to %.2g %% at %v", unequal, shared, 100*worst, worstAt))
+		parts = append(parts, fmt.Sprintf("%d of %d numbers differ, by up to %.3g %% at %v", unequal, shared, 100*worst, worstAt))
 	}
 	if unpaired := len(a.numbers) + len(b.numbers) - 2*shared; unpaired > 0 {
 		parts = append(parts, fmt.Sprintf("%d numbers are in only one answer", unpaired))

@@ -1,0 +1,69 @@
+package bench
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+)
+
+func TestSubject_RetriesAndCountsLikePrometheus(t *testing.T) {
+	f := func(statuses []int, wantRetried, wantRejected uint64, wantErr bool) {
+		t.Helper()
+		next := make(chan int, len(statuses))
+		for _, status := range statuses {
+			next <- status
+		}
+		close(next)
+		b := serving(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(<-next) }))
+		s := &subject{bench: b, url: b.addrs[0]}
+		err := s.write(t.Context(), nil)
+		if (err != nil) != wantErr || s.retried.Load() != wantRetried || s.rejected.Load() != wantRejected {
+			t.Errorf("write with statuses %v = %v, %d retried, %d rejected; want error %v, %d, %d",
+				statuses, err, s.retried.Load(), s.rejected.Load(), wantErr, wantRetried, wantRejected)
+		}
+	}
+	f([]int{204}, 0, 0, false)
+	f([]int{503, 204}, 1, 0, false)
+	f([]int{400}, 0, 1, false)
+	f([]int{401}, 0, 0, true)
+}
+
+func TestFleet_FlagsDifferentAnswersAndFailedQueries(t *testing.T) {
+	answering := func(value, failAt string) *subject {
+		b := serving(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case strings.Contains(r.URL.Path, failAt):
+				http.Error(w, "too slow", http.StatusServiceUnavailable)
+			case strings.HasSuffix(r.URL.Path, "/values"):
+				io.WriteString(w, `{"data":["a"]}`)
+			default:
+				fmt.Fprintf(w, `{"data":{"result":[{"metric":{},"value":[0,%q]}]}}`, value)
+			}
+		}))
+		return &subject{bench: b, url: b.addrs[0]}
+	}
+	own, base := answering("1", "/service/"), answering("2", "/instance/")
+	o := &fleetOptions{series: 50, pods: 1, lifetime: 1e9, step: 1e9, queries: "p99_5m|list"}
+	if err := o.compileQueries(); err != nil {
+		t.Fatal(err)
+	}
+	own.bench.figures = newFigures(cli.Streams{}, &cli.Output{Format: "json"})
+	r := &fleetRun{bench: own.bench, options: o, subjects: []*subject{own, base}, sent: manifest{Config: o.config()}}
+	failed, err := r.runQueries(t.Context())
+	if err != nil || fmt.Sprint(failed) != "[list_services]" {
+		t.Errorf("runQueries = %v, %v, want list_services to fail", failed, err)
+	}
+	var got []string
+	for _, f := range r.figures.list {
+		got = append(got, f.Figure)
+	}
+	const want = "p99_5m_wall p99_5m_wall_base p99_5m_wall_ratio p99_5m_differs list_services_failed list_services_wall_base " +
+		"list_pods_failed_base list_pods_wall list_pods_wall_base list_pods_wall_ratio answers_differing"
+	if got := strings.Join(got, " "); got != want {
+		t.Errorf("figures are\n%s, want\n%s", got, want)
+	}
+}
