@@ -32,6 +32,7 @@ type metric struct {
 	name   string
 	number uint32
 	shadow bool // holds what is quarantined of another one
+	family *family
 
 	unit string // see window.Metric.Unit
 
@@ -40,23 +41,24 @@ type metric struct {
 	// guards it.
 	extent window.Span
 
-	// coarsened says that the metric has coarsened spans, or is about to. DB.mu
-	// guards it.
+	// coarsened says that the metric is in family.coarsened. DB.mu guards it.
 	coarsened bool
 
 	// changed is the index of the last entry since adopt that ChangedAt tells of.
 	// DB.mu guards it.
 	changed uint64
 
-	// seen are the nodes that it ever had a value of. DB.mu guards it.
-	seen nodeSet64
+	// seen are the nodes that it ever had a value of. With unseenNodes, a view may have
+	// others too: rows were moved into the metric, or a delete has reset the set. DB.mu
+	// guards both.
+	seen        nodeSet64
+	unseenNodes bool
 
 	// activity is its part of catalogue.active. DB.mu guards it.
 	activity metricActivity
 
-	// fleetMu guards the fleet sketches of all head buckets of the metric. Who
-	// asks for them takes the view while holding it: then no bucket is ever
-	// merged beyond what the view shows.
+	// fleetMu guards the fleet sketches of all head buckets of the metric. No other lock is
+	// taken while it is held.
 	fleetMu sync.Mutex
 }
 
@@ -134,6 +136,33 @@ func (s nodeSet64) add(node uint32) bool {
 	return true
 }
 
+// newNodeSet64 returns the set of some nodes. It is not nil.
+func newNodeSet64(nodes []uint32) nodeSet64 {
+	s := make(nodeSet64)
+	for _, n := range nodes {
+		s.add(n)
+	}
+	return s
+}
+
+// mayHaveAny is false only if no view has values of the metric for any of the nodes. DB.mu
+// is held.
+func (m *metric) mayHaveAny(nodes nodeSet64) bool {
+	if m.unseenNodes {
+		return true
+	}
+	few, many := nodes, m.seen
+	if len(many) < len(few) {
+		few, many = many, few
+	}
+	for i, word := range few {
+		if many[i]&word != 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // addSeries notes that a metric has values of a node.
 func (c *catalogue) addSeries(m *metric, node uint32) {
 	if m.seen == nil {
@@ -145,7 +174,7 @@ func (c *catalogue) addSeries(m *metric, node uint32) {
 // dropSeries notes that a metric has no values any more. Its number stays taken.
 func (c *catalogue) dropSeries(m *metric) {
 	if !m.shadow {
-		m.seen = nil
+		m.seen, m.unseenNodes = nil, true
 	}
 }
 

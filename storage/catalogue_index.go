@@ -25,6 +25,11 @@ type family struct {
 	variants map[window.Metric][]*metric
 	// resources has the names of their resource labels, without the prefix.
 	resources map[string]bool
+
+	// labels is the label index, by addressable name. It is nil below minIndexed metrics.
+	labels map[string]*labelIndex
+	// coarsened are the metrics that have coarsened spans, had some, or are about to.
+	coarsened []*metric
 }
 
 // text returns the metric without the mark of a shadow.
@@ -45,7 +50,8 @@ func (c *catalogue) index(m *metric) {
 		f = new(family)
 		c.families[name] = f
 	}
-	f.metrics = append(f.metrics, m)
+	f.metrics, m.family = append(f.metrics, m), f
+	f.indexLabels()
 	m.unit = m.text().Unit()
 	plain := m.text().WithoutResource()
 	if plain == m.text() {
@@ -146,6 +152,13 @@ func (m *metric) extend(s window.Span) {
 	}
 }
 
+// noteCoarsened notes that the metric has coarsened spans. DB.mu is held.
+func (m *metric) noteCoarsened() {
+	if !m.coarsened {
+		m.coarsened, m.family.coarsened = true, append(m.family.coarsened, m)
+	}
+}
+
 // readExtents sets the extents of the metrics from the file. The records have been read
 // before. A metric whose record fails now is selected by every query, which reports it.
 func (c *catalogue) readExtents(tx *bbolt.Tx) {
@@ -167,6 +180,7 @@ func (c *catalogue) readExtents(tx *bbolt.Tx) {
 	for _, r := range s.removals {
 		if r.moves && int(r.into) < len(c.metrics) {
 			c.metrics[r.into].extend(window.Span{From: r.span.From, To: min(r.span.To, r.until)})
+			c.metrics[r.into].unseenNodes = true
 		}
 	}
 }

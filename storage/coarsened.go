@@ -186,14 +186,5 @@ func (s *resolution) tierSpans() (list []tierSpan) {
 	return list
 }
 
-// overCoarsened widens a span as far as a coarsened span may widen it, whichever it
-// meets. DB.mu is held.
-func (m *metric) overCoarsened(span window.Span, tiers window.Tiers) window.Span {
-	if !m.coarsened || span.Empty() {
-		return span
-	}
-	return span.Outward(tiers[len(tiers)-1].Width)
-}
-
 // everything is all time.
 var everything = window.Span{From: window.MinTime, To: window.MaxTime}

@@ -206,7 +206,7 @@ func (t *subtraction) coarsen(m *metric, row *rows.MetricRow, h rows.Coarsened) 
 	}
 	row.Coarsened = withCoarsened(liveCoarsened(row.Coarsened, t.r.kept.fleet), h)
 	t.db.mu.Lock()
-	m.coarsened = true // before the commit: who asks for too much of the head does no harm
+	m.noteCoarsened() // before the commit, so that every view with the span finds it
 	t.db.mu.Unlock()
 }
 

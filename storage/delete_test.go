@@ -207,7 +207,7 @@ func TestDelete_ViewsFromBeforeKeepTheirAnswer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer v.close()
-	m := v.chosen.metrics[0]
+	m := v.matching()[0]
 	mustDelete(t, db, deletion(4, 1000, "m", everything))
 	row, err := v.metricRow(m)
 	if err != nil || row.Count != 3 || row.Nodes != 2 {

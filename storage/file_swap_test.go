@@ -94,7 +94,7 @@ func TestCompact_WhileReadersGoOn(t *testing.T) {
 	t.Parallel()
 	db := expired(t)
 	want := hashOf(t, db)
-	v, err := db.begin(nil, nil) // a reader of the old file
+	v, err := db.begin(ctx, nil) // a reader of the old file
 	if err != nil {
 		t.Fatal(err)
 	}

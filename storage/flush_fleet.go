@@ -124,12 +124,8 @@ func (f *flusher) cellFleet(c *cell) ([]byte, error) {
 	}
 	c.metric.fleetMu.Lock()
 	defer c.metric.fleetMu.Unlock()
-	if b.merged < len(b.deltas) {
-		if err := b.merge(b.deltas, f.acc, f.precision, &f.yielder); err != nil {
-			return nil, err
-		}
-	}
-	return b.fleet, nil
+	merged, err := b.mergeOf(b.deltas, 0, f.acc, f.precision, &f.yielder)
+	return merged.sketch, err
 }
 
 // combine merges sketches, which are to be merged again for the next tier, and what is

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
-	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -14,29 +13,40 @@ type delta struct {
 	sketch []byte
 	count  uint64
 	node   uint32
-	late   bool // came when the fleet's base bucket was not kept any more
+	serial uint32 // how many the head had before it
+	late   bool   // came when the fleet's base bucket was not kept any more
 
 	// sum is the merge of this one and those behind it that came with it, nil where
 	// there is none.
 	sum *sum
 }
 
+// sum is the encoded merge of consecutive deltas.
 type sum struct {
 	sketch []byte
 	deltas int
 }
 
 // headBucket holds the deltas of one metric and base bucket. deltas is only
-// appended to: a view of it is its length.
+// appended to.
 type headBucket struct {
 	start  int64
 	deltas []delta
 
-	// fleet is the merge of the first merged deltas, encoded. It is replaced,
-	// never written to. metric.fleetMu guards both.
-	merged int
-	fleet  []byte
+	// merges are the latest merges of the first deltas, shortest first. Older ones serve
+	// the views that were taken before the last was made. metric.fleetMu guards them.
+	merges []sum
 }
+
+const (
+	// mergeNow is how many deltas of a bucket a query merges by itself. With more, it adds
+	// a merge to the bucket, for other queries and the flush.
+	mergeNow = 16
+
+	// keptMerges bounds headBucket.merges. With fewer, concurrent queries merge all deltas
+	// again more often.
+	keptMerges = 4
+)
 
 // head is what was applied and is not in the file yet. DB.mu guards it while it
 // is the current one; once frozen it does not change.
@@ -46,7 +56,8 @@ type head struct {
 	last       *headBucket // the one that add was asked for last, of lastMetric
 	lastMetric uint32
 	slab       rows.Slab
-	bytes      int64 // of deltas and new names, with what holding them costs
+	deltas     uint32 // so far; a view of the head is this number
+	bytes      int64  // of deltas and new names, with what holding them costs
 
 	marks     map[MarkKey][]byte // payloads of the rows that have changed; nil for one that goes
 	liveness  livenessLog
@@ -75,15 +86,6 @@ func (h *head) cut(r *removal) {
 	h.metrics, h.last = make(map[uint32]map[int64]*headBucket), nil
 }
 
-// parts returns the maps of a head, oldest first.
-func (h *head) parts() []map[uint32]map[int64]*headBucket {
-	parts := make([]map[uint32]map[int64]*headBucket, 0, len(h.cuts)+1)
-	for _, c := range h.cuts {
-		parts = append(parts, c.metrics)
-	}
-	return append(parts, h.metrics)
-}
-
 func newHead() *head {
 	return &head{metrics: make(map[uint32]map[int64]*headBucket), marks: make(map[MarkKey][]byte)}
 }
@@ -96,7 +98,8 @@ func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool)
 		b = h.bucket(metric, start)
 		h.last, h.lastMetric = b, metric
 	}
-	b.deltas = push(b.deltas, delta{sketch: h.slab.Copy(d.Sketch), count: d.Count, node: node, late: late})
+	b.deltas = push(b.deltas, delta{sketch: h.slab.Copy(d.Sketch), count: d.Count, node: node, serial: h.deltas, late: late})
+	h.deltas++
 	h.bytes += int64(len(d.Sketch)) + deltaOverhead
 }
 
@@ -138,21 +141,23 @@ type bucketView struct {
 	bucket *headBucket
 	start  int64
 	deltas []delta
-
-	// fleet stands for the first merged deltas. Only views for fleet rows set it.
-	merged int
-	fleet  []byte
 }
 
-// view returns the buckets of a metric in a span, in no order.
-func (h *head) view(dst []bucketView, metric uint32, span window.Span) []bucketView {
-	for _, metrics := range h.parts() {
-		for start, b := range metrics[metric] {
-			if span.Contains(start) {
-				dst = append(dst, bucketView{bucket: b, start: start, deltas: b.deltas})
+// view appends the buckets of a metric, in no order, as they were when the head had so many
+// deltas.
+func (h *head) view(dst []bucketView, metric, deltas uint32) []bucketView {
+	add := func(buckets map[int64]*headBucket) {
+		for start, b := range buckets {
+			n, _ := slices.BinarySearchFunc(b.deltas, deltas, func(d delta, serial uint32) int { return cmp.Compare(d.serial, serial) })
+			if n > 0 {
+				dst = append(dst, bucketView{bucket: b, start: start, deltas: b.deltas[:n]})
 			}
 		}
 	}
+	for _, c := range h.cuts {
+		add(c.metrics[metric])
+	}
+	add(h.metrics[metric])
 	return dst
 }
 
@@ -170,16 +175,27 @@ func (db *DB) accumulator(precision int) *sketch.Accumulator {
 	return a
 }
 
-// merge brings the fleet sketch of a head bucket up to the given deltas.
-// metric.fleetMu is held.
-func (b *headBucket) merge(deltas []delta, acc *sketch.Accumulator, precision int, y *yielder) error {
+// mergeOf returns a merge of the first of the deltas of a view, which leaves at most slack
+// of them out. It is empty if that allows for none. metric.fleetMu is held.
+func (b *headBucket) mergeOf(deltas []delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (sum, error) {
+	at := len(b.merges)
+	for at > 0 && b.merges[at-1].deltas > len(deltas) {
+		at--
+	}
+	var begun sum
+	if at > 0 {
+		begun = b.merges[at-1]
+	}
+	if len(deltas)-begun.deltas <= slack {
+		return begun, nil
+	}
 	acc.Reset(precision)
-	if b.merged > 0 {
-		if err := acc.MergeBinary(b.fleet); err != nil {
-			return err
+	if begun.deltas > 0 {
+		if err := acc.MergeBinary(begun.sketch); err != nil {
+			return sum{}, err
 		}
 	}
-	rest := deltas[b.merged:]
+	rest := deltas[begun.deltas:]
 	for i := 0; len(rest) > 0; i++ {
 		y.yield(i, yieldDeltas)
 		next, n := rest[0].sketch, 1
@@ -187,11 +203,16 @@ func (b *headBucket) merge(deltas []delta, acc *sketch.Accumulator, precision in
 			next, n = s.sketch, s.deltas
 		}
 		if err := acc.MergeBinary(next); err != nil {
-			return err
+			return sum{}, err
 		}
 		rest = rest[n:]
 	}
-	fleet, err := acc.AppendBinary(nil)
-	b.fleet, b.merged = fleet, len(deltas)
-	return err
+	encoded, err := acc.AppendBinary(nil)
+	if err != nil {
+		return sum{}, err
+	}
+	merged := sum{encoded, len(deltas)}
+	b.merges = slices.Insert(b.merges, at, merged)
+	b.merges = slices.Delete(b.merges, 0, max(0, len(b.merges)-keptMerges))
+	return merged, nil
 }

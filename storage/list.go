@@ -3,7 +3,6 @@ package storage
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -30,22 +29,23 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 // are of each name in all, without labels. It reads the counters of no others, which for
 // 100,000 metrics take longer than somebody who types a search would wait.
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
-	var names []string // of those that have values
+	var metrics []*metric // those that have values
 	db.mu.RLock()
-	kept := retained(true)(&db.live)
+	kept := db.live.retained(true)
 	for _, m := range db.names.metrics {
 		if m.seen != nil && !m.shadow && m.extent.Overlaps(kept) {
-			names = append(names, m.name)
+			metrics = append(metrics, m)
 		}
 	}
 	db.mu.RUnlock()
-	visible := visible(ctx)
+	visible := visibilityOf(ctx)
 	all = make(map[string]int)
 	var chosen []string // sorted
-	for _, name := range names {
-		if !visible(name) {
+	for _, m := range metrics {
+		if !visible.includes(m) {
 			continue
 		}
+		name := m.name
 		all[window.Metric(name).Name()]++
 		if len(chosen) < most || name < chosen[most-1] {
 			at, _ := slices.BinarySearch(chosen, name)
@@ -61,22 +61,19 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 }
 
 func (db *DB) listMetrics(ctx context.Context, match func(window.Metric) bool) ([]MetricInfo, uint64, error) {
-	if err := db.waitForDeletes(ctx, nil); err != nil {
-		return nil, 0, err
-	}
-	v, err := db.begin(nil, nil)
+	v, err := db.begin(ctx, nil)
 	if err != nil {
 		return nil, 0, err
 	}
 	defer v.close()
 	var infos []MetricInfo
-	visible := visible(ctx)
+	visible := visibilityOf(ctx)
 	err = fileops.Guard(func() error {
 		for _, m := range v.metrics {
 			if err := v.alive(ctx); err != nil {
 				return err
 			}
-			if m.shadow || !match(window.Metric(m.name)) || !visible(m.name) {
+			if m.shadow || !match(window.Metric(m.name)) || !visible.includes(m) {
 				continue
 			}
 			row, err := v.metricRow(m)
@@ -162,7 +159,7 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 	var all []nodeCounters
 	known := false
 	err = fileops.Guard(func() error {
-		for _, m := range v.chosen.metrics {
+		for _, m := range v.selectIn(everything, nil) {
 			series, err := v.series(ctx, m)
 			if err != nil {
 				return err
@@ -217,22 +214,7 @@ func (db *DB) viewOf(ctx context.Context, name window.Metric) (*view, error) {
 	if err != nil {
 		return nil, err
 	}
-	for {
-		c, err := db.choose(ctx, sel, false)
-		if err != nil {
-			return nil, err
-		}
-		if err := db.waitForDeletes(ctx, c.concerns()); err != nil {
-			return nil, err
-		}
-		var v *view
-		if err = db.selectIn(ctx, c, func(*state) window.Span { return everything }); err == nil {
-			v, err = db.begin(c, nil)
-		}
-		if !errors.Is(err, errSwapped) {
-			return v, err
-		}
-	}
+	return db.viewOfSelector(ctx, sel, false)
 }
 
 // nodeCounters are the counters of one node.

@@ -3,7 +3,6 @@ package storage
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -138,31 +137,17 @@ func (db *DB) Liveness(ctx context.Context, q window.Query) ([]LiveSeries, uint6
 	if span.IsAll() {
 		span = everything
 	}
-	for {
-		c, err := db.choose(ctx, sel, false)
-		if err != nil {
-			return nil, 0, err
-		}
-		// A series may be live long after its last value, so nothing is selected by span.
-		var v *view
-		if err = db.selectIn(ctx, c, func(*state) window.Span { return everything }); err == nil {
-			v, err = db.begin(c, nil)
-		}
-		if errors.Is(err, errSwapped) {
-			continue
-		}
-		if err != nil {
-			return nil, 0, err
-		}
-		span.From = max(span.From, v.shown.livenessStamp().horizon)
-		r := livenessReader{view: v, ctx: ctx, matcher: nodes, span: span, found: make(map[rows.SeriesKey][]window.Span)}
-		err = fileops.Guard(r.read)
-		v.close()
-		if err != nil {
-			return nil, 0, err
-		}
-		return r.result(), v.index, nil
+	v, err := db.viewOfSelector(ctx, sel, false)
+	if err != nil {
+		return nil, 0, err
 	}
+	defer v.close()
+	span.From = max(span.From, v.shown.livenessStamp().horizon)
+	r := livenessReader{view: v, ctx: ctx, matcher: nodes, span: span, found: make(map[rows.SeriesKey][]window.Span)}
+	if err := fileops.Guard(r.read); err != nil {
+		return nil, 0, err
+	}
+	return r.result(), v.index, nil
 }
 
 // livenessReader collects the result of DB.Liveness.
@@ -183,7 +168,8 @@ func (r *livenessReader) add(k rows.SeriesKey, span window.Span) {
 
 func (r *livenessReader) read() error {
 	selected, groups := make(map[*metric]bool), make(map[uint32]bool)
-	for _, m := range r.chosen.match(slices.Clone(r.chosen.candidates)) {
+	metrics := r.matching() // a series may be live long after its last value, so not by span
+	for _, m := range metrics {
 		selected[m] = true
 	}
 	r.db.mu.RLock()
@@ -209,7 +195,7 @@ func (r *livenessReader) read() error {
 	if err != nil || until == 0 || until <= r.span.From {
 		return err
 	}
-	for _, m := range r.chosen.metrics {
+	for _, m := range metrics {
 		if err := cmp.Or(r.alive(r.ctx), r.readExtents(m, until)); err != nil {
 			return err
 		}

@@ -46,6 +46,7 @@ func (db *DB) quarantine(q *Quarantine, index uint64) *Removal {
 		source := db.names.metrics[r.metric]
 		target, _ := db.names.metric(into + string(source.text()))
 		r.moves, r.whole, r.into, target.changed = true, false, target.number, index
+		target.unseenNodes = true
 		if !source.extent.Empty() { // a row moves with the start of its bucket, in any tier
 			target.extend(source.extent.Outward(db.cluster.Tiers[len(db.cluster.Tiers)-1].Width).Intersect(r.span))
 		}

@@ -39,7 +39,7 @@ func TestQuarantine_ByTheHorizonsOfItsEntry(t *testing.T) {
 			mustFlush(t, db)
 		}
 		hash = hashOf(t, db)
-		v, err := db.begin(nil, nil)
+		v, err := db.begin(ctx, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -2,106 +2,122 @@ package storage
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// maxEstimates bounds an answer: results times the numbers asked of each.
-const maxEstimates = 1 << 19
-
 // Query answers a checked query, whose span is resolved. The answer shows one
 // state: everything applied up to its AppliedIndex and nothing else. It returns
 // window.ErrUnknownMetric for a metric that was never counted, an
-// *window.InputError for a question that takes more metrics, groups or points
-// than are answered, and a *DamagedError rather than an answer that leaves a
+// *window.InputError for a question that takes more memory, rows, groups or points
+// than are allowed, and a *DamagedError rather than an answer that leaves a
 // record out. No data is an answer without results.
 //
 // Memory is bounded by the answer, not by the rows that are read.
 func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	return db.answer(ctx, q, nil)
+	return db.answer(ctx, &search{query: q})
 }
 
-// answer is Query, which also holds what each result was made of, if held is not
-// nil.
-func (db *DB) answer(ctx context.Context, q window.Query, held *packedNodes) (window.Answer, error) {
-	return db.answerTo(ctx, q, held, nil)
+// Count is Query for a caller that needs no values. It reads only the headers of sketches.
+// The results have labels, node, span, count and nodes, and the completeness has no bounds.
+// Whatever q asks about the values is ignored.
+func (db *DB) Count(ctx context.Context, q window.Query) (window.Answer, error) {
+	q.Quantiles, q.Counts, q.Stats, q.Edges, q.Bins = []float64{0.5}, nil, nil, nil, 0 // for the limit on results
+	q.Vote, q.MaxShare = window.PerValue, 0
+	return db.answer(ctx, &search{query: q, countOnly: true})
 }
 
-// answerTo is answer, which hands its results over to the supply, if that is not
-// nil, and returns none.
-func (db *DB) answerTo(ctx context.Context, q window.Query, held *packedNodes, to *supply) (window.Answer, error) {
-	nodes, err := q.NodeMatcher()
-	if err != nil {
+// answer evaluates the query of a new search.
+func (db *DB) answer(ctx context.Context, s *search) (window.Answer, error) {
+	if err := s.begin(ctx, db); err != nil {
 		return window.Answer{}, err
 	}
-	sel, err := window.ParseSelector(string(q.Metric))
-	if err != nil {
-		return window.Answer{}, err
+	defer s.close()
+	s.fleet = s.matcher.All() && !s.query.ByNode && !s.query.Weighs()
+	s.maxRows = db.limits.rows
+	if s.held != nil {
+		s.held.precision = s.cluster.Precision
 	}
-	for {
-		c, err := db.choose(ctx, sel, q.Quarantined)
-		if err != nil {
-			return window.Answer{}, err
-		}
-		if err := db.waitForDeletes(ctx, c.concerns()); err != nil {
-			return window.Answer{}, err
-		}
-		a, err := db.query(ctx, q, c, nodes, held, to)
-		if !errors.Is(err, errSwapped) && !errors.Is(err, errRemoving) {
-			return a, err
-		}
-	}
-}
-
-func (db *DB) query(ctx context.Context, q window.Query, c *selection, nodes window.NodeMatcher, held *packedNodes, to *supply) (window.Answer, error) {
-	fleet := nodes.All() && !q.ByNode && !q.Weighs()
-	spans, err := db.selectFor(ctx, q, c, fleet)
-	if err != nil {
-		return window.Answer{}, err
-	}
-	if err := c.tooMany(); err != nil { // before so many are locked
-		return window.Answer{}, err
-	}
-	begin := db.begin
-	if fleet {
-		begin = func(c *selection, r spanFor) (*view, error) { return db.fleetView(ctx, c, r, spans.merged) }
-	}
-	v, err := begin(c, spans.needed)
-	if err != nil {
-		return window.Answer{}, err
-	}
-	defer v.close()
-	held.reset(v.cluster.Precision)
-	s := &search{view: v, ctx: ctx, query: q, fleet: fleet, matcher: nodes, held: held, supply: to, coarse: v.shown.coarse.of(c.sel.Name())}
 	if err := fileops.Guard(s.run); err != nil {
 		return window.Answer{}, err
 	}
 	return s.answer(), nil
 }
 
-// run answers.
-func (s *search) run() error {
-	if err := s.chosen.tooMany(); err != nil { // with those that were named meanwhile
+// begin takes the view for the query, which the caller closes.
+func (s *search) begin(ctx context.Context, db *DB) error {
+	var err error
+	if s.matcher, err = s.query.NodeMatcher(); err != nil {
 		return err
 	}
-	groups, err := s.groups()
+	sel, err := window.ParseSelector(string(s.query.Metric))
 	if err != nil {
 		return err
 	}
-	if s.query.Span.IsAll() {
-		if err := s.narrow(groups); err != nil {
+	if s.view, err = db.viewOfSelector(ctx, sel, s.query.Quarantined); err != nil {
+		return err
+	}
+	s.ctx, s.coarse = ctx, s.shown.coarse.of(sel.Name())
+	if ids, ok := s.matcher.Exact(); ok {
+		s.listed = s.lookUp(ids)
+		s.listedSet = newNodeSet64(s.listed)
+	}
+	return nil
+}
+
+// resolveSpan sets the covered span: that of the query, widened to the buckets that are kept.
+func (s *search) resolveSpan() error {
+	err := s.checkKnown()
+	if err == nil && s.fleet {
+		s.coarsened, err = s.coarsenedSpans()
+	}
+	switch {
+	case err != nil:
+	case s.query.Span.IsAll():
+		err = s.narrow()
+	default:
+		s.span = s.resolution().outward(s.query.Span)
+		err = s.checkAlign()
+	}
+	s.covered = s.span
+	return err
+}
+
+// run answers.
+func (s *search) run() error {
+	if err := s.resolveSpan(); err != nil {
+		return err
+	}
+	merged := s.covered
+	if s.query.Rolls() {
+		if err := s.planWindows(); err != nil {
 			return err
 		}
-	} else {
-		s.span = s.resolution().outward(s.query.Span)
-		if err := s.checkAlign(); err != nil {
+		for i := range s.passes {
+			merged.From = min(merged.From, s.passes[i].slices[0].From)
+		}
+	}
+	read := merged
+	if before, ok := s.query.WindowBefore(s.covered); ok {
+		if before = s.resolution().outward(before); !before.Empty() {
+			read.From = before.From
+		}
+	}
+	targets, err := s.targetsIn(read, s.listedSet)
+	if err != nil {
+		return err
+	}
+	groups, err := s.groups(targets)
+	if err != nil {
+		return err
+	}
+	for i := range groups {
+		if err := s.chooseNodes(&groups[i], merged); err != nil {
 			return err
 		}
 	}
-	s.covered = s.span
 	if err := s.findUnits(groups); err != nil {
 		return err
 	}
@@ -153,13 +169,6 @@ func (s *search) checkAlign() error {
 		}
 	}
 	return e
-}
-
-func tooMuch(field string, limit int, unit string) error {
-	return &window.InputError{
-		Field: field, Reason: window.ReasonTooMany, Limit: fmt.Sprint(limit),
-		Message: fmt.Sprintf("the answer has more than %d %s: ask for a shorter span, fewer nodes or a longer step", limit, unit),
-	}
 }
 
 // answer returns the results with what they stand for.

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -16,64 +15,59 @@ type group struct {
 	points  int            // of one node; only a streamed answer knows it
 }
 
-// groups puts the chosen metrics into groups, sorted by the values of their
-// labels.
-func (s *search) groups() ([]group, error) {
-	byValues := make(map[string]*group)
-	var order []*group
-	counted := 0
-	for _, m := range s.chosen.metrics {
+// targetsIn returns the selected metrics that may have values in a span, of one of the
+// nodes unless these are nil.
+func (s *search) targetsIn(span window.Span, nodes nodeSet64) ([]*target, error) {
+	metrics := s.selectIn(span, nodes)
+	if most := s.db.limits.labelSets; len(metrics) > most {
+		return nil, tooManyLabelSets(s.chosen.sel, len(metrics), most)
+	}
+	targets := make([]*target, 0, len(metrics))
+	for _, m := range metrics {
+		if err := s.tick(); err != nil {
+			return nil, err
+		}
 		t, err := s.view.target(m)
 		if err != nil {
 			return nil, err
 		}
-		if !s.counted(m, &t.row) {
-			continue // all of it was deleted, or it was named after this view
+		if t.hasValues() { // else all of it was deleted, or it was named after this view
+			targets = append(targets, t)
 		}
-		counted++
-		s.coarsened = together(s.coarsened, t.row.Coarsened)
-		if s.query.Span.IsAll() && t.endsBefore(s.shown.oldestKept(s.fleet)) {
-			continue // or the span of the answer would depend on the extent in memory
-		}
-		var labels []window.Label
-		if len(s.query.GroupBy) > 0 {
-			labels = window.Metric(m.name).Group(s.query.GroupBy)
-		}
+	}
+	return targets, nil
+}
+
+// groups puts targets into groups, sorted by the values of their labels. Without GroupBy
+// there is one group, even without targets.
+func (s *search) groups(targets []*target) ([]group, error) {
+	if len(s.query.GroupBy) == 0 {
+		return []group{{targets: targets}}, nil
+	}
+	byValues := make(map[string]int)
+	var groups []group
+	for _, t := range targets {
+		labels := t.metric.text().Group(s.query.GroupBy)
 		key := valuesOf(labels)
-		g := byValues[key]
-		if g == nil {
-			if len(order) == window.MaxGroups {
+		at, ok := byValues[key]
+		if !ok {
+			if at = len(groups); at == window.MaxGroups {
 				return nil, tooMuch("group_by", window.MaxGroups, "groups")
 			}
-			g = &group{labels: labels}
-			byValues[key], order = g, append(order, g)
+			byValues[key], groups = at, append(groups, group{labels: labels})
 		}
-		g.targets = append(g.targets, t)
+		groups[at].targets = append(groups[at].targets, t)
 		if err := s.tick(); err != nil {
 			return nil, err
 		}
 	}
-	if counted == 0 {
-		if err := s.known(); err != nil {
-			return nil, err
-		}
-	}
-	if len(order) == 0 && len(s.query.GroupBy) == 0 {
-		return []group{{}}, nil // nothing, which is an answer too
-	}
-	slices.SortFunc(order, func(a, b *group) int { return strings.Compare(valuesOf(a.labels), valuesOf(b.labels)) })
-	groups := make([]group, len(order))
-	for i, g := range order {
-		groups[i] = *g
-		if err := s.chooseNodes(&groups[i]); err != nil {
-			return nil, err
-		}
-	}
+	slices.SortFunc(groups, func(a, b group) int {
+		return slices.CompareFunc(a.labels, b.labels, func(x, y window.Label) int { return strings.Compare(x.Value, y.Value) })
+	})
 	return groups, nil
 }
 
-// valuesOf joins the values of labels so that the texts sort as the values do:
-// no value holds a NUL.
+// valuesOf joins the values of labels to a key: no value holds a NUL.
 func valuesOf(labels []window.Label) string {
 	var b strings.Builder
 	for _, l := range labels {
@@ -81,25 +75,4 @@ func valuesOf(labels []window.Label) string {
 		b.WriteByte(0)
 	}
 	return b.String()
-}
-
-// endsBefore reports whether all values in the view are older than a time.
-func (t *target) endsBefore(at int64) bool {
-	return (t.row.Count == 0 || t.row.Last < at) && cellsBefore(t.cells, at) == len(t.cells)
-}
-
-// known returns window.ErrUnknownMetric when no candidate of the selection has a value,
-// at any time.
-func (s *search) known() error {
-	sel := s.chosen.sel
-	for _, m := range s.chosen.candidates {
-		row, err := s.fileRow(m)
-		if err != nil || s.counted(m, &row) {
-			return err
-		}
-	}
-	if s.quarantines(everything) > 0 {
-		return fmt.Errorf("%q: nothing is left of it beside what is quarantined: %w", sel, window.ErrUnknownMetric)
-	}
-	return unknown(sel.String(), s.query.Quarantined)
 }

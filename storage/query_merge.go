@@ -35,9 +35,12 @@ type pace struct {
 	// part is how many numbers of a streamed answer are made at a time, unless one
 	// node has more. As many are ready and wait for the reader: 4 MiB each.
 	part int
+
+	// slices is maxWindowSlices.
+	slices int
 }
 
-var defaultPace = pace{gather: 1 << 17, merge: 1 << 12, worker: 1 << 8, first: 1 << 6, part: 1 << 15}
+var defaultPace = pace{gather: 1 << 17, merge: 1 << 12, worker: 1 << 8, first: 1 << 6, part: 1 << 15, slices: maxWindowSlices}
 
 // gathered is a row whose sketch is to be merged.
 type gathered struct {
@@ -58,8 +61,8 @@ type pendingResult struct {
 	partial *sketch.Sketch // what was merged before; nil for nothing
 
 	// Of windows that overlap, see mergeWindows.
-	parts []rowList       // by partEnd
-	left  []sketch.Sketch // left parts of the windows that have no result yet, the next one's last
+	parts  []rowList // of the slices among merger.steps
+	window *slidingWindow
 }
 
 // rowList is rows among the gathered.
@@ -82,14 +85,14 @@ type merger struct {
 	ready   []pendingResult // results that have all their rows
 	workers []worker
 	then    func(*sketch.Accumulator) error // called with what each result was made of
-	ends    []partEnd                       // of windows that overlap, since the last merge
-	open    int                             // windows that overlap and are not complete
+	steps   []slideStep                     // of windows that overlap, since the last merge
 }
 
 // worker is what one goroutine merges with.
 type worker struct {
 	acc   *sketch.Accumulator
-	whole *sketch.Accumulator // of windows that overlap, and nil without any: both parts of one
+	back  *sketch.Accumulator // see slidingWindow; nil until it is needed
+	zeros *sketch.Sketch      // see mergeCount; likewise
 	rows  int                 // since the last look at the context
 }
 
@@ -99,8 +102,8 @@ func (s *search) merger() *merger { return &merger{search: s} }
 func (m *merger) close() {
 	for i := range m.workers {
 		m.db.accumulators.Put(m.workers[i].acc)
-		if whole := m.workers[i].whole; whole != nil {
-			m.db.accumulators.Put(whole)
+		if back := m.workers[i].back; back != nil {
+			m.db.accumulators.Put(back)
 		}
 	}
 }
@@ -135,8 +138,29 @@ func (m *merger) merge(t *worker, p *pendingResult) error {
 	return nil
 }
 
+// mergeCount merges as many zeros as an encoded sketch has values, without decoding its bins.
+func (t *worker) mergeCount(encoded []byte, precision int) error {
+	h, err := sketch.ReadHeader(encoded)
+	if err != nil {
+		return err
+	}
+	if t.zeros == nil {
+		t.zeros = sketch.New(precision)
+	}
+	t.zeros.Reset()
+	t.zeros.AddIntN(0, h.Count)
+	t.acc.Merge(t.zeros)
+	return nil
+}
+
 func (m *merger) mergeRow(t *worker, g *gathered) error {
-	if err := t.acc.MergeBinary(g.sketch); err != nil {
+	var err error
+	if m.countOnly {
+		err = t.mergeCount(g.sketch, m.cluster.Precision)
+	} else {
+		err = t.acc.MergeBinary(g.sketch)
+	}
+	if err != nil {
 		table, node := rows.NodeTable(g.Width), window.AllNodes
 		if g.node == allNodes {
 			table = rows.FleetTable(g.Width)
@@ -240,7 +264,7 @@ func (m *merger) flush(pending []pendingResult) error {
 	if err := m.finish(); err != nil {
 		return err
 	}
-	if len(m.ends) > 0 {
+	if len(m.steps) > 0 {
 		return m.mergeWindows(pending)
 	}
 	return m.fold(pending)

@@ -10,72 +10,78 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// selection is the metrics that a query reads: those that its selector matches and
-// whose extent overlaps the span that it needs.
+// selection is a selector, resolved against the catalogue of a view.
 //
-// Entries are applied while a query starts. They add metrics, extend extents and move the
-// horizons on which the span depends. So the selection is made without DB.mu, where
-// matching may take its time, and is updated under the lock for the state that the view
-// shows. Extents never shrink, so no metric with values in that state is left out.
+// The catalogue goes on changing while the view is read, but only grows: metrics are
+// appended, and extents and node sets are extended. So what is selected later includes
+// every metric with values in the view.
 type selection struct {
-	names   *catalogue
 	sel     window.Selector
-	open    bool              // the selector leaves ordinary labels open
-	name    string            // of the selector, with the mark if it selects shadows
-	visible func(string) bool // see Visible
-	widest  window.Width      // of the tiers
+	mark    string // rows.ShadowMark if it selects shadows
+	open    bool   // the selector leaves ordinary labels open
+	visible visibility
 
+	family *family // nil for an unknown name
 	// candidates are the metrics on which the result depends, by number. For an open
 	// selector these are all metrics of its name: if none of the selected ones has a
 	// value, the result says whether another one has.
 	candidates []*metric
-	judged     []bool // by candidate: it was found in the span, and has been matched
-	seen       int    // metrics of the catalogue that were considered as candidates
-
-	// spans are tried in order until one selects no more than window.MaxSelected.
-	spans []spanFor
-	// metrics are the selected ones, by number. The slice is replaced, never written to.
-	metrics []*metric
+	// indexed says that the candidates are matched by filters, and not one by one.
+	indexed bool
+	filters []labelFilter
 }
 
-// choose looks up the candidates of a selector, or their shadows. It returns
-// window.ErrUnknownMetric if there are none. Nothing is selected before selectIn.
-func (db *DB) choose(ctx context.Context, sel window.Selector, shadows bool) (*selection, error) {
-	mark := ""
+// viewOfSelector takes a view for the metrics of a selector, or for their shadows. It
+// returns window.ErrUnknownMetric if the caller can see no candidate.
+func (db *DB) viewOfSelector(ctx context.Context, sel window.Selector, shadows bool) (*view, error) {
+	_, closed := sel.Metric()
+	c := &selection{sel: sel, open: !closed, visible: visibilityOf(ctx)}
 	if shadows {
-		mark = rows.ShadowMark
+		c.mark = rows.ShadowMark
 	}
-	db.mu.RLock()
-	err := db.usable()
-	if err == nil && db.cluster.ID == "" {
-		err = ErrNotInitialised
-	}
+	v, err := db.begin(ctx, c)
 	if err != nil {
-		db.mu.RUnlock()
 		return nil, err
 	}
-	text, closed := sel.Metric()
-	c := &selection{
-		names: db.names, sel: sel, open: !closed, name: mark + sel.Name(), visible: visible(ctx),
-		widest: db.cluster.Tiers[len(db.cluster.Tiers)-1].Width, seen: len(db.names.metrics),
+	if err = v.checkVisible(); err == nil && c.indexed {
+		c.filters, err = db.labelFilters(ctx, c.family, sel)
 	}
-	named := db.names.named(c.name)
-	if c.candidates = named; closed {
-		c.candidates = db.names.variants(mark, text)
+	if err != nil {
+		v.close()
+		return nil, err
 	}
-	db.mu.RUnlock()
+	return v, nil
+}
 
-	isVisible := func(m *metric) bool { return c.visible(m.name) }
-	switch {
-	case slices.ContainsFunc(c.candidates, isVisible):
-		c.judged = make([]bool, len(c.candidates))
-		return c, nil
-	case c.open:
-		return nil, unknown(sel.Name(), shadows)
-	case !shadows && sel.String() == sel.Name() && slices.ContainsFunc(named, isVisible):
-		return nil, fmt.Errorf(`%q is counted with labels only, a question about "%s{*}" has all of them: %w`, sel, sel, window.ErrUnknownMetric)
+// lookUp finds the candidates. DB.mu is held.
+func (c *selection) lookUp(names *catalogue) {
+	name := c.mark + c.sel.Name()
+	c.family = names.families[name]
+	if text, closed := c.sel.Metric(); closed {
+		c.candidates = names.variants(c.mark, text)
+		return
 	}
-	return nil, unknown(sel.String(), shadows)
+	c.candidates = names.named(name)
+	c.indexed = c.family != nil && c.family.labels != nil
+}
+
+// checkVisible returns window.ErrUnknownMetric if no candidate is in the caller's scope.
+func (v *view) checkVisible() error {
+	c := v.chosen
+	sel, shadows := c.sel, c.mark != ""
+	switch {
+	case slices.ContainsFunc(c.candidates, c.visible.includes):
+		return nil
+	case c.open:
+		return unknown(sel.Name(), shadows)
+	}
+	v.db.mu.RLock()
+	named := v.names.named(sel.Name())
+	v.db.mu.RUnlock()
+	if !shadows && sel.String() == sel.Name() && slices.ContainsFunc(named, c.visible.includes) {
+		return fmt.Errorf(`%q is counted with labels only, a question about "%s{*}" has all of them: %w`, sel, sel, window.ErrUnknownMetric)
+	}
+	return unknown(sel.String(), shadows)
 }
 
 // unknown says that there is nothing of a name, or nothing aside.
@@ -86,134 +92,91 @@ func unknown(name string, shadows bool) error {
 	return fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
 }
 
-// selectIn selects the metrics that may have values in the first span. If they are too
-// many, it tries the next one.
-func (db *DB) selectIn(ctx context.Context, c *selection, spans ...spanFor) error {
-	for c.spans = spans; ; c.spans = c.spans[1:] {
-		db.mu.RLock()
-		if db.names != c.names {
-			db.mu.RUnlock()
-			return errSwapped
+// concerns reports whether the result depends on a metric.
+func (c *selection) concerns(number uint32) bool {
+	_, ok := slices.BinarySearchFunc(c.candidates, number, func(m *metric, n uint32) int { return cmp.Compare(m.number, n) })
+	return ok
+}
+
+// matching returns, by number, the metrics that the selector matches and that are in the
+// caller's scope. The caller owns the slice.
+func (v *view) matching() []*metric {
+	c := v.chosen
+	var found []*metric
+	if c.indexed {
+		v.db.mu.RLock()
+		positions := matchingPositions(c.filters, len(c.candidates))
+		v.db.mu.RUnlock()
+		for p := range positions {
+			found = append(found, c.candidates[p])
 		}
-		found := c.find(c.spans[0](&db.live))
-		db.mu.RUnlock()
-		for part := range slices.Chunk(found, checkEvery) {
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			c.metrics = append(c.metrics, c.match(part)...) // not shared yet
-		}
-		if len(c.metrics) <= window.MaxSelected || len(c.spans) == 1 {
-			return nil
-		}
-		c.metrics = nil
-		clear(c.judged)
+	} else {
+		found = slices.DeleteFunc(slices.Clone(c.candidates), func(m *metric) bool { return c.open && !c.sel.Match(m.text()) })
 	}
+	if c.visible.byName { // which checkVisible has accepted
+		return found
+	}
+	return slices.DeleteFunc(found, func(m *metric) bool { return !c.visible.includes(m) })
 }
 
-// find returns the candidates that are in a span and were not found before. DB.mu is held.
-func (c *selection) find(span window.Span) (found []*metric) {
-	wide := span // a coarsened span widens the query, even if its values are deleted
-	if !span.Empty() {
-		wide = span.Outward(c.widest)
-	}
-	for i, m := range c.candidates {
-		if !c.judged[i] && (m.extent.Overlaps(span) || m.coarsened && m.extent.Overlaps(wide)) {
-			c.judged[i] = true
-			found = append(found, m)
+// selectIn returns those of the matching metrics that may have values in a span, of one of
+// the nodes unless these are nil.
+func (v *view) selectIn(span window.Span, nodes nodeSet64) []*metric {
+	found := v.matching()
+	v.db.mu.RLock()
+	defer v.db.mu.RUnlock()
+	return slices.DeleteFunc(found, func(m *metric) bool {
+		return !m.extent.Overlaps(span) || nodes != nil && !m.mayHaveAny(nodes)
+	})
+}
+
+// coarsenedSpans returns the coarsened spans of all selected metrics together.
+func (s *search) coarsenedSpans() (spans []rows.Coarsened, err error) {
+	c := s.chosen
+	s.db.mu.RLock()
+	metrics := slices.Clip(c.family.coarsened)
+	s.db.mu.RUnlock()
+	for _, m := range metrics {
+		if err := s.tick(); err != nil {
+			return nil, err
 		}
-	}
-	return found
-}
-
-// match filters candidates in place by the selector and the caller's scope.
-func (c *selection) match(found []*metric) []*metric {
-	return slices.DeleteFunc(found, func(m *metric) bool { return !c.visible(m.name) || c.open && !c.sel.Match(m.text()) })
-}
-
-// update adds the metrics that a state has in the span. DB.mu is held.
-func (c *selection) update(s *state) {
-	for ; c.seen < int(s.metrics); c.seen++ {
-		if m := c.names.metrics[c.seen]; window.Metric(m.name).Name() == c.name && (c.open || c.sel.Match(m.text())) {
-			c.candidates, c.judged = append(c.candidates, m), append(c.judged, false)
+		if !c.sel.Match(m.text()) || !c.visible.includes(m) {
+			continue
+		}
+		t, err := s.view.target(m)
+		if err != nil {
+			return nil, err
+		}
+		if t.hasValues() {
+			spans = together(spans, t.row.Coarsened)
 		}
 	}
-	for { // a coarsened metric widens the span when it is selected
-		more := c.match(c.find(c.spans[0](s)))
-		if len(more) == 0 {
-			return
+	return spans, nil
+}
+
+// checkKnown returns window.ErrUnknownMetric when no candidate has a value, at any time.
+func (s *search) checkKnown() error {
+	c := s.chosen
+	for _, m := range slices.Backward(c.candidates) { // the newest are the least likely to be deleted
+		if err := s.tick(); err != nil {
+			return err
 		}
-		c.metrics = slices.Concat(c.metrics, more)
-		slices.SortFunc(c.metrics, byNumber)
-	}
-}
-
-// concerns reports by number the metrics that the result depends on.
-func (c *selection) concerns() func(uint32) bool {
-	return func(n uint32) bool {
-		_, ok := slices.BinarySearchFunc(c.candidates, n, func(m *metric, n uint32) int { return cmp.Compare(m.number, n) })
-		return ok
-	}
-}
-
-// overCoarsened is metric.overCoarsened for all of them. DB.mu is held.
-func (c *selection) overCoarsened(span window.Span, tiers window.Tiers) window.Span {
-	for _, m := range c.metrics {
-		span = m.overCoarsened(span, tiers)
-	}
-	return span
-}
-
-// tooMany refuses a selector that selects more metrics than are merged.
-func (c *selection) tooMany() error {
-	if len(c.metrics) <= window.MaxSelected {
-		return nil
-	}
-	return &window.InputError{
-		Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(window.MaxSelected),
-		Message: fmt.Sprintf("%s selects %d metrics, at most %d are merged: ask for fewer", c.sel, len(c.metrics), window.MaxSelected),
-	}
-}
-
-// querySpans are the spans of a query, each as wide as any state of the file can make it.
-// All are nil for all time.
-type querySpans struct {
-	merged spanFor // whose values are in the results
-	needed spanFor // that, the window before and all later time, for the completeness
-}
-
-// selectFor selects the metrics of a query and returns its spans.
-func (db *DB) selectFor(ctx context.Context, q window.Query, c *selection, fleet bool) (querySpans, error) {
-	if q.Span.IsAll() {
-		return querySpans{}, db.selectIn(ctx, c, retained(fleet))
-	}
-	cluster, ok := db.Cluster()
-	if !ok {
-		return querySpans{}, ErrNotInitialised
-	}
-	tiers := cluster.Tiers
-	widen := func(s *state, span window.Span) window.Span {
-		return s.coarse.of(c.sel.Name()).reach(c.overCoarsened(span, tiers), tiers)
-	}
-	merged := func(s *state) window.Span {
-		covered := widen(s, tiers.Kept(q.Span, s.kept.of(fleet)))
-		if q.Rolls() && !covered.Empty() {
-			// The steps begin with what is covered; the first window, before that.
-			covered.From = max(window.MinTime, covered.From-q.Reach())
-			covered = widen(s, tiers.Kept(covered, s.kept.of(fleet)))
+		if !c.visible.includes(m) {
+			continue
 		}
-		return covered
+		if t, err := s.view.target(m); err != nil || t.hasValues() {
+			return err
+		}
 	}
-	needed := func(s *state) window.Span { return widen(s, withBefore(q, merged(s), tiers, s.kept)) }
-	// Metrics that began after the window only tell when a missing node was last seen.
-	// They must not get the query rejected.
-	withoutLater := func(s *state) window.Span { return window.Span{From: needed(s).From, To: merged(s).To} }
-	return querySpans{merged, needed}, db.selectIn(ctx, c, needed, withoutLater)
+	if s.quarantines(everything) > 0 {
+		return fmt.Errorf("%q: nothing is left of it beside what is quarantined: %w", c.sel, window.ErrUnknownMetric)
+	}
+	return unknown(c.sel.String(), s.query.Quarantined)
 }
 
 // retained is the time of which some tier keeps rows of the fleet, or of single nodes.
-func retained(fleet bool) spanFor {
-	return func(s *state) window.Span { return window.Span{From: s.oldestKept(fleet), To: window.MaxTime} }
+func (s *state) retained(fleet bool) window.Span {
+	return window.Span{From: s.oldestKept(fleet), To: window.MaxTime}
 }
 
 // oldestKept returns the time before which all rows of the fleet, or of single nodes,

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"math"
 	"math/big"
 	"slices"
@@ -15,23 +16,6 @@ import (
 // before. More makes the estimate better and the answer slower, half a
 // microsecond per node and row.
 const maxCounted = 256
-
-// withBefore returns the span that a view has to hold for an answer over span
-// and its completeness: from the window before on, in the wider of the buckets of
-// nodes and fleet, up to the end, where a missing node may have been seen last.
-func withBefore(q window.Query, span window.Span, tiers window.Tiers, kept horizons) window.Span {
-	before, ok := q.WindowBefore(span)
-	if !ok {
-		return span
-	}
-	for _, k := range [][]int64{kept.node, kept.fleet} {
-		if b := tiers.Kept(before, k); !b.Empty() {
-			span.From = min(span.From, b.From)
-		}
-	}
-	span.To = window.MaxTime
-	return span
-}
 
 // beside returns a search of the same view and group over another span.
 func (s *search) beside(span window.Span, fleet bool) *search {
@@ -67,9 +51,7 @@ func (s *search) complete(span window.Span, bound func(*window.Completeness)) er
 		return err
 	}
 	expected := before.nodeSet.AppendTo(nil)
-	if !s.fleet {
-		expected = slices.DeleteFunc(expected, func(n uint32) bool { _, ok := slices.BinarySearch(s.group.nodes, n); return !ok })
-	}
+	expected = slices.DeleteFunc(expected, func(n uint32) bool { return !s.isChosen(n) })
 	c := &window.Completeness{Before: before.span, Reported: s.nodeSet.Count, Expected: len(expected)}
 	missing, err := s.onlySilent(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
 	if err != nil {
@@ -122,6 +104,11 @@ func (s *search) countMissing(c *window.Completeness, span window.Span, missing 
 			some[i] = missing[i*len(missing)/maxCounted]
 		}
 	}
+	targets, err := s.targetsIn(before.span, newNodeSet64(some))
+	if err != nil {
+		return err
+	}
+	before.group = &group{targets: targets}
 	var count uint64
 	g := before.gatherer(some, func(_ int, g gathered) error {
 		h, err := sketch.ReadHeader(g.sketch)
@@ -158,19 +145,22 @@ func (s *search) nameMissing(c *window.Completeness, missing []uint32) error {
 	missing = missing[:min(len(missing), window.MaxMissingNamed)]
 	last := make(map[uint32]int64, len(missing))
 	for _, node := range missing {
-		var ever rows.Counters
-		for _, t := range s.group.targets {
-			err := s.extentOfFew(t, []uint32{node}, func(c rows.Counters) { ever.Add(c.Count, c.Last, true) })
-			if err != nil {
-				return err
-			}
-		}
 		last[node] = window.MinTime
-		if ever.Count > 0 {
-			last[node] = ever.Last
-		}
 	}
-	for _, t := range s.group.targets {
+	// They had values in the window before, and may have some in any later time.
+	since := window.Span{From: c.Before.From, To: window.MaxTime}
+	for _, m := range s.selectIn(since, newNodeSet64(missing)) {
+		t, err := s.view.target(m)
+		if err == nil {
+			err = s.extentOfFew(t, missing, func(node uint32, c rows.Counters) {
+				if c.Count > 0 {
+					last[node] = max(last[node], c.Last)
+				}
+			})
+		}
+		if err = cmp.Or(err, s.tick()); err != nil {
+			return err
+		}
 		for _, cell := range t.cells {
 			for _, d := range cell.deltas {
 				if at, ok := last[d.node]; ok {

@@ -15,36 +15,48 @@ const (
 	// means fewer walks and more memory.
 	nodesAtOnce = 2048
 
-	// fewNodes are looked up one by one in the node set of a bucket, without the
-	// list of all its nodes. In a bitmap any number is.
+	// fewNodes are looked up one by one, without a list of all nodes of a metric or bucket.
 	fewNodes = 8
 )
 
-// chooseNodes finds the numbers of the chosen nodes that may have a metric of the
-// group; none for the fleet, whose rows stand for all.
-func (s *search) chooseNodes(g *group) error {
-	if s.fleet {
+// chooseNodes finds the chosen nodes that may have values of the group in a span; none for
+// the fleet, whose rows stand for all. Nodes that had stopped by then cost nothing.
+func (s *search) chooseNodes(g *group, span window.Span) error {
+	if s.fleet || s.listedSet != nil {
+		g.nodes = s.listed
 		return nil
 	}
-	if ids, ok := s.matcher.Exact(); ok {
-		g.nodes = s.lookUp(ids)
-		return nil
+	s.group = g
+	all := s.beside(span, false)
+	if err := all.unite(); err != nil {
+		return err
 	}
-	var found rows.NodeSet
-	for _, t := range g.targets {
-		err := s.eachSeries(s.ctx, t.metric, func(node uint32, _ rows.Counters) { found.Add(node) })
-		if err != nil {
-			return err
-		}
-		for _, c := range t.cells {
-			for _, d := range c.deltas {
-				found.Add(d.node)
-			}
-		}
-	}
-	g.nodes = found.AppendTo(nil)
-	g.nodes = slices.DeleteFunc(g.nodes, func(n uint32) bool { return !s.matcher.Match(s.nodes[n]) })
+	g.nodes = slices.DeleteFunc(all.nodeSet.AppendTo(nil), func(n uint32) bool { return !s.isChosen(n) })
 	return nil
+}
+
+// isChosen reports whether the query is about a node.
+func (s *search) isChosen(node uint32) bool {
+	if s.matcher.All() {
+		return true
+	}
+	if s.tested.Add(node) && s.matcher.Match(s.nodes[node]) {
+		s.matched.Add(node)
+	}
+	return s.matched.Has(node)
+}
+
+// withAnyNode returns the targets that may have values of one of the nodes.
+func (s *search) withAnyNode(targets []*target, nodes []uint32) (some []*target) {
+	set := newNodeSet64(nodes)
+	s.db.mu.RLock()
+	defer s.db.mu.RUnlock()
+	for _, t := range targets {
+		if t.metric.mayHaveAny(set) {
+			some = append(some, t)
+		}
+	}
+	return some
 }
 
 // lookUp returns the numbers of ids, without those that this view does not have.
@@ -53,7 +65,7 @@ func (s *search) lookUp(ids []string) []uint32 {
 	s.db.mu.RLock()
 	defer s.db.mu.RUnlock()
 	for _, id := range ids {
-		if n, ok := s.db.names.nodeNumbers[id]; ok && int(n) < len(s.nodes) && s.nodes[n] == id {
+		if n, ok := s.names.nodeNumbers[id]; ok && int(n) < len(s.nodes) {
 			numbers = append(numbers, n)
 		}
 	}
@@ -61,32 +73,33 @@ func (s *search) lookUp(ids []string) []uint32 {
 	return slices.Compact(numbers)
 }
 
-// extent adds up the counters that the file has of a metric: the fleet's, or those
-// of the chosen nodes.
-func (s *search) extent(t *target, chosen []uint32, all *rows.Counters) error {
-	add := func(c rows.Counters) {
-		if c.Count > 0 {
+// extent adds up the counters of a metric: the fleet's, or those of the chosen nodes.
+func (s *search) extent(t *target, all *rows.Counters) error {
+	for _, c := range t.cells {
+		for _, d := range c.deltas {
+			if s.isChosen(d.node) {
+				all.Add(d.count, c.start, false)
+			}
+		}
+	}
+	add := func(node uint32, c rows.Counters) {
+		if c.Count > 0 && s.isChosen(node) {
 			all.Add(c.Count, c.First, true)
 			all.Add(0, c.Last, true)
 		}
 	}
 	switch {
 	case s.fleet:
-		add(t.row.Counters)
-	case len(chosen) > fewNodes:
-		return s.eachSeries(s.ctx, t.metric, func(node uint32, c rows.Counters) {
-			if _, ok := slices.BinarySearch(chosen, node); ok {
-				add(c)
-			}
-		})
-	default:
-		return s.extentOfFew(t, chosen, add)
+		add(allNodes, t.row.Counters)
+		return nil
+	case s.listedSet != nil && len(s.listed) <= fewNodes:
+		return s.extentOfFew(t, s.listed, add)
 	}
-	return nil
+	return s.eachSeries(s.ctx, t.metric, add)
 }
 
 // extentOfFew looks the chosen nodes up one by one.
-func (s *search) extentOfFew(t *target, chosen []uint32, add func(rows.Counters)) error {
+func (s *search) extentOfFew(t *target, chosen []uint32, add func(uint32, rows.Counters)) error {
 	series := rows.NewCursor(rows.TableSeries, s.table(rows.TableSeries))
 	for _, node := range chosen {
 		key := rows.SeriesKey{Metric: t.metric.number, Node: node}.Append(nil)
@@ -99,7 +112,7 @@ func (s *search) extentOfFew(t *target, chosen []uint32, add func(rows.Counters)
 		if err != nil {
 			return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, s.nodes[node]), err)
 		}
-		add(c)
+		add(node, c)
 	}
 	return nil
 }
@@ -114,10 +127,11 @@ type gatherer struct {
 	tier int          // of rows
 	rows *rows.Cursor // nil where there are none
 
-	stored []uint32
-	seen   []int64 // by node: serial of the bucket that was counted last
-	serial int64
-	key    []byte
+	stored    []uint32
+	positions []int
+	seen      []int64 // by node: serial of the bucket that was counted last
+	serial    int64
+	key       []byte
 }
 
 // gatherer returns one that hands over rows with the position of their node among
@@ -130,6 +144,9 @@ func (s *search) gatherer(chosen []uint32, take func(at int, g gathered) error) 
 // are chosen, each of which must be there, then the head's.
 func (g *gatherer) bucket(src source) error {
 	g.serial++
+	if err := g.tick(); err != nil {
+		return err
+	}
 	if src.row.Sketch != nil {
 		if err := g.fromFile(src); err != nil {
 			return err
@@ -160,51 +177,63 @@ func (g *gatherer) found(at int, row gathered) error {
 	return g.take(at, row)
 }
 
-func (g *gatherer) fromFile(src source) error {
-	if g.rows == nil || g.tier != src.tier {
-		table := rows.NodeTable(src.Width)
-		t := g.table(table)
-		if t == nil {
-			return damagedAt(table, "all", rows.ErrNoTable)
+// storedPositions returns the positions of the chosen nodes that are in an encoded set. The
+// work is bounded by the smaller of both.
+func (g *gatherer) storedPositions(set []byte) ([]int, error) {
+	g.positions = g.positions[:0]
+	if len(g.chosen) <= fewNodes || rows.IsBitmap(set) && len(g.chosen) < 8*len(set) {
+		for at, node := range g.chosen {
+			ok, err := rows.HasNumber(set, node)
+			if err != nil {
+				return nil, err
+			}
+			if ok {
+				g.positions = append(g.positions, at)
+			}
 		}
-		g.rows, g.tier = rows.NewCursor(table, t), src.tier
+		return g.positions, nil
 	}
 	var err error
-	few := len(g.chosen) <= fewNodes || rows.IsBitmap(src.row.Set)
-	if !few {
-		if g.stored, err = rows.AppendNumbers(g.stored[:0], src.row.Set, uint32(len(g.nodes))); err != nil {
-			return g.damaged(g.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
-		}
+	if g.stored, err = rows.AppendNumbers(g.stored[:0], set, uint32(len(g.nodes))); err != nil {
+		return nil, err
 	}
 	stored := g.stored
-	for at, node := range g.chosen {
-		var ok bool
-		if few {
-			ok, err = rows.HasNumber(src.row.Set, node)
-		} else {
-			var i int
-			i, ok = slices.BinarySearch(stored, node)
-			stored = stored[i:]
+	for at := 0; at < len(g.chosen) && len(stored) > 0; {
+		switch node := g.chosen[at]; {
+		case node == stored[0]:
+			g.positions = append(g.positions, at)
+			at, stored = at+1, stored[1:]
+		case node < stored[0]:
+			n, _ := slices.BinarySearch(g.chosen[at:], stored[0])
+			at += n
+		default:
+			n, _ := slices.BinarySearch(stored, node)
+			stored = stored[n:]
 		}
-		if err != nil {
-			return g.damaged(g.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
+	}
+	return g.positions, nil
+}
+
+func (g *gatherer) fromFile(src source) error {
+	tables := g.view.tier(src.tier)
+	if g.rows == nil || g.tier != src.tier {
+		if tables.nodes == nil {
+			return damagedAt(tables.nodeName, "all", rows.ErrNoTable)
 		}
-		if !ok {
-			continue
-		}
-		if g.blind {
-			if err := g.found(at, gathered{}); err != nil {
-				return err
+		g.rows, g.tier = rows.NewCursor(tables.nodeName, tables.nodes), src.tier
+	}
+	positions, err := g.storedPositions(src.row.Set)
+	if err != nil {
+		return g.damaged(g.metric, tables.fleetName, window.AllNodes, src.Bucket, err)
+	}
+	for _, at := range positions {
+		row := gathered{metric: g.metric, Bucket: src.Bucket, node: g.chosen[at]}
+		if !g.blind {
+			g.key = rows.NodeKey{Start: src.Start, Metric: g.metric.number, Node: row.node}.Append(g.key[:0])
+			if row.sketch = g.rows.Get(g.key); row.sketch == nil {
+				return g.damaged(g.metric, tables.nodeName, g.nodes[row.node], src.Bucket, g.rows.Missing())
 			}
-			continue
 		}
-		want := rows.NodeKey{Start: src.Start, Metric: g.metric.number, Node: node}
-		g.key = want.Append(g.key[:0])
-		value := g.rows.Get(g.key)
-		if value == nil {
-			return g.damaged(g.metric, rows.NodeTable(src.Width), g.nodes[node], src.Bucket, g.rows.Missing())
-		}
-		row := gathered{sketch: value, metric: g.metric, Bucket: src.Bucket, node: node}
 		if err := g.found(at, row); err != nil {
 			return err
 		}
@@ -263,7 +292,7 @@ func (s *search) eachNode(m *merger, chunk []uint32) error {
 		}
 		return m.flush(pending)
 	})
-	if err := s.eachPoint(rows.bucket, m.collector(pending)); err != nil {
+	if err := s.eachPointOf(chunk, rows.bucket, m.collector(pending)); err != nil {
 		return err
 	}
 	return m.flush(pending)

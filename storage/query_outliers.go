@@ -53,13 +53,6 @@ type packedNodes struct {
 	slab      rows.Slab
 }
 
-// reset begins anew, after an attempt to answer that was void.
-func (p *packedNodes) reset(precision int) {
-	if p != nil {
-		p.precision, p.ids, p.parts, p.size = precision, nil, nil, 0
-	}
-}
-
 // collect holds what an accumulator holds.
 func (p *packedNodes) collect(id string, acc *sketch.Accumulator) error {
 	if p == nil || acc.Count() == 0 {
@@ -99,7 +92,7 @@ func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outl
 	var held packedNodes
 	byNode := q.Query
 	byNode.ByNode = true
-	a, err := db.answer(ctx, byNode, &held)
+	a, err := db.answer(ctx, &search{query: byNode, held: &held})
 	if err != nil {
 		return window.Outliers{}, err
 	}

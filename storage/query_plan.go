@@ -19,7 +19,14 @@ type search struct {
 	ctx       context.Context
 	query     window.Query
 	fleet     bool // asks for all nodes together
+	countOnly bool // see DB.Count
+	maxRows   int  // 0 for any number
 	matcher   window.NodeMatcher
+	listed    []uint32         // the chosen nodes, ascending, if the query names each
+	listedSet nodeSet64        // the same; nil if it does not
+	tested    rows.NodeSet     // nodes that have been matched
+	matched   rows.NodeSet     // those of them that are chosen
+	passes    []pass           // of a query with a range
 	coarsened []rows.Coarsened // of all metrics asked about
 	coarse    coarseList
 	held      *packedNodes
@@ -40,7 +47,7 @@ type search struct {
 	at      window.Span  // of the result at hand
 	nodeSet rows.NodeSet // of the result at hand, or of the part of windows that is read
 	points  int          // so far, of one node or all together
-	rows    int          // since the last look at the context
+	rows    int          // read so far
 }
 
 // target is one metric of the question, as the view has it.
@@ -54,6 +61,14 @@ type target struct {
 func (v *view) target(m *metric) (*target, error) {
 	row, err := v.fileRow(m)
 	return &target{m, row, v.cells(m.number)}, err
+}
+
+// hasValues reports whether the metric has a value that was not deleted, at any time.
+func (t *target) hasValues() bool { return t.row.Count > 0 || len(t.cells) > 0 }
+
+// endsBefore reports whether all values in the view are older than a time.
+func (t *target) endsBefore(at int64) bool {
+	return (t.row.Count == 0 || t.row.Last < at) && cellsBefore(t.cells, at) == len(t.cells)
 }
 
 // look turns to a metric.
@@ -70,23 +85,22 @@ func (s *search) kept() []int64 { return s.shown.kept.of(s.fleet) }
 
 // narrow turns all time into the span of the buckets in which the metrics, or the
 // chosen nodes of them, ever had a value, as far as they are kept.
-func (s *search) narrow(groups []group) error {
+func (s *search) narrow() error {
 	var all rows.Counters
-	for i := range groups {
-		for _, t := range groups[i].targets {
-			if err := s.extent(t, groups[i].nodes, &all); err != nil {
-				return err
-			}
-			for _, c := range t.cells {
-				for _, d := range c.deltas {
-					if _, ok := slices.BinarySearch(groups[i].nodes, d.node); ok || s.fleet {
-						all.Add(d.count, c.start, false)
-					}
-				}
-			}
-			if err := s.tick(); err != nil {
-				return err
-			}
+	retained := s.shown.retained(s.fleet)
+	for _, m := range s.selectIn(retained, s.listedSet) {
+		t, err := s.view.target(m)
+		if err == nil {
+			err = s.tick()
+		}
+		if err != nil {
+			return err
+		}
+		if t.endsBefore(retained.From) {
+			continue // or the span of the answer would depend on the extent in memory
+		}
+		if err := s.extent(t, &all); err != nil {
+			return err
 		}
 	}
 	s.span = window.Span{}
@@ -96,12 +110,14 @@ func (s *search) narrow(groups []group) error {
 	return nil
 }
 
-// plan finds the cover of the span. Where the step is no multiple of a tier's
-// width, its buckets serve only times that no finer tier is kept for.
-func (s *search) plan() {
-	s.runs = nil
+// plan sets s.runs to the cover of the span.
+func (s *search) plan() { s.runs = s.appendCover(nil) }
+
+// appendCover appends the cover of the span to runs that lie before it. Where the step is
+// no multiple of a tier's width, its buckets serve only times that no finer tier is kept for.
+func (s *search) appendCover(runs []window.Run) []window.Run {
 	if s.span.Empty() {
-		return
+		return runs
 	}
 	tiers, steps := s.cluster.Tiers, s.query.Steps(nil)
 	for _, c := range s.resolution().cut(s.span) {
@@ -111,8 +127,15 @@ func (s *search) plan() {
 				rolledUp[i] = min(rolledUp[i], s.kept()[i-1])
 			}
 		}
-		s.runs = append(s.runs, tiers.CoverKept(c.span, rolledUp, c.above(s.file.dropped(s.fleet)))...)
+		for _, r := range tiers.CoverKept(c.span, rolledUp, c.above(s.file.dropped(s.fleet))) {
+			if n := len(runs); n > 0 && runs[n-1].Width == r.Width && runs[n-1].Span.To == r.Span.From {
+				runs[n-1].Span.To = r.Span.To
+			} else {
+				runs = append(runs, r)
+			}
+		}
 	}
+	return runs
 }
 
 // resolution returns which tier shows which time of the metrics: coarsened spans are
@@ -125,9 +148,12 @@ func (s *search) resolution() *resolution {
 	return all
 }
 
-// tick looks at the context now and then.
+// tick counts a row, and looks at the context now and then.
 func (s *search) tick() error {
-	if s.rows++; s.rows%checkEvery == 0 {
+	if s.rows++; s.maxRows > 0 && s.rows > s.maxRows {
+		return tooManyRows(s.maxRows)
+	}
+	if s.rows%checkEvery == 0 {
 		return s.alive(s.ctx)
 	}
 	return nil
@@ -155,7 +181,7 @@ func (s *search) interval(t int64) window.Span {
 // result makes a result of what an accumulator holds.
 func (s *search) result(acc *sketch.Accumulator, p *pendingResult) window.Result {
 	r := window.Result{Labels: s.group.labels, Node: p.node, Span: p.at, Nodes: p.nodes}
-	if acc.Count() > 0 {
+	if r.Count = acc.Count(); r.Count > 0 && !s.countOnly {
 		s.query.Describe(&r, acc)
 		r.Explain(acc, s.cluster.Precision)
 	}

@@ -1,60 +1,169 @@
 package storage
 
 import (
-	"math/bits"
+	"slices"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 const (
-	// sharedWindows are as many as share what they merge. With more, the long part
-	// that all of them hold, some dozens of wide rows, is read less often.
-	sharedWindows = 1 << 5
+	// maxWindowSlices bounds the slices of one window, each of which holds a sketch: 5 KiB
+	// if it is a usual one. Windows with more are read in several passes.
+	maxWindowSlices = 1 << 11
 
-	// sharedNodes bounds how many nodes are answered for at once while windows share:
-	// a sketch for each of both, 5 KiB if it is a usual one and 64 at most.
-	sharedNodes = 1 << 6
+	// maxHeldSlices bounds these sketches for all nodes that are answered at once, and
+	// rollingNodes the nodes. More means fewer passes over the fleet's rows.
+	maxHeldSlices = 1 << 13
+	rollingNodes  = 1 << 6
 )
 
 // maxWindows bounds the windows that are looked at. It is more than MaxPoints
 // since those that are widened to the same buckets are one point.
 const maxWindows = 10 * window.MaxPoints
 
+// collector is told what the rows that were read belong to.
+type collector struct {
+	// done says that the rows since the last call are all of a result, which has so many
+	// nodes. Its span is search.at.
+	done func(nodes int) error
+
+	// slice says that the rows since the last call are the next slice of overlapping
+	// windows. window completes the result that consists of the last so many slices.
+	// Where both are nil, each window is read as a whole and ends with done.
+	slice  func() error
+	window func(slices, nodes int) error
+}
+
+// pass is consecutive windows whose rows are read in one scan. Neither end of a window
+// lies before that of the previous one.
+//
+// The ends of all windows cut time into slices, so that each window is a row of whole
+// slices. Each stored row belongs to one slice and is merged once.
+//
+//	windows  [-----------)
+//	            [-----------)
+//	               [-----------)
+//	slices   [--|--|-----|--|--)
+type pass struct {
+	windows []window.Span
+	slices  []window.Span // without the gaps between windows
+	counts  []int         // by window: its slices
+	runs    []window.Run  // the covers of the slices
+}
+
+// overlaps reports whether a slice belongs to several windows.
+func (p *pass) overlaps() bool { return slices.Max(p.counts) > 1 }
+
 // eachWindow goes through the windows of the steps, each of them widened to the
 // buckets that are kept, as it would be if it were asked for alone. Neighbours
 // that are widened to the same are one result.
-//
-// Windows that overlap share what they merge. Of those that begin before the first of
-// them ends, all hold that time, the pivot, and each is a part before it and a part
-// behind it. Backwards from the pivot, the part of a window is that of the next
-// one and the rows between their begins; forwards likewise by their ends. So rows are
-// read twice, behind one pivot and before the next, and not once for each window; the
-// wide ones in the middle once for each sharedWindows.
 func (s *search) eachWindow(row func(source) error, t collector) error {
-	s.step = 0
+	for i := range s.passes {
+		p := &s.passes[i]
+		if t.window != nil || !p.overlaps() {
+			if err := s.readPass(p, row, t); err != nil {
+				return err
+			}
+			continue
+		}
+		for _, w := range p.windows {
+			s.span, s.step = w, 0
+			if err := s.eachStep(row, t.done); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// readPass hands over the rows of a pass, slice by slice.
+func (s *search) readPass(p *pass, row func(source) error, t collector) error {
+	s.runs = p.runs
+	scans, err := s.scans()
+	if err != nil {
+		return err
+	}
+	overlaps, next := p.overlaps(), 0
+	var recent recentNodes
+	for _, slice := range p.slices {
+		s.nodeSet.Reset()
+		if err := s.readUntil(slice.To, scans, row); err != nil {
+			return err
+		}
+		recent.add(&s.nodeSet)
+		if overlaps {
+			if err := t.slice(); err != nil {
+				return err
+			}
+		}
+		for ; next < len(p.windows) && p.windows[next].To == slice.To; next++ {
+			s.at = p.windows[next]
+			nodes := recent.inLast(p.counts[next])
+			if nodes > 0 {
+				s.points++
+			}
+			if overlaps {
+				err = t.window(p.counts[next], nodes)
+			} else {
+				err = t.done(nodes)
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// planWindows sets s.passes for a query with a range.
+func (s *search) planWindows() error {
 	windows, err := s.windows()
 	if err != nil {
 		return err
 	}
 	for len(windows) > 0 {
 		n := 1
-		if t.right != nil {
-			n = overlapping(windows)
+		for n < len(windows) && windows[n].From >= windows[n-1].From && windows[n].To >= windows[n-1].To {
+			n++
 		}
-		if n == 1 {
-			s.span = windows[0]
-			err = s.eachStep(row, t.done)
-		} else {
-			err = s.eachShared(windows[:n], row, t)
+		p := newPass(windows[:n])
+		if most := s.db.pace.slices; slices.Max(p.counts) > most {
+			n = max(1, most/2) // each window adds two ends
+			p = newPass(windows[:n])
 		}
-		if err != nil {
-			return err
+		s.step = 0
+		for _, s.span = range p.slices {
+			p.runs = s.appendCover(p.runs)
 		}
-		windows = windows[n:]
+		s.passes, windows = append(s.passes, p), windows[n:]
 	}
 	return nil
+}
+
+// newPass cuts windows into slices.
+func newPass(windows []window.Span) pass {
+	ends := make([]int64, 0, 2*len(windows))
+	for _, w := range windows {
+		ends = append(ends, w.From, w.To)
+	}
+	slices.Sort(ends)
+	ends = slices.Compact(ends)
+	p := pass{windows: windows, counts: make([]int, len(windows))}
+	for i, w := range windows {
+		first, _ := slices.BinarySearch(ends, w.From)
+		last, _ := slices.BinarySearch(ends, w.To)
+		p.counts[i] = last - first
+	}
+	for i := range len(ends) - 1 {
+		for windows[0].To <= ends[i] {
+			windows = windows[1:]
+		}
+		if windows[0].From <= ends[i] {
+			p.slices = append(p.slices, window.Span{From: ends[i], To: ends[i+1]})
+		}
+	}
+	return p
 }
 
 // windows returns the windows of the steps, widened.
@@ -64,8 +173,9 @@ func (s *search) windows() ([]window.Span, error) {
 		return nil, tooMuch("step", window.MaxPoints, "points")
 	}
 	var list []window.Span
-	s.query.Steps(s.resolution().inside).Windows(s.covered, s.query.Range, func(w window.Span) bool {
-		w = s.resolution().outward(w)
+	resolution := s.resolution()
+	s.query.Steps(resolution.inside).Windows(s.covered, s.query.Range, func(w window.Span) bool {
+		w = resolution.outward(w)
 		if !w.Empty() && (len(list) == 0 || w != list[len(list)-1]) {
 			list = append(list, w)
 		}
@@ -77,135 +187,11 @@ func (s *search) windows() ([]window.Span, error) {
 	return list, nil
 }
 
-// overlapping returns how many of the first windows hold the time before the end of
-// the first one, as far as they are to share it.
-func overlapping(windows []window.Span) int {
-	n := 1
-	for n < min(len(windows), sharedWindows) && windows[n].From < windows[0].To && windows[n].From >= windows[n-1].From && windows[n].To >= windows[n-1].To {
-		n++
-	}
-	return n
-}
-
-// eachShared goes through windows that overlap.
-func (s *search) eachShared(windows []window.Span, row func(source) error, t collector) error {
-	read := func(from, to int64) error {
-		s.span = window.Span{From: from, To: to}
-		if err := s.alive(s.ctx); err != nil || from >= to {
-			return err
-		}
-		scans, err := s.scans()
-		if err != nil {
-			return err
-		}
-		return s.readUntil(to, scans, row)
-	}
-	count := newOverlap(len(windows))
-	s.nodeSet.Reset()
-	end := windows[0].To
-	for i := len(windows) - 1; i >= 0; i-- {
-		if err := read(windows[i].From, end); err != nil {
-			return err
-		}
-		end = windows[i].From
-		count.left(i, &s.nodeSet)
-		if err := t.left(i); err != nil {
-			return err
-		}
-	}
-	s.nodeSet.Reset()
-	end = windows[0].To
-	for i, w := range windows {
-		if err := read(end, w.To); err != nil {
-			return err
-		}
-		end, s.at = w.To, w
-		nodes := count.right(i, &s.nodeSet)
-		if nodes > 0 {
-			s.points++
-		}
-		if err := t.right(i, nodes); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// overlap counts the nodes of windows that overlap, without a set for each.
-type overlap struct {
-	last   []int32 // by node: the last window whose first part has it, from 1 on; 0 for none
-	only   []int   // by window: nodes of which it is that, and that no second part had yet
-	first  int     // sum of only from the window at hand on
-	known  []uint64
-	second int // nodes of the second part
-}
-
-func newOverlap(windows int) *overlap { return &overlap{only: make([]int, windows)} }
-
-// news calls fn for the nodes of a growing set that it was not called for before.
-func (o *overlap) news(set *rows.NodeSet, fn func(node int)) {
-	o.known = append(o.known, make([]uint64, max(0, len(set.Words)-len(o.known)))...)
-	for i, w := range set.Words {
-		for fresh := w &^ o.known[i]; fresh != 0; fresh &= fresh - 1 {
-			fn(i*64 + bits.TrailingZeros64(fresh))
-		}
-		o.known[i] |= w
-	}
-}
-
-// left is told the nodes in the left parts of window i and of those after it.
-func (o *overlap) left(i int, set *rows.NodeSet) {
-	o.last = append(o.last, make([]int32, max(0, 64*len(set.Words)-len(o.last)))...)
-	o.news(set, func(node int) {
-		o.last[node] = int32(i + 1)
-		o.only[i]++
-		o.first++
-	})
-	if i == 0 {
-		clear(o.known)
-	}
-}
-
-// right is told the nodes in the right part of window i, and returns how many the
-// window has. It is called for one window after the other.
-func (o *overlap) right(i int, set *rows.NodeSet) int {
-	if i > 0 {
-		o.first -= o.only[i-1]
-	}
-	o.news(set, func(node int) {
-		o.second++
-		if node >= len(o.last) || o.last[node] == 0 {
-			return
-		}
-		last := int(o.last[node]) - 1
-		o.only[last]--
-		if last >= i {
-			o.first--
-		}
-	})
-	return o.first + o.second
-}
-
-// collector is told what the rows that were read belong to.
-type collector struct {
-	// done says that they are all of a result, which has so many nodes.
-	done func(nodes int) error
-
-	// Windows that overlap are read in two parts, which meet where the first window
-	// ends. left is called when the rows of the left part of window i have been read:
-	// those since the last call, and those of that call. It is called for the last
-	// window first. right is called likewise for the right parts, for the first window
-	// first; then window i is complete. Where both are nil, each window is read as a
-	// whole and ends with done.
-	left  func(i int) error
-	right func(i, nodes int) error
-}
-
 // nodesNow returns for how many nodes of the group at hand to answer next.
 func (s *search) nodesNow() int {
 	most := nodesAtOnce
-	if s.query.Rolls() {
-		most = sharedNodes
+	for i := range s.passes {
+		most = min(most, rollingNodes, maxHeldSlices/slices.Max(s.passes[i].counts))
 	}
 	if s.supply != nil {
 		most = s.supply.nodesNow(most, s.group.points*s.query.Estimates())

@@ -11,37 +11,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The nodes of windows that overlap, counted as eachShared does, against a set for
-// each window.
-func TestOverlap_CountsWhatSetsWould(t *testing.T) {
+// The nodes of a sliding window, against a set for each window.
+func TestRecentNodes_CountsWhatSetsWould(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		some := rapid.SliceOfN(rapid.SliceOfN(rapid.Uint32Range(0, 200), 0, 6), 1, 8)
-		first := some.Draw(t, "first parts, from each begin to the next")
-		second := rapid.SliceOfN(rapid.SliceOfN(rapid.Uint32Range(0, 300), 0, 6), len(first), len(first)).Draw(t, "second parts")
-		o := newOverlap(len(first))
-		var set rows.NodeSet
-		for i := len(first) - 1; i >= 0; i-- {
-			for _, n := range first[i] {
-				set.Add(n)
+		all := rapid.SliceOfN(rapid.SliceOfN(rapid.Uint32Range(0, 130), 0, 40), 1, 12).Draw(t, "slices")
+		var recent recentNodes
+		first := 0
+		for i, nodes := range all {
+			var set, want rows.NodeSet
+			addAll(&set, nodes)
+			recent.add(&set)
+			first = rapid.IntRange(first, i).Draw(t, "first")
+			for _, nodes := range all[first : i+1] {
+				addAll(&want, nodes)
 			}
-			o.left(i, &set)
-		}
-		set.Reset()
-		for i := range first {
-			for _, n := range second[i] {
-				set.Add(n)
-			}
-			var want rows.NodeSet
-			for k := range first {
-				if k >= i {
-					addAll(&want, first[k])
-				}
-				if k <= i {
-					addAll(&want, second[k])
-				}
-			}
-			if got := o.right(i, &set); got != want.Count {
-				t.Fatalf("window %d has %d nodes, want %d", i, got, want.Count)
+			if got := recent.inLast(i + 1 - first); got != want.Count {
+				t.Fatalf("slices %d to %d have %d nodes, want %d", first, i, got, want.Count)
 			}
 		}
 	})
@@ -53,9 +38,8 @@ func addAll(set *rows.NodeSet, numbers []uint32) {
 	}
 }
 
-// Windows of an hour in steps of a minute hold each row sixty times, and read it
-// twice; the part that all of a group hold is read once more for each group.
-func TestRolling_ReadsARowTwice(t *testing.T) {
+// Windows of an hour in steps of a minute hold each row sixty times, and read it once.
+func TestRolling_ReadsARowOnce(t *testing.T) {
 	db := newDB(t)
 	const buckets = 6 * 60 // of a minute each
 	for i := range uint64(buckets) {
@@ -66,8 +50,7 @@ func TestRolling_ReadsARowTwice(t *testing.T) {
 	for _, nodes := range [][]string{nil, {"*[0-9]"}} {
 		q.Nodes = nodes
 		a := mustQuery(t, db, q)
-		groups := buckets/sharedWindows + 1
-		if len(a.Results) != buckets-60 || a.BucketsMerged > 2*buckets+60*groups {
+		if len(a.Results) != buckets-60 || a.BucketsMerged != buckets-1 {
 			t.Errorf("%d windows read %d rows for %d buckets", len(a.Results), a.BucketsMerged, buckets)
 		}
 		for i, r := range a.Results {

@@ -28,7 +28,11 @@ type scan struct {
 	runs   []window.Run // still to come, the one at hand first
 	rest   []bucketView // of the head, still to come
 
-	cursor *bbolt.Cursor // through the run at hand; nil where it has no rows
+	// nextRow has, by tier, a time before which no row is still to come. A run that ends by
+	// then needs no seek. It is nil for a single run.
+	nextRow []int64
+
+	cursor *bbolt.Cursor // through the run at hand
 	tier   int           // of the run at hand
 	begun  bool          // the run at hand was entered
 	links  rows.ChainCheck
@@ -42,6 +46,9 @@ type scan struct {
 // scan returns a scan of a target through the search's runs, at its first bucket.
 func (s *search) scan(t *target) (scan, error) {
 	c := scan{search: s, target: t, runs: s.runs, rest: t.cells}
+	if len(c.runs) > 1 {
+		c.nextRow = slices.Repeat([]int64{window.MinTime}, len(s.cluster.Tiers))
+	}
 	return c, c.next()
 }
 
@@ -93,12 +100,18 @@ func (c *scan) enter() error {
 	n, _ := slices.BinarySearchFunc(c.rest, run.Span.From, func(b bucketView, t int64) int { return cmp.Compare(b.start, t) })
 	c.rest = c.rest[n:]
 	c.tier = slices.IndexFunc(c.search.cluster.Tiers, func(t window.Tier) bool { return t.Width == run.Width })
+	ends := c.target.row.Chain(c.tier)
+	if ends.First >= run.Span.To || ends.Last < run.Span.From || c.nextRow != nil && c.nextRow[c.tier] >= run.Span.To {
+		return nil
+	}
 	t, err := c.search.fleetTable(c.target.metric, &c.target.row, c.tier)
 	if t == nil {
 		return err
 	}
-	c.links = rows.ChainCheck{Width: run.Width, From: run.Span.From, Ends: c.target.row.Chain(c.tier)}
-	c.cursor = t.Cursor()
+	c.links = rows.ChainCheck{Width: run.Width, From: run.Span.From, Ends: ends}
+	if c.cursor == nil || c.cursor.Bucket() != t {
+		c.cursor = t.Cursor()
+	}
 	return c.read(c.cursor.Seek(rows.FleetKey{Metric: c.target.metric.number, Start: run.Span.From}.Append(nil)))
 }
 
@@ -106,7 +119,7 @@ func (c *scan) enter() error {
 // the run.
 func (c *scan) read(key, value []byte) error {
 	run := c.runs[0]
-	table := rows.FleetTable(run.Width)
+	table := c.search.view.tier(c.tier).fleetName
 	c.some = false
 	damaged := func(b window.Bucket, err error) error {
 		return c.search.damaged(c.target.metric, table, window.AllNodes, b, err)
@@ -134,6 +147,8 @@ func (c *scan) read(key, value []byte) error {
 	}
 	if c.some = k.Start < run.Span.To; c.some {
 		c.ahead = source{Bucket: b, tier: c.tier, row: row}
+	} else if c.nextRow != nil {
+		c.nextRow[c.tier] = k.Start
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, erro
 		return absent, nil
 	}
 	sel := s.chosen.sel
-	named := func(m *metric) bool { return nameOf(m) == sel.Name() && s.chosen.visible(m.name) }
+	named := func(m *metric) bool { return m.family == s.chosen.family && s.chosen.visible.includes(m) }
 	// A selected series may be live although its metric has no values near the window, so
 	// the targets of the search are not enough.
 	matches := make(map[*metric]bool)

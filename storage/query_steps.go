@@ -14,8 +14,17 @@ func (s *search) eachPoint(row func(source) error, t collector) error {
 	return s.eachStep(row, t.done)
 }
 
+// eachPointOf is eachPoint for a reader of some nodes. It skips the metrics that lack them.
+func (s *search) eachPointOf(nodes []uint32, row func(source) error, t collector) error {
+	all := s.group.targets
+	defer func() { s.group.targets = all }()
+	s.group.targets = s.withAnyNode(all, nodes)
+	return s.eachPoint(row, t)
+}
+
 // eachStep goes through the steps of the span at hand.
 func (s *search) eachStep(row func(source) error, done func(nodes int) error) error {
+	s.plan()
 	scans, err := s.scans()
 	if err != nil {
 		return err
@@ -39,15 +48,19 @@ func (s *search) eachStep(row func(source) error, done func(nodes int) error) er
 	}
 }
 
-// scans returns scans of all metrics of the group through the span at hand, of
-// which it plans the cover.
+// scans returns scans of all metrics of the group through s.runs.
 func (s *search) scans() ([]scan, error) {
-	s.plan()
-	scans := make([]scan, len(s.group.targets))
-	for i, t := range s.group.targets {
-		var err error
-		if scans[i], err = s.scan(t); err != nil {
+	scans := make([]scan, 0, len(s.group.targets))
+	for _, t := range s.group.targets {
+		c, err := s.scan(t)
+		if err == nil {
+			err = s.tick()
+		}
+		if err != nil {
 			return nil, err
+		}
+		if c.ok {
+			scans = append(scans, c)
 		}
 	}
 	return scans, nil
@@ -67,7 +80,7 @@ func (s *search) readUntil(to int64, scans []scan, row func(source) error) error
 			}
 		}
 	}
-	return nil
+	return s.alive(s.ctx)
 }
 
 // earliest returns the least start of the buckets that scans are at.

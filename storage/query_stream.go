@@ -34,7 +34,7 @@ func (db *DB) QueryStream(ctx context.Context, q window.Query, take func(window.
 		return db.queryAtOnce(ctx, q, take)
 	}
 	return handOver(ctx, db, take, func(ctx context.Context, to *reader[window.Answer]) error {
-		_, err := db.answerTo(ctx, q, nil, &supply{reader: to})
+		_, err := db.answer(ctx, &search{query: q, supply: &supply{reader: to}})
 		return err
 	})
 }
@@ -136,7 +136,7 @@ func (s *search) foresee(groups []group) error {
 			return nil
 		}
 		err := s.eachPoint(rows.bucket, collector{
-			done: count, left: func(int) error { return nil }, right: func(_, nodes int) error { return count(nodes) },
+			done: count, slice: func() error { return nil }, window: func(_, nodes int) error { return count(nodes) },
 		})
 		if err != nil {
 			return err
@@ -146,7 +146,7 @@ func (s *search) foresee(groups []group) error {
 			return tooMuch("step", maxEstimates, "estimates of one node")
 		}
 	}
-	s.supply.merged, s.merged = s.merged, 0
+	s.supply.merged, s.merged, s.rows = s.merged, 0, 0
 	return nil
 }
 

@@ -20,20 +20,30 @@ func (s *search) together() error {
 		}
 		return m.flush(all)
 	}
-	row := func(src source) error { return s.fleetRows(src, add) }
-	if !s.fleet {
-		row = s.gatherer(s.group.nodes, func(_ int, g gathered) error {
+	var err error
+	if s.fleet {
+		err = s.eachPoint(func(src source) error { return s.fleetRows(src, add) }, m.collector(all))
+	} else {
+		nodes := s.gatherer(s.group.nodes, func(_ int, g gathered) error {
 			s.nodeSet.Add(g.node)
 			return add(g)
-		}).bucket
+		})
+		err = s.eachPointOf(s.group.nodes, nodes.bucket, m.collector(all))
 	}
-	if err := s.eachPoint(row, m.collector(all)); err != nil {
+	if err != nil {
 		return err
 	}
 	if told {
 		return m.finishWith(func(acc *sketch.Accumulator) error {
-			return s.complete(before, func(c *window.Completeness) { c.Bound(acc) })
+			return s.complete(before, func(c *window.Completeness) {
+				if !s.countOnly {
+					c.Bound(acc)
+				}
+			})
 		})
+	}
+	if len(m.steps) > 0 {
+		return m.flush(all)
 	}
 	return m.finish()
 }
@@ -54,15 +64,19 @@ func (s *search) fleetRows(src source, add func(gathered) error) error {
 	g.head = true
 	for _, c := range src.cells {
 		g.Bucket = s.cluster.Tiers.Base().Bucket(c.start)
-		if c.merged > 0 {
-			g.node, g.sketch = allNodes, c.fleet
+		merged, err := s.mergeOfCell(c)
+		if err != nil {
+			return s.damaged(s.metric, "head", window.AllNodes, g.Bucket, err)
+		}
+		if merged.deltas > 0 {
+			g.node, g.sketch = allNodes, merged.sketch
 			if err := add(g); err != nil {
 				return err
 			}
 		}
 		for i, d := range c.deltas {
 			s.nodeSet.Add(d.node)
-			if i < c.merged {
+			if i < merged.deltas {
 				continue
 			}
 			g.node, g.sketch = d.node, d.sketch
@@ -72,4 +86,17 @@ func (s *search) fleetRows(src source, add func(gathered) error) error {
 		}
 	}
 	return s.tick()
+}
+
+// mergeOfCell returns a merge of most deltas of a head bucket. It is shared, so that a delta
+// is decoded for the fleet once, by a query or by the flush.
+func (s *search) mergeOfCell(c bucketView) (sum, error) {
+	if len(c.deltas) <= mergeNow {
+		return sum{}, nil
+	}
+	acc := s.db.accumulator(s.cluster.Precision)
+	defer s.db.accumulators.Put(acc)
+	s.metric.fleetMu.Lock()
+	defer s.metric.fleetMu.Unlock()
+	return c.bucket.mergeOf(c.deltas, mergeNow, acc, s.cluster.Precision, new(yielder))
 }

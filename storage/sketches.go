@@ -2,7 +2,6 @@ package storage
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -40,43 +39,15 @@ const (
 // Errors are those of Query. A reader who lets the rows wait gets ErrSlowReader once
 // take returns. The rows are his.
 func (db *DB) Sketches(ctx context.Context, q window.Query, take func([]Row) error) (index uint64, err error) {
-	q.GroupBy = nil
-	nodes, err := q.NodeMatcher()
-	if err != nil {
-		return 0, err
-	}
-	sel, err := window.ParseSelector(string(q.Metric))
-	if err != nil {
-		return 0, err
-	}
 	err = handOver(ctx, db, take, func(ctx context.Context, to *reader[[]Row]) error {
-		for {
-			c, err := db.choose(ctx, sel, q.Quarantined)
-			if err != nil {
-				return err
-			}
-			if err := db.waitForDeletes(ctx, c.concerns()); err != nil {
-				return err
-			}
-			var v *view
-			if _, err = db.selectFor(ctx, q, c, false); err == nil {
-				v, err = db.begin(c, nil)
-			}
-			if errors.Is(err, errSwapped) {
-				continue
-			}
-			if err != nil {
-				return err
-			}
-			defer v.close()
-			index = v.index
-			e := &exporter{
-				search: search{view: v, ctx: ctx, query: q, matcher: nodes, coarse: v.shown.coarse.of(sel.Name())},
-				to:     to, acc: db.accumulator(v.cluster.Precision), handed: time.Now(),
-			}
-			defer db.accumulators.Put(e.acc)
-			return fileops.Guard(e.run)
+		e := &exporter{search: search{query: q}, to: to, handed: time.Now()}
+		if err := e.begin(ctx, db); err != nil {
+			return err
 		}
+		defer e.close()
+		index, e.acc = e.index, db.accumulator(e.cluster.Precision)
+		defer db.accumulators.Put(e.acc)
+		return fileops.Guard(e.run)
 	})
 	return index, err
 }
@@ -101,23 +72,16 @@ type nodesPart struct {
 }
 
 func (e *exporter) run() error {
-	groups, err := e.groups()
-	if err != nil {
+	if err := e.resolveSpan(); err != nil {
 		return err
 	}
-	if e.query.Span.IsAll() {
-		err = e.narrow(groups)
-	} else {
-		e.span = e.resolution().outward(e.query.Span)
-		err = e.checkAlign()
-	}
-	if err != nil {
-		return err
-	}
-	e.covered = e.span
-	targets := slices.Clone(groups[0].targets)
-	slices.SortFunc(targets, func(a, b *target) int { return strings.Compare(a.metric.name, b.metric.name) })
-	for _, t := range targets {
+	metrics := e.selectIn(e.covered, e.listedSet)
+	slices.SortFunc(metrics, func(a, b *metric) int { return strings.Compare(a.name, b.name) })
+	for _, m := range metrics {
+		t, err := e.view.target(m)
+		if err != nil {
+			return err
+		}
 		if err := e.eachRow(t); err != nil {
 			return err
 		}
@@ -128,11 +92,11 @@ func (e *exporter) run() error {
 // eachRow hands over the rows of one metric.
 func (e *exporter) eachRow(t *target) error {
 	g := group{targets: []*target{t}}
-	if err := e.chooseNodes(&g); err != nil {
+	if err := e.chooseNodes(&g, e.covered); err != nil {
 		return err
 	}
 	e.target = t
-	e.some = e.nodeParts(g.nodes)
+	e.some = e.nodeParts(slices.Clone(g.nodes))
 	for _, r := range e.resolution().tierSpans() {
 		if e.span = r.span.Intersect(e.covered); e.span.Empty() {
 			continue

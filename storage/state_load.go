@@ -182,7 +182,9 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 			return nil, err
 		}
 		m, isNew := c.metric(row.Name)
-		m.coarsened = len(row.Coarsened) > 0
+		if len(row.Coarsened) > 0 {
+			m.noteCoarsened()
+		}
 		if !isNew {
 			return nil, damagedAt(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("%q has two numbers", row.Name))
 		}

@@ -126,6 +126,7 @@ type DB struct {
 	readOnly   bool // see OpenReadOnly
 	work       int  // defaultWork; a test sets less
 	pace       pace // defaultPace; a test sets less
+	limits     queryLimits
 
 	tally tally
 	views openViews
@@ -216,7 +217,7 @@ func openWith(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
 func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
 	db := &DB{
 		path: path, log: o.Logger, headLimit: o.HeadLimit, flushEvery: o.FlushEvery, stagger: o.Stagger,
-		onFlush: o.OnFlush, onFatal: o.OnFatal, openFile: open, work: defaultWork, pace: defaultPace,
+		onFlush: o.OnFlush, onFatal: o.OnFatal, openFile: open, work: defaultWork, pace: defaultPace, limits: defaultQueryLimits,
 		turn: make(chan struct{}, 1), streams: make(map[*stream]struct{}),
 		wantFlush: make(chan struct{}, 1), done: make(chan struct{}), quit: make(chan struct{}),
 	}

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"context"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -153,23 +152,4 @@ func (db *DB) Tokens() []Token {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.live.tokens
-}
-
-// visibleKey is where a context has what Visible got.
-type visibleKey struct{}
-
-// Visible returns a context in which the metrics that match refuses do not exist:
-// questions, lists and errors are what they would be without them.
-func Visible(ctx context.Context, match func(window.Metric) bool) context.Context {
-	return context.WithValue(ctx, visibleKey{}, match)
-}
-
-// visible reports whether a question with the context may see a metric, by its name in
-// the catalogue.
-func visible(ctx context.Context) func(name string) bool {
-	match, ok := ctx.Value(visibleKey{}).(func(window.Metric) bool)
-	if !ok {
-		return func(string) bool { return true }
-	}
-	return func(name string) bool { return match(window.Metric(strings.TrimPrefix(name, rows.ShadowMark))) }
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // view is the state at one index: a read transaction, and how long the deltas
@@ -37,57 +36,52 @@ type view struct {
 	marks     []markRecord // likewise
 
 	heads [2]headView // the flushing and the current one, oldest first
+
+	tiers []*tierTables // each is opened when it is first needed
 }
 
-// headView is one head. A head that the transaction holds has no buckets.
+// headView is one head as of the view. A head that the transaction holds has no deltas.
 type headView struct {
-	last    uint64          // index of its last entry
-	some    map[uint32]bool // metrics with a value at any time
-	buckets map[uint32][]bucketView
-
+	head     *head
+	last     uint64 // index of its last entry
+	deltas   uint32
 	liveness livenessLog
 }
 
-// errSwapped says that another file was swapped in, and what was looked up
-// before is void.
-var errSwapped = errors.New("swapped")
+// tierTables are the tables of a tier. A table without rows may be nil.
+type tierTables struct {
+	fleetName, nodeName string
+	fleet, nodes        *bbolt.Bucket
+}
 
-// spanFor says from a state what span a reader wants to see. Nil is all time.
-type spanFor func(*state) window.Span
-
-// begin takes a view of some metrics in a span, or of all metrics when c is nil.
+// begin takes a view for the metrics of a selection, or for all when c is nil. Its cost
+// does not depend on their number.
 //
 // The order makes it consistent without a lock: first the heads, then the
 // transaction, then away with each head that the transaction already holds. A
 // flush that commits in between is seen as a whole, in the file.
 //
 // Who asks for metrics of which a delete is under way waits for it, and helps.
-func (db *DB) begin(c *selection, r spanFor) (*view, error) {
+func (db *DB) begin(ctx context.Context, c *selection) (*view, error) {
 	for {
-		v, err := db.tryBegin(c, r)
-		if !errors.Is(err, errRemoving) {
-			return v, err
+		v := &view{db: db, chosen: c}
+		db.mu.RLock()
+		err := v.freeze()
+		db.mu.RUnlock()
+		if err == nil {
+			v.step()
+			err = v.finish()
 		}
-		if err := db.Flush(context.Background()); err != nil {
+		switch {
+		case err == nil:
+			return v, nil
+		case !errors.Is(err, errRemoving):
 			return nil, err
 		}
+		if err := db.Flush(ctx); err != nil {
+			return nil, fmt.Errorf("wait for a delete: %w", err)
+		}
 	}
-}
-
-// tryBegin is begin for who can not wait for a delete: it returns errRemoving.
-func (db *DB) tryBegin(c *selection, r spanFor) (*view, error) {
-	v := &view{db: db, chosen: c}
-	db.mu.RLock()
-	err := v.freeze(r)
-	db.mu.RUnlock()
-	if err != nil {
-		return nil, err
-	}
-	v.step()
-	if err := v.finish(); err != nil {
-		return nil, err
-	}
-	return v, nil
 }
 
 // beginWithProducers is begin for everything, with the producers at the index of
@@ -96,7 +90,7 @@ func (db *DB) beginWithProducers(ctx context.Context) (*view, error) {
 	for {
 		v := &view{db: db}
 		db.mu.RLock()
-		err := v.freeze(nil)
+		err := v.freeze()
 		if err == nil {
 			v.producers, v.marks = db.producers.append(nil, db.live.expiryMs), db.marks.list(db.markClockMs())
 		}
@@ -145,7 +139,7 @@ func (v *view) finish() error {
 	v.db.mu.RLock()
 	v.metrics, v.nodes = slices.Clip(v.names.metrics), slices.Clip(v.names.nodes)
 	if v.chosen != nil && v.shown == &v.file {
-		v.chosen.update(v.shown)
+		v.chosen.lookUp(v.names)
 	}
 	v.db.mu.RUnlock()
 	if concernsAny(v.file.removals, v.concerns()) { // of those too
@@ -156,7 +150,7 @@ func (v *view) finish() error {
 }
 
 // freeze takes the heads. DB.mu is held.
-func (v *view) freeze(r spanFor) error {
+func (v *view) freeze() error {
 	db, c := v.db, v.chosen
 	if err := db.usable(); err != nil {
 		return err
@@ -165,10 +159,7 @@ func (v *view) freeze(r spanFor) error {
 		return ErrNotInitialised
 	}
 	if c != nil {
-		if c.names != db.names {
-			return errSwapped
-		}
-		c.update(&db.live)
+		c.lookUp(db.names)
 	}
 	if db.removing(v.concerns()) {
 		return errRemoving
@@ -177,44 +168,11 @@ func (v *view) freeze(r spanFor) error {
 		return ErrClosed
 	}
 	v.gen, v.cluster, v.names, v.live, v.index = db.gen, db.cluster, db.names, db.live, db.live.index
-	span := everything
-	if r != nil {
-		span = r(&v.live)
+	if h := db.flushing; h != nil {
+		v.heads[0] = headView{h, h.end.index, h.deltas, h.liveness}
 	}
-	if db.flushing != nil {
-		v.heads[0] = freezeHead(db.flushing, db.flushing.end.index, c, span)
-	}
-	v.heads[1] = freezeHead(db.current, db.live.index, c, span)
+	v.heads[1] = headView{db.current, db.live.index, db.current.deltas, db.current.liveness}
 	return nil
-}
-
-func freezeHead(h *head, last uint64, c *selection, span window.Span) headView {
-	hv := headView{last: last, buckets: make(map[uint32][]bucketView), some: make(map[uint32]bool), liveness: h.liveness}
-	for _, metrics := range h.parts() {
-		if c == nil || c.open { // a selector asks whether others of the name have values
-			for number := range metrics {
-				hv.some[number] = true
-			}
-			continue
-		}
-		for _, m := range c.candidates {
-			if _, ok := metrics[m.number]; ok {
-				hv.some[m.number] = true
-			}
-		}
-	}
-	if c == nil {
-		for number := range hv.some {
-			hv.buckets[number] = h.view(nil, number, span)
-		}
-		return hv
-	}
-	for _, m := range c.metrics {
-		if hv.some[m.number] {
-			hv.buckets[m.number] = h.view(nil, m.number, span)
-		}
-	}
-	return hv
 }
 
 func (v *view) open() error {
@@ -233,13 +191,7 @@ func (v *view) concerns() func(uint32) bool {
 	if v.chosen == nil {
 		return nil
 	}
-	return v.chosen.concerns()
-}
-
-// counted reports whether the metric of a row has a value that was not deleted,
-// at any time.
-func (v *view) counted(m *metric, row *rows.MetricRow) bool {
-	return row.Count > 0 || v.heads[0].some[m.number] || v.heads[1].some[m.number]
+	return v.chosen.concerns
 }
 
 func (v *view) step() {
@@ -274,9 +226,19 @@ func (v *view) alive(ctx context.Context) error {
 }
 
 // cells returns the head's buckets of a metric, oldest first. Several of one
-// start, from both heads, are neighbours.
+// start, from both heads, are neighbours. DB.mu is not held.
 func (v *view) cells(number uint32) []bucketView {
-	cells := slices.Concat(v.heads[0].buckets[number], v.heads[1].buckets[number])
+	if v.heads[0].deltas == 0 && v.heads[1].deltas == 0 {
+		return nil
+	}
+	var cells []bucketView
+	v.db.mu.RLock()
+	for _, h := range v.heads {
+		if h.deltas > 0 {
+			cells = h.head.view(cells, number, h.deltas)
+		}
+	}
+	v.db.mu.RUnlock()
 	slices.SortStableFunc(cells, func(a, b bucketView) int { return cmp.Compare(a.start, b.start) })
 	return cells
 }
@@ -284,18 +246,31 @@ func (v *view) cells(number uint32) []bucketView {
 // table returns a table of rows; nil when it has none yet.
 func (v *view) table(name string) *bbolt.Bucket { return v.tx.Bucket([]byte(name)) }
 
-// rows.FleetTable returns a tier's table of fleet rows: nil when no row of the metric
+// tier returns the tables of a tier.
+func (v *view) tier(tier int) *tierTables {
+	if v.tiers == nil {
+		v.tiers = make([]*tierTables, len(v.cluster.Tiers))
+	}
+	if v.tiers[tier] == nil {
+		w := v.cluster.Tiers[tier].Width
+		t := &tierTables{fleetName: rows.FleetTable(w), nodeName: rows.NodeTable(w)}
+		t.fleet, t.nodes = v.table(t.fleetName), v.table(t.nodeName)
+		v.tiers[tier] = t
+	}
+	return v.tiers[tier]
+}
+
+// fleetTable returns a tier's table of fleet rows: nil when no row of the metric
 // can be in it, an error when there must be. row is the metric's in the file.
 func (v *view) fleetTable(m *metric, row *rows.MetricRow, tier int) (*bbolt.Bucket, error) {
 	if !row.Chain(tier).Some {
 		return nil, nil
 	}
-	name := rows.FleetTable(v.cluster.Tiers[tier].Width)
-	t := v.table(name)
-	if t == nil {
-		return nil, damagedAt(name, fmt.Sprintf("metric %q", m.name), rows.ErrNoTable)
+	t := v.tier(tier)
+	if t.fleet == nil {
+		return nil, damagedAt(t.fleetName, fmt.Sprintf("metric %q", m.name), rows.ErrNoTable)
 	}
-	return t, nil
+	return t.fleet, nil
 }
 
 // fileRow returns the catalogue row of a metric in the file, the zero one when it

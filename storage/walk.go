@@ -18,10 +18,7 @@ import (
 // order in which the log first named them. Every time comes once, in the finest
 // tier that still keeps it. It ends at the first error of fn.
 func (db *DB) Walk(ctx context.Context, fn func(Row) error) (index uint64, err error) {
-	if err := db.waitForDeletes(ctx, nil); err != nil {
-		return 0, err
-	}
-	v, err := db.begin(nil, nil)
+	v, err := db.begin(ctx, nil)
 	if err != nil {
 		return 0, err
 	}

@@ -20,10 +20,12 @@ const (
 	// the steps that it compiles to: matching takes up to so many for each byte.
 	MaxPatternBytes = 512
 	maxProgram      = 2048
-	// MaxSelected bounds the metrics that are merged for one question, and
-	// MaxGroups the groups that they are put into.
+	// MaxSelected is a number of metrics that a query can always select.
+	//
+	// Deprecated: queries are limited by their work and memory.
 	MaxSelected = 20_000
-	MaxGroups   = 10_000
+	// MaxGroups bounds the groups of one query.
+	MaxGroups = 10_000
 )
 
 // Selector chooses metrics of one name by their labels. Its text is that of a
@@ -44,11 +46,11 @@ type Selector struct {
 	text     string
 	one      bool    // the identity of a metric
 	labels   []Label // of that metric
-	matchers []matcher
+	matchers []Condition
 }
 
-// matcher is a condition on one label.
-type matcher struct {
+// Condition is what a Selector requires of one label.
+type Condition struct {
 	label string
 	op    matchOp
 	value string
@@ -131,7 +133,7 @@ func (sel *Selector) parse(s string) (open bool, err error) {
 }
 
 // parseMatcher reads one condition and returns what follows it.
-func parseMatcher(s string) (m matcher, rest string, err error) {
+func parseMatcher(s string) (m Condition, rest string, err error) {
 	end := nameEnd(s, false)
 	if end == 0 {
 		return m, "", badInput("metric", ReasonBadMetric, "%q where a label name should start", firstRune(s))
@@ -191,11 +193,11 @@ func compilePattern(label, pattern string) (*regexp.Regexp, error) {
 // canonical sorts the conditions, drops those given twice, and writes the text:
 // with a * only where nothing else tells it from a metric.
 func (sel *Selector) canonical() {
-	order := func(a, b matcher) int {
+	order := func(a, b Condition) int {
 		return cmp.Or(strings.Compare(a.label, b.label), cmp.Compare(a.op, b.op), strings.Compare(a.value, b.value))
 	}
 	slices.SortFunc(sel.matchers, order)
-	sel.matchers = slices.CompactFunc(sel.matchers, func(a, b matcher) bool { return order(a, b) == 0 })
+	sel.matchers = slices.CompactFunc(sel.matchers, func(a, b Condition) bool { return order(a, b) == 0 })
 	var b strings.Builder
 	b.WriteString(sel.name)
 	b.WriteByte('{')
@@ -243,7 +245,7 @@ func (sel Selector) Match(m Metric) bool {
 	}
 	labels := m.Labels()
 	for _, c := range sel.matchers {
-		if !c.match(value(labels, c.label)) {
+		if !c.Match(value(labels, c.label)) {
 			return false
 		}
 	}
@@ -267,7 +269,19 @@ func (sel Selector) Narrow(m Metric) (Metric, error) {
 	return ParseMetric(string(m.withLabels(labels)))
 }
 
-func (c matcher) match(value string) bool {
+// Conditions returns the conditions of a selector that leaves labels open. Such a selector
+// matches the metrics of its name that meet all of them.
+func (sel Selector) Conditions() []Condition { return slices.Clone(sel.matchers) }
+
+// Label returns the name of the label as the selector has it. It may stand for a resource
+// label: see ResourcePrefix.
+func (c Condition) Label() string { return c.label }
+
+// Equals returns the only value that matches, if the operator is =.
+func (c Condition) Equals() (string, bool) { return c.value, c.op == opEqual }
+
+// Match reports whether a value meets the condition. That of an absent label is empty.
+func (c Condition) Match(value string) bool {
 	switch c.op {
 	case opEqual:
 		return value == c.value

@@ -135,7 +135,7 @@ func (a *Authorizer) Wrap(next http.Handler) http.Handler {
 			ctx = forward.WithAnonymous(ctx)
 		}
 		if c.Scoped {
-			ctx = storage.Visible(ctx, c.CanSee)
+			ctx = storage.VisibleNames(ctx, c.metrics.Match)
 		}
 		if rt.Kind == route.ServerStream { // the goroutine gets a clone, because handlers modify the header
 			var cancel context.CancelCauseFunc

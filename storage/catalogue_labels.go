@@ -1,0 +1,150 @@
+package storage
+
+import (
+	"context"
+	"iter"
+	"math/bits"
+	"slices"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// minIndexed is the number of metrics from which a name has a label index. Smaller
+// families are matched one by one, which is as fast and saves some KiB for each name.
+const minIndexed = 8
+
+// labelIndex lists the metrics of a family by their value of one label. Empty values are
+// not listed: a selector cannot tell them from an absent label.
+type labelIndex struct {
+	values   []string       // only appended to
+	numbers  map[string]int // position in values
+	postings [][]uint32     // by value: positions in family.metrics, ascending
+	metrics  int            // in all postings
+}
+
+// addressableLabels returns the labels of a metric under every name by which a selector
+// can refer to them: a resource label also without its prefix, unless an ordinary label
+// has that name.
+func addressableLabels(m window.Metric) []window.Label {
+	labels := m.Labels()
+	for _, l := range labels {
+		short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix)
+		if ok && !slices.ContainsFunc(labels, func(o window.Label) bool { return o.Name == short }) {
+			labels = append(labels, window.Label{Name: short, Value: l.Value})
+		}
+	}
+	return slices.DeleteFunc(labels, func(l window.Label) bool { return l.Value == "" })
+}
+
+// indexLabels adds the metrics that are not in the label index yet. DB.mu is held.
+func (f *family) indexLabels() {
+	if len(f.metrics) < minIndexed {
+		return
+	}
+	next := len(f.metrics) - 1
+	if f.labels == nil {
+		f.labels, next = make(map[string]*labelIndex), 0
+	}
+	for ; next < len(f.metrics); next++ {
+		for _, l := range addressableLabels(f.metrics[next].text()) {
+			index := f.labels[l.Name]
+			if index == nil {
+				index = &labelIndex{numbers: make(map[string]int)}
+				f.labels[l.Name] = index
+			}
+			index.add(l.Value, uint32(next))
+		}
+	}
+}
+
+func (x *labelIndex) add(value string, position uint32) {
+	n, ok := x.numbers[value]
+	if !ok {
+		n = len(x.values)
+		x.numbers[value] = n
+		x.values, x.postings = append(x.values, value), append(x.postings, nil)
+	}
+	x.postings[n] = append(x.postings[n], position)
+	x.metrics++
+}
+
+// labelFilter is a condition of a selector, evaluated for each value of its label.
+type labelFilter struct {
+	window.Condition
+	index *labelIndex // nil if no metric has the label
+	// absent is the result for the metrics without the label, and exceptions are the
+	// numbers of the values with the opposite result.
+	absent     bool
+	exceptions []int
+}
+
+// labelFilters evaluates the conditions of an open selector on an indexed family. It omits
+// those that every metric meets, as the "All" of a dashboard variable does. The filters
+// hold for the metrics that the family had when the call began.
+func (db *DB) labelFilters(ctx context.Context, f *family, sel window.Selector) ([]labelFilter, error) {
+	var filters []labelFilter
+	for _, c := range sel.Conditions() {
+		filter := labelFilter{Condition: c, absent: c.Match("")}
+		var values []string // to be matched without the lock: a pattern may be slow
+		var distinct int
+		var onAll bool
+		db.mu.RLock()
+		if filter.index = f.labels[c.Label()]; filter.index != nil {
+			distinct, onAll = len(filter.index.values), filter.index.metrics == len(f.metrics)
+			if value, ok := c.Equals(); !ok || value == "" {
+				values = filter.index.values
+			} else if n, ok := filter.index.numbers[value]; ok {
+				filter.exceptions = []int{n}
+			}
+		}
+		db.mu.RUnlock()
+		for n, value := range values {
+			if n%checkEvery == 0 && ctx.Err() != nil {
+				return nil, ctx.Err()
+			}
+			if c.Match(value) != filter.absent {
+				filter.exceptions = append(filter.exceptions, n)
+			}
+		}
+		metByAll := len(filter.exceptions) == 0
+		if !filter.absent {
+			metByAll = onAll && len(filter.exceptions) == distinct
+		}
+		if !metByAll {
+			filters = append(filters, filter)
+		}
+	}
+	return filters, nil
+}
+
+// matchingPositions yields, in ascending order, those of the first n positions of a family
+// that pass all filters. DB.mu is held until it returns; the iterator needs no lock.
+func matchingPositions(filters []labelFilter, n int) iter.Seq[int] {
+	passed, listed := slices.Repeat([]uint64{^uint64(0)}, (n+63)/64), make([]uint64, (n+63)/64)
+	for _, f := range filters {
+		clear(listed)
+		for _, value := range f.exceptions {
+			for _, p := range f.index.postings[value] {
+				if int(p) < n {
+					listed[p/64] |= 1 << (p % 64)
+				}
+			}
+		}
+		for i, word := range listed {
+			if f.absent {
+				word = ^word
+			}
+			passed[i] &= word
+		}
+	}
+	return func(yield func(int) bool) {
+		for i, word := range passed {
+			for ; word != 0; word &= word - 1 {
+				if p := i*64 + bits.TrailingZeros64(word); p >= n || !yield(p) {
+					return
+				}
+			}
+		}
+	}
+}
