@@ -50,11 +50,31 @@ func ParseMetric(s string) (Metric, error) {
 	case rest[0] != '{':
 		return "", badInput("metric", ReasonBadMetric, "%q after the name; a name is letters, digits, _ and :", firstRune(rest))
 	}
-	labels, err := parseLabels(rest[1:])
+	var buffer [typicalLabels]Label
+	labels, err := parseLabels(buffer[:0], rest[1:])
 	if err != nil {
 		return "", err
 	}
+	if isCanonical(s, name, labels) {
+		return Metric(s), nil
+	}
 	return canonical(name, labels)
+}
+
+// typicalLabels is the number of labels that ParseMetric reads without allocating.
+const typicalLabels = 16
+
+// isCanonical reports whether s, which was parsed into name and labels, is sorted and has
+// neither blanks nor escapes.
+func isCanonical(s, name string, labels []Label) bool {
+	size := len(name) + len("}")
+	for i, l := range labels {
+		if i > 0 && labels[i-1].Name >= l.Name {
+			return false
+		}
+		size += len(l.Name) + len(l.Value) + len(`,=""`)
+	}
+	return size == len(s)
 }
 
 // NewMetric returns the metric of a name and labels, whose values may be any text.
@@ -117,16 +137,16 @@ func (m Metric) Labels() []Label {
 	if !found {
 		return nil
 	}
-	labels, err := parseLabels(rest)
+	var buffer [typicalLabels]Label
+	labels, err := parseLabels(buffer[:0], rest)
 	if err != nil { // only a Metric that ParseMetric did not make
 		return nil
 	}
-	return labels
+	return append([]Label(nil), labels...)
 }
 
-// parseLabels reads what follows the opening brace.
-func parseLabels(s string) ([]Label, error) {
-	var labels []Label
+// parseLabels reads what follows the opening brace into labels, which is empty.
+func parseLabels(labels []Label, s string) ([]Label, error) {
 	resource := 0
 	s = trimBlank(s)
 	if s == "}" {
@@ -184,6 +204,13 @@ func parseLabel(s string) (Label, string, error) {
 
 // parseValue reads a label value of at most limit bytes up to its closing quote.
 func parseValue(label, s string, limit int) (value, rest string, err error) {
+	plain := 0
+	for plain < len(s) && ' ' <= s[plain] && s[plain] <= '~' && s[plain] != '"' && s[plain] != '\\' {
+		plain++
+	}
+	if plain < len(s) && s[plain] == '"' && plain <= limit {
+		return s[:plain], s[plain+1:], nil
+	}
 	var b strings.Builder
 	for i := 0; i < len(s); {
 		r, size := utf8.DecodeRuneInString(s[i:])
@@ -266,7 +293,12 @@ func nameEnd(s string, colon bool) int {
 	return len(s)
 }
 
-func trimBlank(s string) string { return strings.TrimLeft(s, " \t") }
+func trimBlank(s string) string {
+	for s != "" && (s[0] == ' ' || s[0] == '\t') {
+		s = s[1:]
+	}
+	return s
+}
 
 // firstRune returns the first rune of s as text, for messages.
 func firstRune(s string) string {
