@@ -43,6 +43,26 @@ func (s *Sketch) baseBins() iter.Seq[Bin] {
 	}
 }
 
+// outermostBins returns the first and the last of baseBins, which must not be empty.
+func (s *Sketch) outermostBins() (first, last Bin) {
+	at := func(b bin, negative bool) Bin {
+		lower, upper := s.span(b.index, negative)
+		return Bin{Lower: lower, Upper: upper, Count: b.count}
+	}
+	first, last = Bin{Count: s.zeros}, Bin{Count: s.zeros}
+	if len(s.negative) > 0 {
+		first = at(s.negative[len(s.negative)-1], true)
+	} else if s.zeros == 0 {
+		first = at(s.positive[0], false)
+	}
+	if len(s.positive) > 0 {
+		last = at(s.positive[len(s.positive)-1], false)
+	} else if s.zeros == 0 {
+		last = at(s.negative[0], true)
+	}
+	return first, last
+}
+
 // span returns the least and the greatest value that a bin can hold, given the
 // extremes of the sketch.
 func (s *Sketch) span(i int32, negative bool) (lower, upper Number) {

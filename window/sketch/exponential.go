@@ -165,13 +165,7 @@ func (s *Sketch) foreignBins(from []ExponentialBin, scale int) ([]bin, error) {
 func (s *Sketch) setExtremes(least, greatest *float64, bounds bool) {
 	s.floats, s.bounds = true, true
 	s.min, s.max = number(-math.MaxFloat64), number(math.MaxFloat64)
-	var first, last Bin
-	for b := range s.baseBins() {
-		if first.Count == 0 {
-			first = b
-		}
-		last = b
-	}
+	first, last := s.outermostBins()
 	s.min, s.max = first.Lower, last.Upper
 	within := func(v *float64, b Bin) bool {
 		return v != nil && finite(*v) && !number(*v).less(b.Lower) && !b.Upper.less(number(*v))

@@ -91,6 +91,9 @@ func (l *ledger) appendTo(b []byte) []byte {
 	for at(first) == 0 {
 		first++
 	}
+	for fill := uint64(int64(l[len(l)-1]) >> 63); last/8 > first/8+1 && l[last/8] == fill && l[last/8-1] == fill; {
+		last -= 8
+	}
 	for last > first && at(last) == signFill(at(last-1)) {
 		last--
 	}
