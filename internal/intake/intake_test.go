@@ -24,7 +24,7 @@ func TestSeries_OneForAllSpellings(t *testing.T) {
 	in := New(func(m window.Metric) Target { got[m] = new(sum); return got[m] }, 2, slog.New(slog.DiscardHandler))
 	add := func(name, labels string) error {
 		s, err := in.Series(Spelling{name, labels}, func() (window.Metric, error) {
-			all := make(Labels)
+			var all Labels
 			for label := range strings.FieldsSeq(labels) {
 				all.Add(label, "1")
 			}
@@ -59,7 +59,7 @@ func TestSeries_OneForAllSpellings(t *testing.T) {
 func TestMetric_RefusesWithAReason(t *testing.T) {
 	f := func(name, label string, want error) {
 		t.Helper()
-		labels := make(Labels)
+		var labels Labels
 		labels.Add(label, "v")
 		if m, err := Metric(name, labels); err != want {
 			t.Errorf("%q with label %q is %s, %v, want %v", name, label, m, err, want)
@@ -69,6 +69,32 @@ func TestMetric_RefusesWithAReason(t *testing.T) {
 	f("a\x1b", "", ErrName)
 	f("a", "", ErrTag)
 	f("a", "b\xff", ErrTag)
+}
+
+func TestMetric_JoinsAndEscapesValues(t *testing.T) {
+	f := func(want window.Metric, pairs ...string) {
+		t.Helper()
+		var labels Labels
+		for i := 0; i < len(pairs); i += 2 {
+			labels.Add(pairs[i], pairs[i+1])
+		}
+		if got, err := Metric("m", labels); got != want || (err == nil) != (want != "") {
+			t.Errorf("Metric with %q = %s, %v, want %s", pairs, got, err, want)
+		}
+	}
+	f(`m{_1="x",a_b=",1,2"}`, "a.b", "2", "1", "x", "a_b", "1", "a-b", "2", "a_b", "")
+	f(`m{a="\"ü\\�"}`, "a", `"ü\�`)
+	f("", "a", "\xff")
+	f("", "a", "\x7f")
+	f("", "a", "\n")
+	f("", "a", strings.Repeat("x", 128), "a", strings.Repeat("y", 128))
+}
+
+func TestLabels_ExceedCountsNames(t *testing.T) {
+	labels := Labels{{Name: "b"}, {Name: "a"}, {Name: "b", Value: "1"}}
+	if !labels.Exceed(1) || labels.Exceed(2) {
+		t.Errorf("Exceed(1), Exceed(2) = %v, %v, want true, false", labels.Exceed(1), labels.Exceed(2))
+	}
 }
 
 func TestRefuse_LogsOncePerReasonAndWhile(t *testing.T) {

@@ -1,6 +1,7 @@
 package intake
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"math"
@@ -22,13 +23,12 @@ type Point struct {
 }
 
 // StreamKey returns the key of a stream from what identifies it in the other system. It begins
-// with a hash of what identifies the process: one that exports changes the memories of all its
-// streams, and keys side by side lie in few pages of a member's file.
-func StreamKey(process, stream []byte) [16]byte {
-	const shared = 4 // bytes; what is left tells streams apart
-	of, one := sha256.Sum256(process), sha256.Sum256(stream)
-	copy(one[:shared], of[:shared])
-	return [16]byte(one[:16])
+// with process, the Hash of what identifies the process: one that exports changes the
+// checkpoints of all its streams, and keys side by side lie in few pages of a member's file.
+func StreamKey(process uint64, stream []byte) [16]byte {
+	sum := sha256.Sum256(stream)
+	binary.BigEndian.PutUint32(sum[:], uint32(process>>32)) // the rest tells streams apart
+	return [16]byte(sum[:16])
 }
 
 // Hash returns a hash that is never 0. Stored checkpoints depend on it.
@@ -37,8 +37,23 @@ func Hash(b []byte) uint64 {
 	return max(1, binary.BigEndian.Uint64(sum[:]))
 }
 
-// GroupHash is Hash for stream.Identity.Group.
-func GroupHash(b []byte) uint32 { return max(1, uint32(Hash(b)>>32)) }
+// Hasher computes Hash once for a run of equal inputs. Senders list the series of a target
+// or an instrument together. The zero value is ready for use.
+type Hasher struct {
+	input []byte
+	hash  uint64
+}
+
+// Hash returns the Hash of b.
+func (h *Hasher) Hash(b []byte) uint64 {
+	if h.hash == 0 || !bytes.Equal(b, h.input) {
+		h.input, h.hash = append(h.input[:0], b...), Hash(b)
+	}
+	return h.hash
+}
+
+// Group converts a Hash to a stream.Identity.Group.
+func Group(hash uint64) uint32 { return max(1, uint32(hash>>32)) }
 
 // Finite returns a pointer to v, or nil if v is infinite or NaN.
 func Finite(v float64) *float64 {

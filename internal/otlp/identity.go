@@ -90,8 +90,8 @@ const maxLabelValues = window.MaxMetricBytes / 2
 
 // metricOf returns the metric that a name with attributes is. Names become what intake.Metric
 // makes of them, and an array becomes its values with commas in between.
-func metricOf(name string, from attributes, resource []window.Label) (window.Metric, *intake.Refusal) {
-	labels := make(intake.Labels, min(len(from), window.MaxLabels)+len(resource))
+func (d *decoder) metricOf(name string, from attributes, resource []window.Label) (window.Metric, *intake.Refusal) {
+	d.labels = d.labels[:0]
 	values := 0
 	for _, a := range from {
 		for _, v := range elements(a.GetValue()) {
@@ -102,16 +102,16 @@ func metricOf(name string, from attributes, resource []window.Label) (window.Met
 			if !ok {
 				return "", errNested
 			}
-			labels.Add(a.GetKey(), text)
+			d.labels.Add(a.GetKey(), text)
 		}
 	}
-	if len(labels) > window.MaxLabels {
+	if d.labels.Exceed(window.MaxLabels) {
 		return "", errManyLabels
 	}
 	for _, l := range resource {
-		labels[l.Name] = []string{l.Value}
+		d.labels.Set(l)
 	}
-	m, err := intake.Metric(name, labels)
+	m, err := intake.Metric(name, d.labels)
 	switch {
 	case err == nil:
 		return m, nil
@@ -128,13 +128,16 @@ const keyVersion = "1"
 // text follows its length. It does not depend on how a request was encoded.
 type key []byte
 
-func (k *key) text(s string) {
-	*k = append(binary.AppendUvarint(*k, uint64(len(s))), s...)
+func (k *key) text(s string) { *k = appendText(*k, s) }
+
+func appendText(b []byte, s string) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
 // attributes adds attributes, which mean the same in any order.
 func (k *key) attributes(from attributes) {
-	sorted := slices.Clone(from)
+	var buffer [16]*common.KeyValue
+	sorted := append(buffer[:0], from...)
 	slices.SortStableFunc(sorted, func(a, b *common.KeyValue) int { return cmp.Compare(a.GetKey(), b.GetKey()) })
 	*k = binary.AppendUvarint(*k, uint64(len(sorted)))
 	for _, a := range sorted {

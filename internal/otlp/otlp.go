@@ -113,6 +113,8 @@ type decoder struct {
 	err      error // set once a limit is exceeded; no points are added after that
 
 	current origin
+	labels  intake.Labels // scratch space
+	series  key           // scratch space
 }
 
 // instrument holds everything that the points of one metric share.
@@ -187,15 +189,14 @@ func (d *decoder) values(in *instrument, points []*metrics.NumberDataPoint, kind
 // add takes a point, or refuses it for a reason that is found by now or here. An end marker
 // is never refused, since it has no values to lose.
 func (d *decoder) add(in *instrument, attributes attributes, flags uint32, p stream.Point, why *intake.Refusal) {
-	series := d.copyKey(in.key)
-	if d.err != nil {
+	if !d.chargeKey(in.key) || d.err != nil {
 		return
 	}
 	r := &d.current
 	why = cmp.Or(why, r.nodeRefused)
 	var m window.Metric
 	if why == nil {
-		m, why = metricOf(in.name, attributes, in.labels)
+		m, why = d.metricOf(in.name, attributes, in.labels)
 	}
 	switch {
 	case why != nil && !recorded(flags):
@@ -206,19 +207,28 @@ func (d *decoder) add(in *instrument, attributes attributes, flags uint32, p str
 	case r.nodeWarning != nil && !p.End:
 		d.answer.warn(in.name, 1, r.nodeWarning)
 	}
-	series.attributes(attributes)
-	d.points = append(d.points, Point{Metric: m, Node: r.node, Stream: r.identify(in.key, series, p), Point: p})
+	d.series = append(d.series[:0], in.key...)
+	d.series.attributes(attributes)
+	d.points = intake.Append(d.points, Point{Metric: m, Node: r.node, Stream: r.identify(in.key, d.series, p), Point: p})
 	d.err = d.memory.AddPoint(&d.points[len(d.points)-1])
 }
 
 // copyKey returns a copy of k to extend, or nil beyond maxKeyBytes.
 func (d *decoder) copyKey(k key) key {
-	if d.keyBytes+len(k) > maxKeyBytes {
-		d.err = intake.ErrTooLarge
+	if !d.chargeKey(k) {
 		return nil
 	}
-	d.keyBytes += len(k)
 	return slices.Clone(k)
+}
+
+// chargeKey counts a copy of k, and reports whether that is within maxKeyBytes.
+func (d *decoder) chargeKey(k key) bool {
+	if d.keyBytes+len(k) > maxKeyBytes {
+		d.err = intake.ErrTooLarge
+		return false
+	}
+	d.keyBytes += len(k)
+	return true
 }
 
 // recorded tells whether a point has a value. One without says that its stream has ended.

@@ -58,6 +58,9 @@ type origin struct {
 	sender            *stream.Sender
 	service, instance string
 	process           key // begins the stream keys of cluster format 1
+
+	processHash, senderHash uint64 // begin the keys of cluster format 1, and those of later ones
+	groupHash               intake.Hasher
 }
 
 func newOrigin(from attributes, o Options) origin {
@@ -91,6 +94,7 @@ func newOrigin(from attributes, o Options) origin {
 	for _, name := range processAttributes {
 		r.process.text(textOf(from, name))
 	}
+	r.processHash, r.senderHash = intake.Hash(r.process), intake.Hash(binary.BigEndian.AppendUint64(nil, r.sender.ID))
 	return r
 }
 
@@ -160,24 +164,23 @@ func hashAttribute(a *common.KeyValue) uint64 {
 // identify returns the identity of a point's stream. instrument holds its scope, name,
 // unit and type, and series adds its attributes. Both begin with r.process.
 func (r *origin) identify(instrument, series key, p stream.Point) stream.Identity {
-	id := stream.Identity{Legacy: intake.StreamKey(r.process, series), Sender: r.sender}
-	sender := binary.BigEndian.AppendUint64(nil, r.sender.ID)
-	start := binary.BigEndian.AppendUint64(nil, uint64(p.Start))
+	id := stream.Identity{Legacy: intake.StreamKey(r.processHash, series), Sender: r.sender}
 	name := sha256.Sum256(series[len(r.process):])
+	var buffer [256]byte
+	text := append(binary.BigEndian.AppendUint64(buffer[:0], r.sender.ID), name[:]...)
 	if p.Cumulative {
-		id.Key = intake.StreamKey(sender, slices.Concat(sender, name[:], start))
-		id.Group = intake.GroupHash(slices.Concat(start, instrument[len(r.process):]))
+		id.Key = intake.StreamKey(r.senderHash, binary.BigEndian.AppendUint64(text, uint64(p.Start)))
+		text = append(binary.BigEndian.AppendUint64(text[:0], uint64(p.Start)), instrument[len(r.process):]...)
+		id.Group = intake.Group(r.groupHash.Hash(text))
 	} else {
-		id.Key = intake.StreamKey(sender, slices.Concat(sender, name[:]))
+		id.Key = intake.StreamKey(r.senderHash, text)
 	}
 	if p.Start == 0 {
 		return id
 	}
-	family := key(slices.Concat(name[:], start))
-	family.text(r.service)
+	family := appendText(binary.BigEndian.AppendUint64(append(text[:0], name[:]...), uint64(p.Start)), r.service)
 	if id.Family = intake.Hash(family); r.instance != "" {
-		family.text(r.instance)
-		id.Family, id.BareFamily = intake.Hash(family), id.Family
+		id.Family, id.BareFamily = intake.Hash(appendText(family, r.instance)), id.Family
 	}
 	return id
 }

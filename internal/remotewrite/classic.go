@@ -20,7 +20,7 @@ const (
 	maxEdgeText = 512
 )
 
-// classicSeries is the result of seriesOf for the samples of one classic histogram.
+// classicSeries is the result of seriesReader.read for the samples of one classic histogram.
 type classicSeries struct {
 	assembly.Series
 	name    string
@@ -61,7 +61,7 @@ func (d *decoder) classicSamples() (isBucket bool, err error) {
 		case part.At == 0:
 			d.request.Report.refuseSample(&part, s.name, errTime)
 		default:
-			d.request.Classic.Samples = append(d.request.Classic.Samples, part)
+			d.request.Classic.Samples = intake.Append(d.request.Classic.Samples, part)
 		}
 	}
 	return isBucket, nil
@@ -120,14 +120,14 @@ func (d *decoder) classicSeriesOf(name string) (*classicSeries, error) {
 	if s := d.classic[string(d.key)]; s != nil {
 		return s, nil
 	}
-	own := append(make([]label, 0, len(labels)), label{nameLabel, name})
+	d.labels = append(d.labels[:0], label{nameLabel, name})
 	for _, l := range labels {
 		if l.name != nameLabel && l.name != edgeLabel {
-			own = append(own, l)
+			d.labels = append(d.labels, l)
 		}
 	}
 	s := &classicSeries{name: name}
-	s.Series, s.refusal = seriesOf(own, d.options)
+	s.Series, s.refusal = d.series.read(d.labels, &d.options)
 	d.classic[string(d.key)] = s
 	return s, d.memory.AddPoint(&intake.Point{Metric: s.Metric})
 }

@@ -63,7 +63,7 @@ type histogram struct {
 type buckets struct {
 	spans  []span
 	deltas []uint64 // zigzag, each the difference to the count before
-	floats []uint64 // bits, until readHistogram converts them to deltas
+	floats []uint64 // bits, until histogram.read converts them to deltas
 
 	truncated bool // spans or counts beyond intake.MaxBuckets were skipped
 }
@@ -76,9 +76,16 @@ type span struct {
 	length uint64 // may be 0
 }
 
-func readHistogram(b []byte) (h histogram, err error) {
+// emptied returns no buckets, with the buffers of b.
+func (b *buckets) emptied() buckets {
+	return buckets{spans: b.spans[:0], deltas: b.deltas[:0], floats: b.floats[:0]}
+}
+
+// read replaces h by an encoded histogram, and reuses its buffers.
+func (h *histogram) read(b []byte) error {
+	*h = histogram{negative: h.negative.emptied(), positive: h.positive.emptied(), custom: h.custom.emptied()}
 	if err := eachField(b, h.readField); err != nil {
-		return h, err
+		return err
 	}
 	for _, b := range []*buckets{&h.negative, &h.positive} {
 		var last uint64
@@ -87,7 +94,7 @@ func readHistogram(b []byte) (h histogram, err error) {
 			b.deltas, last = append(b.deltas, protowire.EncodeZigZag(int64(n-last))), n
 		}
 	}
-	return h, nil
+	return nil
 }
 
 func (h *histogram) readField(f field) error {

@@ -68,7 +68,7 @@ func Unfold(body []byte, limit int) ([]byte, error) {
 	return b, nil
 }
 
-// Request is a decoded request.
+// Request is a decoded request. It shares no memory with the encoded one.
 type Request struct {
 	// Points are the native histograms and the stale markers, in their order.
 	Points []intake.Point
@@ -84,7 +84,12 @@ type decoder struct {
 	request Request
 	current timeSeries
 	classic map[string]*classicSeries // by the labels of the histogram
-	key     []byte                    // scratch space for keys of classic
+	series  seriesReader
+
+	// Scratch space.
+	key       []byte  // of classic
+	labels    []label // of a classic histogram
+	histogram histogram
 
 	histogramCount int
 	memory         intake.Estimate
@@ -179,10 +184,10 @@ func (d *decoder) nativeHistograms(endedMs int64) error {
 	if err := d.memory.Add(labelBytes(t.labels)); err != nil {
 		return err
 	}
-	s, seriesRefused := seriesOf(t.labels, d.options)
+	s, seriesRefused := d.series.read(t.labels, &d.options)
 	for _, b := range t.histograms {
-		h, err := readHistogram(b)
-		if err != nil {
+		h := &d.histogram
+		if err := h.read(b); err != nil {
 			return err
 		}
 		if err := d.memory.Add(int64(h.buckets()) * intake.BucketBytes); err != nil {
@@ -192,7 +197,7 @@ func (d *decoder) nativeHistograms(endedMs int64) error {
 			endedMs = max(endedMs, h.timestamp)
 			continue
 		}
-		if kind, ok := d.ignoresHistogram(&h, &s); ok {
+		if kind, ok := d.ignoresHistogram(h, &s); ok {
 			report.ignore(kind, 1)
 			continue
 		}
@@ -238,6 +243,6 @@ func (d *decoder) startTime(ownMs, at int64) int64 {
 func (d *decoder) addPoint(s *assembly.Series, p stream.Point) error {
 	p.Replica = s.Replica
 	point := intake.Point{Metric: s.Metric, Node: s.Node, Stream: s.Stream, Point: p}
-	d.request.Points = append(d.request.Points, point)
+	d.request.Points = intake.Append(d.request.Points, point)
 	return d.memory.AddPoint(&point)
 }

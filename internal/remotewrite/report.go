@@ -129,6 +129,7 @@ func (r *Report) Say(p intake.Point, what stream.Verdict, err error) {
 }
 
 func (r *Report) refuse(metric string, why *intake.Refusal) {
+	metric = strings.Clone(metric) // it may be part of the request
 	r.Refused++
 	r.tally.Add(intake.Rejected{Reason: why.Reason, Count: 1, Metric: metric, Message: why.Message})
 	for i := range r.notes {

@@ -1,10 +1,10 @@
 package remotewrite
 
 import (
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/intake"
@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// label refers to the bytes of the request. Text that outlives the decoder must be copied.
 type label struct{ name, value string }
 
 const nameLabel = "__name__"
@@ -45,61 +46,91 @@ const keyVersion = "prometheus 1"
 // missing here can make the first scrape of a target look like new series of another one.
 var targetLabels = []string{"job", DefaultNodeLabel, "cluster", "datacenter", "env", "environment", "namespace", "pod", "prometheus", "region"}
 
-// seriesOf reads the labels of a series. The one that names the node is no label of the
-// metric. Nor is instance, where another one names the node: each instance would be a metric
-// of its own.
-func seriesOf(labels []label, o Options) (s assembly.Series, why *intake.Refusal) {
-	labels = slices.Clone(labels)
-	slices.SortStableFunc(labels, func(a, b label) int { return cmp.Compare(a.name, b.name) })
-	var buffers [4][256]byte // enough for most series, and on the stack
-	key, target := appendText(buffers[0][:0], keyVersion), appendText(buffers[1][:0], keyVersion)
-	process, replica := buffers[2][:0], buffers[3][:0]
-	name, of := "", make(intake.Labels, len(labels))
-	for _, l := range labels {
-		if l.value == "" {
-			continue // the same as no label
-		}
-		if slices.Contains(o.ReplicaLabels, l.name) {
-			replica = appendText(appendText(replica, l.name), l.value)
-			continue
-		}
-		key = appendText(appendText(key, l.name), l.value)
-		if l.name == DefaultNodeLabel || l.name == "job" {
-			process = appendText(process, l.value)
-		}
-		if l.name == o.NodeLabel || slices.Contains(targetLabels, l.name) {
-			target = appendText(appendText(target, l.name), l.value)
-		}
-		switch l.name {
-		case o.NodeLabel:
-			s.Node = l.value
-		case nameLabel:
-			name = l.value
-		case DefaultNodeLabel:
-		default:
-			of.Add(l.name, l.value)
-		}
+// seriesReader identifies the series of one request. It keeps its buffers, and the results
+// that consecutive series mostly share.
+type seriesReader struct {
+	key, target, process, replica []byte
+	labels                        intake.Labels
+
+	targetHash, processHash, replicaHash, nameHash intake.Hasher
+
+	sender      *stream.Sender
+	node        string
+	nodeRefused *intake.Refusal
+}
+
+// read sorts the labels of a series and identifies it. The label that names the node is no
+// label of the metric. Nor is instance, where another one names the node: each instance would
+// be a metric of its own.
+func (r *seriesReader) read(labels []label, o *Options) (s assembly.Series, why *intake.Refusal) {
+	name, node := r.split(labels, o)
+	if id := r.targetHash.Hash(r.target); r.sender == nil || r.sender.ID != id {
+		r.sender = &stream.Sender{ID: id}
 	}
-	k := intake.StreamKey(process, key)
-	s.Stream = stream.Identity{Key: k, Legacy: k, Sender: &stream.Sender{ID: intake.Hash(target)}, Group: intake.GroupHash([]byte(name))}
-	s.Replica = intake.Hash(replica)
-	if s.Node == "" {
-		return s, noNode(o.NodeLabel)
+	if node != r.node || r.node == "" && r.nodeRefused == nil {
+		r.node, r.nodeRefused = strings.Clone(node), checkNode(node, o.NodeLabel)
 	}
-	if err := window.CheckNode(s.Node); err != nil {
-		return s, intake.NewRefusal("bad_node", "the label "+o.NodeLabel+" cannot name a node: "+err.Error())
-	}
-	if len(of) > window.MaxLabels {
+	key := intake.StreamKey(r.processHash.Hash(r.process), r.key)
+	s.Stream = stream.Identity{Key: key, Legacy: key, Sender: r.sender, Group: intake.Group(r.nameHash.Hash([]byte(name)))}
+	s.Node, s.Replica = r.node, r.replicaHash.Hash(r.replica)
+	switch {
+	case r.nodeRefused != nil:
+		return s, r.nodeRefused
+	case r.labels.Exceed(window.MaxLabels):
 		return s, errManyLabels
 	}
 	var err error
-	if s.Metric, err = intake.Metric(name, of); err != nil {
+	if s.Metric, err = intake.Metric(name, r.labels); err != nil {
 		if errors.Is(err, intake.ErrTag) {
 			return s, errLabel
 		}
 		return s, errName
 	}
 	return s, nil
+}
+
+// split sorts the labels and distributes them to the buffers.
+func (r *seriesReader) split(labels []label, o *Options) (name, node string) {
+	slices.SortStableFunc(labels, func(a, b label) int { return strings.Compare(a.name, b.name) })
+	r.key, r.target = appendText(r.key[:0], keyVersion), appendText(r.target[:0], keyVersion)
+	r.process, r.replica, r.labels = r.process[:0], r.replica[:0], r.labels[:0]
+	for _, l := range labels {
+		if l.value == "" {
+			continue // the same as no label
+		}
+		if slices.Contains(o.ReplicaLabels, l.name) {
+			r.replica = appendText(appendText(r.replica, l.name), l.value)
+			continue
+		}
+		from := len(r.key)
+		r.key = appendText(appendText(r.key, l.name), l.value)
+		if l.name == DefaultNodeLabel || l.name == "job" {
+			r.process = appendText(r.process, l.value)
+		}
+		if l.name == o.NodeLabel || slices.Contains(targetLabels, l.name) {
+			r.target = append(r.target, r.key[from:]...)
+		}
+		switch l.name {
+		case o.NodeLabel:
+			node = l.value
+		case nameLabel:
+			name = l.value
+		case DefaultNodeLabel:
+		default:
+			r.labels.Add(l.name, l.value)
+		}
+	}
+	return name, node
+}
+
+func checkNode(node, nodeLabel string) *intake.Refusal {
+	if node == "" {
+		return noNode(nodeLabel)
+	}
+	if err := window.CheckNode(node); err != nil {
+		return intake.NewRefusal("bad_node", "the label "+nodeLabel+" cannot name a node: "+err.Error())
+	}
+	return nil
 }
 
 // appendText appends a text behind its length, so that no two lists have the same bytes.

@@ -58,12 +58,18 @@ func (d *decoder) readSeriesV1(b []byte) error {
 //
 //	message Label { string name = 1; string value = 2; }
 func readLabel(b []byte) (l label, err error) {
+	// Labels are most of a request, and nearly all have just these two short fields.
+	if name, rest, ok := cutShortField(b, 1); ok {
+		if value, rest, ok := cutShortField(rest, 2); ok && len(rest) == 0 {
+			return label{textOf(name), textOf(value)}, nil
+		}
+	}
 	err = eachField(b, func(f field) error {
 		switch {
 		case f.is(1, protowire.BytesType):
-			l.name = string(f.bytes)
+			l.name = textOf(f.bytes)
 		case f.is(2, protowire.BytesType):
-			l.value = string(f.bytes)
+			l.value = textOf(f.bytes)
 		}
 		return nil
 	})

@@ -46,7 +46,7 @@ func (r *readerV2) readSymbol(f field) error {
 	case len(r.symbols) == 0 && len(f.bytes) > 0:
 		return errors.New("the first symbol is not empty")
 	}
-	r.symbols = append(r.symbols, string(f.bytes))
+	r.symbols = append(r.symbols, textOf(f.bytes))
 	return r.memory.Add(symbolBytes)
 }
 

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"slices"
+	"unsafe"
 
 	"google.golang.org/protobuf/encoding/protowire"
 )
@@ -23,9 +24,11 @@ func (f field) is(n protowire.Number, kind protowire.Type) bool {
 // eachField calls f for each field of a message, in order. Fields of other types are left out.
 func eachField(b []byte, f func(field) error) error {
 	for len(b) > 0 {
-		number, kind, n := protowire.ConsumeTag(b)
-		if n < 0 {
-			return protowire.ParseError(n)
+		number, kind, n := protowire.Number(b[0]>>3), protowire.Type(b[0]&7), 1
+		if b[0] >= 0x80 || number == 0 {
+			if number, kind, n = protowire.ConsumeTag(b); n < 0 {
+				return protowire.ParseError(n)
+			}
 		}
 		b = b[n:]
 		next := field{number: number, kind: kind}
@@ -50,6 +53,18 @@ func eachField(b []byte, f func(field) error) error {
 	return nil
 }
 
+// cutShortField returns the content of the field that b begins with, if that has a number
+// below 16 and under 128 bytes.
+func cutShortField(b []byte, number byte) (content, rest []byte, ok bool) {
+	if len(b) < 2 || b[0] != number<<3|byte(protowire.BytesType) || b[1] >= 0x80 || int(b[1]) > len(b)-2 {
+		return nil, nil, false
+	}
+	return b[2:][:b[1]], b[2:][b[1]:], true
+}
+
+// textOf returns part of a request as a string without copying it.
+func textOf(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+
 // appendVarints appends the values of a repeated number, which may come packed or one by one.
 func (f field) appendVarints(to []uint64) ([]uint64, error) {
 	switch f.kind {
@@ -57,8 +72,9 @@ func (f field) appendVarints(to []uint64) ([]uint64, error) {
 		return append(to, f.bits), nil
 	case protowire.BytesType:
 		for b := f.bytes; len(b) > 0; {
-			v, n := protowire.ConsumeVarint(b)
-			if n < 0 {
+			v, n := binary.Uvarint(b)
+			if n <= 0 {
+				_, n = protowire.ConsumeVarint(b) // for the cause
 				return nil, protowire.ParseError(n)
 			}
 			to, b = append(to, v), b[n:]

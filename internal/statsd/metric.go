@@ -15,19 +15,19 @@ const internal = "dd.internal."
 // *intake.Refusal.
 func (l *Line) Metric() (window.Metric, error) {
 	name, inName := cutTags(l.Name)
-	labels := make(intake.Labels)
+	var labels intake.Labels
 	for tag := range strings.SplitSeq(l.Tags, ",") {
 		name, value, ok := strings.Cut(tag, ":")
 		if !ok {
 			value = "true"
 		}
 		if tag != "" { // else a comma too many
-			addLabel(labels, name, value)
+			addLabel(&labels, name, value)
 		}
 	}
 	for _, tag := range inName {
 		name, value, _ := strings.Cut(tag, "=")
-		addLabel(labels, name, value)
+		addLabel(&labels, name, value)
 	}
 	return intake.Metric(name, labels)
 }
@@ -60,7 +60,7 @@ func cutTags(text string) (name string, tags []string) {
 	return name, tags
 }
 
-func addLabel(labels intake.Labels, name, value string) {
+func addLabel(labels *intake.Labels, name, value string) {
 	if !strings.HasPrefix(name, internal) {
 		labels.Add(name, value)
 	}

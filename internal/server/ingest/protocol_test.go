@@ -161,6 +161,6 @@ func TestProtocol_SplitsLargeRequestsIntoEntries(t *testing.T) {
 
 // identity returns that of a stream that is its own sender.
 func identity(name string) stream.Identity {
-	key := intake.StreamKey(nil, []byte(name))
+	key := intake.StreamKey(intake.Hash(nil), []byte(name))
 	return stream.Identity{Key: key, Legacy: key, Sender: &stream.Sender{ID: intake.Hash([]byte(name))}}
 }
