@@ -99,8 +99,16 @@ func optional(v float64) *float64 {
 	return &v
 }
 
-// ascending returns a copy of the bins that are not empty, each index once.
+// ascending returns the bins that are not empty, each index once. It returns from itself if
+// that is in normal form, so the bins of counts must never be changed in place.
 func ascending(from []sketch.ExponentialBin) []sketch.ExponentialBin {
+	normal := 0
+	for normal < len(from) && from[normal].Count > 0 && (normal == 0 || from[normal-1].Index < from[normal].Index) {
+		normal++
+	}
+	if normal == len(from) {
+		return from
+	}
 	bins := slices.Clone(from)
 	slices.SortFunc(bins, func(a, b sketch.ExponentialBin) int { return cmp.Compare(a.Index, b.Index) })
 	return coarser(bins, 0)
@@ -210,7 +218,8 @@ func (c counts) refine(later counts) (best counts, better bool) {
 }
 
 func minusBins(from, earlier []sketch.ExponentialBin) ([]sketch.ExponentialBin, bool) {
-	bins := make([]sketch.ExponentialBin, 0, len(from))
+	var buffer [32]sketch.ExponentialBin // few bins grow between two points, often none
+	bins := buffer[:0]
 	for _, b := range from {
 		if len(earlier) > 0 && earlier[0].Index == b.Index {
 			if earlier[0].Count > b.Count {
@@ -223,7 +232,7 @@ func minusBins(from, earlier []sketch.ExponentialBin) ([]sketch.ExponentialBin, 
 			bins = append(bins, b)
 		}
 	}
-	return bins, len(earlier) == 0 // an index that from does not have stays in front
+	return append([]sketch.ExponentialBin(nil), bins...), len(earlier) == 0 // an index that from does not have stays in front
 }
 
 // sketch returns the values as a sketch.
@@ -303,6 +312,11 @@ func (c counts) append(b []byte) []byte {
 	return appendBins(appendBins(b, c.negative), c.positive)
 }
 
+// sizeHint estimates the length of the encoding.
+func (c counts) sizeHint() int {
+	return 40 + 3*(len(c.negative)+len(c.positive)) + 6*len(c.explicit.edges)
+}
+
 func appendBins(b []byte, bins []sketch.ExponentialBin) []byte {
 	b = binary.AppendUvarint(b, uint64(len(bins)))
 	for i, bin := range bins {
@@ -346,7 +360,12 @@ func (r *reader) counts() counts {
 
 // count reads a number of values, of which so many are left.
 func (r *reader) count(left *uint64) uint64 {
-	n := r.Uvarint("count")
+	var n uint64
+	if len(r.Rest) > 0 && r.Rest[0] < 0x80 {
+		n, r.Rest = uint64(r.Rest[0]), r.Rest[1:]
+	} else {
+		n = r.Uvarint("count")
+	}
 	r.check(n <= *left)
 	*left -= min(n, *left)
 	return n

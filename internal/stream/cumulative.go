@@ -134,7 +134,11 @@ func forget(runs []run) []run {
 //	| 0x21 | start | at - start | since | counts | start | at - start | since | counts | ...
 //	+------+-------+------------+-------+--------+-------+------------+-------+--------+---
 func encodeRuns(runs []run) []byte {
-	b := []byte{cumulativeVersion}
+	size := 0
+	for i := range runs {
+		size += 24 + runs[i].counts.sizeHint()
+	}
+	b := append(make([]byte, 0, size), cumulativeVersion)
 	start := int64(0)
 	for _, r := range runs {
 		b = binary.AppendUvarint(b, uint64(r.start-start))

@@ -22,17 +22,17 @@ func appendDecimal(b []byte, v float64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(b, digits), tag)
 }
 
+// Most edges need no text conversion. No two decimals of up to 15 digits are the same float64, so
+// such a one is the shortest unless it ends in 0. Its digits and these powers of ten are exact
+// as float64, so one multiplication or division rounds it correctly.
+const maxShortDigits = 1e15 - 1
+
+var powersOfTen = [...]float64{1, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12}
+
 func toDecimal(v float64) (digits, tag uint64) {
-	var buf [32]byte
-	mantissa, power, _ := bytes.Cut(strconv.AppendFloat(buf[:0], math.Abs(v), 'e', -1, 64), []byte("e"))
-	exponent, _ := strconv.Atoi(string(power)) // AppendFloat has written a number
-	for i, c := range mantissa {
-		if c != '.' {
-			digits = 10*digits + uint64(c-'0')
-		}
-		if i > 1 { // after the point
-			exponent--
-		}
+	digits, exponent, ok := shortDecimal(math.Abs(v))
+	if !ok {
+		digits, exponent = formatDecimal(math.Abs(v))
 	}
 	tag = uint64(int64(exponent)<<1^int64(exponent)>>63) << 1
 	if v < 0 {
@@ -41,19 +41,57 @@ func toDecimal(v float64) (digits, tag uint64) {
 	return digits, tag
 }
 
+// shortDecimal is formatDecimal for numbers of few digits. It returns false for others.
+func shortDecimal(v float64) (digits uint64, exponent int, ok bool) {
+	for i, power := range powersOfTen {
+		scaled := math.RoundToEven(v * power)
+		if scaled > maxShortDigits {
+			break
+		}
+		if scaled/power == v {
+			for digits, exponent = uint64(scaled), -i; digits != 0 && digits%10 == 0; digits /= 10 {
+				exponent++
+			}
+			return digits, exponent, true
+		}
+	}
+	return 0, 0, false
+}
+
+// formatDecimal returns the shortest decimal of a number that is not negative.
+func formatDecimal(v float64) (digits uint64, exponent int) {
+	var buf [32]byte
+	mantissa, power, _ := bytes.Cut(strconv.AppendFloat(buf[:0], v, 'e', -1, 64), []byte("e"))
+	exponent, _ = strconv.Atoi(string(power)) // AppendFloat has written a number
+	for i, c := range mantissa {
+		if c != '.' {
+			digits = 10*digits + uint64(c-'0')
+		}
+		if i > 1 { // after the point
+			exponent--
+		}
+	}
+	return digits, exponent
+}
+
 // decimal reads what appendDecimal wrote.
 func (r *reader) decimal() float64 {
 	digits, tag := r.Uvarint("digits"), r.Number("tag", maxDecimalTag)
+	exponent, sign := int64(tag>>2)^-int64(tag>>1&1), 1-2*float64(tag&1)
+	if digits <= maxShortDigits && digits%10 != 0 && max(exponent, -exponent) < int64(len(powersOfTen)) {
+		if exponent < 0 {
+			return sign * float64(digits) / powersOfTen[-exponent]
+		}
+		return sign * float64(digits) * powersOfTen[exponent]
+	}
 	var buf [32]byte
 	text := append(strconv.AppendUint(buf[:0], digits, 10), 'e')
-	text = strconv.AppendInt(text, int64(tag>>2)^-int64(tag>>1&1), 10)
+	text = strconv.AppendInt(text, exponent, 10)
 	v, err := strconv.ParseFloat(string(text), 64)
 	if r.check(err == nil); r.Err != nil {
 		return 0
 	}
-	if tag&1 == 1 {
-		v = -v
-	}
+	v *= sign
 	shortest, shortestTag := toDecimal(v)
 	r.check(digits == shortest && tag == shortestTag)
 	return v

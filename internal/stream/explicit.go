@@ -30,15 +30,17 @@ type buckets struct {
 	counts []uint64 // one more than edges
 }
 
-// noValues returns buckets to which add can append.
-func noValues() buckets { return buckets{counts: []uint64{0}} }
+// noValues returns buckets to which add can append, with room for so many edges.
+func noValues(edges int) buckets {
+	return buckets{make([]float64, 0, edges), make([]uint64, 1, edges+1)}
+}
 
 // newExplicit returns a histogram with explicit buckets in normal form.
 func newExplicit(h *sketch.Explicit) (counts, error) {
 	if len(h.Counts) != len(h.Edges)+1 {
 		return counts{}, fmt.Errorf("%d counts for %d edges, want one more", len(h.Counts), len(h.Edges))
 	}
-	c := counts{explicit: noValues(), least: finite(h.Min), greatest: finite(h.Max), sum: finite(h.Sum), bounds: h.Bounds}
+	c := counts{explicit: noValues(len(h.Edges)), least: finite(h.Min), greatest: finite(h.Max), sum: finite(h.Sum), bounds: h.Bounds}
 	given, left := buckets{h.Edges, h.Counts}, uint64(maxTotal)
 	for i, n := range h.Counts {
 		low, high := given.span(i)
@@ -116,11 +118,14 @@ func (b buckets) cuts(earlier buckets) []cut {
 // minus returns the values of b without those of an earlier point. It returns false if that
 // one has values which b has not.
 func (b buckets) minus(earlier buckets) (buckets, bool) {
+	if b.identical(earlier) {
+		return noValues(0), true
+	}
 	cuts, ok := dropMoved(b.cuts(earlier), int64(earlier.total()/maxMovedShare))
 	if !ok {
 		return buckets{}, false
 	}
-	d, last := noValues(), cut{}
+	d, last := noValues(len(b.edges)), cut{}
 	for _, c := range cuts {
 		// The new values are in those buckets between two cuts that have any.
 		from, to := last.end, c.end-1
@@ -159,8 +164,15 @@ func dropMoved(cuts []cut, limit int64) ([]cut, bool) {
 
 // covers reports whether b tells all that another point of the same values tells.
 func (b buckets) covers(o buckets) bool {
+	if b.identical(o) {
+		return true
+	}
 	cuts := o.cuts(b)
 	return len(cuts) == len(o.counts) && !slices.ContainsFunc(cuts, func(c cut) bool { return c.growth != 0 })
+}
+
+func (b buckets) identical(o buckets) bool {
+	return slices.Equal(b.counts, o.counts) && slices.Equal(b.edges, o.edges)
 }
 
 func (b buckets) total() (n uint64) {
@@ -190,7 +202,7 @@ func (c counts) enclose() buckets {
 	if !(low < high) { // no values, or bins beyond all floats
 		low, high = math.Inf(-1), math.Inf(1)
 	}
-	b := noValues()
+	b := noValues(2)
 	b.add(low, high, c.total())
 	return b
 }

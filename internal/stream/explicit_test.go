@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -234,6 +235,27 @@ func TestDecimal_RoundTrips(t *testing.T) {
 			t.Errorf("decimal reads %s", other)
 		}
 	}
+}
+
+func TestDecimal_ShortNumbersAreAsStrconvHasThem(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		digits := rapid.Uint64Range(0, 1e17).Draw(t, "digits") / uint64(math.Pow10(rapid.IntRange(0, 17).Draw(t, "cut")))
+		text := fmt.Sprintf("%de%d", digits, rapid.IntRange(-16, 16).Draw(t, "exponent"))
+		v, err := strconv.ParseFloat(text, 64)
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantDigits, wantExponent := formatDecimal(v)
+		if got, exponent, ok := shortDecimal(v); ok && (got != wantDigits || exponent != wantExponent) {
+			t.Errorf("shortDecimal(%s) = %de%d, want %de%d", text, got, exponent, wantDigits, wantExponent)
+		}
+		for _, v := range []float64{v, withoutNegativeZero(-v)} {
+			r := newReader(appendDecimal(nil, v))
+			if got := r.decimal(); got != v || r.Done() != nil {
+				t.Errorf("decimal = %v, %v, want %v", got, r.Err, v)
+			}
+		}
+	})
 }
 
 // anyHistogram puts values into a histogram of any kind, layout and threshold.

@@ -49,25 +49,30 @@ func nextScraped(remembered []byte, p Point) (adds *sketch.Sketch, body []byte, 
 	case p.At < last.at:
 		return nil, remembered, Late, false, nil
 	}
-	next, added, what := last.follow(p, all)
+	next := last
+	added, what, changed := next.follow(p, all)
+	if !changed {
+		return nil, remembered, what, false, nil
+	}
 	if what == Counted {
 		adds, err = added.sketch()
 	}
 	return adds, next.encode(), what, next.since != last.since && what != Baseline, err
 }
 
-// follow returns the memory after a point that is not older than s, and the values that the
-// point adds if the verdict is Counted.
-func (s scrape) follow(p Point, all counts) (next scrape, added counts, what Verdict) {
+// follow applies a point that is not older than s. It returns the values that the point adds if
+// the verdict is Counted, and false if it has left s as it was.
+func (s *scrape) follow(p Point, all counts) (added counts, what Verdict, changed bool) {
 	if p.Provisional && (p.At != s.at || all.total() != s.counts.total()) {
-		return s, counts{}, Unheard
+		return counts{}, Unheard, false
 	}
 	if p.Classic {
 		if waiting, wait := s.awaitNative(p, all); wait {
-			return waiting, counts{}, Unheard
+			*s = waiting
+			return counts{}, Unheard, true
 		}
 	}
-	next = scrape{at: p.At, since: s.since, start: p.Start, replica: p.Replica, counts: all}
+	next := scrape{at: p.At, since: s.since, start: p.Start, replica: p.Replica, counts: all}
 	added, grew := all.minus(s.counts)
 	newStart := s.restartedBy(p)
 	grew = grew && !newStart
@@ -77,32 +82,38 @@ func (s scrape) follow(p Point, all counts) (next scrape, added counts, what Ver
 	}
 	switch since := p.At - s.at; {
 	case same && !better && s.doubt == 0 && s.ahead == 0 && since < int64(Refresh):
-		return s, added, Repeated // whoever says so
+		return added, Repeated, false // whoever says so
 	case p.Replica != s.replica && since < int64(replicaSilence):
-		return s, added, Unheard
+		return added, Unheard, false
 	case same:
-		return next, added, Repeated
+		what = Repeated
 	case grew:
-		return next, added, Counted
-	case newStart:
-	case s.hidesValues(p):
-		next.since = p.At
-		return next, added, Baseline
-	case since == 0:
-		return s, added, Late
-	case p.Replica == s.replica && s.doubt == 0: // the process started again
-	case s.doubt == 0 || p.At-s.doubt < int64(replicaSilence):
-		next.doubt, next.start, next.counts = cmp.Or(s.doubt, p.At), s.start, s.counts
+		what = Counted
+	case !newStart && s.hidesValues(p):
+		next.since, what = p.At, Baseline
+	case !newStart && since == 0:
+		return added, Late, false
+	case !newStart && s.mayLag(p):
+		next.doubt, next.start, next.counts, what = cmp.Or(s.doubt, p.At), s.start, s.counts, Late
 		if p.Classic {
 			next.ahead = s.ahead
 		}
-		return next, added, Late
+	default: // the process started again
+		next.since = p.At - 1 // unlike a baseline's, the values of this point are counted
+		if added, what = all, Counted; all.empty() {
+			what = Repeated
+		}
 	}
-	next.since = p.At - 1 // unlike a baseline's, the values of this point are counted
-	if all.empty() {
-		return next, all, Repeated
+	*s = next
+	return added, what, true
+}
+
+// mayLag reports whether a point with fewer values than s may be an old one of another replica.
+func (s scrape) mayLag(p Point) bool {
+	if s.doubt == 0 {
+		return p.Replica != s.replica
 	}
-	return next, all, Counted
+	return p.At-s.doubt < int64(replicaSilence)
 }
 
 // restartedBy reports whether the start of a point shows that all its values are newer than s.
@@ -124,7 +135,7 @@ func (s scrape) restartedBy(p Point) bool { return s.start != 0 && p.Start > s.a
 //	| 0x32 | at | at - since | replica, 8 BE | doubt | start | ahead | counts |
 //	+------+----+------------+---------------+-------+-------+-------+--------+
 func (s scrape) encode() []byte {
-	b := binary.AppendUvarint([]byte{scrapedVersion}, uint64(s.at))
+	b := binary.AppendUvarint(append(make([]byte, 0, 32+s.counts.sizeHint()), scrapedVersion), uint64(s.at))
 	b = binary.AppendUvarint(b, uint64(s.at-s.since))
 	b = binary.BigEndian.AppendUint64(b, s.replica)
 	doubt := uint64(0)

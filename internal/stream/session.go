@@ -178,8 +178,14 @@ type state struct {
 	Header
 	body []byte
 
-	first     Point // the first one that has changed the body
-	restarted int64 // time of the newest point that has shown a restart
+	first     origin // of the first point that has changed the body
+	restarted int64  // time of the newest point that has shown a restart
+}
+
+// origin is the time and the replica of a point.
+type origin struct {
+	at      int64
+	replica uint64
 }
 
 // Result is the outcome of one point.
@@ -229,8 +235,8 @@ func (st *Stream) Next(p Point) (Result, error) {
 	if !bytes.Equal(n.body, st.state.body) {
 		n.LastMs = max(n.LastMs, ceilMs(p.At))
 	}
-	if n.first.At == 0 && n.body != nil {
-		n.first = Point{At: p.At, Replica: p.Replica}
+	if n.first.at == 0 && n.body != nil {
+		n.first = origin{p.At, p.Replica}
 	}
 	switch {
 	case st.id.side:
@@ -255,8 +261,8 @@ func (st *Stream) end(p Point, r *Result) {
 		r.Verdict = Late
 	default:
 		r.Verdict, r.next.EndedMs = Ended, max(at, st.state.EndedMs)
-		if r.next.first.At == 0 && st.state.body != nil {
-			r.next.first = Point{At: p.At, Replica: p.Replica}
+		if r.next.first.at == 0 && st.state.body != nil {
+			r.next.first = origin{p.At, p.Replica}
 		}
 	}
 }
@@ -297,7 +303,7 @@ func (st *Stream) Change() (Change, error) {
 	old, oldBody := Split(st.stored)
 	joins := old.Sender == 0 // the stream is new to its sender's record
 	unchanged := bytes.Equal(n.body, oldBody) && n.EndedMs == old.EndedMs
-	if n.body == nil || unchanged && !joins || joins && n.first.At == 0 {
+	if n.body == nil || unchanged && !joins || joins && n.first.at == 0 {
 		return Change{}, nil
 	}
 	if n.LastMs == 0 { // a checkpoint of format 1
@@ -326,7 +332,7 @@ func (st *Stream) Change() (Change, error) {
 		return Change{}, err
 	}
 	if !sender.exists {
-		sender.since, sender.replica, sender.attributes = n.first.At, n.first.Replica, st.id.Sender.Attributes
+		sender.since, sender.replica, sender.attributes = n.first.at, n.first.replica, st.id.Sender.Attributes
 	}
 	sender.restarted = max(sender.restarted, n.restarted)
 	c.Sender = sender.save()
