@@ -8,7 +8,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 )
 
-func newTestIngester(t *testing.T, limits validate.Limits) *Ingester {
+func newTestIngester(t testing.TB, limits validate.Limits) *Ingester {
 	t.Helper()
 	node, f := nodetest.Open(t)
 	in := New(Config{Node: node, Forwarder: f, Limiter: validate.NewLimiter(limits), Metrics: metrics.New(), Errors: nodetest.Errors})

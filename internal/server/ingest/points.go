@@ -74,7 +74,7 @@ type pointCommit struct {
 // token names the sender's token if that is scoped. heard may add streams to those of the
 // points; see stream.NewSession.
 func (in *Ingester) commitPoints(ctx context.Context, token string, points []intake.Point, heard map[stream.Key]int64, report Report) error {
-	c := pointCommit{in: in, report: report, legacy: !in.node.FormatEnabled(storage.ClusterFormat2), heard: make(map[stream.Key]int64)}
+	c := pointCommit{in: in, report: report, legacy: !in.node.FormatEnabled(storage.ClusterFormat2), heard: make(map[stream.Key]int64, len(points)+len(heard))}
 	maps.Copy(c.heard, heard)
 	if token != "" {
 		sender := in.callerByName(token)
@@ -112,17 +112,21 @@ func (c *pointCommit) key(p *intake.Point) stream.Key {
 // enqueue groups points by stream. The streams with the oldest points go first, because
 // they are the evidence that a later one is new.
 func (c *pointCommit) enqueue(points []intake.Point) {
-	byStream := make(map[stream.Key]*streamUpdate)
+	// Most streams have one point in a request, so theirs is not copied.
+	byStream := make(map[stream.Key]*streamUpdate, len(points))
+	updates, outcomes := make([]streamUpdate, len(points)), make([]pointOutcome, len(points))
+	c.pending = slices.Grow(c.pending, len(points))
 	for i := range points {
 		p := &points[i]
 		key := c.key(p)
-		u := byStream[key]
-		if u == nil {
-			u = &streamUpdate{}
-			byStream[key] = u
-			c.pending = append(c.pending, u)
+		if u := byStream[key]; u != nil {
+			u.points, u.outcomes = append(u.points, *p), append(u.outcomes, pointOutcome{})
+		} else {
+			u = &updates[i]
+			u.points, u.outcomes = points[i:i+1:i+1], outcomes[i:i+1:i+1]
+			byStream[key], c.pending = u, append(c.pending, u)
 		}
-		if u.points = append(u.points, *p); !p.End {
+		if !p.End {
 			c.heard[key] = max(c.heard[key], p.At)
 		}
 	}
@@ -165,7 +169,7 @@ func (c *pointCommit) commitEntry(ctx context.Context) error {
 		default:
 			return outcomeError(outcomes[i], "body")
 		}
-		u.batch, u.outcomes = validate.Batch{}, nil // frees the checkpoint
+		u.batch = validate.Batch{} // frees the checkpoint
 	}
 	if c.pending = append(moved, c.pending...); len(concurrent) > 0 {
 		c.enqueue(concurrent)
@@ -185,6 +189,7 @@ func (c *pointCommit) prepareEntry(ctx context.Context) (prepared []*streamUpdat
 	}
 	now := c.in.node.Now()
 	session := stream.NewSession(streamStore{ctx, c.in.node.Store()}, now, c.heard)
+	prepared = make([]*streamUpdate, 0, len(c.pending))
 	var deferred []*streamUpdate
 	var values uint64
 	for size := 0; size < maxCommitBytes && len(c.pending) > 0; {
@@ -266,7 +271,8 @@ func showsLiveness(p intake.Point, what stream.Verdict) bool {
 }
 
 func (u *streamUpdate) reset() {
-	u.batch, u.outcomes = validate.Batch{Stream: true, Atomic: true}, make([]pointOutcome, len(u.points))
+	u.batch = validate.Batch{Stream: true, Atomic: true}
+	clear(u.outcomes)
 }
 
 // bucketOf returns the start of the last base bucket that a point, (Start, At], touches.

@@ -30,7 +30,7 @@ var discard = slog.New(slog.DiscardHandler)
 var Errors = rpcerr.Mapper{Log: discard, Leader: func() (id, address string) { return "", "" }}
 
 // Open returns the leader of a new one-member cluster without a network, and its Forwarder.
-func Open(t *testing.T) (*raftfsm.Node, *forward.Forwarder) {
+func Open(t testing.TB) (*raftfsm.Node, *forward.Forwarder) {
 	t.Helper()
 	pool := peer.NewPool(discard, func(context.Context, string) (net.Conn, error) { return nil, net.ErrClosed })
 	node, err := raftfsm.Open(raftfsm.Options{Dir: t.TempDir(), Address: "127.0.0.1:1", Peers: pool, MinFreeDisk: -1, Tiers: window.ForeverTiers()})

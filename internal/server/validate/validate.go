@@ -306,7 +306,7 @@ func (v *Validator) Encode(s *sketch.Sketch) ([]byte, error) {
 	if s.Coarsen(v.Precision); v.layers {
 		s.Separate()
 	}
-	return s.MarshalBinary()
+	return s.AppendBinary(make([]byte, 0, 64+2*s.NumBins()))
 }
 
 // checkStart returns an error if start is not the start of a bucket, and a refusal

@@ -55,7 +55,7 @@ func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload
 	if len(list) > MaxBatches {
 		return Payload{}, ErrTooLarge
 	}
-	p := Payload{kind: KindMarked, count: len(list)}
+	p := Payload{kind: KindMarked, count: len(list), body: make([]byte, 0, markedSize(list))}
 	if format >= storage.ClusterFormat2 {
 		p.kind = KindStreams
 	}
@@ -149,6 +149,28 @@ func batchesSize(batches []storage.Batch) (size int) {
 			if k == 0 || d.Metric != batches[i].Deltas[k-1].Metric {
 				size += len(d.Metric)
 			}
+		}
+	}
+	return min(size, MaxEntryBytes)
+}
+
+// markedSize estimates the encoded size of a list, erring on the high side.
+func markedSize(list []storage.Marked) (size int) {
+	const overhead = minMarkBytes + 4 // of any element
+	for i := range list {
+		m := &list[i]
+		size += overhead
+		for k := range m.Marks {
+			size += overhead + len(m.Marks[k].Value)
+		}
+		for k := range m.Deltas {
+			size += overhead + len(m.Deltas[k].Metric) + len(m.Deltas[k].Node) + len(m.Deltas[k].Sketch)
+		}
+		for k := range m.Reports {
+			size += overhead + len(m.Reports[k].Metric) + len(m.Reports[k].Node)
+		}
+		if m.Sender != nil {
+			size += overhead + len(m.Sender.Value)
 		}
 	}
 	return min(size, MaxEntryBytes)
