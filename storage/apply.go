@@ -131,7 +131,7 @@ func (db *DB) initialise(c *Cluster) {
 func (db *DB) advance(index, term uint64) {
 	db.live.index, db.live.term = index, term
 	db.live.metrics, db.live.nodes = uint32(len(db.names.metrics)), uint32(len(db.names.nodes))
-	db.live.marks = uint32(len(db.marks.all))
+	db.live.marks = uint32(db.marks.len())
 	db.waiters = slices.DeleteFunc(db.waiters, func(w waiter) bool {
 		if w.index > index {
 			return false

@@ -99,18 +99,18 @@ func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
 	db.applyReports(m.Reports)
-	if s := m.Sender; s != nil && db.marks.all[s.Key].hash != MarkHash(s.Value) {
+	if s := m.Sender; s != nil && db.marks.get(s.Key).hash != MarkHash(s.Value) {
 		db.setMark(s.Key, s.Value)
 	}
 	for i := range m.Marks {
 		key := m.Marks[i].Key
-		old, existed := db.marks.all[key]
+		old := db.marks.get(key)
 		db.setMark(key, m.Marks[i].Value)
-		if m.Forget && existed {
+		if m.Forget && old.hash != 0 {
 			db.raiseForgotten(old)
 		}
-		if old.Sender != 0 && db.marks.senders[old.Sender] == 0 {
-			db.setMark(metricstream.SenderKey(old.Sender), nil)
+		if old.sender != 0 && db.marks.senders[old.sender] == 0 {
+			db.setMark(metricstream.SenderKey(old.sender), nil)
 		}
 	}
 	return Outcome{Status: Applied, Index: index}
@@ -135,9 +135,9 @@ func (db *DB) dropMarks() {
 	if clockMs == 0 {
 		return
 	}
-	for key, m := range db.marks.all {
+	for m := range db.marks.all() {
 		if m.expired(clockMs) {
-			db.setMark(key, nil)
+			db.setMark(m.key, nil)
 		}
 	}
 }
@@ -199,8 +199,8 @@ func readMarks(tx *bbolt.Tx, n uint32) (*marks, error) {
 			return nil, err
 		}
 	}
-	if len(list.all) != int(n) {
-		return nil, damagedAt(rows.TableMarks, "all", fmt.Errorf("%d records, %d are right", len(list.all), n))
+	if list.len() != int(n) {
+		return nil, damagedAt(rows.TableMarks, "all", fmt.Errorf("%d records, %d are right", list.len(), n))
 	}
 	return list, nil
 }
@@ -211,10 +211,24 @@ var errMoved = errors.New("moved")
 // Marks returns the values under some keys as they are at one applied index, nil for
 // none.
 func (db *DB) Marks(ctx context.Context, keys [][16]byte) ([][]byte, error) {
+	list, err := db.CurrentMarks(ctx, keys)
+	if err != nil {
+		return nil, err
+	}
+	values := make([][]byte, len(list))
+	for i := range list {
+		values[i] = bytes.Clone(list[i].Value)
+	}
+	return values, nil
+}
+
+// CurrentMarks is Marks for a caller that is going to replace them. Before is the hash of each
+// Value. The caller must not change the bytes of a Value.
+func (db *DB) CurrentMarks(ctx context.Context, keys []MarkKey) ([]Mark, error) {
 	for {
-		values, err := db.tryMarks(keys)
+		list, err := db.tryMarks(keys)
 		if !errors.Is(err, errMoved) {
-			return values, err
+			return list, err
 		}
 		if err := ctx.Err(); err != nil {
 			return nil, err
@@ -222,27 +236,34 @@ func (db *DB) Marks(ctx context.Context, keys [][16]byte) ([][]byte, error) {
 	}
 }
 
-// tryMarks takes what the heads hold, with the hashes of the others, and looks these up
-// in the file. A flush may come between: the hashes tell.
-func (db *DB) tryMarks(keys []MarkKey) ([][]byte, error) {
-	values, stored := make([][]byte, len(keys)), make(map[int]uint64)
+// storedMark is a mark whose value is in the file.
+type storedMark struct {
+	*Mark
+	checksum uint32
+}
+
+// tryMarks takes what the heads hold, with the checksums of the others, and looks these up
+// in the file. A flush may come between: the checksums tell.
+func (db *DB) tryMarks(keys []MarkKey) ([]Mark, error) {
+	list, stored := make([]Mark, len(keys)), make([]storedMark, 0, len(keys))
 	db.mu.RLock()
 	err, gen, index := db.usable(), db.gen, db.live.index
 	for i, key := range keys {
-		hash := db.marks.hash(key, db.markClockMs())
-		if hash == 0 {
+		list[i].Key = key
+		m := db.marks.get(key)
+		if m.hash == 0 || m.expired(db.markClockMs()) {
 			continue
 		}
 		row := db.current.marks[key]
 		if row == nil && db.flushing != nil {
 			row = db.flushing.marks[key]
 		}
-		if row == nil {
-			stored[i] = hash
+		if list[i].Before = m.hash; row == nil {
+			stored = append(stored, storedMark{&list[i], m.checksum})
 			continue
 		}
 		_, value, _ := parseMark(row) // it is as appendMark made it
-		values[i] = bytes.Clone(value)
+		list[i].Value = slices.Clip(value)
 	}
 	if err == nil && !gen.Acquire() {
 		err = ErrClosed
@@ -256,26 +277,45 @@ func (db *DB) tryMarks(keys []MarkKey) ([][]byte, error) {
 		db.onView()
 	}
 	if len(stored) == 0 {
-		return values, nil
+		return list, nil
 	}
-	return values, fileops.Guard(func() error {
+	return list, fileops.Guard(func() error {
 		return gen.View(func(tx *bbolt.Tx) error {
-			for i, hash := range stored {
-				payload, err := get(tx, rows.TableMarks, keys[i][:])
-				var value []byte
-				if err == nil {
-					_, value, err = parseMark(payload)
-				}
-				if err == nil && MarkHash(value) == hash {
-					values[i] = bytes.Clone(value)
-					continue
-				}
-				if s, err := readState(tx); err != nil || s.index > index {
-					return cmp.Or(err, errMoved)
-				}
-				return damagedAt(rows.TableMarks, "key "+rows.KeyText(keys[i][:]), cmp.Or(err, errors.New("not the value that was written")))
+			err := readStoredMarks(tx, stored)
+			if err == nil {
+				return nil
 			}
-			return nil
+			if s, err := readState(tx); err != nil || s.index > index {
+				return cmp.Or(err, errMoved)
+			}
+			return err
 		})
 	})
+}
+
+// readStoredMarks sets the values of marks from the file.
+func readStoredMarks(tx *bbolt.Tx, stored []storedMark) error {
+	table := tx.Bucket([]byte(rows.TableMarks))
+	if table == nil {
+		return damagedAt(rows.TableMarks, "all", rows.ErrNoTable)
+	}
+	cursor := table.Cursor()
+	for _, m := range stored {
+		key, row := cursor.Seek(m.Key[:])
+		if !bytes.Equal(key, m.Key[:]) {
+			row = nil
+		}
+		value, err := rows.Unseal(rows.TableMarks, m.Key[:], row)
+		if err == nil {
+			_, value, err = parseMark(value)
+		}
+		if err == nil && markChecksum(value) != m.checksum {
+			err = errors.New("not the value that was written")
+		}
+		if err != nil {
+			return damagedAt(rows.TableMarks, "key "+rows.KeyText(m.Key[:]), err)
+		}
+		m.Value = bytes.Clone(value)
+	}
+	return nil
 }

@@ -43,7 +43,7 @@ func parseWatermark(b []byte) watermark {
 // raiseForgotten includes a forgotten stream in the watermark.
 func (db *DB) raiseForgotten(m mark) {
 	w := db.marks.forgotten
-	db.setForgotten(watermark{max(w.lastMs, m.LastMs), max(w.changedMs, m.changedMs)})
+	db.setForgotten(watermark{max(w.lastMs, m.lastMs), max(w.changedMs, m.changedMs)})
 }
 
 // lowerForgotten follows a log clock that is set back. A watermark in the future would
@@ -118,7 +118,7 @@ func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 	if none { // spares a cluster at its limit the scan
 		return nil
 	}
-	return db.idleStreams(limit, func(m *mark) bool { return m.slot() < slot || m.EndedMs != 0 && m.LastMs < atMs })
+	return db.idleStreams(limit, func(m *mark) bool { return m.slot() < slot || m.ended && m.lastMs < atMs })
 }
 
 // ExpiredStreams returns up to limit streams that have not changed for MarkMemory, oldest
@@ -130,13 +130,11 @@ func (db *DB) ExpiredStreams(limit int) []IdleStream {
 // idleStreams calls match while it holds DB.mu.
 func (db *DB) idleStreams(limit int, match func(*mark) bool) []IdleStream {
 	var list []IdleStream
-	var m mark
-	var key MarkKey
 	db.mu.RLock()
 	if db.cluster.Format >= ClusterFormat2 {
-		for key, m = range db.marks.all {
-			if match(&m) && IsStreamKey(key) {
-				list = append(list, IdleStream{key, m.hash, m.Sender, m.LastMs})
+		for m := range db.marks.all() {
+			if match(m) && IsStreamKey(m.key) {
+				list = append(list, IdleStream{m.key, m.hash, m.sender, m.lastMs})
 			}
 		}
 	}

@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"hash/crc32"
+	"iter"
 	"time"
 
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
@@ -10,24 +12,36 @@ import (
 // forgotten streams. Values are in the heads and the file. Memory holds a hash and the
 // header of each, and indexes that are derived from the headers.
 
-// mark is the part of a mark that stays in memory.
+// mark is the part of a mark that stays in memory. The zero value is none.
 type mark struct {
+	key       MarkKey
 	hash      uint64
 	changedMs int64 // log clock
 
-	// Header has only LastMs, which is then changedMs, for a checkpoint without one.
-	metricstream.Header
-	inGroup, inFamily int32 // positions in the lists of marks
+	// From the header of a checkpoint. One without a header has only lastMs, which is then changedMs.
+	lastMs         int64
+	sender, family uint64
+	group          uint32
+	ended          bool
+
+	checksum          uint32 // see markChecksum
+	inGroup, inFamily uint32 // positions in the lists of marks
 }
 
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// markChecksum tells whether a row has the value that the index describes, at a fraction of
+// the cost of MarkHash. It is never stored.
+func markChecksum(value []byte) uint32 { return crc32.Checksum(value, castagnoli) }
+
 // expired reports whether a mark has outlived MarkMemory at a log clock.
-func (m mark) expired(clockMs int64) bool { return m.changedMs <= clockMs-MarkMemory.Milliseconds() }
+func (m *mark) expired(clockMs int64) bool { return m.changedMs <= clockMs-MarkMemory.Milliseconds() }
 
 // activeSlotMs is the resolution at which streams count as silent. A finer one makes
 // LiveStreams slower.
 const activeSlotMs = int64(time.Minute / time.Millisecond)
 
-func (m mark) slot() int64 { return m.LastMs / activeSlotMs }
+func (m *mark) slot() int64 { return m.lastMs / activeSlotMs }
 
 // groupKey names a group of streams.
 type groupKey struct {
@@ -35,25 +49,68 @@ type groupKey struct {
 	group  uint32
 }
 
-// marks holds all marks. The order within a list differs between members, so Apply may
-// depend on its length only.
-type marks struct {
-	all map[MarkKey]mark
+// marksPerChunk is the unit in which the memory for marks grows. A larger one wastes more in a
+// small cluster, and a smaller one needs more allocations.
+const marksPerChunk = 512
 
-	streams  int            // checkpoints among all
+// marks holds all marks. Each has a number, its place in chunks. Numbers and the order within a
+// list differ between members, so Apply may depend on the length of a list only.
+type marks struct {
+	numbers map[MarkKey]uint32
+	chunks  []*[marksPerChunk]mark
+	free    []uint32 // numbers of removed marks
+
+	streams  int            // checkpoints among the marks
 	active   map[int64]int  // streams that have not ended, by slot
 	senders  map[uint64]int // streams by sender
-	groups   map[groupKey][]MarkKey
-	families map[uint64][]MarkKey
+	groups   map[groupKey][]uint32
+	families map[uint64][]uint32
 
 	forgotten watermark
 }
 
 func newMarks() *marks {
 	return &marks{
-		all: make(map[MarkKey]mark), active: make(map[int64]int), senders: make(map[uint64]int),
-		groups: make(map[groupKey][]MarkKey), families: make(map[uint64][]MarkKey),
+		numbers: make(map[MarkKey]uint32), active: make(map[int64]int), senders: make(map[uint64]int),
+		groups: make(map[groupKey][]uint32), families: make(map[uint64][]uint32),
 	}
+}
+
+func (t *marks) len() int { return len(t.numbers) }
+
+func (t *marks) at(number uint32) *mark { return &t.chunks[number/marksPerChunk][number%marksPerChunk] }
+
+// get returns a copy of a mark, or the zero mark.
+func (t *marks) get(key MarkKey) mark {
+	if number, ok := t.numbers[key]; ok {
+		return *t.at(number)
+	}
+	return mark{}
+}
+
+// all yields the marks in no order. The current one may be removed meanwhile.
+func (t *marks) all() iter.Seq[*mark] {
+	return func(yield func(*mark) bool) {
+		for _, chunk := range t.chunks {
+			for i := range chunk {
+				if chunk[i].hash != 0 && !yield(&chunk[i]) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// allocate returns the number for a new key.
+func (t *marks) allocate(key MarkKey) uint32 {
+	number := uint32(len(t.numbers))
+	if last := len(t.free) - 1; last >= 0 {
+		number, t.free = t.free[last], t.free[:last]
+	} else if int(number) == len(t.chunks)*marksPerChunk {
+		t.chunks = append(t.chunks, new([marksPerChunk]mark))
+	}
+	t.numbers[key] = number
+	return number
 }
 
 // IsStreamKey reports whether key may be that of a checkpoint. The others are reserved.
@@ -62,7 +119,7 @@ func IsStreamKey(key MarkKey) bool { return key != watermarkKey && !metricstream
 // hash returns that of a mark at a log clock, 0 if there is none. That a mark has expired
 // is a function of the clock alone: dropMarks only gives memory back.
 func (t *marks) hash(key MarkKey, clockMs int64) uint64 {
-	if m := t.all[key]; !m.expired(clockMs) {
+	if m := t.get(key); !m.expired(clockMs) {
 		return m.hash
 	}
 	return 0
@@ -85,57 +142,78 @@ func (t *marks) permits(m *Marked, clockMs int64) bool {
 
 // set replaces a mark. An empty value removes it.
 func (t *marks) set(key MarkKey, value []byte, changedMs int64) {
-	m := mark{hash: MarkHash(value), changedMs: changedMs}
-	if IsStreamKey(key) {
-		if m.Header, _ = metricstream.Split(value); m.Sender == 0 {
-			m.LastMs = changedMs
-		}
-		t.reindex(key, &m)
-	} else if key == watermarkKey {
+	if key == watermarkKey {
 		t.forgotten = parseWatermark(value)
 	}
-	if len(value) == 0 {
-		delete(t.all, key)
-	} else {
-		t.all[key] = m
+	number, exists := t.numbers[key]
+	var m mark
+	switch {
+	case len(value) > 0:
+		if m = describeMark(key, value, changedMs); !exists {
+			number = t.allocate(key)
+		}
+	case exists:
+		delete(t.numbers, key)
+		t.free = append(t.free, number)
+	default:
+		return
 	}
+	if IsStreamKey(key) {
+		t.reindex(number, &m)
+	}
+	*t.at(number) = m
+}
+
+func describeMark(key MarkKey, value []byte, changedMs int64) mark {
+	m := mark{key: key, hash: MarkHash(value), checksum: markChecksum(value), changedMs: changedMs}
+	if IsStreamKey(key) {
+		h, _ := metricstream.Split(value)
+		if m.lastMs, m.sender, m.family, m.group, m.ended = h.LastMs, h.Sender, h.Family, h.Group, h.EndedMs != 0; m.sender == 0 {
+			m.lastMs = changedMs
+		}
+	}
+	return m
 }
 
 // reindex updates the indexes for a checkpoint that is about to be replaced by m.
-func (t *marks) reindex(key MarkKey, m *mark) {
-	old := t.all[key]
-	t.count(&old, -1)
+func (t *marks) reindex(number uint32, m *mark) {
+	old := t.at(number)
+	t.count(old, -1)
 	t.count(m, 1)
-	m.inGroup, m.inFamily = old.inGroup, old.inFamily
-	if from, to := (groupKey{old.Sender, old.Group}), (groupKey{m.Sender, m.Group}); from != to {
-		if from.group != 0 {
-			unlist(t, t.groups, from, old.inGroup, func(moved *mark) { moved.inGroup = old.inGroup })
+	if old.sender != m.sender {
+		if old.sender != 0 {
+			addTo(t.senders, old.sender, -1)
 		}
-		if to.group != 0 {
-			m.inGroup, t.groups[to] = int32(len(t.groups[to])), append(t.groups[to], key)
+		if m.sender != 0 {
+			addTo(t.senders, m.sender, 1)
 		}
 	}
-	if old.Family != m.Family {
-		if old.Family != 0 {
-			unlist(t, t.families, old.Family, old.inFamily, func(moved *mark) { moved.inFamily = old.inFamily })
+	m.inGroup, m.inFamily = old.inGroup, old.inFamily
+	if from, to := (groupKey{old.sender, old.group}), (groupKey{m.sender, m.group}); from != to {
+		if from.group != 0 {
+			t.at(unlist(t.groups, from, old.inGroup)).inGroup = old.inGroup
 		}
-		if m.Family != 0 {
-			m.inFamily, t.families[m.Family] = int32(len(t.families[m.Family])), append(t.families[m.Family], key)
+		if to.group != 0 {
+			m.inGroup, t.groups[to] = uint32(len(t.groups[to])), append(t.groups[to], number)
+		}
+	}
+	if old.family != m.family {
+		if old.family != 0 {
+			t.at(unlist(t.families, old.family, old.inFamily)).inFamily = old.inFamily
+		}
+		if m.family != 0 {
+			m.inFamily, t.families[m.family] = uint32(len(t.families[m.family])), append(t.families[m.family], number)
 		}
 	}
 }
 
-// count adds n to the counters of a checkpoint, if it exists.
+// count adds n to the counters of streams for a checkpoint, if it exists.
 func (t *marks) count(m *mark, n int) {
 	if m.hash == 0 {
 		return
 	}
-	t.streams += n
-	if m.EndedMs == 0 {
+	if t.streams += n; !m.ended {
 		addTo(t.active, m.slot(), n)
-	}
-	if m.Sender != 0 {
-		addTo(t.senders, m.Sender, n)
 	}
 }
 
@@ -147,25 +225,23 @@ func addTo[K comparable](counts map[K]int, key K, n int) {
 	}
 }
 
-// unlist removes position at from a list, by moving the last key there. renumber records
-// the new position in that key's mark.
-func unlist[K comparable](t *marks, lists map[K][]MarkKey, name K, at int32, renumber func(*mark)) {
+// unlist removes position at from a list by moving the last number there, which it returns.
+func unlist[K comparable](lists map[K][]uint32, name K, at uint32) (moved uint32) {
 	list := lists[name]
 	last := len(list) - 1
-	if last == 0 {
+	if list[at] = list[last]; last == 0 {
 		delete(lists, name)
-		return
+	} else {
+		lists[name] = list[:last]
 	}
-	moved := t.all[list[last]]
-	renumber(&moved)
-	t.all[list[last]], list[at] = moved, list[last]
-	lists[name] = list[:last]
+	return list[at]
 }
 
 // members returns the last limit streams of a list, which are mostly the newest.
-func (t *marks) members(list []MarkKey, limit int) (members []metricstream.Member, total int) {
-	for _, key := range list[max(0, len(list)-limit):] {
-		members = append(members, metricstream.Member{Key: key, Sender: t.all[key].Sender})
+func (t *marks) members(list []uint32, limit int) (members []metricstream.Member, total int) {
+	for _, number := range list[max(0, len(list)-limit):] {
+		m := t.at(number)
+		members = append(members, metricstream.Member{Key: m.key, Sender: m.sender})
 	}
 	return members, len(list)
 }
@@ -179,10 +255,10 @@ type markRecord struct {
 
 // list returns the marks that have not expired at a log clock, in no order.
 func (t *marks) list(clockMs int64) []markRecord {
-	list := make([]markRecord, 0, len(t.all))
-	for key, m := range t.all {
+	list := make([]markRecord, 0, t.len())
+	for m := range t.all() {
 		if !m.expired(clockMs) {
-			list = append(list, markRecord{key, m.hash, m.changedMs})
+			list = append(list, markRecord{m.key, m.hash, m.changedMs})
 		}
 	}
 	return list

@@ -199,7 +199,7 @@ func (c *pointCommit) prepareEntry(ctx context.Context) (prepared []*streamUpdat
 		for i, u := range group {
 			keys[i] = c.key(&u.points[0])
 		}
-		checkpoints, err := c.in.node.Store().Marks(ctx, keys)
+		checkpoints, err := c.in.node.Store().CurrentMarks(ctx, keys)
 		if err != nil {
 			return nil, err
 		}
@@ -228,9 +228,9 @@ func (c *pointCommit) prepareEntry(ctx context.Context) (prepared []*streamUpdat
 }
 
 // prepare computes the values that the points add after a stored checkpoint.
-func (u *streamUpdate) prepare(in *Ingester, v *validate.Validator, stored []byte, session *stream.Session) error {
+func (u *streamUpdate) prepare(in *Ingester, v *validate.Validator, stored storage.Mark, session *stream.Session) error {
 	u.reset()
-	st, err := session.Open(u.points[0].Stream, stored, u.points[0].Point)
+	st, err := session.Open(u.points[0].Stream, stored.Value, u.points[0].Point)
 	if err != nil {
 		return err
 	}
@@ -258,7 +258,7 @@ func (u *streamUpdate) prepare(in *Ingester, v *validate.Validator, stored []byt
 	if len(reports) > 0 {
 		u.batch.StreamFields.Reports = in.node.Store().NeededReports(reports)
 	}
-	u.setCheckpoints(change.Writes...)
+	u.setCheckpoints(stored, change.Writes...)
 	return nil
 }
 
@@ -319,15 +319,21 @@ func (u *streamUpdate) reject(i int, why *intake.Refusal) {
 	u.batch.CountRejected(why.Reason)
 }
 
-// setCheckpoints adds writes to the batch, or rejects it if one is too large.
-func (u *streamUpdate) setCheckpoints(writes ...stream.Write) {
+// setCheckpoints adds writes to the batch, or rejects it if one is too large. The first one
+// replaces the stream's own checkpoint, whose hash is known.
+func (u *streamUpdate) setCheckpoints(own storage.Mark, writes ...stream.Write) {
 	for i := range writes {
 		if len(writes[i].After) > storage.MaxMarkBytes {
 			u.batch.Checkpoints = nil
 			u.batch.RejectAll(errLargeCheckpoint.Reason, errLargeCheckpoint.Message)
 			return
 		}
-		u.batch.Checkpoints = append(u.batch.Checkpoints, *markOf(&writes[i]))
+		if i == 0 {
+			own.Value = writes[i].After
+			u.batch.Checkpoints = append(u.batch.Checkpoints, own)
+		} else {
+			u.batch.Checkpoints = append(u.batch.Checkpoints, *markOf(&writes[i]))
+		}
 	}
 }
 

@@ -113,9 +113,9 @@ func flattenPoints(points []intake.Point, report Report) []intake.Point {
 
 // prepareLegacy is prepare for a cluster that has not reached storage.ClusterFormat2. It
 // stores points as older members do: without resource labels, ends and senders.
-func (u *streamUpdate) prepareLegacy(in *Ingester, v *validate.Validator, stored []byte, now time.Time) error {
+func (u *streamUpdate) prepareLegacy(in *Ingester, v *validate.Validator, stored storage.Mark, now time.Time) error {
 	u.reset()
-	checkpoint := stored
+	checkpoint := stored.Value
 	for i, p := range u.points {
 		if p.End {
 			continue
@@ -135,8 +135,8 @@ func (u *streamUpdate) prepareLegacy(in *Ingester, v *validate.Validator, stored
 			checkpoint = next
 		}
 	}
-	if !bytes.Equal(checkpoint, stored) {
-		u.setCheckpoints(stream.Write{Key: u.points[0].Stream.Legacy, Before: stored, After: checkpoint})
+	if !bytes.Equal(checkpoint, stored.Value) {
+		u.setCheckpoints(stored, stream.Write{Key: stored.Key, Before: stored.Value, After: checkpoint})
 	}
 	return nil
 }
