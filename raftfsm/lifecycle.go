@@ -86,6 +86,7 @@ func (n *Node) stop(kill bool) error {
 	err = errors.Join(err, closeTransport(n.trans)) // ends the calls that Raft waits for, see silentTransport
 	n.calls.close()
 	err = errors.Join(err, n.raft.Shutdown().Error())
+	n.inbox.close()
 	return errors.Join(err, n.closeFiles(kill))
 }
 

@@ -136,6 +136,9 @@ func (l *logStore) StoreLogs(entries []*raft.Log) error {
 		l.added(entry)
 	}
 	l.mu.Unlock()
+	if l.member != nil {
+		l.member.inbox.retryNotice()
+	}
 	select {
 	case l.grown <- struct{}{}:
 	default: // one token is enough

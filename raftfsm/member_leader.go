@@ -47,6 +47,7 @@ func (n *Node) watch() {
 
 // applied is called by the state machine after it applied entries.
 func (n *Node) applied(configuration bool) {
+	n.quiet.tellEarly()
 	_, term := n.db.Applied()
 	initialised := n.isInitialised()
 	if term != n.appliedTerm || initialised != n.initialised || configuration {

@@ -56,6 +56,8 @@ type Node struct {
 	snaps  *snapshotStore
 	fsm    *fsm
 	trans  silentTransport
+	quiet  *quietTransport
+	inbox  *inbox
 	stream *transport.Layer // nil under Options.Transport
 	raft   *raft.Raft
 	clock  *quorumClock
@@ -142,6 +144,7 @@ func Open(o Options) (*Node, error) {
 		ticks: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
 		identity: identity{life: randomHex(8)}, lifecycle: lifecycle{ready: make(chan struct{})},
 	}
+	n.inbox = newInbox(n)
 	n.admission = make(chan struct{}, 1)
 	n.verify.asking = make(chan struct{}, 1)
 	n.ctx, n.cancel = context.WithCancel(context.Background())
@@ -238,17 +241,18 @@ func (n *Node) openRaft() error {
 	if n.o.machine != nil {
 		machine = n.o.machine(machine)
 	}
+	config := n.raftConfig()
+	n.quiet = &quietTransport{silentTransport: n.trans, every: config.HeartbeatTimeout / 4, peers: make(map[raft.ServerID]*told)}
 	if err := n.replay(machine); err != nil {
 		return errors.Join(err, closeTransport(n.trans))
 	}
-	config := n.raftConfig()
-	quiet := &quietTransport{silentTransport: n.trans, every: config.HeartbeatTimeout / 4, peers: make(map[raft.ServerID]*told)}
-	n.raft, err = raft.NewRaft(config, machine, n.logs, singleVoteStore{n.logs}, n.snaps, quiet)
+	n.raft, err = raft.NewRaft(config, machine, n.logs, singleVoteStore{n.logs}, n.snaps, n.quiet)
 	if err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), closeTransport(n.trans))
 	}
 	n.up.Store(true)
 	n.logs.raftRuns.Store(true)
+	n.inbox.start(trans.Consumer())
 	return nil
 }
 

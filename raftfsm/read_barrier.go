@@ -91,7 +91,17 @@ func (n *Node) proveIndex() (ReadIndex, error) {
 	if err := n.confirmLeader(term); err != nil {
 		return ReadIndex{}, err
 	}
-	return ReadIndex{Index: index, Term: term, LeaderID: n.ident.ID, ClockMs: n.db.ClockMs(), Committed: n.markAt(index)}, nil
+	return ReadIndex{Index: index, Term: term, LeaderID: n.ident.ID, ClockMs: n.db.ClockMs(), Committed: n.committedMark(index)}, nil
+}
+
+// committedMark returns the mark of an entry that this member has committed as the leader,
+// applied or not. It is zero if the log has been truncated since.
+func (n *Node) committedMark(index uint64) EntryMark {
+	var entry raft.Log
+	if n.logs.Store.GetLog(index, &entry) != nil {
+		return EntryMark{}
+	}
+	return markOf(&entry)
 }
 
 // waitTermOpen waits until the state machine has an entry of the leader's term.
@@ -192,6 +202,9 @@ func (n *Node) askIndex(ctx context.Context, read window.Read) (uint64, error) {
 	ask, cancel := context.WithTimeout(ctx, n.o.proofTimeout())
 	defer cancel()
 	r, err := n.o.Peers.ReadIndex(ask, string(addr))
+	if err == nil {
+		n.inbox.noteCommitted(r)
+	}
 	return r.Index, err
 }
 

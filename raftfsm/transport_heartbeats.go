@@ -12,7 +12,8 @@ import (
 // to do would send each follower 35 requests a second, and a request wakes two processes:
 // 20 as heartbeats, ten in a heartbeat timeout, and 15 in case the commit index has moved
 // (Config.CommitTimeout). Here there are four heartbeats in a timeout, those to all
-// followers at once, and the commit index follows one when it has moved.
+// followers at once. When the commit index has moved, it follows the next heartbeat, or
+// goes out at once if it is the first move in a heartbeat interval.
 type quietTransport struct {
 	silentTransport
 	every time.Duration // a quarter of the heartbeat timeout
@@ -28,7 +29,14 @@ type told struct {
 	last      uint64    // entry that it has in common with the leader
 	committed uint64
 	telling   bool // a request with the commit index is under way
+
+	address raft.ServerAddress        // of the last heartbeat that it accepted
+	request raft.AppendEntriesRequest // that heartbeat
+	early   time.Time                 // when tellEarly last sent it the commit index
 }
+
+// Consumer implements raft.Transport.
+func (t *quietTransport) Consumer() <-chan raft.RPC { return t.node.inbox.out }
 
 func (t *quietTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if req.PrevLogEntry > 0 || len(req.Entries) > 0 || req.LeaderCommitIndex > 0 {
@@ -37,6 +45,7 @@ func (t *quietTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, 
 			t.awaitReturn(id, req.Term)
 		} else if resp.Success {
 			t.heard(id, req)
+			t.tellEarly() // another follower may have completed the quorum already
 		}
 		return err
 	}
@@ -57,6 +66,9 @@ func (t *quietTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, 
 	err := t.silentTransport.AppendEntries(id, to, req, resp)
 	t.mu.Lock()
 	p.missed = err != nil
+	if err == nil && resp.Success {
+		p.address, p.request = to, *req
+	}
 	t.mu.Unlock()
 	if err == nil && resp.Success {
 		t.tell(id, to, req, t.node.db.Applied)
@@ -92,12 +104,36 @@ func (t *quietTransport) mayWait(id raft.ServerID, term uint64) bool {
 		slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return s.ID == id })
 }
 
+// tellEarly sends the commit index to the followers that have the entry, without waiting for
+// a heartbeat, so that their watches, tokens and stale reads follow a single write at once.
+// Each gets one such request in a heartbeat interval at most: when writes are more frequent,
+// the next append carries the index.
+func (t *quietTransport) tellEarly() {
+	n := t.node
+	if !n.up.Load() || n.raft.State() != raft.Leader {
+		return
+	}
+	term, applied := n.raft.CurrentTerm(), n.logs.Committed()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for id, p := range t.peers {
+		if p.request.Term == term && !p.missed && !p.telling && p.committed < applied && applied <= p.last && time.Since(p.early) >= t.every {
+			p.early = time.Now()
+			t.tellLocked(id, p.address, &p.request, n.db.Applied)
+		}
+	}
+}
+
 // tell sends a follower the commit index if it may not know it. It works in the
 // background, so that the next heartbeat waits neither for the store, which is locked
 // while entries are applied, nor for the follower's disk.
 func (t *quietTransport) tell(id raft.ServerID, to raft.ServerAddress, heartbeat *raft.AppendEntriesRequest, applied func() (index, term uint64)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.tellLocked(id, to, heartbeat, applied)
+}
+
+func (t *quietTransport) tellLocked(id raft.ServerID, to raft.ServerAddress, heartbeat *raft.AppendEntriesRequest, applied func() (index, term uint64)) {
 	p := t.peer(id)
 	if p.telling || p.committed >= p.last {
 		return

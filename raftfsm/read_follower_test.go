@@ -1,0 +1,57 @@
+package raftfsm
+
+import (
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// A read on a follower waits for messages, never for a timer. One follower is behind a
+// slower link, so that it learns of a commit before it has the entry.
+func TestRead_FollowerDoesNotWaitForAHeartbeat(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		followers := c.followers()
+		c.links.setRate(followers[0].addr, 100<<10)
+		time.Sleep(time.Second)
+		for _, writers := range []byte{1, 3} {
+			var wg sync.WaitGroup
+			for w := range writers {
+				wg.Go(func() {
+					for seq := uint64(1); seq <= 20; seq++ {
+						if _, err := c.send(testBatch(t, 10*writers+w, seq, "n", 1)); err != nil {
+							t.Error(err)
+							return
+						}
+						m, began := followers[seq%2], time.Now()
+						got, err := askCount(t, m.running(), window.Linearizable, time.Second)
+						if took := time.Since(began); err != nil || got < seq || took > 30*time.Millisecond {
+							t.Errorf("%d writers: read at %s = %d, %v after %v; want at least %d within 30ms", writers, m.id, got, err, took, seq)
+						}
+					}
+				})
+			}
+			wg.Wait()
+		}
+	})
+}
+
+// Watches, tokens and stale reads use the state of a follower without asking the leader.
+func TestQuiet_SingleWriteIsAppliedEverywhereAtOnce(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		followers := c.followers()
+		for seq := range uint64(5) {
+			time.Sleep(310 * time.Millisecond)
+			index := c.ingest(testBatch(t, 1, seq+1, "n", 1)).Index
+			synctest.Wait()
+			for _, m := range followers {
+				if applied, _ := m.running().db.Applied(); applied < index {
+					t.Errorf("%s has applied entry %d, want %d", m.id, applied, index)
+				}
+			}
+		}
+	})
+}

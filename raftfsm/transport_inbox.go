@@ -1,0 +1,130 @@
+package raftfsm
+
+import (
+	"context"
+	"sync"
+
+	"github.com/hashicorp/raft"
+)
+
+// A follower of hashicorp/raft learns the commit index only from the next AppendEntries
+// request, and the leader sends none when the index moves. A linearizable read right after
+// a write would wait for that request, although the leader's ReadIndex response has just
+// named the committed entry. So the follower hands its own Raft the request that the
+// leader could have sent: no entries, and that entry both as the previous one and as the
+// commit index.
+//
+// This is safe because Raft cannot tell it from a delayed request of the leader:
+//
+//   - The entry is committed, and stays so under every later leader.
+//   - Raft checks the term of the previous entry, in the goroutine that changes the log.
+//     If it matches, the logs are equal up to there. Later entries may conflict with the
+//     leader's, but they are not committed.
+//   - The request carries the term and the ID of the leader that answered. Raft ignores it
+//     once it knows a later term.
+//
+// A read still waits until the state has reached its index, so a notice that is dropped
+// only costs time.
+
+// inbox passes requests to Raft: those from the transport, and commit notices.
+type inbox struct {
+	node   *Node
+	out    chan raft.RPC
+	wake   chan struct{} // one token when the notice may be deliverable
+	cancel context.CancelFunc
+	calls  tracker
+
+	mu     sync.Mutex // guards notice
+	notice ReadIndex  // the latest that is not delivered yet; zero for none
+}
+
+func newInbox(n *Node) *inbox {
+	return &inbox{node: n, out: make(chan raft.RPC), wake: make(chan struct{}, 1), cancel: func() {}}
+}
+
+// start forwards requests until close. Raft needs them after Node.ctx has ended, too.
+func (b *inbox) start(requests <-chan raft.RPC) {
+	ctx, cancel := context.WithCancel(context.Background())
+	b.cancel = cancel
+	b.calls.start(func() {
+		for {
+			select {
+			case rpc := <-requests:
+				b.deliver(ctx, rpc)
+			case <-b.wake:
+				if req := b.takeNotice(); req != nil {
+					b.deliver(ctx, raft.RPC{Command: req, RespChan: make(chan raft.RPCResponse, 1)})
+				}
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+}
+
+func (b *inbox) close() {
+	b.cancel()
+	b.calls.close()
+}
+
+func (b *inbox) deliver(ctx context.Context, rpc raft.RPC) {
+	select {
+	case b.out <- rpc:
+	case <-ctx.Done():
+	}
+}
+
+// noteCommitted commits the entry that a leader has named, as soon as the log has it.
+// It does not block.
+func (b *inbox) noteCommitted(r ReadIndex) {
+	b.mu.Lock()
+	if r.Committed.Index > 0 && r.Committed.Index >= b.notice.Committed.Index {
+		b.notice = r
+	}
+	b.mu.Unlock()
+	b.retryNotice()
+}
+
+// retryNotice is called after each append to the log.
+func (b *inbox) retryNotice() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.notice.Committed.Index == 0 {
+		return
+	}
+	select {
+	case b.wake <- struct{}{}:
+	default:
+	}
+}
+
+// takeNotice returns the request for the pending notice, or nil. The notice stays pending
+// while the log lacks its entry, and is dropped if its sender is no longer the leader.
+func (b *inbox) takeNotice() *raft.AppendEntriesRequest {
+	n := b.node
+	b.mu.Lock()
+	r := b.notice
+	b.mu.Unlock()
+	mark := r.Committed
+	addr, leader := n.raft.LeaderWithID()
+	id, _ := splitServerID(leader)
+	wanted := mark.Index > n.raft.CommitIndex() && r.Term == n.raft.CurrentTerm() &&
+		id == r.LeaderID && leader != n.server && !n.differences.has(leader)
+	// The checksum is compared too: members that lost data can use a term twice.
+	var entry raft.Log
+	if wanted && (n.logs.Store.GetLog(mark.Index, &entry) != nil || markOf(&entry) != mark) {
+		return nil
+	}
+	b.mu.Lock()
+	if b.notice == r {
+		b.notice = ReadIndex{}
+	}
+	b.mu.Unlock()
+	if !wanted {
+		return nil
+	}
+	return &raft.AppendEntriesRequest{
+		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader), Addr: n.trans.EncodePeer(leader, addr)},
+		Term:      r.Term, PrevLogEntry: mark.Index, PrevLogTerm: mark.Term, LeaderCommitIndex: mark.Index,
+	}
+}
