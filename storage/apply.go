@@ -207,6 +207,7 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	m.changed, db.names.changed = index, index
 	m.extend(window.Span{From: start, To: start + 1})
 	db.names.addSeries(m, node)
+	db.names.nodeExtents[node].extend(start, start)
 	db.applySignal(m, node, start, rows.SignalValue)
 	db.current.add(m.number, start, node, d, start < db.live.kept.fleet[0])
 	return m

@@ -4,8 +4,6 @@ import (
 	"strings"
 	"sync"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -19,6 +17,7 @@ type catalogue struct {
 	metricNumbers map[string]*metric
 	families      map[string]*family // by name without labels
 	nodeNumbers   map[string]uint32
+	nodeExtents   []nodeExtent // by number; DB.mu guards the elements too
 
 	active activeIndex
 
@@ -86,7 +85,7 @@ func (c *catalogue) node(id string) (n uint32, isNew bool) {
 	}
 	n = uint32(len(c.nodes))
 	id = strings.Clone(id)
-	c.nodes = append(c.nodes, id)
+	c.nodes, c.nodeExtents = append(c.nodes, id), append(c.nodeExtents, noValues)
 	c.nodeNumbers[id] = n
 	return n, true
 }
@@ -179,19 +178,6 @@ func (c *catalogue) dropSeries(m *metric) {
 }
 
 func nameOf(m *metric) string { return window.Metric(m.name).Name() }
-
-// readSeries notes the series of the file. A key that names nothing is left to
-// whoever lists the metric, who finds that it is damaged.
-func (c *catalogue) readSeries(tx *bbolt.Tx) {
-	c.readExtents(tx)
-	cursor := rows.NewCursor(rows.TableSeries, tx.Bucket([]byte(rows.TableSeries)))
-	for key, _ := cursor.Seek(rows.SeriesKey{}.Append(nil)); key != nil; key, _ = cursor.Next() {
-		k, err := rows.ParseSeriesKey(key)
-		if err == nil && int(k.Metric) < len(c.metrics) && int(k.Node) < len(c.nodes) {
-			c.addSeries(c.metrics[k.Metric], k.Node)
-		}
-	}
-}
 
 // KnowsProducer reports whether a producer is remembered.
 func (db *DB) KnowsProducer(id ProducerID) bool {

@@ -28,6 +28,9 @@ type family struct {
 
 	// labels is the label index, by addressable name. It is nil below minIndexed metrics.
 	labels map[string]*labelIndex
+	// labelNames has the positions of the metrics by stored label name, and emptyLabels those
+	// with an empty value by addressable name. They serve listings, and exist with labels.
+	labelNames, emptyLabels map[string][]uint32
 	// coarsened are the metrics that have coarsened spans, had some, or are about to.
 	coarsened []*metric
 }
@@ -38,6 +41,8 @@ func (m *metric) text() window.Metric {
 }
 
 func byNumber(a, b *metric) int { return cmp.Compare(a.number, b.number) }
+
+func byText(a, b *metric) int { return strings.Compare(a.name, b.name) }
 
 // index adds a new metric to its family.
 func (c *catalogue) index(m *metric) {
@@ -161,7 +166,8 @@ func (m *metric) noteCoarsened() {
 
 // readExtents sets the extents of the metrics from the file. The records have been read
 // before. A metric whose record fails now is selected by every query, which reports it.
-func (c *catalogue) readExtents(tx *bbolt.Tx) {
+// It returns the number of series that the records count.
+func (c *catalogue) readExtents(tx *bbolt.Tx) (series int) {
 	s, stateErr := readState(tx)
 	for _, m := range c.metrics {
 		row, err := readMetricRow(tx, m.number)
@@ -169,6 +175,7 @@ func (c *catalogue) readExtents(tx *bbolt.Tx) {
 			m.extend(everything)
 			continue
 		}
+		series += int(row.Nodes)
 		if row.Count > 0 {
 			m.extend(window.Span{From: row.First, To: row.Last + 1})
 		}
@@ -179,8 +186,11 @@ func (c *catalogue) readExtents(tx *bbolt.Tx) {
 	// The counters do not include the rows that a quarantine or release has yet to move.
 	for _, r := range s.removals {
 		if r.moves && int(r.into) < len(c.metrics) {
-			c.metrics[r.into].extend(window.Span{From: r.span.From, To: min(r.span.To, r.until)})
+			span := window.Span{From: r.span.From, To: min(r.span.To, r.until)}
+			c.metrics[r.into].extend(span)
 			c.metrics[r.into].unseenNodes = true
+			c.extendNodes(r.set, span)
 		}
 	}
+	return series
 }

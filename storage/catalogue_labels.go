@@ -26,15 +26,17 @@ type labelIndex struct {
 // addressableLabels returns the labels of a metric under every name by which a selector
 // can refer to them: a resource label also without its prefix, unless an ordinary label
 // has that name.
-func addressableLabels(m window.Metric) []window.Label {
-	labels := m.Labels()
+func addressableLabels(m window.Metric) []window.Label { return withShortNames(m.Labels()) }
+
+// withShortNames appends to the labels of a metric what addressableLabels adds.
+func withShortNames(labels []window.Label) []window.Label {
 	for _, l := range labels {
 		short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix)
 		if ok && !slices.ContainsFunc(labels, func(o window.Label) bool { return o.Name == short }) {
 			labels = append(labels, window.Label{Name: short, Value: l.Value})
 		}
 	}
-	return slices.DeleteFunc(labels, func(l window.Label) bool { return l.Value == "" })
+	return labels
 }
 
 // indexLabels adds the metrics that are not in the label index yet. DB.mu is held.
@@ -45,9 +47,18 @@ func (f *family) indexLabels() {
 	next := len(f.metrics) - 1
 	if f.labels == nil {
 		f.labels, next = make(map[string]*labelIndex), 0
+		f.labelNames, f.emptyLabels = make(map[string][]uint32), make(map[string][]uint32)
 	}
 	for ; next < len(f.metrics); next++ {
-		for _, l := range addressableLabels(f.metrics[next].text()) {
+		labels := f.metrics[next].text().Labels()
+		for _, l := range labels {
+			f.labelNames[l.Name] = append(f.labelNames[l.Name], uint32(next))
+		}
+		for _, l := range withShortNames(labels) {
+			if l.Value == "" {
+				f.emptyLabels[l.Name] = append(f.emptyLabels[l.Name], uint32(next))
+				continue
+			}
 			index := f.labels[l.Name]
 			if index == nil {
 				index = &labelIndex{numbers: make(map[string]int)}
@@ -71,7 +82,7 @@ func (x *labelIndex) add(value string, position uint32) {
 
 // labelFilter is a condition of a selector, evaluated for each value of its label.
 type labelFilter struct {
-	window.Condition
+	LabelCondition
 	index *labelIndex // nil if no metric has the label
 	// absent is the result for the metrics without the label, and exceptions are the
 	// numbers of the values with the opposite result.
@@ -83,9 +94,14 @@ type labelFilter struct {
 // those that every metric meets, as the "All" of a dashboard variable does. The filters
 // hold for the metrics that the family had when the call began.
 func (db *DB) labelFilters(ctx context.Context, f *family, sel window.Selector) ([]labelFilter, error) {
+	return filterLabels(ctx, db, f, sel.Conditions())
+}
+
+// filterLabels is labelFilters for conditions of any type.
+func filterLabels[C LabelCondition](ctx context.Context, db *DB, f *family, conditions []C) ([]labelFilter, error) {
 	var filters []labelFilter
-	for _, c := range sel.Conditions() {
-		filter := labelFilter{Condition: c, absent: c.Match("")}
+	for _, c := range conditions {
+		filter := labelFilter{LabelCondition: c, absent: c.Match("")}
 		var values []string // to be matched without the lock: a pattern may be slow
 		var distinct int
 		var onAll bool

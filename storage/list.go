@@ -16,13 +16,27 @@ import (
 // that the list shows. The counters include expired values and their nodes. It reads
 // counters and the head, no sketch.
 func (db *DB) Metrics(ctx context.Context) ([]MetricInfo, uint64, error) {
-	return db.listMetrics(ctx, func(window.Metric) bool { return true })
+	return db.listMetrics(ctx, Filter{}, (*lister).matchingMetrics)
 }
 
 // MetricsOf is Metrics of those that a selector selects; with none of them the list
 // is empty.
 func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo, uint64, error) {
-	return db.listMetrics(ctx, sel.Match)
+	f := Filter{Names: []string{sel.Name()}}
+	text, closed := sel.Metric()
+	if !closed {
+		for _, c := range sel.Conditions() {
+			f.Labels = append(f.Labels, c)
+		}
+		return db.listMetrics(ctx, f, (*lister).matchingMetrics)
+	}
+	return db.listMetrics(ctx, f, func(l *lister) ([]*metric, error) {
+		db.mu.RLock()
+		metrics := l.names.variants("", text)
+		db.mu.RUnlock()
+		slices.SortFunc(metrics, byText)
+		return slices.DeleteFunc(metrics, func(m *metric) bool { return !l.visible.includes(m) }), nil
+	})
 }
 
 // FirstMetrics is Metrics of the first by name, so many at most, and says how many there
@@ -53,39 +67,41 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 			chosen = chosen[:min(len(chosen), most)]
 		}
 	}
-	first, _, err = db.listMetrics(ctx, func(m window.Metric) bool {
-		_, ok := slices.BinarySearch(chosen, string(m))
-		return ok
+	first, _, err = db.listMetrics(ctx, Filter{}, func(l *lister) (metrics []*metric, _ error) {
+		db.mu.RLock()
+		defer db.mu.RUnlock()
+		for _, name := range chosen {
+			if m := l.names.metricNumbers[name]; m != nil { // a snapshot may have replaced the catalogue
+				metrics = append(metrics, m)
+			}
+		}
+		return metrics, nil
 	})
 	return first, all, err
 }
 
-func (db *DB) listMetrics(ctx context.Context, match func(window.Metric) bool) ([]MetricInfo, uint64, error) {
-	v, err := db.begin(ctx, nil)
-	if err != nil {
-		return nil, 0, err
-	}
-	defer v.close()
-	var infos []MetricInfo
-	visible := visibilityOf(ctx)
-	err = fileops.Guard(func() error {
-		for _, m := range v.metrics {
-			if err := v.alive(ctx); err != nil {
+// listMetrics returns the counters of those of the chosen metrics that have unexpired rows.
+func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*lister) ([]*metric, error)) (infos []MetricInfo, index uint64, err error) {
+	err = db.list(ctx, f, func(l *lister) error {
+		index = l.index
+		metrics, err := choose(l)
+		if err != nil {
+			return err
+		}
+		for _, m := range metrics {
+			if err := l.alive(ctx); err != nil {
 				return err
 			}
-			if m.shadow || !match(window.Metric(m.name)) || !visible.includes(m) {
-				continue
-			}
-			row, err := v.metricRow(m)
+			row, err := l.metricRow(m)
 			if err != nil {
 				return err
 			}
-			if row.Count == 0 || row.Last < v.shown.oldestKept(true) {
+			if row.Count == 0 || row.Last < l.shown.oldestKept(true) {
 				continue // deleted, expired, or named by an entry after this view
 			}
 			infos = append(infos, MetricInfo{
 				Metric: window.Metric(m.name), Nodes: int(row.Nodes), Count: row.Count,
-				Span: row.Span(v.cluster.Tiers.Base()), Buckets: row.Buckets,
+				Span: row.Span(l.cluster.Tiers.Base()), Buckets: row.Buckets,
 			})
 		}
 		return nil
@@ -93,11 +109,10 @@ func (db *DB) listMetrics(ctx context.Context, match func(window.Metric) bool) (
 	if err != nil {
 		return nil, 0, err
 	}
-	slices.SortFunc(infos, func(a, b MetricInfo) int { return strings.Compare(string(a.Metric), string(b.Metric)) })
-	return infos, v.index, nil
+	return infos, index, nil
 }
 
-// rows.MetricRow returns the counters of a metric, those of the head included.
+// metricRow returns the counters of a metric, those of the head included.
 func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 	row, err := v.fileRow(m)
 	if err != nil {

@@ -99,18 +99,18 @@ func (s *search) extent(t *target, all *rows.Counters) error {
 }
 
 // extentOfFew looks the chosen nodes up one by one.
-func (s *search) extentOfFew(t *target, chosen []uint32, add func(uint32, rows.Counters)) error {
-	series := rows.NewCursor(rows.TableSeries, s.table(rows.TableSeries))
+func (v *view) extentOfFew(t *target, chosen []uint32, add func(uint32, rows.Counters)) error {
+	series := rows.NewCursor(rows.TableSeries, v.table(rows.TableSeries))
 	for _, node := range chosen {
 		key := rows.SeriesKey{Metric: t.metric.number, Node: node}.Append(nil)
 		value := series.Get(key)
 		if value == nil && series.Err == nil {
 			continue
 		}
-		_, c, err := rows.ParseSeries(key, value, uint32(len(s.nodes)))
+		_, c, err := rows.ParseSeries(key, value, uint32(len(v.nodes)))
 		err = cmp.Or(series.Err, err)
 		if err != nil {
-			return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, s.nodes[node]), err)
+			return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes[node]), err)
 		}
 		add(node, c)
 	}

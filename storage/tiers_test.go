@@ -269,10 +269,12 @@ func (m *tierMachine) run() {
 		"aside":   func(*rapid.T) { m.quarantine(true) },
 		"query":   func(*rapid.T) { m.query() },
 		"ask":     func(*rapid.T) { m.query() },
+		"list":    func(*rapid.T) { m.checkListings() },
 		"":        func(*rapid.T) {},
 	})
 	m.checkRows()
 	m.checkLists()
+	m.checkListings()
 	m.checkLiveness()
 	m.checkHash()
 }

@@ -1,0 +1,79 @@
+package storage
+
+import (
+	"math/bits"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// nodeExtent bounds the starts of the base buckets in which a node has values, of any
+// metric or shadow. Like the extent of a metric, it only grows while the file is open.
+type nodeExtent struct{ first, last int64 }
+
+// noValues is the extent of a new node.
+var noValues = nodeExtent{window.MaxTime, window.MinTime}
+
+func (e *nodeExtent) extend(first, last int64) {
+	e.first, e.last = min(e.first, first), max(e.last, last)
+}
+
+// readSeries sets the extents of the metrics and nodes, and the nodes of each metric, from
+// the file. If a record is damaged or missing, nothing is ruled out for any node, so that
+// the reader of the metric finds the damage.
+func (c *catalogue) readSeries(tx *bbolt.Tx) {
+	missing := c.readExtents(tx)
+	cursor := rows.NewCursor(rows.TableSeries, tx.Bucket([]byte(rows.TableSeries)))
+	for key, value := cursor.Seek(rows.SeriesKey{}.Append(nil)); key != nil; key, value = cursor.Next() {
+		k, counters, err := rows.ParseSeries(key, value, uint32(len(c.nodes)))
+		if err == nil && int(k.Metric) < len(c.metrics) {
+			c.addSeries(c.metrics[k.Metric], k.Node)
+			c.nodeExtents[k.Node].extend(counters.First, counters.Last)
+			missing--
+		}
+	}
+	if missing != 0 {
+		c.extendNodes(nil, everything)
+		for _, m := range c.metrics {
+			m.unseenNodes = true
+		}
+	}
+}
+
+// extendNodes adds a span to the extents of an encoded set of nodes. An empty or damaged
+// set stands for all nodes.
+func (c *catalogue) extendNodes(set []byte, span window.Span) {
+	if nodes, err := rows.AppendNumbers(nil, set, uint32(len(c.nodes))); err == nil && len(nodes) > 0 {
+		for _, n := range nodes {
+			c.nodeExtents[n].extend(span.From, span.To-1)
+		}
+		return
+	}
+	for n := range c.nodeExtents {
+		c.nodeExtents[n].extend(span.From, span.To-1)
+	}
+}
+
+// remove takes a node out of the set. A set without nodes has the length 0.
+func (s nodeSet64) remove(node uint32) {
+	if word := s[node/64] &^ (1 << (node % 64)); word != 0 {
+		s[node/64] = word
+	} else {
+		delete(s, node/64)
+	}
+}
+
+// appendCommon appends the nodes that are in both sets, in no order.
+func (s nodeSet64) appendCommon(nodes []uint32, other nodeSet64) []uint32 {
+	if len(other) < len(s) {
+		s, other = other, s
+	}
+	for i, word := range s {
+		for word &= other[i]; word != 0; word &= word - 1 {
+			nodes = append(nodes, i*64+uint32(bits.TrailingZeros64(word)))
+		}
+	}
+	return nodes
+}

@@ -1,0 +1,517 @@
+package storage
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The listings in this file answer with a few strings about many metrics, so they must not
+// read the counters of each. The catalogue in memory only grows: it knows everything that
+// a view has, and also what was deleted, has expired or came later. So it proposes
+// candidates, and each string is listed once the counters in the view confirm one metric
+// that has it, its witness. The newest metrics are tried first.
+
+// Filter selects the metrics and nodes of a listing. The zero Filter selects all that have
+// values, have not expired and are visible in the context.
+type Filter struct {
+	// Names are the names of the metrics, without labels. Nil selects all.
+	Names []string
+	// Labels are conditions that a metric must all meet.
+	Labels []LabelCondition
+	// Node selects nodes by id, and with them the metrics that have such a node. Nil
+	// selects all.
+	Node func(id string) bool
+	// Span selects the metrics and nodes whose time from the first to the last bucket
+	// overlaps it. The zero Span is all time. It must not be relative.
+	Span window.Span
+}
+
+// LabelCondition is a condition on one label. window.Condition implements it, and
+// documents the methods.
+type LabelCondition interface {
+	Label() string
+	Equals() (value string, ok bool)
+	Match(value string) bool
+}
+
+// Series is a metric of one node.
+type Series struct {
+	Metric window.Metric
+	Node   string
+}
+
+// Names returns the names of the selected metrics, each with the sorted units that these
+// state.
+func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) {
+	names := make(map[string][]string)
+	err := db.eachFamily(ctx, f, func(l *familyLister) error {
+		units := make(map[string]bool)
+		err := l.collect(l.valuePostings(window.UnitLabel), units)
+		listed := len(units) > 0
+		if err == nil && !listed {
+			listed, err = l.hasWitness(len(l.metrics), func(i int) int { return i })
+		}
+		if delete(units, ""); listed {
+			names[nameOf(l.metrics[0])] = slices.Sorted(maps.Keys(units))
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return names, nil
+}
+
+// LabelNames returns the sorted names of the labels of the selected metrics. Resource
+// labels have their prefix.
+func (db *DB) LabelNames(ctx context.Context, f Filter) ([]string, error) {
+	return db.distinct(ctx, f, (*familyLister).namePostings)
+}
+
+// LabelValues returns the sorted values of a label in the selected metrics that have it.
+// As in a selector, the label may stand for a resource label.
+func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string, error) {
+	return db.distinct(ctx, f, func(l *familyLister) []posting { return l.valuePostings(label) })
+}
+
+// NodeIDs returns the sorted ids of the selected nodes that have unexpired rows of a
+// selected metric.
+func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
+	var ids []string
+	err := db.eachFamily(ctx, f, func(l *familyLister) error {
+		for p := len(l.metrics) - 1; p >= 0 && len(l.wantedNodes()) > 0; p-- {
+			if !l.matches(p) {
+				continue
+			}
+			nodes, err := l.nodesOf(l.metrics[p])
+			if err != nil {
+				return err
+			}
+			for _, n := range nodes {
+				ids = append(ids, l.nodes[n])
+				l.wanted.remove(n) // it needs no other witness
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(ids)
+	return ids, nil
+}
+
+// FirstSeries returns the selected series that have unexpired rows, sorted by metric and
+// node, and at most limit of them.
+func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, error) {
+	var series []Series
+	err := db.list(ctx, f, func(l *lister) error {
+		metrics, err := l.matchingMetrics()
+		if err != nil {
+			return err
+		}
+		for _, m := range metrics {
+			if len(series) >= limit {
+				break
+			}
+			nodes, err := l.nodesOf(m)
+			if err != nil {
+				return err
+			}
+			ids := make([]string, len(nodes))
+			for i, n := range nodes {
+				ids[i] = l.nodes[n]
+			}
+			slices.Sort(ids)
+			for _, id := range ids[:min(len(ids), limit-len(series))] {
+				series = append(series, Series{m.text(), id})
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return series, nil
+}
+
+// distinct returns the sorted keys of the postings that have a witness.
+func (db *DB) distinct(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
+	found := make(map[string]bool)
+	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collect(postings(l), found) }); err != nil {
+		return nil, err
+	}
+	return slices.Sorted(maps.Keys(found)), nil
+}
+
+// lister evaluates a filter on one view.
+type lister struct {
+	*view
+	ctx     context.Context
+	filter  Filter
+	visible visibility
+
+	wanted nodeSet64    // see wantedNodes
+	tested rows.NodeSet // against the node condition
+	steps  int          // see tick
+}
+
+// tick counts a step of the work, and returns now and then whether the listing has to stop.
+func (l *lister) tick() error {
+	if l.steps++; l.steps%checkEvery != 0 {
+		return nil
+	}
+	return l.alive(l.ctx)
+}
+
+// list calls fn with a lister for a new view.
+func (db *DB) list(ctx context.Context, f Filter, fn func(*lister) error) error {
+	v, err := db.begin(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer v.close()
+	if f.Span.IsAll() {
+		f.Span = everything
+	}
+	l := &lister{view: v, ctx: ctx, filter: f, visible: visibilityOf(ctx)}
+	return fileops.Guard(func() error { return fn(l) })
+}
+
+// eachFamily is lister.eachFamily for a new view.
+func (db *DB) eachFamily(ctx context.Context, f Filter, fn func(*familyLister) error) error {
+	return db.list(ctx, f, func(l *lister) error { return l.eachFamily(fn) })
+}
+
+// selects reports whether the filter selects a first and a last bucket, given by their
+// starts, of rows of the fleet or of a node.
+func (l *lister) selects(first, last int64, fleet bool) bool {
+	span := l.filter.Span
+	return first < span.To && last+int64(l.cluster.Tiers.Base()) > span.From && last >= l.shown.oldestKept(fleet)
+}
+
+// maySelect is false only if the extent of a metric rules it out. DB.mu is held.
+func (l *lister) maySelect(m *metric) bool {
+	return !m.extent.Empty() && l.selects(m.extent.From, m.extent.To-1, true)
+}
+
+// confirm reports whether the counters of a metric meet the span and the node condition.
+func (l *lister) confirm(m *metric) (bool, error) {
+	if l.filter.Node != nil {
+		nodes, err := l.nodesOf(m)
+		return len(nodes) > 0, err
+	}
+	row, err := l.fileRow(m)
+	if err != nil {
+		return false, err
+	}
+	c := row.Counters
+	if c.Count == 0 || !l.selects(c.First, c.Last, true) { // the head can only widen them
+		for _, cell := range l.cells(m.number) {
+			c.Add(1, cell.start, true)
+		}
+	}
+	return c.Count > 0 && l.selects(c.First, c.Last, true), l.tick()
+}
+
+// wantedNodes returns the nodes that may still be listed: at first those whose extent does
+// not rule them out. Nodes are removed when they turn out not to match.
+func (l *lister) wantedNodes() nodeSet64 {
+	if l.wanted != nil {
+		return l.wanted
+	}
+	l.wanted = make(nodeSet64)
+	widest := l.cluster.Tiers[len(l.cluster.Tiers)-1].Width
+	l.db.mu.RLock()
+	defer l.db.mu.RUnlock()
+	for n, e := range l.names.nodeExtents[:len(l.nodes)] {
+		// A quarantine moves a row with the start of its bucket, in any tier.
+		if e != noValues && l.selects(e.first-int64(widest), e.last, false) {
+			l.wanted.add(uint32(n))
+		}
+	}
+	return l.wanted
+}
+
+// wants reports whether a node is wanted and meets the node condition, which is evaluated
+// once for each node.
+func (l *lister) wants(node uint32) bool {
+	if !l.wanted.has(node) {
+		return false
+	}
+	if l.filter.Node != nil && l.tested.Add(node) && !l.filter.Node(l.nodes[node]) {
+		l.wanted.remove(node)
+		return false
+	}
+	return true
+}
+
+// nodesOf returns, ascending, the wanted nodes whose counters in a metric meet the span.
+func (l *lister) nodesOf(m *metric) ([]uint32, error) {
+	wanted := l.wantedNodes()
+	var nodes []uint32
+	l.db.mu.RLock()
+	selectable, unseen := l.maySelect(m), m.unseenNodes
+	if selectable && !unseen {
+		nodes = m.seen.appendCommon(nil, wanted)
+	}
+	l.db.mu.RUnlock()
+	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.wants(n) })
+	if err := l.tick(); err != nil || !selectable || !unseen && len(nodes) == 0 {
+		return nil, err
+	}
+	t, err := l.target(m)
+	if err != nil {
+		return nil, err
+	}
+	counters := make(map[uint32]rows.Counters, len(nodes))
+	add := func(node uint32, c rows.Counters) {
+		if l.wants(node) {
+			counters[node] = c
+		}
+	}
+	if unseen {
+		err = l.eachSeries(l.ctx, m, add)
+	} else {
+		slices.Sort(nodes)
+		err = l.extentOfFew(t, nodes, add)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, cell := range t.cells {
+		for _, d := range cell.deltas {
+			if l.wants(d.node) {
+				c := counters[d.node]
+				c.Add(d.count, cell.start, true)
+				counters[d.node] = c
+			}
+		}
+	}
+	maps.DeleteFunc(counters, func(_ uint32, c rows.Counters) bool { return c.Count == 0 || !l.selects(c.First, c.Last, false) })
+	return slices.Sorted(maps.Keys(counters)), nil
+}
+
+// matchingMetrics returns, sorted by text, the visible metrics that have the names and
+// labels of the filter.
+func (l *lister) matchingMetrics() ([]*metric, error) {
+	var metrics []*metric
+	err := l.eachFamily(func(f *familyLister) error {
+		for p, m := range f.metrics {
+			if f.matches(p) {
+				metrics = append(metrics, m)
+			}
+		}
+		return nil
+	})
+	slices.SortFunc(metrics, byText)
+	return metrics, err
+}
+
+// familyLister is a lister for the metrics of one name.
+type familyLister struct {
+	*lister
+	family  *family
+	metrics []*metric // of the family when the view was taken, or later
+	indexed bool      // whether it had a label index then
+
+	// passed has a bit for each position whose metric meets the label conditions. It is nil
+	// if all do.
+	passed []uint64
+	// confirmed holds the results of confirm, by position.
+	confirmed map[int]bool
+}
+
+// eachFamily calls fn for the families that have a name of the filter, in no order.
+func (l *lister) eachFamily(fn func(*familyLister) error) error {
+	var families []familyLister
+	add := func(f *family) {
+		if f != nil && !f.metrics[0].shadow {
+			families = append(families, familyLister{lister: l, family: f, metrics: slices.Clip(f.metrics), indexed: f.labels != nil})
+		}
+	}
+	names := slices.Compact(slices.Sorted(slices.Values(l.filter.Names)))
+	l.db.mu.RLock()
+	if l.filter.Names == nil {
+		for _, f := range l.names.families {
+			add(f)
+		}
+	}
+	for _, name := range names {
+		add(l.names.families[name])
+	}
+	l.db.mu.RUnlock()
+	for _, f := range families {
+		if err := l.tick(); err != nil {
+			return err
+		}
+		if l.visible.byName && !l.visible.includes(f.metrics[0]) {
+			continue
+		}
+		if some, err := f.matchLabels(); err != nil {
+			return err
+		} else if !some {
+			continue
+		}
+		if err := fn(&f); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// matchLabels sets l.passed, and reports whether any metric has passed.
+func (l *familyLister) matchLabels() (some bool, err error) {
+	conditions := l.filter.Labels
+	if len(conditions) == 0 {
+		return true, nil
+	}
+	pass := func(p int) bool {
+		if !some {
+			some, l.passed = true, make([]uint64, (len(l.metrics)+63)/64)
+		}
+		l.passed[p/64] |= 1 << (p % 64)
+		return true
+	}
+	if !l.indexed {
+		for p, m := range l.metrics {
+			labels := addressableLabels(m.text())
+			if !slices.ContainsFunc(conditions, func(c LabelCondition) bool {
+				value, _ := labelValue(labels, c.Label())
+				return !c.Match(value)
+			}) {
+				pass(p)
+			}
+		}
+		return some, nil
+	}
+	filters, err := filterLabels(l.ctx, l.db, l.family, conditions)
+	if err != nil || len(filters) == 0 {
+		return true, err
+	}
+	l.db.mu.RLock()
+	positions := matchingPositions(filters, len(l.metrics))
+	l.db.mu.RUnlock()
+	positions(pass)
+	return some, nil
+}
+
+func labelValue(labels []window.Label, name string) (value string, ok bool) {
+	for _, l := range labels {
+		if l.Name == name {
+			return l.Value, true
+		}
+	}
+	return "", false
+}
+
+// hasPassed reports whether the metric at a position meets the label conditions.
+func (l *familyLister) hasPassed(p int) bool {
+	return p < len(l.metrics) && (l.passed == nil || l.passed[p/64]&(1<<(p%64)) != 0)
+}
+
+// matches reports whether the metric at a position meets the label conditions and is
+// visible. DB.mu is not held.
+func (l *familyLister) matches(p int) bool {
+	return l.hasPassed(p) && (l.visible.byName || l.visible.includes(l.metrics[p]))
+}
+
+// posting is a label name or value, with the ascending positions of metrics that have it.
+type posting struct {
+	key       string
+	positions []uint32
+}
+
+// namePostings returns the postings of the stored label names. A key may repeat.
+func (l *familyLister) namePostings() (postings []posting) {
+	if !l.indexed {
+		for p, m := range l.metrics {
+			positions := []uint32{uint32(p)}
+			for _, label := range m.text().Labels() {
+				postings = append(postings, posting{label.Name, positions})
+			}
+		}
+		return postings
+	}
+	l.db.mu.RLock()
+	defer l.db.mu.RUnlock()
+	for name, positions := range l.family.labelNames {
+		postings = append(postings, posting{name, positions})
+	}
+	return postings
+}
+
+// valuePostings returns the postings of the values of a label. A key may repeat.
+func (l *familyLister) valuePostings(label string) (postings []posting) {
+	if !l.indexed {
+		for p, m := range l.metrics {
+			if value, ok := labelValue(addressableLabels(m.text()), label); ok {
+				postings = append(postings, posting{value, []uint32{uint32(p)}})
+			}
+		}
+		return postings
+	}
+	l.db.mu.RLock()
+	defer l.db.mu.RUnlock()
+	if index := l.family.labels[label]; index != nil {
+		postings = make([]posting, len(index.values), len(index.values)+1)
+		for n, value := range index.values {
+			postings[n] = posting{value, index.postings[n]}
+		}
+	}
+	return append(postings, posting{"", l.family.emptyLabels[label]})
+}
+
+// collect adds the keys of the postings that have a witness to found.
+func (l *familyLister) collect(postings []posting, found map[string]bool) error {
+	for _, p := range postings {
+		if found[p.key] {
+			continue
+		}
+		ok, err := l.hasWitness(len(p.positions), func(i int) int { return int(p.positions[i]) })
+		if err != nil {
+			return err
+		}
+		if ok {
+			found[p.key] = true
+		}
+	}
+	return nil
+}
+
+// hasWitness reports whether the filter selects the metric at one of n ascending positions.
+func (l *familyLister) hasWitness(n int, position func(int) int) (bool, error) {
+	for i := n - 1; i >= 0; i-- {
+		l.db.mu.RLock()
+		for ; i >= 0; i-- {
+			if p := position(i); l.hasPassed(p) && l.maySelect(l.metrics[p]) {
+				break
+			}
+		}
+		l.db.mu.RUnlock()
+		if i < 0 || !l.matches(position(i)) {
+			continue
+		}
+		p := position(i)
+		ok, known := l.confirmed[p]
+		if !known {
+			var err error
+			if ok, err = l.confirm(l.metrics[p]); err != nil {
+				return false, err
+			}
+			if l.confirmed == nil {
+				l.confirmed = make(map[int]bool)
+			}
+			l.confirmed[p] = ok
+		}
+		if ok {
+			return true, nil
+		}
+	}
+	return false, nil
+}

@@ -1,0 +1,208 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// bruteLists is what the listings must return, computed from the counters of all metrics.
+type bruteLists struct {
+	Names              map[string][]string
+	Labels, Values, ID []string
+	Series             []Series
+}
+
+// bruteForce evaluates a filter on each visible metric and each of its nodes.
+func bruteForce(ctx context.Context, db *DB, f Filter, label string) (bruteLists, error) {
+	want := bruteLists{Names: map[string][]string{}}
+	infos, _, err := db.Metrics(ctx)
+	if err != nil {
+		return want, err
+	}
+	within := func(s window.Span) bool { return f.Span.IsAll() || s.Overlaps(f.Span) }
+	for _, info := range infos {
+		m := info.Metric
+		if f.Names != nil && !slices.Contains(f.Names, m.Name()) || !within(info.Span) ||
+			slices.ContainsFunc(f.Labels, func(c LabelCondition) bool { return !c.Match(m.Group([]string{c.Label()})[0].Value) }) {
+			continue
+		}
+		nodes, _, err := db.Nodes(Visible(ctx, func(other window.Metric) bool { return other == m }), m) // without its variants
+		if err != nil && !errors.Is(err, window.ErrUnknownMetric) {
+			return want, err
+		}
+		nodes = slices.DeleteFunc(nodes, func(n NodeInfo) bool { return !within(n.Span) || f.Node != nil && !f.Node(n.Node) })
+		if f.Node != nil && len(nodes) == 0 {
+			continue
+		}
+		for _, n := range nodes {
+			want.ID, want.Series = append(want.ID, n.Node), append(want.Series, Series{m, n.Node})
+		}
+		units := want.Names[m.Name()]
+		if m.Unit() != "" {
+			units = append(units, m.Unit())
+		}
+		want.Names[m.Name()] = sortedSet(units)
+		for _, l := range m.Labels() {
+			want.Labels = append(want.Labels, l.Name)
+			if l.Name == label || l.Name == window.ResourcePrefix+label {
+				want.Values = append(want.Values, m.Group([]string{label})[0].Value)
+			}
+		}
+	}
+	want.Labels, want.Values, want.ID = sortedSet(want.Labels), sortedSet(want.Values), sortedSet(want.ID)
+	return want, nil
+}
+
+func sortedSet(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
+
+// compareListings compares all listings for a random filter with brute force. The spans
+// begin and end at or beside one of the times.
+func compareListings(db *DB, random *rand.Rand, selectors []string, times []int64) error {
+	ctx := context.Background()
+	switch random.IntN(6) {
+	case 0:
+		ctx = VisibleNames(ctx, func(name string) bool { return name == "m" })
+	case 1:
+		ctx = Visible(ctx, func(m window.Metric) bool { return len(m)%2 == 0 })
+	}
+	sel := selectorOf(window.Metric(selectors[random.IntN(len(selectors))]))
+	f := Filter{Names: [][]string{nil, nil, {"m"}, {"n", "m", "o", "n"}, {}}[random.IntN(5)]}
+	if _, closed := sel.Metric(); !closed {
+		for _, c := range sel.Conditions() {
+			f.Labels = append(f.Labels, c)
+		}
+	}
+	if prefix := []string{"", "", "a", "node-"}[random.IntN(4)]; prefix != "" {
+		f.Node = func(id string) bool { return strings.HasPrefix(id, prefix) }
+	}
+	if random.IntN(4) > 0 {
+		near := func() int64 {
+			return times[random.IntN(len(times))] + []int64{-3600, -60, -1, 0, 1, 9, 10, 60}[random.IntN(8)]
+		}
+		a, b := near(), near()
+		if random.IntN(2) == 0 {
+			b = a
+		}
+		f.Span = window.Span{From: min(a, b), To: max(a, b) + 1}
+	}
+	label, limit := []string{"a", "b", "job", "__res_job", "unit", "none"}[random.IntN(6)], []int{0, 3, 1000, 1000}[random.IntN(4)]
+	want, err := bruteForce(ctx, db, f, label)
+	want.Series = append([]Series(nil), want.Series[:min(limit, len(want.Series))]...)
+	var got bruteLists
+	var errs [5]error
+	got.Names, errs[0] = db.Names(ctx, f)
+	got.Labels, errs[1] = db.LabelNames(ctx, f)
+	got.Values, errs[2] = db.LabelValues(ctx, f, label)
+	got.ID, errs[3] = db.NodeIDs(ctx, f)
+	got.Series, errs[4] = db.FirstSeries(ctx, f, limit)
+	if err = errors.Join(append(errs[:], err)...); err != nil {
+		return err
+	}
+	if !reflect.DeepEqual(got, want) {
+		return fmt.Errorf("listings of names %q, labels of %s, span %v, node condition %v, label %s, limit %d\n got %q\nwant %q",
+			f.Names, sel, f.Span, f.Node != nil, label, limit, got, want)
+	}
+	all, _, err := db.Metrics(ctx)
+	some, _, errOf := db.MetricsOf(ctx, sel)
+	if all = slices.DeleteFunc(all, func(m MetricInfo) bool { return !sel.Match(m.Metric) }); !slices.Equal(some, all) {
+		return fmt.Errorf("MetricsOf(%s) = %v, want %v", sel, some, all)
+	}
+	return errors.Join(err, errOf)
+}
+
+var listSelectors = []string{
+	"m", "n", `m{a="1"}`, `m{job="x"}`, "m{*}", "m{*}", "o{*}", `m{a="1",*}`, `m{a="",*}`, `m{a=~".+"}`, `m{a!="1",b=~"x|y"}`, `m{b!~"x"}`,
+	`m{a="3",*}`, `m{job!="x"}`, `m{__res_job="",*}`, `m{unit="s",*}`,
+}
+
+// checkListings compares the listings that use the catalogue's index with brute force.
+func (m *tierMachine) checkListings() {
+	times := map[int64]bool{m.clockMs / 1000: true}
+	for _, f := range m.facts {
+		times[f.start] = true
+	}
+	random := rand.New(rand.NewPCG(m.index, 0))
+	for range 4 {
+		if err := compareListings(m.db, random, listSelectors, slices.Sorted(maps.Keys(times))); err != nil {
+			m.t.Fatal(err)
+		}
+	}
+}
+
+// randomMetric returns one of a few hundred metrics. Most have the name m, so that it has a
+// label index. Values may be empty, and an ordinary label may hide a resource label.
+func randomMetric(t *testing.T, random *rand.Rand) string {
+	t.Helper()
+	var labels []window.Label
+	for _, name := range []string{"a", "b", "job", "__res_job", window.UnitLabel} {
+		if random.IntN(3) == 0 {
+			labels = append(labels, window.Label{Name: name, Value: []string{"", "1", "x", "y", "s"}[random.IntN(5)]})
+		}
+	}
+	m, err := window.NewMetric([]string{"m", "m", "m", "m", "m", "m", "m", "n"}[random.IntN(8)], labels...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(m)
+}
+
+// The tier model has few metrics and nodes. Here they are enough for the label index and
+// for node sets of several words, and nodes come and go.
+func TestListings_EqualBruteForce(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(2) {
+		random := rand.New(rand.NewPCG(seed, 27))
+		path := filepath.Join(t.TempDir(), "db")
+		db, index, now := mustOpen(t, path, manual(t)), uint64(1), epoch.Unix()
+		tiers := window.Tiers{{Width: 10, KeepNode: 600, KeepFleet: 600}, {Width: 600, KeepNode: 3600, KeepFleet: 7200}}
+		mustApply(t, db, &Entry{Kind: KindInit, Index: 1, Term: 1, ClockMs: now * 1000, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers, Format: ClusterFormat2}})
+		written, times := []Delta{newDelta("m", "a", now, 1)}, []int64{now}
+		for step := range 80 {
+			now += random.Int64N(400)
+			index++
+			old := written[len(written)-1-random.IntN(min(len(written), 100))]
+			span := []window.Span{everything, window.Width(600).Bucket(window.Width(600).Floor(old.Start)).Span()}[random.IntN(2)]
+			nodes := [][]string{nil, {old.Node}}[random.IntN(2)]
+			switch random.IntN(8) {
+			case 0:
+				mustApply(t, db, deletion(index, now*1000, old.Metric, span, nodes...))
+			case 1, 2:
+				mustApply(t, db, quarantine(index, now*1000, random.IntN(2) == 0, old.Metric, span, nodes...))
+			default:
+				deltas := make([]Delta, 8)
+				for i := range deltas {
+					node := fmt.Sprint([]string{"a", "node-"}[random.IntN(2)], step+random.IntN(8))
+					deltas[i] = newDelta(randomMetric(t, random), node, window.TenSeconds.Floor(now-random.Int64N(900)), 1)
+					times = append(times, deltas[i].Start)
+				}
+				written = append(written, deltas...)
+				mustApply(t, db, batches(index, now*1000, batch(step, 1, now*1000, deltas...)))
+			}
+			if n := random.IntN(10); n < 2 {
+				db.work = []int{3, 1 << 16}[random.IntN(2)] // may leave rows of a quarantine unmoved
+				mustFlush(t, db)
+				if n == 0 {
+					if err := db.Kill(); err != nil {
+						t.Fatal(err)
+					}
+					db = mustOpen(t, path, manual(t))
+				}
+			}
+			for range 2 {
+				if err := compareListings(db, random, listSelectors, times); err != nil {
+					t.Fatalf("seed %d, step %d: %v", seed, step, err)
+				}
+			}
+		}
+	}
+}
