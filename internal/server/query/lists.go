@@ -70,6 +70,31 @@ func (r *Reader) Nodes(ctx context.Context, f Freshness, metric window.Metric) (
 	})
 }
 
+// Names lists the names and units of the local state: see storage.DB.Names.
+func (r *Reader) Names(ctx context.Context, f storage.Filter) (map[string][]string, error) {
+	return runRead(ctx, r, func(ctx context.Context) (map[string][]string, error) { return r.node.Store().Names(ctx, f) })
+}
+
+// LabelNames lists label names of the local state: see storage.DB.LabelNames.
+func (r *Reader) LabelNames(ctx context.Context, f storage.Filter) ([]string, error) {
+	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.node.Store().LabelNames(ctx, f) })
+}
+
+// LabelValues lists the values of a label in the local state: see storage.DB.LabelValues.
+func (r *Reader) LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error) {
+	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.node.Store().LabelValues(ctx, f, label) })
+}
+
+// NodeIDs lists nodes of the local state: see storage.DB.NodeIDs.
+func (r *Reader) NodeIDs(ctx context.Context, f storage.Filter) ([]string, error) {
+	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.node.Store().NodeIDs(ctx, f) })
+}
+
+// FirstSeries lists series of the local state: see storage.DB.FirstSeries.
+func (r *Reader) FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error) {
+	return runRead(ctx, r, func(ctx context.Context) ([]storage.Series, error) { return r.node.Store().FirstSeries(ctx, f, limit) })
+}
+
 // Quarantines lists the current and recent quarantine rules in the caller's scope.
 func (r *Reader) Quarantines(ctx context.Context, f Freshness) (rules []storage.Ruling, index uint64, err error) {
 	all, index, err := runList(ctx, r, f, r.node.Quarantines)

@@ -101,8 +101,17 @@ func runStream[P any](
 
 // Query evaluates q. Relative times count from now.
 func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
+	return r.answer(ctx, q, now, r.node.Query)
+}
+
+// Count is Query for a caller that needs no values: see storage.DB.Count.
+func (r *Reader) Count(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
+	return r.answer(ctx, q, now, r.node.Count)
+}
+
+func (r *Reader) answer(ctx context.Context, q window.Query, now time.Time, read func(context.Context, window.Query) (window.Answer, error)) (window.Answer, error) {
 	began := time.Now()
-	res, err := runQuery(ctx, r, q, now, r.node.Query)
+	res, err := runQuery(ctx, r, q, now, read)
 	if err == nil {
 		r.observe(q.Read, res.BucketsMerged, time.Since(began))
 	}
