@@ -72,7 +72,12 @@ func (v *evaluation) answers(m *merged, q window.Query) ([]group, error) {
 		return nil, nil
 	}
 	byLabels := make(map[string]int)
+	ask := v.source.Query
+	if len(q.Quantiles)+len(q.Counts)+len(q.Stats)+len(q.Edges) == 0 {
+		ask = v.source.Count
+	}
 	var groups []group
+	var a window.Answer
 	for i := 0; i < len(ends); {
 		n, step := together(ends[i:])
 		n += i
@@ -81,7 +86,8 @@ func (v *evaluation) answers(m *merged, q window.Query) ([]group, error) {
 			q.Span = window.Span{From: ends[i] - step, To: ends[n-1]}
 			q.Step, q.Range = time.Duration(step)*time.Second, time.Duration(m.window)*time.Second
 		}
-		a, err := v.source.Query(v.ctx, q)
+		var err error
+		a, err = ask(v.ctx, q)
 		if none, err := unknown(err); none || err != nil {
 			return nil, err
 		}
@@ -98,7 +104,7 @@ func (v *evaluation) answers(m *merged, q window.Query) ([]group, error) {
 		}
 		i = n
 	}
-	return groups, v.lookForMissing(m.window, q, ends[len(ends)-1])
+	return groups, v.lookForMissing(m.window, q, a.Completeness, ends[len(ends)-1])
 }
 
 // together returns how many of the first windows one question is for, and the greatest step
@@ -137,11 +143,22 @@ func (v *evaluation) sort(groups []group, byLabels map[string]int, m *merged, a 
 			byLabels[key] = at
 			groups = append(groups, group{labels, make([]*window.Result, v.at.Len())})
 		}
-		results, edges := rest[:size], edgesOf(rest[:size])
+		results := rest[:size]
+		var edges []int64 // needed only where a window has no result of exactly its span
 		for k := i; k < n; k++ {
 			w := window.Span{From: ends[k] - m.window, To: ends[k]}
 			for len(results) > 0 && results[0].Span.To < w.To {
 				results = results[1:]
+			}
+			if len(results) == 0 {
+				break
+			}
+			if results[0].Span == w && w.From >= a.Span.From && (len(results) == 1 || results[1].Span.To != w.To) {
+				groups[at].at[k] = &results[0]
+				continue
+			}
+			if edges == nil {
+				edges = edgesOf(rest[:size])
 			}
 			groups[at].at[k] = v.widened(results, edges, w, a.Span.From)
 		}
@@ -195,27 +212,34 @@ func (v *evaluation) isWidened(span, w window.Span) bool {
 	return false
 }
 
-// lookForMissing warns of nodes that are missing in the last window.
-func (v *evaluation) lookForMissing(seconds int64, q window.Query, end int64) error {
-	q = window.Query{Metric: q.Metric, Nodes: q.Nodes, Exclude: q.Exclude, Span: window.Span{From: max(window.MinTime, end-max(lookFor, seconds)), To: end}}
+// lookForMissing warns of nodes that are missing in the last window. last is the last
+// question that was asked, and c the completeness in its answer.
+func (v *evaluation) lookForMissing(seconds int64, last window.Query, c *window.Completeness, end int64) error {
+	q := window.Query{Metric: last.Metric, Nodes: last.Nodes, Exclude: last.Exclude, Span: window.Span{From: max(window.MinTime, end-max(lookFor, seconds)), To: end}}
 	key := strings.Join(slices.Concat([]string{string(q.Metric), q.Span.String()}, q.Nodes, []string{""}, q.Exclude), "\x00")
 	if v.looked[key] {
 		return nil
 	}
 	v.looked[key] = true
-	a, err := v.source.Query(v.ctx, q)
-	if c := a.Completeness; err == nil && c != nil && c.Missing > 0 {
-		var names []string
-		for _, n := range c.MissingNodes[:min(5, len(c.MissingNodes))] {
-			names = append(names, n.Node)
+	if last.Span != q.Span || last.Step != 0 || last.ByNode || len(last.GroupBy) > 0 {
+		a, err := v.source.Count(v.ctx, q)
+		if none, err := unknown(err); none || err != nil {
+			return err
 		}
-		if len(names) < c.Missing {
-			names = append(names, "..")
-		}
-		v.warnings = note(v.warnings, "%d of %d nodes are missing at the end: %s", c.Missing, c.Expected, strings.Join(names, ", "))
+		c = a.Completeness
 	}
-	_, err = unknown(err)
-	return err
+	if c == nil || c.Missing == 0 {
+		return nil
+	}
+	var names []string
+	for _, n := range c.MissingNodes[:min(5, len(c.MissingNodes))] {
+		names = append(names, n.Node)
+	}
+	if len(names) < c.Missing {
+		names = append(names, "..")
+	}
+	v.warnings = note(v.warnings, "%d of %d nodes are missing at the end: %s", c.Missing, c.Expected, strings.Join(names, ", "))
+	return nil
 }
 
 func (m *merged) labelsOf(r *window.Result) []window.Label {

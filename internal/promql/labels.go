@@ -16,9 +16,9 @@ const (
 	boundLabel = "dmt_bound" // asks for an end of the certain interval instead of the estimate
 )
 
-// instanceLabel is another name of the node, which dashboards for Prometheus use, where a
+// InstanceLabel is another name of the node, which dashboards for Prometheus use, where a
 // metric has no such label of its own.
-const instanceLabel = "instance"
+const InstanceLabel = "instance"
 
 // unitLabel is the short name of window.UnitLabel.
 const unitLabel = "unit"
@@ -42,9 +42,8 @@ func own(label string) string {
 
 // ShownLabels returns the labels of a metric as PromQL has them. Resource labels lose their
 // prefix, and are hidden by an ordinary label of the same name.
-func ShownLabels(m window.Metric) []window.Label { return shownLabels(m.Labels()) }
-
-func shownLabels(stored []window.Label) []window.Label {
+func ShownLabels(m window.Metric) []window.Label {
+	stored := m.Labels()
 	labels := make([]window.Label, 0, len(stored))
 	for _, l := range stored {
 		if short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix); ok && labelForm.MatchString(short) {
@@ -58,21 +57,7 @@ func shownLabels(stored []window.Label) []window.Label {
 	return sorted(labels)
 }
 
-// IsNode reports whether a label names the node of a metric that has these labels.
-func IsNode(label string, labels []window.Label) bool {
-	return label == NodeLabel || label == instanceLabel && valueOf(labels, instanceLabel) == ""
-}
-
 func sorted(labels []window.Label) []window.Label {
 	slices.SortFunc(labels, func(a, b window.Label) int { return strings.Compare(a.Name, b.Name) })
 	return labels
-}
-
-func valueOf(labels []window.Label, name string) string {
-	for _, l := range labels {
-		if l.Name == name {
-			return l.Value
-		}
-	}
-	return ""
 }

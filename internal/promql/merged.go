@@ -39,8 +39,8 @@ type merged struct {
 func (m *merged) group(g grouping) *merged {
 	less := *m
 	less.labels = slices.Clone(m.labels)
-	if node := slices.Index(m.labels, NodeLabel); node >= 0 && slices.Contains(g.names, instanceLabel) && !slices.Contains(m.labels, instanceLabel) {
-		less.node, less.labels[node] = instanceLabel, instanceLabel
+	if node := slices.Index(m.labels, NodeLabel); node >= 0 && slices.Contains(g.names, InstanceLabel) && !slices.Contains(m.labels, InstanceLabel) {
+		less.node, less.labels[node] = InstanceLabel, InstanceLabel
 	}
 	less.labels = slices.DeleteFunc(less.labels, func(l string) bool { return !g.keeps(l) })
 	return &less

@@ -16,13 +16,12 @@ const maxUnitWords = 4
 
 // NameWithUnit returns the name that Prometheus gives an OpenTelemetry histogram, such as
 // latency_seconds for latency with the unit s. It returns "" if that adds no suffix.
-func NameWithUnit(m window.Metric) string {
-	unit := m.Unit()
+func NameWithUnit(name, unit string) string {
 	if unit == "" {
 		return ""
 	}
 	namer := otlptranslator.MetricNamer{WithMetricSuffixes: true}
-	metric := otlptranslator.Metric{Name: m.Name(), Type: otlptranslator.MetricTypeExponentialHistogram}
+	metric := otlptranslator.Metric{Name: name, Type: otlptranslator.MetricTypeExponentialHistogram}
 	// The namer also collapses underscores. Take only its suffix, so that the stored name
 	// is a prefix of the result and can be looked up.
 	plain, err := namer.Build(metric)
@@ -35,62 +34,90 @@ func NameWithUnit(m window.Metric) string {
 	if err != nil || suffix == "" || strings.Count(suffix, "_") > maxUnitWords {
 		return ""
 	}
-	return m.Name() + suffix
+	return name + suffix
 }
 
-// UnitName returns Prometheus' name for the unit of a metric, such as seconds, or "".
-func UnitName(m window.Metric) string {
-	return new(otlptranslator.UnitNamer).Build(m.Unit())
+// UnitName returns Prometheus' name for a unit, such as seconds, or "".
+func UnitName(unit string) string {
+	return new(otlptranslator.UnitNamer).Build(unit)
 }
 
 // target is one meaning of a name in an expression.
 type target struct {
-	name    string // as stored
-	suffix  string // "", or a key of partOfSuffix
-	metrics []MetricSpan
-	units   []string // selected by a unit suffix; nil for all
+	name   string   // as stored; empty if there is no such metric
+	suffix string   // "", or a key of partOfSuffix
+	units  []string // selected by a unit suffix; nil for all
 }
 
 var partOfSuffix = map[string]part{"_bucket": whole, "_count": count, "_sum": sum}
 
-// unitMatcher returns the condition of a window.Selector that selects t.units.
-func (t target) unitMatcher() string {
-	if len(t.units) == 1 {
-		return window.UnitLabel + `="` + escaper.Replace(t.units[0]) + `"`
+// UnitIn returns the condition that a metric states one of the units.
+func UnitIn(units ...string) Condition {
+	if len(units) == 1 {
+		return Condition{matcher{label: window.UnitLabel, op: "=", value: units[0]}}
 	}
-	patterns := make([]string, len(t.units))
-	for i, unit := range t.units {
+	patterns := make([]string, len(units))
+	for i, unit := range units {
 		patterns[i] = regexp.QuoteMeta(unit)
 	}
-	return window.UnitLabel + `=~"` + escaper.Replace(strings.Join(patterns, "|")) + `"`
+	value := strings.Join(patterns, "|")
+	return Condition{matcher{label: window.UnitLabel, op: "=~", value: value, re: regexp.MustCompile("^(?:" + value + ")$")}}
 }
 
-// resolve returns the meaning of a name, which has no metrics if there is none. A stored
-// name takes precedence over one with a unit suffix, and a warning names the hidden metric.
-func (v *evaluation) resolve(name string) (target, error) {
+// formsOf returns a name as it is, and without the suffix of a part if it has one.
+func formsOf(name string) []target {
 	forms := []target{{name: name}}
 	for suffix := range partOfSuffix {
 		if base, ok := strings.CutSuffix(name, suffix); ok {
 			forms = append(forms, target{name: base, suffix: suffix})
 		}
 	}
+	return forms
+}
+
+// withoutUnit returns the names of which name may be the NameWithUnit, longest first.
+func withoutUnit(name string) (names []string) {
+	for range maxUnitWords {
+		end := strings.LastIndexByte(name, '_')
+		if end <= 0 {
+			break
+		}
+		name = name[:end]
+		names = append(names, name)
+	}
+	return names
+}
+
+// storedNames returns the stored names that a name in PromQL may stand for.
+func storedNames(name string) (names []string) {
+	for _, form := range formsOf(name) {
+		names = append(append(names, form.name), withoutUnit(form.name)...)
+	}
+	return names
+}
+
+// resolve returns the meaning of a name. A stored name takes precedence over one with a
+// unit suffix, and a warning names the hidden metric.
+func (v *evaluation) resolve(name string) (target, error) {
+	units, err := v.source.Units(v.ctx, storedNames(name))
+	if err != nil {
+		return target{}, err
+	}
+	forms := formsOf(name)
 	var found []target
 	for _, t := range forms {
-		var err error
-		if t.metrics, err = v.metricsOf(t.name, "*"); err != nil {
-			return target{}, err
-		}
-		if len(t.metrics) > 0 {
+		if _, ok := units[t.name]; ok {
 			found = append(found, t)
 			break
 		}
 	}
-	for _, t := range forms {
-		more, err := v.resolveUnitSuffix(t)
-		if err != nil {
-			return target{}, err
+	for _, form := range forms {
+		for _, stored := range withoutUnit(form.name) {
+			named := slices.DeleteFunc(slices.Clone(units[stored]), func(unit string) bool { return NameWithUnit(stored, unit) != form.name })
+			if len(named) > 0 {
+				found = append(found, target{name: stored, suffix: form.suffix, units: named})
+			}
 		}
-		found = append(found, more...)
 	}
 	if len(found) == 0 {
 		v.infos = note(v.infos, "there is no metric %s", name)
@@ -103,51 +130,4 @@ func (v *evaluation) resolve(name string) (target, error) {
 		}
 	}
 	return found[0], nil
-}
-
-// resolveUnitSuffix returns the targets whose NameWithUnit is form.name, longest name first.
-func (v *evaluation) resolveUnitSuffix(form target) ([]target, error) {
-	var found []target
-	name := form.name
-	for range maxUnitWords {
-		end := strings.LastIndexByte(name, '_')
-		if end <= 0 {
-			break
-		}
-		name = name[:end]
-		candidates, err := v.metricsOf(name, window.UnitLabel+`!=""`)
-		if err != nil {
-			return nil, err
-		}
-		t := target{name: name, suffix: form.suffix}
-		for _, c := range candidates {
-			if unit := c.Metric.Unit(); slices.Contains(t.units, unit) {
-				t.metrics = append(t.metrics, c)
-			} else if NameWithUnit(c.Metric) == form.name {
-				t.metrics, t.units = append(t.metrics, c), append(t.units, unit)
-			}
-		}
-		if len(t.metrics) > 0 {
-			found = append(found, t)
-		}
-	}
-	return found, nil
-}
-
-// metricsOf lists the metrics that name{condition} selects. The caller must not modify
-// the result.
-func (v *evaluation) metricsOf(name, condition string) ([]MetricSpan, error) {
-	text := name + "{" + condition + "}"
-	if list, ok := v.metrics[text]; ok || !nameForm.MatchString(name) {
-		return list, nil
-	}
-	sel, err := window.ParseSelector(text)
-	if err != nil {
-		return nil, err
-	}
-	list, err := v.source.Metrics(v.ctx, sel)
-	if _, err = unknown(err); err == nil {
-		v.metrics[text] = list
-	}
-	return list, err
 }

@@ -13,7 +13,7 @@ func TestNameWithUnit(t *testing.T) {
 	f := func(name, unit, want string) {
 		t.Helper()
 		m := window.Metric(fmt.Sprintf("%s{%s=%q}", name, window.UnitLabel, unit))
-		if got := NameWithUnit(m); got != want {
+		if got := NameWithUnit(m.Name(), m.Unit()); got != want {
 			t.Errorf("NameWithUnit(%s) = %q, want %q", m, got, want)
 		}
 		if want != "" { // every listed name resolves

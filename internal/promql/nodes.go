@@ -1,7 +1,6 @@
 package promql
 
 import (
-	"maps"
 	"regexp/syntax"
 	"slices"
 	"strings"
@@ -11,7 +10,7 @@ import (
 
 // nodes adds a condition on the label node to a question, which takes patterns. A regular
 // expression that is no such pattern is compared with the names of the nodes.
-func (v *evaluation) nodes(m *merged, c matcher, metrics []window.Metric) error {
+func (v *evaluation) nodes(m *merged, c matcher, scope Scope) error {
 	patterns := []string{escapeGlob(c.value)}
 	if c.re != nil {
 		tree, err := syntax.Parse(c.value, syntax.Perl)
@@ -20,7 +19,7 @@ func (v *evaluation) nodes(m *merged, c matcher, metrics []window.Metric) error 
 		}
 		var ok bool
 		if patterns, ok = globs(tree.Simplify()); !ok {
-			if patterns, err = v.matching(c, metrics, v.span(m)); err != nil {
+			if patterns, err = v.matching(m, c, scope); err != nil {
 				return err
 			}
 		}
@@ -47,26 +46,21 @@ func (v *evaluation) nodes(m *merged, c matcher, metrics []window.Metric) error 
 	return nil
 }
 
-// matching returns the nodes of metrics that a regular expression matches, as patterns. If
-// these are too many for a query, it returns only those with values in the span.
-func (v *evaluation) matching(c matcher, metrics []window.Metric, span window.Span) ([]string, error) {
-	live := make(map[string]bool) // by pattern
-	for _, m := range metrics {
-		nodes, err := v.source.Nodes(v.ctx, m)
-		if _, err = unknown(err); err != nil {
-			return nil, err
+// matching returns the nodes of a scope that a regular expression matches, as patterns. If
+// these are too many for a query, it returns only those with values in the windows.
+func (v *evaluation) matching(m *merged, c matcher, scope Scope) ([]string, error) {
+	scope.Span.From -= m.window // nodes of the window before may be reported as missing
+	ids, err := v.source.Nodes(v.ctx, scope, c.re.MatchString)
+	if err == nil && len(ids) > window.MaxGlobs {
+		if scope.Span = v.span(m); scope.Span.Empty() {
+			return nil, nil
 		}
-		for _, n := range nodes {
-			if c.re.MatchString(n.Node) {
-				pattern := escapeGlob(n.Node)
-				live[pattern] = live[pattern] || n.Span.Overlaps(span)
-			}
-		}
+		ids, err = v.source.Nodes(v.ctx, scope, c.re.MatchString)
 	}
-	if len(live) > window.MaxGlobs {
-		maps.DeleteFunc(live, func(_ string, isLive bool) bool { return !isLive })
+	for i, id := range ids {
+		ids[i] = escapeGlob(id)
 	}
-	return slices.Sorted(maps.Keys(live)), nil
+	return ids, err
 }
 
 var globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`, `]`, `\]`, `-`, `\-`, `!`, `\!`, `^`, `\^`)

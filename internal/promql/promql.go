@@ -33,22 +33,23 @@ const (
 type Source interface {
 	// Query answers a question that is not checked.
 	Query(context.Context, window.Query) (window.Answer, error)
-	// Metrics lists the metrics that are selected.
-	Metrics(context.Context, window.Selector) ([]MetricSpan, error)
-	// Nodes lists who measured a metric.
-	Nodes(context.Context, window.Metric) ([]NodeSpan, error)
+	// Count is Query for a question that needs only the numbers of values and nodes.
+	Count(context.Context, window.Query) (window.Answer, error)
+	// Units returns those of the names that have values at any time, each with the sorted
+	// units that its metrics state.
+	Units(ctx context.Context, names []string) (map[string][]string, error)
+	// LabelNames lists the stored names of the labels of the metrics in a scope.
+	LabelNames(context.Context, Scope) ([]string, error)
+	// Nodes lists, sorted, the nodes in a scope that match.
+	Nodes(ctx context.Context, s Scope, match func(id string) bool) ([]string, error)
 }
 
-// MetricSpan is a metric with the time from its first to its last value.
-type MetricSpan struct {
-	Metric window.Metric
+// Scope selects the metrics of a name that meet some conditions, and their nodes, if the
+// time from their first to their last value overlaps a span.
+type Scope struct {
+	Name   string
+	Labels []Condition
 	Span   window.Span
-}
-
-// NodeSpan is a node with the time from its first to its last value of a metric.
-type NodeSpan struct {
-	Node string
-	Span window.Span
 }
 
 // Instants are the times of an answer, in unix milliseconds: From, and every Step up to To.
@@ -113,7 +114,7 @@ func Eval(ctx context.Context, source Source, clock Clock, expression string, at
 	if at.Len() > window.MaxPoints {
 		return nil, bad("%d steps, at most %d are answered: take a longer step", at.Len(), window.MaxPoints)
 	}
-	v := &evaluation{ctx: ctx, source: source, clock: clock, at: at, metrics: map[string][]MetricSpan{}, looked: map[string]bool{}}
+	v := &evaluation{ctx: ctx, source: source, clock: clock, at: at, looked: map[string]bool{}}
 	result, err := v.eval(e)
 	if err != nil {
 		return nil, err
@@ -146,9 +147,8 @@ type evaluation struct {
 	source    Source
 	clock     Clock
 	at        Instants
-	metrics   map[string][]MetricSpan // by selector
-	looked    map[string]bool         // for missing nodes, by question
-	byUnit    bool                    // an enclosing by (..) or on (..) names the unit
+	looked    map[string]bool // for missing nodes, by question
+	byUnit    bool            // an enclosing by (..) or on (..) names the unit
 	selectors int
 	points    int
 

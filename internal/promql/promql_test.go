@@ -89,42 +89,51 @@ func (m *memory) Query(_ context.Context, q window.Query) (window.Answer, error)
 	return a, nil
 }
 
-// spans returns the time of the values of each key. It ignores the empty key.
-func (m *memory) spans(key func(measured) string) map[string]window.Span {
-	spans := make(map[string]window.Span)
+// Count answers without values, so that a caller who needs them fails.
+func (m *memory) Count(ctx context.Context, q window.Query) (window.Answer, error) {
+	a, err := m.Query(ctx, q)
+	for i, r := range a.Results {
+		a.Results[i] = window.Result{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes}
+	}
+	return a, err
+}
+
+func (m *memory) Units(_ context.Context, names []string) (map[string][]string, error) {
+	units := make(map[string][]string)
 	for _, v := range m.values {
-		s, ok := spans[key(v)]
-		if !ok {
-			s.From = v.at
+		if name := v.metric.Name(); slices.Contains(names, name) {
+			units[name] = slices.DeleteFunc(sortedSet(append(units[name], v.metric.Unit())), func(unit string) bool { return unit == "" })
 		}
-		spans[key(v)] = window.Span{From: min(s.From, v.at), To: max(s.To, v.at+1)}
 	}
-	delete(spans, "")
-	return spans
+	return units, nil
 }
 
-func (m *memory) Metrics(_ context.Context, sel window.Selector) ([]MetricSpan, error) {
-	var list []MetricSpan
-	for metric, span := range m.spans(func(v measured) string { return string(v.metric) }) {
-		if sel.Match(window.Metric(metric)) {
-			list = append(list, MetricSpan{window.Metric(metric), span})
-		}
-	}
-	slices.SortFunc(list, func(a, b MetricSpan) int { return strings.Compare(string(a.Metric), string(b.Metric)) })
-	return list, nil
+func sortedSet(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
+
+// in returns the values of a scope.
+func (m *memory) in(s Scope) []measured {
+	return slices.DeleteFunc(slices.Clone(m.values), func(v measured) bool {
+		return v.metric.Name() != s.Name || !s.Span.Contains(v.at) ||
+			slices.ContainsFunc(s.Labels, func(c Condition) bool { return !c.Match(v.metric.Group([]string{c.Label()})[0].Value) })
+	})
 }
 
-func (m *memory) Nodes(_ context.Context, metric window.Metric) ([]NodeSpan, error) {
-	var list []NodeSpan
-	for node, span := range m.spans(func(v measured) string {
-		if v.metric != metric {
-			return ""
+func (m *memory) LabelNames(_ context.Context, s Scope) (names []string, _ error) {
+	for _, v := range m.in(s) {
+		for _, l := range v.metric.Labels() {
+			names = append(names, l.Name)
 		}
-		return v.node
-	}) {
-		list = append(list, NodeSpan{node, span})
 	}
-	return list, nil
+	return sortedSet(names), nil
+}
+
+func (m *memory) Nodes(_ context.Context, s Scope, match func(string) bool) (ids []string, _ error) {
+	for _, v := range m.in(s) {
+		if match(v.node) {
+			ids = append(ids, v.node)
+		}
+	}
+	return sortedSet(ids), nil
 }
 
 // values are ten minutes of three nodes and two routes.

@@ -20,22 +20,28 @@ func (v *evaluation) window(s selector, perSecond bool) (*merged, error) {
 	m := &merged{node: NodeLabel, factor: 1, perSecond: perSecond, offset: s.offset.Milliseconds()}
 	m.window = (int64(math.Ceil(s.window.Seconds())) + base - 1) / base * base
 	t, err := v.resolve(s.name)
-	if m.nothing = len(t.metrics) == 0; err != nil || m.nothing {
+	if m.nothing = t.name == ""; err != nil || m.nothing {
 		return m, err
 	}
-	metrics := v.metricsNear(v.span(m), t.metrics)
-	m.part, m.labels = partOfSuffix[t.suffix], v.resultLabels(metrics)
+	scope := Scope{Name: t.name, Span: v.near(v.span(m))}
+	if t.units != nil {
+		scope.Labels = []Condition{UnitIn(t.units...)}
+	}
+	if m.labels, err = v.resultLabels(scope); err != nil {
+		return nil, err
+	}
+	m.part = partOfSuffix[t.suffix]
 	if t.suffix == "_bucket" {
 		m.labels = append(m.labels, LeLabel)
 	}
 	var text strings.Builder
 	text.WriteString(t.name + "{")
-	if t.units != nil {
-		text.WriteString(t.unitMatcher() + ",")
+	for _, c := range scope.Labels {
+		text.WriteString(c.label + c.op + `"` + escaper.Replace(c.value) + `",`)
 	}
 	for _, c := range s.matchers {
 		label := c.label
-		if label == instanceLabel && !slices.Contains(m.labels, instanceLabel) {
+		if label == InstanceLabel && !slices.Contains(m.labels, InstanceLabel) {
 			label = NodeLabel
 		}
 		switch label {
@@ -44,7 +50,7 @@ func (v *evaluation) window(s selector, perSecond bool) (*merged, error) {
 		case boundLabel:
 			err = m.bounded(c)
 		case NodeLabel:
-			err = v.nodes(m, c, metrics)
+			err = v.nodes(m, c, scope)
 		case NameLabel:
 			err = bad("a question is about one metric: write %s without %s", s.name, NameLabel)
 		default:
@@ -73,37 +79,28 @@ func (v *evaluation) span(m *merged) window.Span {
 	return window.Span{From: ends[0] - m.window, To: ends[len(ends)-1]}
 }
 
-// metricsNear returns the metrics that may have values in a span. The margin allows for
-// windows that are widened to whole buckets.
-func (v *evaluation) metricsNear(span window.Span, all []MetricSpan) []window.Metric {
+// near returns a span with a margin for windows that are widened to whole buckets.
+func (v *evaluation) near(span window.Span) window.Span {
 	margin := int64(max(window.Day, v.clock.Tiers[len(v.clock.Tiers)-1].Width))
-	span = window.Span{From: span.From - margin, To: span.To + margin}
-	var near []window.Metric
-	for _, m := range all {
-		if m.Span.Overlaps(span) {
-			near = append(near, m.Metric)
-		}
-	}
-	return near
+	return window.Span{From: span.From - margin, To: span.To + margin}
 }
 
-// resultLabels returns the names of the labels that results of the metrics have before any
+// resultLabels returns the names of the labels that results of a scope have before any
 // aggregation. The unit is among them only if the expression groups by it: otherwise
 // the rates of two metrics with different units could not be divided.
-func (v *evaluation) resultLabels(metrics []window.Metric) []string {
+func (v *evaluation) resultLabels(scope Scope) ([]string, error) {
+	stored, err := v.source.LabelNames(v.ctx, scope)
+	if err != nil {
+		return nil, err
+	}
 	names := []string{NodeLabel}
-	for _, m := range metrics {
-		labels := m.Labels()
-		if !v.byUnit {
-			labels = slices.DeleteFunc(labels, func(l window.Label) bool { return l.Name == window.UnitLabel })
-		}
-		for _, l := range shownLabels(labels) {
-			if !slices.Contains(names, l.Name) {
-				names = append(names, l.Name)
-			}
+	for _, name := range stored {
+		if name != window.UnitLabel || v.byUnit {
+			names = append(names, ShownLabel(name))
 		}
 	}
-	return names
+	slices.Sort(names)
+	return slices.Compact(names), nil
 }
 
 // groupBy notes a grouping that encloses the selectors evaluated until restore is called.

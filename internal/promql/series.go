@@ -116,34 +116,66 @@ func (v *evaluation) reduce(series []Series, a aggregation) []Series {
 	return all
 }
 
-// top leaves of each group the k greatest or least values of every instant.
+// ranked is a value of the series with an index.
+type ranked struct {
+	value float64
+	index int
+}
+
+// top leaves of each group the k greatest or least values of every instant. Of equal values
+// it prefers those of earlier series.
 func (v *evaluation) top(series []Series, g grouping, k float64, greatest bool) []Series {
+	order := func(a, b ranked) int {
+		if greatest || math.IsNaN(a.value) || math.IsNaN(b.value) { // NaN is last in both orders
+			return cmp.Or(cmp.Compare(b.value, a.value), a.index-b.index)
+		}
+		return cmp.Or(cmp.Compare(a.value, b.value), a.index-b.index)
+	}
 	var all []Series
+	var best []ranked
 	for _, group := range groupsOf(series, g) {
 		for i := range v.at.Len() {
-			there := slices.DeleteFunc(slices.Clone(group), func(s Series) bool { return Absent(s.Values[i]) })
-			slices.SortStableFunc(there, func(a, b Series) int {
-				x, y := a.Values[i], b.Values[i]
-				if math.IsNaN(x) || math.IsNaN(y) { // last in both orders
-					return -cmp.Compare(x, y)
-				}
-				if greatest {
-					return cmp.Compare(y, x)
-				}
-				return cmp.Compare(x, y)
-			})
-			for n, s := range there {
-				if !(float64(n) < k) {
-					s.Values[i] = absent
-				}
-			}
-			if v.at.Len() == 1 {
-				group = there // a table shows them in this order
+			best = takeBest(best[:0], group, i, k, order)
+			for _, r := range best {
+				group[r.index].Values[i] = r.value
 			}
 		}
-		all = append(all, group...)
+		if v.at.Len() > 1 {
+			all = append(all, group...)
+			continue
+		}
+		for _, r := range best { // a table shows them in this order
+			all = append(all, group[r.index])
+		}
 	}
 	return all
+}
+
+// takeBest removes all values of an instant from the series, and returns the first k of them
+// in order. It uses the memory of best.
+func takeBest(best []ranked, series []Series, instant int, k float64, order func(a, b ranked) int) []ranked {
+	n := 0
+	if k > 0 {
+		n = int(min(math.Ceil(k), float64(len(series))))
+	}
+	trim := func() {
+		slices.SortFunc(best, order)
+		best = best[:min(n, len(best))]
+	}
+	trimmed := false // so that best[n-1] is the value to beat
+	for i, s := range series {
+		r := ranked{s.Values[instant], i}
+		s.Values[instant] = absent
+		if n == 0 || Absent(r.value) || trimmed && order(r, best[n-1]) > 0 {
+			continue
+		}
+		if best = append(best, r); len(best) == 2*n {
+			trim()
+			trimmed = true
+		}
+	}
+	trim()
+	return best
 }
 
 // series makes series of numbers of a value.

@@ -2,151 +2,19 @@ package promapi
 
 import (
 	"bufio"
-	"errors"
+	"cmp"
 	"fmt"
-	"iter"
-	"maps"
 	"slices"
 	"strconv"
-	"sync"
+	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/promql"
-	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // maxListed bounds the lists of labels, values and series: as many as Grafana asks for.
 const maxListed = 40_000
-
-// listedSeries is a metric of a node, as the lists of the API show it.
-type listedSeries struct {
-	metric window.Metric
-	name   string
-	unit   string // empty unless name ends in it
-	labels []window.Label
-	node   string // empty unless the request needs nodes
-}
-
-// seriesWithin lists the metrics with values in a time range under their stored names, and
-// under their names with the unit. As in expressions, a stored name hides one with a unit.
-func seriesWithin(infos []storage.MetricInfo, within func(window.Span) bool) iter.Seq[listedSeries] {
-	return func(yield func(listedSeries) bool) {
-		stored := make(map[string]bool)
-		for _, m := range infos {
-			stored[m.Metric.Name()] = true
-		}
-		for _, m := range infos {
-			if !within(m.Span) {
-				continue
-			}
-			s := listedSeries{metric: m.Metric, name: m.Metric.Name(), labels: promql.ShownLabels(m.Metric)}
-			if !yield(s) {
-				return
-			}
-			if s.name = promql.NameWithUnit(m.Metric); s.name == "" || stored[s.name] {
-				continue
-			}
-			if s.unit = promql.UnitName(m.Metric); !yield(s) {
-				return
-			}
-		}
-	}
-}
-
-// resourceLabelNames returns the stored names of the resource labels for each metric name.
-func resourceLabelNames(infos []storage.MetricInfo) map[string][]string {
-	names := make(map[string][]string)
-	for _, m := range infos {
-		for _, l := range m.Metric.Labels() {
-			if name := m.Metric.Name(); l.IsResource() && !slices.Contains(names[name], l.Name) {
-				names[name] = append(names[name], l.Name)
-			}
-		}
-	}
-	return names
-}
-
-// withoutVariants returns a selector for m that excludes the metrics with further resource
-// labels, by requiring those to be empty. It returns m if that exceeds a limit.
-func withoutVariants(m window.Metric, resourceNames []string) window.Metric {
-	labels := m.Labels()
-	for _, name := range resourceNames {
-		if !slices.ContainsFunc(labels, func(l window.Label) bool { return l.Name == name }) {
-			labels = append(labels, window.Label{Name: name})
-		}
-	}
-	exact, err := window.NewMetric(m.Name(), labels...)
-	if err != nil || exact.WithoutResource() != m.WithoutResource() { // NewMetric may shorten values
-		return m
-	}
-	return exact
-}
-
-// forEachSeries calls fn for the series that the request selects, until fn returns false: once for
-// each metric, or for each of its nodes.
-func (p *request) forEachSeries(byNode bool, fn func(listedSeries) bool) error {
-	var selectors []promql.Selector
-	for _, text := range p.form["match[]"] {
-		sel, err := promql.ParseSelector(text)
-		if err != nil {
-			return err
-		}
-		selectors = append(selectors, sel)
-	}
-	if len(selectors) == 0 {
-		selectors = []promql.Selector{{}}
-	}
-	from, err := p.timeParam("start", window.MinTime*1000)
-	if err != nil {
-		return err
-	}
-	to, err := p.timeParam("end", window.MaxTime*1000)
-	if err != nil {
-		return err
-	}
-	within := func(s window.Span) bool { return s.From*1000 <= to && s.To*1000 > from }
-	infos, _, err := p.reader.Metrics(p.ctx, query.Stale, nil)
-	if err != nil {
-		return err
-	}
-	resourceNames := sync.OnceValue(func() map[string][]string { return resourceLabelNames(infos) })
-	for m := range seriesWithin(infos, within) {
-		shown := make(map[string]bool)
-		var nodes []storage.NodeInfo
-		for _, sel := range selectors {
-			name, ofNode, ok := sel.Match(m.name, m.labels)
-			if !ok {
-				continue
-			}
-			series := m
-			series.name = name
-			if !byNode && ofNode == nil {
-				if !fn(series) {
-					return nil
-				}
-				continue
-			}
-			if nodes == nil {
-				exact := withoutVariants(m.metric, resourceNames()[m.metric.Name()])
-				if nodes, _, err = p.reader.Nodes(p.ctx, query.Stale, exact); err != nil && !errors.Is(err, window.ErrUnknownMetric) {
-					return err
-				}
-			}
-			for _, n := range nodes {
-				if !within(n.Span) || ofNode != nil && !ofNode(n.Node) || shown[name+"\x00"+n.Node] {
-					continue
-				}
-				shown[name+"\x00"+n.Node] = true
-				if series.node = n.Node; !fn(series) {
-					return nil
-				}
-			}
-		}
-	}
-	return nil
-}
 
 // limit returns the maximum length of the list.
 func (p *request) limit() int {
@@ -156,21 +24,31 @@ func (p *request) limit() int {
 	return maxListed
 }
 
-// distinct responds with the sorted set of strings that add collects.
-func (p *request) distinct(byNode bool, add func(listedSeries, map[string]bool)) (response, error) {
-	found := make(map[string]bool)
-	limit := p.limit()
-	if err := p.forEachSeries(byNode, func(s listedSeries) bool {
-		add(s, found)
-		return len(found) <= limit
-	}); err != nil {
+// distinct responds with the sorted set of the strings that list returns for the request's
+// filters.
+func (p *request) distinct(list func(storage.Filter) ([]string, error)) (response, error) {
+	filters, err := p.filters()
+	if err != nil {
 		return response{}, err
 	}
-	list := slices.Sorted(maps.Keys(found))
+	var all []string
+	for _, f := range filters {
+		found, err := list(f)
+		if err != nil {
+			return response{}, err
+		}
+		all = append(all, found...)
+	}
+	return p.setResponse(all), nil
+}
+
+// setResponse responds with the sorted set of some strings.
+func (p *request) setResponse(list []string) response {
 	if list == nil {
 		list = []string{}
 	}
-	return listResponse(list, limit), nil
+	slices.Sort(list)
+	return listResponse(slices.Compact(list), p.limit())
 }
 
 // listResponse responds with the first limit items, and warns if there are more.
@@ -185,33 +63,56 @@ func listResponse[T any](list []T, limit int) response {
 }
 
 func (p *request) labelNames() (response, error) {
-	return p.distinct(false, func(s listedSeries, found map[string]bool) {
-		found[promql.NameLabel], found[promql.NodeLabel] = true, true
-		for _, l := range s.labels {
-			found[l.Name] = true
+	return p.distinct(func(f storage.Filter) ([]string, error) {
+		labels, err := p.reader.LabelNames(p.ctx, f)
+		if err != nil {
+			return nil, err
 		}
+		if len(labels) == 0 { // there may be metrics without labels
+			if names, err := p.reader.Names(p.ctx, f); err != nil || len(names) == 0 {
+				return nil, err
+			}
+		}
+		for i, stored := range labels {
+			labels[i] = promql.ShownLabel(stored)
+		}
+		return append(labels, promql.NameLabel, promql.NodeLabel), nil
 	})
 }
 
 func (p *request) labelValues() (response, error) {
-	if p.label == promql.LeLabel && len(p.form["match[]"]) > 0 {
+	switch {
+	case p.label == promql.LeLabel && len(p.form["match[]"]) > 0:
 		return p.bucketBounds()
+	case p.label == promql.NameLabel:
+		names, err := p.selectedNames("")
+		list := make([]string, len(names))
+		for i, n := range names {
+			list[i] = n.shown
+		}
+		return p.setResponse(list), err
+	case p.label == promql.NodeLabel:
+		return p.distinct(func(f storage.Filter) ([]string, error) { return p.reader.NodeIDs(p.ctx, f) })
+	case p.label == promql.InstanceLabel:
+		return p.distinct(p.instances)
 	}
-	return p.distinct(promql.IsNode(p.label, nil), func(s listedSeries, found map[string]bool) {
-		switch {
-		case p.label == promql.NameLabel:
-			found[s.name] = true
-			return
-		case promql.IsNode(p.label, s.labels):
-			found[s.node] = true
-			return
+	stored, ok := promql.StoredLabel(p.label)
+	return p.distinct(func(f storage.Filter) ([]string, error) {
+		if !ok {
+			return nil, nil
 		}
-		for _, l := range s.labels {
-			if l.Name == p.label {
-				found[l.Value] = true
-			}
-		}
+		return p.reader.LabelValues(p.ctx, f, stored)
 	})
+}
+
+// instances lists the values of the label instance, and the nodes of the metrics without it.
+func (p *request) instances(f storage.Filter) ([]string, error) {
+	values, err := p.reader.LabelValues(p.ctx, narrow(f, promql.WithInstance), promql.InstanceLabel)
+	if err != nil {
+		return nil, err
+	}
+	ids, err := p.reader.NodeIDs(p.ctx, narrow(f, promql.WithoutInstance))
+	return append(ids, values...), err
 }
 
 // bucketBounds lists the values of the label le in the requested range, by default
@@ -227,7 +128,7 @@ func (p *request) bucketBounds() (response, error) {
 	if err != nil {
 		return response{}, err
 	}
-	list := []string{}
+	var list []string
 	for _, text := range p.form["match[]"] {
 		sel, err := promql.ParseSelector(text)
 		if err != nil {
@@ -246,25 +147,91 @@ func (p *request) bucketBounds() (response, error) {
 			}
 		}
 	}
-	slices.Sort(list)
-	return listResponse(slices.Compact(list), p.limit()), nil
+	return p.setResponse(list), nil
+}
+
+// listedSeries is a stored series under one of its names.
+type listedSeries struct {
+	storage.Series
+	name *selectedName
+}
+
+// compareSeries orders by metric, then the stored name before the one with a unit, then by
+// selector and node.
+func compareSeries(a, b listedSeries) int {
+	return cmp.Or(strings.Compare(string(a.Metric), string(b.Metric)), strings.Compare(a.name.unit, b.name.unit),
+		a.name.selector-b.name.selector, strings.Compare(a.Node, b.Node))
+}
+
+// firstSeries returns the first n series of the names, without duplicates.
+func (p *request) firstSeries(names []selectedName, n int) ([]listedSeries, error) {
+	type key struct {
+		storage.Series
+		shown string
+	}
+	var list []listedSeries
+	for _, group := range groupNames(names) {
+		found, err := p.reader.FirstSeries(p.ctx, group.filter, n)
+		if err != nil {
+			return nil, err
+		}
+		merge := len(list) > 0
+		for _, s := range found {
+			list = append(list, listedSeries{s, group.names[s.Metric.Name()]})
+		}
+		if merge {
+			slices.SortFunc(list, compareSeries)
+			listed := make(map[key]bool, len(list))
+			list = slices.DeleteFunc(list, func(s listedSeries) bool {
+				k := key{s.Series, s.name.shown}
+				again := listed[k]
+				listed[k] = true
+				return again
+			})
+			list = list[:min(n, len(list))]
+		}
+	}
+	return list, nil
 }
 
 func (p *request) series() (response, error) {
 	if len(p.form["match[]"]) == 0 {
 		return response{}, &promql.Error{Message: "match[]: there is no selector"}
 	}
-	list := []map[string]string{}
+	names, err := p.selectedNames("")
+	if err != nil {
+		return response{}, err
+	}
 	limit := p.limit()
-	err := p.forEachSeries(true, func(s listedSeries) bool {
-		labels := map[string]string{promql.NameLabel: s.name, promql.NodeLabel: s.node}
-		for _, l := range s.labels {
-			labels[l.Name] = l.Value
+	list, err := p.firstSeries(names, limit+1)
+	res := listResponse(list, limit)
+	res.write = func(w *bufio.Writer) { writeSeries(w, list[:min(limit, len(list))]) }
+	return res, err
+}
+
+// writeSeries writes a list of objects with the labels of each series, sorted by name.
+func writeSeries(to *bufio.Writer, list []listedSeries) {
+	w := resultWriter{Writer: to}
+	w.text("[")
+	var before, after string // the node, in the object of the current metric and name
+	for i, s := range list {
+		if i > 0 {
+			w.text(",")
 		}
-		list = append(list, labels)
-		return len(list) <= limit
-	})
-	return listResponse(list, limit), err
+		if i == 0 || s.Metric != list[i-1].Metric || s.name != list[i-1].name {
+			labels := map[string]string{promql.NameLabel: s.name.shown, promql.NodeLabel: ""}
+			for _, l := range promql.ShownLabels(s.Metric) {
+				labels[l.Name] = l.Value
+			}
+			// Quotes within a value are escaped, so only the label itself looks like this.
+			before, after, _ = strings.Cut(jsonText(labels), `,"`+promql.NodeLabel+`":""`)
+			before += `,"` + promql.NodeLabel + `":`
+		}
+		w.text(before)
+		w.text(jsonText(s.Node))
+		w.text(after)
+	}
+	w.text("]")
 }
 
 func (p *request) metadata() (response, error) {
@@ -273,13 +240,12 @@ func (p *request) metadata() (response, error) {
 		Help string `json:"help"`
 		Unit string `json:"unit"`
 	}
-	list := make(map[string][]kind)
-	limit, only := p.limit(), p.form.Get("metric")
-	err := p.forEachSeries(false, func(s listedSeries) bool {
-		if only == "" || s.name == only {
-			list[s.name] = []kind{{Type: "histogram", Unit: s.unit}}
+	names, err := p.selectedNames(p.form.Get("metric"))
+	list, limit := make(map[string][]kind), p.limit()
+	for _, n := range names {
+		if list[n.shown] = []kind{{Type: "histogram", Unit: promql.UnitName(n.unit)}}; len(list) == limit {
+			break
 		}
-		return len(list) < limit
-	})
+	}
 	return response{write: func(w *bufio.Writer) { _, _ = w.WriteString(jsonText(list)) }}, err // fails only if the client has disconnected
 }

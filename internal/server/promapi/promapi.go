@@ -21,7 +21,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
-	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -46,8 +45,12 @@ type Reader interface {
 	Tiers() (window.Tiers, error)
 	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
 	Query(context.Context, window.Query, time.Time) (window.Answer, error)
-	Metrics(context.Context, query.Freshness, *window.Selector) ([]storage.MetricInfo, uint64, error)
-	Nodes(context.Context, query.Freshness, window.Metric) ([]storage.NodeInfo, uint64, error)
+	Count(context.Context, window.Query, time.Time) (window.Answer, error)
+	Names(context.Context, storage.Filter) (map[string][]string, error)
+	LabelNames(context.Context, storage.Filter) ([]string, error)
+	LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error)
+	NodeIDs(context.Context, storage.Filter) ([]string, error)
+	FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error)
 }
 
 type handler struct {
@@ -181,24 +184,25 @@ func (p *request) Query(ctx context.Context, q window.Query) (window.Answer, err
 	return p.reader.Query(ctx, q, p.reader.Now())
 }
 
-// Metrics implements promql.Source.
-func (p *request) Metrics(ctx context.Context, sel window.Selector) ([]promql.MetricSpan, error) {
-	infos, _, err := p.reader.Metrics(ctx, query.Stale, &sel)
-	list := make([]promql.MetricSpan, len(infos))
-	for i, m := range infos {
-		list[i] = promql.MetricSpan{Metric: m.Metric, Span: m.Span}
-	}
-	return list, err
+// Count implements promql.Source.
+func (p *request) Count(ctx context.Context, q window.Query) (window.Answer, error) {
+	q.Read = window.Stale
+	return p.reader.Count(ctx, q, p.reader.Now())
+}
+
+// Units implements promql.Source.
+func (p *request) Units(ctx context.Context, names []string) (map[string][]string, error) {
+	return p.reader.Names(ctx, storage.Filter{Names: names})
+}
+
+// LabelNames implements promql.Source.
+func (p *request) LabelNames(ctx context.Context, s promql.Scope) ([]string, error) {
+	return p.reader.LabelNames(ctx, narrow(storage.Filter{Names: []string{s.Name}, Span: s.Span}, s.Labels...))
 }
 
 // Nodes implements promql.Source.
-func (p *request) Nodes(ctx context.Context, m window.Metric) ([]promql.NodeSpan, error) {
-	infos, _, err := p.reader.Nodes(ctx, query.Stale, m)
-	list := make([]promql.NodeSpan, len(infos))
-	for i, n := range infos {
-		list[i] = promql.NodeSpan{Node: n.Node, Span: n.Span}
-	}
-	return list, err
+func (p *request) Nodes(ctx context.Context, s promql.Scope, match func(id string) bool) ([]string, error) {
+	return p.reader.NodeIDs(ctx, narrow(storage.Filter{Names: []string{s.Name}, Span: s.Span, Node: match}, s.Labels...))
 }
 
 var _ promql.Source = (*request)(nil)
