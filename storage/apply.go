@@ -132,6 +132,7 @@ func (db *DB) advance(index, term uint64) {
 	db.live.index, db.live.term = index, term
 	db.live.metrics, db.live.nodes = uint32(len(db.names.metrics)), uint32(len(db.names.nodes))
 	db.live.marks = uint32(db.marks.len())
+	db.live.totals = uint32(len(db.names.totals))
 	db.waiters = slices.DeleteFunc(db.waiters, func(w waiter) bool {
 		if w.index > index {
 			return false
@@ -210,6 +211,7 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	db.names.nodeExtents[node].extend(start, start)
 	db.applySignal(m, node, start, rows.SignalValue)
 	db.current.add(m.number, start, node, d, start < db.live.kept.fleet[0])
+	db.current.addToTotals(m.totals, start)
 	return m
 }
 

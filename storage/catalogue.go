@@ -19,6 +19,11 @@ type catalogue struct {
 	nodeNumbers   map[string]uint32
 	nodeExtents   []nodeExtent // by number; DB.mu guards the elements too
 
+	// Totals are this member's own: see totals.go.
+	groupings []*grouping
+	totals    []*total
+	grown     []*family // since their totals were planned
+
 	active activeIndex
 
 	// since is the index that the state had when it was adopted, changed that of
@@ -30,8 +35,11 @@ type catalogue struct {
 type metric struct {
 	name   string
 	number uint32
-	shadow bool // holds what is quarantined of another one
-	family *family
+	shadow bool    // holds what is quarantined of another one
+	family *family // nil for a total
+
+	total  *total   // not nil if the metric is one
+	totals []*total // of which it is a member; DB.mu guards it
 
 	unit string // see window.Metric.Unit
 
@@ -167,7 +175,17 @@ func (c *catalogue) addSeries(m *metric, node uint32) {
 	if m.seen == nil {
 		m.seen = make(nodeSet64)
 	}
-	m.seen.add(node)
+	if !m.seen.add(node) {
+		return
+	}
+	f := m.family
+	if f.nodes == nil {
+		f.nodes = make(nodeSet64)
+	}
+	if f.series++; f.nodes.add(node) {
+		f.nodeCount++
+	}
+	c.noteGrown(f)
 }
 
 // dropSeries notes that a metric has no values any more. Its number stays taken.

@@ -19,6 +19,7 @@ const maxAmbiguous = 5
 // family is the metrics of one name, or their shadows. Its slices are only appended to,
 // so a copy that was taken under DB.mu can be read without the lock.
 type family struct {
+	name    string
 	metrics []*metric // by number
 
 	// variants has the metrics with resource labels, by their text without these.
@@ -33,6 +34,13 @@ type family struct {
 	labelNames, emptyLabels map[string][]uint32
 	// coarsened are the metrics that have coarsened spans, had some, or are about to.
 	coarsened []*metric
+
+	groupings []*grouping // retired ones included
+	grown     bool        // it is in catalogue.grown
+
+	// The series and nodes that the metrics ever had decide about totals by node.
+	nodes             nodeSet64
+	series, nodeCount int
 }
 
 // text returns the metric without the mark of a shadow.
@@ -52,11 +60,13 @@ func (c *catalogue) index(m *metric) {
 	name := window.Metric(m.name).Name()
 	f := c.families[name]
 	if f == nil {
-		f = new(family)
+		f = &family{name: name}
 		c.families[name] = f
 	}
 	f.metrics, m.family = append(f.metrics, m), f
 	f.indexLabels()
+	c.addToTotals(m, f.groupings)
+	c.noteGrown(f)
 	m.unit = m.text().Unit()
 	plain := m.text().WithoutResource()
 	if plain == m.text() {
@@ -146,14 +156,14 @@ func selectorOf(text window.Metric) window.Selector {
 	return sel
 }
 
-// extend adds a span to the extent of the metric. DB.mu is held.
+// extend adds a span to the extent of the metric and of its totals. DB.mu is held.
 func (m *metric) extend(s window.Span) {
-	switch {
-	case s.From >= s.To:
-	case m.extent.From >= m.extent.To:
-		m.extent = s
-	default:
-		m.extent.From, m.extent.To = min(m.extent.From, s.From), max(m.extent.To, s.To)
+	if s.Empty() || m.extent.From <= s.From && s.To <= m.extent.To {
+		return
+	}
+	m.extent = hull(m.extent, s)
+	for _, t := range m.totals {
+		t.extend(s)
 	}
 }
 

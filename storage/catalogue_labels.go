@@ -85,9 +85,19 @@ type labelFilter struct {
 	LabelCondition
 	index *labelIndex // nil if no metric has the label
 	// absent is the result for the metrics without the label, and exceptions are the
-	// numbers of the values with the opposite result.
+	// numbers of the values with the opposite result, ascending.
 	absent     bool
 	exceptions []int
+}
+
+// accepts reports whether a value that was in the index when the filter was made meets the
+// condition. DB.mu is held.
+func (f *labelFilter) accepts(value string) bool {
+	if f.index == nil || value == "" {
+		return f.absent
+	}
+	_, exception := slices.BinarySearch(f.exceptions, f.index.numbers[value])
+	return exception != f.absent
 }
 
 // labelFilters evaluates the conditions of an open selector on an indexed family. It omits

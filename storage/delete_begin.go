@@ -32,6 +32,14 @@ func (f *flusher) beginDelete(r *removal) error {
 	}
 	f.series = f.series[:0]
 	f.before.kept = r.kept
+	if err := f.invalidateTotals(r.metric, r); err != nil {
+		return err
+	}
+	if r.moves {
+		if err := f.invalidateTotals(r.into, r); err != nil {
+			return err
+		}
+	}
 	t, err := f.subtraction(r)
 	if err != nil {
 		return err

@@ -72,15 +72,17 @@ func (db *DB) freeze() (*head, *boltfile.File, error) {
 	if err := db.usable(); err != nil {
 		return nil, nil, err
 	}
-	if db.live.index == db.durable.state.index && db.config.index == db.durable.config && !db.durable.backlog && len(db.current.cuts) == 0 {
+	groupings := db.planTotals()
+	if len(groupings) == 0 && db.live.index == db.durable.state.index && db.config.index == db.durable.config && !db.durable.backlog && len(db.current.cuts) == 0 {
 		return nil, nil, nil
 	}
 	if !db.gen.Acquire() {
 		return nil, nil, ErrClosed
 	}
 	h := db.current
-	h.end, h.cluster, h.config = db.live, db.cluster, db.config
+	h.end, h.cluster, h.config, h.groupings = db.live, db.cluster, db.config, groupings
 	db.current, db.flushing, db.idleFrom = newHead(), h, h.end.index
+	db.current.serial = h.serial + 1
 	return h, db.gen, nil
 }
 
@@ -96,17 +98,17 @@ func (db *DB) flushLoop() {
 			return
 		case <-db.done:
 			return
+		// An error has stopped the DB and was reported by fail.
 		case <-db.wantFlush:
+			_ = db.Flush(context.Background())
 		case <-staggered:
 			tick = time.Tick(db.flushEvery)
-			continue
 		case <-tick:
-			if !db.worthFlushing() {
-				continue
+			if db.worthFlushing() {
+				_ = db.Flush(context.Background())
 			}
+			_ = db.buildTotals(buildsPerTick)
 		}
-		// An error has stopped the DB and was reported by fail.
-		_ = db.Flush(context.Background())
 	}
 }
 
@@ -117,7 +119,7 @@ const idleEntries = 100
 func (db *DB) worthFlushing() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.current.important || len(db.stored.removals) > 0 || db.live.index > db.idleFrom+idleEntries ||
+	return db.current.important || db.totalsToPlan() || len(db.stored.removals) > 0 || db.live.index > db.idleFrom+idleEntries ||
 		db.live.index > db.idleFrom && db.cluster.ID != "" && db.live.clockMs/1000 >= db.rollUpFrom
 }
 
@@ -136,10 +138,11 @@ type flusher struct {
 	slab       rows.Slab // of what bbolt keeps until the commit
 	yielder    yielder
 
-	before  state // of the file, with rolledUp and progress as this flush has moved them
-	end     state // to be stored
-	changes map[*metric]*rows.MetricRow
-	series  []seriesChange
+	before    state // of the file, with rolledUp and progress as this flush has moved them
+	end       state // to be stored
+	changes   map[*metric]*rows.MetricRow
+	series    []seriesChange
+	groupings map[uint32]*storedGrouping // that have changed, by number
 
 	allowance            int // rows that may be read to roll up, and dropped, until the next flush
 	work                 int // as many of them in this transaction
@@ -168,6 +171,7 @@ type seriesChange struct {
 func newFlusher(db *DB, h *head) *flusher {
 	return &flusher{
 		db: db, h: h, before: db.durable.state, end: h.end, changes: make(map[*metric]*rows.MetricRow), rollUpFrom: math.MaxInt64,
+		groupings: make(map[uint32]*storedGrouping),
 	}
 }
 
@@ -192,6 +196,7 @@ func (f *flusher) run(gen *boltfile.File) error {
 	}
 	d := &f.db.durable
 	d.state, d.config, d.cluster, d.backlog = f.end, f.h.config.index, f.h.cluster, f.backlog
+	f.db.groupingsStored(f.groupings)
 	return nil
 }
 
@@ -205,6 +210,7 @@ func (f *flusher) write() error {
 		return err
 	}
 	f.writeNames()
+	f.writeGroupings()
 	f.writeProducers()
 	f.writeMarks()
 	f.writeMeta()

@@ -9,11 +9,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// rows.MetricRow returns the counters of a metric as they are to be stored, those of
+// metricRow returns the counters of a metric as they are to be stored, those of
 // the file to begin with.
 func (f *flusher) metricRow(m *metric) (*rows.MetricRow, error) {
 	if row := f.changes[m]; row != nil {
 		return row, nil
+	}
+	if m.total != nil {
+		row, err := f.totalRow(m.total)
+		if err == nil {
+			f.changes[m] = row
+		}
+		return row, err
 	}
 	row := &rows.MetricRow{Name: m.name, Chains: make([]rows.Chain, len(f.tiers))}
 	key := rows.NumberKey(nil, m.number)
@@ -45,6 +52,11 @@ func (f *flusher) writeCounters() error {
 	rest := f.series
 	for _, m := range metrics {
 		row := f.changes[m]
+		if t := m.total; t != nil {
+			record := rows.TotalRow{Grouping: t.grouping.number, Value: t.value, Chains: row.Chains}
+			f.w.Put(rows.TableTotals, rows.NumberKey(nil, m.number), record.Append(nil))
+			continue
+		}
 		for i := 0; len(rest) > 0 && rest[0].Metric == m.number; i++ {
 			f.yielder.yield(i, yieldDeltas)
 			n := 1

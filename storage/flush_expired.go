@@ -36,7 +36,7 @@ func (f *flusher) drop() error {
 		if fleets[tier] <= max(done.fleet[tier], window.MinTime) {
 			continue
 		}
-		for number := range f.end.metrics {
+		for number := range f.end.numbers {
 			from, to := rows.FleetKey{Metric: number, Start: math.MinInt64}, rows.FleetKey{Metric: number, Start: fleets[tier]}
 			n, err := f.deleteFrom(rows.FleetTable(w), from.Append(nil), to.Append(nil), f.work-f.gone)
 			if err != nil {

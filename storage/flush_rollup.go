@@ -57,8 +57,12 @@ func (f *flusher) rollUpNext(tier int, target int64, budget int) error {
 	rolledUp, progress := &f.before.rolledUp[tier], &f.before.progress[tier]
 	start := w.Floor(*rolledUp)
 	end := start + int64(w)
-	if number, ok := f.nextMetric(tier-1, start, end, progress.Metric); ok {
-		if number >= f.h.end.metrics {
+	number, ok := f.nextMetric(tier-1, start, end, progress.Metric)
+	if !ok || number >= rows.FirstTotal {
+		number, ok = f.nextTotal(tier-1, start, end, progress.Metric)
+	}
+	if ok {
+		if !f.h.end.hasRecord(number) {
 			return damagedAt(rows.NodeTable(f.tiers[tier-1].Width), "a key that names nothing", rows.ErrNodeSet)
 		}
 		if number > progress.Metric {
@@ -113,6 +117,22 @@ func (f *flusher) nextMetric(tier int, start, end int64, from uint32) (uint32, b
 	return least, found
 }
 
+// nextTotal is nextMetric for totals. It goes by fleet rows, because some have no others.
+func (f *flusher) nextTotal(tier int, start, end int64, from uint32) (uint32, bool) {
+	t := f.w.Existing(rows.FleetTable(f.tiers[tier].Width))
+	if t == nil {
+		return 0, false
+	}
+	cursor := t.Cursor()
+	for n := max(from, rows.FirstTotal); f.h.end.hasRecord(n); n++ {
+		key, _ := cursor.Seek(rows.FleetKey{Metric: n, Start: start}.Append(f.key[:0]))
+		if k, err := rows.ParseFleetKey(key); err == nil && k.Metric == n && k.Start < end {
+			return n, true
+		}
+	}
+	return 0, false
+}
+
 // noteDamage tells the operator of a damaged row once.
 func (db *DB) noteDamage(err error) {
 	if !db.durable.damaged {
@@ -141,7 +161,10 @@ func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) err
 	if len(finer) == 0 {
 		return f.damaged(tier-1, m, allNodes, start, rows.ErrMissing)
 	}
-	nodes := f.set.AppendTo(nil)
+	var nodes []uint32
+	if m.hasNodeRows() {
+		nodes = f.set.AppendTo(nil)
+	}
 	first, _ := slices.BinarySearch(nodes, progress.Node)
 	merged, err := f.rollUpNodes(tier, start, m, finer, nodes[first:], budget)
 	if err != nil {

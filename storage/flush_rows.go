@@ -9,15 +9,23 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// writeTiers writes the rows of all tiers: first the head's deltas into the rows
-// that the file has now, then what is to be rolled up, then what is to go.
-func (f *flusher) writeTiers() error {
+// useTiers prepares for writing rows, and returns the function that ends it.
+func (f *flusher) useTiers() (done func()) {
 	f.tiers, f.precision = f.h.cluster.Tiers, f.h.cluster.Precision
 	for _, t := range f.tiers {
 		f.nodeTables = append(f.nodeTables, rows.NodeTable(t.Width))
 	}
 	f.acc = f.db.accumulator(f.precision)
-	defer f.db.accumulators.Put(f.acc)
+	return func() { f.db.accumulators.Put(f.acc) }
+}
+
+// writeTiers writes the rows of all tiers: first the head's deltas into the rows
+// that the file has now, then what is to be rolled up, then what is to go.
+func (f *flusher) writeTiers() error {
+	defer f.useTiers()()
+	if err := f.beginTotals(); err != nil {
+		return err
+	}
 	if len(f.before.rolledUp) == 0 { // the file was not initialised
 		f.before.begin(len(f.tiers))
 	}
@@ -94,7 +102,7 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 		for i := range parts {
 			p := &parts[i]
 			p.join()
-			if p.cells[0].start < from {
+			if p.cells[0].start < from || !p.metric.hasNodeRows() {
 				continue
 			}
 			if err := f.writeNodes(p); err != nil {
@@ -115,7 +123,7 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 type cell struct {
 	metric *metric
 	start  int64       // of the first base bucket
-	sorted []delta     // by node; those of the cells behind it follow in memory
+	sorted []delta     // by node, if it has node rows; those of the cells behind it follow in memory
 	bucket *headBucket // what the fleet sketch is made of
 	fleet  []byte      // nil until it is needed
 }
@@ -136,7 +144,9 @@ func (f *flusher) cells(metrics map[uint32]map[int64]*headBucket) []cell {
 			b, first := metrics[number][start], len(all)
 			all = append(all, b.deltas...)
 			cells = append(cells, cell{metric: m, start: start, sorted: all[first:], bucket: b})
-			sortByNode(all[first:])
+			if m.hasNodeRows() {
+				sortByNode(all[first:])
+			}
 		}
 	}
 	return cells
@@ -145,7 +155,7 @@ func (f *flusher) cells(metrics map[uint32]map[int64]*headBucket) []cell {
 func (db *DB) metricNumbered(number uint32) *metric {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.names.metrics[number]
+	return db.names.numbered(number)
 }
 
 // part is the cells of one bucket of a tier on their way into its rows.
@@ -174,7 +184,9 @@ func (p *part) join() {
 		p.cells[i] = cell{}
 	}
 	p.cells = p.cells[:1]
-	sortByNode(first.sorted)
+	if p.metric.hasNodeRows() {
+		sortByNode(first.sorted)
+	}
 }
 
 // parts groups cells by the buckets of a tier, as far as the file has rows for
@@ -222,6 +234,9 @@ func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upT
 
 // count adds the cells to the counters. parts are those of the base tier.
 func (f *flusher) count(cells []cell, parts []part) error {
+	if n := slices.IndexFunc(cells, func(c cell) bool { return c.metric.total != nil }); n >= 0 {
+		cells = cells[:n] // totals come last, and have no counters
+	}
 	most := 0
 	for i := range cells {
 		most += len(cells[i].sorted)

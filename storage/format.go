@@ -31,7 +31,10 @@ const (
 	// explicit buckets, sums and zero thresholds.
 	ClusterFormat3 ClusterFormat = 3
 
-	latestClusterFormat = ClusterFormat3
+	// ClusterFormat4 allows totals in the file, and so in snapshots. It adds no log entries.
+	ClusterFormat4 ClusterFormat = 4
+
+	latestClusterFormat = ClusterFormat4
 )
 
 // LatestClusterFormat returns the highest format that this build supports.

@@ -55,6 +55,7 @@ type head struct {
 	cuts       []cut       // what came before metrics
 	last       *headBucket // the one that add was asked for last, of lastMetric
 	lastMetric uint32
+	serial     uint64 // of the heads since the file was opened
 	slab       rows.Slab
 	deltas     uint32 // so far; a view of the head is this number
 	bytes      int64  // of deltas and new names, with what holding them costs
@@ -68,6 +69,8 @@ type head struct {
 	end     state
 	cluster Cluster
 	config  configuration
+	// groupings were activated or retired at that moment.
+	groupings []*grouping
 }
 
 // deltaOverhead is about what a delta occupies beside its sketch, and what the
@@ -101,6 +104,15 @@ func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool)
 	b.deltas = push(b.deltas, delta{sketch: h.slab.Copy(d.Sketch), count: d.Count, node: node, serial: h.deltas, late: late})
 	h.deltas++
 	h.bytes += int64(len(d.Sketch)) + deltaOverhead
+}
+
+// addToTotals appends the delta that was added last to totals. They share its sketch.
+func (h *head) addToTotals(totals []*total, start int64) {
+	for _, t := range totals {
+		b := h.bucket(t.number, start)
+		b.deltas = push(b.deltas, h.last.deltas[len(h.last.deltas)-1])
+		h.bytes += deltaOverhead
+	}
 }
 
 // push appends to a list that grows for as long as its head does. append makes a

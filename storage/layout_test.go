@@ -115,6 +115,8 @@ func FuzzMeta(f *testing.F) {
 	f.Add(s.append(nil))
 	s.tokens = nil
 	f.Add(s.append(nil))
+	s.marks, s.groupings, s.totals = 0, 2, 300
+	f.Add(s.append(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		same := func(name string, again []byte, err error) {
 			if err == nil && string(again) != string(b) {

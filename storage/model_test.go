@@ -82,6 +82,7 @@ func (m *fileMachine) open(path string) {
 	if err != nil {
 		m.t.Fatalf("Open: %v", err)
 	}
+	db.totalsPolicy = eagerTotals
 	m.db = db
 }
 

@@ -105,7 +105,10 @@ func (s *search) run() error {
 			read.From = before.From
 		}
 	}
-	targets, err := s.targetsIn(read, s.listedSet)
+	targets, ok, err := s.totalTargets(read)
+	if err == nil && !ok {
+		targets, err = s.targetsIn(read, s.listedSet)
+	}
 	if err != nil {
 		return err
 	}

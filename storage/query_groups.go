@@ -47,7 +47,7 @@ func (s *search) groups(targets []*target) ([]group, error) {
 	byValues := make(map[string]int)
 	var groups []group
 	for _, t := range targets {
-		labels := t.metric.text().Group(s.query.GroupBy)
+		labels := t.like.text().Group(s.query.GroupBy)
 		key := valuesOf(labels)
 		at, ok := byValues[key]
 		if !ok {

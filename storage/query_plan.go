@@ -50,9 +50,10 @@ type search struct {
 	rows    int          // read so far
 }
 
-// target is one metric of the question, as the view has it.
+// target is one metric or total of the question, as the view has it.
 type target struct {
 	metric *metric
+	like   *metric        // whose labels and unit it has: itself, or a member of a total
 	row    rows.MetricRow // the metric's in the file
 	cells  []bucketView   // of the head, by start
 }
@@ -60,7 +61,7 @@ type target struct {
 // target returns a metric as the view has it.
 func (v *view) target(m *metric) (*target, error) {
 	row, err := v.fileRow(m)
-	return &target{m, row, v.cells(m.number)}, err
+	return &target{m, m, row, v.cells(m.number)}, err
 }
 
 // hasValues reports whether the metric has a value that was not deleted, at any time.

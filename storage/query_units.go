@@ -33,8 +33,8 @@ func (s *search) unitsOf(g *group) (units []string, err error) {
 	}
 	byUnit := make(map[string][]*target)
 	for _, t := range g.targets {
-		if t.metric.unit != "" {
-			byUnit[t.metric.unit] = append(byUnit[t.metric.unit], t)
+		if t.like.unit != "" {
+			byUnit[t.like.unit] = append(byUnit[t.like.unit], t)
 		}
 	}
 	if len(byUnit) < 2 {

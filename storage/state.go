@@ -42,11 +42,12 @@ const (
 //	uvarint tokens . per token: see Token.AppendBinary
 //	uvarint rows of the table of marks
 //	uvarint rows of the table of liveness . zigzag start of its records (s)
+//	uvarint groupings . uvarint totals
 //
 // What comes behind the line of tiers is missing before init, the peaks while the
 // clock is at or beyond them, the removals where there are none, the line behind
 // them where no removal moves anything and there are no rulings, the coarse spans
-// where there are none, the tokens and the marks likewise, and the last line where both are 0. What
+// where there are none, the tokens and the marks likewise, and the last two lines where their numbers are 0. What
 // comes behind something that is missing comes behind a 0 in its place. A program that does
 // not know what comes last refuses the file.
 type state struct {
@@ -87,10 +88,14 @@ type state struct {
 	// livenessSince is the log clock, in seconds, at the upgrade to ClusterFormat2. It is
 	// 0 before that, and in a cluster that was created with the format.
 	livenessSince int64
+	// groupings and totals are how many the member has made. They are not replicated.
+	groupings, totals uint32
 }
 
-// hasLiveness reports whether the record has its last line.
-func (s *state) hasLiveness() bool { return s.livenessRows > 0 || s.livenessSince != 0 }
+// hasLiveness reports whether the record has the line of liveness.
+func (s *state) hasLiveness() bool {
+	return s.livenessRows > 0 || s.livenessSince != 0 || s.groupings > 0
+}
 
 // horizons are times per tier, for the sketches of single nodes and for those of
 // all together.
@@ -192,6 +197,9 @@ func (s *state) appendRest(b []byte) []byte {
 	if s.hasLiveness() {
 		b = binary.AppendVarint(binary.AppendUvarint(b, s.livenessRows), s.livenessSince)
 	}
+	if s.groupings > 0 {
+		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.groupings)), uint64(s.totals))
+	}
 	return b
 }
 
@@ -278,8 +286,13 @@ func readRest(r *binread.Reader, s *state) {
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
-		if s.livenessRows, s.livenessSince = r.Uvarint("liveness rows"), r.Varint("start of liveness"); !s.hasLiveness() {
+		if s.livenessRows, s.livenessSince = r.Uvarint("liveness rows"), r.Varint("start of liveness"); !s.hasLiveness() && len(r.Rest) == 0 {
 			r.Fail("liveness: none")
+		}
+	}
+	if r.Err == nil && len(r.Rest) > 0 {
+		if s.groupings, s.totals = uint32(r.Number("groupings", math.MaxUint32)), uint32(r.Number("totals", rows.FirstTotal-1)); s.groupings == 0 {
+			r.Fail("groupings: none")
 		}
 	}
 	if r.Err == nil && n == 0 && !some && len(s.coarse) == 0 && len(s.tokens) == 0 && s.marks == 0 && !s.hasLiveness() {

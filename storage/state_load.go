@@ -20,6 +20,7 @@ type loaded struct {
 	producers producers
 	durable   producers // a second table of the same content
 	marks     *marks
+	groupings []storedGrouping
 }
 
 // loadFile reads a file, after it has made an empty one into one of ours.
@@ -99,6 +100,9 @@ func (l *loaded) read(tx *bbolt.Tx) error {
 	}
 	l.config.bytes = append([]byte(nil), l.config.bytes...)
 	if l.names, err = readCatalogue(tx, l.state); err != nil {
+		return err
+	}
+	if err := l.readTotals(tx); err != nil {
 		return err
 	}
 	if err := l.readLiveness(tx); err != nil {
@@ -207,7 +211,12 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 	return c, nil
 }
 
+// readMetricRow reads the record of a metric. That of a total has only chains.
 func readMetricRow(tx *bbolt.Tx, n uint32) (rows.MetricRow, error) {
+	if n >= rows.FirstTotal {
+		row, err := readTotalRow(tx, n)
+		return rows.MetricRow{Chains: row.Chains}, err
+	}
 	key := rows.NumberKey(nil, n)
 	b, err := rows.Unseal(rows.TableMetrics, key, tx.Bucket([]byte(rows.TableMetrics)).Get(key))
 	var row rows.MetricRow

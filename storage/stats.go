@@ -19,6 +19,10 @@ type Stats struct {
 	Quarantines int // that are in force, releases of parts of them included
 	Marks       int
 
+	// Totals is the number of automatic totals. UnbuiltTotals counts the names, and labels
+	// of names, whose totals are still being built for some time.
+	Totals, UnbuiltTotals int
+
 	FileBytes, FreeBytes int64
 	HeadBytes            int64 // of the current head
 	HeadLimit            int64 // from which HeadBytes ask for a flush
@@ -114,6 +118,7 @@ func (db *DB) Stats() Stats {
 	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.live.clockMs, db.live.expiryMs, db.live.heldMs != 0
 	s.Values, s.Census, s.Streams = db.live.total, db.census(), len(db.streams)
 	s.Quarantines, s.Marks = db.live.rulings.count(), db.marks.streams
+	s.Totals, s.UnbuiltTotals = len(db.names.totals), int(db.unbuiltGroupings.Load())
 	s.HeadBytes, s.Flushing = db.current.bytes, db.flushing != nil
 	for i := 1; i < len(db.stored.rolledUp) && i < len(db.cluster.Tiers); i++ {
 		s.Sealed = append(s.Sealed, SealedTier{db.cluster.Tiers[i].Width.String(), db.stored.rolledUp[i]})

@@ -25,6 +25,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
@@ -128,6 +129,9 @@ type DB struct {
 	pace       pace // defaultPace; a test sets less
 	limits     queryLimits
 
+	totalsPolicy     totalsPolicy
+	unbuiltGroupings atomic.Int64
+
 	tally tally
 	views openViews
 
@@ -187,6 +191,7 @@ type durable struct {
 	dropped   horizons // up to when rows were dropped since Open; nil: not known
 	producers producers
 	sweep     livenessSweep
+	groupings []storedGrouping // by number
 }
 
 // Open opens the state in a file, or creates it, empty and not initialised.
@@ -218,7 +223,8 @@ func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
 	db := &DB{
 		path: path, log: o.Logger, headLimit: o.HeadLimit, flushEvery: o.FlushEvery, stagger: o.Stagger,
 		onFlush: o.OnFlush, onFatal: o.OnFatal, openFile: open, work: defaultWork, pace: defaultPace, limits: defaultQueryLimits,
-		turn: make(chan struct{}, 1), streams: make(map[*stream]struct{}),
+		totalsPolicy: defaultTotalsPolicy,
+		turn:         make(chan struct{}, 1), streams: make(map[*stream]struct{}),
 		wantFlush: make(chan struct{}, 1), done: make(chan struct{}), quit: make(chan struct{}),
 	}
 	if db.log == nil {
@@ -245,7 +251,8 @@ func (db *DB) adopt(gen *boltfile.File, l *loaded) {
 	db.marks = l.marks
 	db.current, db.flushing, db.idleFrom, db.rollUpFrom = newHead(), nil, l.state.index, 0
 	db.stored, db.shadows = l.state, l.state.rulings.shadows()
-	db.durable = durable{state: l.state, config: l.config.index, cluster: l.cluster, producers: l.durable, backlog: len(l.state.removals) > 0}
+	db.durable = durable{state: l.state, config: l.config.index, cluster: l.cluster, producers: l.durable, backlog: len(l.state.removals) > 0, groupings: l.groupings}
+	db.groupingsStored(nil)
 }
 
 const (

@@ -31,6 +31,7 @@ var tierSets = []window.Tiers{
 type tierMachine struct {
 	fileMachine
 	*tierModel
+	genMetric, genSelector *rapid.Generator[string]
 }
 
 func (m *tierMachine) append(e *Entry, stepMs int64) {
@@ -57,7 +58,7 @@ func (m *tierMachine) ingest() {
 	age := rapid.SampledFrom([]int64{20, 20, 200, 2000, 20_000, 200_000}).Draw(m.t, "age")
 	for range rapid.IntRange(1, 8).Draw(m.t, "deltas") {
 		f := fact{
-			metric: genTierMetric.Draw(m.t, "metric"), node: genNode.Draw(m.t, "node"),
+			metric: m.genMetric.Draw(m.t, "metric"), node: genNode.Draw(m.t, "node"),
 			start:  window.TenSeconds.Floor(m.clockMs/1000 - rapid.Int64Range(-20, age).Draw(m.t, "before")),
 			values: genValues.Draw(m.t, "values"),
 		}
@@ -141,7 +142,7 @@ func (m *tierMachine) retention() {
 }
 
 func (m *tierMachine) query() {
-	q := window.Query{Metric: window.Metric(genSelector.Draw(m.t, "metric"))}
+	q := window.Query{Metric: window.Metric(m.genSelector.Draw(m.t, "metric"))}
 	if rapid.IntRange(0, 3).Draw(m.t, "bounded") > 0 {
 		age := rapid.SampledFrom([]int64{100, 1000, 10_000, 300_000}).Draw(m.t, "age")
 		from := m.clockMs/1000 - rapid.Int64Range(0, age).Draw(m.t, "from")
@@ -193,6 +194,7 @@ func (m *tierMachine) query() {
 	}
 	sameStreamed(m.t, m.db, q, got)
 	sameSketches(m.t, m.db, q)
+	m.sameCounts(q, got)
 	got.AppliedIndex, got.BucketsMerged = 0, 0
 	if len(got.Results) == 0 {
 		got.Results, want.Results = nil, nil
@@ -206,6 +208,24 @@ func (m *tierMachine) query() {
 		// With addresses in the text of a failure, rapid takes each for another one and does not minimise.
 		m.t.Logf("Query(%+v) at clock %d, kept %v\n got %+v %+v\nwant %+v %+v", q, m.clockMs/1000, m.kept, got, got.Completeness, want, want.Completeness)
 		m.t.Fatalf("Query: another answer than that of all deltas, see above")
+	}
+}
+
+// sameCounts compares DB.Count with the answer of DB.Query.
+func (m *tierMachine) sameCounts(q window.Query, full window.Answer) {
+	if q.Weighs() {
+		return // which reads the rows of nodes, and these are kept for another time
+	}
+	got, err := m.db.Count(context.Background(), q)
+	want := make([]window.Result, len(full.Results))
+	for i, r := range full.Results {
+		want[i] = window.Result{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes}
+	}
+	if err != nil || got.Span != full.Span || len(got.Results)+len(want) > 0 && !reflect.DeepEqual(got.Results, want) {
+		m.t.Fatalf("Count(%+v) = %+v, %v, want %+v", q, got, err, want)
+	}
+	if a, b := got.Completeness, full.Completeness; (a == nil) != (b == nil) || a != nil && (a.Bounded || !slices.Equal(a.MissingNodes, b.MissingNodes)) {
+		m.t.Fatalf("Count(%+v) has the completeness %+v, want %+v without bounds", q, a, b)
 	}
 }
 
@@ -243,13 +263,15 @@ func (m *tierMachine) checkHash() {
 	m.query()
 }
 
-func (m *tierMachine) run() {
-	m.tiers = rapid.SampledFrom(tierSets).Draw(m.t, "tiers")
-	m.format = rapid.SampledFrom([]ClusterFormat{ClusterFormat2, ClusterFormat2, 0}).Draw(m.t, "format")
+// begin opens a store, which the caller kills.
+func (m *tierMachine) begin(format ClusterFormat) {
+	m.tiers, m.format = rapid.SampledFrom(tierSets).Draw(m.t, "tiers"), format
 	m.open(m.newPath())
-	defer func() { _ = m.db.Kill() }()
 	m.append(&Entry{Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: m.tiers, Format: m.format}}, epoch.UnixMilli())
-	m.t.Repeat(map[string]func(*rapid.T){
+}
+
+func (m *tierMachine) actions() map[string]func(*rapid.T) {
+	return map[string]func(*rapid.T){
 		"ingest": func(*rapid.T) { m.ingest() },
 		"more":   func(*rapid.T) { m.ingest() },
 		"report": func(*rapid.T) { m.report() },
@@ -271,7 +293,13 @@ func (m *tierMachine) run() {
 		"ask":     func(*rapid.T) { m.query() },
 		"list":    func(*rapid.T) { m.checkListings() },
 		"":        func(*rapid.T) {},
-	})
+	}
+}
+
+func (m *tierMachine) run() {
+	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat2, ClusterFormat2, 0}).Draw(m.t, "format"))
+	defer func() { _ = m.db.Kill() }()
+	m.t.Repeat(m.actions())
 	m.checkRows()
 	m.checkLists()
 	m.checkListings()
@@ -290,6 +318,6 @@ func TestTiers_AnyPathGivesTheSameAnswer(t *testing.T) {
 			rt.Fatal(err)
 		}
 		defer os.RemoveAll(dir)
-		(&tierMachine{fileMachine{t: rt, dir: dir}, new(tierModel)}).run()
+		(&tierMachine{fileMachine{t: rt, dir: dir}, new(tierModel), genTierMetric, genSelector}).run()
 	})
 }

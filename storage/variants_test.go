@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"fmt"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -10,7 +9,7 @@ import (
 // variantsDB applies entries in order, at cluster format 0 to begin with.
 type variantsDB struct {
 	*DB
-	t *testing.T
+	t testing.TB
 }
 
 func (db variantsDB) apply(e Entry) {
@@ -60,22 +59,4 @@ func TestVariants_Rulings(t *testing.T) {
 	}
 	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: string(text), Span: everything}})
 	check("delete of "+string(text), 7, 0)
-}
-
-func TestQuery_SelectsOnlyLabelSetsOfItsWindow(t *testing.T) {
-	db := variantsDB{newDB(t), t}
-	const day = 86400
-	deltas := []Delta{newDelta(`lat{pod="old"}`, "a", day, 1), newDelta(`lat{pod="new"}`, "a", 3*day, 1)}
-	for i := range window.MaxSelected + 1 {
-		deltas = append(deltas, newDelta(fmt.Sprintf(`lat{pod="%d"}`, i), "a", 2*day, 1))
-	}
-	db.add(deltas...)
-	for _, from := range []int64{day, 3 * day} {
-		for _, by := range [][]string{nil, {"pod"}} {
-			q := window.Query{Metric: "lat{*}", Span: window.Span{From: from, To: from + 300}, GroupBy: by}
-			if got := mustQuery(t, db.DB, q).Count(); got != 1 {
-				t.Errorf("Query(%v by %v) counts %d values, want 1", q.Span, by, got)
-			}
-		}
-	}
 }

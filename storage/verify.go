@@ -107,6 +107,7 @@ type verifier struct {
 	series  map[rows.SeriesKey]*rows.Counters // of the base tier's node rows
 	metrics map[uint32]*rows.MetricRow        // of the base tier's fleet rows
 	nodes   map[uint32]uint32                 // series by metric
+	totals  []totalCheck
 
 	// of the tier at hand
 	tier         int
@@ -166,7 +167,7 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	}
 	v.agree(func() error { return err })
 	if err == nil {
-		v.Records = uint64(v.state.nodes) + uint64(v.state.marks) + v.state.livenessRows + metaRecords
+		v.Records = uint64(v.state.nodes) + uint64(v.state.marks) + v.state.livenessRows + uint64(v.state.groupings) + uint64(v.state.totals) + metaRecords
 		v.tables()
 	} else {
 		v.names = nil
@@ -212,6 +213,7 @@ func (v *verifier) tables() {
 		return err
 	})
 	v.series, v.metrics, v.nodes = make(map[rows.SeriesKey]*rows.Counters), make(map[uint32]*rows.MetricRow), make(map[uint32]uint32)
+	v.agree(v.beginTotals)
 	for tier := range v.cluster.Tiers {
 		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
 		v.fleet, v.node = v.state.dropped(true)[tier], v.state.dropped(false)[tier]
@@ -221,6 +223,7 @@ func (v *verifier) tables() {
 		v.each(rows.NodeTable(v.width), v.nodeRow)
 		v.agree(v.endBucket)
 		v.agree(v.endTier)
+		v.agree(v.endTotals)
 	}
 	v.each(rows.TableSeries, v.seriesRow)
 	v.agree(v.endSeries)
@@ -252,16 +255,16 @@ func (v *verifier) endTier() error {
 		return damagedAt(rows.NodeTable(v.width), "all", fmt.Errorf("rows of %d values, the fleet rows have %d", v.sums, v.fleets))
 	}
 	table := rows.FleetTable(v.width)
-	for n := range v.state.metrics {
+	for n := range v.state.numbers {
 		row, err := readMetricRow(v.tx, n)
 		if err != nil {
 			return err
 		}
 		want, got := row.Chain(v.tier), v.ends[n]
 		if got.Some && (!want.Some || got.Last != want.Last) || !got.Some && want.Some && want.Last >= v.fleet {
-			return damagedAt(table, fmt.Sprintf("metric %q", row.Name), errors.New("the rows behind the last one are missing"))
+			return damagedAt(table, fmt.Sprintf("metric %q", v.names.numbered(n).name), errors.New("the rows behind the last one are missing"))
 		}
-		if v.tier == 0 {
+		if v.tier == 0 || n >= rows.FirstTotal { // a total is compared with its members
 			continue
 		}
 		finer := v.tier - 1

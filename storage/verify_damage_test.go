@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"go.etcd.io/bbolt"
 
@@ -72,10 +73,17 @@ func readAll(path string) (a answers, err error) {
 	}
 	defer db.Kill()
 	minute, tenMinutes := window.Span{From: 0, To: 60}, window.Span{From: 0, To: 600}
-	for _, q := range []window.Query{
+	queries, name := []window.Query{
 		{Metric: "m"}, {Metric: "m", ByNode: true}, {Metric: "n", Nodes: []string{"node-1*"}},
 		{Metric: "m", Span: minute}, {Metric: "m", Span: minute, ByNode: true}, {Metric: "n", Span: tenMinutes, Nodes: []string{"node-1*"}},
-	} {
+	}, window.Metric("m")
+	if db.Stats().Totals > 0 { // a totalsFixture
+		queries, name = []window.Query{
+			{Metric: "lat{*}"}, {Metric: "lat{*}", Span: minute, ByNode: true}, {Metric: "lat{*}", Span: minute, GroupBy: []string{"route"}},
+			{Metric: `lat{status!="1"}`, Step: 10 * time.Second}, {Metric: `lat{job="s1",*}`, GroupBy: []string{"route"}},
+		}, `lat{env="prod",route="/1",status="1"}`
+	}
+	for _, q := range queries {
 		q, err := q.Check(epoch, window.TenSeconds)
 		if err != nil {
 			return a, err
@@ -89,7 +97,7 @@ func readAll(path string) (a answers, err error) {
 	if a.metrics, _, err = db.Metrics(ctx); err != nil {
 		return a, err
 	}
-	if a.nodes, _, err = db.Nodes(ctx, "m"); err != nil {
+	if a.nodes, _, err = db.Nodes(ctx, name); err != nil {
 		return a, err
 	}
 	var ok bool
@@ -111,8 +119,11 @@ func TestDamage_FlippedBitNeverChangesAnAnswer(t *testing.T) {
 			t.Fatal(err)
 		}
 		fixture := damageFixture
-		if seed%4 == 0 {
+		switch seed % 4 {
+		case 0:
 			fixture = deletingFixture
+		case 1:
+			fixture = totalsFixture
 		}
 		flipBits(t, seed, fixture(t))
 		return
@@ -120,7 +131,7 @@ func TestDamage_FlippedBitNeverChangesAnAnswer(t *testing.T) {
 	ended := 0
 	const children = 8
 	for i := range children {
-		seed := rand.Uint64()&^3 | uint64(i%4) // each fourth is of the other fixture
+		seed := rand.Uint64()&^3 | uint64(i%4) // which chooses the fixture
 		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=5m")
 		child.Env = append(os.Environ(), fmt.Sprintf("DMT_FLIP_SEED=%d", seed))
 		out, err := child.CombinedOutput()

@@ -14,7 +14,7 @@ import (
 )
 
 func (v *verifier) checkBucket(metric uint32, start int64) error {
-	if metric >= v.state.metrics || start+int64(v.width) <= window.MinTime || start >= window.MaxTime || v.width.Floor(start) != start {
+	if !v.state.hasRecord(metric) || start+int64(v.width) <= window.MinTime || start >= window.MaxTime || v.width.Floor(start) != start {
 		return fmt.Errorf("metric %d at %d is no bucket", metric, start)
 	}
 	return nil
@@ -62,10 +62,11 @@ func (v *verifier) fleetRow(table string, key, value []byte) error {
 	}
 	ends.Extend(k.Start)
 	v.ends[k.Metric] = ends
-	if k.Start >= v.node {
+	if k.Start >= v.node && v.names.numbered(k.Metric).hasNodeRows() {
 		v.fleets += count
 	}
-	if v.tier > 0 {
+	v.weighRow(rows.NodeKey{Start: k.Start, Metric: k.Metric, Node: allNodes}, count)
+	if v.tier > 0 || k.Metric >= rows.FirstTotal {
 		return nil
 	}
 	m := v.metrics[k.Metric]
@@ -104,7 +105,8 @@ func (v *verifier) nodeRow(table string, key, value []byte) error {
 	}
 	v.sum += count
 	v.sums += count
-	if v.tier > 0 {
+	v.weighRow(k, count)
+	if v.tier > 0 || k.Metric >= rows.FirstTotal {
 		return nil
 	}
 	s := v.series[rows.SeriesKey{Metric: k.Metric, Node: k.Node}]
@@ -225,6 +227,9 @@ func (v *verifier) others() error {
 	for _, t := range v.cluster.Tiers {
 		known[rows.NodeTable(t.Width)], known[rows.FleetTable(t.Width)] = true, true
 	}
+	if v.state.groupings > 0 {
+		want[rows.TableGroupings], want[rows.TableTotals] = v.state.groupings, v.state.totals
+	}
 	known[rows.TableLiveness] = v.state.livenessRows > 0
 	if v.state.marks > 0 {
 		known[rows.TableMarks] = true
@@ -292,8 +297,9 @@ func (v *verifier) describeKey(table string, key []byte) string {
 	default:
 		return ""
 	}
-	if int(metric) >= len(v.names.metrics) {
+	m := v.names.numbered(metric)
+	if m == nil {
 		return ""
 	}
-	return ": " + rowName(v.names.metrics[metric].name, id, window.Bucket{Start: start, Width: v.width})
+	return ": " + rowName(m.name, id, window.Bucket{Start: start, Width: v.width})
 }

@@ -276,7 +276,7 @@ func (v *view) fleetTable(m *metric, row *rows.MetricRow, tier int) (*bbolt.Buck
 // fileRow returns the catalogue row of a metric in the file, the zero one when it
 // has none.
 func (v *view) fileRow(m *metric) (rows.MetricRow, error) {
-	if m.number >= v.file.metrics {
+	if !v.file.hasRecord(m.number) {
 		return rows.MetricRow{Name: m.name}, nil
 	}
 	return readMetricRow(v.tx, m.number)

@@ -217,6 +217,9 @@ func (w *walker) nodeScan(run window.Run, fn func(piece) error) error {
 		if err == nil && k.Start >= run.Span.To {
 			break
 		}
+		if err == nil && k.Metric >= rows.FirstTotal && w.file.hasRecord(k.Metric) {
+			continue
+		}
 		if err != nil || int(k.Metric) >= len(w.metrics) || int(k.Node) >= len(w.nodes) {
 			return damagedAt(table, "a key that names nothing", cmp.Or(err, rows.ErrNodeSet))
 		}

@@ -16,7 +16,8 @@ type extraAccumulator struct {
 	whole   Sketch
 	overlay overlay
 	locator locator
-	current struct{ whole, overlay, locator bool }
+	totals  totals
+	current struct{ whole, overlay, locator, totals bool }
 }
 
 func (a *Accumulator) layered() bool { return a.extra != nil && a.extra.count > 0 }
@@ -42,7 +43,7 @@ func (e *extraAccumulator) reset() {
 }
 
 func (e *extraAccumulator) invalidate() {
-	e.current.whole, e.current.overlay, e.current.locator = false, false, false
+	e.current.whole, e.current.overlay, e.current.locator, e.current.totals = false, false, false, false
 }
 
 // layer returns the accumulator for a cap. It takes its precision from its first sketch.
@@ -206,12 +207,17 @@ func (a *Accumulator) orderer() orderer {
 	return &e.locator
 }
 
-// summary is Sketch.summary. Its scale may be finer than that of the sketch.
+// summary is Sketch.summary. Its scale may be finer than that of the sketch. It is valid until
+// the accumulator changes.
 func (a *Accumulator) summary() *Sketch {
 	if !a.layered() {
 		return &a.head
 	}
-	t := new(totals)
+	t := &a.extra.totals
+	if a.extra.current.totals {
+		return &t.head
+	}
+	*t, a.extra.current.totals = totals{}, true
 	t.add(&a.head)
 	for _, layer := range a.extra.layers {
 		if layer != nil {

@@ -134,6 +134,8 @@ func (st *stateCollector) addStore(gauge, counter func(name, help string, read f
 	counter("dmt_store_rows_written_total", "Rows written by flushes, those of coarser tiers included.", func(s *State) float64 { return float64(s.Stats.Storage.RowsWritten) })
 	counter("dmt_store_rows_rolled_up_total", "Rows read to seal buckets of coarser tiers.", func(s *State) float64 { return float64(s.Stats.Storage.RowsRolledUp) })
 	counter("dmt_store_rows_expired_total", "Expired rows that were dropped.", func(s *State) float64 { return float64(s.Stats.Storage.RowsDropped) })
+	gauge("dmt_store_totals", "Automatic totals that the member has made.", func(s *State) float64 { return float64(s.Stats.Storage.Totals) })
+	gauge("dmt_store_unbuilt_totals", "Names, and labels of names, whose totals are still being built. Queries that need them are slower.", func(s *State) float64 { return float64(s.Stats.Storage.UnbuiltTotals) })
 	counter("dmt_store_compactions_total", "Times that the state file was rewritten without its free space.", func(s *State) float64 { return float64(s.Stats.Storage.Compactions) })
 }
 

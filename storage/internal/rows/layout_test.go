@@ -37,6 +37,12 @@ func TestRows_ArePinned(t *testing.T) {
 	f("metric with tiers", m.Append(nil), "016d"+"02"+"ac02021314"+"02"+"01"+"13"+"14"+"00")
 	m.Coarsened = []Coarsened{{window.Span{From: -600, To: 600}, 1}}
 	f("metric with a coarsened span", m.Append(nil), "016d"+"02"+"ac02021314"+"02"+"01"+"13"+"14"+"00"+"01"+"01"+"af09"+"b009")
+	g := Grouping{Name: "m", ByNode: true}
+	f("grouping", g.Append(nil), "016d"+"00"+"01")
+	g = Grouping{Name: "m", Label: "a", Retired: true, Unbuilt: window.Span{From: -600, To: 600}}
+	f("unbuilt grouping", g.Append(nil), "016d"+"0161"+"02"+"af09"+"b009")
+	total := TotalRow{Grouping: 300, Value: "x", Chains: m.Chains}
+	f("total", total.Append(nil), "ac02"+"0178"+"02"+"01"+"13"+"14"+"00")
 	f("seal", Seal("meta", []byte("k"), []byte("v")), "76"+"aba44706")
 
 	f("block", appendBlock(nil, "nodes/10s", NodeKey{10, 3, 300}.Append(nil), []nodeRecord{{2, []byte{1, 2, 3}}, {3, []byte{4}}, {300, []byte{5}}}),
@@ -74,7 +80,15 @@ func FuzzRows(f *testing.F) {
 	row := FleetRow{1, AppendNodeSet(nil, []uint32{1, 2}), []byte("a sketch")}
 	f.Add(key, row.Append(nil, "fleet/10s", key))
 	f.Add(SeriesKey{1, 2}.Append(nil), Seal(TableSeries, SeriesKey{1, 2}.Append(nil), (&Counters{1, 1, 0, 0}).Append(nil)))
+	f.Add(key, (&Grouping{Name: "m", Label: "a", Unbuilt: window.Span{From: -600, To: 600}}).Append(nil))
+	f.Add(key, (&TotalRow{Grouping: 1, Value: "x", Chains: []Chain{{true, -10, 10}, {}}}).Append(nil))
 	f.Fuzz(func(t *testing.T, key, value []byte) {
+		if g, err := ParseGrouping(value); err == nil && string(g.Append(nil)) != string(value) {
+			t.Errorf("grouping %x is accepted as %v", value, g)
+		}
+		if total, err := ParseTotalRow(value); err == nil && string(total.Append(nil)) != string(value) {
+			t.Errorf("total %x is accepted as %v", value, total)
+		}
 		if k, err := ParseNodeKey(key); err == nil && string(k.Append(nil)) != string(key) {
 			t.Errorf("node key %x is accepted as %v", key, k)
 		}

@@ -67,17 +67,22 @@ func (m *MetricRow) Append(b []byte) []byte {
 	if len(m.Chains) == 0 {
 		return b
 	}
-	b = binary.AppendUvarint(b, uint64(len(m.Chains)))
-	for _, c := range m.Chains {
+	b = appendChains(b, m.Chains)
+	if len(m.Coarsened) > 0 {
+		b = appendCoarsened(b, m.Coarsened)
+	}
+	return b
+}
+
+func appendChains(b []byte, chains []Chain) []byte {
+	b = binary.AppendUvarint(b, uint64(len(chains)))
+	for _, c := range chains {
 		if !c.Some {
 			b = append(b, 0)
 			continue
 		}
 		b = binary.AppendVarint(append(b, 1), c.First)
 		b = binary.AppendUvarint(b, uint64(c.Last-c.First))
-	}
-	if len(m.Coarsened) > 0 {
-		b = appendCoarsened(b, m.Coarsened)
 	}
 	return b
 }

@@ -1,0 +1,100 @@
+package rows
+
+import (
+	"encoding/binary"
+	"math"
+
+	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Tables that describe totals. Both exist only in a file with groupings. The rows of a
+// total lie in the tables of the tiers, under its number.
+const (
+	TableGroupings = "catalogue/groupings" // number -> Grouping
+	TableTotals    = "catalogue/totals"    // number -> TotalRow
+)
+
+// FirstTotal is the number of the first total. Those of metrics lie below it.
+const FirstTotal = 1 << 31
+
+// Grouping describes the totals of one name: a single one, or one for each value of a label.
+//
+//	uvarint length . name . uvarint length . label . uvarint flags
+//	zigzag from . uvarint (to - from)            of the unbuilt span; missing if it is empty
+type Grouping struct {
+	Name  string
+	Label string // empty for the total of the whole name
+	// ByNode says that the totals have node rows beside fleet rows.
+	ByNode bool
+	// Retired says that the totals get no values any more, and that their rows are to go.
+	Retired bool
+	// Unbuilt is where the totals cannot be trusted: every row that overlaps it may be
+	// wrong, missing or left over.
+	Unbuilt window.Span
+}
+
+const (
+	flagByNode = 1 << iota
+	flagRetired
+)
+
+// Append appends the encoding.
+func (g *Grouping) Append(b []byte) []byte {
+	flags := byte(0)
+	if g.ByNode {
+		flags |= flagByNode
+	}
+	if g.Retired {
+		flags |= flagRetired
+	}
+	b = append(AppendBytes(AppendBytes(b, g.Name), g.Label), flags)
+	if g.Unbuilt.Empty() {
+		return b
+	}
+	return binary.AppendUvarint(binary.AppendVarint(b, g.Unbuilt.From), uint64(g.Unbuilt.Seconds()))
+}
+
+// ParseGrouping reads what Append writes.
+func ParseGrouping(b []byte) (Grouping, error) {
+	r := binread.Reader{Rest: b}
+	g := Grouping{Name: string(r.Bytes("name", window.MaxMetricBytes)), Label: string(r.Bytes("label", window.MaxMetricBytes))}
+	flags := r.Number("flags", flagByNode|flagRetired)
+	g.ByNode, g.Retired = flags&flagByNode != 0, flags&flagRetired != 0
+	if r.Err == nil && len(r.Rest) > 0 {
+		g.Unbuilt.From = r.Varint("unbuilt from")
+		g.Unbuilt.To = g.Unbuilt.From + int64(r.Number("unbuilt to", MaxGap))
+		if r.Err == nil && (g.Unbuilt.Empty() || g.Unbuilt.From < window.MinTime || g.Unbuilt.To > window.MaxTime) {
+			r.Fail("unbuilt span: empty or out of range")
+		}
+	}
+	if r.Err == nil && g.Name == "" {
+		r.Fail("name: empty")
+	}
+	return g, r.Done()
+}
+
+// TotalRow is a total in the catalogue.
+//
+//	uvarint grouping . uvarint length . label value . chains as in MetricRow
+type TotalRow struct {
+	Grouping uint32
+	Value    string
+	Chains   []Chain
+}
+
+// Append appends the encoding.
+func (t *TotalRow) Append(b []byte) []byte {
+	b = AppendBytes(binary.AppendUvarint(b, uint64(t.Grouping)), t.Value)
+	return appendChains(b, t.Chains)
+}
+
+// ParseTotalRow reads what Append writes.
+func ParseTotalRow(b []byte) (TotalRow, error) {
+	r := binread.Reader{Rest: b}
+	t := TotalRow{Grouping: uint32(r.Number("grouping", math.MaxUint32)), Value: string(r.Bytes("value", window.MaxMetricBytes))}
+	if t.Chains = readChains(&r); r.Err == nil && len(t.Chains) == 0 {
+		r.Fail("tiers: none")
+	}
+	return t, r.Done()
+}

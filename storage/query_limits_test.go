@@ -1,0 +1,81 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestQuery_IsLimitedByRowsAndMemory(t *testing.T) {
+	db := newFleetDB(t, manual(t), ClusterFormat4, 6)
+	mustBuild(t, db.DB)
+	uncovered := window.Query{Metric: `lat{route!="/1",status!="0"}`, Span: spanOf(0, 60)} // 42 label sets
+	for _, limits := range []queryLimits{{labelSets: 41, rows: 1000}, {labelSets: 42, rows: 200}} {
+		db.limits = limits
+		var refused *window.InputError
+		if _, err := db.Query(ctx, ask(t, uncovered)); !errors.As(err, &refused) || refused.Reason != window.ReasonTooMany {
+			t.Errorf("Query with %+v: %v, want too many", limits, err)
+		}
+		mustQuery(t, db.DB, window.Query{Metric: "lat{*}", Span: uncovered.Span}) // from a total
+	}
+	db.limits = queryLimits{labelSets: 42, rows: 1000}
+	mustQuery(t, db.DB, uncovered)
+}
+
+func TestQuery_MergesMoreThan20000LabelSets(t *testing.T) {
+	db := variantsDB{newDB(t), t}
+	const day, sets = 86400, 20_001
+	deltas := []Delta{newDelta(`lat{pod="old"}`, "a", day, 1), newDelta(`lat{pod="new"}`, "a", 3*day, 1)}
+	for i := range sets {
+		deltas = append(deltas, newDelta(fmt.Sprintf(`lat{pod="%d"}`, i), "a", 2*day, 1))
+	}
+	db.add(deltas...)
+	if got := mustQuery(t, db.DB, window.Query{Metric: "lat{*}"}).Count(); got != sets+2 {
+		t.Errorf("Query counts %d values, want %d", got, sets+2)
+	}
+	// The label sets of other times and other nodes do not count towards the limit.
+	db.add(newDelta(`lat{pod="b"}`, "b", 2*day, 1))
+	db.limits.labelSets = 1
+	for _, q := range []window.Query{{Span: spanOf(day, day+300)}, {Span: spanOf(3*day, 3*day+300)}, {Nodes: []string{"b"}}} {
+		for _, q.GroupBy = range [][]string{nil, {"pod"}} {
+			q.Metric = "lat{*}"
+			if got := mustQuery(t, db.DB, q).Count(); got != 1 {
+				t.Errorf("Query(%+v) counts %d values, want 1", q, got)
+			}
+		}
+	}
+}
+
+// countdown is a context that ends when Done has been called so many times.
+type countdown struct {
+	context.Context
+	cancel context.CancelFunc
+	left   int
+}
+
+func (c *countdown) Done() <-chan struct{} {
+	if c.left--; c.left == 0 {
+		c.cancel()
+	}
+	return c.Context.Done()
+}
+
+func TestQuery_StopsWhenItsCallerHasGone(t *testing.T) {
+	db := newFleetDB(t, manual(t), ClusterFormat3, 30)
+	db.pace.worker = 1 << 30 // countdown is for one goroutine
+	q := ask(t, window.Query{Metric: "lat{*}", Span: spanOf(0, 300), Step: 10 * time.Second, Range: time.Minute})
+	for _, q.ByNode = range []bool{false, true} {
+		for _, checks := range []int{1, 10, 30} {
+			c := &countdown{left: checks}
+			c.Context, c.cancel = context.WithCancel(ctx)
+			if _, err := db.Query(c, q); !errors.Is(err, context.Canceled) || c.left < 0 {
+				t.Errorf("Query cancelled at check %d: %v after %d more", checks, err, -c.left)
+			}
+			c.cancel()
+		}
+	}
+}

@@ -1,0 +1,88 @@
+package storage
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// totalsPlan is totals of one grouping that hold exactly the selected metrics.
+type totalsPlan struct {
+	grouping *grouping
+	totals   []*total
+	like     []*metric // by total: a member, whose labels stand for all in this query
+}
+
+// totalTargets returns the totals that answer the query in a span. It returns false if the
+// metrics have to be read.
+func (s *search) totalTargets(span window.Span) ([]*target, bool, error) {
+	for _, p := range s.totalsPlans(span) {
+		record, err := readGrouping(s.tx, p.grouping.number)
+		if err != nil {
+			return nil, false, err
+		}
+		if record.Retired || record.Unbuilt.Overlaps(span) {
+			continue
+		}
+		targets := make([]*target, len(p.totals))
+		for i, t := range p.totals {
+			if targets[i], err = s.view.target(&t.metric); err != nil {
+				return nil, false, err
+			}
+			targets[i].like = p.like[i]
+		}
+		return targets, true, nil
+	}
+	return nil, false, nil
+}
+
+// totalsPlans returns the plans for a span, the cheapest first.
+func (s *search) totalsPlans(span window.Span) (plans []totalsPlan) {
+	c := s.chosen
+	if !c.indexed || !c.visible.byName {
+		return nil
+	}
+	s.db.mu.RLock()
+	defer s.db.mu.RUnlock()
+	// Results have to tell these labels apart.
+	distinct := s.query.GroupBy
+	if units := c.family.labels[window.UnitLabel]; units != nil && len(units.values) > 1 {
+		distinct = append(slices.Clip(distinct), window.UnitLabel)
+	}
+	for _, g := range c.family.groupings {
+		if g.retired || g.number >= s.file.groupings || !s.fleet && !g.byNode || !s.headsFeed(g) {
+			continue
+		}
+		// With so many, only the metrics can tell whether there are too many groups.
+		if p, ok := g.plan(c.filters, distinct, span); ok && len(p.totals) <= window.MaxGroups {
+			plans = append(plans, p)
+		}
+	}
+	slices.SortStableFunc(plans, func(a, b totalsPlan) int { return cmp.Compare(len(a.totals), len(b.totals)) })
+	return plans
+}
+
+// headsFeed reports whether the heads of the view have the deltas of a grouping's totals.
+// DB.mu is held.
+func (v *view) headsFeed(g *grouping) bool {
+	return !slices.ContainsFunc(v.heads[:], func(h headView) bool { return h.deltas > 0 && h.head.serial < g.firstHead })
+}
+
+// plan selects totals. It fails if the filters may accept only some members of one, or if
+// the members of a selected one differ in a distinct label. DB.mu is held.
+func (g *grouping) plan(filters []labelFilter, distinct []string, span window.Span) (totalsPlan, bool) {
+	p := totalsPlan{grouping: g}
+	for _, t := range g.totals {
+		rejects := func(f labelFilter) bool { return !t.varying[f.Label()] && !f.accepts(valueOrEmpty(t.labels, f.Label())) }
+		if len(t.members) == 0 || !t.extent.Overlaps(span) || slices.ContainsFunc(filters, rejects) {
+			continue
+		}
+		if slices.ContainsFunc(filters, func(f labelFilter) bool { return t.varying[f.Label()] }) ||
+			slices.ContainsFunc(distinct, func(label string) bool { return t.varying[label] }) {
+			return totalsPlan{}, false
+		}
+		p.totals, p.like = append(p.totals, t), append(p.like, t.members[0])
+	}
+	return p, true
+}

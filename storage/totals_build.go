@@ -1,0 +1,423 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The builder recomputes the rows of totals in their unbuilt spans, from the rows of their
+// members in the same tier. It goes from the newest time to the oldest, because dashboards
+// ask for the present. One transaction replaces all rows that begin in a slice of time, and
+// stores the shorter span. Replacing is idempotent, so it does not matter which deltas a row
+// has received meanwhile, and a crash loses only the transaction.
+
+// buildsPerTick is how many transactions of the builder follow a periodic flush. Each reads
+// about DB.work rows, in some 0.15 s. More builds faster, and leaves less CPU to the rest.
+const buildsPerTick = 8
+
+// buildTotals runs up to so many transactions of the builder. It stops when there is nothing
+// to build, or when a flush is needed.
+func (db *DB) buildTotals(transactions int) error {
+	for range transactions {
+		if more, err := db.buildOnce(); err != nil || !more || len(db.wantFlush) > 0 {
+			return err
+		}
+	}
+	return nil
+}
+
+func (db *DB) buildOnce() (more bool, err error) {
+	db.turn <- struct{}{}
+	defer func() { <-db.turn }()
+	if err := db.stopped(); err != nil {
+		return false, err
+	}
+	// During a delete or within a roll-up, the members' rows are not final.
+	s := &db.durable.state
+	busy := len(s.removals) > 0 || slices.ContainsFunc(s.progress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
+	b := &totalsBuilder{flusher: newFlusher(db, db.storedHead()), members: make(map[*metric]*target)}
+	if busy || b.next() == nil || !db.mayTidy() {
+		return false, nil
+	}
+	err = fileops.Guard(func() error { return b.run(db.gen) }) // only who has the turn replaces gen
+	db.mu.Lock()
+	db.tidying = false
+	db.makeRoom()
+	db.mu.Unlock()
+	db.releaseMapped(db.gen)
+	var damaged *DamagedError
+	switch {
+	case errors.As(err, &damaged):
+		db.durable.groupings[b.current.number].damaged = true
+		db.log.Error("totals cannot be built from a damaged row; this member needs another snapshot", "path", db.path, "error", err)
+	case err != nil:
+		return false, db.fail(err)
+	}
+	return true, nil
+}
+
+// totalsBuilder is one transaction of the builder.
+type totalsBuilder struct {
+	*flusher
+	reader  *search // reads the transaction as a query would, and so finds missing rows
+	members map[*metric]*target
+	current *grouping
+}
+
+// next returns the grouping with the newest unbuilt time, nil if all are built. Retired ones
+// come last.
+func (b *totalsBuilder) next() *grouping {
+	var best *storedGrouping
+	number := 0
+	for n := range b.db.durable.groupings {
+		g := cmp.Or(b.groupings[uint32(n)], &b.db.durable.groupings[n])
+		switch {
+		case g.damaged || g.Unbuilt.Empty():
+		case best == nil, best.Retired && !g.Retired, best.Retired == g.Retired && g.Unbuilt.To > best.Unbuilt.To:
+			best, number = g, n
+		}
+	}
+	if best == nil {
+		return nil
+	}
+	b.db.mu.RLock()
+	defer b.db.mu.RUnlock()
+	return b.db.names.groupings[number]
+}
+
+func (b *totalsBuilder) run(gen *boltfile.File) error {
+	tx, err := gen.Begin(true)
+	if err != nil {
+		return err
+	}
+	// After a commit this does nothing.
+	defer func() { _ = tx.Rollback() }()
+	b.w = newWriter(tx)
+	defer b.useTiers()()
+	b.db.mu.RLock()
+	v := &view{db: b.db, tx: tx, file: b.before, shown: &b.before, cluster: b.h.cluster, nodes: slices.Clip(b.db.names.nodes)}
+	b.db.mu.RUnlock()
+	b.reader = &search{view: v, ctx: context.Background()}
+	for b.current = b.next(); b.current != nil; b.current = b.next() {
+		if err := b.buildSlice(); err != nil {
+			return err
+		}
+		if b.reader.rows >= b.db.work {
+			break
+		}
+	}
+	if err := b.writeCounters(); err != nil {
+		return err
+	}
+	b.writeGroupings()
+	if err := b.w.Flush(); err != nil {
+		return err
+	}
+	if err := tx.Commit(); err != nil {
+		return err
+	}
+	b.db.groupingsStored(b.groupings)
+	return nil
+}
+
+// unbuiltTotal is a total with the members that may have rows in its unbuilt span.
+type unbuiltTotal struct {
+	*total
+	sources []*target
+}
+
+// buildSlice builds the newest slice of the current grouping's unbuilt span. The length of
+// slices adapts to the rows in them.
+func (b *totalsBuilder) buildSlice() error {
+	record := b.grouping(b.current)
+	totals, err := b.unbuiltTotals(record)
+	if err != nil {
+		return err
+	}
+	limit := b.db.work
+	for _, t := range totals {
+		limit += 8 * len(t.sources) // or seeking them would be most of the work
+	}
+	base, unbuilt := int64(b.tiers.Base()), record.Unbuilt
+	for length := max(record.sliceSeconds, base); ; length /= 2 {
+		slice := window.Span{From: max(unbuilt.From, unbuilt.To-length), To: unbuilt.To}
+		runs := b.runsOf(slice, unbuilt.From)
+		size, err := b.countRows(totals, runs, limit)
+		if err != nil {
+			return err
+		}
+		if size > limit && length > base {
+			continue
+		}
+		for _, t := range totals {
+			for tier, run := range runs {
+				if err := b.rebuild(t, tier, run); err != nil {
+					return err
+				}
+			}
+		}
+		if record.Unbuilt.To, record.sliceSeconds = slice.From, length; size < limit/2 {
+			record.sliceSeconds = min(2*length, everything.Seconds())
+		}
+		return nil
+	}
+}
+
+// unbuiltTotals returns the totals of the current grouping that the file has. It narrows the
+// unbuilt span to the time in which rows of them or their members begin.
+func (b *totalsBuilder) unbuiltTotals(record *storedGrouping) ([]unbuiltTotal, error) {
+	wide := record.Unbuilt.Outward(b.tiers[len(b.tiers)-1].Width)
+	var totals []unbuiltTotal
+	var members [][]*metric
+	var used window.Span
+	b.db.mu.RLock()
+	for _, t := range b.current.totals {
+		if b.before.hasRecord(t.number) {
+			totals, used = append(totals, unbuiltTotal{total: t}), hull(used, t.extent)
+			members = append(members, slices.DeleteFunc(slices.Clone(t.members), func(m *metric) bool { return !m.extent.Overlaps(wide) }))
+		}
+	}
+	b.db.mu.RUnlock()
+	for i := range totals {
+		row, err := b.metricRow(&totals[i].metric)
+		if err != nil {
+			return nil, err
+		}
+		for _, c := range row.Chains {
+			if c.Some {
+				used = hull(used, window.Span{From: c.First, To: c.Last + 1})
+			}
+		}
+		for _, m := range members[i] {
+			if b.members[m] == nil {
+				if b.members[m], err = b.reader.view.target(m); err != nil {
+					return nil, err
+				}
+			}
+			totals[i].sources = append(totals[i].sources, b.members[m])
+		}
+		b.reader.rows += 1 + len(members[i])
+	}
+	// At least a second stays: a wide row may reach into the span from outside.
+	u := &record.Unbuilt
+	u.To = max(min(u.To, used.To), u.From+1)
+	u.From = min(max(u.From, used.From), u.To-1)
+	return totals, nil
+}
+
+// runsOf returns, by tier, the buckets that belong to a slice: those that begin in it, and
+// with the oldest slice of a span those that reach into it. A run may be empty.
+func (b *totalsBuilder) runsOf(slice window.Span, oldest int64) []window.Run {
+	runs, dropped := make([]window.Run, len(b.tiers)), b.before.dropped(true)
+	for tier, t := range b.tiers {
+		from := t.Width.Ceil(slice.From)
+		if slice.From == oldest {
+			from = t.Width.Floor(slice.From)
+		}
+		runs[tier] = window.Run{Width: t.Width, Span: window.Span{From: max(from, dropped[tier]), To: t.Width.Ceil(slice.To)}}
+	}
+	return runs
+}
+
+// eachRow calls fn for the fleet rows of a metric or total in a run.
+func (b *totalsBuilder) eachRow(t *target, run window.Run, fn func(source) error) error {
+	if run.Span.Empty() {
+		return nil
+	}
+	b.reader.target, b.reader.runs = t, append(b.reader.runs[:0], run)
+	return b.reader.sources(fn)
+}
+
+// storedTarget returns a total as the transaction has left it so far.
+func (b *totalsBuilder) storedTarget(t *total) (*target, error) {
+	row, err := b.metricRow(&t.metric)
+	if err != nil {
+		return nil, err
+	}
+	b.reader.tiers = nil // a table may have been created
+	return &target{metric: &t.metric, row: *row}, nil
+}
+
+// countRows returns the number of rows that rebuilding the runs reads or deletes, or a
+// number above the limit.
+func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limit int) (n int, err error) {
+	count := func(src source) (err error) {
+		if n++; b.current.byNode {
+			b.numbers, err = b.nodesOf(b.numbers[:0], src)
+			n += len(b.numbers)
+		}
+		if err == nil && n > limit {
+			return errFound
+		}
+		return err
+	}
+	for _, t := range totals {
+		stored, err := b.storedTarget(t.total)
+		if err != nil {
+			return 0, err
+		}
+		for _, source := range append(slices.Clip(t.sources), stored) {
+			for _, run := range runs {
+				if err := b.eachRow(source, run, count); errors.Is(err, errFound) {
+					return n, nil
+				} else if err != nil {
+					return 0, err
+				}
+			}
+		}
+	}
+	return n, nil
+}
+
+// nodesOf appends the nodes of the fleet row that the reader is at.
+func (b *totalsBuilder) nodesOf(dst []uint32, src source) ([]uint32, error) {
+	dst, err := rows.AppendNumbers(dst, src.row.Set, b.before.nodes)
+	if err != nil {
+		return nil, b.damaged(src.tier, b.reader.metric, allNodes, src.Start, err)
+	}
+	return dst, nil
+}
+
+// totalBucket is the rows of a total's members in one bucket.
+type totalBucket struct {
+	fleets [][]byte
+	nodes  []uint32 // in any order, with repetitions
+	rows   []delta  // of nodes, if the total has such
+}
+
+// rebuild replaces the rows of a total in one run.
+func (b *totalsBuilder) rebuild(t unbuiltTotal, tier int, run window.Run) error {
+	if run.Span.Empty() {
+		return nil
+	}
+	nodesFrom := window.MaxTime
+	if t.grouping.byNode {
+		nodesFrom = b.before.dropped(false)[tier]
+	}
+	buckets, err := b.gather(t, run, nodesFrom)
+	if err != nil {
+		return err
+	}
+	if err := b.deleteRows(t.total, tier, run, nodesFrom); err != nil {
+		return err
+	}
+	for _, start := range slices.Sorted(maps.Keys(buckets)) {
+		if err := b.writeBucket(&t.metric, tier, start, buckets[start]); err != nil {
+			return b.damaged(tier, &t.metric, allNodes, start, err)
+		}
+		if b.w.Err != nil {
+			return b.w.Err
+		}
+	}
+	return nil
+}
+
+// gather reads the rows of a total's members, those of nodes from a time on.
+func (b *totalsBuilder) gather(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalBucket, error) {
+	buckets := make(map[int64]*totalBucket)
+	var cursor *rows.Cursor
+	add := func(src source) (err error) {
+		m := b.reader.target
+		if coarsenedTo(m.row.Coarsened, src.Start) > src.tier {
+			return nil // left over, and read by no query
+		}
+		into := buckets[src.Start]
+		if into == nil {
+			into = new(totalBucket)
+			buckets[src.Start] = into
+		}
+		first := len(into.nodes)
+		if into.nodes, err = b.nodesOf(into.nodes, src); err != nil {
+			return err
+		}
+		into.fleets = append(into.fleets, src.row.Sketch)
+		if b.reader.rows++; src.Start < nodesFrom {
+			return nil
+		}
+		if table := b.nodeTables[src.tier]; cursor == nil {
+			cursor = rows.NewCursor(table, b.w.Table(table))
+		}
+		for _, node := range into.nodes[first:] {
+			b.key = rows.NodeKey{Start: src.Start, Metric: m.metric.number, Node: node}.Append(b.key[:0])
+			value := cursor.Get(b.key)
+			if value == nil {
+				return b.damaged(src.tier, m.metric, node, src.Start, cursor.Missing())
+			}
+			into.rows = append(into.rows, delta{sketch: value, node: node})
+			b.reader.rows++
+		}
+		return nil
+	}
+	for _, source := range t.sources {
+		if err := b.eachRow(source, run, add); err != nil {
+			return nil, err
+		}
+	}
+	return buckets, nil
+}
+
+// deleteRows deletes the rows of a total in a run, those of nodes from a time on.
+func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom int64) error {
+	stored, err := b.storedTarget(t)
+	if err != nil {
+		return err
+	}
+	var old []source
+	if err := b.eachRow(stored, run, func(src source) error { old = append(old, src); return nil }); err != nil {
+		return err
+	}
+	for _, src := range slices.Backward(old) { // so that the gaps of the others stay as they were read
+		if b.reader.rows++; src.Start >= nodesFrom {
+			if b.numbers, err = b.nodesOf(b.numbers[:0], src); err != nil {
+				return err
+			}
+			for _, node := range b.numbers {
+				b.key = rows.NodeKey{Start: src.Start, Metric: t.number, Node: node}.Append(b.key[:0])
+				b.w.Delete(b.nodeTables[tier], b.key)
+			}
+			b.reader.rows += len(b.numbers)
+		}
+		if err := b.unlink(tier, &t.metric, rows.FleetKey{Metric: t.number, Start: src.Start}, src.row.Gap); err != nil {
+			return err
+		}
+	}
+	return b.w.Err
+}
+
+// writeBucket writes the rows of a total in a bucket that has none.
+func (b *totalsBuilder) writeBucket(m *metric, tier int, start int64, from *totalBucket) error {
+	sortByNode(from.rows)
+	for i, rest := 0, from.rows; len(rest) > 0; i++ {
+		b.yielder.yield(i, yieldRows)
+		node := rest[0].node
+		for b.sketches = b.sketches[:0]; len(rest) > 0 && rest[0].node == node; rest = rest[1:] {
+			b.sketches = append(b.sketches, rest[0].sketch)
+		}
+		if err := b.merge(&b.merged, b.sketches...); err != nil {
+			return err
+		}
+		b.key = rows.NodeKey{Start: start, Metric: m.number, Node: node}.Append(b.key[:0])
+		b.w.PutSealed(b.nodeTables[tier], b.key, b.slab.Copy(b.merged))
+	}
+	if err := b.merge(&b.fleet, from.fleets...); err != nil {
+		return err
+	}
+	b.set.Reset()
+	for _, node := range from.nodes {
+		b.set.Add(node)
+	}
+	k := rows.FleetKey{Metric: m.number, Start: start}
+	gap, err := b.link(tier, m, k)
+	if err == nil {
+		b.putFleet(rows.FleetTable(b.tiers[tier].Width), k, gap)
+	}
+	return err
+}

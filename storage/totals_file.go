@@ -1,0 +1,188 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// storedGrouping is the record of a grouping in the file, with the state of its builder.
+type storedGrouping struct {
+	rows.Grouping
+	sliceSeconds int64 // to be built next; 0 before the first slice
+	damaged      bool  // the builder has met a damaged row, and has given up
+}
+
+func readGrouping(tx *bbolt.Tx, number uint32) (rows.Grouping, error) {
+	b, err := get(tx, rows.TableGroupings, rows.NumberKey(nil, number))
+	if err != nil {
+		return rows.Grouping{}, err
+	}
+	g, err := rows.ParseGrouping(b)
+	if err != nil {
+		return rows.Grouping{}, damagedAt(rows.TableGroupings, fmt.Sprint("grouping ", number), err)
+	}
+	return g, nil
+}
+
+func readTotalRow(tx *bbolt.Tx, number uint32) (rows.TotalRow, error) {
+	b, err := get(tx, rows.TableTotals, rows.NumberKey(nil, number))
+	if err != nil {
+		return rows.TotalRow{}, err
+	}
+	t, err := rows.ParseTotalRow(b)
+	if err != nil {
+		return rows.TotalRow{}, damagedAt(rows.TableTotals, fmt.Sprint("total ", number-rows.FirstTotal), err)
+	}
+	return t, nil
+}
+
+// hasRecord reports whether a file with this state has the record of a metric or total.
+func (s *state) hasRecord(number uint32) bool {
+	return number < s.metrics || number >= rows.FirstTotal && number-rows.FirstTotal < s.totals
+}
+
+// numbers yields the numbers of all metrics and then of all totals.
+func (s *state) numbers(yield func(uint32) bool) {
+	for n := range s.metrics {
+		if !yield(n) {
+			return
+		}
+	}
+	for n := range s.totals {
+		if !yield(rows.FirstTotal + n) {
+			return
+		}
+	}
+}
+
+// readTotals adds the groupings and totals of the file to the catalogue, which has its metrics.
+func (l *loaded) readTotals(tx *bbolt.Tx) error {
+	c := l.names
+	for n := range l.state.groupings {
+		record, err := readGrouping(tx, n)
+		if err != nil {
+			return err
+		}
+		f := c.families[record.Name]
+		if f == nil || f.labels == nil || record.Label != "" && f.labels[record.Label] == nil {
+			return damagedAt(rows.TableGroupings, fmt.Sprint("grouping ", n), fmt.Errorf("no metrics %q with the label %q", record.Name, record.Label))
+		}
+		c.newGrouping(f, record.Label, record.ByNode).retired = record.Retired
+		l.groupings = append(l.groupings, storedGrouping{Grouping: record})
+	}
+	for n := range l.state.totals {
+		row, err := readTotalRow(tx, rows.FirstTotal+n)
+		if err != nil {
+			return err
+		}
+		if row.Grouping >= l.state.groupings || c.groupings[row.Grouping].byValue[row.Value] != nil || len(row.Chains) != len(l.cluster.Tiers) {
+			return damagedAt(rows.TableTotals, fmt.Sprint("total ", n), errors.New("of an unknown grouping, listed twice, or with other tiers"))
+		}
+		c.newTotal(c.groupings[row.Grouping], row.Value)
+	}
+	for _, m := range c.metrics {
+		c.addToTotals(m, m.family.groupings)
+	}
+	if len(c.totals) > int(l.state.totals) {
+		return damagedAt(rows.TableTotals, c.totals[l.state.totals].name, rows.ErrMissing)
+	}
+	return nil
+}
+
+// totalRow returns the chains of a total in the file, as the row of a metric without counters.
+func (f *flusher) totalRow(t *total) (*rows.MetricRow, error) {
+	if !f.db.durable.state.hasRecord(t.number) {
+		return &rows.MetricRow{Chains: make([]rows.Chain, len(f.tiers))}, nil
+	}
+	row, err := readMetricRow(f.w.Tx, t.number)
+	return &row, err
+}
+
+// grouping returns the record of a grouping as it is to be stored.
+func (f *flusher) grouping(g *grouping) *storedGrouping {
+	if f.groupings[g.number] == nil {
+		record := storedGrouping{Grouping: rows.Grouping{Name: g.family.name, Label: g.label, ByNode: g.byNode}}
+		if stored := f.db.durable.groupings; int(g.number) < len(stored) {
+			record = stored[g.number]
+		}
+		f.groupings[g.number] = &record
+	}
+	return f.groupings[g.number]
+}
+
+// beginTotals notes the totals and groupings that the head has added or changed.
+func (f *flusher) beginTotals() error {
+	for _, g := range f.h.groupings {
+		record := f.grouping(g)
+		record.Retired, record.Unbuilt = g.retired, everything // only a freeze changes g.retired
+	}
+	for n := f.before.totals; n < f.end.totals; n++ {
+		if _, err := f.metricRow(f.db.metricNumbered(rows.FirstTotal + n)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// invalidateTotals marks the totals of a metric's name as unbuilt wherever a removal may
+// change the metric. That includes its coarsened spans, which end with its last value.
+func (f *flusher) invalidateTotals(number uint32, r *removal) error {
+	m := f.db.metricNumbered(number)
+	row, err := f.metricRow(m)
+	if err != nil {
+		return err
+	}
+	span := r.span
+	for _, c := range row.Coarsened {
+		span = hull(span, c.Span)
+	}
+	f.db.mu.RLock()
+	groupings := m.family.groupings
+	f.db.mu.RUnlock()
+	for _, g := range groupings {
+		if record := f.grouping(g); !record.Retired {
+			record.Unbuilt = hull(record.Unbuilt, span).Intersect(everything)
+		}
+	}
+	return nil
+}
+
+// hull returns the smallest span that holds two others.
+func hull(a, b window.Span) window.Span {
+	switch {
+	case a.Empty():
+		return b
+	case b.Empty():
+		return a
+	}
+	return window.Span{From: min(a.From, b.From), To: max(a.To, b.To)}
+}
+
+func (f *flusher) writeGroupings() {
+	for _, number := range slices.Sorted(maps.Keys(f.groupings)) {
+		f.w.Put(rows.TableGroupings, rows.NumberKey(nil, number), f.groupings[number].Append(nil))
+	}
+}
+
+// groupingsStored takes over the records that a transaction has committed. turn is held.
+func (db *DB) groupingsStored(changed map[uint32]*storedGrouping) {
+	d := &db.durable
+	d.groupings = append(d.groupings, make([]storedGrouping, int(d.state.groupings)-len(d.groupings))...)
+	for number, record := range changed {
+		d.groupings[number] = *record
+	}
+	unbuilt := 0
+	for i := range d.groupings {
+		if g := &d.groupings[i]; !g.Retired && !g.Unbuilt.Empty() {
+			unbuilt++
+		}
+	}
+	db.unbuiltGroupings.Store(int64(unbuilt))
+}

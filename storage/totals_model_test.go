@@ -1,0 +1,81 @@
+package storage
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// eagerTotals gives the few label sets of a test every kind of total.
+var eagerTotals = totalsPolicy{setsPerValue: 2, setsPerNode: 2, labels: 2}
+
+// genLabelSet draws label sets of m that arrive over time, so that labels gain and lose
+// their totals.
+var genLabelSet = rapid.OneOf(genTierMetric, rapid.Custom(func(t *rapid.T) string {
+	return fmt.Sprintf(`m{a="%d",b=%q}`, rapid.IntRange(1, 30).Draw(t, "a"), rapid.SampledFrom([]string{"x", "y"}).Draw(t, "b"))
+}))
+
+// genOpenSelector draws selectors that totals may cover.
+var genOpenSelector = rapid.SampledFrom([]string{
+	"m{*}", "m{*}", "m{*}", `m{a="1",*}`, `m{a=~".*"}`, `m{a=~"1|2"}`, `m{b!~"x"}`, `m{b="x",c="",*}`, `m{a!="1",b=~"x|y"}`, `m{job!="x"}`, `m{__res_job="x",*}`,
+})
+
+// build runs the builder of totals for a part of its work, or for all of it.
+func (m *tierMachine) build() {
+	m.db.work = rapid.SampledFrom([]int{0, 3, 1 << 16, 1 << 16}).Draw(m.t, "work")
+	if err := m.db.buildTotals(rapid.SampledFrom([]int{1, 5, 30}).Draw(m.t, "transactions")); err != nil {
+		m.t.Fatalf("buildTotals: %v", err)
+	}
+}
+
+func (m *tierMachine) verify() {
+	if r, err := m.db.Check(context.Background(), nil); err != nil || len(r.Damaged) > 0 {
+		m.t.Fatalf("Check: %v, %v", r.Damaged, err)
+	}
+}
+
+// The model of the tiers, on one name with enough label sets for totals. They are built, in
+// part or in whole, among late data, deletes, quarantines, changes of retention, crashes and
+// installs, and no answer, row or hash shows them.
+func TestTotals_NeverChangeAnAnswer(t *testing.T) {
+	t.Parallel()
+	rapid.Check(t, func(rt *rapid.T) {
+		dir, err := os.MkdirTemp(t.TempDir(), "check")
+		if err != nil {
+			rt.Fatal(err)
+		}
+		defer os.RemoveAll(dir)
+		m := &tierMachine{fileMachine: fileMachine{t: rt, dir: dir}, tierModel: new(tierModel), genMetric: genLabelSet, genSelector: genOpenSelector}
+		if rapid.IntRange(0, 3).Draw(rt, "one unit") > 0 {
+			m.genMetric = genLabelSet.Filter(func(text string) bool { return window.Metric(text).Unit() != "ms" })
+		}
+		m.begin(ClusterFormat4)
+		defer func() { _ = m.db.Kill() }()
+		for len(m.db.names.named("m")) < minIndexed {
+			m.ingest()
+		}
+		actions := m.actions()
+		delete(actions, "live")
+		delete(actions, "report")
+		actions["build"] = func(*rapid.T) { m.build() }
+		actions["verify"] = func(*rapid.T) { m.verify() }
+		for _, name := range []string{"settle", "settle again"} {
+			actions[name] = func(*rapid.T) {
+				m.flush()
+				m.build()
+				for range 3 {
+					m.query()
+				}
+			}
+		}
+		rt.Repeat(actions)
+		m.verify()
+		m.checkRows()
+		m.checkHash()
+	})
+}
