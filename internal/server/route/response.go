@@ -1,13 +1,14 @@
 package route
 
 import (
-	"compress/gzip"
 	"fmt"
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 
 	"connectrpc.com/connect"
+	"github.com/klauspost/compress/gzip"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/server/refusal"
@@ -55,13 +56,25 @@ func WriteErrorHeader(w http.ResponseWriter, err *connect.Error) {
 	w.WriteHeader(status)
 }
 
+// compressors are reused because a new one costs a megabyte, and more CPU than most
+// responses.
+var compressors = sync.Pool{New: func() any {
+	z, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // fails only for an invalid level
+	return z
+}}
+
 // Compress returns a writer for the response body that uses gzip if the client
-// accepts it. Call it before WriteHeader, and call end after the last write.
+// accepts it. Call it before WriteHeader, and call end once, after the last write.
 func Compress(w http.ResponseWriter, r *http.Request) (to io.Writer, end func()) {
 	if !strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
 		return w, func() {}
 	}
 	w.Header().Set("Content-Encoding", "gzip")
-	z, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // fails only for an invalid level
-	return z, func() { _ = z.Close() }             // fails only if the client has disconnected
+	z := compressors.Get().(*gzip.Writer)
+	z.Reset(w)
+	return z, func() {
+		_ = z.Close() // fails only if the client has disconnected
+		z.Reset(nil)
+		compressors.Put(z)
+	}
 }
