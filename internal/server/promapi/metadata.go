@@ -107,7 +107,11 @@ func (p *request) labelValues() (response, error) {
 
 // instances lists the values of the label instance, and the nodes of the metrics without it.
 func (p *request) instances(f storage.Filter) ([]string, error) {
-	values, err := p.reader.LabelValues(p.ctx, narrow(f, promql.WithInstance), promql.InstanceLabel)
+	labelled := narrow(f, promql.WithInstance)
+	if labelled.Node == nil { // like a node, a value is listed only if a single series is in the span
+		labelled.Node = func(string) bool { return true }
+	}
+	values, err := p.reader.LabelValues(p.ctx, labelled, promql.InstanceLabel)
 	if err != nil {
 		return nil, err
 	}

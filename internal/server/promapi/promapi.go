@@ -127,7 +127,7 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, end
 	w.Header().Set("Cache-Control", "no-store")
 	to, end := route.Compress(w, r)
 	defer end()
-	b := bufio.NewWriterSize(to, 32<<10)
+	b := bufio.NewWriter(to)
 	_, _ = b.WriteString(`{"status":"success","data":`) // here and below, writes fail only if the client has disconnected
 	res.write(b)
 	for name, list := range map[string][]string{"warnings": res.warnings, "infos": res.infos} {

@@ -18,7 +18,7 @@ import (
 //
 // In place of value and values, histogram and histograms have objects: see histogram.
 func writeResult(to *bufio.Writer, r *promql.Result, at promql.Instants, matrix bool) {
-	w := resultWriter{Writer: to, at: at}
+	w := resultWriter{Writer: to, at: at, edges: make(map[uint64]string)}
 	series := r.Series
 	switch {
 	case matrix:
@@ -51,6 +51,10 @@ type resultWriter struct {
 	*bufio.Writer
 	at      promql.Instants
 	scratch []byte
+
+	// Formatting a number is the largest part of the work, and these repeat in every series.
+	times []string          // by instant
+	edges map[uint64]string // of histogram bins, by their bits
 }
 
 func (w *resultWriter) text(s string) { _, _ = w.WriteString(s) } // fails only if the client has disconnected
@@ -97,17 +101,40 @@ func (w *resultWriter) metric(labels []window.Label) {
 }
 
 func (w *resultWriter) time(i int) {
-	w.scratch = strconv.AppendFloat(append(w.scratch[:0], '['), float64(w.at.At(i))/1000, 'f', -1, 64)
-	_, _ = w.Write(append(w.scratch, ',')) // see text
+	if w.times == nil {
+		w.times = make([]string, w.at.Len())
+	}
+	if w.times[i] == "" {
+		w.scratch = strconv.AppendFloat(append(w.scratch[:0], '['), float64(w.at.At(i))/1000, 'f', -1, 64)
+		w.times[i] = string(append(w.scratch, ','))
+	}
+	w.text(w.times[i])
 }
 
-func (w *resultWriter) number(f float64) {
+// format returns a number as a JSON string, which is valid until the next call.
+func (w *resultWriter) format(f float64) []byte {
 	form := byte('f')
 	if abs := math.Abs(f); abs != 0 && (abs < 1e-6 || abs >= 1e21) {
 		form = 'e'
 	}
-	w.scratch = strconv.AppendFloat(append(w.scratch[:0], '"'), f, form, -1, 64)
-	_, _ = w.Write(append(w.scratch, '"')) // see text
+	w.scratch = append(strconv.AppendFloat(append(w.scratch[:0], '"'), f, form, -1, 64), '"')
+	return w.scratch
+}
+
+func (w *resultWriter) number(f float64) { _, _ = w.Write(w.format(f)) } // see text
+
+// maxEdges bounds resultWriter.edges: the outer edges differ from histogram to histogram.
+const maxEdges = 1024
+
+// edge is number for an edge of a bin.
+func (w *resultWriter) edge(f float64) {
+	text, ok := w.edges[math.Float64bits(f)]
+	if !ok {
+		if text = string(w.format(f)); len(w.edges) < maxEdges {
+			w.edges[math.Float64bits(f)] = text
+		}
+	}
+	w.text(text)
 }
 
 func (w *resultWriter) value(i int, f float64) {
@@ -135,9 +162,9 @@ func (w *resultWriter) histogram(i int, h *promql.Histogram) {
 		} else {
 			w.text("[1,")
 		}
-		w.number(b.From)
+		w.edge(b.From)
 		w.text(",")
-		w.number(b.To)
+		w.edge(b.To)
 		w.text(",")
 		w.number(b.Count)
 		w.text("]")
