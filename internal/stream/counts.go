@@ -360,12 +360,7 @@ func (r *reader) counts() counts {
 
 // count reads a number of values, of which so many are left.
 func (r *reader) count(left *uint64) uint64 {
-	var n uint64
-	if len(r.Rest) > 0 && r.Rest[0] < 0x80 {
-		n, r.Rest = uint64(r.Rest[0]), r.Rest[1:]
-	} else {
-		n = r.Uvarint("count")
-	}
+	n := r.Uvarint("count")
 	r.check(n <= *left)
 	*left -= min(n, *left)
 	return n
@@ -376,23 +371,39 @@ func (r *reader) bins(left *uint64) []sketch.ExponentialBin {
 	if r.check(n <= uint64(len(r.Rest))); r.Err != nil || n == 0 { // a bin takes a byte at least
 		return nil
 	}
-	bins := make([]sketch.ExponentialBin, 0, n)
-	u := r.Uvarint("index")
-	index := int64(u>>1) ^ -int64(u&1)
-	for range n {
-		count := r.count(left)
-		if count == 0 && len(bins) > 0 {
+	bins := r.scratch.take(int(n))
+	index := r.Varint("index")
+	r.check(index == int64(int32(index)))
+	for i := 0; i < len(bins) && r.Err == nil; {
+		if i > 0 { // after a run
+			r.check(r.Uvarint("gap") == 0)
 			skipped := r.Uvarint("skipped")
 			r.check(skipped < math.MaxUint32)
 			index += int64(skipped) + 1
-			count = r.count(left)
 		}
-		r.check(count > 0 && index == int64(int32(index)))
-		if r.Err != nil {
-			return nil
-		}
-		bins = append(bins, sketch.ExponentialBin{Index: int32(index), Count: count})
-		index++
+		run := r.run(bins[i:], int32(index), left)
+		i, index = i+run, index+int64(run)
+		r.check(run > 0 && index-1 <= math.MaxInt32)
+	}
+	if r.Err != nil {
+		return nil
 	}
 	return bins
+}
+
+// run reads the counts of adjacent bins until bins is full or a gap follows, and returns their
+// number. This loop takes most of the time of a checkpoint, so it works on local variables.
+func (r *reader) run(bins []sketch.ExponentialBin, index int32, left *uint64) (n int) {
+	rest, room := r.Rest, *left
+	for ; n < len(bins) && len(rest) > 0 && rest[0] != 0; n++ {
+		count, size := binary.Uvarint(rest)
+		if size <= 0 || rest[size-1] == 0 || count > room {
+			r.check(false)
+			return 0
+		}
+		bins[n] = sketch.ExponentialBin{Index: index + int32(n), Count: count}
+		rest, room = rest[size:], room-count
+	}
+	r.Rest, *left = rest, room
+	return n
 }

@@ -44,8 +44,8 @@ type run struct {
 // With a known start they are a conflict, as that would have changed: several processes send
 // as one. Forked workers do, with the start and the identity of their parent. To count each
 // point whole would count the same values over and over.
-func nextCumulative(remembered []byte, p Point, now time.Time) (*sketch.Sketch, []byte, Verdict, error) {
-	runs, err := decodeRuns(remembered)
+func nextCumulative(remembered []byte, p Point, now time.Time, tmp *scratch) (*sketch.Sketch, []byte, Verdict, error) {
+	runs, err := tmp.decodeRuns(remembered)
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -153,11 +153,13 @@ func encodeRuns(runs []run) []byte {
 	return b
 }
 
-func decodeRuns(b []byte) ([]run, error) {
+func decodeRuns(b []byte) ([]run, error) { return (*scratch)(nil).decodeRuns(b) }
+
+func (tmp *scratch) decodeRuns(b []byte) ([]run, error) {
 	if len(b) == 0 {
 		return nil, nil
 	}
-	r := newReader(b)
+	r := tmp.reader(b)
 	if r.Byte("version") != cumulativeVersion {
 		return nil, ErrCorrupt
 	}

@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // The first byte of a memory: its kind in the high half, the version in the low one.
@@ -19,9 +20,38 @@ const (
 )
 
 // reader decodes the checkpoint of a metric stream. Each has exactly one encoding.
-type reader struct{ binread.Reader }
+type reader struct {
+	binread.Reader
+	scratch *scratch // may be nil
+}
 
-func newReader(b []byte) reader { return reader{binread.Reader{Rest: b}} }
+func newReader(b []byte) reader { return reader{Reader: binread.Reader{Rest: b}} }
+
+// scratch holds the bins of a checkpoint while one point is compared with it. A nil scratch
+// allocates them.
+type scratch struct {
+	bins []sketch.ExponentialBin
+	used int
+}
+
+// reader returns a reader whose bins are valid until the next call.
+func (tmp *scratch) reader(b []byte) reader {
+	if tmp != nil {
+		tmp.used = 0
+	}
+	return reader{binread.Reader{Rest: b}, tmp}
+}
+
+// take returns n bins, which the caller must set.
+func (tmp *scratch) take(n int) []sketch.ExponentialBin {
+	if tmp == nil {
+		return make([]sketch.ExponentialBin, n)
+	}
+	if tmp.used += n; tmp.used > len(tmp.bins) {
+		tmp.bins = make([]sketch.ExponentialBin, 2*tmp.used)
+	}
+	return tmp.bins[tmp.used-n : tmp.used : tmp.used]
+}
 
 func (r *reader) check(ok bool) {
 	if !ok {

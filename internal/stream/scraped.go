@@ -35,8 +35,8 @@ type scrape struct {
 // Fewer values than before mean that the process started again, if the same replica counted
 // both. From another one they may be older than its clock says. So they are late, until the
 // counts have stayed smaller for replicaSilence. A new start shows a restart whatever the counts.
-func nextScraped(remembered []byte, p Point) (adds *sketch.Sketch, body []byte, what Verdict, restarted bool, err error) {
-	last, known, err := decodeScrape(remembered)
+func nextScraped(remembered []byte, p Point, tmp *scratch) (adds *sketch.Sketch, body []byte, what Verdict, restarted bool, err error) {
+	last, known, err := tmp.decodeScrape(remembered)
 	if err != nil {
 		return nil, nil, 0, false, err
 	}
@@ -154,10 +154,14 @@ func (s scrape) extended() bool { return s.start != 0 || s.ahead != 0 }
 
 // decodeScrape returns false for a new stream.
 func decodeScrape(b []byte) (s scrape, known bool, err error) {
+	return (*scratch)(nil).decodeScrape(b)
+}
+
+func (tmp *scratch) decodeScrape(b []byte) (s scrape, known bool, err error) {
 	if len(b) == 0 {
 		return scrape{}, false, nil
 	}
-	r := newReader(b)
+	r := tmp.reader(b)
 	version := r.Byte("version")
 	if version != scrapedVersion && version != scrapedVersion2 {
 		return scrape{}, false, ErrCorrupt

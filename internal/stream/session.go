@@ -87,6 +87,8 @@ type Session struct {
 	senders  map[uint64]*cachedSender
 	groups   map[groupKey]*group
 	families map[uint64][]*Sender // of the streams that this session has created
+
+	scratch scratch
 }
 
 // cachedSender is a sender's record with the changes of this session.
@@ -203,12 +205,13 @@ type Result struct {
 
 // Open begins with the stored checkpoint of a stream, nil if it has none. first is its
 // first point in the request. The error is ErrDeferred, ErrCorrupt or that of the Store.
-func (s *Session) Open(id Identity, stored []byte, first Point) (*Stream, error) {
-	st := &Stream{session: s, id: id, stored: stored}
+func (s *Session) Open(id Identity, stored []byte, first Point) (Stream, error) {
+	st := Stream{session: s, id: id, stored: stored}
 	if st.state.Header, st.state.body = Split(stored); stored != nil {
 		return st, nil
 	}
-	return st, st.adopt(first)
+	err := st.adopt(first)
+	return st, err
 }
 
 // Next returns the outcome of a point, which takes effect only by Accept. Its errors are
@@ -277,11 +280,11 @@ func (st *Stream) advance(p Point, r *Result) error {
 			p.Classic = false // this scrape has ended the native form, so there is none to wait for
 		}
 		var restarted bool
-		if r.Adds, r.next.body, r.Verdict, restarted, err = nextScraped(body, p); restarted {
+		if r.Adds, r.next.body, r.Verdict, restarted, err = nextScraped(body, p, &st.session.scratch); restarted {
 			r.next.restarted = p.At
 		}
 	case p.Cumulative:
-		r.Adds, r.next.body, r.Verdict, err = nextCumulative(body, p, st.session.now)
+		r.Adds, r.next.body, r.Verdict, err = nextCumulative(body, p, st.session.now, &st.session.scratch)
 	default:
 		r.Adds, r.next.body, r.Verdict, err = nextPiece(body, p)
 	}

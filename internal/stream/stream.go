@@ -152,9 +152,9 @@ func Next(remembered []byte, p Point, now time.Time) (adds *sketch.Sketch, next 
 	}
 	switch {
 	case p.Replica != 0:
-		adds, next, what, _, err = nextScraped(remembered, p)
+		adds, next, what, _, err = nextScraped(remembered, p, nil)
 	case p.Cumulative:
-		adds, next, what, err = nextCumulative(remembered, p, now)
+		adds, next, what, err = nextCumulative(remembered, p, now, nil)
 	default:
 		adds, next, what, err = nextDelta(remembered, p)
 	}
