@@ -26,7 +26,11 @@ type Point struct {
 // with process, the Hash of what identifies the process: one that exports changes the
 // checkpoints of all its streams, and keys side by side lie in few pages of a member's file.
 func StreamKey(process uint64, stream []byte) [16]byte {
-	sum := sha256.Sum256(stream)
+	return StreamKeyOfSum(process, sha256.Sum256(stream))
+}
+
+// StreamKeyOfSum is StreamKey for the SHA-256 of what identifies the stream.
+func StreamKeyOfSum(process uint64, sum [sha256.Size]byte) [16]byte {
 	binary.BigEndian.PutUint32(sum[:], uint32(process>>32)) // the rest tells streams apart
 	return [16]byte(sum[:16])
 }

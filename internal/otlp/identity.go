@@ -2,8 +2,11 @@ package otlp
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"encoding"
 	"encoding/binary"
 	"errors"
+	"hash"
 	"slices"
 	"strconv"
 
@@ -150,4 +153,40 @@ func (k *key) attributes(from attributes) {
 			k.text(text)
 		}
 	}
+}
+
+// prefixHash computes the SHA-256 of keys that begin alike. Most of a key is that of its
+// instrument, which is hashed once.
+type prefixHash struct {
+	digest resumableHash
+	state  []byte // of digest after the prefix
+	result [sha256.Size]byte
+}
+
+type resumableHash interface {
+	hash.Hash
+	encoding.BinaryAppender
+	encoding.BinaryUnmarshaler
+}
+
+func (h *prefixHash) set(prefix key) {
+	if h.digest == nil {
+		h.digest = sha256.New().(resumableHash) // as sha256.New documents
+	}
+	h.digest.Reset()
+	h.digest.Write(prefix) // never fails, see hash.Hash
+	var err error
+	if h.state, err = h.digest.AppendBinary(h.state[:0]); err != nil {
+		panic("otlp: save the state of SHA-256: " + err.Error())
+	}
+}
+
+// sum returns the SHA-256 of the prefix and the rest of a key.
+func (h *prefixHash) sum(rest key) [sha256.Size]byte {
+	if err := h.digest.UnmarshalBinary(h.state); err != nil {
+		panic("otlp: restore the state of SHA-256: " + err.Error())
+	}
+	h.digest.Write(rest)
+	h.digest.Sum(h.result[:0])
+	return h.result
 }

@@ -114,7 +114,9 @@ type decoder struct {
 
 	current origin
 	labels  intake.Labels // scratch space
-	series  key           // scratch space
+
+	attributes               key        // of the current point
+	legacyPrefix, namePrefix prefixHash // of the current instrument, with its process and without
 }
 
 // instrument holds everything that the points of one metric share.
@@ -122,6 +124,7 @@ type instrument struct {
 	name   string
 	key    key            // process, scope, name, unit and type
 	labels []window.Label // resource labels
+	hashed bool           // the decoder's prefixes are those of key
 }
 
 func (d *decoder) resource(r *metrics.ResourceMetrics) {
@@ -207,9 +210,7 @@ func (d *decoder) add(in *instrument, attributes attributes, flags uint32, p str
 	case r.nodeWarning != nil && !p.End:
 		d.answer.warn(in.name, 1, r.nodeWarning)
 	}
-	d.series = append(d.series[:0], in.key...)
-	d.series.attributes(attributes)
-	d.points = intake.Append(d.points, Point{Metric: m, Node: r.node, Stream: r.identify(in.key, d.series, p), Point: p})
+	d.points = intake.Append(d.points, Point{Metric: m, Node: r.node, Stream: d.identify(in, attributes, p), Point: p})
 	d.err = d.memory.AddPoint(&d.points[len(d.points)-1])
 }
 

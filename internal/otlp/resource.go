@@ -1,7 +1,6 @@
 package otlp
 
 import (
-	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -161,16 +160,23 @@ func hashAttribute(a *common.KeyValue) uint64 {
 	return intake.Hash(b)
 }
 
-// identify returns the identity of a point's stream. instrument holds its scope, name,
-// unit and type, and series adds its attributes. Both begin with r.process.
-func (r *origin) identify(instrument, series key, p stream.Point) stream.Identity {
-	id := stream.Identity{Legacy: intake.StreamKey(r.processHash, series), Sender: r.sender}
-	name := sha256.Sum256(series[len(r.process):])
+// identify returns the identity of the stream of a point with the given attributes.
+func (d *decoder) identify(in *instrument, from attributes, p stream.Point) stream.Identity {
+	r, instrument := &d.current, in.key[len(d.current.process):]
+	if !in.hashed {
+		d.legacyPrefix.set(in.key)
+		d.namePrefix.set(instrument)
+		in.hashed = true
+	}
+	d.attributes = d.attributes[:0]
+	d.attributes.attributes(from)
+	id := stream.Identity{Legacy: intake.StreamKeyOfSum(r.processHash, d.legacyPrefix.sum(d.attributes)), Sender: r.sender}
+	name := d.namePrefix.sum(d.attributes)
 	var buffer [256]byte
 	text := append(binary.BigEndian.AppendUint64(buffer[:0], r.sender.ID), name[:]...)
 	if p.Cumulative {
 		id.Key = intake.StreamKey(r.senderHash, binary.BigEndian.AppendUint64(text, uint64(p.Start)))
-		text = append(binary.BigEndian.AppendUint64(text[:0], uint64(p.Start)), instrument[len(r.process):]...)
+		text = append(binary.BigEndian.AppendUint64(text[:0], uint64(p.Start)), instrument...)
 		id.Group = intake.Group(r.groupHash.Hash(text))
 	} else {
 		id.Key = intake.StreamKey(r.senderHash, text)
