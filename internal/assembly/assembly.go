@@ -129,6 +129,7 @@ type Assembler struct {
 	gaugeNames map[string]time.Time // when each was last declared
 	overflowed time.Time            // when a sample was last dropped
 	events     [Events]uint64
+	adds       uint64 // number of calls of Add
 }
 
 type seriesID struct {
@@ -145,8 +146,14 @@ func (a *Assembler) Unknown(in Input) []stream.Key {
 	defer a.mu.Unlock()
 	var keys []stream.Key
 	listed := make(map[stream.Key]bool)
-	for _, s := range in.Samples {
-		if id := s.Series.id(); s.Part == Bucket && a.histograms[id] == nil && !listed[id.key] {
+	var last *Series
+	for i := range in.Samples {
+		s := &in.Samples[i]
+		if s.Part != Bucket || s.Series == last {
+			continue
+		}
+		last = s.Series
+		if id := last.id(); a.histograms[id] == nil && !listed[id.key] {
 			keys, listed[id.key] = append(keys, id.key), true
 		}
 	}
@@ -161,7 +168,7 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 	a.declareGauges(in.GaugeNames, now)
 	b := new(Batch)
 	var touched []*histogram
-	seen := make(map[*histogram]bool)
+	a.adds++
 	// Buckets go first, because they show which sums belong to a histogram.
 	for _, buckets := range []bool{true, false} {
 		for i := range in.Samples {
@@ -169,8 +176,8 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, now time.
 			if (s.Part == Bucket) != buckets {
 				continue
 			}
-			if h := a.addSample(s, stored, b, now); h != nil && !seen[h] {
-				touched, seen[h] = append(touched, h), true
+			if h := a.addSample(s, stored, b, now); h != nil && h.lastAdd != a.adds {
+				touched, h.lastAdd = append(touched, h), a.adds
 			}
 		}
 	}

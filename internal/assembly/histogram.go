@@ -5,6 +5,7 @@ import (
 	"container/list"
 	"math"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/intake"
@@ -65,6 +66,7 @@ type histogram struct {
 	gauge         bool
 
 	touched   time.Time
+	lastAdd   uint64 // Assembler.adds at its last sample
 	list      *list.List
 	element   *list.Element
 	sizeBytes int
@@ -107,7 +109,8 @@ func (h *histogram) expect(stored stream.Layout) {
 }
 
 func (h *histogram) findEdge(le float64) (int, bool) {
-	return slices.BinarySearchFunc(h.edges, le, func(e edge, le float64) int { return cmp.Compare(e.le, le) })
+	i := sort.Search(len(h.edges), func(i int) bool { return h.edges[i].le >= le })
+	return i, i < len(h.edges) && h.edges[i].le == le
 }
 
 func (h *histogram) findScrape(at int64) (int, bool) {
@@ -166,7 +169,8 @@ func (h *histogram) observe(le float64, at int64, now time.Time) bool {
 }
 
 func (c *scrape) find(le float64) (int, bool) {
-	return slices.BinarySearchFunc(c.values, le, func(v value, le float64) int { return cmp.Compare(v.le, le) })
+	i := sort.Search(len(c.values), func(i int) bool { return c.values[i].le >= le })
+	return i, i < len(c.values) && c.values[i].le == le
 }
 
 // add returns false if there are too many values.

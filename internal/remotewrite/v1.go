@@ -34,6 +34,7 @@ func DecodeV1(request []byte, o Options) (*Request, error) {
 //	}
 func (d *decoder) readSeriesV1(b []byte) error {
 	d.beginSeries()
+	b = d.readShortLabels(b)
 	if err := eachField(b, func(f field) error {
 		switch {
 		case f.is(1, protowire.BytesType) && len(d.current.labels) < maxLabels:
@@ -54,16 +55,26 @@ func (d *decoder) readSeriesV1(b []byte) error {
 	return d.endSeries()
 }
 
+// readShortLabels reads the labels at the start of a series while they are short and have just
+// a name and a value, and returns the rest. Such labels are most of a request.
+func (d *decoder) readShortLabels(series []byte) []byte {
+	t := &d.current
+	for len(t.labels) < maxLabels {
+		b, rest, isLabel := cutShortField(series, 1)
+		name, b, hasName := cutShortField(b, 1)
+		value, b, hasValue := cutShortField(b, 2)
+		if !isLabel || !hasName || !hasValue || len(b) > 0 {
+			break
+		}
+		t.labels, series = append(t.labels, label{textOf(name), textOf(value)}), rest
+	}
+	return series
+}
+
 // readLabel reads a label:
 //
 //	message Label { string name = 1; string value = 2; }
 func readLabel(b []byte) (l label, err error) {
-	// Labels are most of a request, and nearly all have just these two short fields.
-	if name, rest, ok := cutShortField(b, 1); ok {
-		if value, rest, ok := cutShortField(rest, 2); ok && len(rest) == 0 {
-			return label{textOf(name), textOf(value)}, nil
-		}
-	}
 	err = eachField(b, func(f field) error {
 		switch {
 		case f.is(1, protowire.BytesType):
