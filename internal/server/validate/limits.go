@@ -37,16 +37,17 @@ const (
 	// DefaultMaxProducers take 442 MiB of memory, and 2 to 4 s of each flush. Each
 	// client incarnation and each numbering caller is a producer for a week.
 	DefaultMaxProducers = 1_000_000
-	// DefaultMaxMetrics counts every combination of labels.
-	DefaultMaxMetrics = 100_000
+	// DefaultMaxMetrics counts every combination of labels. One name may take four
+	// fifths: a million series of ten pods a label set, twice over.
+	DefaultMaxMetrics = 250_000
 	// DefaultMaxNodes is the largest fleet that a cluster is designed for.
 	DefaultMaxNodes = 1_000_000
 	// DefaultMaxSeries is how many rows a bucket of the finest tier may have.
 	DefaultMaxSeries = 5_000_000
-	// DefaultMaxStreams bounds the checkpoints that a flush writes. All change with
-	// every export: 49 MB every 5 s at one export a minute, 228 MB at one every ten
-	// seconds (BenchmarkMarked in storage).
-	DefaultMaxStreams = 500_000
+	// DefaultMaxStreams holds a million live series, and their successors while all pods
+	// are replaced without end markers. It bounds the index of checkpoints in memory, and
+	// the checkpoints that a flush writes (BenchmarkMarked in storage).
+	DefaultMaxStreams = 2_000_000
 )
 
 // A sketch of a few hundred bytes can claim 2^40 values, and a cluster can count
