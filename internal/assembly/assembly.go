@@ -294,7 +294,7 @@ func (a *Assembler) collect(h *histogram, b *Batch, s stalls, now time.Time) {
 	if len(h.ready) > 0 && h.committing == 0 && len(b.Points) < maxBatchPoints && !h.awaitsSiblings(now) {
 		appeared := h.appeared(now.Sub(a.overflowed) < partialWait)
 		for _, c := range h.ready {
-			b.Points = append(b.Points, h.point(c, appeared))
+			b.Points = intake.Append(b.Points, h.point(c, appeared))
 		}
 		if !h.committed {
 			b.hear(h.group)

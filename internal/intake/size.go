@@ -2,7 +2,6 @@ package intake
 
 import (
 	"errors"
-	"slices"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -59,15 +58,6 @@ func SizeOf(points []Point) (size int64) {
 		}
 	}
 	return size
-}
-
-// Append is append for the elements of a request. It doubles the capacity: growing a long list
-// by a quarter at a time would allocate five times its size.
-func Append[T any](list []T, v T) []T {
-	if len(list) == cap(list) {
-		list = slices.Grow(list, len(list)+1)
-	}
-	return append(list, v)
 }
 
 // CountVarints returns the number of values in a packed protobuf field.

@@ -76,6 +76,9 @@ type Options struct {
 	//
 	// Without it they are left out, and Answer.Ignored counts their points.
 	Values bool
+
+	// Buffers, if not nil, receives the points of one request. It must be empty.
+	Buffers *intake.Buffers
 }
 
 // Point is a point of one stream, as OpenTelemetry identifies it.
@@ -85,6 +88,9 @@ type Point = intake.Point
 // holds the refusals of all others. An error rejects the whole request permanently. It
 // wraps intake.ErrTooLarge if decoding would take more than intake.MaxDecodedBytes.
 func Decode(body []byte, f Format, o Options) ([]Point, *Answer, error) {
+	if o.Buffers == nil {
+		o.Buffers = new(intake.Buffers)
+	}
 	d := decoder{options: o, answer: new(Answer)}
 	data, err := unmarshal(body, f, &d.memory)
 	if err != nil {
@@ -95,7 +101,7 @@ func Decode(body []byte, f Format, o Options) ([]Point, *Answer, error) {
 			return nil, nil, fmt.Errorf("read the export request: %w", d.err)
 		}
 	}
-	return d.points, d.answer, nil
+	return o.Buffers.Points(), d.answer, nil
 }
 
 // maxKeyBytes bounds the total size of the stream keys of a request. Each key repeats
@@ -105,7 +111,6 @@ const maxKeyBytes = 256 << 20
 // decoder collects the points of a request.
 type decoder struct {
 	options Options
-	points  []Point
 	answer  *Answer
 
 	memory   intake.Estimate
@@ -150,7 +155,7 @@ func (d *decoder) metric(m *metrics.Metric, scope key) {
 		temporality := data.ExponentialHistogram.GetAggregationTemporality()
 		in.key.text(histogramType(temporality))
 		for _, p := range data.ExponentialHistogram.GetDataPoints() {
-			point, why := exponentialPoint(p, temporality)
+			point, why := exponentialPoint(p, temporality, d.options.Buffers)
 			point.Instant = d.current.isInstant(p.Count)
 			d.add(&in, p.Attributes, p.Flags, point, why)
 		}
@@ -210,8 +215,9 @@ func (d *decoder) add(in *instrument, attributes attributes, flags uint32, p str
 	case r.nodeWarning != nil && !p.End:
 		d.answer.warn(in.name, 1, r.nodeWarning)
 	}
-	d.points = intake.Append(d.points, Point{Metric: m, Node: r.node, Stream: d.identify(in, attributes, p), Point: p})
-	d.err = d.memory.AddPoint(&d.points[len(d.points)-1])
+	point := Point{Metric: m, Node: r.node, Stream: d.identify(in, attributes, p), Point: p}
+	d.options.Buffers.Add(&point)
+	d.err = d.memory.AddPoint(&point)
 }
 
 // copyKey returns a copy of k to extend, or nil beyond maxKeyBytes.

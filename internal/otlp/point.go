@@ -2,7 +2,6 @@ package otlp
 
 import (
 	"math"
-	"slices"
 
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 
@@ -46,7 +45,7 @@ func histogramTimes(p histogramData, t metrics.AggregationTemporality) (stream.P
 }
 
 // exponentialPoint reads a point of an exponential histogram.
-func exponentialPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.AggregationTemporality) (stream.Point, *intake.Refusal) {
+func exponentialPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.AggregationTemporality, buffers *intake.Buffers) (stream.Point, *intake.Refusal) {
 	point, why := histogramTimes(p, t)
 	if why != nil || point.End {
 		return point, why
@@ -60,10 +59,10 @@ func exponentialPoint(p *metrics.ExponentialHistogramDataPoint, t metrics.Aggreg
 	}
 	left -= p.ZeroCount
 	h := sketch.Exponential{Scale: int(p.Scale), Zeros: p.ZeroCount, ZeroThreshold: p.ZeroThreshold, Min: exact(p.Min), Max: exact(p.Max), Sum: p.Sum}
-	if h.Negative, why = bins(p.Negative, &left); why != nil {
+	if h.Negative, why = bins(p.Negative, &left, buffers); why != nil {
 		return point, why
 	}
-	if h.Positive, why = bins(p.Positive, &left); why != nil {
+	if h.Positive, why = bins(p.Positive, &left, buffers); why != nil {
 		return point, why
 	}
 	if left > 0 {
@@ -80,7 +79,7 @@ func times(start, at uint64) (int64, int64, bool) {
 
 // bins returns the bins that are not empty. They are numbered as sketch.ExponentialBin is.
 // left is how many of the values of the point are not in bins before.
-func bins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint64) ([]sketch.ExponentialBin, *intake.Refusal) {
+func bins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Refusal) {
 	used := 0
 	for _, n := range from.GetBucketCounts() {
 		if n > 0 {
@@ -90,7 +89,7 @@ func bins(from *metrics.ExponentialHistogramDataPoint_Buckets, left *uint64) ([]
 	if used > intake.MaxBuckets {
 		return nil, errManyBuckets
 	}
-	to := slices.Grow([]sketch.ExponentialBin(nil), used)
+	to := buffers.Bins(used)
 	for i, n := range from.GetBucketCounts() {
 		if n == 0 {
 			continue

@@ -53,6 +53,9 @@ func TestDecode_WholeResourceIdentifiesASenderWithoutID(t *testing.T) {
 		"c929fca5f32afa24924bef79607852a2 2e9e48a6d69635f6 [1db1d94b 579a3583 86e194b6] 709a97fd d774470ce6a3e76e"; got != want {
 		t.Errorf("identity = %s, want %s", got, want)
 	}
+	if got, want := fmt.Sprintf("%x", blue.Legacy), "8335698367b4f7e33f7a10aa53d599fc"; got != want {
+		t.Errorf("key of format 1 = %s, want %s", got, want)
+	}
 }
 
 func TestDecode_OnlyJavaScriptStartsAtItsOwnTime(t *testing.T) {

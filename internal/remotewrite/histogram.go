@@ -232,7 +232,7 @@ func pointTime(ms int64) int64 {
 }
 
 // point returns the histogram as a point of a scraped stream, or why it is none.
-func (h *histogram) point() (stream.Point, *intake.Refusal) {
+func (h *histogram) point(buffers *intake.Buffers) (stream.Point, *intake.Refusal) {
 	p := stream.Point{Cumulative: true}
 	if p.At = pointTime(h.timestamp); p.At == 0 {
 		return p, errTime
@@ -242,7 +242,7 @@ func (h *histogram) point() (stream.Point, *intake.Refusal) {
 	if h.schema == customBuckets {
 		p.Explicit, why = h.explicit(&left)
 	} else {
-		p.Histogram, why = h.exponential(&left)
+		p.Histogram, why = h.exponential(&left, buffers)
 	}
 	if why == nil && left > 0 && !math.IsNaN(h.sum) { // values that are NaN are in the count and in no bucket
 		why = errCount
@@ -251,7 +251,7 @@ func (h *histogram) point() (stream.Point, *intake.Refusal) {
 }
 
 // exponential converts a histogram of a standard schema, and subtracts its values from left.
-func (h *histogram) exponential(left *uint64) (e sketch.Exponential, why *intake.Refusal) {
+func (h *histogram) exponential(left *uint64, buffers *intake.Buffers) (e sketch.Exponential, why *intake.Refusal) {
 	switch {
 	case h.schema < minSchema || h.schema > maxSchema:
 		return e, errSchema
@@ -262,8 +262,8 @@ func (h *histogram) exponential(left *uint64) (e sketch.Exponential, why *intake
 	}
 	*left -= h.zeros
 	e = sketch.Exponential{Scale: int(h.schema), Zeros: h.zeros, ZeroThreshold: h.zeroThreshold, Sum: intake.Finite(h.sum)}
-	if e.Negative, why = h.negative.bins(e.Scale, left); why == nil {
-		e.Positive, why = h.positive.bins(e.Scale, left)
+	if e.Negative, why = h.negative.bins(e.Scale, left, buffers); why == nil {
+		e.Positive, why = h.positive.bins(e.Scale, left, buffers)
 	}
 	return e, why
 }
@@ -302,9 +302,9 @@ func (h *histogram) explicit(left *uint64) (*sketch.Explicit, *intake.Refusal) {
 // bins returns the buckets that are not empty. The bucket i of Prometheus is (b^(i-1), b^i],
 // which is bin i-1 of a sketch. The first one beyond all floats counts infinite values, which
 // are left out.
-func (b *buckets) bins(schema int, left *uint64) ([]sketch.ExponentialBin, *intake.Refusal) {
+func (b *buckets) bins(schema int, left *uint64, buffers *intake.Buffers) ([]sketch.ExponentialBin, *intake.Refusal) {
 	infinite := int64(1024) << max(0, schema) >> max(0, -schema)
-	bins := make([]sketch.ExponentialBin, 0, len(b.deltas))
+	bins := buffers.Bins(len(b.deltas))
 	why := b.each(left, func(index int64, count uint64) bool {
 		if index--; index != infinite {
 			bins = append(bins, sketch.ExponentialBin{Index: int32(index), Count: count})

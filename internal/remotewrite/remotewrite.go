@@ -32,6 +32,9 @@ type Options struct {
 	// Flat ignores classic histograms, custom buckets and start times, which a cluster below
 	// storage.ClusterFormat3 cannot store.
 	Flat bool
+
+	// Buffers, if not nil, receives the points of one request. It must be empty.
+	Buffers *intake.Buffers
 }
 
 // DefaultReplicaLabels are those that Options.ReplicaLabels has by default.
@@ -121,10 +124,14 @@ func decode(o Options, read func(*decoder) error) (*Request, error) {
 	if o.NodeLabel == "" {
 		o.NodeLabel = DefaultNodeLabel
 	}
+	if o.Buffers == nil {
+		o.Buffers = new(intake.Buffers)
+	}
 	d := &decoder{options: o, request: Request{Report: new(Report)}, classic: make(map[string]*classicSeries)}
 	if err := read(d); err != nil {
 		return nil, fmt.Errorf("read the write request: %w", err)
 	}
+	d.request.Points = o.Buffers.Points()
 	return &d.request, nil
 }
 
@@ -201,7 +208,7 @@ func (d *decoder) nativeHistograms(endedMs int64) error {
 			report.ignore(kind, 1)
 			continue
 		}
-		point, why := h.point()
+		point, why := h.point(d.options.Buffers)
 		if why = cmp.Or(seriesRefused, why); why != nil {
 			report.Written.Histograms--
 			report.refuse(nameOf(t.labels), why)
@@ -243,6 +250,6 @@ func (d *decoder) startTime(ownMs, at int64) int64 {
 func (d *decoder) addPoint(s *assembly.Series, p stream.Point) error {
 	p.Replica = s.Replica
 	point := intake.Point{Metric: s.Metric, Node: s.Node, Stream: s.Stream, Point: p}
-	d.request.Points = intake.Append(d.request.Points, point)
+	d.options.Buffers.Add(&point)
 	return d.memory.AddPoint(&point)
 }

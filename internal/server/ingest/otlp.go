@@ -26,6 +26,8 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 			if p.JSON {
 				format = otlp.JSON
 			}
+			o := o
+			o.Buffers = p.Buffers
 			points, answer, err := otlp.Decode(p.Body, format, o)
 			switch {
 			case errors.Is(err, intake.ErrTooLarge):

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -46,6 +47,7 @@ var (
 // streamUpdate holds the points of one metric stream in one request.
 type streamUpdate struct {
 	points []intake.Point
+	first  [1]pointOutcome // backs outcomes for the usual single point
 
 	// prepare sets these for each attempt.
 	batch    validate.Batch
@@ -65,16 +67,40 @@ type pointCommit struct {
 	in     *Ingester
 	report Report
 
-	legacy  bool                 // the cluster has not reached storage.ClusterFormat2
-	heard   map[stream.Key]int64 // see stream.NewSession
+	legacy  bool // the cluster has not reached storage.ClusterFormat2
 	pending []*streamUpdate
+	*commitBuffers
+}
+
+// commitBuffers is the memory that a pointCommit leaves to a later request, like intake.Buffers.
+type commitBuffers struct {
+	heard    map[stream.Key]int64 // see stream.NewSession
+	byStream map[stream.Key]*streamUpdate
+	updates  []streamUpdate
+}
+
+var commitBufferPool = sync.Pool{New: func() any {
+	return &commitBuffers{heard: make(map[stream.Key]int64), byStream: make(map[stream.Key]*streamUpdate)}
+}}
+
+func (b *commitBuffers) release() {
+	// Clearing the maps of a large request would dominate the small ones that follow it.
+	if cap(b.updates) > min(intake.MaxReusedPoints, 64+8*len(b.updates)) || len(b.heard) > intake.MaxReusedPoints {
+		return
+	}
+	clear(b.heard)
+	clear(b.updates)
+	b.updates = b.updates[:0]
+	commitBufferPool.Put(b)
 }
 
 // commitPoints stores points on the leader and reports the outcome of each.
 // token names the sender's token if that is scoped. heard may add streams to those of the
 // points; see stream.NewSession.
 func (in *Ingester) commitPoints(ctx context.Context, token string, points []intake.Point, heard map[stream.Key]int64, report Report) error {
-	c := pointCommit{in: in, report: report, legacy: !in.node.FormatEnabled(storage.ClusterFormat2), heard: make(map[stream.Key]int64, len(points)+len(heard))}
+	c := pointCommit{in: in, report: report, legacy: !in.node.FormatEnabled(storage.ClusterFormat2)}
+	c.commitBuffers = commitBufferPool.Get().(*commitBuffers)
+	defer c.release()
 	maps.Copy(c.heard, heard)
 	if token != "" {
 		sender := in.callerByName(token)
@@ -112,19 +138,18 @@ func (c *pointCommit) key(p *intake.Point) stream.Key {
 // enqueue groups points by stream. The streams with the oldest points go first, because
 // they are the evidence that a later one is new.
 func (c *pointCommit) enqueue(points []intake.Point) {
-	// Most streams have one point in a request, so theirs is not copied.
-	byStream := make(map[stream.Key]*streamUpdate, len(points))
-	updates, outcomes := make([]streamUpdate, len(points)), make([]pointOutcome, len(points))
+	defer clear(c.byStream)
+	c.updates = slices.Grow(c.updates, len(points)) // earlier updates stay where they are
 	c.pending = slices.Grow(c.pending, len(points))
 	for i := range points {
 		p := &points[i]
 		key := c.key(p)
-		if u := byStream[key]; u != nil {
+		if u := c.byStream[key]; u != nil {
 			u.points, u.outcomes = append(u.points, *p), append(u.outcomes, pointOutcome{})
 		} else {
-			u = &updates[i]
-			u.points, u.outcomes = points[i:i+1:i+1], outcomes[i:i+1:i+1]
-			byStream[key], c.pending = u, append(c.pending, u)
+			c.updates = append(c.updates, streamUpdate{points: points[i : i+1 : i+1]})
+			u = &c.updates[len(c.updates)-1]
+			u.outcomes, c.byStream[key], c.pending = u.first[:], u, append(c.pending, u)
 		}
 		if !p.End {
 			c.heard[key] = max(c.heard[key], p.At)

@@ -24,14 +24,10 @@ import (
 )
 
 const (
-	fleetPods      = 20
 	fleetPodSeries = 50
-	fleetSeries    = fleetPods * fleetPodSeries
 	fleetBins      = 48
 	fleetInterval  = 15 * time.Second
 )
-
-var fleetProtocols = []string{"native", "classic", "otlp"}
 
 // testFleet sends scrapes of labelled histograms to one member, each in one request. As in a
 // real fleet, 57 % of the points bring no new value.
@@ -43,14 +39,15 @@ type testFleet struct {
 
 	random    *rand.Rand
 	start, at time.Time
-	counts    [fleetSeries][fleetBins]uint64
+	counts    [][fleetBins]uint64
 }
 
 // newTestFleet returns a fleet whose streams have checkpoints, and which can send so many
 // more scrapes before it reaches the present.
-func newTestFleet(tb testing.TB, protocol string, scrapes int) *testFleet {
+func newTestFleet(tb testing.TB, protocol string, pods, scrapes int) *testFleet {
 	const warmUp = 3
 	f := &testFleet{tb: tb, in: newTestIngester(tb, validate.Limits{}), protocol: protocol, random: rand.New(rand.NewPCG(1, 2))}
+	f.counts = make([][fleetBins]uint64, pods*fleetPodSeries)
 	f.at = time.Now().Add(-time.Duration(scrapes+warmUp) * fleetInterval)
 	f.start = f.at
 	if f.handler = f.in.RemoteWriteHandler(remotewrite.Options{}); protocol == "otlp" {
@@ -121,7 +118,7 @@ func (f *testFleet) export() []byte {
 		return &common.KeyValue{Key: name, Value: &common.AnyValue{Value: &common.AnyValue_StringValue{StringValue: fmt.Sprintf(format, n)}}}
 	}
 	var data otlpmetrics.MetricsData
-	for pod := range fleetPods {
+	for pod := range len(f.counts) / fleetPodSeries {
 		all := &otlpmetrics.ExponentialHistogram{AggregationTemporality: otlpmetrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE}
 		for k := range fleetPodSeries {
 			s := pod*fleetPodSeries + k
@@ -168,22 +165,22 @@ func (f *testFleet) postAll(bodies [][]byte) (allocations, sizeBytes float64) {
 		f.post(body)
 	}
 	runtime.ReadMemStats(&after)
-	points := float64(len(bodies) * fleetSeries)
+	points := float64(len(bodies) * len(f.counts))
 	return float64(after.Mallocs-before.Mallocs) / points, float64(after.TotalAlloc-before.TotalAlloc) / points
 }
 
 // BenchmarkPoints measures a point from the HTTP handler to the end of Apply, with the flushes
-// that fall into the run. An operation is a scrape of the fleet.
+// that fall into the run. An operation is a scrape of 1,000 histograms.
 func BenchmarkPoints(b *testing.B) {
-	for _, protocol := range fleetProtocols {
+	for _, protocol := range []string{"native", "classic", "otlp"} {
 		b.Run(protocol, func(b *testing.B) {
-			f, bodies := newTestFleet(b, protocol, b.N), make([][]byte, b.N)
+			f, bodies := newTestFleet(b, protocol, 20, b.N), make([][]byte, b.N)
 			for i := range bodies {
 				bodies[i] = f.scrape()
 			}
 			b.ResetTimer()
 			allocations, sizeBytes := f.postAll(bodies)
-			b.ReportMetric(float64(b.Elapsed())/float64(b.N*fleetSeries), "ns/point")
+			b.ReportMetric(float64(b.Elapsed())/float64(b.N*len(f.counts)), "ns/point")
 			b.ReportMetric(allocations, "allocs/point")
 			b.ReportMetric(sizeBytes, "B/point")
 		})

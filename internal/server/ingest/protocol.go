@@ -47,6 +47,9 @@ type Protocol struct {
 type Payload struct {
 	Body []byte
 	JSON bool // for protocols that have a JSON encoding besides protobuf
+
+	// Buffers may receive the points. It is set for Protocol.Decode.
+	Buffers *intake.Buffers
 }
 
 // Report receives the outcome of each point of a request exactly once, except for end
@@ -148,7 +151,9 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 		return nil, err
 	}
 	defer memory.Release()
-	points, report, err := p.Decode(Payload{Body: req.GetBody(), JSON: req.GetJson()})
+	buffers := intake.AcquireBuffers()
+	defer buffers.Release()
+	points, report, err := p.Decode(Payload{Body: req.GetBody(), JSON: req.GetJson(), Buffers: buffers})
 	if err != nil {
 		return nil, err
 	}

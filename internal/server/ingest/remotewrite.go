@@ -47,7 +47,7 @@ func (in *Ingester) RemoteWriteHandler(o remotewrite.Options) http.Handler {
 	decoder := func(decode func([]byte, remotewrite.Options) (*remotewrite.Request, error), confirms bool) func(Payload) ([]intake.Point, Report, error) {
 		return func(p Payload) ([]intake.Point, Report, error) {
 			o := o
-			o.Flat = !in.node.FormatEnabled(storage.ClusterFormat3)
+			o.Flat, o.Buffers = !in.node.FormatEnabled(storage.ClusterFormat3), p.Buffers
 			r, err := decode(p.Body, o)
 			switch {
 			case errors.Is(err, intake.ErrTooLarge):

@@ -1,0 +1,21 @@
+//go:build !race
+
+package ingest
+
+import (
+	"testing"
+	"testing/synctest"
+)
+
+// Time stands still in the bubble, so no flush adds its allocations. The race detector
+// would add its own.
+func TestPoints_AllocateLittle(t *testing.T) {
+	for protocol, limit := range map[string]float64{"native": 13, "classic": 31, "otlp": 34} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newTestFleet(t, protocol, 4, 1)
+			if got, _ := f.postAll([][]byte{f.scrape()}); got > limit {
+				t.Errorf("%s: %.1f allocations a point, want at most %v", protocol, got, limit)
+			}
+		})
+	}
+}
