@@ -12,6 +12,9 @@ import (
 	"strings"
 	"testing"
 
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -204,5 +207,32 @@ func TestListings_EqualBruteForce(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+// The extents of nodes are read from the series at Open. A lost series must not make its
+// node vanish from the listings.
+func TestListings_ReportALostSeries(t *testing.T) {
+	db := newDB(t)
+	mustApply(t, db, batches(2, 1000, batch(1, 1, 1000, newDelta("m", "a", 0, 1), newDelta("n", "b", 0, 1))))
+	mustFlush(t, db)
+	if err := db.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	file, err := bbolt.Open(db.path, 0o600, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = file.Update(func(tx *bbolt.Tx) error {
+		table := tx.Bucket([]byte(rows.TableSeries))
+		key, _ := table.Cursor().Last()
+		return table.Delete(key)
+	})
+	if err = errors.Join(err, file.Close()); err != nil {
+		t.Fatal(err)
+	}
+	var damaged *DamagedError
+	if ids, err := mustOpen(t, db.path, manual(t)).NodeIDs(ctx, Filter{}); !errors.As(err, &damaged) {
+		t.Errorf("NodeIDs = %q, %v, want a DamagedError", ids, err)
 	}
 }
