@@ -3,7 +3,6 @@ package webui
 import (
 	"context"
 	"errors"
-	"maps"
 	"net/url"
 	"slices"
 	"strconv"
@@ -13,6 +12,8 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -67,23 +68,12 @@ func (ui *UI) labelsOf(ctx context.Context, form url.Values) []pageLink {
 	if err != nil {
 		return nil // the page's main query reports the error
 	}
-	list, _, err := ui.Reader.SearchMetrics(ctx, sel.Match, maxPageMetrics)
-	if err != nil || len(list) < 2 {
-		return nil
-	}
-	names := make(map[string]bool)
-	for _, m := range list {
-		for _, l := range m.Metric.Short().Labels() {
-			names[l.Name] = true
-		}
-	}
-	if m, closed := sel.Metric(); closed { // its own labels have a single value
-		for _, l := range m.Short().Labels() {
-			delete(names, l.Name)
-		}
+	names, err := ui.groupableLabels(ctx, sel)
+	if err != nil {
+		return nil // the page is useful without the links
 	}
 	var links []pageLink
-	for _, name := range slices.Sorted(maps.Keys(names)) {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		link := pageLink{name, metricLink(form, "by", name), form.Get("by") == name}
 		if link.Chosen {
 			link.Link = metricLink(form, "by", "")
@@ -91,6 +81,40 @@ func (ui *UI) labelsOf(ctx context.Context, form url.Values) []pageLink {
 		links = append(links, link)
 	}
 	return links
+}
+
+// groupableLabels returns the short names of the labels in which the selected metrics may
+// differ. A name may repeat.
+func (ui *UI) groupableLabels(ctx context.Context, sel window.Selector) (names []string, err error) {
+	own, closed := sel.Metric()
+	if !closed {
+		f := storage.Filter{Names: []string{sel.Name()}}
+		for _, c := range sel.Conditions() {
+			f.Labels = append(f.Labels, c)
+		}
+		stored, err := ui.Reader.LabelNames(ctx, f)
+		for _, name := range stored {
+			short := strings.TrimPrefix(name, window.ResourcePrefix)
+			if _, invalid := window.ParseMetric(short); invalid == nil && !slices.Contains(stored, short) {
+				name = short
+			}
+			names = append(names, name)
+		}
+		return names, err
+	}
+	variants, _, err := ui.Reader.Metrics(ctx, query.Stale, &sel)
+	if err != nil || len(variants) < 2 {
+		return nil, err
+	}
+	fixed := own.Short().Labels() // these have a single value
+	for _, m := range variants {
+		for _, l := range m.Metric.Short().Labels() {
+			if !slices.ContainsFunc(fixed, func(f window.Label) bool { return f.Name == l.Name }) {
+				names = append(names, l.Name)
+			}
+		}
+	}
+	return names, nil
 }
 
 // groupLine is a row of the table of groups.

@@ -131,6 +131,9 @@ func newMatcher(search string) (func(window.Metric) bool, error) {
 		return sel.Match, err
 	}
 	words := strings.Fields(strings.ToLower(search))
+	if len(words) == 0 {
+		return func(window.Metric) bool { return true }, nil
+	}
 	return func(m window.Metric) bool {
 		name := strings.ToLower(strings.ReplaceAll(string(m), window.ResourcePrefix, "")) // faster than Short
 		return !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(name, w) })

@@ -22,6 +22,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -70,6 +71,8 @@ type Reader interface {
 	Query(context.Context, window.Query, time.Time) (window.Answer, error)
 	RankNodes(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
 	SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) ([]storage.MetricInfo, map[string]int, error)
+	Metrics(context.Context, query.Freshness, *window.Selector) ([]storage.MetricInfo, uint64, error)
+	LabelNames(context.Context, storage.Filter) ([]string, error)
 }
 
 // Authenticator is the part of an auth.Authorizer that the login uses.
