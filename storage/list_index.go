@@ -156,9 +156,10 @@ type lister struct {
 	filter  Filter
 	visible visibility
 
-	wanted nodeSet64    // see wantedNodes
-	tested rows.NodeSet // against the node condition
-	steps  int          // see tick
+	wanted  nodeSet64    // see wantedNodes
+	tested  rows.NodeSet // against the node condition
+	steps   int          // see tick
+	scratch []uint32     // see nodesOf
 }
 
 // tick counts a step of the work, and returns now and then whether the listing has to stop.
@@ -251,22 +252,20 @@ func (l *lister) wants(node uint32) bool {
 	return true
 }
 
-// nodesOf returns, ascending, the wanted nodes whose counters in a metric meet the span.
+// nodesOf returns, in no order, the wanted nodes whose counters in a metric meet the span.
+// The slice is valid until the next call.
 func (l *lister) nodesOf(m *metric) ([]uint32, error) {
 	wanted := l.wantedNodes()
 	var nodes []uint32
 	l.db.mu.RLock()
 	selectable, unseen := l.maySelect(m), m.unseenNodes
 	if selectable && !unseen {
-		nodes = m.seen.appendCommon(nil, wanted)
+		nodes = m.seen.appendCommon(l.scratch[:0], wanted)
+		l.scratch = nodes
 	}
 	l.db.mu.RUnlock()
 	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.wants(n) })
 	if err := l.tick(); err != nil || !selectable || !unseen && len(nodes) == 0 {
-		return nil, err
-	}
-	t, err := l.target(m)
-	if err != nil {
 		return nil, err
 	}
 	counters := make(map[uint32]rows.Counters, len(nodes))
@@ -275,16 +274,17 @@ func (l *lister) nodesOf(m *metric) ([]uint32, error) {
 			counters[node] = c
 		}
 	}
+	var err error
 	if unseen {
 		err = l.eachSeries(l.ctx, m, add)
 	} else {
 		slices.Sort(nodes)
-		err = l.extentOfFew(t, nodes, add)
+		err = l.extentOfFew(&target{metric: m}, nodes, add)
 	}
 	if err != nil {
 		return nil, err
 	}
-	for _, cell := range t.cells {
+	for _, cell := range l.cells(m.number) {
 		for _, d := range cell.deltas {
 			if l.wants(d.node) {
 				c := counters[d.node]
@@ -293,8 +293,13 @@ func (l *lister) nodesOf(m *metric) ([]uint32, error) {
 			}
 		}
 	}
-	maps.DeleteFunc(counters, func(_ uint32, c rows.Counters) bool { return c.Count == 0 || !l.selects(c.First, c.Last, false) })
-	return slices.Sorted(maps.Keys(counters)), nil
+	nodes = nodes[:0]
+	for node, c := range counters {
+		if c.Count > 0 && l.selects(c.First, c.Last, false) {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes, nil
 }
 
 // matchingMetrics returns, sorted by text, the visible metrics that have the names and

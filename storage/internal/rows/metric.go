@@ -135,6 +135,7 @@ func readChains(r *binread.Reader) (chains []Chain) {
 	if r.Err == nil && n == 0 {
 		r.Fail("tiers: none")
 	}
+	chains = make([]Chain, 0, min(n, MaxTiers))
 	for range n {
 		c := Chain{Some: r.Number("rows", 1) == 1}
 		if c.Some {
