@@ -56,6 +56,16 @@ type Status struct {
 	HeldBack []HeldBack `json:"held_back"`
 	// Limits are what the leader lets clients add.
 	Limits []Limit `json:"limits"`
+
+	// LogHolds are the members for which the leader keeps its log, sorted by ID.
+	LogHolds []LogHold `json:"log_holds,omitempty"`
+}
+
+// LogHold describes log entries that are kept because a member lacks them.
+type LogHold struct {
+	Member     string `json:"member"` // id
+	Bytes      int64  `json:"bytes,string"`
+	LimitBytes int64  `json:"limit_bytes,string"` // beyond this the member needs a snapshot
 }
 
 // AlarmDetail says what one of Status.Alarms is about, for people.
@@ -153,6 +163,9 @@ func (c *Client) Status(ctx context.Context) (*Status, error) {
 	}
 	for _, l := range r.GetLimits() {
 		s.Limits = append(s.Limits, Limit{Name: l.GetName(), Used: l.GetUsed(), Limit: l.GetLimit()})
+	}
+	for _, h := range r.GetLogHolds() {
+		s.LogHolds = append(s.LogHolds, LogHold{Member: h.GetMember(), Bytes: h.GetBytes(), LimitBytes: h.GetLimitBytes()})
 	}
 	for _, h := range r.GetHeldBack() {
 		s.HeldBack = append(s.HeldBack, HeldBack{Entry: h.GetEntry(), Members: h.GetMembers()})

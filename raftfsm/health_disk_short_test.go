@@ -111,7 +111,7 @@ func TestDisk_ReturnsWhenASnapshotFits(t *testing.T) {
 		var disks testDisks
 		c := startInmemCluster(t, 3, func(o *Options) {
 			disks.tune(o)
-			o.TrailingLogs = 1
+			o.SnapshotEntries, o.TrailingLogs, o.SnapshotInterval = 10, 1, time.Second
 		})
 		m := c.followers()[0]
 		disks.set(0, m)
@@ -125,11 +125,13 @@ func TestDisk_ReturnsWhenASnapshotFits(t *testing.T) {
 		if texts := disksShort(c); len(texts) != 1 || m.running().Stats().Installs > 0 {
 			t.Errorf("without room for a snapshot: alarms %q, %d installs", texts, m.running().Stats().Installs)
 		}
-		if n.holdsLog() {
-			t.Error("the log is kept for a member that gets no entries")
+		c.ingestMany(1, 4, 30, "n", 1)
+		time.Sleep(2 * time.Second)
+		if s := n.Status(); len(s.LogHolds) > 0 || s.LogEntries > 12 {
+			t.Error("the log is kept for a member that gets no entries and needs a snapshot")
 		}
-		disks.set(testMinFree+size, m)
-		c.equal(map[string]uint64{"n": 3})
+		disks.set(testMinFree+n.db.SizeBytes(), m)
+		c.equal(map[string]uint64{"n": 30})
 		if m.running().Stats().Installs == 0 {
 			t.Error("the member got no snapshot")
 		}

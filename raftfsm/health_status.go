@@ -38,7 +38,8 @@ type Status struct {
 	HeadBytes     int64 // of the state in memory
 	LogBytes      int64
 	LogEntries    uint64
-	FreeDiskBytes int64 // -1 when unknown
+	LogHolds      []LogHold // of this member's log, sorted by member
+	FreeDiskBytes int64     // -1 when unknown
 
 	// FailuresTolerated is how many more voters may fail while the cluster goes on.
 	// It is -1 where that is not known, as on members that do not lead.
@@ -59,7 +60,7 @@ func (n *Node) Status() Status {
 		LastIndex: n.raft.LastIndex(), FlushedIndex: flushed.Index, ClockMs: n.db.ClockMs(),
 		Members: n.Members(), DataBytes: n.db.SizeBytes(), HeadBytes: head,
 		Quarantines: n.db.Stats().Quarantines,
-		LogBytes:    bytes, LogEntries: entries, FreeDiskBytes: n.o.freeDisk(n.dir),
+		LogBytes:    bytes, LogEntries: entries, LogHolds: n.holder.list(), FreeDiskBytes: n.o.freeDisk(n.dir),
 	}
 	if c, ok := n.db.Cluster(); ok {
 		s.Precision, s.Tiers, s.ClusterFormat = c.Precision, c.Tiers, c.Format

@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"errors"
 	"fmt"
+	"math"
 	"path/filepath"
 	"runtime"
 	"sync"
@@ -31,6 +32,8 @@ type logStore struct {
 	member *Node       // whose log it is; nil in tests of the log alone
 	mayEnd atomic.Bool // member.json says that the log may end before the state
 
+	keepFrom atomic.Uint64 // first index that truncation must keep; 0 for none
+
 	opened    time.Time
 	appending atomic.Int64 // when the append under way began, since opened; 0 for none
 	pace      pace
@@ -57,8 +60,8 @@ func openLog(dir string, fatal func(error)) (*logStore, error) {
 	return l, nil
 }
 
-// measure adds up the entries that are in the file. The log is bounded, so that
-// this is the same work that Raft does next anyway.
+// measure adds up the entries that are in the file. It reads them all, so the limit
+// on a held log also bounds the time of a start.
 func (l *logStore) measure() error {
 	first, last, err := logBounds(l)
 	if err != nil || last == 0 {
@@ -152,6 +155,55 @@ func (l *logStore) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.
 // DeleteRange removes the entries lo to hi: a prefix that the state holds, or a suffix
 // for which the leader has other entries.
 func (l *logStore) DeleteRange(lo, hi uint64) error {
+	if !l.isTruncation(lo, hi) {
+		return l.deleteRange(lo, hi)
+	}
+	if keep := l.keepFrom.Load(); keep > 0 {
+		hi = min(hi, keep-1)
+	}
+	for lo <= hi {
+		if entries, _ := l.size(); entries == 0 {
+			break // a snapshot was installed meanwhile
+		}
+		end := min(hi, l.stepEnd(lo))
+		if err := l.deleteRange(lo, end); err != nil {
+			return err
+		}
+		lo = end + 1
+	}
+	return nil
+}
+
+// isTruncation reports whether lo to hi is a prefix that the state file holds.
+func (l *logStore) isTruncation(lo, hi uint64) bool {
+	if l.member == nil {
+		return false
+	}
+	state, _ := l.member.db.FlushedState()
+	return lo <= l.firstMeasured() && hi <= state.Index
+}
+
+// A long prefix is deleted in steps of this size, because appends wait for each one. An
+// ordinary truncation takes one step.
+const (
+	deleteStepEntries = 16 << 10
+	deleteStepBytes   = 128 << 20
+)
+
+// stepEnd returns the last index of the step that begins at lo.
+func (l *logStore) stepEnd(lo uint64) uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var bytes int64
+	for i, size := range l.sizesFrom(lo) {
+		if bytes += size; bytes >= deleteStepBytes || i+1 >= deleteStepEntries {
+			return max(lo, l.first) + uint64(i)
+		}
+	}
+	return math.MaxUint64
+}
+
+func (l *logStore) deleteRange(lo, hi uint64) error {
 	if l.member != nil {
 		if err := l.member.mayCut(lo, hi); err != nil {
 			return err
@@ -258,7 +310,7 @@ func (l *logStore) installed(index, term uint64) error {
 		return ferr
 	}
 	if (err != nil || entry.Term != term) && first != 0 && first <= index {
-		if err := l.DeleteRange(first, index); err != nil {
+		if err := l.deleteRange(first, index); err != nil {
 			return err
 		}
 	}
@@ -277,6 +329,45 @@ func (l *logStore) size() (entries uint64, bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return uint64(len(l.sizes)), l.bytes
+}
+
+// firstMeasured returns the first index of the log without reading the file.
+func (l *logStore) firstMeasured() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.first
+}
+
+// sizeFrom is size for the entries from index on.
+func (l *logStore) sizeFrom(index uint64) (entries uint64, bytes int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	sizes := l.sizesFrom(index)
+	bytes = l.bytes
+	for _, size := range l.sizes[:len(l.sizes)-len(sizes)] { // few, while the log is held
+		bytes -= size
+	}
+	return uint64(len(sizes)), bytes
+}
+
+// backlogStart returns the index that must be applied for at most limit bytes to remain up
+// to commit, or 0 if no more than that remains after applied.
+func (l *logStore) backlogStart(applied, commit uint64, limit int64) uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	end := l.first + uint64(len(l.sizes))
+	for index := min(commit+1, end); index > max(applied+1, l.first); {
+		index--
+		if limit -= l.sizes[index-l.first]; limit < 0 {
+			return index
+		}
+	}
+	return 0
+}
+
+// sizesFrom returns the sizes of the entries from index on. The caller holds mu.
+func (l *logStore) sizesFrom(index uint64) []int64 {
+	return l.sizes[min(max(index, l.first)-l.first, uint64(len(l.sizes))):]
 }
 
 // trailing returns how many of the last entries, at most n, fit in limit bytes.

@@ -45,10 +45,18 @@ const (
 	// DefaultSnapshotInterval is how often the size of the log is looked at.
 	DefaultSnapshotInterval = 5 * time.Second
 
+	// DefaultHoldLog is how long the log is kept for an absent member. Under load the
+	// limit on its size ends that sooner.
+	DefaultHoldLog = 24 * time.Hour
+
 	// DefaultMinFreeDisk is the reserve on a volume of 4 GiB or more.
 	DefaultMinFreeDisk = 1 << 30
 
 	defaultPrecision = 7
+
+	// defaultMaxBacklog is the size of the committed entries that a follower queues for its
+	// state machine. More lets writes go on during a longer flush, and takes more memory.
+	defaultMaxBacklog = 32 << 20
 
 	tickEvery      = 5 * time.Second        // a Tick when nothing else moved the log clock
 	heartbeatEvery = 2 * time.Second        // clocks, disks and lag of the members
@@ -109,6 +117,10 @@ type Options struct {
 	TrailingLogs     uint64
 	SnapshotInterval time.Duration
 
+	// HoldLog is the longest that the log is kept beyond these bounds for a member that
+	// is absent or short of disk. 0 is DefaultHoldLog; negative keeps nothing.
+	HoldLog time.Duration
+
 	// MinFreeDisk bytes must be free for this member to get log entries, see guardDisks.
 	// 0 is the larger of 1 GiB and three head limits plus the log, but at most a quarter
 	// of the volume. Negative turns the guard off.
@@ -140,7 +152,8 @@ type Options struct {
 	writing func()                   // tests slow the log's disk down; called before every append
 	refuse  func(entry []byte) error // tests refuse entries in Raft's place
 
-	freeDisk func(dir string) int64 // tests have disks of their own
+	freeDisk   func(dir string) int64 // tests have disks of their own
+	maxBacklog int64                  // 0 is defaultMaxBacklog
 }
 
 // check fills in defaults. Every error names the option.
@@ -183,6 +196,8 @@ func (o Options) defaults() Options {
 	setDefault(&o.SnapshotBytes, DefaultSnapshotBytes)
 	setDefault(&o.TrailingLogs, DefaultTrailingLogs)
 	setDefault(&o.SnapshotInterval, DefaultSnapshotInterval)
+	setDefault(&o.HoldLog, DefaultHoldLog)
+	setDefault(&o.maxBacklog, defaultMaxBacklog)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -64,6 +64,7 @@ type Node struct {
 	prop   *proposer
 	rounds readRounds
 	asking inquiries
+	holder logHolder
 
 	identity
 	membership

@@ -219,6 +219,7 @@ func (s *sim) start(m *simMember) {
 			}
 		},
 		TrailingLogs: s.plan.trailing, SnapshotEntries: s.plan.snapshots, SnapshotInterval: 500 * time.Millisecond,
+		HoldLog: []time.Duration{2 * time.Second, -1, -1}[s.plan.seed%3], // most seeds are about installs
 		Storage: storage.Options{FlushEvery: s.plan.flushEvery},
 		opened:  func(db *storage.DB) { s.opened(m, db) },
 		machine: func(f raft.FSM) raft.FSM { return &simCounts{f.(raft.BatchingFSM), s, m} },

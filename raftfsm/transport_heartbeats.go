@@ -40,10 +40,12 @@ func (t *quietTransport) Consumer() <-chan raft.RPC { return t.node.inbox.out }
 
 func (t *quietTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if req.PrevLogEntry > 0 || len(req.Entries) > 0 || req.LeaderCommitIndex > 0 {
+		entries := req.Entries
 		err := t.silentTransport.AppendEntries(id, to, req, resp)
 		if err != nil {
 			t.awaitReturn(id, req.Term)
 		} else if resp.Success {
+			t.sendRest(id, to, req, entries)
 			t.heard(id, req)
 			t.tellEarly() // another follower may have completed the quorum already
 		}
@@ -74,6 +76,26 @@ func (t *quietTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, 
 		t.tell(id, to, req, t.node.db.Applied)
 	}
 	return err
+}
+
+// sendRest sends the entries that the size limit has cut off req, and extends req by those
+// that the follower accepts. Raft reads 64 entries for each request, so it would read a long
+// log of large entries many times over. sendRest stops where a commit may be waiting for the
+// response, and at a failure, which Raft then meets with its own next request.
+func (t *quietTransport) sendRest(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, entries []*raft.Log) {
+	for sent := len(req.Entries); sent < len(entries); sent = len(req.Entries) {
+		previous := entries[sent-1]
+		if previous.Index > req.LeaderCommitIndex || !t.mayWait(id, req.Term) {
+			return
+		}
+		next := *req
+		next.PrevLogEntry, next.PrevLogTerm, next.Entries = previous.Index, previous.Term, entries[sent:]
+		var resp raft.AppendEntriesResponse
+		if t.silentTransport.AppendEntries(id, to, &next, &resp) != nil || !resp.Success {
+			return
+		}
+		req.Entries = entries[:sent+len(next.Entries)]
+	}
 }
 
 // awaitReturn waits while a follower misses its heartbeats. Raft doubles its pause with each

@@ -112,3 +112,42 @@ func TestQuiet_HeartbeatsDoNotWaitForTheStore(t *testing.T) {
 		time.Sleep(time.Second)
 	})
 }
+
+// accepting is a follower that accepts a number of requests, if they have no gaps.
+type accepting struct {
+	raft.Transport
+	last     uint64
+	requests int
+}
+
+func (a *accepting) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	a.requests--
+	if resp.Success = a.requests >= 0 && req.PrevLogEntry == a.last; resp.Success {
+		a.last += uint64(len(req.Entries))
+	}
+	return nil
+}
+
+// Raft takes the entries that remain in its request as stored by the follower.
+func TestQuiet_SendsCommittedEntriesInParts(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n, data := c.leader().running(), make([]byte, 1<<20) // two entries fit in a request
+		for _, tc := range []struct {
+			commit   uint64
+			requests int
+			want     int
+		}{{commit: 7, requests: 9, want: 7}, {commit: 7, requests: 2, want: 4}, {commit: 3, requests: 9, want: 4}, {commit: 0, requests: 9, want: 2}} {
+			follower := &accepting{requests: tc.requests}
+			quiet := &quietTransport{silentTransport: silentTransport{Transport: follower, node: n}, peers: make(map[raft.ServerID]*told)}
+			req := &raft.AppendEntriesRequest{Term: n.raft.CurrentTerm(), LeaderCommitIndex: tc.commit}
+			for i := range uint64(7) {
+				req.Entries = append(req.Entries, &raft.Log{Index: i + 1, Data: data})
+			}
+			var resp raft.AppendEntriesResponse
+			err := quiet.AppendEntries(n.server, "", req, &resp)
+			if err != nil || !resp.Success || len(req.Entries) != tc.want || follower.last != uint64(tc.want) {
+				t.Errorf("%+v: %d entries reported, %d stored, success %t, %v", tc, len(req.Entries), follower.last, resp.Success, err)
+			}
+		}
+	})
+}

@@ -50,7 +50,7 @@ func (b *inbox) start(requests <-chan raft.RPC) {
 		for {
 			select {
 			case rpc := <-requests:
-				b.deliver(ctx, rpc)
+				b.admit(ctx, rpc)
 			case <-b.wake:
 				if req := b.takeNotice(); req != nil {
 					b.deliver(ctx, raft.RPC{Command: req, RespChan: make(chan raft.RPCResponse, 1)})
@@ -65,6 +65,28 @@ func (b *inbox) start(requests <-chan raft.RPC) {
 func (b *inbox) close() {
 	b.cancel()
 	b.calls.close()
+}
+
+// admit delivers a request, but delays new entries while the state machine has more than
+// Options.maxBacklog bytes to apply. Raft itself would queue 128 requests in memory, 256 MiB for
+// a member that catches up from a long log. Other requests overtake a delayed one.
+func (b *inbox) admit(ctx context.Context, rpc raft.RPC) {
+	n := b.node
+	var index uint64
+	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && len(req.Entries) > 0 {
+		index = n.logs.backlogStart(n.logs.Committed(), n.raft.CommitIndex(), n.o.maxBacklog)
+	}
+	if index == 0 {
+		b.deliver(ctx, rpc)
+		return
+	}
+	b.calls.start(func() {
+		if err := n.db.WaitApplied(ctx, index); err != nil {
+			rpc.Respond(new(raft.AppendEntriesResponse), err) // the member is stopping
+			return
+		}
+		b.deliver(ctx, rpc)
+	})
 }
 
 func (b *inbox) deliver(ctx context.Context, rpc raft.RPC) {

@@ -105,7 +105,7 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 		var free atomic.Int64
 		free.Store(1 << 40)
 		c := newLinkedCluster(t, func(o *Options) {
-			o.SnapshotEntries, o.TrailingLogs = most, 5
+			o.SnapshotEntries, o.TrailingLogs, o.HoldLog = most, 5, -1
 			o.freeDisk = func(string) int64 { return free.Load() }
 		})
 		c.startAll()
@@ -131,12 +131,12 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 			load()
 		}
 		synctest.Wait()
-		if entries, _ := leader.logs.size(); n.Stats().Installs > 0 || entries < 2*most || !leader.holdsLog() {
+		if entries, _ := leader.logs.size(); n.Stats().Installs > 0 || entries < 2*most || len(leader.Status().LogHolds) == 0 {
 			t.Errorf("%d entries are left of the log for a member that gets its snapshot", entries)
 		}
 		free.Store(0)
-		if leader.holdsLog() {
-			t.Error("the log is kept on a disk that is full")
+		if limit := leader.holdLimit(true); limit != 0 {
+			t.Errorf("%d bytes of the log are kept on a disk that is full", limit)
 		}
 		free.Store(1 << 40)
 		reach(t, c, n)

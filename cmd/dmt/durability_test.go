@@ -109,7 +109,7 @@ func newProcesses(t *testing.T, n int) []*process {
 		p.args = []string{
 			"serve", "--id", p.id, "--dir", p.dir, "--addr", addr,
 			"--join", strings.Join(addrs, ","), "--bootstrap-expect", fmt.Sprint(n), "--retention", "forever",
-			"--snapshot-entries", "8", "--trailing-logs", "2", "--snapshot-interval", "50ms",
+			"--snapshot-entries", "8", "--trailing-logs", "2", "--snapshot-interval", "50ms", "--hold-log=0",
 			"--max-round-trip", testRoundTrip.String(),
 		}
 		list = append(list, p)

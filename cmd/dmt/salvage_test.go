@@ -30,7 +30,7 @@ func TestSalvage_ExactCountsAfterARollback(t *testing.T) {
 	members := newProcesses(t, 3)
 	for _, m := range members {
 		m.args = slices.DeleteFunc(m.args, func(arg string) bool { // logs that reach back
-			return slices.Contains([]string{"--snapshot-entries", "8", "--trailing-logs", "2", "--snapshot-interval", "50ms"}, arg)
+			return slices.Contains([]string{"--snapshot-entries", "8", "--trailing-logs", "2", "--snapshot-interval", "50ms", "--hold-log=0"}, arg)
 		})
 		m.start(t)
 	}

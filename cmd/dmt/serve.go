@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,8 +28,8 @@ import (
 )
 
 // trailingLogs are more than raftfsm.DefaultTrailingLogs: what a cluster has forgotten can
-// be given back as far as the log of a member reaches, and a member that was away for
-// minutes needs no snapshot. They cost no more disk than the log may take before a cut.
+// be given back as far as the log of a member reaches.
+// They cost no more disk than the log may take before a cut.
 const trailingLogs = 8192
 
 type serveArgs struct {
@@ -43,6 +44,7 @@ type serveArgs struct {
 	snapshotEntries          uint64
 	trailingLogs             uint64
 	snapshotInterval         time.Duration
+	holdLog                  time.Duration
 	maxRoundTrip             time.Duration
 	limits                   member.LimitFlags
 	connections              int
@@ -105,6 +107,7 @@ alarms; docs/settings.md the settings; docs/limits.md the limits; docs/security.
 	f.Uint64Var(&a.snapshotEntries, "snapshot-entries", raftfsm.DefaultSnapshotEntries, "log `entries` after which the log is truncated")
 	f.Uint64Var(&a.trailingLogs, "trailing-logs", trailingLogs, "log `entries` kept behind a snapshot, 32 MiB at most")
 	cli.DurationVar(f, &a.snapshotInterval, "snapshot-interval", raftfsm.DefaultSnapshotInterval, "how often the size of the log is looked at")
+	cli.DurationVar(f, &a.holdLog, "hold-log", raftfsm.DefaultHoldLog, "longest time to keep the log for an absent member, so that it needs no snapshot; 0 keeps none")
 	cli.DurationVar(f, &a.maxRoundTrip, "max-round-trip", 60*time.Millisecond, "longest round trip between two members, 10ms to 500ms")
 	a.limits.Flags(cmd)
 	f.IntVar(&a.connections, "max-connections", 0, "most open `connections`, those of members aside (default 8192, or half of the files the process may open)")
@@ -176,6 +179,8 @@ func (a *serveArgs) check() error {
 		return cli.Usagef("--precision: %d is none of 5, 6, 7, 8", a.precision)
 	case a.maxRoundTrip < 10*time.Millisecond || a.maxRoundTrip > raftfsm.MaxRoundTrip:
 		return cli.Usagef("--max-round-trip: %v is not between 10ms and %v", a.maxRoundTrip, raftfsm.MaxRoundTrip)
+	case a.holdLog < 0:
+		return cli.Usagef("--hold-log: %v is negative", a.holdLog)
 	case a.connections < 0 || a.connectionsOfOne < 0:
 		return cli.Usagef("--max-connections: negative")
 	case a.bootstrapExpect < 0:
@@ -237,7 +242,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 		Raft: raftfsm.Options{
 			Dir: a.dir, ID: a.id, Join: a.join, BootstrapExpect: a.bootstrapExpect,
 			Precision: a.precision, Tiers: tiers, Version: cli.Version(),
-			SnapshotEntries: a.snapshotEntries, TrailingLogs: a.trailingLogs, SnapshotInterval: a.snapshotInterval,
+			SnapshotEntries: a.snapshotEntries, TrailingLogs: a.trailingLogs, SnapshotInterval: a.snapshotInterval, HoldLog: cmp.Or(a.holdLog, -1),
 			MinFreeDisk: a.minFreeDisk, TimeoutScale: float64(a.maxRoundTrip) / float64(raftfsm.RoundTrip),
 		},
 	}, nil

@@ -119,6 +119,9 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 	if st.Quarantines > 0 {
 		t.Add("quarantines", fmt.Sprintf("%d in force, see \"dmt quarantine\"", st.Quarantines))
 	}
+	for _, h := range st.LogHolds {
+		t.Add("log held", fmt.Sprintf("%s for %s, which needs a snapshot beyond %s", cli.Size(h.Bytes), h.Member, cli.Size(h.LimitBytes)))
+	}
 	for _, h := range st.HeldBack {
 		t.Add("held back", fmt.Sprintf("%s, until %s can read it", h.Entry, strings.Join(h.Members, ", ")))
 	}

@@ -57,6 +57,7 @@ func (s *Server) clusterStatus(ctx context.Context) *dmtv1.StatusResponse {
 	res.Alarms, res.AlarmDetails = known.Msg.GetAlarms(), known.Msg.GetAlarmDetails()
 	res.FailuresTolerated = known.Msg.FailuresTolerated
 	res.HeldBack = known.Msg.GetHeldBack()
+	res.LogHolds = known.Msg.GetLogHolds()
 	res.Limits = known.Msg.GetLimits()
 	return res
 }
@@ -71,6 +72,9 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 		Precision: uint32(st.Precision), Tiers: api.TiersToProto(st.Tiers), Members: membersToProto(st.Members),
 		Alarms: st.Alarms, AlarmDetails: alarmsToProto(st.AlarmDetails), DataBytes: st.DataBytes, HeadBytes: st.HeadBytes, Version: s.version,
 		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackToProto(st.HeldBack), Limits: s.limiter.Usage(s.node.Store()),
+	}
+	for _, h := range st.LogHolds {
+		res.LogHolds = append(res.LogHolds, &dmtv1.LogHold{Member: h.Member, Bytes: h.Bytes, LimitBytes: h.LimitBytes})
 	}
 	if s.isUnprotected() {
 		res.Warnings = []string{unprotectedWarning}

@@ -26,7 +26,7 @@ func TestCrash_AllMembersAtOnceUnderLoad(t *testing.T) {
 		seed := rand.Uint64()
 		t.Logf("seed %d", seed)
 		cluster := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{
-			SnapshotEntries: 20, TrailingLogs: 5, SnapshotInterval: 100 * time.Millisecond,
+			SnapshotEntries: 20, TrailingLogs: 5, HoldLog: -1, SnapshotInterval: 100 * time.Millisecond,
 			Storage: storage.Options{HeadLimit: 16 << 10, FlushEvery: 50 * time.Millisecond},
 		}})
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)

@@ -65,7 +65,7 @@ func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 		seed := rand.Uint64()
 		t.Logf("seed %d", seed)
 		cluster := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{
-			SnapshotEntries: 50, TrailingLogs: 20, Storage: storage.Options{HeadLimit: 64 << 10, FlushEvery: 200 * time.Millisecond},
+			SnapshotEntries: 50, TrailingLogs: 20, HoldLog: -1, Storage: storage.Options{HeadLimit: 64 << 10, FlushEvery: 200 * time.Millisecond},
 		}})
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 		defer cancel()

@@ -38,7 +38,7 @@ type stateCollector struct {
 	list []gauge
 
 	certificate, expiry, build, lastContact, alarm, rolledUp, limit, connections, evicted, rejected *prometheus.Desc
-	memberReachable, memberLag, memberSkew, memberDisk, skew, tolerated                             *prometheus.Desc
+	memberReachable, memberLag, memberSkew, memberDisk, skew, tolerated, held, holdLimit            *prometheus.Desc
 }
 
 // RegisterState exports the gauges of the member. Each scrape calls read once.
@@ -72,6 +72,8 @@ func newStateCollector(read func() *State) *stateCollector {
 	st.memberLag = desc("dmt_member_lag_entries", "Committed log entries that a member has not applied; on the leader only.", "member")
 	st.memberSkew = desc("dmt_member_clock_skew_seconds", "Wall clock of a member minus the median one of a quorum; on the leader only.", "member")
 	st.memberDisk = desc("dmt_member_free_disk_bytes", "Free disk of a member; on the leader only.", "member")
+	st.held = desc("dmt_raft_log_held_bytes", "Bytes of the log that this member keeps because another one lacks them.", "member")
+	st.holdLimit = desc("dmt_raft_log_hold_limit_bytes", "Held bytes beyond which the other member needs a snapshot; 0 while nothing is held.", "member")
 	return st
 }
 
@@ -144,7 +146,7 @@ func (st *stateCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, g := range st.list {
 		ch <- g.desc
 	}
-	for _, d := range []*prometheus.Desc{st.certificate, st.expiry, st.build, st.lastContact, st.alarm, st.limit, st.connections, st.evicted, st.rejected, st.rolledUp, st.skew, st.tolerated, st.memberReachable, st.memberLag, st.memberSkew, st.memberDisk} {
+	for _, d := range []*prometheus.Desc{st.certificate, st.expiry, st.build, st.lastContact, st.alarm, st.limit, st.connections, st.evicted, st.rejected, st.rolledUp, st.skew, st.tolerated, st.memberReachable, st.memberLag, st.memberSkew, st.memberDisk, st.held, st.holdLimit} {
 		ch <- d
 	}
 }
@@ -189,6 +191,7 @@ func (st *stateCollector) Collect(ch chan<- prometheus.Metric) {
 	if s.Status.FailuresTolerated >= 0 {
 		put(st.tolerated, float64(s.Status.FailuresTolerated))
 	}
+	st.collectLogHolds(&s.Status, put)
 	for _, m := range s.Status.Members {
 		if m.ID == s.Status.ID && m.ClockKnown {
 			put(st.skew, float64(m.ClockSkewMs)/1000)
@@ -204,6 +207,20 @@ func (st *stateCollector) Collect(ch chan<- prometheus.Metric) {
 			}
 			put(st.memberDisk, float64(m.FreeDiskBytes), m.ID)
 		}
+	}
+}
+
+func (st *stateCollector) collectLogHolds(s *raftfsm.Status, put func(*prometheus.Desc, float64, ...string)) {
+	for _, m := range s.Members {
+		if m.ID == s.ID {
+			continue
+		}
+		var hold raftfsm.LogHold
+		if i := slices.IndexFunc(s.LogHolds, func(h raftfsm.LogHold) bool { return h.Member == m.ID }); i >= 0 {
+			hold = s.LogHolds[i]
+		}
+		put(st.held, float64(hold.Bytes), m.ID)
+		put(st.holdLimit, float64(hold.LimitBytes), m.ID)
 	}
 }
 

@@ -2,7 +2,6 @@ package raftlog
 
 import (
 	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
@@ -63,8 +62,8 @@ func View(dir string, fn func(log Reader, damage error) error) error {
 // log must not be open.
 func Compact(dir string) error {
 	path := filepath.Join(dir, FileName)
-	temporary := path + ".compact"
-	if err := os.Remove(temporary); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	temporary := filepath.Join(dir, copyName)
+	if err := removeCopy(dir); err != nil {
 		return err
 	}
 	err := fileops.Guard(func() error {

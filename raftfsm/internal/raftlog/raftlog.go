@@ -37,15 +37,27 @@ import (
 )
 
 // Store implements raft.LogStore and raft.StableStore. It is safe for concurrent use.
+//
+// The lock order is writeMu, stableMu, fileMu.
 type Store struct {
-	db    *paddedStore
-	cache tailCache
+	dir     string
+	options Options
+	db      *paddedStore
+	cache   tailCache
+
+	// Shrink replaces the file of db while it holds all three locks. Any one keeps it in place.
+	fileMu sync.RWMutex
+
+	stableMu   sync.Mutex // serialises writes to the stable store and guards the two below
+	stableKeys map[string]struct{}
+	stableErr  error // set if writes may no longer be durable
 
 	writeMu        sync.Mutex // serialises writes and guards the fields below; taken before cache.mu
 	active         *journal   // receives appends
 	spare          *journal   // empty, or being checkpointed
 	checkpointDone chan error // result of the background checkpoint; nil if there is none
 	next           uint64     // index after the last entry
+	deletions      uint64     // calls of DeleteRange
 	writeErr       error      // first write error, which all later writes return
 }
 
@@ -80,8 +92,28 @@ func Open(dir string, o Options) (*Store, error) {
 	if err := CheckPages(dir); err != nil {
 		return nil, err
 	}
-	db, err := openPaddedStore(raftboltdb.Options{
-		Path: filepath.Join(dir, FileName),
+	if err := removeCopy(dir); err != nil {
+		return nil, err
+	}
+	path := filepath.Join(dir, FileName)
+	keys, err := readStableKeys(path)
+	if err != nil {
+		return nil, err
+	}
+	db, err := openPaddedStore(boltOptions(path, o))
+	if err != nil {
+		return nil, err
+	}
+	s := &Store{dir: dir, options: o, db: db, stableKeys: keys}
+	if err := s.open(dir, o); err != nil {
+		return nil, errors.Join(err, s.Abandon())
+	}
+	return s, nil
+}
+
+func boltOptions(path string, o Options) raftboltdb.Options {
+	return raftboltdb.Options{
+		Path: path,
 		BoltOptions: &bbolt.Options{
 			// The log is small and commits often: writing the free list on every
 			// commit costs more than rebuilding it once at startup.
@@ -93,15 +125,7 @@ func Open(dir string, o Options) (*Store, error) {
 			OpenFile: o.OpenFile,
 		},
 		MsgpackUseNewTimeFormat: true,
-	})
-	if err != nil {
-		return nil, err
 	}
-	s := &Store{db: db}
-	if err := s.open(dir, o); err != nil {
-		return nil, errors.Join(err, s.Abandon())
-	}
-	return s, nil
 }
 
 // CheckPages checks the page structure of raft.db in dir, as Open does first. It returns a
@@ -280,6 +304,7 @@ func (s *Store) flush(entries []*raft.Log) error {
 // DeleteRange removes the entries lo to hi, a prefix or a suffix.
 func (s *Store) DeleteRange(lo, hi uint64) error {
 	return s.write(func() error {
+		s.deletions++
 		if err := s.awaitCheckpoint(); err != nil {
 			return err
 		}
@@ -308,12 +333,16 @@ func (s *Store) GetLog(index uint64, entry *raft.Log) error {
 	if s.cache.get(index, entry) {
 		return nil
 	}
+	s.fileMu.RLock()
+	defer s.fileMu.RUnlock()
 	return fileops.Guard(func() error { return s.db.GetLog(index, entry) })
 }
 
 // FirstIndex returns the first index of the log, 0 for an empty one.
 func (s *Store) FirstIndex() (uint64, error) {
 	pending, _ := s.cache.journaledSpan() // read first: a checkpoint may finish in between
+	s.fileMu.RLock()
+	defer s.fileMu.RUnlock()
 	first, err := s.db.FirstIndex()
 	if err == nil && first == 0 {
 		first = pending
@@ -326,6 +355,8 @@ func (s *Store) LastIndex() (uint64, error) {
 	if _, last := s.cache.journaledSpan(); last > 0 {
 		return last, nil
 	}
+	s.fileMu.RLock()
+	defer s.fileMu.RUnlock()
 	return s.db.LastIndex()
 }
 
@@ -337,19 +368,37 @@ func (s *Store) Committed() uint64 { return s.db.committed.Load() }
 func (s *Store) AdvanceCommitted(index uint64) { s.db.committed.Store(max(s.Committed(), index)) }
 
 // Get implements raft.StableStore. A missing key is raftboltdb.ErrKeyNotFound.
-func (s *Store) Get(key []byte) ([]byte, error) { return s.db.Get(key) }
+func (s *Store) Get(key []byte) ([]byte, error) {
+	s.fileMu.RLock()
+	defer s.fileMu.RUnlock()
+	return s.db.Get(key)
+}
 
 // GetUint64 is Get for a number.
-func (s *Store) GetUint64(key []byte) (uint64, error) { return s.db.GetUint64(key) }
+func (s *Store) GetUint64(key []byte) (uint64, error) {
+	s.fileMu.RLock()
+	defer s.fileMu.RUnlock()
+	return s.db.GetUint64(key)
+}
 
 // Set implements raft.StableStore. It returns once the value is durable.
 func (s *Store) Set(key, value []byte) error {
-	return fileops.Guard(func() error { return s.db.Set(key, value) })
+	return s.writeStable(key, func() error { return s.db.Set(key, value) })
 }
 
 // SetUint64 is Set for a number.
 func (s *Store) SetUint64(key []byte, value uint64) error {
-	return fileops.Guard(func() error { return s.db.SetUint64(key, value) })
+	return s.writeStable(key, func() error { return s.db.SetUint64(key, value) })
+}
+
+func (s *Store) writeStable(key []byte, set func() error) error {
+	s.stableMu.Lock()
+	defer s.stableMu.Unlock()
+	if s.stableErr != nil {
+		return s.stableErr
+	}
+	s.stableKeys[string(key)] = struct{}{}
+	return fileops.Guard(set)
 }
 
 // Close checkpoints the journals and closes the files. It leaves empty journals in the

@@ -5216,6 +5216,9 @@ type StatusResponse struct {
 	Warnings []string `protobuf:"bytes,52,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// The format that the cluster has enabled, which all members can read.
 	ClusterFormat uint32 `protobuf:"varint,53,opt,name=cluster_format,json=clusterFormat,proto3" json:"cluster_format,omitempty"`
+	// Log entries that the leader keeps for members that lack them. Without a leader, those
+	// that the member that answers keeps. Sorted by member.
+	LogHolds      []*LogHold `protobuf:"bytes,60,rep,name=log_holds,json=logHolds,proto3" json:"log_holds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5432,6 +5435,75 @@ func (x *StatusResponse) GetClusterFormat() uint32 {
 	return 0
 }
 
+func (x *StatusResponse) GetLogHolds() []*LogHold {
+	if x != nil {
+		return x.LogHolds
+	}
+	return nil
+}
+
+type LogHold struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Id of the member that lacks the entries.
+	Member string `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
+	Bytes  int64  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// Beyond this size the entries are deleted, and the member needs a snapshot.
+	LimitBytes    int64 `protobuf:"varint,3,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LogHold) Reset() {
+	*x = LogHold{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LogHold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LogHold) ProtoMessage() {}
+
+func (x *LogHold) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
+func (*LogHold) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *LogHold) GetMember() string {
+	if x != nil {
+		return x.Member
+	}
+	return ""
+}
+
+func (x *LogHold) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *LogHold) GetLimitBytes() int64 {
+	if x != nil {
+		return x.LimitBytes
+	}
+	return 0
+}
+
 type AlarmDetail struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of StatusResponse.alarms.
@@ -5443,7 +5515,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5455,7 +5527,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5468,7 +5540,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -5497,7 +5569,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5509,7 +5581,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5522,7 +5594,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -5552,7 +5624,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5564,7 +5636,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5577,7 +5649,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Limit) GetName() string {
@@ -5613,7 +5685,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5625,7 +5697,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5638,7 +5710,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Tier) GetWidth() string {
@@ -5683,7 +5755,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5695,7 +5767,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5708,7 +5780,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Member) GetId() string {
@@ -5803,7 +5875,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5815,7 +5887,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5828,7 +5900,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -5900,7 +5972,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5912,7 +5984,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5925,7 +5997,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -5965,7 +6037,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5977,7 +6049,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5990,7 +6062,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -6008,7 +6080,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6020,7 +6092,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6033,7 +6105,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 type TransferRequest struct {
@@ -6046,7 +6118,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6058,7 +6130,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6071,7 +6143,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -6090,7 +6162,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6102,7 +6174,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6115,7 +6187,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -6133,7 +6205,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6145,7 +6217,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6158,7 +6230,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 type TokensResponse struct {
@@ -6171,7 +6243,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6183,7 +6255,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6196,7 +6268,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -6228,7 +6300,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6240,7 +6312,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6253,7 +6325,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Token) GetName() string {
@@ -6321,7 +6393,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6333,7 +6405,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6346,7 +6418,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -6388,7 +6460,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6400,7 +6472,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6413,7 +6485,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -6438,7 +6510,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6450,7 +6522,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6463,7 +6535,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 type PeerExportRequest struct {
@@ -6483,7 +6555,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6495,7 +6567,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6508,7 +6580,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -6559,7 +6631,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6571,7 +6643,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6584,7 +6656,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -6615,7 +6687,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6627,7 +6699,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6640,7 +6712,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -6681,7 +6753,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6693,7 +6765,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6706,7 +6778,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -6731,7 +6803,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6743,7 +6815,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6756,7 +6828,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 type RetentionRequest struct {
@@ -6769,7 +6841,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6781,7 +6853,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6794,7 +6866,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -6814,7 +6886,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6826,7 +6898,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6839,7 +6911,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -6859,7 +6931,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6871,7 +6943,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6884,7 +6956,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -6915,7 +6987,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6927,7 +6999,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6940,7 +7012,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -7014,7 +7086,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7026,7 +7098,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7039,7 +7111,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 type ClockResponse struct {
@@ -7060,7 +7132,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7072,7 +7144,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7085,7 +7157,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -7131,7 +7203,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7143,7 +7215,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7156,7 +7228,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 type SetClockRequest struct {
@@ -7169,7 +7241,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7181,7 +7253,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7194,7 +7266,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -7212,7 +7284,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7224,7 +7296,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7237,7 +7309,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 type VerifyResponse struct {
@@ -7252,7 +7324,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7264,7 +7336,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7277,7 +7349,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -7303,7 +7375,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7315,7 +7387,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7328,7 +7400,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -7353,7 +7425,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7365,7 +7437,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7378,7 +7450,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -7438,7 +7510,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7450,7 +7522,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7463,7 +7535,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -7569,7 +7641,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7581,7 +7653,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7594,7 +7666,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -7629,7 +7701,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7641,7 +7713,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7654,7 +7726,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -7684,7 +7756,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7696,7 +7768,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7709,7 +7781,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -7771,7 +7843,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7783,7 +7855,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7796,7 +7868,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -7819,7 +7891,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7831,7 +7903,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7844,7 +7916,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -7885,7 +7957,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7897,7 +7969,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7910,7 +7982,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BackupHead) GetId() string {
@@ -7958,7 +8030,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7970,7 +8042,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7983,7 +8055,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -8015,7 +8087,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8027,7 +8099,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8040,7 +8112,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -8144,7 +8216,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8156,7 +8228,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8169,7 +8241,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -8285,7 +8357,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8297,7 +8369,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8310,7 +8382,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -8358,7 +8430,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8370,7 +8442,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8383,7 +8455,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -8427,7 +8499,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8439,7 +8511,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8452,7 +8524,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -8574,7 +8646,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8586,7 +8658,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8599,7 +8671,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -8713,7 +8785,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8725,7 +8797,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8738,7 +8810,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -8777,7 +8849,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8789,7 +8861,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8802,7 +8874,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -8864,7 +8936,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8876,7 +8948,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8889,7 +8961,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -8999,7 +9071,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9011,7 +9083,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9024,7 +9096,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -9048,7 +9120,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9060,7 +9132,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9073,7 +9145,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -9130,7 +9202,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9142,7 +9214,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9155,7 +9227,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -9644,7 +9716,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"open_above\x18\x05 \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
 	"\v_open_belowB\r\n" +
 	"\v_open_above\"\x0f\n" +
-	"\rStatusRequest\"\xbc\a\n" +
+	"\rStatusRequest\"\xea\a\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -9675,8 +9747,14 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04uuid\x182 \x01(\tR\x04uuid\x12E\n" +
 	"\x10certificate_ends\x183 \x01(\v2\x1a.google.protobuf.TimestampR\x0fcertificateEnds\x12\x1a\n" +
 	"\bwarnings\x184 \x03(\tR\bwarnings\x12%\n" +
-	"\x0ecluster_format\x185 \x01(\rR\rclusterFormatB\x15\n" +
-	"\x13_failures_tolerated\"7\n" +
+	"\x0ecluster_format\x185 \x01(\rR\rclusterFormat\x12,\n" +
+	"\tlog_holds\x18< \x03(\v2\x0f.dmt.v1.LogHoldR\blogHoldsB\x15\n" +
+	"\x13_failures_tolerated\"X\n" +
+	"\aLogHold\x12\x16\n" +
+	"\x06member\x18\x01 \x01(\tR\x06member\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
+	"\vlimit_bytes\x18\x03 \x01(\x03R\n" +
+	"limitBytes\"7\n" +
 	"\vAlarmDetail\x12\x14\n" +
 	"\x05alarm\x18\x01 \x01(\tR\x05alarm\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\":\n" +
@@ -10036,7 +10114,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 118)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 119)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -10101,72 +10179,73 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*Interval)(nil),                // 60: dmt.v1.Interval
 	(*StatusRequest)(nil),           // 61: dmt.v1.StatusRequest
 	(*StatusResponse)(nil),          // 62: dmt.v1.StatusResponse
-	(*AlarmDetail)(nil),             // 63: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 64: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 65: dmt.v1.Limit
-	(*Tier)(nil),                    // 66: dmt.v1.Tier
-	(*Member)(nil),                  // 67: dmt.v1.Member
-	(*JoinRequest)(nil),             // 68: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 69: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 70: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 71: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 72: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 73: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 74: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 75: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 76: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 77: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 78: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 79: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 80: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 81: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 82: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 83: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 84: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 85: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 86: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 87: dmt.v1.RetentionResponse
-	(*KeptTier)(nil),                // 88: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 89: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 90: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 91: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 92: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 93: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 94: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 95: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 96: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 97: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 98: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 99: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 100: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 101: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 102: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 103: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 104: dmt.v1.BackupEnd
-	(*StoredFile)(nil),              // 105: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 106: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 107: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 108: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 109: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 110: dmt.v1.HelloResponse
-	(*EntryMark)(nil),               // 111: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 112: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 113: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 114: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 115: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 116: dmt.v1.ErrorDetail
-	nil,                             // 117: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 118: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 119: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 120: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 121: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 122: google.protobuf.Struct
+	(*LogHold)(nil),                 // 63: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 64: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 65: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 66: dmt.v1.Limit
+	(*Tier)(nil),                    // 67: dmt.v1.Tier
+	(*Member)(nil),                  // 68: dmt.v1.Member
+	(*JoinRequest)(nil),             // 69: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 70: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 71: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 72: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 73: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 74: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 75: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 76: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 77: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 78: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 79: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 80: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 81: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 82: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 83: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 84: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 85: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 86: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 87: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 88: dmt.v1.RetentionResponse
+	(*KeptTier)(nil),                // 89: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 90: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 91: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 92: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 93: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 94: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 95: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 96: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 97: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 98: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 99: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 100: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 101: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 102: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 103: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 104: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 105: dmt.v1.BackupEnd
+	(*StoredFile)(nil),              // 106: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 107: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 108: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 109: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 110: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 111: dmt.v1.HelloResponse
+	(*EntryMark)(nil),               // 112: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 113: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 114: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 115: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 116: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 117: dmt.v1.ErrorDetail
+	nil,                             // 118: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 119: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 120: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 121: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 122: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 123: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	116, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	117, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -10179,30 +10258,30 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	119, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	119, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	119, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	119, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	120, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	120, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	120, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	120, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	27,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	25,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	119, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	120, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	120, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	121, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	22,  // 24: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	27,  // 25: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	24,  // 26: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	119, // 27: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	119, // 28: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	120, // 27: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	120, // 28: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	26,  // 29: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	121, // 30: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	121, // 31: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	121, // 32: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	119, // 33: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	119, // 34: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	119, // 35: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	121, // 36: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	121, // 37: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	122, // 30: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	122, // 31: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	122, // 32: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	120, // 33: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	120, // 34: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	120, // 35: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	122, // 36: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	122, // 37: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	37,  // 38: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	122, // 39: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	123, // 39: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	32,  // 40: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	31,  // 41: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	28,  // 42: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
@@ -10214,43 +10293,43 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	33,  // 48: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	34,  // 49: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	35,  // 50: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	121, // 51: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	121, // 52: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	121, // 53: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	121, // 54: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	121, // 55: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	122, // 51: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	122, // 52: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	122, // 53: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	122, // 54: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	122, // 55: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	36,  // 56: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	36,  // 57: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	121, // 58: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	121, // 59: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	121, // 60: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	121, // 61: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	122, // 58: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	122, // 59: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	122, // 60: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	122, // 61: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	21,  // 62: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	22,  // 63: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	42,  // 64: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	119, // 65: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	119, // 66: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	120, // 65: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	120, // 66: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	45,  // 67: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	119, // 68: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	119, // 69: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	120, // 68: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	120, // 69: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	48,  // 70: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	119, // 71: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	119, // 72: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	120, // 71: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	120, // 72: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	51,  // 73: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	119, // 74: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	119, // 75: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	119, // 76: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	119, // 77: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	120, // 74: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	120, // 75: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	120, // 76: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	120, // 77: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	51,  // 78: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	56,  // 79: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	119, // 80: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	119, // 81: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	119, // 82: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	119, // 83: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	119, // 84: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	119, // 85: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	119, // 86: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	119, // 87: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	120, // 80: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	120, // 81: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	120, // 82: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	120, // 83: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	120, // 84: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	120, // 85: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	120, // 86: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	120, // 87: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	37,  // 88: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	60,  // 89: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	60,  // 90: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
@@ -10259,138 +10338,139 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	37,  // 93: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	37,  // 94: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	60,  // 95: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	121, // 96: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	121, // 97: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	121, // 98: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	121, // 99: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	119, // 100: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	66,  // 101: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	67,  // 102: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	64,  // 103: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	65,  // 104: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	63,  // 105: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	119, // 106: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	117, // 107: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	67,  // 108: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	76,  // 109: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	119, // 110: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	119, // 111: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	119, // 112: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	76,  // 113: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	82,  // 114: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	88,  // 115: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	119, // 116: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	119, // 117: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	119, // 118: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	119, // 119: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	119, // 120: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	119, // 121: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	119, // 122: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	67,  // 123: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	97,  // 124: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	98,  // 125: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	103, // 126: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	104, // 127: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	119, // 128: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	119, // 129: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	66,  // 130: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	42,  // 131: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	119, // 132: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	119, // 133: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	121, // 134: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	121, // 135: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	107, // 136: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	28,  // 137: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	29,  // 138: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	121, // 139: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	121, // 140: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	111, // 141: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	111, // 142: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	118, // 143: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	111, // 144: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	63,  // 145: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	111, // 146: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	1,   // 147: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 148: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 149: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 150: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	38,  // 151: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	40,  // 152: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	43,  // 153: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	43,  // 154: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	46,  // 155: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	49,  // 156: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	52,  // 157: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	54,  // 158: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	12,  // 159: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 160: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	57,  // 161: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	61,  // 162: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	68,  // 163: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	70,  // 164: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	72,  // 165: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	85,  // 166: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	86,  // 167: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	89,  // 168: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	91,  // 169: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	92,  // 170: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	74,  // 171: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	77,  // 172: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	78,  // 173: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	93,  // 174: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	95,  // 175: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	99,  // 176: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	101, // 177: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	109, // 178: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	112, // 179: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	114, // 180: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 181: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	108, // 182: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	80,  // 183: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	83,  // 184: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	9,   // 185: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 186: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 187: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	23,  // 188: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	39,  // 189: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	41,  // 190: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	44,  // 191: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	44,  // 192: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	47,  // 193: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	50,  // 194: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	53,  // 195: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	55,  // 196: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	13,  // 197: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 198: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	58,  // 199: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	62,  // 200: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	69,  // 201: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	71,  // 202: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	73,  // 203: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	87,  // 204: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	87,  // 205: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	90,  // 206: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	90,  // 207: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	90,  // 208: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	75,  // 209: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	76,  // 210: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	79,  // 211: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	94,  // 212: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	96,  // 213: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	100, // 214: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	102, // 215: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	110, // 216: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	113, // 217: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	115, // 218: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 219: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	97,  // 220: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	81,  // 221: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	84,  // 222: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	185, // [185:223] is the sub-list for method output_type
-	147, // [147:185] is the sub-list for method input_type
-	147, // [147:147] is the sub-list for extension type_name
-	147, // [147:147] is the sub-list for extension extendee
-	0,   // [0:147] is the sub-list for field type_name
+	122, // 96: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	122, // 97: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	122, // 98: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	122, // 99: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	120, // 100: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	67,  // 101: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	68,  // 102: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	65,  // 103: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	66,  // 104: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	64,  // 105: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	120, // 106: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	63,  // 107: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	118, // 108: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	68,  // 109: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	77,  // 110: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	120, // 111: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	120, // 112: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	120, // 113: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	77,  // 114: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	83,  // 115: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	89,  // 116: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	120, // 117: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	120, // 118: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	120, // 119: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	120, // 120: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	120, // 121: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	120, // 122: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	120, // 123: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	68,  // 124: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	98,  // 125: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	99,  // 126: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	104, // 127: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	105, // 128: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	120, // 129: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	120, // 130: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	67,  // 131: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	42,  // 132: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	120, // 133: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	120, // 134: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	122, // 135: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	122, // 136: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	108, // 137: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	28,  // 138: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	29,  // 139: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	122, // 140: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	122, // 141: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	112, // 142: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	112, // 143: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	119, // 144: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	112, // 145: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	64,  // 146: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	112, // 147: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	1,   // 148: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 149: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 150: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 151: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	38,  // 152: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	40,  // 153: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	43,  // 154: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	43,  // 155: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	46,  // 156: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	49,  // 157: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	52,  // 158: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	54,  // 159: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	12,  // 160: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 161: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	57,  // 162: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	61,  // 163: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	69,  // 164: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	71,  // 165: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	73,  // 166: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	86,  // 167: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	87,  // 168: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	90,  // 169: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	92,  // 170: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	93,  // 171: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	75,  // 172: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	78,  // 173: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	79,  // 174: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	94,  // 175: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	96,  // 176: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	100, // 177: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	102, // 178: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	110, // 179: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	113, // 180: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	115, // 181: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 182: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	109, // 183: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	81,  // 184: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	84,  // 185: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	9,   // 186: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 187: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 188: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	23,  // 189: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	39,  // 190: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	41,  // 191: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	44,  // 192: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	44,  // 193: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	47,  // 194: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	50,  // 195: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	53,  // 196: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	55,  // 197: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	13,  // 198: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 199: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	58,  // 200: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	62,  // 201: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	70,  // 202: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	72,  // 203: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	74,  // 204: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	88,  // 205: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	88,  // 206: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	91,  // 207: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	91,  // 208: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	91,  // 209: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	76,  // 210: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	77,  // 211: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	80,  // 212: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	95,  // 213: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	97,  // 214: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	101, // 215: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	103, // 216: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	111, // 217: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	114, // 218: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	116, // 219: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 220: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	98,  // 221: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	82,  // 222: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	85,  // 223: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	186, // [186:224] is the sub-list for method output_type
+	148, // [148:186] is the sub-list for method input_type
+	148, // [148:148] is the sub-list for extension type_name
+	148, // [148:148] is the sub-list for extension extendee
+	0,   // [0:148] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -10409,15 +10489,15 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[59].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[106].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[111].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[107].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[112].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   118,
+			NumMessages:   119,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

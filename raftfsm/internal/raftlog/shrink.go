@@ -1,0 +1,171 @@
+package raftlog
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+)
+
+const (
+	// copyName is the file that replaces raft.db once it is complete. Open removes it.
+	copyName = FileName + ".compact"
+
+	// copyBytes is the entry data that Shrink writes in one transaction. More takes
+	// more memory and fewer fdatasyncs.
+	copyBytes = 4 << 20
+)
+
+// FreeBytes returns how much of raft.db is unused.
+func (s *Store) FreeBytes() int64 {
+	s.fileMu.RLock()
+	defer s.fileMu.RUnlock()
+	stats := s.db.Stats()
+	return int64(stats.FreePageN+stats.PendingPageN) * pageSize
+}
+
+// Shrink replaces raft.db with a copy that has no free pages, while the log is in use.
+// Appends wait only while it copies the entries that arrived during the call. It gives up
+// and reports false if entries are deleted meanwhile. Calls must not overlap with each
+// other or with Close.
+//
+// The rename is the commit point. Both files hold the same entries, term and vote then,
+// and the journals fit either, so a crash at any moment loses nothing.
+func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
+	if err := removeCopy(s.dir); err != nil {
+		return false, err
+	}
+	s.writeMu.Lock()
+	deletions := s.deletions
+	s.writeMu.Unlock()
+	spare, err := openPaddedStore(boltOptions(filepath.Join(s.dir, copyName), s.options))
+	if err != nil {
+		return false, errors.Join(err, removeCopy(s.dir))
+	}
+	spare.stride = s.db.stride
+	// After the swap, spare holds the old file. Closing it frees its blocks, which takes
+	// a while, so no lock is held by then.
+	defer func() { err = errors.Join(err, spare.Close(), removeCopy(s.dir)) }()
+	err = fileops.Guard(func() error {
+		for range 2 { // the second pass copies what arrived during the first
+			if err := s.db.copyTo(ctx, spare); err != nil {
+				return err
+			}
+		}
+		s.writeMu.Lock()
+		defer s.writeMu.Unlock()
+		if s.writeErr == nil {
+			s.writeErr = s.awaitCheckpoint()
+		}
+		if s.writeErr != nil || s.deletions != deletions {
+			return s.writeErr
+		}
+		if err := s.db.copyTo(ctx, spare); err != nil {
+			return err
+		}
+		err := s.swap(spare)
+		shrunk = err == nil
+		return err
+	})
+	return shrunk, err
+}
+
+// swap copies the stable store and exchanges the files. The caller holds writeMu.
+func (s *Store) swap(spare *paddedStore) error {
+	s.stableMu.Lock()
+	defer s.stableMu.Unlock()
+	for key := range s.stableKeys {
+		value, err := s.db.Get([]byte(key))
+		if errors.Is(err, raftboltdb.ErrKeyNotFound) {
+			continue // its Set failed
+		}
+		if err == nil {
+			err = spare.Set([]byte(key), value)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if err := os.Rename(filepath.Join(s.dir, copyName), filepath.Join(s.dir, FileName)); err != nil {
+		return err
+	}
+	s.fileMu.Lock()
+	s.db.BoltStore, spare.BoltStore = spare.BoltStore, s.db.BoltStore
+	s.fileMu.Unlock()
+	// If the rename is not durable, a crash could bring back a file without later writes.
+	s.writeErr = fileops.SyncDir(s.dir)
+	s.stableErr = s.writeErr
+	return s.writeErr
+}
+
+// copyTo appends the entries that follow the last one of into.
+func (p *paddedStore) copyTo(ctx context.Context, into *paddedStore) error {
+	first, firstErr := p.FirstIndex()
+	last, lastErr := p.LastIndex()
+	copied, copiedErr := into.LastIndex()
+	if err := errors.Join(firstErr, lastErr, copiedErr); err != nil {
+		return err
+	}
+	for index := max(first, copied+1); index <= last; {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		var batch []*raft.Log
+		for size := 0; size < copyBytes && index <= last; index++ {
+			entry := new(raft.Log)
+			switch err := p.GetLog(index, entry); {
+			case err == nil:
+				batch, size = append(batch, entry), size+len(entry.Data)
+			case !errors.Is(err, raft.ErrLogNotFound): // a snapshot may have left a gap
+				return err
+			}
+		}
+		into.committed.Store(p.committed.Load())
+		if err := into.StoreLogs(batch); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func removeCopy(dir string) error {
+	if err := os.Remove(filepath.Join(dir, copyName)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// stableBucket is where raft-boltdb keeps the stable store, which it cannot list.
+var stableBucket = []byte("conf")
+
+// readStableKeys returns the keys of the stable store in a file that is not open.
+func readStableKeys(path string) (map[string]struct{}, error) {
+	keys := map[string]struct{}{string(strideKey): {}}
+	if fileops.Size(path) <= 0 {
+		return keys, nil
+	}
+	return keys, fileops.Guard(func() error {
+		db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: time.Second})
+		if err != nil {
+			return err
+		}
+		return errors.Join(db.View(func(tx *bbolt.Tx) error {
+			bucket := tx.Bucket(stableBucket)
+			if bucket == nil {
+				return nil
+			}
+			return bucket.ForEach(func(key, _ []byte) error {
+				keys[string(key)] = struct{}{}
+				return nil
+			})
+		}), db.Close())
+	})
+}

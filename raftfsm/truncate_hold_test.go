@@ -1,0 +1,203 @@
+package raftfsm
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
+)
+
+// shortLog truncates a log of 12 entries.
+func shortLog(o *Options) { o.SnapshotEntries, o.TrailingLogs, o.SnapshotInterval = 10, 2, time.Second }
+
+// awaitHolds waits until all running members but the named one hold a long log for it, or,
+// for an empty ID, until all have a short log.
+func awaitHolds(c *testCluster, id string) {
+	c.t.Helper()
+	eventually(c.t, 10*time.Second, func() string {
+		for _, m := range c.members {
+			if m.running() == nil || m.id == id {
+				continue
+			}
+			s := m.running().Status()
+			held := len(s.LogHolds) == 1 && s.LogHolds[0].Member == id && s.LogHolds[0].Bytes > 0 && s.LogEntries > 12
+			if id != "" && !held || id == "" && (len(s.LogHolds) > 0 || s.LogEntries > 12) {
+				return fmt.Sprintf("%s has %d entries and holds %+v, want a hold for %q", m.id, s.LogEntries, s.LogHolds, id)
+			}
+		}
+		return ""
+	})
+}
+
+// The member that leads when the absent one returns was a follower, and has been restarted.
+func TestHold_ReturningMemberNeedsNoSnapshot(t *testing.T) {
+	inBubble(t, 3, shortLog, func(t *testing.T, c *testCluster) {
+		c.ingestMany(1, 1, 30, "n", 1)
+		awaitHolds(c, "")
+		away, next := c.followers()[0], c.followers()[1]
+		time.Sleep(time.Second)
+		away.kill()
+		c.ingestMany(1, 31, 60, "n", 1)
+		awaitHolds(c, away.id)
+		next.kill()
+		next.start()
+		c.ingestMany(1, 61, 90, "n", 1)
+		awaitHolds(c, away.id)
+		if err := c.leader().running().Transfer(t.Context(), next.id); err != nil {
+			t.Fatal(err)
+		}
+		n := away.start()
+		c.equal(map[string]uint64{"n": 90})
+		if installs := n.Stats().Installs; installs != 0 {
+			t.Errorf("%d snapshots were installed, want 0", installs)
+		}
+		awaitHolds(c, "")
+	})
+}
+
+func TestHold_Ends(t *testing.T) {
+	const hold = 20 * time.Second
+	for name, end := range map[string]func(*testing.T, *testCluster, *testDisks, *testMember){
+		"time limit": func(*testing.T, *testCluster, *testDisks, *testMember) { time.Sleep(hold) },
+		"disk near its reserve": func(_ *testing.T, c *testCluster, disks *testDisks, _ *testMember) {
+			disks.set(testMinFree+1000, c.members...)
+		},
+		"member removed": func(t *testing.T, c *testCluster, _ *testDisks, away *testMember) {
+			if err := c.leader().running().Remove(t.Context(), away.id); err != nil {
+				t.Fatal(err)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var disks testDisks
+			tune := func(o *Options) { shortLog(o); disks.tune(o); o.HoldLog = hold }
+			inBubble(t, 3, tune, func(t *testing.T, c *testCluster) {
+				away := c.followers()[0]
+				away.kill()
+				c.ingestMany(1, 1, 30, "n", 1)
+				awaitHolds(c, away.id)
+				end(t, c, &disks, away)
+				awaitHolds(c, "")
+
+				// Once the member needs a snapshot, a longer log is of no use.
+				disks.set(1<<40, c.members...)
+				c.ingestMany(1, 31, 60, "n", 1)
+				awaitHolds(c, "")
+			})
+		})
+	}
+}
+
+func TestHold_SizeLimitEndsItAndTheFileShrinks(t *testing.T) {
+	tune := func(o *Options) { o.SnapshotBytes, o.TrailingLogs, o.SnapshotInterval = 128<<10, 2, time.Second }
+	inBubble(t, 3, tune, func(t *testing.T, c *testCluster) {
+		away, leader := c.followers()[0], c.leader().running()
+		away.kill()
+		fileBytes := func() int64 { return fileops.Size(filepath.Join(leader.dir, raftlog.FileName)) }
+		batch := wideBatch(t, 1, 140<<10) // its duplicates fill the log, but not the state
+		var held []int64
+		for len(held) == 0 || len(leader.Status().LogHolds) > 0 {
+			c.ingest(batch)
+			time.Sleep(2 * time.Second)
+			for _, h := range leader.Status().LogHolds {
+				if h.Bytes > h.LimitBytes || len(held) > 50 {
+					t.Fatalf("hold %+v after %d entries", h, len(held))
+				}
+				held = append(held, fileBytes())
+			}
+		}
+		time.Sleep(2 * time.Second)
+		if before, after := slices.Max(held), fileBytes(); after > before/2 {
+			t.Errorf("raft.db has %d bytes after the hold and had %d, want half at most", after, before)
+		}
+		n := away.start()
+		if reach(t, c, n); n.Stats().Installs != 1 {
+			t.Errorf("%d snapshots were installed, want 1", n.Stats().Installs)
+		}
+	})
+}
+
+// A member that is short of disk has least room for a snapshot.
+func TestHold_ForAMemberThatIsShortOfDisk(t *testing.T) {
+	var disks testDisks
+	inBubble(t, 3, func(o *Options) { shortLog(o); disks.tune(o) }, func(t *testing.T, c *testCluster) {
+		short := c.followers()[0]
+		disks.set(0, short)
+		c.ingestMany(1, 1, 30, "n", 1)
+		awaitHolds(c, short.id)
+		disks.set(testMinFree, short)
+		c.equal(map[string]uint64{"n": 30})
+		if installs := short.running().Stats().Installs; installs != 0 {
+			t.Errorf("%d snapshots were installed, want 0", installs)
+		}
+	})
+}
+
+// pausedFSM applies nothing while paused is set.
+type pausedFSM struct {
+	raft.BatchingFSM
+	paused *atomic.Bool
+}
+
+func (f pausedFSM) ApplyBatch(entries []*raft.Log) []any {
+	for f.paused.Load() {
+		time.Sleep(100 * time.Millisecond)
+	}
+	return f.BatchingFSM.ApplyBatch(entries)
+}
+
+func TestInbox_BacklogOfTheStateMachineIsBounded(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		m := c.followers()[0]
+		m.stop()
+		var paused atomic.Bool
+		defer paused.Store(false)
+		n := m.start(func(o *Options) {
+			o.maxBacklog = 1000
+			o.machine = func(f raft.FSM) raft.FSM { return pausedFSM{f.(raft.BatchingFSM), &paused} }
+		})
+		c.ingestMany(1, 1, 1, "n", 1)
+		reach(t, c, n)
+		paused.Store(true)
+		for seq := range uint64(40) {
+			c.ingest(testBatch(t, 1, seq+2, "n", 1))
+			time.Sleep(10 * time.Millisecond)
+		}
+		if _, queued := n.logs.sizeFrom(n.logs.Committed() + 1); queued > 1500 {
+			t.Errorf("%d bytes wait for the state machine, want 1000 and one request", queued)
+		}
+		paused.Store(false)
+		c.equal(map[string]uint64{"n": 41})
+	})
+}
+
+func TestLogStore_TruncatesALongLogInSteps(t *testing.T) {
+	tune := func(o *Options) { o.TrailingLogs, o.SnapshotBytes = 1, 1<<40 }
+	inBubble(t, 1, tune, func(t *testing.T, c *testCluster) {
+		c.ingestMany(1, 1, 20, "n", 1)
+		n := c.leader().running()
+		n.logs.mu.Lock()
+		for i := range n.logs.sizes { // three entries make a step
+			n.logs.sizes[i] += deleteStepBytes / 3
+			n.logs.bytes += deleteStepBytes / 3
+		}
+		n.logs.mu.Unlock()
+		if end := n.logs.stepEnd(1); end != 3 {
+			t.Errorf("stepEnd(1) = %d, want 3", end)
+		}
+		if err := n.snapshotKeeping(t.Context(), 11); err != nil {
+			t.Fatal(err)
+		}
+		if first, err := n.logs.FirstIndex(); err != nil || first != 11 {
+			t.Errorf("FirstIndex() = %d, %v, want 11", first, err)
+		}
+	})
+}
