@@ -267,15 +267,35 @@ func (s *search) byNode() error {
 }
 
 // sortResults sorts results by node, and leaves those of a node in their order. Results are
-// large: each is moved once.
+// large, so each is moved once, in place. They come in runs of one node, which are sorted whole.
 func sortResults(results []window.Result) {
-	unsorted, sorted := slices.Clone(results), make([]*window.Result, len(results))
-	for i := range unsorted {
-		sorted[i] = &unsorted[i]
+	type run struct{ from, to int }
+	var runs []run
+	for i := range results {
+		if i == 0 || results[i].Node != results[i-1].Node {
+			runs = append(runs, run{from: i})
+		}
+		runs[len(runs)-1].to = i + 1
 	}
-	slices.SortStableFunc(sorted, func(x, y *window.Result) int { return strings.Compare(x.Node, y.Node) })
-	for i, r := range sorted {
-		results[i] = *r
+	slices.SortFunc(runs, func(a, b run) int {
+		return cmp.Or(strings.Compare(results[a.from].Node, results[b.from].Node), cmp.Compare(a.from, b.from))
+	})
+	source := make([]int, 0, len(results)) // of each place
+	for _, r := range runs {
+		for i := r.from; i < r.to; i++ {
+			source = append(source, i)
+		}
+	}
+	for first := range source {
+		if source[first] == first {
+			continue
+		}
+		at, held := first, results[first]
+		for source[at] != first {
+			results[at] = results[source[at]]
+			at, source[at] = source[at], at
+		}
+		results[at], source[at] = held, at
 	}
 }
 
