@@ -92,21 +92,6 @@ func (l coarseList) joined(gap int64) coarseList {
 	return out
 }
 
-// reach widens a span as far as the list may widen it, whichever tiers show it.
-func (l coarseList) reach(span window.Span, tiers window.Tiers) window.Span {
-	for len(l) > 0 && !span.Empty() {
-		wide := span.Outward(tiers[len(tiers)-1].Width)
-		for i := range l {
-			wide = wide.Outward(l[i].Width)
-		}
-		if wide == span {
-			break
-		}
-		span = wide
-	}
-	return span
-}
-
 func (l coarseList) append(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(len(l)))
 	for i := range l {

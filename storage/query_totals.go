@@ -74,7 +74,9 @@ func (v *view) headsFeed(g *grouping) bool {
 func (g *grouping) plan(filters []labelFilter, distinct []string, span window.Span) (totalsPlan, bool) {
 	p := totalsPlan{grouping: g}
 	for _, t := range g.totals {
-		rejects := func(f labelFilter) bool { return !t.varying[f.Label()] && !f.accepts(valueOrEmpty(t.labels, f.Label())) }
+		rejects := func(f labelFilter) bool {
+			return !t.varying[f.Label()] && !f.accepts(valueOrEmpty(t.labels, f.Label()))
+		}
 		if len(t.members) == 0 || !t.extent.Overlaps(span) || slices.ContainsFunc(filters, rejects) {
 			continue
 		}

@@ -23,27 +23,20 @@ const (
 	lookFor = 60
 )
 
-// group has the results of one combination of labels.
-type group struct {
+// group has a value for each instant of one combination of labels.
+type group[T any] struct {
 	labels []window.Label
-	at     []*window.Result // by instant, nil where there are no values
+	at     []T
 }
 
-func (g group) series(number func(*window.Result) float64, more ...window.Label) Series {
-	s := Series{Labels: sorted(append(slices.Clone(g.labels), more...)), Values: make([]float64, len(g.at))}
-	var last *window.Result
-	for i, r := range g.at {
-		switch r {
-		case nil:
-			s.Values[i] = absent
-		case last: // several instants within a bucket
-			s.Values[i] = s.Values[i-1]
-		default:
-			s.Values[i] = number(r)
-		}
-		last = r
-	}
-	return s
+// groupList turns results into the values of groups as they arrive. A result is many times
+// larger than its value, so none is kept.
+type groupList[T any] struct {
+	value func(*window.Result) T
+	none  T // for an instant without values
+
+	groups   []group[T]
+	byLabels map[string]int
 }
 
 // hold counts series that are kept, and refuses more than there is room for.
@@ -54,8 +47,9 @@ func (v *evaluation) hold(series int) error {
 	return nil
 }
 
-// answers asks about the windows of all instants, with as few questions as possible.
-func (v *evaluation) answers(m *merged, q window.Query) ([]group, error) {
+// answers asks about the windows of all instants, with as few questions as possible. It returns
+// the value of each result, and none for the instants without one.
+func answers[T any](v *evaluation, m *merged, q window.Query, none T, value func(*window.Result) T) ([]group[T], error) {
 	if m.nothing {
 		return nil, nil
 	}
@@ -71,13 +65,8 @@ func (v *evaluation) answers(m *merged, q window.Query) ([]group, error) {
 	if len(ends) == 0 {
 		return nil, nil
 	}
-	byLabels := make(map[string]int)
-	ask := v.source.Query
-	if len(q.Quantiles)+len(q.Counts)+len(q.Stats)+len(q.Edges) == 0 {
-		ask = v.source.Count
-	}
-	var groups []group
-	var a window.Answer
+	list := groupList[T]{value: value, none: none, byLabels: make(map[string]int)}
+	var completeness *window.Completeness
 	for i := 0; i < len(ends); {
 		n, step := together(ends[i:])
 		n += i
@@ -86,25 +75,41 @@ func (v *evaluation) answers(m *merged, q window.Query) ([]group, error) {
 			q.Span = window.Span{From: ends[i] - step, To: ends[n-1]}
 			q.Step, q.Range = time.Duration(step)*time.Second, time.Duration(m.window)*time.Second
 		}
-		var err error
-		a, err = ask(v.ctx, q)
+		err := v.stream(q, func(a window.Answer) error {
+			v.noteAnswer(q, &a)
+			completeness = a.Completeness
+			return list.add(v, m, &a, ends, i, n)
+		})
 		if none, err := unknown(err); none || err != nil {
-			return nil, err
-		}
-		if len(a.Units) > 0 {
-			v.warnings = note(v.warnings, "%s mixes the units %s: select one with unit=%q, or group by unit", q.Metric.Name(), strings.Join(a.Units, ", "), a.Units[0])
-		}
-		if len(q.Quantiles) > 0 {
-			v.widths.AddResults(a.Results)
-		} else if len(q.Counts) > 0 {
-			v.widths.AddCounts(a.Results)
-		}
-		if groups, err = v.sort(groups, byLabels, m, &a, ends, i, n); err != nil {
 			return nil, err
 		}
 		i = n
 	}
-	return groups, v.lookForMissing(m.window, q, a.Completeness, ends[len(ends)-1])
+	return list.groups, v.lookForMissing(m.window, q, completeness, ends[len(ends)-1])
+}
+
+// stream passes the parts of an answer to take. Each has all results of its groups and nodes.
+func (v *evaluation) stream(q window.Query, take func(window.Answer) error) error {
+	if len(q.Quantiles)+len(q.Counts)+len(q.Stats)+len(q.Edges) > 0 {
+		return v.source.QueryStream(v.ctx, q, take)
+	}
+	a, err := v.source.Count(v.ctx, q)
+	if err != nil {
+		return err
+	}
+	return take(a)
+}
+
+// noteAnswer notes mixed units and wide intervals.
+func (v *evaluation) noteAnswer(q window.Query, a *window.Answer) {
+	if len(a.Units) > 0 {
+		v.warnings = note(v.warnings, "%s mixes the units %s: select one with unit=%q, or group by unit", q.Metric.Name(), strings.Join(a.Units, ", "), a.Units[0])
+	}
+	if len(q.Quantiles) > 0 {
+		v.widths.AddResults(a.Results)
+	} else if len(q.Counts) > 0 {
+		v.widths.AddCounts(a.Results)
+	}
 }
 
 // together returns how many of the first windows one question is for, and the greatest step
@@ -125,8 +130,8 @@ func together(ends []int64) (n int, step int64) {
 	return n, step
 }
 
-// sort gives the results of an answer to the instants from i to n that they are for.
-func (v *evaluation) sort(groups []group, byLabels map[string]int, m *merged, a *window.Answer, ends []int64, i, n int) ([]group, error) {
+// add gives the results of an answer to the instants from i to n that they are for.
+func (l *groupList[T]) add(v *evaluation, m *merged, a *window.Answer, ends []int64, i, n int) error {
 	for rest := a.Results; len(rest) > 0; {
 		labels := m.labelsOf(&rest[0])
 		size := 1
@@ -134,14 +139,14 @@ func (v *evaluation) sort(groups []group, byLabels map[string]int, m *merged, a 
 			size++
 		}
 		key := keyOf(labels)
-		at, ok := byLabels[key]
+		at, ok := l.byLabels[key]
 		if !ok {
 			if err := v.hold(1); err != nil {
-				return nil, err
+				return err
 			}
-			at = len(groups)
-			byLabels[key] = at
-			groups = append(groups, group{labels, make([]*window.Result, v.at.Len())})
+			at = len(l.groups)
+			l.byLabels[key] = at
+			l.groups = append(l.groups, group[T]{labels, slices.Repeat([]T{l.none}, v.at.Len())})
 		}
 		results := rest[:size]
 		var edges []int64 // needed only where a window has no result of exactly its span
@@ -154,17 +159,19 @@ func (v *evaluation) sort(groups []group, byLabels map[string]int, m *merged, a 
 				break
 			}
 			if results[0].Span == w && w.From >= a.Span.From && (len(results) == 1 || results[1].Span.To != w.To) {
-				groups[at].at[k] = &results[0]
+				l.groups[at].at[k] = l.value(&results[0])
 				continue
 			}
 			if edges == nil {
 				edges = edgesOf(rest[:size])
 			}
-			groups[at].at[k] = v.widened(results, edges, w, a.Span.From)
+			if r := v.widened(results, edges, w, a.Span.From); r != nil {
+				l.groups[at].at[k] = l.value(r)
+			}
 		}
 		rest = rest[size:]
 	}
-	return groups, nil
+	return nil
 }
 
 // widened returns the result for a window. Where only wider buckets are kept, the window was

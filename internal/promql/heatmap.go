@@ -18,16 +18,10 @@ func (v *evaluation) shown(m *merged) ([]Series, error) {
 	if err != nil || len(edges) == 0 {
 		return nil, err
 	}
-	groups, err := v.answers(m, window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}})
+	groups, err := answers(v, m, window.Query{Edges: edges, Closed: closed, Stats: []window.Stat{{Kind: window.Sum}}}, nil, m.histogram)
 	var all []Series
 	for _, g := range groups {
-		s := Series{Labels: g.labels, Histograms: make([]*Histogram, len(g.at))}
-		for i, r := range g.at {
-			if r != nil {
-				s.Histograms[i] = m.histogram(r)
-			}
-		}
-		all = append(all, s)
+		all = append(all, Series{Labels: g.labels, Histograms: g.at})
 	}
 	return all, err
 }
@@ -89,7 +83,15 @@ func (v *evaluation) classic(m *merged) ([]Series, error) {
 	for _, e := range edges {
 		q.Counts = append(q.Counts, window.AtMost(e.Real()))
 	}
-	groups, err := v.answers(m.group(grouping{without: true, names: []string{LeLabel}}), q)
+	cumulative := func(r *window.Result) []float64 {
+		counts := make([]float64, 0, len(edges)+1)
+		for _, c := range r.Counts {
+			counts = append(counts, m.counted(c)*m.scale(r))
+		}
+		return append(counts, float64(r.Count)*m.scale(r))
+	}
+	none := slices.Repeat([]float64{absent}, len(edges)+1)
+	groups, err := answers(v, m.group(grouping{without: true, names: []string{LeLabel}}), q, none, cumulative)
 	if err != nil {
 		return nil, err
 	}
@@ -103,12 +105,11 @@ func (v *evaluation) classic(m *merged) ([]Series, error) {
 			if i < len(edges) {
 				le = strconv.FormatFloat(edges[i].Float64(), 'f', -1, 64)
 			}
-			all = append(all, g.series(func(r *window.Result) float64 {
-				if i == len(edges) {
-					return float64(r.Count) * m.scale(r)
-				}
-				return m.counted(r.Counts[i]) * m.scale(r)
-			}, window.Label{Name: LeLabel, Value: le}))
+			s := Series{Labels: sorted(append(slices.Clone(g.labels), window.Label{Name: LeLabel, Value: le})), Values: make([]float64, len(g.at))}
+			for k, counts := range g.at {
+				s.Values[k] = counts[i]
+			}
+			all = append(all, s)
 		}
 	}
 	return all, nil

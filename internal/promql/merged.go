@@ -185,13 +185,13 @@ func (v *evaluation) force(m *merged, of expr) ([]Series, error) {
 
 // ask asks for one number of each result.
 func (v *evaluation) ask(m *merged, q window.Query, number func(*window.Result) float64) ([]Series, error) {
-	groups, err := v.answers(m, q)
+	groups, err := answers(v, m, q, absent, number)
 	if err != nil {
 		return nil, err
 	}
 	series := make([]Series, len(groups))
 	for i, g := range groups {
-		series[i] = g.series(number)
+		series[i] = Series{Labels: g.labels, Values: g.at}
 	}
 	return series, nil
 }

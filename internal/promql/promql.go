@@ -33,6 +33,8 @@ const (
 type Source interface {
 	// Query answers a question that is not checked.
 	Query(context.Context, window.Query) (window.Answer, error)
+	// QueryStream is Query in parts, which allows for more results by node.
+	QueryStream(ctx context.Context, q window.Query, take func(window.Answer) error) error
 	// Count is Query for a question that needs only the numbers of values and nodes.
 	Count(context.Context, window.Query) (window.Answer, error)
 	// Units returns those of the names that have values at any time, each with the sorted

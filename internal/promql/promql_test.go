@@ -90,6 +90,24 @@ func (m *memory) Query(_ context.Context, q window.Query) (window.Answer, error)
 }
 
 // Count answers without values, so that a caller who needs them fails.
+// QueryStream hands over a part without results, and then one for each node.
+func (m *memory) QueryStream(ctx context.Context, q window.Query, take func(window.Answer) error) error {
+	a, err := m.Query(ctx, q)
+	rest := a.Results
+	if a.Results = nil; err == nil {
+		err = take(a)
+	}
+	for err == nil && len(rest) > 0 {
+		n := 1
+		for n < len(rest) && rest[n].Node == rest[0].Node {
+			n++
+		}
+		a.Results, rest = rest[:n], rest[n:]
+		err = take(a)
+	}
+	return err
+}
+
 func (m *memory) Count(ctx context.Context, q window.Query) (window.Answer, error) {
 	a, err := m.Query(ctx, q)
 	for i, r := range a.Results {

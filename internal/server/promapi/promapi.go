@@ -45,6 +45,7 @@ type Reader interface {
 	Tiers() (window.Tiers, error)
 	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
 	Query(context.Context, window.Query, time.Time) (window.Answer, error)
+	QueryStream(ctx context.Context, q window.Query, now time.Time, send func(window.Query, window.Answer) error) error
 	Count(context.Context, window.Query, time.Time) (window.Answer, error)
 	Names(context.Context, storage.Filter) (map[string][]string, error)
 	LabelNames(context.Context, storage.Filter) ([]string, error)
@@ -182,6 +183,12 @@ type request struct {
 func (p *request) Query(ctx context.Context, q window.Query) (window.Answer, error) {
 	q.Read = window.Stale
 	return p.reader.Query(ctx, q, p.reader.Now())
+}
+
+// QueryStream implements promql.Source.
+func (p *request) QueryStream(ctx context.Context, q window.Query, take func(window.Answer) error) error {
+	q.Read = window.Stale
+	return p.reader.QueryStream(ctx, q, p.reader.Now(), func(_ window.Query, part window.Answer) error { return take(part) })
 }
 
 // Count implements promql.Source.
