@@ -13,7 +13,7 @@ import (
 // 20 as heartbeats, ten in a heartbeat timeout, and 15 in case the commit index has moved
 // (Config.CommitTimeout). Here there are four heartbeats in a timeout, those to all
 // followers at once. When the commit index has moved, it follows the next heartbeat, or
-// goes out at once if it is the first move in a heartbeat interval.
+// goes out at once after a write that ends a pause.
 type quietTransport struct {
 	silentTransport
 	every time.Duration // a quarter of the heartbeat timeout
@@ -30,9 +30,10 @@ type told struct {
 	committed uint64
 	telling   bool // a request with the commit index is under way
 
-	address raft.ServerAddress        // of the last heartbeat that it accepted
-	request raft.AppendEntriesRequest // that heartbeat
-	early   time.Time                 // when tellEarly last sent it the commit index
+	address  raft.ServerAddress        // of the last heartbeat that it accepted
+	request  raft.AppendEntriesRequest // that heartbeat
+	appended time.Time                 // when it last accepted entries
+	early    bool                      // these came after a pause, and tellEarly has not followed them yet
 }
 
 // Consumer implements raft.Transport.
@@ -128,8 +129,8 @@ func (t *quietTransport) mayWait(id raft.ServerID, term uint64) bool {
 
 // tellEarly sends the commit index to the followers that have the entry, without waiting for
 // a heartbeat, so that their watches, tokens and stale reads follow a single write at once.
-// Each gets one such request in a heartbeat interval at most: when writes are more frequent,
-// the next append carries the index.
+// It does so only for entries that follow a pause of a heartbeat interval: when writes are more
+// frequent, the next append carries the index, and another request would only cost CPU.
 func (t *quietTransport) tellEarly() {
 	n := t.node
 	if !n.up.Load() || n.raft.State() != raft.Leader {
@@ -139,8 +140,8 @@ func (t *quietTransport) tellEarly() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, p := range t.peers {
-		if p.request.Term == term && !p.missed && !p.telling && p.committed < applied && applied <= p.last && time.Since(p.early) >= t.every {
-			p.early = time.Now()
+		if p.request.Term == term && p.early && !p.missed && !p.telling && p.committed < applied && applied <= p.last {
+			p.early = false
 			t.tellLocked(id, p.address, &p.request, n.db.Applied)
 		}
 	}
@@ -181,6 +182,9 @@ func (t *quietTransport) heard(id raft.ServerID, req *raft.AppendEntriesRequest)
 	defer t.mu.Unlock()
 	p := t.peer(id)
 	p.last = req.PrevLogEntry + uint64(len(req.Entries))
+	if len(req.Entries) > 0 {
+		p.early, p.appended = time.Since(p.appended) >= t.every, time.Now()
+	}
 	p.committed = min(req.LeaderCommitIndex, p.last)
 }
 
