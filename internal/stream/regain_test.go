@@ -138,15 +138,15 @@ func TestRegain_Verdicts(t *testing.T) {
 		return Point{Start: at(start), At: at(end), Cumulative: true, Histogram: seen(n)}
 	}
 	after := func(points ...Point) []byte {
-		m := memory{t: t}
+		var checkpoint []byte
 		for _, p := range points {
-			_, next, _, err := Next(m.bytes, p, noon)
+			_, next, _, err := Next(checkpoint, p, noon)
 			if err != nil {
 				t.Fatal(err)
 			}
-			m.bytes = next
+			checkpoint = next
 		}
-		return m.bytes
+		return checkpoint
 	}
 	f := func(what string, remembered, from, to []byte, want Verdict) {
 		t.Helper()

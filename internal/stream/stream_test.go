@@ -298,7 +298,7 @@ func TestCumulative_IdleStreamsAreSeldomWritten(t *testing.T) {
 }
 
 func TestCumulative_AJobThatRunsEveryMinuteIsCounted(t *testing.T) {
-	m := memory{t: t}
+	var m memory
 	for i := range 100 {
 		start := float64(60*i) - 6000
 		now := noon.Add(time.Duration(60*i-5999) * time.Second)
