@@ -1,0 +1,158 @@
+package storage
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The builder reads old pages that no flush would touch, and does so again after a restart.
+func TestTotals_DamagedPageDoesNotStopTheMember(t *testing.T) {
+	path := streamTo(t, newFleetDB(t, manual(t), ClusterFormat4, 20).DB)
+	file, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	key := rows.FleetKey{Metric: fleetSets / 2, Start: 100}.Append(nil)
+	for _, at := range pagesIn(t, file, flagLeaf) {
+		if bytes.Contains(file[at:at+boltfile.PageSize], key) {
+			file[at] ^= 1 // the number of the page
+		}
+	}
+	if err := os.WriteFile(path, file, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	db := mustOpen(t, path, Options{FlushEvery: -1, OnFatal: func(error) {}})
+	if err := db.buildTotals(100); err != nil || db.Stats().UnbuiltTotals == 0 {
+		t.Errorf("buildTotals: %v, %d groupings left, want no error and some left", err, db.Stats().UnbuiltTotals)
+	}
+	if _, err := db.Query(ctx, ask(t, window.Query{Metric: `lat{env="prod",job="s0",route="/0",status="0"}`})); err != nil {
+		t.Errorf("Query of undamaged rows: %v", err)
+	}
+}
+
+func TestRollUp_DoesNotHideALostRow(t *testing.T) {
+	for _, c := range []struct {
+		name          string
+		metric        uint32
+		buckets, lost int64
+		selector      window.Metric
+	}{
+		{"only row of a metric", 0, 1, 0, `lat{env="prod",route="/0",status="0",job="s0"}`},
+		{"last row of a metric", 0, 2, 10, `lat{env="prod",route="/0",status="0",job="s0"}`},
+		{"only row of a total", rows.FirstTotal, 1, 0, "lat{*}"},
+		{"first row of a total", rows.FirstTotal + 1, 2, 0, `lat{route="/0",*}`},
+		{"last row of a total", rows.FirstTotal + 1, 2, 10, `lat{route="/0",*}`},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			before := newFleetDB(t, manual(t), ClusterFormat4, c.buckets)
+			mustBuild(t, before.DB)
+			q := window.Query{Metric: c.selector, Span: spanOf(0, 60)}
+			want := mustQuery(t, before.DB, q).Count()
+			path := streamTo(t, before.DB)
+			edit(t, path, rows.FleetTable(window.TenSeconds), rows.FleetKey{Metric: c.metric, Start: c.lost}.Append(nil), func([]byte) []byte { return nil })
+			db := mustOpen(t, path, manual(t))
+			index, _ := db.Applied()
+			mustApply(t, db, &Entry{Index: index + 1, Term: 1, ClockMs: 100_000, Kind: KindTick})
+			mustFlush(t, db)
+			if a, err := db.Query(ctx, ask(t, q)); !errors.As(err, new(*DamagedError)) && (err != nil || a.Count() != want) {
+				t.Errorf("Query counts %d values, %v, want %d or a damaged row", a.Count(), err, want)
+			}
+		})
+	}
+}
+
+func TestTotals_DeleteSparesTheTimeWithoutTheMetric(t *testing.T) {
+	db := newFleetDB(t, manual(t), ClusterFormat4, 6)
+	const stray = `lat{__res_job="s0",env="prod",route="/1",status="typo"}`
+	db.add(newDelta(stray, "s0-0", 0, 1))
+	mustFlush(t, db.DB)
+	mustBuild(t, db.DB)
+	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: stray, Span: everything}})
+	if n := rowsRead(ctx, t, db.DB, window.Query{Metric: "lat{*}", Span: spanOf(50, 60)}); n != 1 {
+		t.Errorf("%d rows read in a bucket that the deleted metric never had, want 1", n)
+	}
+}
+
+func TestTotals_AreBuiltAfterTheClockWasPutBack(t *testing.T) {
+	db := newFleetDB(t, manual(t), ClusterFormat4, 2)
+	for i := range int64(40) { // too much to roll up beside a head
+		db.add(fleetDeltas(20 + 10*i)...)
+	}
+	mustFlush(t, db.DB)
+	db.work = 50
+	index, _ := db.Applied()
+	mustApply(t, db.DB, &Entry{Index: index + 1, Term: 1, ClockMs: 3_000_000, Kind: KindTick})
+	mustFlush(t, db.DB)
+	mustApply(t, db.DB, &Entry{Index: index + 2, Term: 1, ClockMs: 3_000_000, Kind: KindSetClock, SetMs: 2000})
+	db.work = defaultWork
+	mustFlush(t, db.DB)
+	mustBuild(t, db.DB)
+}
+
+func TestTotals_LabelWithoutShortNameIsNoGrouping(t *testing.T) {
+	db := newFleetDB(t, manual(t), ClusterFormat4, 0)
+	add := func(i int) {
+		m, err := window.ParseMetric(fmt.Sprintf(`lat{__res_="%d",id="%d"}`, i%2, i))
+		if err != nil {
+			t.Fatal(err)
+		}
+		db.add(newDelta(string(m), "a", 0, 1))
+	}
+	for i := range 16 {
+		add(i)
+	}
+	mustFlush(t, db.DB)
+	mustBuild(t, db.DB)
+	add(16)
+	mustFlush(t, db.DB)
+	if s := db.Stats(); s.UnbuiltTotals > 0 {
+		t.Errorf("a new label set leaves %d groupings unbuilt", s.UnbuiltTotals)
+	}
+}
+
+// The time for each name must not grow with the number of names.
+func BenchmarkTotals_BuildNames(b *testing.B) {
+	for _, names := range []int{500, 2000} {
+		b.Run(fmt.Sprint(names), func(b *testing.B) {
+			var took time.Duration
+			for range b.N {
+				db := newFleetDB(b, manual(b), ClusterFormat4, 0)
+				for i := range names {
+					var deltas []Delta
+					for j := range minIndexed {
+						metric := fmt.Sprintf(`m%d{a="%d"}`, i, j)
+						deltas = append(deltas, newDelta(metric, "a", 0, 1), newDelta(metric, "a", 3000, 1))
+					}
+					db.add(deltas...)
+				}
+				mustFlush(b, db.DB)
+				began := cpuTime()
+				mustBuild(b, db.DB)
+				took += cpuTime() - began
+			}
+			b.ReportMetric(float64(took.Microseconds())/float64(b.N*names), "cpu-µs/name")
+		})
+	}
+}
+
+// Apply and all queries wait for this long when a name of 100,000 label sets gets its totals.
+func BenchmarkTotals_Plan(b *testing.B) {
+	for range b.N {
+		b.StopTimer()
+		db := newFleetDB(b, manual(b), ClusterFormat4, 0)
+		for i := range 100_000 {
+			db.names.metric(fmt.Sprintf(`lat{__res_cluster="c%d",__res_job="s%d",__res_namespace="n%d",__res_unit="s",__res_version="v%d",env="prod",method="m%d",route="/%d",status="%d"}`,
+				i%3, i%101, i%101%10, i%7, i%5, i%499, i%11))
+		}
+		b.StartTimer()
+		db.planTotals()
+	}
+}
