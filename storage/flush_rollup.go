@@ -118,19 +118,48 @@ func (f *flusher) nextMetric(tier int, start, end int64, from uint32) (uint32, b
 }
 
 // nextTotal is nextMetric for totals. It goes by fleet rows, because some have no others.
+// It also returns a total that may have lost a row there, which rolling up then reports.
 func (f *flusher) nextTotal(tier int, start, end int64, from uint32) (uint32, bool) {
-	t := f.w.Existing(rows.FleetTable(f.tiers[tier].Width))
-	if t == nil {
-		return 0, false
-	}
-	cursor := t.Cursor()
 	for n := max(from, rows.FirstTotal); f.h.end.hasRecord(n); n++ {
-		key, _ := cursor.Seek(rows.FleetKey{Metric: n, Start: start}.Append(f.key[:0]))
-		if k, err := rows.ParseFleetKey(key); err == nil && k.Metric == n && k.Start < end {
+		span := window.Span{From: start, To: end}
+		if err := f.chainedRows(f.db.metricNumbered(n), tier, span, func(rows.FleetRowAt) error { return errFound }); err != nil {
 			return n, true
 		}
 	}
 	return 0, false
+}
+
+// chainedRows calls fn for the fleet rows of a tier that start in a span, and fails if their
+// chain lacks one.
+func (f *flusher) chainedRows(m *metric, tier int, span window.Span, fn func(rows.FleetRowAt) error) error {
+	record := f.changes[m]
+	if record == nil { // metricRow would have it written again
+		stored, err := readMetricRow(f.w.Tx, m.number)
+		if err != nil {
+			return err
+		}
+		record = &stored
+	}
+	w := f.tiers[tier].Width
+	links := rows.ChainCheck{Width: w, From: span.From, Ends: record.Chain(tier)}
+	for row, err := range rows.FleetRows(f.w.Tx, w, m.number, window.Span{From: span.From, To: window.MaxTime}, false) {
+		if err == nil {
+			err = links.Follow(row.Start, &row.FleetRow)
+		}
+		if err != nil {
+			return f.damaged(tier, m, allNodes, row.Start, err)
+		}
+		if row.Start >= span.To {
+			return nil
+		}
+		if err := fn(row); err != nil {
+			return err
+		}
+	}
+	if err := links.End(); err != nil {
+		return f.damaged(tier, m, allNodes, span.From, err)
+	}
+	return nil
 }
 
 // noteDamage tells the operator of a damaged row once.
@@ -264,18 +293,10 @@ func (f *flusher) finerBuckets(tier int, start int64, m *metric, from uint32) (f
 	}
 	f.set.Reset()
 	span := window.Span{From: start, To: start + int64(f.tiers[tier].Width)}
-	for row, err := range rows.FleetRows(f.w.Tx, fine, m.number, span, false) {
-		var numbers []uint32
-		if err == nil {
-			numbers, err = rows.AppendNumbers(nil, row.Set, f.h.end.nodes)
-		}
-		if err == nil && len(finer) > 0 {
-			if before, ok := row.Previous(row.Start, fine); !ok || before != finer[len(finer)-1].start {
-				err = rows.ErrChain
-			}
-		}
+	err = f.chainedRows(m, tier-1, span, func(row rows.FleetRowAt) error {
+		numbers, err := rows.AppendNumbers(nil, row.Set, f.h.end.nodes)
 		if err != nil {
-			return nil, nil, f.damaged(tier-1, m, allNodes, row.Start, err)
+			return f.damaged(tier-1, m, allNodes, row.Start, err)
 		}
 		for _, n := range numbers {
 			f.set.Add(n)
@@ -284,8 +305,9 @@ func (f *flusher) finerBuckets(tier int, start int64, m *metric, from uint32) (f
 		numbers = numbers[first:]
 		fleets = append(fleets, row.Sketch)
 		finer = append(finer, finerBucket{start: row.Start, numbers: numbers, cursor: rows.NewCursor(table, nodes), fresh: true})
-	}
-	return finer, fleets, nil
+		return nil
+	})
+	return finer, fleets, err
 }
 
 // rowOf returns a node's row in a finer bucket, nil when it has none there.
