@@ -53,9 +53,9 @@ func (db *DB) buildOnce() (more bool, err error) {
 	db.makeRoom()
 	db.mu.Unlock()
 	db.releaseMapped(db.gen)
-	var damaged *DamagedError
+	damaged := errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)
 	switch {
-	case errors.As(err, &damaged):
+	case damaged && b.current != nil: // the commit had not begun
 		db.durable.groupings[b.current.number].damaged = true
 		db.log.Error("totals cannot be built from a damaged row; this member needs another snapshot", "path", db.path, "error", err)
 	case err != nil:
@@ -69,7 +69,7 @@ type totalsBuilder struct {
 	*flusher
 	reader  *search // reads the transaction as a query would, and so finds missing rows
 	members map[*metric]*target
-	current *grouping
+	current *grouping // nil once all slices are built
 }
 
 // next returns the grouping with the newest unbuilt time, nil if all are built. Retired ones
@@ -114,6 +114,7 @@ func (b *totalsBuilder) run(gen *boltfile.File) error {
 			break
 		}
 	}
+	b.current = nil
 	if err := b.writeCounters(); err != nil {
 		return err
 	}
