@@ -44,7 +44,7 @@ func (db *DB) buildOnce() (more bool, err error) {
 	s := &db.durable.state
 	busy := len(s.removals) > 0 || slices.ContainsFunc(s.progress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
 	b := &totalsBuilder{flusher: newFlusher(db, db.storedHead()), members: make(map[*metric]*target)}
-	if busy || b.next() == nil || !db.mayTidy() {
+	if busy || len(b.pending()) == 0 || !db.mayTidy() {
 		return false, nil
 	}
 	err = fileops.Guard(func() error { return b.run(db.gen) }) // only who has the turn replaces gen
@@ -69,25 +69,41 @@ type totalsBuilder struct {
 	*flusher
 	reader  *search // reads the transaction as a query would, and so finds missing rows
 	members map[*metric]*target
+	round   []uint32  // what is left of the last result of pending
 	current *grouping // nil once all slices are built
 }
 
-// next returns the grouping with the newest unbuilt time, nil if all are built. Retired ones
-// come last.
-func (b *totalsBuilder) next() *grouping {
-	var best *storedGrouping
-	number := 0
-	for n := range b.db.durable.groupings {
-		g := cmp.Or(b.groupings[uint32(n)], &b.db.durable.groupings[n])
-		switch {
+// pending returns the numbers of the groupings to be built, that with the newest unbuilt time
+// first. It returns retired ones only if there are no others.
+func (b *totalsBuilder) pending() []uint32 {
+	record := func(n uint32) *storedGrouping { return cmp.Or(b.groupings[n], &b.db.durable.groupings[n]) }
+	var active, retired []uint32
+	for n := range b.before.groupings {
+		switch g := record(n); {
 		case g.damaged || g.Unbuilt.Empty():
-		case best == nil, best.Retired && !g.Retired, best.Retired == g.Retired && g.Unbuilt.To > best.Unbuilt.To:
-			best, number = g, n
+		case g.Retired:
+			retired = append(retired, n)
+		default:
+			active = append(active, n)
 		}
 	}
-	if best == nil {
-		return nil
+	if len(active) == 0 {
+		active = retired
 	}
+	slices.SortStableFunc(active, func(x, y uint32) int { return cmp.Compare(record(y).Unbuilt.To, record(x).Unbuilt.To) })
+	return active
+}
+
+// next returns the grouping that gets the next slice, nil if all are built. Each pending
+// grouping gets one before any gets a second.
+func (b *totalsBuilder) next() *grouping {
+	if len(b.round) == 0 {
+		if b.round = b.pending(); len(b.round) == 0 {
+			return nil
+		}
+	}
+	number := b.round[0]
+	b.round = b.round[1:]
 	b.db.mu.RLock()
 	defer b.db.mu.RUnlock()
 	return b.db.names.groupings[number]
