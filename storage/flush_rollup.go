@@ -44,6 +44,10 @@ func (f *flusher) rollUpDue() error {
 // target returns up to when a tier is to be rolled up.
 func (f *flusher) target(tier int) int64 {
 	target := f.tiers.Sealed(f.end.clockMs / 1000)[tier]
+	if w := f.tiers[tier].Width; f.before.progress[tier] != (rows.SeriesKey{}) {
+		// A bucket that was begun is finished even if the clock was put back: totals wait for it.
+		target = max(target, w.Floor(f.before.rolledUp[tier])+int64(w))
+	}
 	if tier > 1 {
 		target = min(target, f.tiers[tier].Width.Floor(f.before.rolledUp[tier-1]))
 	}
