@@ -132,20 +132,20 @@ func (f *flusher) beginTotals() error {
 }
 
 // invalidateTotals marks the totals of a metric's name as unbuilt wherever a removal may
-// change the metric. That includes its coarsened spans, which end with its last value.
+// change the metric. That includes its coarsened spans, because queries ignore these once
+// the metric has lost its last value.
 func (f *flusher) invalidateTotals(number uint32, r *removal) error {
 	m := f.db.metricNumbered(number)
 	row, err := f.metricRow(m)
 	if err != nil {
 		return err
 	}
-	span := r.span
+	f.db.mu.RLock()
+	span, groupings := r.span.Intersect(m.extent), m.family.groupings
+	f.db.mu.RUnlock()
 	for _, c := range row.Coarsened {
 		span = hull(span, c.Span)
 	}
-	f.db.mu.RLock()
-	groupings := m.family.groupings
-	f.db.mu.RUnlock()
 	for _, g := range groupings {
 		if record := f.grouping(g); !record.Retired {
 			record.Unbuilt = hull(record.Unbuilt, span).Intersect(everything)
