@@ -32,7 +32,7 @@ func addressableLabels(m window.Metric) []window.Label { return withShortNames(m
 func withShortNames(labels []window.Label) []window.Label {
 	for _, l := range labels {
 		short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix)
-		if ok && !slices.ContainsFunc(labels, func(o window.Label) bool { return o.Name == short }) {
+		if ok && short != "" && !slices.ContainsFunc(labels, func(o window.Label) bool { return o.Name == short }) {
 			labels = append(labels, window.Label{Name: short, Value: l.Value})
 		}
 	}
