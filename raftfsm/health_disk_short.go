@@ -99,3 +99,10 @@ func (n *Node) shortOfDisk() bool {
 	free := n.o.freeDisk(n.dir)
 	return free >= 0 && free < n.o.MinFreeDisk
 }
+
+// lacksRoomForTotals stops the building of totals at twice the reserve, so that it is never
+// the reason for which the member is short of disk.
+func (n *Node) lacksRoomForTotals() bool {
+	free := n.o.freeDisk(n.dir)
+	return free >= 0 && free/2 < n.o.MinFreeDisk
+}

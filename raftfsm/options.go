@@ -107,7 +107,7 @@ type Options struct {
 	// that are far from each other need a larger one, see RoundTrip.
 	TimeoutScale float64
 
-	// Storage tunes the state. Logger and OnFatal are filled in from here.
+	// Storage tunes the state. Logger, DiskLow and OnFatal are filled in from here.
 	Storage storage.Options
 
 	// SnapshotEntries, SnapshotBytes, TrailingLogs and SnapshotInterval bound

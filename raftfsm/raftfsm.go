@@ -167,6 +167,7 @@ func (n *Node) open() error {
 		return fmt.Errorf("raftfsm: %w", err)
 	}
 	so := n.o.Storage
+	so.DiskLow = n.lacksRoomForTotals
 	so.OnFatal = n.stopProcess
 	if so.Logger == nil {
 		so.Logger = n.o.Logger

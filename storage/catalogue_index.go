@@ -65,7 +65,7 @@ func (c *catalogue) index(m *metric) {
 	}
 	f.metrics, m.family = append(f.metrics, m), f
 	f.indexLabels()
-	c.addToTotals(m, f.groupings)
+	c.addToTotals(m)
 	c.noteGrown(f)
 	m.unit = m.text().Unit()
 	plain := m.text().WithoutResource()

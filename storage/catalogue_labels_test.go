@@ -11,24 +11,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+var (
+	genLabelName      = rapid.SampledFrom([]string{"a", "b", "__res_a", "__res_c"})
+	genLabelledMetric = rapid.Custom(func(t *rapid.T) window.Metric {
+		var labels []window.Label
+		for _, name := range rapid.SliceOfDistinct(genLabelName, rapid.ID).Draw(t, "labels") {
+			labels = append(labels, window.Label{Name: name, Value: rapid.SampledFrom([]string{"", "1", "2", `"`}).Draw(t, "value")})
+		}
+		m, err := window.NewMetric("m", labels...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return m
+	})
+)
+
 func TestLabelIndex_SelectsWhatTheSelectorMatches(t *testing.T) {
-	genName := rapid.SampledFrom([]string{"a", "b", "__res_a", "__res_c"})
 	rapid.Check(t, func(t *rapid.T) {
 		db := &DB{names: newCatalogue()}
-		for range rapid.IntRange(minIndexed, 150).Draw(t, "metrics") {
-			var labels []window.Label
-			for _, name := range rapid.SliceOfDistinct(genName, rapid.ID).Draw(t, "labels") {
-				labels = append(labels, window.Label{Name: name, Value: rapid.SampledFrom([]string{"", "1", "2", `"`}).Draw(t, "value")})
-			}
-			m, err := window.NewMetric("m", labels...)
-			if err != nil {
-				t.Fatal(err)
-			}
+		for _, m := range rapid.SliceOfN(genLabelledMetric, minIndexed, 150).Draw(t, "metrics") {
 			db.names.metric(string(m))
 		}
 		var conditions []string
 		for range rapid.IntRange(0, 3).Draw(t, "conditions") {
-			conditions = append(conditions, fmt.Sprintf("%s%s%q,", rapid.OneOf(genName, rapid.Just("c"), rapid.Just("d")).Draw(t, "label"),
+			conditions = append(conditions, fmt.Sprintf("%s%s%q,", rapid.OneOf(genLabelName, rapid.Just("c"), rapid.Just("d")).Draw(t, "label"),
 				rapid.SampledFrom([]string{"=", "!=", "=~", "!~"}).Draw(t, "operator"),
 				rapid.SampledFrom([]string{"", "1", "3", `"`, ".*", ".+", "1|2", "1|"}).Draw(t, "operand")))
 		}
@@ -45,6 +51,40 @@ func TestLabelIndex_SelectsWhatTheSelectorMatches(t *testing.T) {
 		want := slices.DeleteFunc(slices.Clone(db.names.metrics), func(m *metric) bool { return !sel.Match(m.text()) })
 		if got := v.matching(); !slices.Equal(got, want) {
 			t.Fatalf("%s selects %d metrics, want %d", sel, len(got), len(want))
+		}
+	})
+}
+
+// Totals get their members from the label index, or one by one as metrics arrive.
+func TestTotals_KnowWhichLabelsVary(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		c := newCatalogue()
+		for len(c.metrics) < minIndexed {
+			c.metric(string(genLabelledMetric.Draw(t, "metric")))
+		}
+		f := c.metrics[0].family
+		g := c.newGrouping(f, rapid.SampledFrom([]string{"", "a", "c"}).Draw(t, "label"), false)
+		c.activate(g)
+		for _, m := range rapid.SliceOfN(genLabelledMetric, 0, 5).Draw(t, "later") {
+			c.metric(string(m))
+		}
+		for _, label := range []string{"a", "b", "c", "__res_a", "__res_c"} {
+			values := make(map[*total]map[string]bool)
+			for _, m := range c.metrics {
+				of := m.text().Group([]string{g.label, label})
+				if len(m.totals) != 1 || m.totals[0].value != of[0].Value {
+					t.Fatalf("%s is in %d totals, want in that of %q", m.name, len(m.totals), of[0].Value)
+				}
+				if values[m.totals[0]] == nil {
+					values[m.totals[0]] = make(map[string]bool)
+				}
+				values[m.totals[0]][of[1].Value] = true
+			}
+			for total, set := range values {
+				if total.varying[label] != (len(set) > 1) {
+					t.Fatalf("%s: %s varies: %v, with the values %v", total.name, label, total.varying[label], set)
+				}
+			}
 		}
 	})
 }

@@ -49,6 +49,9 @@ type Options struct {
 	// OnFlush is called after every flush, before the next one begins. It must not
 	// wait for the DB. Nil is not called.
 	OnFlush func(FlushInfo)
+	// DiskLow reports whether the disk is nearly full, which pauses the building of
+	// totals. Nil never does.
+	DiskLow func() bool
 	// OnFatal is called once, on a goroutine of its own, after the first write
 	// or sync that failed. It should end the process. Nil panics.
 	OnFatal func(error)
@@ -123,6 +126,7 @@ type DB struct {
 	stagger    time.Duration
 	onFlush    func(FlushInfo)
 	onFatal    func(error)
+	diskLow    func() bool
 	openFile   boltfile.OpenFunc
 	readOnly   bool // see OpenReadOnly
 	work       int  // defaultWork; a test sets less
@@ -222,7 +226,7 @@ func openWith(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
 func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
 	db := &DB{
 		path: path, log: o.Logger, headLimit: o.HeadLimit, flushEvery: o.FlushEvery, stagger: o.Stagger,
-		onFlush: o.OnFlush, onFatal: o.OnFatal, openFile: open, work: defaultWork, pace: defaultPace, limits: defaultQueryLimits,
+		onFlush: o.OnFlush, onFatal: o.OnFatal, diskLow: o.DiskLow, openFile: open, work: defaultWork, pace: defaultPace, limits: defaultQueryLimits,
 		totalsPolicy: defaultTotalsPolicy,
 		turn:         make(chan struct{}, 1), streams: make(map[*stream]struct{}),
 		wantFlush: make(chan struct{}, 1), done: make(chan struct{}), quit: make(chan struct{}),
@@ -235,6 +239,9 @@ func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
 	}
 	if db.flushEvery == 0 {
 		db.flushEvery = defaultFlushEvery
+	}
+	if db.diskLow == nil {
+		db.diskLow = func() bool { return false }
 	}
 	if db.onFatal == nil {
 		db.onFatal = func(err error) { panic(err) }

@@ -13,7 +13,7 @@ import (
 
 // A query over thousands of label sets would merge thousands of rows for each bucket. A
 // total is a hidden metric that holds this merge: of all metrics of a name, or of those
-// with one value of a label. Merging is exact, so no answer shows whether totals were used.
+// with one value of a label. Merging is exact, so totals change no result, only its cost.
 //
 // Totals are not part of the replicated state. Each member chooses and numbers its own,
 // and hashes leave them out. Invariants:
@@ -64,6 +64,7 @@ type total struct {
 	members []*metric       // by number; only appended to, and nil while retired
 	labels  []window.Label  // addressable, of the first member
 	varying map[string]bool // the labels whose value is not the same for all members
+	matches int             // scratch of activate
 }
 
 // numbered returns a metric or a total, nil if there is none. DB.mu is held.
@@ -98,33 +99,38 @@ func (c *catalogue) newTotal(g *grouping, value string) *total {
 	return t
 }
 
-// addToTotals makes a metric a member of its totals in those groupings that are not retired.
-func (c *catalogue) addToTotals(m *metric, groupings []*grouping) {
-	if !slices.ContainsFunc(groupings, func(g *grouping) bool { return !g.retired }) {
+// totalOf returns the total of a label value, a new one where needed.
+func (c *catalogue) totalOf(g *grouping, value string) *total {
+	if t := g.byValue[value]; t != nil {
+		return t
+	}
+	return c.newTotal(g, value)
+}
+
+// addToTotals makes a new metric a member of its totals.
+func (c *catalogue) addToTotals(m *metric) {
+	if len(m.family.groupings) == 0 {
 		return
 	}
 	labels := addressableLabels(m.text())
-	for _, g := range groupings {
+	for _, g := range m.family.groupings {
 		if g.retired {
 			continue
 		}
-		value := valueOrEmpty(labels, g.label)
-		t := g.byValue[value]
-		if t == nil {
-			t = c.newTotal(g, value)
+		t := c.totalOf(g, valueOrEmpty(labels, g.label))
+		t.addMember(m)
+		for _, l := range slices.Concat(labels, t.labels) {
+			if !t.varying[l.Name] && valueOrEmpty(labels, l.Name) != valueOrEmpty(t.labels, l.Name) {
+				t.varying[l.Name] = true
+			}
 		}
-		t.addMember(m, labels)
 	}
 }
 
-func (t *total) addMember(m *metric, labels []window.Label) {
+// addMember adds a member. The caller updates t.varying.
+func (t *total) addMember(m *metric) {
 	if len(t.members) == 0 {
-		t.labels, t.varying = labels, make(map[string]bool)
-	}
-	for _, l := range slices.Concat(labels, t.labels) {
-		if !t.varying[l.Name] && valueOrEmpty(labels, l.Name) != valueOrEmpty(t.labels, l.Name) {
-			t.varying[l.Name] = true
-		}
+		t.labels, t.varying = addressableLabels(m.text()), make(map[string]bool)
 	}
 	t.members, m.totals = append(t.members, m), append(m.totals, t)
 	t.extend(m.extent)
@@ -140,11 +146,44 @@ func valueOrEmpty(labels []window.Label, name string) string {
 	return ""
 }
 
-// activate lets the totals of a grouping receive deltas.
+// activate gives the totals of a grouping their members, so that they receive deltas. DB.mu
+// is held, so it works on the label index, and parses only one metric for each total.
 func (c *catalogue) activate(g *grouping) {
+	f := g.family
 	g.retired = false
-	for _, m := range g.family.metrics {
-		c.addToTotals(m, []*grouping{g})
+	totals := make([]*total, len(f.metrics)) // by position
+	if index := f.labels[g.label]; index != nil {
+		for n, positions := range index.postings {
+			t := c.totalOf(g, index.values[n])
+			for _, p := range positions {
+				totals[p] = t
+			}
+		}
+	}
+	for p, m := range f.metrics {
+		if totals[p] == nil {
+			totals[p] = c.totalOf(g, "")
+		}
+		totals[p].addMember(m)
+	}
+	// A label varies in a total unless its members all have one value, or all have none.
+	var found []*total
+	for label, index := range f.labels {
+		for _, positions := range index.postings {
+			for _, p := range positions {
+				if t := totals[p]; t.matches == 0 {
+					found = append(found, t)
+				}
+				totals[p].matches++
+			}
+			for _, t := range found {
+				if t.matches < len(t.members) {
+					t.varying[label] = true
+				}
+				t.matches = 0
+			}
+			found = found[:0]
+		}
 	}
 }
 

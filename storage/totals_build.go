@@ -24,17 +24,29 @@ import (
 const buildsPerTick = 8
 
 // buildTotals runs up to so many transactions of the builder. It stops when there is nothing
-// to build, or when a flush is needed.
+// to build, or when the head fills up. The first transaction runs even then, or a busy member
+// would maintain totals that it can never use.
 func (db *DB) buildTotals(transactions int) error {
 	for range transactions {
-		if more, err := db.buildOnce(); err != nil || !more || len(db.wantFlush) > 0 {
+		if more, err := db.buildOnce(); err != nil || !more {
 			return err
+		}
+		db.mu.RLock()
+		crowded := db.crowded()
+		db.mu.RUnlock()
+		if crowded || len(db.wantFlush) > 0 {
+			break
 		}
 	}
 	return nil
 }
 
 func (db *DB) buildOnce() (more bool, err error) {
+	select {
+	case <-db.quit:
+		return false, nil
+	default:
+	}
 	db.turn <- struct{}{}
 	defer func() { <-db.turn }()
 	if err := db.stopped(); err != nil {
@@ -44,9 +56,12 @@ func (db *DB) buildOnce() (more bool, err error) {
 	s := &db.durable.state
 	busy := len(s.removals) > 0 || slices.ContainsFunc(s.progress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
 	b := &totalsBuilder{flusher: newFlusher(db, db.storedHead()), members: make(map[*metric]*target)}
-	if busy || len(b.pending()) == 0 || !db.mayTidy() {
+	if busy || len(b.pending()) == 0 || db.diskLow() {
 		return false, nil
 	}
+	db.mu.Lock()
+	db.tidying = true
+	db.mu.Unlock()
 	err = fileops.Guard(func() error { return b.run(db.gen) }) // only who has the turn replaces gen
 	db.mu.Lock()
 	db.tidying = false

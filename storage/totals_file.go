@@ -74,7 +74,7 @@ func (l *loaded) readTotals(tx *bbolt.Tx) error {
 		if f == nil || f.labels == nil || record.Label != "" && f.labels[record.Label] == nil {
 			return damagedAt(rows.TableGroupings, fmt.Sprint("grouping ", n), fmt.Errorf("no metrics %q with the label %q", record.Name, record.Label))
 		}
-		c.newGrouping(f, record.Label, record.ByNode).retired = record.Retired
+		c.newGrouping(f, record.Label, record.ByNode)
 		l.groupings = append(l.groupings, storedGrouping{Grouping: record})
 	}
 	for n := range l.state.totals {
@@ -87,8 +87,10 @@ func (l *loaded) readTotals(tx *bbolt.Tx) error {
 		}
 		c.newTotal(c.groupings[row.Grouping], row.Value)
 	}
-	for _, m := range c.metrics {
-		c.addToTotals(m, m.family.groupings)
+	for n, g := range c.groupings {
+		if !l.groupings[n].Retired {
+			c.activate(g)
+		}
 	}
 	if len(c.totals) > int(l.state.totals) {
 		return damagedAt(rows.TableTotals, c.totals[l.state.totals].name, rows.ErrMissing)

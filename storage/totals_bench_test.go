@@ -1,0 +1,46 @@
+package storage
+
+import (
+	"fmt"
+	"testing"
+	"time"
+)
+
+// The time for each name must not grow with the number of names.
+func BenchmarkTotals_BuildNames(b *testing.B) {
+	for _, names := range []int{500, 2000} {
+		b.Run(fmt.Sprint(names), func(b *testing.B) {
+			var took time.Duration
+			for range b.N {
+				db := newFleetDB(b, manual(b), ClusterFormat4, 0)
+				for i := range names {
+					var deltas []Delta
+					for j := range minIndexed {
+						metric := fmt.Sprintf(`m%d{a="%d"}`, i, j)
+						deltas = append(deltas, newDelta(metric, "a", 0, 1), newDelta(metric, "a", 3000, 1))
+					}
+					db.add(deltas...)
+				}
+				mustFlush(b, db.DB)
+				began := cpuTime()
+				mustBuild(b, db.DB)
+				took += cpuTime() - began
+			}
+			b.ReportMetric(float64(took.Microseconds())/float64(b.N*names), "cpu-µs/name")
+		})
+	}
+}
+
+// Apply and all queries wait for this long when a name of 100,000 label sets gets its totals.
+func BenchmarkTotals_Plan(b *testing.B) {
+	for range b.N {
+		b.StopTimer()
+		db := newFleetDB(b, manual(b), ClusterFormat4, 0)
+		for i := range 100_000 {
+			db.names.metric(fmt.Sprintf(`lat{__res_cluster="c%d",__res_job="s%d",__res_namespace="n%d",__res_unit="s",__res_version="v%d",env="prod",method="m%d",route="/%d",status="%d"}`,
+				i%3, i%101, i%101%10, i%7, i%5, i%499, i%11))
+		}
+		b.StartTimer()
+		db.planTotals()
+	}
+}
