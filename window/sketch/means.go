@@ -43,7 +43,7 @@ func (p *Profile) over(n uint64) Measure {
 		return Measure{Empty: true}
 	}
 	if p.overlay != nil {
-		return p.overlay.sum(n)
+		return p.layeredSum(n)
 	}
 	lower, upper := p.sumBounds()
 	return measure(&lower, &upper, new(big.Int).SetUint64(n))

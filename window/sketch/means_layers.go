@@ -5,16 +5,21 @@ import (
 	"math/big"
 )
 
-// sum returns the sum of all values divided by n. The bins and ranges give its interval,
+// layeredSum returns the sum of all values divided by n. The bins and ranges give its interval,
 // and the senders' sums its value.
-func (o *overlay) sum(n uint64) Measure {
+func (p *Profile) layeredSum(n uint64) Measure {
+	o := p.overlay
 	s := o.source
 	var lower, upper ledger
 	twice := s.extra.sum // the estimate, doubled
 	twice.times(2)
 	isBase := s.count > 0
 	for part := range s.parts() {
-		l, u := part.Profile().sumBounds()
+		of := p // has the groups of a single layer
+		if part != o.onlyLayer() {
+			of = part.Profile()
+		}
+		l, u := of.sumBounds()
 		lower.plus(&l)
 		upper.plus(&u)
 		if isBase {

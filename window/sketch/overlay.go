@@ -83,6 +83,14 @@ func (o *overlay) build(s *Sketch, window keyRange) {
 	}
 }
 
+// onlyLayer returns the layer that has all values, if there is one. No bins overlap then.
+func (o *overlay) onlyLayer() *Sketch {
+	if layers := o.source.extra.layers; len(layers) == 1 && layers[0].count == o.head.count {
+		return &layers[0]
+	}
+	return nil
+}
+
 // admit reports whether values reach into the window, and counts them if they are below it.
 func (o *overlay) admit(values, window keyRange, count uint64) bool {
 	if values.last < window.first {

@@ -72,8 +72,8 @@ func (a *Accumulator) Profile() *Profile {
 
 func (p *Profile) setOverlay(o *overlay) {
 	*p = Profile{head: o.head, source: o, groups: o.appendGroups(p.groups[:0]), overlay: o}
-	if layers := o.source.extra.layers; len(layers) == 1 && layers[0].count == o.head.count {
-		p.source = &layers[0]
+	if layer := o.onlyLayer(); layer != nil {
+		p.source = layer
 	}
 }
 
@@ -229,7 +229,7 @@ func (p *Profile) Between(from, to Real, openFrom, openTo bool) Ranks {
 // raiseLower improves the count between two limits in a layered sketch. There a range that
 // spans both would cancel values that are certainly between them.
 func (p *Profile) raiseLower(r Ranks, from, to limit) Ranks {
-	if p.overlay != nil && r.Lower < r.Value {
+	if p.overlay != nil && r.Lower < r.Value && p.overlay.onlyLayer() == nil {
 		r.Lower = max(r.Lower, min(r.Value, p.overlay.inside(from, to)))
 	}
 	return r
