@@ -17,7 +17,8 @@ import (
 
 // eachLiveness calls fn in key order for the liveness rows of the view that belong to one of
 // the node groups, which ascend, and to a wanted metric. The row is valid until fn returns.
-func (v *view) eachLiveness(ctx context.Context, groups []uint32, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
+// Unless nodes is nil, only their series are right, and rows without them may be left out.
+func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes nodeSet64, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
 	logs := []livenessLog{v.heads[0].liveness, v.heads[1].liveness}
 	runs := livenessRuns(logs, func(k rows.LivenessKey) bool {
 		_, ok := slices.BinarySearch(groups, k.Group)
@@ -44,6 +45,11 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, want func(*met
 			return err
 		}
 		err := v.eachStoredLiveness(group, func(k rows.LivenessKey, key, value []byte) error {
+			if nodes != nil {
+				if present, err := storedSeries(key, value); err != nil || present&nodes[group] == 0 {
+					return err
+				}
+			}
 			if !want(v.metrics[k.Metric]) {
 				return nil
 			}
@@ -60,6 +66,18 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, want func(*met
 		emitUnstored(rows.LivenessKey{Group: group + 1})
 	}
 	return nil
+}
+
+// storedSeries returns the slots that a stored liveness row has.
+func storedSeries(key, value []byte) (present uint64, err error) {
+	payload, err := rows.Unseal(rows.TableLiveness, key, value)
+	if err == nil {
+		present, err = rows.PresentIn(payload)
+	}
+	if err != nil {
+		return 0, damagedLiveness(key, err)
+	}
+	return present, nil
 }
 
 // eachStoredLiveness calls fn for the rows of a node group in the file.
@@ -101,7 +119,7 @@ func (v *view) hashLiveness(ctx context.Context, d digest) error {
 	}
 	var b []byte
 	return fileops.Guard(func() error {
-		return v.eachLiveness(ctx, groups, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
+		return v.eachLiveness(ctx, groups, nil, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
 			b = row.Append(k.Append(b[:0]))
 			d.bytes(b)
 		})
@@ -181,7 +199,7 @@ func (r *livenessReader) read() error {
 	r.db.mu.RUnlock()
 	base := r.cluster.Tiers.Base()
 	want := func(m *metric) bool { return selected[m] }
-	err := r.eachLiveness(r.ctx, slices.Sorted(maps.Keys(groups)), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
+	err := r.eachLiveness(r.ctx, slices.Sorted(maps.Keys(groups)), nil, want, func(k rows.LivenessKey, row *rows.LivenessRow) {
 		for slot := range rows.Slots(row.Present) {
 			for _, s := range row.Series[slot].Spans {
 				r.add(rows.SeriesKey{Metric: k.Metric, Node: k.Group*rows.GroupSize + uint32(slot)}, liveTime(s, base))

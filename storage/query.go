@@ -105,10 +105,7 @@ func (s *search) run() error {
 			read.From = before.From
 		}
 	}
-	targets, ok, err := s.totalTargets(read)
-	if err == nil && !ok {
-		targets, err = s.targetsIn(read, s.listedSet)
-	}
+	targets, err := s.chooseTargets(read, s.listedSet)
 	if err != nil {
 		return err
 	}

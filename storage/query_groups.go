@@ -15,9 +15,12 @@ type group struct {
 	points  int            // of one node; only a streamed answer knows it
 }
 
-// targetsIn returns the selected metrics that may have values in a span, of one of the
-// nodes unless these are nil.
-func (s *search) targetsIn(span window.Span, nodes nodeSet64) ([]*target, error) {
+// chooseTargets returns totals that cover the query in a span, or else the selected metrics
+// that may have values there, of one of the nodes unless these are nil.
+func (s *search) chooseTargets(span window.Span, nodes nodeSet64) ([]*target, error) {
+	if totals, ok, err := s.totalTargets(span); ok || err != nil {
+		return totals, err
+	}
 	metrics := s.selectIn(span, nodes)
 	if most := s.db.limits.labelSets; len(metrics) > most {
 		return nil, tooManyLabelSets(s.chosen.sel, len(metrics), most)

@@ -104,7 +104,7 @@ func (s *search) countMissing(c *window.Completeness, span window.Span, missing 
 			some[i] = missing[i*len(missing)/maxCounted]
 		}
 	}
-	targets, err := s.targetsIn(before.span, newNodeSet64(some))
+	targets, err := before.chooseTargets(before.span, newNodeSet64(some))
 	if err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -30,7 +31,11 @@ func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, erro
 	// A selected series may be live although its metric has no values near the window, so
 	// the targets of the search are not enough.
 	matches := make(map[*metric]bool)
+	all := s.chosen.indexed && len(s.chosen.filters) == 0
 	selected := func(m *metric) bool {
+		if all {
+			return named(m)
+		}
 		match, ok := matches[m]
 		if !ok && named(m) {
 			match = sel.Match(window.Metric(m.name))
@@ -62,7 +67,9 @@ func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, erro
 	if err != nil {
 		return nil, err
 	}
-	absent, found = dropAccountedFor(absent, found)
+	if absent, found = dropAccountedFor(absent, found); all {
+		return absent, nil // there are no other label sets
+	}
 
 	sibling := func(m *metric) bool { return named(m) && !selected(m) }
 	err = s.eachSeriesOf(absent, sibling, func(i int, m *metric, spans []rows.LiveSpan) {
@@ -107,7 +114,7 @@ func (s *search) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i
 	for i, n := range nodes {
 		groups[i] = n / rows.GroupSize
 	}
-	return s.eachLiveness(s.ctx, slices.Compact(groups), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
+	return s.eachLiveness(s.ctx, slices.Compact(groups), newNodeSet64(nodes), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
 		i, _ := slices.BinarySearch(nodes, k.Group*rows.GroupSize)
 		for ; i < len(nodes) && nodes[i]/rows.GroupSize == k.Group; i++ {
 			if slot := nodes[i] % rows.GroupSize; row.Present&(1<<slot) != 0 {
@@ -123,7 +130,7 @@ type serviceCache map[*metric]string
 // of returns the resource label job of m, or else its ordinary label job, or else "".
 func (c serviceCache) of(m *metric) string {
 	service, ok := c[m]
-	if ok {
+	if ok || !strings.Contains(m.name, "job=") {
 		return service
 	}
 	for _, l := range window.Metric(m.name).Labels() {

@@ -115,6 +115,13 @@ func (row *LivenessRow) Append(b []byte) []byte {
 	return b
 }
 
+// PresentIn returns the field Present of an encoded row, without reading its series.
+func PresentIn(b []byte) (uint64, error) {
+	r := binread.Reader{Rest: b}
+	present := r.Uint64("series")
+	return present, r.Err
+}
+
 // Parse replaces row with what Append wrote. It reuses the memory of the spans.
 func (row *LivenessRow) Parse(b []byte) error {
 	const allTime = uint64(window.MaxTime - window.MinTime)

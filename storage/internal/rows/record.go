@@ -32,8 +32,11 @@ var (
 
 // checksum covers what the seal of a payload covers.
 func checksum(table string, key, payload []byte) uint32 {
-	sum := crc32.Update(0, castagnoli, []byte(table))
-	sum = crc32.Update(sum, castagnoli, key)
+	sum := ^uint32(0)
+	for i := range len(table) { // crc32.Update would copy the name to the heap, for every row
+		sum = castagnoli[byte(sum)^table[i]] ^ sum>>8
+	}
+	sum = crc32.Update(^sum, castagnoli, key)
 	return crc32.Update(sum, castagnoli, payload)
 }
 
