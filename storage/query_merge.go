@@ -24,8 +24,8 @@ type pace struct {
 	// enough work for every core.
 	merge int
 
-	// worker is how many rows a second goroutine is worth: merging so many takes a
-	// hundred times as long as starting it.
+	// worker is how many bytes of rows each goroutine needs. With fewer, moving the rows to
+	// the cache of another core costs as much as that core saves.
 	worker int
 
 	// first is how many nodes a streamed answer begins with. Each of its parts is of
@@ -40,7 +40,7 @@ type pace struct {
 	slices int
 }
 
-var defaultPace = pace{gather: 1 << 17, merge: 1 << 12, worker: 1 << 8, first: 1 << 6, part: 1 << 15, slices: maxWindowSlices}
+var defaultPace = pace{gather: 1 << 17, merge: 1 << 12, worker: 1 << 16, first: 1 << 6, part: 1 << 15, slices: maxWindowSlices}
 
 // gathered is a row whose sketch is to be merged.
 type gathered struct {
@@ -86,6 +86,8 @@ type merger struct {
 	workers []worker
 	then    func(*sketch.Accumulator) error // called with what each result was made of
 	steps   []slideStep                     // of windows that overlap, since the last merge
+
+	added, addedBytes int // all rows so far
 }
 
 // worker is what one goroutine merges with.
@@ -111,6 +113,7 @@ func (m *merger) close() {
 // add puts a row on a pending result.
 func (m *merger) add(p *pendingResult, g gathered) {
 	g.next = -1
+	m.added, m.addedBytes = m.added+1, m.addedBytes+len(g.sketch)
 	at := int32(len(m.rows))
 	m.rows = append(m.rows, g)
 	if p.first < 0 {
@@ -343,9 +346,9 @@ func (m *merger) mergeShares(p *pendingResult) error {
 	return nil
 }
 
-// workersFor returns how many goroutines so many rows are worth.
+// workersFor returns how many goroutines so many rows of the average size are worth.
 func (m *merger) workersFor(rows int) int {
-	return max(1, min(runtime.GOMAXPROCS(0), rows/m.db.pace.worker))
+	return max(1, min(runtime.GOMAXPROCS(0), rows*(m.addedBytes/max(1, m.added))/m.db.pace.worker))
 }
 
 // each calls fn for 0 to n-1, in no order, from as many goroutines as so many rows

@@ -175,7 +175,7 @@ func (m *tierMachine) query() {
 	if err != nil {
 		return // more points than are answered
 	}
-	m.db.pace = rapid.SampledFrom([]pace{defaultPace, {1, 1, 1, 1, 1, 1}, {5, 3, 2, 2, 7, 6}}).Draw(m.t, "pace")
+	m.db.pace = rapid.SampledFrom([]pace{defaultPace, {1, 1, 1, 1, 1, 1}, {5, 3, 40, 2, 7, 6}}).Draw(m.t, "pace")
 	m.outliers(q)
 	got, err := m.db.Query(context.Background(), q)
 	want, wantErr := m.answer(q)
