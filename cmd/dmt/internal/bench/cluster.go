@@ -130,7 +130,8 @@ func (c *cluster) await(ctx context.Context, within time.Duration, what string, 
 	})
 }
 
-// waitVoters waits until every member sees a leader and so many votes.
+// waitVoters waits until every member sees a leader and so many votes, and has applied the
+// entry that forms the cluster.
 func (c *cluster) waitVoters(ctx context.Context, n int, within time.Duration) error {
 	return c.await(ctx, within, fmt.Sprintf("a cluster of %d", n), func(ctx context.Context) error {
 		for _, m := range c.members {
@@ -149,6 +150,9 @@ func (c *cluster) waitVoters(ctx context.Context, n int, within time.Duration) e
 			}
 			if st.GetLeaderId() == "" || voters != n {
 				return fmt.Errorf("%s counts %d votes of %d, leader %q", m.addr, voters, n, st.GetLeaderId())
+			}
+			if st.GetPrecision() == 0 {
+				return fmt.Errorf("%s has not applied the first entry", m.addr)
 			}
 		}
 		return nil

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"errors"
 	"crypto/tls"
 	"fmt"
 	"math"
@@ -62,6 +63,9 @@ func (b *bench) prepare(ctx context.Context, addrs []string) error {
 	st, err := b.client.Status(asking)
 	if err != nil {
 		return err
+	}
+	if st.Precision == 0 {
+		return errors.New("the cluster is still being formed: try again")
 	}
 	b.clusterID, b.ahead = st.ClusterID, time.Until(st.Clock)
 	if b.metric == "" {
