@@ -121,11 +121,11 @@ func TestTotals_LabelWithoutShortNameIsNoGrouping(t *testing.T) {
 func TestTotals_AreBuiltUnderLoadButNotOnAFullDisk(t *testing.T) {
 	low := true
 	o := manual(t)
-	o.DiskLow = func() bool { return low }
+	o.FlushEvery, o.DiskLow = time.Hour, func() bool { return low }
 	db := newFleetDB(t, o, ClusterFormat4, 1)
 	db.add(fleetDeltas(10)...)
 	db.mu.Lock()
-	db.flushEvery, db.headLimit = time.Hour, db.current.bytes // crowded
+	db.headLimit = db.current.bytes // crowded
 	db.mu.Unlock()
 	if err := db.buildTotals(buildsPerTick); err != nil || db.Stats().UnbuiltTotals != 4 {
 		t.Errorf("buildTotals on a full disk: %v, %d groupings left, want all 4", err, db.Stats().UnbuiltTotals)
