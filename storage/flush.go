@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"time"
@@ -89,8 +90,15 @@ func (db *DB) freeze() (*head, *boltfile.File, error) {
 // flushLoop flushes when time or the size of the head says so.
 func (db *DB) flushLoop() {
 	var staggered, tick <-chan time.Time
+	var buildUntil int64 // of DB.builds; what a flush interrupts is built after it
 	if db.flushEvery > 0 {
-		staggered = time.After(db.stagger)
+		staggered = time.After(cmp.Or(db.stagger, db.flushEvery))
+	}
+	onTick := func() {
+		if db.worthFlushing() {
+			_ = db.Flush(context.Background()) // an error has stopped the DB and was reported by fail
+		}
+		buildUntil = db.builds.Load() + buildsPerTick
 	}
 	for {
 		select {
@@ -98,17 +106,15 @@ func (db *DB) flushLoop() {
 			return
 		case <-db.done:
 			return
-		// An error has stopped the DB and was reported by fail.
 		case <-db.wantFlush:
-			_ = db.Flush(context.Background())
+			_ = db.Flush(context.Background()) // as in onTick
 		case <-staggered:
 			tick = time.Tick(db.flushEvery)
+			onTick()
 		case <-tick:
-			if db.worthFlushing() {
-				_ = db.Flush(context.Background())
-			}
-			_ = db.buildTotals(buildsPerTick)
+			onTick()
 		}
+		_ = db.buildTotals(int(buildUntil - db.builds.Load())) // likewise
 	}
 }
 

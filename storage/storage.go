@@ -43,8 +43,8 @@ type Options struct {
 	// FlushEvery is the time between background flushes. 0 means 5 s; negative
 	// leaves it to HeadLimit and to calls of Flush.
 	FlushEvery time.Duration
-	// Stagger delays the first background flush, so that the members of a
-	// cluster do not flush at once.
+	// Stagger is the time until the first background flush, so that the members of
+	// a cluster do not flush at once. 0 means FlushEvery.
 	Stagger time.Duration
 	// OnFlush is called after every flush, before the next one begins. It must not
 	// wait for the DB. Nil is not called.
@@ -135,6 +135,7 @@ type DB struct {
 
 	totalsPolicy     totalsPolicy
 	unbuiltGroupings atomic.Int64
+	builds           atomic.Int64 // transactions of the builder
 
 	tally tally
 	views openViews

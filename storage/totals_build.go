@@ -19,7 +19,7 @@ import (
 // stores the shorter span. Replacing is idempotent, so it does not matter which deltas a row
 // has received meanwhile, and a crash loses only the transaction.
 
-// buildsPerTick is how many transactions of the builder follow a periodic flush. Each reads
+// buildsPerTick is how many transactions of the builder may run between two periodic flushes. Each reads
 // about DB.work rows, in some 0.15 s. More builds faster, and leaves less CPU to the rest.
 const buildsPerTick = 8
 
@@ -62,6 +62,7 @@ func (db *DB) buildOnce() (more bool, err error) {
 	db.mu.Lock()
 	db.tidying = true
 	db.mu.Unlock()
+	db.builds.Add(1)
 	err = fileops.Guard(func() error { return b.run(db.gen) }) // only who has the turn replaces gen
 	db.mu.Lock()
 	db.tidying = false

@@ -124,7 +124,7 @@ func TestTotals_AreBuiltInTheBackgroundFromFormat4On(t *testing.T) {
 		}
 		db.apply(Entry{Kind: KindFormat, Format: ClusterFormat4})
 		hash := hashOf(t, db.DB)
-		time.Sleep(time.Minute)
+		time.Sleep(2 * o.FlushEvery)
 		if s, n := db.Stats(), rowsRead(ctx, t, db.DB, all); s.Totals != 1+2+8+4 || s.UnbuiltTotals > 0 || n != 3 {
 			t.Errorf("%d totals, %d unbuilt, %d rows read, want 15, 0 and 3", s.Totals, s.UnbuiltTotals, n)
 		}
@@ -291,4 +291,17 @@ func TestState_WithTotalsIsPinned(t *testing.T) {
 	if text := fmt.Sprintf("%x", s.append(nil)); !strings.HasSuffix(text, end) || err != nil || got.groupings != 2 || got.totals != 300 {
 		t.Errorf("state %s is read as %+v, %v, want it to end in %s", text, got, err, end)
 	}
+}
+
+func TestTotals_AreReadyAfterTheFirstPeriodicFlush(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := manual(t)
+		o.FlushEvery, o.Stagger = 5*time.Second, 4*time.Second
+		db := newFleetDB(t, o, ClusterFormat4, 0)
+		db.add(fleetDeltas(0)...)
+		time.Sleep(o.FlushEvery)
+		if n := rowsRead(ctx, t, db.DB, window.Query{Metric: "lat{*}"}); n != 1 {
+			t.Errorf("%d rows read, want 1", n)
+		}
+	})
 }
