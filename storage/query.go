@@ -21,8 +21,8 @@ func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) 
 }
 
 // Count is Query for a caller that needs no values. It reads only the headers of sketches.
-// The results have labels, node, span, count and nodes, and the completeness has no bounds.
-// Whatever q asks about the values is ignored.
+// The results have labels, node, span, count and nodes. The completeness has only the numbers
+// and names of nodes. Whatever q asks about the values is ignored.
 func (db *DB) Count(ctx context.Context, q window.Query) (window.Answer, error) {
 	q.Quantiles, q.Counts, q.Stats, q.Edges, q.Bins = []float64{0.5}, nil, nil, nil, 0 // for the limit on results
 	q.Vote, q.MaxShare = window.PerValue, 0

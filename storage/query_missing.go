@@ -90,7 +90,7 @@ func (s *search) unite() error {
 // what they had in the span. What is kept of single nodes may be wider, or
 // shorter.
 func (s *search) countMissing(c *window.Completeness, span window.Span, missing []uint32) error {
-	if len(missing) == 0 {
+	if len(missing) == 0 || s.countOnly {
 		return nil
 	}
 	before := s.beside(span, false)
@@ -143,6 +143,12 @@ func (s *search) nameMissing(c *window.Completeness, missing []uint32) error {
 	}
 	slices.SortFunc(missing, func(a, b uint32) int { return strings.Compare(s.nodes[a], s.nodes[b]) })
 	missing = missing[:min(len(missing), window.MaxMissingNamed)]
+	for _, node := range missing {
+		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes[node]})
+	}
+	if s.countOnly {
+		return nil
+	}
 	last := make(map[uint32]int64, len(missing))
 	for _, node := range missing {
 		last[node] = window.MinTime
@@ -169,9 +175,8 @@ func (s *search) nameMissing(c *window.Completeness, missing []uint32) error {
 			}
 		}
 	}
-	for _, node := range missing {
-		seen := last[node] + int64(s.cluster.Tiers.Base())
-		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes[node], LastSeen: seen})
+	for i, node := range missing {
+		c.MissingNodes[i].LastSeen = last[node] + int64(s.cluster.Tiers.Base())
 	}
 	return nil
 }

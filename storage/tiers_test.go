@@ -224,8 +224,15 @@ func (m *tierMachine) sameCounts(q window.Query, full window.Answer) {
 	if err != nil || got.Span != full.Span || len(got.Results)+len(want) > 0 && !reflect.DeepEqual(got.Results, want) {
 		m.t.Fatalf("Count(%+v) = %+v, %v, want %+v", q, got, err, want)
 	}
-	if a, b := got.Completeness, full.Completeness; (a == nil) != (b == nil) || a != nil && (a.Bounded || !slices.Equal(a.MissingNodes, b.MissingNodes)) {
-		m.t.Fatalf("Count(%+v) has the completeness %+v, want %+v without bounds", q, a, b)
+	var nodes *window.Completeness
+	if c := full.Completeness; c != nil {
+		nodes = &window.Completeness{Before: c.Before, Reported: c.Reported, Expected: c.Expected, Missing: c.Missing}
+		for _, n := range c.MissingNodes {
+			nodes.MissingNodes = append(nodes.MissingNodes, window.MissingNode{Node: n.Node})
+		}
+	}
+	if !reflect.DeepEqual(got.Completeness, nodes) {
+		m.t.Fatalf("Count(%+v) has the completeness %+v, want %+v", q, got.Completeness, nodes)
 	}
 }
 
