@@ -22,6 +22,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/loopback"
 	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -78,7 +79,7 @@ const (
 // machine is, no timeout fires while a member still has work to do.
 func bubble(t *testing.T, test func(*testing.T)) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
 		// Raft does not wait for a leadership transfer when it shuts down.
 		t.Cleanup(func() { time.Sleep(time.Minute) })
 		test(t)

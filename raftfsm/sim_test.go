@@ -10,7 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -102,7 +101,7 @@ type simResult struct {
 func runSim(t *testing.T, seed uint64) (r simResult) {
 	t.Helper()
 	dir := tempDir(t)
-	synctest.Test(t, func(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
 		s := &sim{plan: newSimPlan(seed), net: newSimNet(seed), dir: dir, book: newSimBook()}
 		for _, id := range []string{"a", "b", "c"} {
 			m := &simMember{id: id, addr: id + ":1", dir: filepath.Join(dir, id)}

@@ -1,0 +1,53 @@
+package testenv
+
+import (
+	"fmt"
+	"regexp"
+	"runtime"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// hangAfter is the real time after which a test in fake time counts as hung. The longest
+// takes seconds, also under the race detector.
+const hangAfter = 3 * time.Minute
+
+// InFakeTime is synctest.Test with a watchdog. The fake clock stands still while any goroutine
+// of the bubble spins or waits for a mutex, so no timeout inside can end such a test. The
+// watchdog ends the process, and prints those goroutines last.
+func InFakeTime(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	bubble := make(chan string, 1)
+	watchdog := time.AfterFunc(hangAfter, func() {
+		panic(fmt.Sprintf("%s hangs in fake time\n\n%s", t.Name(), describeBubble(<-bubble)))
+	})
+	defer watchdog.Stop()
+	synctest.Test(t, func(t *testing.T) {
+		bubble <- currentBubble()
+		test(t)
+	})
+}
+
+// currentBubble returns the text that marks the caller's bubble in a stack trace.
+func currentBubble() string {
+	header := make([]byte, 256)
+	return string(regexp.MustCompile(`synctest bubble \d+\]`).Find(header[:runtime.Stack(header, false)]))
+}
+
+// describeBubble returns the stacks of a bubble's goroutines. Those that stop its clock come last.
+func describeBubble(bubble string) string {
+	dump := make([]byte, 64<<20)
+	var blocked, active []string
+	for stack := range strings.SplitSeq(string(dump[:runtime.Stack(dump, true)]), "\n\n") {
+		switch header, _, _ := strings.Cut(stack, "\n"); {
+		case !strings.Contains(header, bubble):
+		case strings.Contains(header, "(durable)"):
+			blocked = append(blocked, stack)
+		default:
+			active = append(active, stack)
+		}
+	}
+	return fmt.Sprintf("%s\n\ngoroutines that stop the clock: %d\n\n%s\n", strings.Join(blocked, "\n\n"), len(active), strings.Join(active, "\n\n"))
+}
