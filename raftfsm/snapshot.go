@@ -79,14 +79,23 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	}}, nil
 }
 
-// List returns the state file as the only snapshot, or nothing while it is empty.
+// unavailablePause delays the answer that there is no snapshot to send. Raft backs off after a
+// failed request, but not after this, and a leadership transfer then retries in a busy loop.
+// A longer pause delays the shutdown of a leader by as much.
+const unavailablePause = 10 * time.Millisecond
+
+// List returns the state file as the only snapshot, or nothing while it is empty or closed.
 func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	state, ok := s.db.FlushedState()
-	if !ok || state.Index == 0 {
+	if !ok {
+		if applied, _ := s.db.Applied(); applied > 0 { // else Raft is starting
+			time.Sleep(unavailablePause)
+		}
 		return nil, nil
 	}
 	meta, err := liveMeta(state, s.db.SizeBytes())
 	if err != nil {
+		time.Sleep(unavailablePause)
 		return nil, err
 	}
 	return []*raft.SnapshotMeta{meta}, nil
@@ -131,6 +140,15 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 		}
 		return &r.meta, reader, nil
 	}
+	meta, rc, err := s.openLive()
+	if err != nil {
+		time.Sleep(unavailablePause)
+	}
+	return meta, rc, err
+}
+
+// openLive flushes the state and opens its file as a stream.
+func (s *snapshotStore) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
 	s.passLast()
 	if err := s.db.Flush(context.Background()); err != nil {
 		return nil, nil, fmt.Errorf("raftfsm: open snapshot: %w", err)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -328,3 +329,39 @@ func TestTruncate_BoundsTheLog(t *testing.T) {
 }
 
 var _ raft.SnapshotStore = (*snapshotStore)(nil)
+
+// A leader whose state is closed has no snapshot for the target of a transfer. If Raft retried
+// without a pause, the fake clock would never reach the timeout of the transfer.
+func TestSnapshot_UnavailableDuringATransfer(t *testing.T) {
+	inBubble(t, 3, oneTrailing, func(t *testing.T, c *testCluster) {
+		old, next, behind := c.leader(), c.followers()[0], c.followers()[1]
+		closed := behind.running().snaps
+		behind.kill()
+		for seq := uint64(1); seq <= 5; seq++ {
+			c.ingest(testBatch(t, 1, seq, "n", 1))
+		}
+		time.Sleep(time.Second) // until next has applied them
+		for _, m := range []*testMember{old, next} {
+			snapshot(t, m)
+			synctest.Wait()
+			m.running().snaps.db = closed.db
+		}
+		behind.start()
+		time.Sleep(time.Second)
+
+		// A new leader has had no failed request, after which Raft would back off.
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		if err := old.running().Transfer(ctx, next.id); err != nil {
+			t.Fatalf("Transfer(%s): %v", next.id, err)
+		}
+		if err := next.running().Transfer(ctx, behind.id); err == nil || !next.running().IsLeader() {
+			t.Errorf("Transfer(%s) = %v, leader = %t, want an error and true", behind.id, err, next.running().IsLeader())
+		}
+
+		began := time.Now()
+		if _, _, err := closed.Open(liveID); err == nil || time.Since(began) < unavailablePause {
+			t.Errorf("Open on a closed state = %v after %v, want an error after %v", err, time.Since(began), unavailablePause)
+		}
+	})
+}
