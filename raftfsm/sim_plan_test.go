@@ -170,11 +170,12 @@ func (s *sim) memberFault(f simFault, m *simMember) {
 		}
 		return
 	case simSlowDisk, simStallDisk:
-		m.disk.Store(int64(f.last))
-		if f.kind == simSlowDisk {
-			m.disk.Store(int64(20 * time.Millisecond))
-			s.net.sleep(f.last)
+		delay := 20 * time.Millisecond
+		if f.kind == simStallDisk {
+			delay = f.last
 		}
+		m.disk.Store(int64(delay))
+		s.net.sleep(f.last)
 		m.disk.Store(0)
 		return
 	case simShortDisk:
