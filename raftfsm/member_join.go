@@ -85,7 +85,7 @@ func (n *Node) lockAdmission(ctx context.Context) (unlock func(), err error) {
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
 	}
-	if err := n.waitTermOpen(ctx, n.raft.CurrentTerm()); err != nil {
+	if err := n.WaitLeading(ctx); err != nil {
 		<-n.admission
 		return nil, err
 	}

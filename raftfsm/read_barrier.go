@@ -104,6 +104,13 @@ func (n *Node) committedMark(index uint64) EntryMark {
 	return markOf(&entry)
 }
 
+// WaitLeading waits until this leader has applied all entries of earlier terms, so that its
+// state includes every write that an earlier leader acknowledged. It asks no other member.
+// A member that does not lead gets a NotLeaderError.
+func (n *Node) WaitLeading(ctx context.Context) error {
+	return n.waitTermOpen(ctx, n.raft.CurrentTerm())
+}
+
 // waitTermOpen waits until the state machine has an entry of the leader's term.
 func (n *Node) waitTermOpen(ctx context.Context, term uint64) error {
 	for {
@@ -197,7 +204,7 @@ func (n *Node) askIndex(ctx context.Context, read window.Read) (uint64, error) {
 	switch {
 	case id == n.server && read == window.Leader:
 		// No quorum is asked: a leader that was paused answers from the past.
-		if err := n.waitTermOpen(ctx, n.raft.CurrentTerm()); err != nil {
+		if err := n.WaitLeading(ctx); err != nil {
 			return 0, err
 		}
 		return n.raft.CommitIndex(), nil

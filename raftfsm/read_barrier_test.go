@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -158,5 +160,48 @@ func TestRead_LeaderLevelAndStaleness(t *testing.T) {
 		if err := n.gate(context.Background(), window.Stale, 0); err != nil {
 			t.Errorf("a stale read of any age = %v", err)
 		}
+	})
+}
+
+// delayedMachine takes a while for each batch of entries.
+type delayedMachine struct {
+	raft.BatchingFSM
+	delay *atomic.Int64 // nanoseconds
+}
+
+func (m delayedMachine) ApplyBatch(entries []*raft.Log) []any {
+	time.Sleep(time.Duration(m.delay.Load()))
+	return m.BatchingFSM.ApplyBatch(entries)
+}
+
+func TestWaitLeading_AppliesTheEntriesOfTheLastLeader(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		var delay atomic.Int64
+		old, next := c.leader(), c.followers()[0]
+		next.kill()
+		next.start(func(o *Options) {
+			o.machine = func(f raft.FSM) raft.FSM { return delayedMachine{f.(raft.BatchingFSM), &delay} }
+		})
+		c.ready()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		n := next.running()
+		if err := n.WaitLeading(ctx); !errors.As(err, new(NotLeaderError)) {
+			t.Errorf("WaitLeading on a follower = %v, want a NotLeaderError", err)
+		}
+
+		delay.Store(int64(2 * time.Second))
+		acked := c.ingest(testBatch(t, 1, 1, "n", 1)).Index
+		if err := old.running().Transfer(ctx, next.id); err != nil {
+			t.Fatalf("Transfer(%s): %v", next.id, err)
+		}
+		if applied, _ := n.db.Applied(); applied >= acked {
+			t.Fatalf("the new leader has applied %d before WaitLeading, want less than %d", applied, acked)
+		}
+		err := n.WaitLeading(ctx)
+		if applied, _ := n.db.Applied(); err != nil || applied < acked {
+			t.Errorf("WaitLeading = %v at index %d, want nil at %d or later", err, applied, acked)
+		}
+		delay.Store(0)
 	})
 }

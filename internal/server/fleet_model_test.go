@@ -27,7 +27,7 @@ import (
 // A fleet of OTLP senders and scraped targets is counted exactly, except for the baselines
 // of internal/stream/DESIGN.md, while requests are repeated and reordered and leaders change.
 // OTLP senders change between exponential buckets and explicit ones of several layouts.
-// The seed alone decides the requests and the counts that are right.
+// The seed alone decides the requests and the expected counts.
 func TestFleet_MatchesModel(t *testing.T) {
 	t.Parallel()
 	seeds := uint64(3)
@@ -48,7 +48,6 @@ func runFleetModel(t *testing.T, seed uint64) {
 	c := startCluster(t, 3)
 	waitForStreamFormat(t, c.Server(c.Leader()))
 	m := fleetModel{t: t, random: rand.New(rand.NewPCG(seed, 0)), begin: time.Now().Add(-40 * time.Minute), want: make(map[fleetMetric]uint64)}
-	m.optional = make(map[fleetMetric][]uint64)
 	m.addSenders()
 
 	addrs := c.Addrs()
@@ -74,7 +73,7 @@ func runFleetModel(t *testing.T, seed uint64) {
 	}
 	sending.Wait()
 	c.WaitEqual()
-	checkFleetCounts(t, c.Server(c.Leader()), &m)
+	checkFleetCounts(t, c.Server(c.Leader()), m.want)
 }
 
 func waitForStreamFormat(t *testing.T, s *server.Server) {
@@ -85,7 +84,7 @@ func waitForStreamFormat(t *testing.T, s *server.Server) {
 // fleetMetric is a metric name and the value of its label "route".
 type fleetMetric struct{ name, route string }
 
-func checkFleetCounts(t *testing.T, s *server.Server, m *fleetModel) {
+func checkFleetCounts(t *testing.T, s *server.Server, want map[fleetMetric]uint64) {
 	t.Helper()
 	infos, _, err := s.Node().Store().Metrics(t.Context())
 	if err != nil {
@@ -98,17 +97,11 @@ func checkFleetCounts(t *testing.T, s *server.Server, m *fleetModel) {
 		route, _, _ = strings.Cut(route, `"`)
 		got[fleetMetric{name, route}] += info.Count
 	}
-	all := maps.Clone(m.want)
+	all := maps.Clone(want)
 	maps.Copy(all, got)
 	for metric := range all {
-		want := []uint64{m.want[metric]}
-		for _, values := range m.optional[metric] {
-			for _, without := range want {
-				want = append(want, without+values)
-			}
-		}
-		if !slices.Contains(want, got[metric]) {
-			t.Errorf("%v: %d values are counted, want one of %d", metric, got[metric], want)
+		if got[metric] != want[metric] {
+			t.Errorf("%v: %d values are counted, want %d", metric, got[metric], want[metric])
 		}
 	}
 }
@@ -232,10 +225,6 @@ type fleetModel struct {
 
 	senders [][]fleetRequest // each in the order of delivery; senders run concurrently
 	want    map[fleetMetric]uint64
-	// optional are first points that are either a baseline or counted whole. They come when
-	// a sender returns to attributes that it had before, and count if the cluster still has
-	// the record of those. That depends on the order in which retried requests commit.
-	optional map[fleetMetric][]uint64
 }
 
 func (m *fleetModel) addSenders() {
@@ -308,7 +297,7 @@ type otlpExport struct {
 
 func (m *fleetModel) addOTLP(s otlpSender) {
 	exports := m.exportsOf(s)
-	model := cumulativeModel{streams: make(map[cumulativeKey]*cumulativeState), heard: make(map[bool]time.Time), left: make(map[bool]bool), fleet: m}
+	model := cumulativeModel{streams: make(map[cumulativeKey]*cumulativeState), heard: make(map[bool]time.Time), want: m.want}
 	var requests []fleetRequest
 	for _, i := range m.deliveryOrder(len(exports)) {
 		resource := s.resource
@@ -372,8 +361,7 @@ func (m *fleetModel) exportsOf(s otlpSender) (exports []otlpExport) {
 type cumulativeModel struct {
 	streams map[cumulativeKey]*cumulativeState
 	heard   map[bool]time.Time // first export of each sender that has a stream, by otlpExport.enriched
-	left    map[bool]bool      // the sender has lost its last stream at some time
-	fleet   *fleetModel
+	want    map[fleetMetric]uint64
 }
 
 type cumulativeKey struct {
@@ -398,13 +386,10 @@ func (c *cumulativeModel) receive(e otlpExport) {
 			c.streams[key] = s
 			if young := p.at.Sub(p.start) <= stream.MaxStartAge; !young && !p.at.After(c.heard[e.enriched]) {
 				s.total = p.bins.total() // a baseline
-				if c.left[e.enriched] {
-					c.fleet.optional[p.fleetMetric] = append(c.fleet.optional[p.fleetMetric], s.total)
-				}
 			}
 		}
 		total := max(s.total, p.bins.total())
-		c.fleet.want[p.fleetMetric] += total - s.total
+		c.want[p.fleetMetric] += total - s.total
 		s.total, s.enriched = total, e.enriched
 	}
 	for _, s := range c.streams {
@@ -412,10 +397,7 @@ func (c *cumulativeModel) receive(e otlpExport) {
 			return
 		}
 	}
-	if _, ok := c.heard[!e.enriched]; ok { // a sender's record goes with its last stream
-		delete(c.heard, !e.enriched)
-		c.left[!e.enriched] = true
-	}
+	delete(c.heard, !e.enriched) // a sender's record goes with its last stream
 }
 
 // addJobs adds short, overlapping jobs that have one resource and export once.

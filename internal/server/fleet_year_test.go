@@ -78,7 +78,7 @@ func runFleetYear(t *testing.T, protocol string) {
 			t.Fatalf("day %d: %d checkpoints, want at most %d", d, got, most)
 		}
 	}
-	checkFleetCounts(t, srv, &m)
+	checkFleetCounts(t, srv, m.want)
 	if store.ForgottenMs() == 0 {
 		t.Error("no stream was forgotten")
 	}
@@ -92,7 +92,7 @@ func runFleetYear(t *testing.T, protocol string) {
 			t.Fatalf("replay of request %d: %d %q, want success", i, status, answer)
 		}
 	}
-	checkFleetCounts(t, srv, &m)
+	checkFleetCounts(t, srv, m.want)
 	if after := sortedMarkKeys(store); !slices.Equal(after, before) {
 		t.Errorf("the replay changed the set of checkpoints: %d before, %d after", len(before), len(after))
 	}

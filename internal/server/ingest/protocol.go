@@ -146,6 +146,11 @@ func (in *Ingester) commitPayload(ctx context.Context, req *dmtv1.PeerExportRequ
 	if !ok {
 		return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonMemberTooOld, "protocol", ""), "protocol: %.40q is unknown to this version", name)
 	}
+	// A point that seems to change nothing is answered without the log, which could correct
+	// an outdated checkpoint.
+	if err := in.node.WaitLeading(ctx); err != nil {
+		return nil, err
+	}
 	memory, err := admission.ReservePoints(ctx, intake.MaxEstimate(len(req.GetBody())))
 	if err != nil {
 		return nil, err

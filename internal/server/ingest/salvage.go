@@ -120,6 +120,9 @@ func (in *Ingester) addCheckpoints(ctx context.Context, req *dmtv1.HandInStreams
 			keys, to = append(keys, storage.MarkKey(req.GetStreams()[i].GetStream())), append(to, m)
 		}
 	}
+	if err := in.node.WaitLeading(ctx); err != nil {
+		return err
+	}
 	// Read the cutoff last, so that it covers a stream that expires in between.
 	checkpoints, err := in.node.Store().Marks(ctx, keys)
 	if err != nil {
