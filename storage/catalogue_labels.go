@@ -28,7 +28,23 @@ type labelIndex struct {
 // has that name.
 func addressableLabels(m window.Metric) []window.Label { return withShortNames(m.Labels()) }
 
-// withShortNames appends to the labels of a metric what addressableLabels adds.
+// labelValue returns the value of a label, and whether it is present.
+func labelValue(labels []window.Label, name string) (value string, ok bool) {
+	for _, l := range labels {
+		if l.Name == name {
+			return l.Value, true
+		}
+	}
+	return "", false
+}
+
+// valueOrEmpty is labelValue for selectors, to which an absent label is an empty one.
+func valueOrEmpty(labels []window.Label, name string) string {
+	value, _ := labelValue(labels, name)
+	return value
+}
+
+// withShortNames appends the unprefixed resource labels of addressableLabels to labels.
 func withShortNames(labels []window.Label) []window.Label {
 	for _, l := range labels {
 		short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix)

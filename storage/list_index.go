@@ -387,8 +387,7 @@ func (l *familyLister) matchLabels() (some bool, err error) {
 		for p, m := range l.metrics {
 			labels := addressableLabels(m.text())
 			if !slices.ContainsFunc(conditions, func(c LabelCondition) bool {
-				value, _ := labelValue(labels, c.Label())
-				return !c.Match(value)
+				return !c.Match(valueOrEmpty(labels, c.Label()))
 			}) {
 				pass(p)
 			}
@@ -404,15 +403,6 @@ func (l *familyLister) matchLabels() (some bool, err error) {
 	l.db.mu.RUnlock()
 	positions(pass)
 	return some, nil
-}
-
-func labelValue(labels []window.Label, name string) (value string, ok bool) {
-	for _, l := range labels {
-		if l.Name == name {
-			return l.Value, true
-		}
-	}
-	return "", false
 }
 
 // hasPassed reports whether the metric at a position meets the label conditions.

@@ -136,16 +136,6 @@ func (t *total) addMember(m *metric) {
 	t.extend(m.extent)
 }
 
-// valueOrEmpty returns the value of a label, the empty one if it is absent.
-func valueOrEmpty(labels []window.Label, name string) string {
-	for _, l := range labels {
-		if l.Name == name {
-			return l.Value
-		}
-	}
-	return ""
-}
-
 // activate gives the totals of a grouping their members, so that they receive deltas. DB.mu
 // is held, so it works on the label index, and parses only one metric for each total.
 func (c *catalogue) activate(g *grouping) {
