@@ -130,9 +130,9 @@ func (n *Node) whyNotHeld(p *peerProgress, hold LogHold, first uint64) string {
 	return ""
 }
 
-// holdLimit returns the most log bytes to keep for a member. For one that is absent, that is
-// what it can apply in the time of a snapshot. One that is present may be receiving a snapshot
-// already, and gets as much log as the state is large.
+// holdLimit returns the most log bytes to keep for a member. An absent member gets as much
+// as it can apply in the time of a snapshot. A present one may be receiving a snapshot already,
+// and gets as much log as the state is large.
 func (n *Node) holdLimit(present bool) int64 {
 	state := n.db.SizeBytes()
 	limit := min(holdFloor*n.o.SnapshotBytes+state/replayCost, maxHeldBytes)

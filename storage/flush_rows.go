@@ -19,8 +19,8 @@ func (f *flusher) useTiers() (done func()) {
 	return func() { f.db.accumulators.Put(f.acc) }
 }
 
-// writeTiers writes the rows of all tiers: first the head's deltas into the rows
-// that the file has now, then what is to be rolled up, then what is to go.
+// writeTiers writes the rows of all tiers: it merges the head's deltas into the stored
+// rows, rolls up due buckets, and drops expired rows.
 func (f *flusher) writeTiers() error {
 	defer f.useTiers()()
 	if err := f.beginTotals(); err != nil {

@@ -11,8 +11,8 @@ import (
 )
 
 // The listings in this file answer with a few strings about many metrics, so they must not
-// read the counters of each. The catalogue in memory only grows: it knows everything that
-// a view has, and also what was deleted, has expired or came later. So it proposes
+// read the counters of each. The catalogue in memory only grows: it has every metric of
+// a view, and also deleted, expired and later ones. So it proposes
 // candidates, and each string is listed once the counters in the view confirm one metric
 // that has it, its witness. The newest metrics are tried first.
 

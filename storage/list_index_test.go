@@ -18,7 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// bruteLists is what the listings must return, computed from the counters of all metrics.
+// bruteLists holds the expected listings, computed from the counters of all metrics.
 type bruteLists struct {
 	Names              map[string][]string
 	Labels, Values, ID []string

@@ -242,8 +242,8 @@ type storedMark struct {
 	checksum uint32
 }
 
-// tryMarks takes what the heads hold, with the checksums of the others, and looks these up
-// in the file. A flush may come between: the checksums tell.
+// tryMarks takes the marks in the heads and the checksums of the others, and looks those up
+// in the file. The checksums reveal a flush in between.
 func (db *DB) tryMarks(keys []MarkKey) ([]Mark, error) {
 	list, stored := make([]Mark, len(keys)), make([]storedMark, 0, len(keys))
 	db.mu.RLock()

@@ -13,7 +13,7 @@ import (
 // selection is a selector, resolved against the catalogue of a view.
 //
 // The catalogue goes on changing while the view is read, but only grows: metrics are
-// appended, and extents and node sets are extended. So what is selected later includes
+// appended, and extents and node sets are extended. So a later selection includes
 // every metric with values in the view.
 type selection struct {
 	sel     window.Selector

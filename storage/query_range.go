@@ -22,7 +22,7 @@ const (
 // since those that are widened to the same buckets are one point.
 const maxWindows = 10 * window.MaxPoints
 
-// collector is told what the rows that were read belong to.
+// collector assigns the rows that were read to results and slices.
 type collector struct {
 	// done says that the rows since the last call are all of a result, which has so many
 	// nodes. Its span is search.at.

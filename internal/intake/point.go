@@ -22,14 +22,14 @@ type Point struct {
 	stream.Point
 }
 
-// StreamKey returns the key of a stream from what identifies it in the other system. It begins
-// with process, the Hash of what identifies the process: one that exports changes the
-// checkpoints of all its streams, and keys side by side lie in few pages of a member's file.
+// StreamKey returns the key of a stream from its identity in the other system. It begins
+// with process, the Hash of the process's identity: an export changes the checkpoints of
+// all streams of a process, and adjacent keys lie in few pages of a member's file.
 func StreamKey(process uint64, stream []byte) [16]byte {
 	return StreamKeyOfSum(process, sha256.Sum256(stream))
 }
 
-// StreamKeyOfSum is StreamKey for the SHA-256 of what identifies the stream.
+// StreamKeyOfSum is StreamKey for the SHA-256 of the stream's identity.
 func StreamKeyOfSum(process uint64, sum [sha256.Size]byte) [16]byte {
 	binary.BigEndian.PutUint32(sum[:], uint32(process>>32)) // the rest tells streams apart
 	return [16]byte(sum[:16])

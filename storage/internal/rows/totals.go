@@ -55,7 +55,7 @@ func (g *Grouping) Append(b []byte) []byte {
 	return binary.AppendUvarint(binary.AppendVarint(b, g.Unbuilt.From), uint64(g.Unbuilt.Seconds()))
 }
 
-// ParseGrouping reads what Append writes.
+// ParseGrouping is the inverse of Grouping.Append.
 func ParseGrouping(b []byte) (Grouping, error) {
 	r := binread.Reader{Rest: b}
 	g := Grouping{Name: string(r.Bytes("name", window.MaxMetricBytes)), Label: string(r.Bytes("label", window.MaxMetricBytes))}
@@ -89,7 +89,7 @@ func (t *TotalRow) Append(b []byte) []byte {
 	return appendChains(b, t.Chains)
 }
 
-// ParseTotalRow reads what Append writes.
+// ParseTotalRow is the inverse of TotalRow.Append.
 func ParseTotalRow(b []byte) (TotalRow, error) {
 	r := binread.Reader{Rest: b}
 	t := TotalRow{Grouping: uint32(r.Number("grouping", math.MaxUint32)), Value: string(r.Bytes("value", window.MaxMetricBytes))}
