@@ -63,21 +63,26 @@ func (a *Accumulator) Count() uint64 {
 // is the one preferred and the sum one that the bins allow, as UnmarshalBinary
 // does. The accumulator is unchanged on error, and keeps no reference to b.
 func (a *Accumulator) MergeBinary(b []byte) error {
-	if isLayered(b) {
-		_, err := a.mergeLayered(b, false)
+	body, err := unseal(b)
+	if err != nil {
 		return err
 	}
-	err := a.mergeBinary(b)
+	return a.mergeBody(b[0], body)
+}
+
+// mergeBody is MergeBinary for the body of an encoding of version v.
+func (a *Accumulator) mergeBody(v byte, body []byte) error {
+	if v == layeredVersion {
+		_, err := a.mergeLayered(body, false)
+		return err
+	}
+	err := a.mergeFlat(body)
 	a.in.release()
 	return err
 }
 
-func (a *Accumulator) mergeBinary(b []byte) error {
+func (a *Accumulator) mergeFlat(body []byte) error {
 	in := &a.in
-	body, err := unseal(b, MaxEncodedSize)
-	if err != nil {
-		return err
-	}
 	if err := in.read(body, &a.tmp, true); err != nil {
 		return err
 	}
@@ -101,7 +106,11 @@ func (a *Accumulator) add(in *decoded) {
 // that it accepts: whoever does both reads it once.
 func (a *Accumulator) Check(b []byte) (Header, error) {
 	if isLayered(b) {
-		return a.mergeLayered(b, true)
+		body, err := unseal(b)
+		if err != nil {
+			return Header{}, err
+		}
+		return a.mergeLayered(body, true)
 	}
 	if err := a.in.unsealAndCheck(b, &a.tmp); err != nil {
 		return Header{}, err
@@ -177,19 +186,23 @@ func (a *Accumulator) CopyTo(s *Sketch) {
 // nil.
 func (a *Accumulator) AppendBinary(b []byte) ([]byte, error) {
 	if a.layered() {
-		return a.whole().appendLayered(b, &a.tmp[0]), nil
+		return seal(a.whole().appendLayered(append(b, layeredVersion), &a.tmp[0]), len(b)), nil
 	}
-	s, start := a.head, len(b)
+	return seal(a.appendBody(append(b, version)), len(b)), nil
+}
+
+// appendBody appends the base in version 1, without version and checksum.
+func (a *Accumulator) appendBody(b []byte) []byte {
+	s := a.head
 	for i, c := range a.sides {
 		a.tmp[i].bins = c.appendTo(slices.Grow(a.tmp[i].bins[:0], len(c.used())))
 	}
 	s.negative, s.positive = a.tmp[negativeSide].bins, a.tmp[positiveSide].bins
 	s.fit()
 	negatives := total(s.negative)
-	b = s.appendHeader(append(b, version), negatives)
+	b = s.appendHeader(b, negatives)
 	b = s.appendPart(b, true, s.negative, negatives, &a.tmp[negativeSide])
-	b = s.appendPart(b, false, s.positive, s.count-s.zeros-negatives, &a.tmp[positiveSide])
-	return seal(b, start), nil
+	return s.appendPart(b, false, s.positive, s.count-s.zeros-negatives, &a.tmp[positiveSide])
 }
 
 // reserve makes room for the bins from first to last.

@@ -96,10 +96,10 @@ func (a *Accumulator) alignLayers() {
 	}
 }
 
-// mergeLayered merges a layered encoding. All parts are read before any is added, each
+// mergeLayered merges a layered body. All parts are read before any is added, each
 // into the buffers of the accumulator that will count it. If strict is set, it accepts
 // only what Check accepts, and leaves out a sketch of another precision without an error.
-func (a *Accumulator) mergeLayered(b []byte, strict bool) (Header, error) {
+func (a *Accumulator) mergeLayered(body []byte, strict bool) (Header, error) {
 	e := a.changeExtra()
 	target := func(part section) *Accumulator {
 		if part.base {
@@ -113,7 +113,7 @@ func (a *Accumulator) mergeLayered(b []byte, strict bool) (Header, error) {
 		}
 		e.in.release()
 	}()
-	h, err := e.in.readLayered(b, func(part section) (*Sketch, error) {
+	h, err := e.in.readLayered(body, func(part section) (*Sketch, error) {
 		t := target(part)
 		if strict {
 			return &t.in.head, t.in.readAndCheck(part.body, &t.tmp)

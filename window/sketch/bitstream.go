@@ -167,3 +167,9 @@ func (r *bitReader) rest() ([]byte, bool) {
 	padding := r.acc & (1<<(r.n%8) - 1)
 	return r.b[r.pos-int(whole):], !r.bad && padding == 0
 }
+
+// takePadded reads n ≤ 64 bits, of which those past the end are zero.
+func (r *bitReader) takePadded(n uint) uint64 {
+	left := r.n + 8*uint(len(r.b)-r.pos)
+	return r.takeLong(min(n, left))
+}

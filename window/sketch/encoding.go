@@ -12,6 +12,9 @@ type buffers struct {
 	decoded
 	tmp      [2]scratch
 	sections sections
+
+	bins     []bin // of a sketch that is being packed
+	expanded extra // of a packed sketch that is being expanded
 }
 
 var pool = sync.Pool{New: func() any { return new(buffers) }}
@@ -22,7 +25,7 @@ func (s *Sketch) AppendBinary(b []byte) ([]byte, error) {
 	buf := pool.Get().(*buffers)
 	defer pool.Put(buf)
 	if s.extra != nil {
-		return s.appendLayered(b, &buf.tmp[0]), nil
+		return seal(s.appendLayered(append(b, layeredVersion), &buf.tmp[0]), len(b)), nil
 	}
 	return seal(s.appendBody(append(b, version), &buf.tmp[0]), len(b)), nil
 }
@@ -40,13 +43,21 @@ func seal(b []byte, start int) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[start:], castagnoli))
 }
 
+// maxSize returns the greatest size of an encoding of a version.
+func maxSize(v byte) int {
+	if v == layeredVersion {
+		return maxLayeredSize
+	}
+	return MaxEncodedSize
+}
+
 // unseal verifies length, version and checksum. It returns the bytes between the last two.
-func unseal(b []byte, maxSize int) ([]byte, error) {
+func unseal(b []byte) ([]byte, error) {
 	switch {
-	case len(b) > maxSize:
-		return nil, corrupt("too long")
-	case len(b) < 3+checksumSize:
+	case len(b) < minBodySize+1+checksumSize:
 		return nil, corrupt("too short")
+	case len(b) > maxSize(b[0]):
+		return nil, corrupt("too long")
 	case b[0] != version && b[0] != layeredVersion:
 		return nil, fmt.Errorf("%w: unknown version %d", ErrCorrupt, b[0])
 	}
@@ -118,7 +129,7 @@ func (d *decoded) release() {
 
 // unsealAndCheck is readAndCheck for a whole encoding of version 1.
 func (d *decoded) unsealAndCheck(b []byte, tmp *[2]scratch) error {
-	body, err := unseal(b, MaxEncodedSize)
+	body, err := unseal(b)
 	if err != nil {
 		return err
 	}

@@ -48,6 +48,7 @@ const (
 	kindEqual    = 1 << 2
 
 	checksumSize = 4
+	minBodySize  = 2 // the body is all between the version and the checksum
 
 	// maxTotal is the most values that any sketch may say it holds: the bound
 	// that keeps sums within 128 bits and counts from overflowing.
@@ -70,12 +71,17 @@ type Header struct {
 // ReadHeader checks version, checksum and header of an encoded sketch, and
 // returns the header. It does not look at the bins.
 func ReadHeader(b []byte) (Header, error) {
-	if isLayered(b) {
-		return readLayeredHeader(b)
-	}
-	body, err := unseal(b, MaxEncodedSize)
+	body, err := unseal(b)
 	if err != nil {
 		return Header{}, err
+	}
+	return readBodyHeader(b[0], body)
+}
+
+// readBodyHeader is ReadHeader for the body of an encoding of version v.
+func readBodyHeader(v byte, body []byte) (Header, error) {
+	if v == layeredVersion {
+		return readLayeredHeader(body)
 	}
 	var s Sketch
 	if _, _, err := s.readHeader(body); err != nil {

@@ -59,13 +59,14 @@ const (
 
 func isLayered(b []byte) bool { return len(b) > 0 && b[0] == layeredVersion }
 
+// appendLayered appends version 2 without version and checksum.
 func (s *Sketch) appendLayered(b []byte, tmp *scratch) []byte {
-	e, start := s.extra, len(b)
+	e := s.extra
 	flags := s.coarseness | byte(len(e.layers))<<flagLayersShift
 	if e.ranges.count > 0 {
 		flags |= flagRanges
 	}
-	b = e.sum.appendTo(append(b, layeredVersion, flags))
+	b = e.sum.appendTo(append(b, flags))
 	if s.count == 0 {
 		b = append(b, 0)
 	}
@@ -76,7 +77,7 @@ func (s *Sketch) appendLayered(b []byte, tmp *scratch) []byte {
 	if e.ranges.count > 0 {
 		b = e.ranges.appendTo(b)
 	}
-	return seal(b, start)
+	return b
 }
 
 func (l *ledger) appendTo(b []byte) []byte {
@@ -285,12 +286,8 @@ type section struct {
 	ceiling uint8
 }
 
-// split verifies the checksum, decodes the sum and the ranges, and finds the parts.
-func (x *sections) split(b []byte) error {
-	body, err := unseal(b, maxLayeredSize)
-	if err != nil {
-		return err
-	}
+// split decodes the sum and the ranges of a layered body, and finds the parts.
+func (x *sections) split(body []byte) (err error) {
 	r := reader{b: body}
 	flags := r.byte()
 	x.coarseness, x.sum, x.parts = flags&flagCoarseness, ledger{}, x.parts[:0]
@@ -348,10 +345,10 @@ func (x *sections) release() {
 	x.encoded = nil
 }
 
-// readLayered reads a layered encoding and returns its header. It calls read to decode
+// readLayered reads a layered body and returns its header. It calls read to decode
 // each part, which returns the part's header.
-func (x *sections) readLayered(b []byte, read func(section) (*Sketch, error)) (Header, error) {
-	if err := x.split(b); err != nil {
+func (x *sections) readLayered(body []byte, read func(section) (*Sketch, error)) (Header, error) {
+	if err := x.split(body); err != nil {
 		return Header{}, err
 	}
 	t := totals{head: Sketch{coarseness: x.coarseness}}
@@ -374,8 +371,12 @@ func (x *sections) readLayered(b []byte, read func(section) (*Sketch, error)) (H
 // checkLayered is Check for a layered encoding. It calls visit for each part while that is
 // in buf.decoded.
 func (buf *buffers) checkLayered(b []byte, visit func(section)) (Header, error) {
+	body, err := unseal(b)
+	if err != nil {
+		return Header{}, err
+	}
 	defer buf.sections.release()
-	h, err := buf.sections.readLayered(b, func(part section) (*Sketch, error) {
+	h, err := buf.sections.readLayered(body, func(part section) (*Sketch, error) {
 		err := buf.readAndCheck(part.body, &buf.tmp)
 		if err == nil {
 			visit(part)
@@ -413,11 +414,11 @@ func (s *Sketch) unmarshalLayered(b []byte, buf *buffers) error {
 	return nil
 }
 
-func readLayeredHeader(b []byte) (Header, error) {
+func readLayeredHeader(body []byte) (Header, error) {
 	buf := pool.Get().(*buffers)
 	defer pool.Put(buf)
 	defer buf.sections.release()
-	return buf.sections.readLayered(b, func(part section) (*Sketch, error) {
+	return buf.sections.readLayered(body, func(part section) (*Sketch, error) {
 		buf.head = Sketch{}
 		_, _, err := buf.head.readHeader(part.body)
 		return &buf.head, err

@@ -72,6 +72,15 @@ func (l *ledger) addAt(high, low uint64, shift int, negative bool) {
 	}
 }
 
+// bitsAt returns the 128 bits from a position on, and whether all others are zero.
+func (l *ledger) bitsAt(shift int) (high, low uint64, only bool) {
+	at, by := shift/64, uint(shift%64)
+	high, low = l[at+1]>>by|l[at+2]<<(64-by), l[at]>>by|l[at+1]<<(64-by)
+	var same ledger
+	same.addAt(high, low, shift, false)
+	return high, low, same == *l
+}
+
 // plus adds another sum.
 func (l *ledger) plus(o *ledger) {
 	carry := uint64(0)
