@@ -25,6 +25,8 @@ type Alarm struct {
 //   - damaged_records: one found records that are not what was written;
 //   - acknowledged_missing: producers were acknowledged batches that are not there;
 //   - old_member: a member cannot read what the others would write;
+//   - needs_upgrade: a member needs a snapshot that it is too old to read, and stores
+//     nothing until it is upgraded;
 //   - no_leader: no leader is known;
 //   - removed: this member is none any more;
 //   - unreachable: a voter does not answer;
@@ -39,7 +41,7 @@ type Alarm struct {
 func AlarmNames() []string {
 	return []string{
 		"disk_full", "disk_stalled", "clock_skew", "clock_held", alarmDiffer, alarmDamaged, alarmMissing, "old_member", "no_leader", "removed",
-		"unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry",
+		"unreachable", "wrong_directory", "round_trip", "behind", "certificate", "limit", "expiry", alarmNeedsUpgrade,
 	}
 }
 

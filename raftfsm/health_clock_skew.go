@@ -83,6 +83,9 @@ func (n *Node) guardClock() {
 		return
 	}
 	id, _ := splitServerID(raft.ServerID(closest))
+	if n.needsUpgrade(raft.ServerID(closest)) {
+		id = "" // it cannot lead, so try any other
+	}
 	n.handOver(id)
 }
 

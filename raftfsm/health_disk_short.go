@@ -41,7 +41,7 @@ func (n *Node) guardDisks(servers []raft.Server) {
 			needs += n.db.SizeBytes() // for a snapshot, which lies beside its state until it is whole
 		}
 		switch {
-		case !answers:
+		case !answers, n.needsUpgrade(s.ID):
 		case h.FreeDiskBytes < 0 || h.FreeDiskBytes >= needs:
 			room++
 		default:

@@ -48,7 +48,7 @@ func (n *Node) guardPace(servers []raft.Server) {
 		}
 		voters++
 		h, answers := n.members.get(s.ID)
-		if !answers || h.DiskStalled || n.members.isAside(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/muchFaster {
+		if !answers || h.DiskStalled || n.members.isAside(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/muchFaster {
 			continue
 		}
 		faster++

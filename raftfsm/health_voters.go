@@ -70,6 +70,8 @@ func (n *Node) checkVoters(s *Status) (alarms []Alarm, tolerated int) {
 		}
 		voter := server.Suffrage == raft.Voter
 		switch {
+		case answers && n.needsUpgrade(server.ID):
+			raise(alarmNeedsUpgrade, fmt.Sprintf("needs a snapshot, which its version %q cannot read: upgrade this member first; until then it stores no new values", h.Version))
 		case answers && h.DiskStalled:
 			raise("disk_stalled", "waits for its disk: an append to its log hangs")
 		case answers && n.members.shortOf(server.ID) != "":

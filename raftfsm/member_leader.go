@@ -134,7 +134,7 @@ func (n *Node) leadRound() (catchingUp bool) {
 	for _, s := range servers {
 		h, ok := n.members.get(s.ID)
 		switch {
-		case s.Suffrage != raft.Nonvoter:
+		case s.Suffrage != raft.Nonvoter, n.needsUpgrade(s.ID):
 		case ok && h.AppliedIndex+catchUpLag >= commit && h.AppliedIndex > 0:
 			n.tryChange("vote", func() raft.Future { return n.raft.AddVoter(s.ID, s.Address, 0, peerTimeout) })
 			catchingUp = true

@@ -223,7 +223,7 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 			continue
 		}
 		voters++
-		if _, ok := answered[s.ID]; ok || s.ID == n.server {
+		if _, ok := answered[s.ID]; ok && !n.needsUpgrade(s.ID) || s.ID == n.server {
 			reachable++
 		}
 	}
@@ -231,7 +231,7 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 	case target == "":
 		return n.wasRemoved(ctx, id)
 	case reachable < voters/2+1 || voters == 0:
-		return fmt.Errorf("%w: %d of the %d remaining voters answer", ErrQuorum, reachable, voters)
+		return fmt.Errorf("%w: %d of the %d remaining voters answer and can store entries", ErrQuorum, reachable, voters)
 	}
 	unlock, err := n.lockAdmission(ctx) // a concurrent change of address would add it again
 	if err != nil {
@@ -353,15 +353,18 @@ func (n *Node) transferTargets(id string) ([]raft.Server, error) {
 		if i < 0 {
 			return nil, fmt.Errorf("%w: %q, or it has no vote", ErrUnknownMember, id)
 		}
+		if n.needsUpgrade(servers[i].ID) {
+			return nil, fmt.Errorf("%w: %q needs a snapshot that it is too old to read: upgrade it first", ErrQuorum, id)
+		}
 		return servers[i : i+1], nil
 	}
 	answered := n.askMembers(servers)
 	targets := slices.DeleteFunc(servers, func(s raft.Server) bool {
 		_, ok := answered[s.ID]
-		return !ok || s.Suffrage != raft.Voter || n.members.isAside(s.ID)
+		return !ok || s.Suffrage != raft.Voter || n.members.isAside(s.ID) || n.needsUpgrade(s.ID)
 	})
 	if len(targets) == 0 {
-		return nil, fmt.Errorf("%w: no other voter answers and has room on its disk", ErrQuorum)
+		return nil, fmt.Errorf("%w: no other voter answers and can store entries", ErrQuorum)
 	}
 	slices.SortStableFunc(targets, func(a, b raft.Server) int {
 		return cmp.Compare(answered[b.ID].AppliedIndex, answered[a.ID].AppliedIndex)

@@ -104,6 +104,7 @@ type membership struct {
 	admission   chan struct{}                 // see lockAdmission
 	addresses   addressBook
 	differences differences
+	withheld    withheldSnapshots
 
 	suspects atomic.Pointer[string] // address of a leader whose log may have diverged from ours
 	invited  atomic.Pointer[string] // address of a leader that was asked to add this server

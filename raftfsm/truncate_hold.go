@@ -170,8 +170,10 @@ func (n *Node) pollProgress() {
 				p.applied = h.AppliedIndex
 			}
 			short := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk || n.members.isAside(s.ID)
+			// No snapshot is on its way to a member that cannot read one.
+			stuck := p.applied+1 < n.logs.firstMeasured() && !n.readsSnapshots(h.Formats)
 			switch {
-			case answered && !short:
+			case answered && !short && !stuck:
 				p.absentSince = time.Time{}
 			case p.absentSince.IsZero():
 				p.absentSince = time.Now()

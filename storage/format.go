@@ -34,7 +34,11 @@ const (
 	// ClusterFormat4 allows totals in the file, and so in snapshots. It adds no log entries.
 	ClusterFormat4 ClusterFormat = 4
 
-	latestClusterFormat = ClusterFormat4
+	// ClusterFormat5 guarantees that all members read state files, and so snapshots, of the
+	// packed layout. It adds no log entries.
+	ClusterFormat5 ClusterFormat = 5
+
+	latestClusterFormat = ClusterFormat5
 )
 
 // LatestClusterFormat returns the highest format that this build supports.

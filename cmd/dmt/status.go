@@ -43,6 +43,8 @@ Alarms, and what they are about:
   acknowledged_missing
                    batches that were acknowledged are not there
   old_member       a member cannot read what the others would write
+  needs_upgrade    a member needs a snapshot that it is too old to read: it stores
+                   nothing until it is upgraded
   removed          this member was removed from the cluster, and stops
   limit            the cluster remembers nearly as many producers, metrics, nodes or
                    series as it may: new ones are refused at the limit`,
