@@ -9,10 +9,10 @@ import (
 // recentNodes counts the distinct nodes of a sliding window, without a set for each slice.
 // It files each node under the last slice that had it, 64 nodes at a time.
 type recentNodes struct {
-	words   [][]lastSeen // as in rows.NodeSet; the entries of a word share no node
-	bySlice []int        // nodes that each slice was the last to have
-	first   int          // oldest slice of the window
-	count   int          // sum of bySlice from first on
+	pages   []*[64][]lastSeen // by word, as in rows.NodeSet; the entries of a word share no node
+	bySlice []int             // nodes that each slice was the last to have
+	first   int               // oldest slice of the window
+	count   int               // sum of bySlice from first on
 }
 
 // lastSeen is the nodes of a word that one slice was the last to have.
@@ -26,13 +26,10 @@ func (r *recentNodes) add(set *rows.NodeSet) {
 	slice := len(r.bySlice)
 	r.bySlice = append(r.bySlice, set.Count)
 	r.count += set.Count
-	r.words = append(r.words, make([][]lastSeen, max(0, len(set.Words)-len(r.words)))...)
-	for i, word := range set.Words {
-		if word == 0 {
-			continue
-		}
-		kept := r.words[i][:0]
-		for _, e := range r.words[i] {
+	for i, word := range set.Words() {
+		entries := r.entries(i)
+		kept := (*entries)[:0]
+		for _, e := range *entries {
 			if e.slice < r.first {
 				continue
 			}
@@ -43,8 +40,19 @@ func (r *recentNodes) add(set *rows.NodeSet) {
 				kept = append(kept, e)
 			}
 		}
-		r.words[i] = append(kept, lastSeen{slice, word})
+		*entries = append(kept, lastSeen{slice, word})
 	}
+}
+
+// entries returns the list of a word.
+func (r *recentNodes) entries(word uint32) *[]lastSeen {
+	if more := int(word/64) + 1 - len(r.pages); more > 0 {
+		r.pages = append(r.pages, make([]*[64][]lastSeen, more)...)
+	}
+	if r.pages[word/64] == nil {
+		r.pages[word/64] = new([64][]lastSeen)
+	}
+	return &r.pages[word/64][word%64]
 }
 
 // inLast returns the number of nodes in the last n slices, and forgets the earlier ones.

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"math"
 	"math/bits"
 
@@ -139,39 +140,116 @@ func CheckNodeSet(b []byte, limit uint32) ([]uint32, error) {
 	return set, nil
 }
 
-// NodeSet is a set that grows: a bit per number. The zero value is empty.
+// NodeSet is a set of node numbers in memory. The zero value is empty.
+//
+// It is a bitmap in pages, which are allocated on first use. Node numbers are never reused,
+// so the live ones are a small part of all. The cost of a set depends on the words that it
+// uses, and hardly on how large its numbers are.
 type NodeSet struct {
-	Words []uint64 // bit n%64 of word n/64 stands for n
-	Count int      // numbers in the set
+	pages []*nodePage // by number / pageNodes; nil if never used
+	Count int         // numbers in the set
 }
+
+// nodePage is the bitmap of pageNodes numbers.
+type nodePage struct {
+	used  uint64     // bit i: words[i] is not 0
+	words [64]uint64 // bit n%64 of word n/64%64 stands for n
+}
+
+const pageNodes = 64 * 64
 
 // Reset empties the set and keeps its memory.
 func (s *NodeSet) Reset() {
-	clear(s.Words)
+	for _, p := range s.pages {
+		if p != nil && p.used != 0 {
+			*p = nodePage{}
+		}
+	}
 	s.Count = 0
 }
 
-func (s *NodeSet) grow(limit uint32) {
-	if n := int(limit)/64 + 2; n > len(s.Words) {
-		s.Words = append(s.Words, make([]uint64, n-len(s.Words))...)
+// Word returns the numbers from 64*i to 64*i+63, a bit each.
+func (s *NodeSet) Word(i uint32) uint64 {
+	if int(i/64) >= len(s.pages) || s.pages[i/64] == nil {
+		return 0
 	}
+	return s.pages[i/64].words[i%64]
+}
+
+// Words yields each Word that is not 0 with its index, ascending.
+func (s *NodeSet) Words() iter.Seq2[uint32, uint64] {
+	return func(yield func(uint32, uint64) bool) {
+		for n, p := range s.pages {
+			if p == nil {
+				continue
+			}
+			for i := range Slots(p.used) {
+				if !yield(uint32(n*64+i), p.words[i]) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// addWord adds the numbers of x to Word(i).
+func (s *NodeSet) addWord(i uint32, x uint64) {
+	if x == 0 {
+		return
+	}
+	if more := int(i/64) + 1 - len(s.pages); more > 0 {
+		s.pages = append(s.pages, make([]*nodePage, more)...)
+	}
+	p := s.pages[i/64]
+	if p == nil {
+		p = new(nodePage)
+		s.pages[i/64] = p
+	}
+	s.Count += bits.OnesCount64(x &^ p.words[i%64])
+	p.words[i%64] |= x
+	p.used |= 1 << (i % 64)
 }
 
 // Add adds a number, and reports whether it is new.
 func (s *NodeSet) Add(n uint32) bool {
-	s.grow(n)
-	w, bit := &s.Words[n/64], uint64(1)<<(n%64)
-	if *w&bit != 0 {
+	if s.Has(n) {
 		return false
 	}
-	*w |= bit
-	s.Count++
+	s.addWord(n/64, 1<<(n%64))
 	return true
 }
 
+// Remove removes a number, if the set has it.
+func (s *NodeSet) Remove(n uint32) {
+	if !s.Has(n) {
+		return
+	}
+	p, i := s.pages[n/pageNodes], n/64%64
+	if p.words[i] &^= 1 << (n % 64); p.words[i] == 0 {
+		p.used &^= 1 << i
+	}
+	s.Count--
+}
+
 // Has reports whether a number is in the set.
-func (s *NodeSet) Has(n uint32) bool {
-	return int(n/64) < len(s.Words) && s.Words[n/64]>>(n%64)&1 == 1
+func (s *NodeSet) Has(n uint32) bool { return s.Word(n/64)>>(n%64)&1 == 1 }
+
+// Floor returns the greatest number of the set that is at most n, or -1 if there is none.
+func (s *NodeSet) Floor(n int64) int64 {
+	for n = min(n, int64(len(s.pages))*pageNodes-1); n >= 0; n = n&^(pageNodes-1) - 1 {
+		p, i := s.pages[n/pageNodes], uint64(n)/64%64
+		if p == nil {
+			continue
+		}
+		if x := p.words[i] << (63 - n&63); x != 0 {
+			return n - int64(bits.LeadingZeros64(x))
+		}
+		if below := p.used & (1<<i - 1); below != 0 {
+			j := bits.Len64(below) - 1
+			return n&^(pageNodes-1) + int64(j*64+bits.Len64(p.words[j])-1)
+		}
+	}
+	return -1
 }
 
 // Union adds an encoded set whose numbers are below limit.
@@ -199,8 +277,8 @@ func (s *NodeSet) unionBitmap(b []byte, limit uint32) error {
 	if len(body) == 0 || least+uint64(len(body)*8-bits.LeadingZeros8(body[len(body)-1])) > uint64(limit) {
 		return fmt.Errorf("%w: bitmap out of range", ErrNodeSet)
 	}
-	s.grow(limit)
-	at, shift := int(least/64), least%64
+	at, shift := uint32(least/64), least%64
+	var carry uint64
 	for len(body) > 0 {
 		var x uint64
 		if len(body) >= 8 {
@@ -211,25 +289,18 @@ func (s *NodeSet) unionBitmap(b []byte, limit uint32) error {
 			}
 			body = nil
 		}
-		s.or(at, x<<shift)
-		if high := x >> 1 >> (63 - shift); high != 0 {
-			s.or(at+1, high)
-		}
-		at++
+		s.addWord(at, x<<shift|carry)
+		at, carry = at+1, x>>(64-shift)
 	}
+	s.addWord(at, carry)
 	return nil
-}
-
-func (s *NodeSet) or(at int, x uint64) {
-	s.Count += bits.OnesCount64(x &^ s.Words[at])
-	s.Words[at] |= x
 }
 
 // AppendTo appends the numbers, ascending.
 func (s *NodeSet) AppendTo(dst []uint32) []uint32 {
-	for i, w := range s.Words {
+	for i, w := range s.Words() {
 		for ; w != 0; w &= w - 1 {
-			dst = append(dst, uint32(i*64+bits.TrailingZeros64(w)))
+			dst = append(dst, i*64+uint32(bits.TrailingZeros64(w)))
 		}
 	}
 	return dst

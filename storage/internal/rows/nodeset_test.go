@@ -1,6 +1,7 @@
 package rows
 
 import (
+	"maps"
 	"math"
 	"slices"
 	"testing"
@@ -53,6 +54,54 @@ func TestNodeSet_IsCanonicalUnderUnion(t *testing.T) {
 		}
 		checkRoundTrip(t, want)
 	})
+}
+
+func TestNodeSet_AgreesWithMap(t *testing.T) {
+	number := rapid.Custom(func(t *rapid.T) uint32 { // near the ends of words and pages
+		return rapid.Uint32Range(0, 3).Draw(t, "page")*pageNodes + rapid.SampledFrom([]uint32{0, 60, 700, pageNodes - 4}).Draw(t, "at") + rapid.Uint32Range(0, 8).Draw(t, "offset")
+	})
+	rapid.Check(t, func(t *rapid.T) {
+		var set NodeSet
+		want := make(map[uint32]bool)
+		for _, op := range rapid.SliceOfN(rapid.IntRange(0, 30), 0, 200).Draw(t, "ops") {
+			switch n := number.Draw(t, "n"); {
+			case op == 30:
+				set.Reset()
+				clear(want)
+			case op > 20:
+				set.Remove(n)
+				delete(want, n)
+			default:
+				if got := set.Add(n); got == want[n] {
+					t.Fatalf("Add(%d) = %v, want %v", n, got, !got)
+				}
+				want[n] = true
+			}
+			sorted := slices.Sorted(maps.Keys(want))
+			if got := set.AppendTo(nil); !slices.Equal(got, sorted) || set.Count != len(want) {
+				t.Fatalf("set = %v (%d), want %v", got, set.Count, sorted)
+			}
+			n, floor := number.Draw(t, "probe"), int64(-1)
+			if i, _ := slices.BinarySearch(sorted, n+1); i > 0 {
+				floor = int64(sorted[i-1])
+			}
+			if got := set.Floor(int64(n)); got != floor || set.Has(n) != want[n] {
+				t.Fatalf("Floor(%d) = %d and Has = %v in %v", n, got, set.Has(n), sorted)
+			}
+		}
+	})
+}
+
+// A few live nodes cost little, however many were numbered before them.
+func TestNodeSet_AllocatesOnlyUsedPages(t *testing.T) {
+	var set NodeSet
+	if err := set.Union(AppendNodeSet(nil, []uint32{1_000_000, 1_000_001, 1_000_002, 1_000_003}), 2_000_000); err != nil {
+		t.Fatal(err)
+	}
+	set.Add(0)
+	if pages := len(slices.DeleteFunc(set.pages, func(p *nodePage) bool { return p == nil })); pages != 2 {
+		t.Errorf("%d pages, want 2", pages)
+	}
 }
 
 func checkRoundTrip(t *rapid.T, set []uint32) {
