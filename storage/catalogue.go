@@ -58,8 +58,12 @@ type metric struct {
 	// seen are the nodes that it ever had a value of. With unseenNodes, a view may have
 	// others too: rows were moved into the metric, or a delete has reset the set. DB.mu
 	// guards both.
-	seen        nodeSet64
+	seen        runSet
 	unseenNodes bool
+
+	// otherGroups are the node groups in which it may have a liveness row although seen has
+	// none of their nodes: see addLivenessGroups. DB.mu guards it.
+	otherGroups runSet
 
 	// activity is its part of catalogue.active. DB.mu guards it.
 	activity metricActivity
@@ -125,63 +129,34 @@ func (c *catalogue) touch(metric string, index uint64) {
 	}
 }
 
-// nodeSet64 says which nodes a metric has values of: a word for every 64 numbers
-// that it has one of. Nodes that are numbered together, which is the usual case,
-// take a bit each, single ones 20 bytes.
-type nodeSet64 map[uint32]uint64
-
-func (s nodeSet64) has(node uint32) bool { return s[node/64]&(1<<(node%64)) != 0 }
-
-// add adds a node and reports whether it was not there.
-func (s nodeSet64) add(node uint32) bool {
-	word := s[node/64]
-	bit := uint64(1) << (node % 64)
-	if word&bit != 0 {
-		return false
-	}
-	s[node/64] = word | bit
-	return true
-}
-
-// newNodeSet64 returns the set of some nodes. It is not nil.
-func newNodeSet64(nodes []uint32) nodeSet64 {
-	s := make(nodeSet64)
+// newNodeSet returns the set of some nodes. It is not nil.
+func newNodeSet(nodes []uint32) *rows.NodeSet {
+	s := new(rows.NodeSet)
 	for _, n := range nodes {
-		s.add(n)
+		s.Add(n)
 	}
 	return s
 }
 
 // mayHaveAny is false only if no view has values of the metric for any of the nodes. DB.mu
 // is held.
-func (m *metric) mayHaveAny(nodes nodeSet64) bool {
+func (m *metric) mayHaveAny(nodes *rows.NodeSet) bool {
 	if m.unseenNodes {
 		return true
 	}
-	few, many := nodes, m.seen
-	if len(many) < len(few) {
-		few, many = many, few
-	}
-	for i, word := range few {
-		if many[i]&word != 0 {
-			return true
-		}
+	for range m.seen.common(nodes) {
+		return true
 	}
 	return false
 }
 
 // addSeries notes that a metric has values of a node.
 func (c *catalogue) addSeries(m *metric, node uint32) {
-	if m.seen == nil {
-		m.seen = make(nodeSet64)
-	}
-	if !m.seen.add(node) {
+	// The census finds a live series faster than seen does.
+	if s := m.activity.find(node); s != nil && s.hasValues || !m.seen.add(node) {
 		return
 	}
 	f := m.family
-	if f.nodes == nil {
-		f.nodes = make(nodeSet64)
-	}
 	if f.series++; f.nodes.add(node) {
 		f.nodeCount++
 	}
@@ -191,7 +166,12 @@ func (c *catalogue) addSeries(m *metric, node uint32) {
 // dropSeries notes that a metric has no values any more. Its number stays taken.
 func (c *catalogue) dropSeries(m *metric) {
 	if !m.shadow {
-		m.seen, m.unseenNodes = nil, true
+		var groups rows.NodeSet
+		m.addLivenessGroups(&groups)
+		for _, group := range groups.AppendTo(nil) { // an older view still has their rows
+			m.otherGroups.add(group)
+		}
+		m.seen, m.unseenNodes = runSet{}, true
 	}
 }
 
@@ -211,7 +191,7 @@ func (db *DB) Knows(metricName, nodeID string) (metric, node, series bool) {
 	defer db.mu.RUnlock()
 	n, node := db.names.nodeNumbers[nodeID]
 	for _, name := range []string{metricName, rows.ShadowMark + metricName} {
-		if m := db.names.metricNumbers[name]; m != nil && m.seen != nil {
+		if m := db.names.metricNumbers[name]; m != nil && !m.seen.empty() {
 			metric, series = true, series || node && m.seen.has(n)
 		}
 	}

@@ -39,7 +39,7 @@ type family struct {
 	grown     bool        // it is in catalogue.grown
 
 	// The series and nodes that the metrics ever had decide about totals by node.
-	nodes             nodeSet64
+	nodes             runSet
 	series, nodeCount int
 }
 

@@ -1,8 +1,6 @@
 package storage
 
 import (
-	"math/bits"
-
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -54,26 +52,4 @@ func (c *catalogue) extendNodes(set []byte, span window.Span) {
 	for n := range c.nodeExtents {
 		c.nodeExtents[n].extend(span.From, span.To-1)
 	}
-}
-
-// remove takes a node out of the set. A set without nodes has the length 0.
-func (s nodeSet64) remove(node uint32) {
-	if word := s[node/64] &^ (1 << (node % 64)); word != 0 {
-		s[node/64] = word
-	} else {
-		delete(s, node/64)
-	}
-}
-
-// appendCommon appends the nodes that are in both sets, in no order.
-func (s nodeSet64) appendCommon(nodes []uint32, other nodeSet64) []uint32 {
-	if len(other) < len(s) {
-		s, other = other, s
-	}
-	for i, word := range s {
-		for word &= other[i]; word != 0; word &= word - 1 {
-			nodes = append(nodes, i*64+uint32(bits.TrailingZeros64(word)))
-		}
-	}
-	return nodes
 }

@@ -120,7 +120,7 @@ type activeIndex struct {
 	base                   window.Width
 	series, metrics, nodes timeCounts
 	byName                 map[string]*timeCounts // metrics
-	byNode                 []activity             // by node number
+	byNode                 []*nodeActivity        // by node group; nil where no series is counted
 	evictedMinute          int64                  // log clock of the last pass
 
 	// backfill is the last minute of log clock in which a series was counted with data
@@ -134,13 +134,17 @@ type activity struct {
 	last   int64 // newest signal since series was 0
 }
 
+// nodeActivity is the activity of the nodes of a group.
+type nodeActivity struct {
+	series int // of all of them
+	nodes  [rows.GroupSize]activity
+}
+
 // metricActivity is the part of the index that belongs to one metric.
 type metricActivity struct {
 	activity
-	name *timeCounts // its entry in byName, while it has counted series
-	// groups has a key for every node group in which the metric may have a liveness row.
-	// The value is nil where no series is active.
-	groups map[uint32]*activeGroup
+	name   *timeCounts             // its entry in byName, while it has counted series
+	groups map[uint32]*activeGroup // by node group; none is empty
 }
 
 // activeGroup holds the active series of a metric among rows.GroupSize nodes.
@@ -168,20 +172,15 @@ func (a *metricActivity) find(node uint32) *activeSeries {
 	return &g.series[g.position(slot)]
 }
 
-// setGroup sets an entry of groups.
-func (a *metricActivity) setGroup(number uint32, g *activeGroup) {
-	if a.groups == nil {
-		a.groups = make(map[uint32]*activeGroup)
-	}
-	a.groups[number] = g
-}
-
 // insert adds the series of a node, which must not be active.
 func (a *metricActivity) insert(node uint32, span rows.LiveSpan) *activeSeries {
 	g, slot := a.groups[node/rows.GroupSize], node%rows.GroupSize
 	if g == nil {
+		if a.groups == nil {
+			a.groups = make(map[uint32]*activeGroup)
+		}
 		g = new(activeGroup)
-		a.setGroup(node/rows.GroupSize, g)
+		a.groups[node/rows.GroupSize] = g
 	}
 	at := g.position(slot)
 	g.present, g.series = g.present|1<<slot, slices.Insert(g.series, at, activeSeries{LiveSpan: span})
@@ -194,6 +193,7 @@ func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute
 	s := m.activity.find(node)
 	if s == nil {
 		s = m.activity.insert(node, span)
+		m.noteLivenessGroup(node / rows.GroupSize)
 	}
 	before, at := *s, span.Last
 	s.writtenMinute, s.hasValues = int32(minute), s.hasValues || m.seen.has(node)
@@ -226,7 +226,7 @@ func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute
 
 // restore adds the recently written series of a stored row.
 func (x *activeIndex) restore(m *metric, group uint32, row *rows.LivenessRow, now int64) {
-	m.activity.setGroup(group, nil)
+	m.noteLivenessGroup(group)
 	for slot := range rows.Slots(row.Present) {
 		if s := &row.Series[slot]; isRecent(s.WrittenMinute, now) {
 			x.observe(m, group*rows.GroupSize+uint32(slot), s.Spans[len(s.Spans)-1], s.WrittenMinute)
@@ -237,10 +237,15 @@ func (x *activeIndex) restore(m *metric, group uint32, row *rows.LivenessRow, no
 // count adds a series to the counts.
 func (x *activeIndex) count(m *metric, node uint32, last int64) {
 	x.series.add(last, 1)
-	if more := int(node) + 1 - len(x.byNode); more > 0 {
-		x.byNode = append(x.byNode, make([]activity, more)...)
+	group := node / rows.GroupSize
+	if more := int(group) + 1 - len(x.byNode); more > 0 {
+		x.byNode = append(x.byNode, make([]*nodeActivity, more)...)
 	}
-	if n := &x.byNode[node]; n.series == 0 {
+	if x.byNode[group] == nil {
+		x.byNode[group] = new(nodeActivity)
+	}
+	x.byNode[group].series++
+	if n := x.node(node); n.series == 0 {
 		n.last = last
 		x.nodes.add(last, 1)
 	}
@@ -253,9 +258,14 @@ func (x *activeIndex) count(m *metric, node uint32, last int64) {
 		a.name.add(last, 1)
 		x.metrics.add(last, 1)
 	}
-	x.byNode[node].series++
+	x.node(node).series++
 	m.activity.series++
 	x.raise(m, node, last)
+}
+
+// node returns the activity of a node whose group has a counted series.
+func (x *activeIndex) node(n uint32) *activity {
+	return &x.byNode[n/rows.GroupSize].nodes[n%rows.GroupSize]
 }
 
 func (x *activeIndex) setName(name string, counts *timeCounts) {
@@ -267,7 +277,7 @@ func (x *activeIndex) setName(name string, counts *timeCounts) {
 
 // raise advances the last signal of a counted metric and node.
 func (x *activeIndex) raise(m *metric, node uint32, last int64) {
-	if n := &x.byNode[node]; last > n.last {
+	if n := x.node(node); last > n.last {
 		x.nodes.move(n.last, last)
 		n.last = last
 	}
@@ -281,9 +291,13 @@ func (x *activeIndex) raise(m *metric, node uint32, last int64) {
 // uncount takes a series out of the counts.
 func (x *activeIndex) uncount(m *metric, node uint32, last int64) {
 	x.series.add(last, -1)
-	n, a := &x.byNode[node], &m.activity
+	n, a := x.node(node), &m.activity
 	if n.series--; n.series == 0 {
 		x.nodes.add(n.last, -1)
+	}
+	group := node / rows.GroupSize
+	if x.byNode[group].series--; x.byNode[group].series == 0 {
+		x.byNode[group] = nil
 	}
 	if a.series--; a.series > 0 {
 		return
@@ -311,7 +325,10 @@ func (x *activeIndex) forget(m *metric, group uint32, mask uint64) {
 		}
 	}
 	if g.present, g.series = g.present&^mask, kept; g.present == 0 {
-		m.activity.groups[group] = nil
+		delete(m.activity.groups, group)
+	}
+	if len(m.activity.groups) == 0 {
+		m.activity.groups = nil // a map keeps its memory
 	}
 }
 
@@ -325,9 +342,6 @@ func (db *DB) evictInactive() {
 	x.evictedMinute = now
 	for _, m := range db.names.metrics {
 		for number, g := range m.activity.groups {
-			if g == nil {
-				continue
-			}
 			var old uint64
 			for slot := range rows.Slots(g.present) {
 				s := &g.series[g.position(uint32(slot))]

@@ -84,7 +84,7 @@ func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string
 func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 	var ids []string
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
-		for p := len(l.metrics) - 1; p >= 0 && len(l.wantedNodes()) > 0; p-- {
+		for p := len(l.metrics) - 1; p >= 0 && l.wantedNodes().Count > 0; p-- {
 			if !l.matches(p) {
 				continue
 			}
@@ -94,7 +94,7 @@ func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 			}
 			for _, n := range nodes {
 				ids = append(ids, l.nodes[n])
-				l.wanted.remove(n) // it needs no other witness
+				l.wanted.Remove(n) // it needs no other witness
 			}
 		}
 		return nil
@@ -156,10 +156,10 @@ type lister struct {
 	filter  Filter
 	visible visibility
 
-	wanted  nodeSet64    // see wantedNodes
-	tested  rows.NodeSet // against the node condition
-	steps   int          // see tick
-	scratch []uint32     // see nodesOf
+	wanted  *rows.NodeSet // see wantedNodes
+	tested  rows.NodeSet  // against the node condition
+	steps   int           // see tick
+	scratch []uint32      // see nodesOf
 }
 
 // tick counts a step of the work, and returns now and then whether the listing has to stop.
@@ -222,18 +222,18 @@ func (l *lister) confirm(m *metric) (bool, error) {
 
 // wantedNodes returns the nodes that may still be listed: at first those whose extent does
 // not rule them out. Nodes are removed when they turn out not to match.
-func (l *lister) wantedNodes() nodeSet64 {
+func (l *lister) wantedNodes() *rows.NodeSet {
 	if l.wanted != nil {
 		return l.wanted
 	}
-	l.wanted = make(nodeSet64)
+	l.wanted = new(rows.NodeSet)
 	widest := l.cluster.Tiers[len(l.cluster.Tiers)-1].Width
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
 	for n, e := range l.names.nodeExtents[:len(l.nodes)] {
 		// A quarantine moves a row with the start of its bucket, in any tier.
 		if e != noValues && l.selects(e.first-int64(widest), e.last, false) {
-			l.wanted.add(uint32(n))
+			l.wanted.Add(uint32(n))
 		}
 	}
 	return l.wanted
@@ -242,11 +242,11 @@ func (l *lister) wantedNodes() nodeSet64 {
 // wants reports whether a node is wanted and meets the node condition, which is evaluated
 // once for each node.
 func (l *lister) wants(node uint32) bool {
-	if !l.wanted.has(node) {
+	if !l.wanted.Has(node) {
 		return false
 	}
 	if l.filter.Node != nil && l.tested.Add(node) && !l.filter.Node(l.nodes[node]) {
-		l.wanted.remove(node)
+		l.wanted.Remove(node)
 		return false
 	}
 	return true
@@ -260,7 +260,7 @@ func (l *lister) nodesOf(m *metric) ([]uint32, error) {
 	l.db.mu.RLock()
 	selectable, unseen := l.maySelect(m), m.unseenNodes
 	if selectable && !unseen {
-		nodes = m.seen.appendCommon(l.scratch[:0], wanted)
+		nodes = slices.AppendSeq(l.scratch[:0], m.seen.common(wanted))
 		l.scratch = nodes
 	}
 	l.db.mu.RUnlock()

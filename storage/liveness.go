@@ -129,8 +129,10 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 		return
 	}
 	// Members may differ in the groups that have no rows, and deleting from those has no
-	// effect. The order does not matter either, since each group is a row of its own.
-	for group := range m.activity.groups {
+	// effect.
+	var groups rows.NodeSet
+	m.addLivenessGroups(&groups)
+	for _, group := range groups.AppendTo(nil) {
 		var mask uint64
 		ids := db.names.nodes[group*rows.GroupSize:]
 		for slot, id := range ids[:min(len(ids), rows.GroupSize)] {
@@ -141,6 +143,29 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 		if mask != 0 {
 			db.names.active.forget(m, group, mask)
 			db.logLiveness(livenessEvent{key: rows.LivenessKey{Group: group, Metric: m.number}, at: int64(mask), delete: true})
+		}
+	}
+}
+
+// noteLivenessGroup notes that the metric has a liveness row in a node group. DB.mu is held.
+func (m *metric) noteLivenessGroup(group uint32) {
+	if first := group * rows.GroupSize; !m.seen.overlaps(numberRun{first, first + rows.GroupSize - 1}) {
+		m.otherGroups.add(group)
+	}
+}
+
+// addLivenessGroups adds the node groups in which any view may have a liveness row of the
+// metric to a set. Nearly all follow from the nodes that had values. The others have series
+// that were only reported, quarantined or deleted. DB.mu is held.
+func (m *metric) addLivenessGroups(groups *rows.NodeSet) {
+	for r := range m.seen.runs() {
+		for group := r.first / rows.GroupSize; group <= r.last/rows.GroupSize; group++ {
+			groups.Add(group)
+		}
+	}
+	for r := range m.otherGroups.runs() {
+		for group := r.first; group <= r.last; group++ {
+			groups.Add(group)
 		}
 	}
 }

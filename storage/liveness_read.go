@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -18,7 +17,7 @@ import (
 // eachLiveness calls fn in key order for the liveness rows of the view that belong to one of
 // the node groups, which ascend, and to a wanted metric. The row is valid until fn returns.
 // Unless nodes is nil, only their series are right, and rows without them may be left out.
-func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes nodeSet64, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
+func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.NodeSet, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
 	logs := []livenessLog{v.heads[0].liveness, v.heads[1].liveness}
 	runs := livenessRuns(logs, func(k rows.LivenessKey) bool {
 		_, ok := slices.BinarySearch(groups, k.Group)
@@ -46,7 +45,7 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes nodeSet6
 		}
 		err := v.eachStoredLiveness(group, func(k rows.LivenessKey, key, value []byte) error {
 			if nodes != nil {
-				if present, err := storedSeries(key, value); err != nil || present&nodes[group] == 0 {
+				if present, err := storedSeries(key, value); err != nil || present&nodes.Word(group) == 0 {
 					return err
 				}
 			}
@@ -185,21 +184,19 @@ func (r *livenessReader) add(k rows.SeriesKey, span window.Span) {
 }
 
 func (r *livenessReader) read() error {
-	selected, groups := make(map[*metric]bool), make(map[uint32]bool)
+	selected, groups := make(map[*metric]bool), new(rows.NodeSet)
 	metrics := r.matching() // a series may be live long after its last value, so not by span
 	for _, m := range metrics {
 		selected[m] = true
 	}
 	r.db.mu.RLock()
 	for m := range selected {
-		for group := range m.activity.groups { // only grows, so it includes those of the view
-			groups[group] = true
-		}
+		m.addLivenessGroups(groups)
 	}
 	r.db.mu.RUnlock()
 	base := r.cluster.Tiers.Base()
 	want := func(m *metric) bool { return selected[m] }
-	err := r.eachLiveness(r.ctx, slices.Sorted(maps.Keys(groups)), nil, want, func(k rows.LivenessKey, row *rows.LivenessRow) {
+	err := r.eachLiveness(r.ctx, groups.AppendTo(nil), nil, want, func(k rows.LivenessKey, row *rows.LivenessRow) {
 		for slot := range rows.Slots(row.Present) {
 			for _, s := range row.Series[slot].Spans {
 				r.add(rows.SeriesKey{Metric: k.Metric, Node: k.Group*rows.GroupSize + uint32(slot)}, liveTime(s, base))

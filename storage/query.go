@@ -62,7 +62,7 @@ func (s *search) begin(ctx context.Context, db *DB) error {
 	s.ctx, s.coarse = ctx, s.shown.coarse.of(sel.Name())
 	if ids, ok := s.matcher.Exact(); ok {
 		s.listed = s.lookUp(ids)
-		s.listedSet = newNodeSet64(s.listed)
+		s.listedSet = newNodeSet(s.listed)
 	}
 	return nil
 }

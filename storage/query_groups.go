@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -17,7 +18,7 @@ type group struct {
 
 // chooseTargets returns totals that cover the query in a span, or else the selected metrics
 // that may have values there, of one of the nodes unless these are nil.
-func (s *search) chooseTargets(span window.Span, nodes nodeSet64) ([]*target, error) {
+func (s *search) chooseTargets(span window.Span, nodes *rows.NodeSet) ([]*target, error) {
 	if totals, ok, err := s.totalTargets(span); ok || err != nil {
 		return totals, err
 	}

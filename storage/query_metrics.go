@@ -121,7 +121,7 @@ func (v *view) matching() []*metric {
 
 // selectIn returns those of the matching metrics that may have values in a span, of one of
 // the nodes unless these are nil.
-func (v *view) selectIn(span window.Span, nodes nodeSet64) []*metric {
+func (v *view) selectIn(span window.Span, nodes *rows.NodeSet) []*metric {
 	found := v.matching()
 	v.db.mu.RLock()
 	defer v.db.mu.RUnlock()

@@ -104,7 +104,7 @@ func (s *search) countMissing(c *window.Completeness, span window.Span, missing 
 			some[i] = missing[i*len(missing)/maxCounted]
 		}
 	}
-	targets, err := before.chooseTargets(before.span, newNodeSet64(some))
+	targets, err := before.chooseTargets(before.span, newNodeSet(some))
 	if err != nil {
 		return err
 	}
@@ -155,7 +155,7 @@ func (s *search) nameMissing(c *window.Completeness, missing []uint32) error {
 	}
 	// They had values in the window before, and may have some in any later time.
 	since := window.Span{From: c.Before.From, To: window.MaxTime}
-	for _, m := range s.selectIn(since, newNodeSet64(missing)) {
+	for _, m := range s.selectIn(since, newNodeSet(missing)) {
 		t, err := s.view.target(m)
 		if err == nil {
 			err = s.extentOfFew(t, missing, func(node uint32, c rows.Counters) {

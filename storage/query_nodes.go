@@ -48,7 +48,7 @@ func (s *search) isChosen(node uint32) bool {
 
 // withAnyNode returns the targets that may have values of one of the nodes.
 func (s *search) withAnyNode(targets []*target, nodes []uint32) (some []*target) {
-	set := newNodeSet64(nodes)
+	set := newNodeSet(nodes)
 	s.db.mu.RLock()
 	defer s.db.mu.RUnlock()
 	for _, t := range targets {

@@ -23,7 +23,7 @@ type search struct {
 	maxRows   int  // 0 for any number
 	matcher   window.NodeMatcher
 	listed    []uint32         // the chosen nodes, ascending, if the query names each
-	listedSet nodeSet64        // the same; nil if it does not
+	listedSet *rows.NodeSet    // the same; nil if it does not
 	tested    rows.NodeSet     // nodes that have been matched
 	matched   rows.NodeSet     // those of them that are chosen
 	passes    []pass           // of a query with a range

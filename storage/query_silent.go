@@ -114,7 +114,7 @@ func (s *search) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i
 	for i, n := range nodes {
 		groups[i] = n / rows.GroupSize
 	}
-	return s.eachLiveness(s.ctx, slices.Compact(groups), newNodeSet64(nodes), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
+	return s.eachLiveness(s.ctx, slices.Compact(groups), newNodeSet(nodes), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
 		i, _ := slices.BinarySearch(nodes, k.Group*rows.GroupSize)
 		for ; i < len(nodes) && nodes[i]/rows.GroupSize == k.Group; i++ {
 			if slot := nodes[i] % rows.GroupSize; row.Present&(1<<slot) != 0 {

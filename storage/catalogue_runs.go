@@ -1,0 +1,184 @@
+package storage
+
+import (
+	"encoding/binary"
+	"iter"
+	"slices"
+	"sort"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+)
+
+// runSet is a compact set of numbers that only grows. The zero value is empty.
+//
+// Each metric remembers every node that it ever had, so the size of this set decides how the
+// heap grows with roll-outs. It stores runs of consecutive numbers, at one to four bytes for
+// each. They are read newest first, because most lookups are for live nodes.
+type runSet struct {
+	chunks []runChunk // ascending; their ranges do not overlap
+}
+
+// numberRun is the numbers from first to last, both included.
+type numberRun struct{ first, last uint32 }
+
+// runChunk holds neighbouring runs in 64 bytes. A larger chunk would save little, and make
+// lookups slower.
+type runChunk struct {
+	least uint32 // first number of the lowest run
+	top   numberRun
+
+	// The last size bytes of lower are the other runs, descending. Each is
+	//
+	//	uvarint ((first of the run above - last) * 2 + long) . if long, uvarint (last - first)
+	size  uint8
+	lower [51]byte
+}
+
+func newRunChunk(r numberRun) runChunk { return runChunk{least: r.first, top: r} }
+
+// push adds a run that lies above all others, and reports whether it had room.
+func (c *runChunk) push(r numberRun) bool {
+	if r.first == c.top.last+1 {
+		c.top.last = r.last
+		return true
+	}
+	var room [2 * binary.MaxVarintLen32]byte
+	var b []byte
+	if gap := uint64(r.first-c.top.last) * 2; c.top.first == c.top.last {
+		b = binary.AppendUvarint(room[:0], gap)
+	} else {
+		b = binary.AppendUvarint(binary.AppendUvarint(room[:0], gap+1), uint64(c.top.last-c.top.first))
+	}
+	at := len(c.lower) - int(c.size) - len(b)
+	if at < 0 {
+		return false
+	}
+	c.size += uint8(copy(c.lower[at:], b))
+	c.top = r
+	return true
+}
+
+// runs yields the runs, descending.
+func (c *runChunk) runs() iter.Seq[numberRun] {
+	return func(yield func(numberRun) bool) {
+		r, b := c.top, c.lower[len(c.lower)-int(c.size):]
+		for yield(r) && len(b) > 0 {
+			gap, n := binary.Uvarint(b)
+			r.last = r.first - uint32(gap/2)
+			if r.first, b = r.last, b[n:]; gap%2 == 1 {
+				length, n := binary.Uvarint(b)
+				r.first, b = r.last-uint32(length), b[n:]
+			}
+		}
+	}
+}
+
+// chunkOf returns the position of the last chunk that begins at n or below, or -1.
+func (s *runSet) chunkOf(n uint32) int {
+	if last := len(s.chunks) - 1; last < 0 || s.chunks[last].least <= n {
+		return last
+	}
+	return sort.Search(len(s.chunks), func(i int) bool { return s.chunks[i].least > n }) - 1
+}
+
+func (s *runSet) empty() bool { return len(s.chunks) == 0 }
+
+func (s *runSet) has(n uint32) bool { return s.overlaps(numberRun{n, n}) }
+
+// overlaps reports whether the set has a number of a run.
+func (s *runSet) overlaps(other numberRun) bool {
+	if i := s.chunkOf(other.last); i >= 0 {
+		for r := range s.chunks[i].runs() {
+			if r.first <= other.last {
+				return r.last >= other.first
+			}
+		}
+	}
+	return false
+}
+
+// add adds a number, and reports whether it is new.
+func (s *runSet) add(n uint32) bool {
+	if s.has(n) {
+		return false
+	}
+	single, i := numberRun{n, n}, max(0, s.chunkOf(n))
+	switch {
+	case !s.empty() && n > s.chunks[i].top.last && s.chunks[i].push(single):
+	case s.empty() || n > s.chunks[len(s.chunks)-1].top.last:
+		s.insertChunk(len(s.chunks), newRunChunk(single))
+	default:
+		runs := append(make([]numberRun, 0, 64), single)
+		for r := range s.chunks[i].runs() {
+			runs = append(runs, r)
+		}
+		for j := 1; j < len(runs) && runs[j].first > n; j++ {
+			runs[j-1], runs[j] = runs[j], single
+		}
+		s.replaceChunk(i, runs)
+	}
+	return true
+}
+
+// replaceChunk replaces the chunk at a position with descending runs. If they do not fit, it
+// halves them, so that both chunks have room for more.
+func (s *runSet) replaceChunk(at int, runs []numberRun) {
+	c := newRunChunk(runs[len(runs)-1])
+	for _, r := range slices.Backward(runs[:len(runs)-1]) {
+		if !c.push(r) {
+			s.insertChunk(at+1, runChunk{})
+			s.replaceChunk(at+1, runs[:len(runs)/2])
+			s.replaceChunk(at, runs[len(runs)/2:])
+			return
+		}
+	}
+	s.chunks[at] = c
+}
+
+func (s *runSet) insertChunk(at int, c runChunk) {
+	if n := len(s.chunks); n == cap(s.chunks) { // append would leave up to half unused
+		s.chunks = append(make([]runChunk, 0, n+1+n/8), s.chunks...)
+	}
+	s.chunks = slices.Insert(s.chunks, at, c)
+}
+
+// runs yields the runs, descending. Two of them may touch.
+func (s *runSet) runs() iter.Seq[numberRun] {
+	return func(yield func(numberRun) bool) {
+		for i := range slices.Backward(s.chunks) {
+			for r := range s.chunks[i].runs() {
+				if !yield(r) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// common yields the numbers that are also in another set, descending. It skips the chunks in
+// whose range that set has none.
+func (s *runSet) common(other *rows.NodeSet) iter.Seq[uint32] {
+	return func(yield func(uint32) bool) {
+		if s.empty() {
+			return
+		}
+		// n is the greatest number of other that may still be common.
+		n := other.Floor(int64(s.chunks[len(s.chunks)-1].top.last))
+		for n >= int64(s.chunks[0].least) {
+			c := &s.chunks[s.chunkOf(uint32(n))]
+			for r := range c.runs() {
+				if n > int64(r.last) {
+					n = other.Floor(int64(r.last))
+				}
+				for ; n >= int64(r.first); n = other.Floor(n - 1) {
+					if !yield(uint32(n)) {
+						return
+					}
+				}
+				if n < int64(c.least) {
+					break
+				}
+			}
+		}
+	}
+}

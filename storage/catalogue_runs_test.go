@@ -1,0 +1,65 @@
+package storage
+
+import (
+	"maps"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"testing"
+)
+
+func TestRunSet_AgreesWithMap(t *testing.T) {
+	for seed := range uint64(60) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		limit := []uint32{300, 5000, 1 << 20, math.MaxUint32 - 8}[seed%4]
+		firsts := make([]uint32, r.IntN(600))
+		for i := range firsts {
+			firsts[i] = r.Uint32N(limit)
+		}
+		if seed%3 > 0 {
+			slices.Sort(firsts)
+		}
+		if seed%3 == 2 {
+			slices.Reverse(firsts)
+		}
+		var set runSet
+		want := make(map[uint32]bool)
+		for _, first := range firsts {
+			for i := range 1 + r.Uint32N(2)*r.Uint32N(8) {
+				if got := set.add(first + i); got == want[first+i] {
+					t.Fatalf("seed %d: add(%d) = %v, want %v", seed, first+i, got, !got)
+				}
+				want[first+i] = true
+			}
+		}
+		var all []uint32
+		runs := 0
+		for run := range set.runs() {
+			runs++
+			for n := run.first; n <= run.last; n++ {
+				all = append(all, n)
+			}
+		}
+		slices.Sort(all)
+		if sorted := slices.Sorted(maps.Keys(want)); !slices.Equal(all, sorted) {
+			t.Fatalf("seed %d: runs have %v, want %v", seed, all, sorted)
+		}
+		if most := 1 + len(firsts)/3; len(set.chunks) > most {
+			t.Errorf("seed %d: %d chunks for %d runs, want at most %d", seed, len(set.chunks), runs, most)
+		}
+		var probes []uint32
+		for _, first := range firsts[:r.IntN(len(firsts)+1)] {
+			n := max(first, 2) - 2 + r.Uint32N(6)
+			if got, some := set.overlaps(numberRun{n, n + 1}), want[n] || want[n+1]; got != some || set.has(n) != want[n] {
+				t.Fatalf("seed %d: overlaps(%d, %d) = %v and has = %v, want %v and %v", seed, n, n+1, got, set.has(n), some, want[n])
+			}
+			probes = append(probes, n%(1<<21))
+		}
+		other := newNodeSet(probes)
+		common := slices.DeleteFunc(other.AppendTo(nil), func(n uint32) bool { return !want[n] })
+		slices.Reverse(common)
+		if got := slices.Collect(set.common(other)); !slices.Equal(got, common) {
+			t.Fatalf("seed %d: common = %v, want %v", seed, got, common)
+		}
+	}
+}
