@@ -168,8 +168,57 @@ func (r *bitReader) rest() ([]byte, bool) {
 	return r.b[r.pos-int(whole):], !r.bad && padding == 0
 }
 
-// takePadded reads n ≤ 64 bits, of which those past the end are zero.
-func (r *bitReader) takePadded(n uint) uint64 {
-	left := r.n + 8*uint(len(r.b)-r.pos)
-	return r.takeLong(min(n, left))
+// bitString reads what a bitWriter wrote, at any position; past the end it has zeros. For a
+// few bytes it is faster than a bitReader, which loads the last seven one by one.
+type bitString struct {
+	b      []byte
+	tail   uint64 // the last 8 bytes, or all if there are fewer
+	tailAt uint   // the position of its first bit
 }
+
+func (s *bitString) set(b []byte) {
+	s.b = b
+	switch n := len(b); {
+	case n >= 8:
+		s.tail, s.tailAt = binary.LittleEndian.Uint64(b[n-8:]), uint(n-8)*8
+	case n >= 4:
+		s.tail, s.tailAt = uint64(binary.LittleEndian.Uint32(b))|uint64(binary.LittleEndian.Uint32(b[n-4:]))<<(uint(n-4)*8), 0
+	default:
+		s.tail, s.tailAt = lastWord(b), 0
+	}
+}
+
+func (s *bitString) size() uint { return 8 * uint(len(s.b)) }
+
+// peek returns 57 bits or more from a position on.
+func (s *bitString) peek(at uint) uint64 {
+	if at >= s.tailAt {
+		return s.tail >> (at - s.tailAt)
+	}
+	return binary.LittleEndian.Uint64(s.b[at/8:]) >> (at % 8)
+}
+
+// peekLong returns 64 bits from a position on.
+func (s *bitString) peekLong(at uint) uint64 { return s.peek(at) | s.peek(at+32)<<32 }
+
+// rice returns the number that was written at a position with k ≤ 40, and the position
+// behind it.
+func (s *bitString) rice(at, k uint) (v uint64, next uint) {
+	word := s.peek(at)
+	if v, n := shortRice(word, k); n-k <= riceEscape {
+		return v, at + n
+	}
+	n := uint(word>>riceEscape&63) + 1
+	at += riceEscape + 6
+	return s.peekLong(at) & (1<<n - 1), at + n
+}
+
+// shortRice returns the Rice code at the start of a word and its length n. If n-k exceeds
+// riceEscape, it is an escape and v is not valid.
+func shortRice(word uint64, k uint) (v uint64, n uint) {
+	q := ones(word)
+	return uint64(q)<<(k&63) | word>>((q+1)&63)&lowMask(k), q + 1 + k
+}
+
+// lowMask returns n < 64 ones.
+func lowMask(n uint) uint64 { return 1<<(n&63) - 1 }

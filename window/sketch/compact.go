@@ -90,8 +90,8 @@ func AppendExpanded(dst, compact []byte) ([]byte, error) {
 	buf := pool.Get().(*buffers)
 	defer pool.Put(buf)
 	var p packed
-	if err := p.read(compact, &buf.tmp[1]); err != nil {
-		return dst, err
+	if !p.read(compact, &buf.tmp[1]) {
+		return dst, errPacked
 	}
 	e := &buf.expanded
 	e.layers, e.sum = append(e.layers[:0], Sketch{}), ledger{}
@@ -112,8 +112,8 @@ func ReadCompactHeader(b []byte) (Header, error) {
 		return readBodyHeader(v, body)
 	}
 	var p packed
-	if err := p.readHeader(b); err != nil {
-		return Header{}, err
+	if _, ok := p.readHeader(b); !ok {
+		return Header{}, errPacked
 	}
 	var layer Sketch
 	p.describe(&layer)
@@ -127,7 +127,7 @@ func ReadCompactHeader(b []byte) (Header, error) {
 func CompactCount(b []byte) (uint64, error) {
 	if isPacked(b) {
 		var p packed
-		if !p.readCount(b) {
+		if _, ok := p.readCount(b); !ok {
 			return 0, errPacked
 		}
 		return p.count, nil
@@ -161,8 +161,8 @@ func (a *Accumulator) MergeCompact(b []byte) error {
 		return a.mergeBody(v, body)
 	}
 	var p packed
-	if err := p.read(b, &a.tmp[0]); err != nil {
-		return err
+	if !p.read(b, &a.tmp[0]) {
+		return errPacked
 	}
 	if p.coarseness != a.head.coarseness {
 		return fmt.Errorf("%w: %d, want %d", ErrPrecision, maxScale-p.coarseness, a.head.Precision())

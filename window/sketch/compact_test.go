@@ -39,7 +39,7 @@ func compactSamples(tb testing.TB) map[string]*Sketch {
 func TestCompact_Pinned(t *testing.T) {
 	want := map[string]string{
 		"classic":   "42050100310000061fa3010e21a106030f",
-		"counts":    "88e15f43ffff05faff3f18ff6ff404",
+		"counts":    "88e15f43ffff04fdff1bdadfe809",
 		"empty":     "410100",
 		"gaps":      "cf437520",
 		"one value": "ca98999999999905",

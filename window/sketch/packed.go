@@ -13,14 +13,15 @@ import "math/bits"
 //	+---+---+-------+- - - - - -+-------+-------+- - - -+- - - -+-----
 //
 //	u       precision 7 and scale 3; else 2 bits of 8-precision and 4 of 8-scale follow
-//	count   Rice(0) of its length in bits less 1, then its bits below the highest
+//	count   a 1 for each bit below its highest, a 0, and those bits
 //	first   zigzag of the lowest bin's index less that of packedOrigin: 6 low bits in the
 //	        first byte, the others as Rice(scale-3), or Rice(0) below scale 3
 //	span    the highest index less the lowest: Rice(scale), or Rice(scale+1) from 4 values
 //	        on. Missing for one value.
-//	bins    missing if span is 0. With up to denseRatio values a bin, the gap from each
+//	bins    missing if span is 0. With up to 1.5 values a bin, the gap from each
 //	        value's bin to the next one's, except the last, as Rice(gapParameter). With
-//	        more, each bin's count, except the last, as a difference: see countModel.
+//	        more, each bin's count, except the last, as Rice(countParameter) of its fold
+//	        around the running mean of the counts before it.
 //	sum     its binary digits, the highest first, from the first that the bins leave open
 //	        (see sumRange) to the last that is 1. Zeros fill the last byte.
 //
@@ -36,9 +37,6 @@ const (
 	// packedOrigin is the octave whose indexes have the shortest codes. Most histograms
 	// hold latencies in seconds.
 	packedOrigin = -4
-
-	// denseRatio is the number of values a bin above which counts are shorter than gaps.
-	denseRatio = 3
 
 	// A packed sketch has fewer than 2^packedCountBits values, fewer than MaxBins between
 	// its outermost bins, and those within packedOctaves of 1. These bounds keep sumRange
@@ -62,10 +60,10 @@ type packed struct {
 
 	sum, fraction uint64 // in the unit of sumRange, and in 2^-64 of it
 
-	in bitReader
+	in bitString // while it is read
 }
 
-func (p *packed) scale() uint { return uint(maxScale - p.shift) }
+func (p *packed) scale() uint { return uint(maxScale-p.shift) & 15 }
 
 func (p *packed) origin() int32 { return packedOrigin << p.scale() }
 
@@ -75,11 +73,22 @@ func (p *packed) spanParameter() uint { return p.scale() + uint(one(p.count >= 4
 
 func (p *packed) span() uint64 { return uint64(p.last - p.first) }
 
-func (p *packed) dense() bool { return p.count > denseRatio*p.span() }
+func (p *packed) dense() bool { return 2*p.count > 3*p.span() }
 
 // gapParameter is about the binary logarithm of the mean gap, rounded down.
 func (p *packed) gapParameter() uint {
-	return uint(bits.Len32(uint32(p.span()) / uint32(p.count) >> 1))
+	return length(uint64(uint32(p.span()) / uint32(p.count) >> 1))
+}
+
+// nextMean returns the running mean of counts after one more. It is short, so that it
+// follows the slopes of a distribution.
+func nextMean(mean average, count uint64) average { return mean>>1 + average(count<<3) }
+
+// countParameter returns the Rice parameter for a count. Small counts differ from the mean
+// by about its square root, large ones by the slope of the distribution.
+func countParameter(mean average) uint {
+	n := int(length(uint64(mean) >> 3))
+	return uint(max(n>>1, n-3))
 }
 
 func (p *packed) inRange() bool {
@@ -104,28 +113,19 @@ func (p *packed) addSumTo(l *ledger) { l.addAt(p.sum, p.fraction, p.sumShift(), 
 // width bits of a number determine the others. It leaves room for the rounding that
 // setSum allows a sender.
 func (p *packed) sumRange() (least uint64, width uint) {
-	top, shift := p.last>>p.scale()+63-sumPoint, p.shift&15
+	top, step := p.last>>p.scale()+63-sumPoint, int32(1)<<p.shift
 	for _, b := range p.bins {
-		i := b.index << shift
-		least += thresholds[uint8(i)] >> uint(min(top-i>>maxScale, 63)) * b.count
+		i := b.index * step
+		least += thresholds[uint8(i)] >> (min(top-i>>maxScale, 63) & 63) * b.count
 	}
 	// Each bound was rounded down by less than 1, and an upper bound exceeds the lower one
 	// by a fixed part of it.
 	room := least + p.count
-	if shift < maxScale {
-		room, _ = bits.Mul64(room, thresholds[1<<shift]<<1)
+	if p.shift < maxScale {
+		room, _ = bits.Mul64(room, thresholds[step]<<1)
 	}
 	return least - least>>19, uint(bits.Len64(room + p.count + least>>17))
 }
-
-// countModel predicts the count of a bin from those of the bins before it.
-type countModel struct{ previous, expected uint64 }
-
-// parameter returns the Rice parameter for the zigzag of a count less the expected one.
-// Counts scatter by about their square root.
-func (m *countModel) parameter() uint { return uint(bits.Len64(m.expected)+1) / 2 }
-
-func (m *countModel) update(count uint64) { m.expected = count }
 
 // appendPacked appends the packed form of a sketch that is one layer with these positive
 // bins and this sum. It returns dst and false if the sketch has no packed form.
@@ -163,9 +163,9 @@ func (p *packed) writeHeader(w *bitWriter) {
 	} else {
 		w.put(tag|uint64(p.coarseness)<<8|uint64(p.shift)<<10, 14)
 	}
-	length := uint(bits.Len64(p.count)) - 1
-	w.rice(uint64(length), 0)
-	w.put(p.count&^(1<<length), length)
+	n := length(p.count) - 1
+	w.put(1<<n-1, n+1)
+	w.put(p.count&^(1<<n), n)
 	w.rice(first>>packedFirstBits, p.firstParameter())
 	if p.count > 1 {
 		w.rice(p.span(), p.spanParameter())
@@ -174,14 +174,14 @@ func (p *packed) writeHeader(w *bitWriter) {
 
 func (p *packed) writeBins(w *bitWriter) {
 	if p.dense() {
-		var model countModel
+		var mean average
 		for i, bins := p.first, p.bins; i < p.last; i++ {
 			count := uint64(0)
 			if bins[0].index == i {
 				count, bins = bins[0].count, bins[1:]
 			}
-			w.rice(foldSign(int64(count-model.expected)), model.parameter())
-			model.update(count)
+			w.rice(fold(count, mean), countParameter(mean))
+			mean = nextMean(mean, count)
 		}
 		return
 	}
@@ -205,96 +205,96 @@ func (p *packed) writeSum(w *bitWriter, width uint) {
 	w.putLong(fraction, uint(bits.Len64(fraction)))
 }
 
-// readCount reads b up to the count, and reports whether that much is well formed.
-func (p *packed) readCount(b []byte) bool {
-	r := &p.in
-	r.b, r.pos = b, 1
+// readCount reads b up to the count. It returns the position of the next bit, and whether
+// that much is well formed.
+func (p *packed) readCount(b []byte) (at uint, ok bool) {
+	p.in.set(b)
+	word, at := p.in.peek(0), uint(8)
 	p.coarseness, p.shift = usualCoarseness, usualShift
-	if b[0]&packedUsual == 0 {
-		p.coarseness, p.shift = uint8(r.take(2)), uint8(r.take(4))
+	if word&packedUsual == 0 {
+		p.coarseness, p.shift, at = uint8(word>>8&3), uint8(word>>10&15), 14
 	}
-	length := r.rice(0)
-	if length >= packedCountBits {
-		return false
-	}
-	p.count = 1<<length | r.takeLong(uint(length))
-	return !r.bad && p.coarseness <= p.shift && p.shift <= maxScale
+	n := uint(bits.TrailingZeros64(^(word >> at)))
+	p.count = p.in.peek(at+n+1)&lowMask(n) | 1<<(n&63)
+	at += 2*n + 1
+	return at, n < packedCountBits && at <= p.in.size() && p.coarseness <= p.shift && p.shift <= maxScale
 }
 
-// readHeader reads b up to the bins.
-func (p *packed) readHeader(b []byte) error {
-	if !p.readCount(b) {
-		return errPacked
+// readHeader reads b up to the bins, and returns their position.
+func (p *packed) readHeader(b []byte) (at uint, ok bool) {
+	if at, ok = p.readCount(b); !ok {
+		return 0, false
 	}
-	r := &p.in
-	first, span := r.rice(p.firstParameter()), uint64(0)
-	if p.count > 1 {
-		span = r.rice(p.spanParameter())
+	var first, span uint64
+	if first, at = p.in.rice(at, p.firstParameter()); p.count > 1 {
+		span, at = p.in.rice(at, p.spanParameter())
 	}
-	p.first = p.origin() + int32(unfoldSign(first<<packedFirstBits|uint64(b[0])&(1<<packedFirstBits-1)))
+	p.first = p.origin() + int32(unfoldSign(first<<packedFirstBits|uint64(b[0])&lowMask(packedFirstBits)))
 	p.last = p.first + int32(span)
-	if r.bad || first|span >= 1<<20 || !p.inRange() { // the second keeps the indexes from overflowing
-		return errPacked
-	}
-	return nil
+	const limit = 1 << 20 // beyond inRange, and below an overflow of the indexes
+	return at, first < limit && span < limit && at <= p.in.size() && p.inRange()
 }
 
-// read reads b, with the bins in tmp.
-func (p *packed) read(b []byte, tmp *scratch) error {
-	if err := p.readHeader(b); err != nil {
-		return err
+// read reads b, with the bins in tmp, and reports whether it is well formed.
+func (p *packed) read(b []byte, tmp *scratch) bool {
+	at, ok := p.readHeader(b)
+	switch {
+	case !ok:
+		return false
+	case p.dense():
+		at, ok = p.readCounts(at, tmp)
+	default:
+		at, ok = p.readGaps(at, tmp)
 	}
-	var ok bool
-	if p.dense() {
-		ok = p.readCounts(tmp)
-	} else {
-		ok = p.readGaps(tmp)
-	}
-	if !ok || p.in.bad || !p.readSum() {
-		return errPacked
-	}
-	return nil
+	return ok && at <= p.in.size() && p.readSum(at)
 }
 
-func (p *packed) readGaps(tmp *scratch) bool {
-	bins := tmp.sizedBins(int(p.count))
-	k, at := p.gapParameter(), p.first
-	bins[0], bins[len(bins)-1] = bin{p.first, 1}, bin{p.last, 1}
-	for i := 1; i < len(bins)-1; i++ {
-		gap := p.in.rice(k)
-		if gap > uint64(p.last-at) {
-			return false
+func (p *packed) readGaps(at uint, tmp *scratch) (uint, bool) {
+	p.bins = tmp.sizedBins(int(p.count))
+	p.bins[0], p.bins[p.count-1] = bin{p.first, 1}, bin{p.last, 1}
+	inner, index, k := p.bins[1:p.count-1], int64(p.first), p.gapParameter()
+	for i := range inner {
+		gap, n := shortRice(p.in.peek(at), k)
+		if n-k > riceEscape {
+			gap, at = p.in.rice(at, k)
+		} else {
+			at += n
 		}
-		at += int32(gap)
-		bins[i] = bin{at, 1}
+		index += int64(min(gap, MaxBins))
+		inner[i] = bin{int32(index), 1}
 	}
-	p.bins = bins
-	return true
+	return at, index <= int64(p.last)
 }
 
-func (p *packed) readCounts(tmp *scratch) bool {
+func (p *packed) readCounts(at uint, tmp *scratch) (uint, bool) {
 	bins := tmp.sizedBins(int(p.span()) + 1)
-	var model countModel
+	var mean average
 	used, left := 0, p.count
 	for i := p.first; i < p.last; i++ {
-		count := model.expected + uint64(unfoldSign(p.in.rice(model.parameter())))
-		if count >= left {
-			return false
+		k := countParameter(mean)
+		folded, n := shortRice(p.in.peek(at), k)
+		if n-k > riceEscape {
+			folded, at = p.in.rice(at, k)
+		} else {
+			at += n
 		}
-		left -= count
-		model.update(count)
+		count := unfold(folded, mean)
+		if count >= left {
+			return 0, false
+		}
+		left, mean = left-count, nextMean(mean, count)
 		bins[used] = bin{i, count} // an empty one is overwritten
-		used += int(one(count > 0))
+		used += one(count > 0)
 	}
 	bins[used] = bin{p.last, left}
 	p.bins = bins[:used+1]
-	return bins[0].index == p.first
+	return at, bins[0].index == p.first
 }
 
-func (p *packed) readSum() bool {
+func (p *packed) readSum(at uint) bool {
 	least, width := p.sumRange()
-	whole := bits.Reverse64(p.in.takePadded(width)) >> (64 - width)
-	p.sum = least + (whole-least)&(1<<width-1)
-	p.fraction = bits.Reverse64(p.in.takePadded(32) | p.in.takePadded(32)<<32)
-	return p.in.pos == len(p.in.b) && p.in.n < 8 && p.in.acc == 0
+	whole := bits.Reverse64(p.in.peekLong(at)) >> ((64 - width) & 63)
+	p.sum = least + (whole-least)&lowMask(width)
+	p.fraction = bits.Reverse64(p.in.peekLong(at + width))
+	return p.in.size() < at+width+64+8
 }
