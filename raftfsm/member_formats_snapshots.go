@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"sync"
 	"time"
@@ -103,6 +104,29 @@ func (n *Node) checkReceiver(s raft.Server, term uint64) bool {
 		n.log.Warn("member needs a snapshot that it is too old to read: upgrade it", "id", id, "address", string(s.Address), "version", r.version)
 	}
 	return false
+}
+
+// repeatedJoinPause delays the answer to a newcomer that needs an upgrade. It asks again at once,
+// and every request is audited. A longer pause would outlast the deadline of its request.
+const repeatedJoinPause = readDeadline * 3 / 4
+
+// checkRepeatedJoin tells a member that keeps asking to join why it gets no log.
+func (n *Node) checkRepeatedJoin(ctx context.Context, j Join) error {
+	server := serverID(j.ID, j.UUID)
+	for began := time.Now(); n.needsUpgrade(server); {
+		if time.Since(began) >= repeatedJoinPause {
+			r, _ := n.formatReportOf(server)
+			return &FormatError{Entry: "snapshot", Member: j.ID, Address: j.Address, Version: r.version}
+		}
+		select {
+		case <-time.After(formEvery):
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
+		case <-n.ctx.Done():
+			return ErrClosed
+		}
+	}
+	return nil
 }
 
 // InstallSnapshot sends a snapshot to a member that can read it. For any other member it

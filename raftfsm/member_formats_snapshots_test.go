@@ -213,6 +213,9 @@ func TestWithhold_OldNewcomerWaitsWithoutAVote(t *testing.T) {
 		c.awaitVoter(newcomer, "old_member, needs_upgrade d", 1, true)
 		time.Sleep(2 * time.Second)
 		c.wantIdle(newcomer)
+		if got := newcomer.running().Status().WaitingFor; !strings.Contains(got, `(version "0.4"): update it first`) {
+			t.Errorf("the newcomer is %s, want the request to update it", got)
+		}
 		if got := c.old.running(); got.Stats().Installs != 1 || got.FormatEnabled(snapshotFormat) {
 			t.Errorf("%d installs at format %d, want 1 at format 4", got.Stats().Installs, got.Status().ClusterFormat)
 		}

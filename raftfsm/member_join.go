@@ -45,6 +45,9 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 	if err := n.admitWhenReady(ctx, j); err != nil {
 		return JoinReply{}, err
 	}
+	if err := n.checkRepeatedJoin(ctx, j); err != nil {
+		return JoinReply{}, err
+	}
 	return JoinReply{ClusterID: cluster.ID, Precision: cluster.Precision, Members: n.Members(), History: n.Identity().History}, nil
 }
 
