@@ -65,25 +65,33 @@ func (h Exponential) Sketch(precision int) (*Sketch, error) {
 		return nil, fmt.Errorf("sketch: zero threshold %v is negative or not finite", h.ZeroThreshold)
 	}
 	nearZero, binned := h.splitZeros()
-	bins, err := binned.bins()
-	if err != nil {
+	var bins Sketch
+	if err := binned.setBins(&bins); err != nil {
 		return nil, err
 	}
 	if nearZero.count > MaxCount-bins.count {
 		return nil, errTooManyValues
 	}
-	s := New(precision)
 	switch {
 	case nearZero.count == 0 && bins.count == bins.zeros:
+		s := New(precision)
 		s.AddIntN(0, bins.zeros) // exact at any scale
 		return s, nil
 	case nearZero.count == 0 && h.Sum == nil:
 		bins.Coarsen(precision)
-		return bins, nil
+		return new(bins), nil
 	}
-	s.extra = &extra{ranges: nearZero}
+	// A server makes such a sketch for every point, so its parts share one allocation.
+	parts := new(struct {
+		base   Sketch
+		extra  extra
+		layers [1]Sketch
+	})
+	s := &parts.base
+	s.Coarsen(precision)
+	s.extra, parts.extra.ranges = &parts.extra, nearZero
 	if bins.count > 0 {
-		s.extra.layers = []Sketch{*bins}
+		parts.layers[0], parts.extra.layers = bins, parts.layers[:]
 	}
 	s.extra.setSum(h.Sum)
 	s.extra.setPrecision(precision)
@@ -106,28 +114,29 @@ func (h Exponential) splitZeros() (ranges, Exponential) {
 	return r, h
 }
 
-// bins returns zeros and bins as a sketch of the highest precision that is not layered.
-func (h Exponential) bins() (*Sketch, error) {
-	s := New(MaxPrecision)
+// setBins sets s, which must be zero, to the zeros and bins as a sketch of the highest
+// precision that is not layered.
+func (h *Exponential) setBins(s *Sketch) error {
 	s.ceiling = uint8(maxScale - min(h.Scale, maxScale))
 	s.shift = s.ceiling
 	if err := s.addForeign(h.Zeros); err != nil {
-		return nil, err
+		return err
 	}
 	s.zeros = h.Zeros
 	var err error
 	if s.negative, err = s.foreignBins(h.Negative, h.Scale); err != nil {
-		return nil, err
+		return err
 	}
 	if s.positive, err = s.foreignBins(h.Positive, h.Scale); err != nil {
-		return nil, err
+		return err
 	}
 	if s.count == 0 {
-		return New(MaxPrecision), nil
+		*s = Sketch{}
+		return nil
 	}
 	s.setExtremes(h.Min, h.Max, h.Bounds)
 	s.fit()
-	return s, nil
+	return nil
 }
 
 // addForeign counts n values.
@@ -147,9 +156,7 @@ func (s *Sketch) foreignBins(from []ExponentialBin, scale int) ([]bin, error) {
 			continue
 		}
 		i := b.Index >> max(0, scale-maxScale)
-		lower, upper := binRange(i, s.shift, false, true)
-		// The first is for indexes far out of range, whose bounds would overflow.
-		if int64(i)<<s.shift != int64(i<<s.shift) || upper.less(lower) {
+		if !holdsFloat(i, s.shift) {
 			return nil, fmt.Errorf("sketch: no float64 falls into bin %d of scale %d", b.Index, scale)
 		}
 		if err := s.addForeign(b.Count); err != nil {
@@ -158,6 +165,19 @@ func (s *Sketch) foreignBins(from []ExponentialBin, scale int) ([]bin, error) {
 		bins = append(bins, bin{i, b.Count})
 	}
 	return sortBins(bins), nil
+}
+
+// holdsFloat reports whether any float64 falls into a bin.
+func holdsFloat(i int32, shift uint8) bool {
+	fine := int64(i) << shift
+	switch {
+	case -1022<<maxScale <= fine && fine < 1023<<maxScale: // it begins among the normal numbers
+		return true
+	case fine != int64(i<<shift): // its bounds would overflow
+		return false
+	}
+	lower, upper := binRange(i, shift, false, true)
+	return !upper.less(lower)
 }
 
 // setExtremes sets the extremes of a sketch that has its bins, from those that are known
