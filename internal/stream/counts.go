@@ -73,7 +73,10 @@ func newExponential(h sketch.Exponential) (counts, error) {
 		scale: h.Scale, zeros: h.Zeros, threshold: threshold, negative: ascending(h.Negative), positive: ascending(h.Positive),
 		least: finite(h.Min), greatest: finite(h.Max), sum: finite(h.Sum),
 	}
-	return c.at(min(h.Scale, sketch.MaxPrecision)), nil
+	if h.Scale > sketch.MaxPrecision {
+		return c.at(sketch.MaxPrecision), nil
+	}
+	return c, nil
 }
 
 // finite returns a number, or NaN if it is not known or infinite.
@@ -138,12 +141,14 @@ func (c counts) at(scale int) counts {
 	return c
 }
 
-func (c counts) isExplicit() bool { return c.explicit.counts != nil }
+func (c *counts) isExplicit() bool { return c.explicit.counts != nil }
 
-func (c counts) empty() bool { return c.total() == 0 }
+func (c *counts) empty() bool {
+	return c.zeros == 0 && len(c.negative)+len(c.positive) == 0 && c.explicit.total() == 0
+}
 
 // total returns the number of values.
-func (c counts) total() uint64 {
+func (c *counts) total() uint64 {
 	n := c.zeros + c.explicit.total()
 	for _, bins := range [][]sketch.ExponentialBin{c.negative, c.positive} {
 		for _, b := range bins {
@@ -184,8 +189,10 @@ func (c counts) minus(earlier counts) (d counts, ok bool) {
 }
 
 func (c counts) minusExponential(earlier counts) (counts, bool) {
-	c, earlier = alignThresholds(c, earlier)
-	if len(earlier.negative)+len(earlier.positive) > 0 { // zeros have no scale
+	if c.threshold != earlier.threshold {
+		c, earlier = alignThresholds(c, earlier)
+	}
+	if c.scale != earlier.scale && len(earlier.negative)+len(earlier.positive) > 0 { // zeros have no scale
 		scale := min(c.scale, earlier.scale)
 		c, earlier = c.at(scale), earlier.at(scale)
 	}
@@ -218,7 +225,10 @@ func (c counts) refine(later counts) (best counts, better bool) {
 }
 
 func minusBins(from, earlier []sketch.ExponentialBin) ([]sketch.ExponentialBin, bool) {
-	var buffer [32]sketch.ExponentialBin // few bins grow between two points, often none
+	if slices.Equal(from, earlier) {
+		return nil, true
+	}
+	var buffer [32]sketch.ExponentialBin // few bins grow between two points
 	bins := buffer[:0]
 	for _, b := range from {
 		if len(earlier) > 0 && earlier[0].Index == b.Index {
@@ -313,7 +323,7 @@ func (c counts) append(b []byte) []byte {
 }
 
 // sizeHint estimates the length of the encoding.
-func (c counts) sizeHint() int {
+func (c *counts) sizeHint() int {
 	return 40 + 3*(len(c.negative)+len(c.positive)) + 6*len(c.explicit.edges)
 }
 
@@ -396,7 +406,10 @@ func (r *reader) bins(left *uint64) []sketch.ExponentialBin {
 func (r *reader) run(bins []sketch.ExponentialBin, index int32, left *uint64) (n int) {
 	rest, room := r.Rest, *left
 	for ; n < len(bins) && len(rest) > 0 && rest[0] != 0; n++ {
-		count, size := binary.Uvarint(rest)
+		count, size := uint64(rest[0]), 1
+		if count >= 0x80 {
+			count, size = binary.Uvarint(rest)
+		}
 		if size <= 0 || rest[size-1] == 0 || count > room {
 			r.check(false)
 			return 0
