@@ -116,21 +116,21 @@ func (h *histogram) readField(f field) error {
 	case f.is(8, protowire.BytesType):
 		return h.negative.addSpan(f.bytes)
 	case f.number == 9:
-		return h.negative.addDeltas(f)
+		return h.negative.addDeltas(&f)
 	case f.number == 10:
-		return h.negative.addFloats(f)
+		return h.negative.addFloats(&f)
 	case f.is(11, protowire.BytesType):
 		return h.positive.addSpan(f.bytes)
 	case f.number == 12:
-		return h.positive.addDeltas(f)
+		return h.positive.addDeltas(&f)
 	case f.number == 13:
-		return h.positive.addFloats(f)
+		return h.positive.addFloats(&f)
 	case f.is(14, protowire.VarintType):
 		h.hint = f.bits
 	case f.is(15, protowire.VarintType):
 		h.timestamp = int64(f.bits)
 	case f.number == 16:
-		return h.custom.addFloats(f)
+		return h.custom.addFloats(&f)
 	case f.is(17, protowire.VarintType):
 		h.startMs = int64(f.bits)
 	}
@@ -153,7 +153,7 @@ func (h *histogram) buckets() int {
 	return len(h.negative.deltas) + len(h.positive.deltas) + len(h.custom.floats)
 }
 
-func (b *buckets) addFloats(f field) (err error) {
+func (b *buckets) addFloats(f *field) (err error) {
 	if len(b.floats)+max(1, len(f.bytes)/8) > intake.MaxBuckets {
 		b.truncated = true
 		return nil
@@ -162,9 +162,12 @@ func (b *buckets) addFloats(f field) (err error) {
 	return err
 }
 
-func (b *buckets) addDeltas(f field) (err error) {
-	n := max(1, intake.CountVarints(f.bytes))
-	if len(b.deltas)+n > intake.MaxBuckets {
+func (b *buckets) addDeltas(f *field) (err error) {
+	n, room := max(1, len(f.bytes)), intake.MaxBuckets-len(b.deltas)
+	if n > room { // a delta takes a byte at least, so only then must they be counted
+		n = max(1, intake.CountVarints(f.bytes))
+	}
+	if n > room {
 		b.truncated = true
 		return nil
 	}
@@ -175,6 +178,12 @@ func (b *buckets) addDeltas(f field) (err error) {
 func (b *buckets) addSpan(from []byte) error {
 	if len(b.spans) == intake.MaxBuckets {
 		b.truncated = true
+		return nil
+	}
+	// Spans are most of the fields of a histogram, and most have a byte for each number.
+	const offsetTag, lengthTag = 1 << 3, 2 << 3
+	if len(from) == 4 && from[0] == offsetTag && from[2] == lengthTag && from[1]|from[3] < 0x80 {
+		b.spans = append(b.spans, span{protowire.DecodeZigZag(uint64(from[1])), uint64(from[3])})
 		return nil
 	}
 	var s span

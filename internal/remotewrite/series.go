@@ -51,6 +51,7 @@ var targetLabels = []string{"job", DefaultNodeLabel, "cluster", "datacenter", "e
 type seriesReader struct {
 	key, target, process, replica []byte
 	labels                        intake.Labels
+	roles                         []labelRole // of the last series' labels, sorted
 
 	targetHash, processHash, replicaHash, nameHash intake.Hasher
 
@@ -89,26 +90,61 @@ func (r *seriesReader) read(labels []label, o *Options) (s assembly.Series, why 
 	return s, nil
 }
 
+// labelRole says what a label means, which follows from its name.
+type labelRole struct {
+	name       string
+	metricName string // the name as a label of a metric
+
+	replica, process, target bool
+}
+
+func roleOf(name string, o *Options) labelRole {
+	metricName, ok := intake.LabelName(name)
+	if !ok {
+		metricName = "" // intake.Metric rejects it
+	}
+	return labelRole{
+		name: name, metricName: metricName,
+		replica: slices.Contains(o.ReplicaLabels, name),
+		process: name == DefaultNodeLabel || name == "job",
+		target:  name == o.NodeLabel || slices.Contains(targetLabels, name),
+	}
+}
+
+// sortLabels sorts the labels and sets r.roles to theirs. Most series have the names of the
+// one before, in order, and then there is nothing to do.
+func (r *seriesReader) sortLabels(labels []label, o *Options) {
+	if slices.EqualFunc(labels, r.roles, func(l label, role labelRole) bool { return l.name == role.name }) {
+		return
+	}
+	slices.SortStableFunc(labels, func(a, b label) int { return strings.Compare(a.name, b.name) })
+	r.roles = r.roles[:0]
+	for _, l := range labels {
+		r.roles = append(r.roles, roleOf(l.name, o))
+	}
+}
+
 // split sorts the labels and distributes them to the buffers.
 func (r *seriesReader) split(labels []label, o *Options) (name, node string) {
-	slices.SortStableFunc(labels, func(a, b label) int { return strings.Compare(a.name, b.name) })
-	r.key, r.target = appendText(r.key[:0], keyVersion), appendText(r.target[:0], keyVersion)
+	r.sortLabels(labels, o)
+	key, target := appendText(r.key[:0], keyVersion), appendText(r.target[:0], keyVersion)
 	r.process, r.replica, r.labels = r.process[:0], r.replica[:0], r.labels[:0]
-	for _, l := range labels {
+	for i, l := range labels {
 		if l.value == "" {
 			continue // the same as no label
 		}
-		if slices.Contains(o.ReplicaLabels, l.name) {
+		role := &r.roles[i]
+		if role.replica {
 			r.replica = appendText(appendText(r.replica, l.name), l.value)
 			continue
 		}
-		from := len(r.key)
-		r.key = appendText(appendText(r.key, l.name), l.value)
-		if l.name == DefaultNodeLabel || l.name == "job" {
+		from := len(key)
+		key = appendText(appendText(key, l.name), l.value)
+		if role.process {
 			r.process = appendText(r.process, l.value)
 		}
-		if l.name == o.NodeLabel || slices.Contains(targetLabels, l.name) {
-			r.target = append(r.target, r.key[from:]...)
+		if role.target {
+			target = append(target, key[from:]...)
 		}
 		switch l.name {
 		case o.NodeLabel:
@@ -117,9 +153,10 @@ func (r *seriesReader) split(labels []label, o *Options) (name, node string) {
 			name = l.value
 		case DefaultNodeLabel:
 		default:
-			r.labels.Add(l.name, l.value)
+			r.labels = append(r.labels, window.Label{Name: role.metricName, Value: l.value})
 		}
 	}
+	r.key, r.target = key, target
 	return name, node
 }
 

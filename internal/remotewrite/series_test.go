@@ -33,6 +33,9 @@ func TestDecode_IdentityDependsOnTheSeriesAlone(t *testing.T) {
 		{"__name__", "n", "instance", "a", "job", "j"},
 		{"__name__", "n", "instance", "a", "job", "j", "__replica__", "2"},
 		{"__name__", "n", "instance", "a", "job", "j", "pod", "p"},
+		{"__name__", "n", "instance", "a", "job", "j", "pod", "q"},
+		{"__name__", "n", "instance", "a", "job", "j", "pod", ""},
+		{"__name__", "n", "instance", "a", "job", "j", "rpc.method", "p"},
 		{"__name__", "n", "instance", "b"},
 	}
 	together := identify(all...)

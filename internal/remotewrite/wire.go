@@ -17,7 +17,7 @@ type field struct {
 	bytes  []byte // BytesType
 }
 
-func (f field) is(n protowire.Number, kind protowire.Type) bool {
+func (f *field) is(n protowire.Number, kind protowire.Type) bool {
 	return f.number == n && f.kind == kind
 }
 
@@ -31,14 +31,15 @@ func eachField(b []byte, f func(field) error) error {
 			}
 		}
 		b = b[n:]
-		next := field{number: number, kind: kind}
+		var bits uint64
+		var bytes []byte
 		switch kind {
 		case protowire.VarintType:
-			next.bits, n = protowire.ConsumeVarint(b)
+			bits, n = protowire.ConsumeVarint(b)
 		case protowire.Fixed64Type:
-			next.bits, n = protowire.ConsumeFixed64(b)
+			bits, n = protowire.ConsumeFixed64(b)
 		case protowire.BytesType:
-			next.bytes, n = protowire.ConsumeBytes(b)
+			bytes, n = protowire.ConsumeBytes(b)
 		default:
 			n = protowire.ConsumeFieldValue(number, kind, b)
 		}
@@ -46,7 +47,7 @@ func eachField(b []byte, f func(field) error) error {
 			return protowire.ParseError(n)
 		}
 		b = b[n:]
-		if err := f(next); err != nil {
+		if err := f(field{number, kind, bits, bytes}); err != nil {
 			return err
 		}
 	}
@@ -66,16 +67,17 @@ func cutShortField(b []byte, number byte) (content, rest []byte, ok bool) {
 func textOf(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 
 // appendVarints appends the values of a repeated number, which may come packed or one by one.
-func (f field) appendVarints(to []uint64) ([]uint64, error) {
+func (f *field) appendVarints(to []uint64) ([]uint64, error) {
 	switch f.kind {
 	case protowire.VarintType:
 		return append(to, f.bits), nil
 	case protowire.BytesType:
 		for b := f.bytes; len(b) > 0; {
-			v, n := binary.Uvarint(b)
-			if n <= 0 {
-				_, n = protowire.ConsumeVarint(b) // for the cause
-				return nil, protowire.ParseError(n)
+			v, n := uint64(b[0]), 1
+			if v >= 0x80 {
+				if v, n = protowire.ConsumeVarint(b); n < 0 {
+					return nil, protowire.ParseError(n)
+				}
 			}
 			to, b = append(to, v), b[n:]
 		}
@@ -85,7 +87,7 @@ func (f field) appendVarints(to []uint64) ([]uint64, error) {
 }
 
 // appendFixed64s is appendVarints for the bits of a repeated double.
-func (f field) appendFixed64s(to []uint64) ([]uint64, error) {
+func (f *field) appendFixed64s(to []uint64) ([]uint64, error) {
 	switch {
 	case f.kind == protowire.Fixed64Type:
 		return append(to, f.bits), nil
