@@ -10,7 +10,7 @@ import (
 // Time stands still in the bubble, so no flush adds its allocations. The race detector
 // would add its own.
 func TestPoints_AllocateLittle(t *testing.T) {
-	for protocol, limit := range map[string]float64{"native": 13, "classic": 31, "otlp": 34} {
+	for protocol, limit := range map[string]float64{"native": 10, "classic": 31, "otlp": 34} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newTestFleet(t, protocol, 4, 1)
 			if got, _ := f.postAll([][]byte{f.scrape()}); got > limit {

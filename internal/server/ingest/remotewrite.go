@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -168,16 +169,28 @@ func checkRemoteWriteHeaders(h http.Header) error {
 	return nil
 }
 
+// maxReusedBodyBytes bounds the buffers in compressedPool. 2,000 native histograms take about a
+// fifth of it. With more, a rare large request leaves more memory in use.
+const maxReusedBodyBytes = 1 << 20
+
+// compressedPool holds buffers for bodies until they are decompressed.
+var compressedPool = sync.Pool{New: func() any { return new(bytes.Buffer) }}
+
 // readRemoteWrite reads a snappy-compressed body.
 func readRemoteWrite(r *http.Request) (Payload, error) {
 	if err := checkRemoteWriteHeaders(r.Header); err != nil {
 		return Payload{}, err
 	}
-	compressed, err := io.ReadAll(r.Body)
-	if err != nil {
+	compressed := compressedPool.Get().(*bytes.Buffer)
+	defer func() {
+		if compressed.Reset(); compressed.Cap() <= maxReusedBodyBytes {
+			compressedPool.Put(compressed)
+		}
+	}()
+	if _, err := compressed.ReadFrom(r.Body); err != nil {
 		return Payload{}, err
 	}
-	body, err := remotewrite.Unfold(compressed, api.MaxRequestBytes)
+	body, err := remotewrite.Unfold(compressed.Bytes(), api.MaxRequestBytes)
 	switch {
 	case errors.Is(err, intake.ErrTooLarge):
 		return Payload{}, errWriteTooLarge()
