@@ -3,6 +3,8 @@ package raftfsm
 import (
 	"cmp"
 	"path/filepath"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 // reserveDivisor limits the default reserve to a quarter of the volume. On a volume of
@@ -25,12 +27,12 @@ func volumeSize(dir string) int64 {
 	for !exists(dir) && dir != filepath.Dir(dir) {
 		dir = filepath.Dir(dir)
 	}
-	_, total := diskSpace(dir)
+	_, total := fileops.DiskSpace(dir)
 	return total
 }
 
 // freeDisk returns the bytes available to this process on the volume of path, or -1.
 func freeDisk(path string) int64 {
-	free, _ := diskSpace(path)
+	free, _ := fileops.DiskSpace(path)
 	return free
 }

@@ -19,9 +19,9 @@ var plantedBugs = []struct{ name, file, before, bug, found string }{
 		for _, d := range deltas { byNode[d.Node] = d }
 		deltas = nil
 		for _, d := range byNode { deltas = append(deltas, d) }`, ""},
-	{"no producers in the file", "flush_counters.go", "f.w.Put(rows.TableProducers, producersKey,", "t = nil", "TestModel_AnyInterleaving"},
-	{"the producers of the live head in the file", "flush_counters.go", "f.w.Put(rows.TableProducers, producersKey,",
-		"f.db.mu.RLock(); defer f.db.mu.RUnlock(); t = f.db.producers", "TestCrash_WhileTheNextHeadIsFilled"},
+	{"no producers in the file", "producers_file.go", "t.write(f.w)", "return", "TestModel_AnyInterleaving"},
+	{"the producers of the live head in the file", "producers_file.go", "t.write(f.w)",
+		"f.db.mu.RLock(); for id, p := range f.db.producers.clone() { t.producers[id] = p; t.touch(id) }; f.db.mu.RUnlock()", "TestCrash_WhileTheNextHeadIsFilled"},
 	{"an install merges into the head", "storage.go", "db.producers, db.shared = l.producers,",
 		"if head := db.current; head != nil { defer func() { db.current = head }() }", "TestModel_AnyInterleaving"},
 	{"a delete takes what came behind it", "flush_rows.go", "if err := f.beginDelete(c.removal); err != nil {",

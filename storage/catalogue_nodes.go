@@ -23,12 +23,10 @@ func (e *nodeExtent) extend(first, last int64) {
 // the reader of the metric finds the damage.
 func (c *catalogue) readSeries(tx *bbolt.Tx) {
 	missing := c.readExtents(tx)
-	cursor := rows.NewCursor(rows.TableSeries, tx.Bucket([]byte(rows.TableSeries)))
-	for key, value := cursor.Seek(rows.SeriesKey{}.Append(nil)); key != nil; key, value = cursor.Next() {
-		k, counters, err := rows.ParseSeries(key, value, uint32(len(c.nodes)))
-		if err == nil && int(k.Metric) < len(c.metrics) {
-			c.addSeries(c.metrics[k.Metric], k.Node)
-			c.nodeExtents[k.Node].extend(counters.First, counters.Last)
+	for s, err := range (&rows.Reader{Tx: tx}).Series(uint32(len(c.nodes))).All() {
+		if err == nil && int(s.Metric) < len(c.metrics) {
+			c.addSeries(c.metrics[s.Metric], s.Node)
+			c.nodeExtents[s.Node].extend(s.First, s.Last)
 			missing--
 		}
 	}

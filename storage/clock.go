@@ -72,7 +72,7 @@ func (db *DB) setClock(ms int64) {
 	// Who is forgotten by now stays so, on every member and in both tables: some
 	// have left memory and some have not.
 	gone := settlement{forget: true, expiryMs: s.expiryMs}
-	db.producers.settle(gone)
+	db.producers.dropForgotten(s.expiryMs)
 	db.shared = db.producers.shared()
 	db.current.settled = append(db.current.settled, gone)
 	db.dropMarks()

@@ -112,9 +112,9 @@ func (c *Coarse) append(b []byte) []byte {
 
 func readCoarse(r *binread.Reader) (l coarseList) {
 	for range r.Number("coarse spans", maxCoarse) {
-		c := Coarse{Name: string(r.Bytes("name", window.MaxMetricBytes)), Width: window.Width(r.Number("width", rows.MaxGap))}
+		c := Coarse{Name: string(r.Bytes("name", window.MaxMetricBytes)), Width: window.Width(r.Number("width", rows.MaxSeconds))}
 		c.Span.From = r.Varint("from")
-		c.Span.To = c.Span.From + int64(r.Number("to", rows.MaxGap))
+		c.Span.To = c.Span.From + int64(r.Number("to", rows.MaxSeconds))
 		if r.Err == nil && c.Check() != nil {
 			r.Fail("coarse spans: %v", c.Check())
 		}

@@ -50,19 +50,16 @@ func (t *subtraction) wholly() error {
 	}
 	t.noteAllNodes()
 	t.row.Counters, t.row.Nodes, t.row.Coarsened = rows.Counters{}, 0, nil
-	from, to := rows.SeriesKey{Metric: t.r.metric, Node: 0}.Append(nil), rows.SeriesKey{Metric: t.r.metric, Node: ^uint32(0)}.Append(nil)
-	_, err := t.deleteFrom(rows.TableSeries, from, append(to, 0), int(t.h.end.nodes)+1)
-	return err
+	t.w.Series(t.h.end.nodes).Drop(t.r.metric)
+	return t.w.Err
 }
 
-// noteAllNodes adds every node of the metric to the result. A damaged series is skipped:
+// noteAllNodes adds every node of the metric to the result. It stops at a damaged series:
 // deleting the metric is a way to get rid of it.
 func (t *subtraction) noteAllNodes() {
-	from := rows.SeriesKey{Metric: t.r.metric, Node: 0}.Append(nil)
-	cursor := rows.NewCursor(rows.TableSeries, t.w.Table(rows.TableSeries))
-	for key, _ := cursor.Seek(from); rows.Neighbours(key, from); key, _ = cursor.Next() {
-		if k, err := rows.ParseSeriesKey(key); err == nil && k.Node < t.h.end.nodes {
-			t.r.result.all.nodes.Add(k.Node)
+	for s, err := range t.w.Series(t.h.end.nodes).Of(t.r.metric) {
+		if err == nil {
+			t.r.result.all.nodes.Add(s.Node)
 		}
 	}
 }
@@ -101,11 +98,11 @@ func tierSpanOf(kept []int64, tier int) window.Span {
 func (t *subtraction) each(tier int, span window.Span, fn func(start int64, nodes, gone []uint32) error) error {
 	span.From, span.To = max(span.From, t.r.span.From), min(span.To, t.r.span.To)
 	var gone []uint32
-	return t.fleetRows(t.m, tier, span, func(start int64, row rows.FleetRow, nodes []uint32) error {
+	return t.fleetRows(t.m, tier, span, func(row rows.FleetRowAt, nodes []uint32) error {
 		if gone = common(gone[:0], nodes, t.chosen, t.r.all()); len(gone) == 0 {
 			return nil
 		}
-		return fn(start, nodes, gone)
+		return fn(row.Start, nodes, gone)
 	})
 }
 
@@ -123,29 +120,10 @@ func common(dst, a, b []uint32, all bool) []uint32 {
 	return dst
 }
 
-// fleetRows calls fn for the fleet rows of a tier that start in a span, oldest
-// first. fn may change other rows.
-func (f *flusher) fleetRows(m *metric, tier int, span window.Span, fn func(start int64, row rows.FleetRow, nodes []uint32) error) error {
-	var numbers []uint32
-	for row, err := range rows.FleetRows(f.w.Tx, f.tiers[tier].Width, m.number, span, false) {
-		if err == nil {
-			numbers, err = rows.AppendNumbers(numbers[:0], row.Set, f.h.end.nodes)
-		}
-		if err != nil {
-			return f.damaged(tier, m, allNodes, row.Start, err)
-		}
-		if err := fn(row.Start, row.FleetRow, numbers); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // values counts the values that go, by the node rows of a tier where that is the
 // finest with any, and makes a coarsened span where the fleet's is finer.
 func (t *subtraction) values(tier int) error {
 	w, removed := t.tiers[tier].Width, &t.r.result.removed
-	table := rows.NodeTable(w)
 	var hull window.Span
 	err := t.each(tier, tierSpanOf(t.r.kept.node, tier), func(start int64, _, gone []uint32) error {
 		if hull.From == hull.To {
@@ -153,16 +131,15 @@ func (t *subtraction) values(tier int) error {
 		}
 		hull.To = start + int64(w)
 		for _, n := range gone {
-			t.key = rows.NodeKey{Start: start, Metric: t.r.metric, Node: n}.Append(t.key[:0])
-			value, err := t.w.Value(table, t.key)
-			if value == nil {
-				return t.damaged(tier, t.m, n, start, cmp.Or(err, rows.ErrMissing))
+			value, err := t.nodeRow(tier, t.m, n, start)
+			if err != nil {
+				return err
 			}
-			h, err := sketch.ReadHeader(value)
+			count, err := sketch.CompactCount(value)
 			if err != nil {
 				return t.damaged(tier, t.m, n, start, err)
 			}
-			t.lossOf(n).count += h.Count
+			t.lossOf(n).count += count
 			removed.Rows++
 		}
 		return nil
@@ -285,23 +262,20 @@ func (t *subtraction) damagedSeries(node uint32, err error) error {
 }
 
 func (t *subtraction) seriesCounters(node uint32) (rows.Counters, error) {
-	b, err := t.w.Get(rows.TableSeries, rows.SeriesKey{Metric: t.r.metric, Node: node}.Append(nil))
-	if err == nil && b == nil {
-		err = rows.ErrMissing
+	c, err := t.w.Series(t.h.end.nodes).Get(rows.SeriesKey{Metric: t.r.metric, Node: node})
+	if c.Count == 0 {
+		return c, cmp.Or(err, rows.ErrMissing)
 	}
-	if err != nil {
-		return rows.Counters{}, err
-	}
-	return rows.ParseCounters(b)
+	return c, err
 }
 
 func (t *subtraction) putSeries(node uint32, c *rows.Counters) error {
-	key := rows.SeriesKey{Metric: t.r.metric, Node: node}.Append(nil)
+	series, key := t.w.Series(t.h.end.nodes), rows.SeriesKey{Metric: t.r.metric, Node: node}
 	if c.Count > 0 {
-		t.w.Put(rows.TableSeries, key, c.Append(nil))
+		series.Put(key, *c)
 		return t.w.Err
 	}
 	t.row.Nodes--
-	t.w.Delete(rows.TableSeries, key)
+	series.Delete(key)
 	return t.w.Err
 }

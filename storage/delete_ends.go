@@ -65,7 +65,11 @@ func (t *subtraction) find(want map[uint32]bool, spans []tierSpan, span window.S
 		}
 		w := t.tiers[c.tier].Width
 		in.From = w.Floor(in.From) // a bucket that only reaches into the span holds what is left
-		for row, err := range rows.FleetRows(t.w.Tx, w, t.r.metric, in, back) {
+		read := t.fleetOf(c.tier).Rows
+		if back {
+			read = t.fleetOf(c.tier).RowsBackward
+		}
+		for row, err := range read(t.r.metric, t.row.Chains[c.tier].Clip(in)) {
 			nodes = slices.DeleteFunc(nodes, func(n uint32) bool {
 				if err != nil {
 					return false
@@ -99,17 +103,11 @@ func (t *subtraction) metricEnds() error {
 		return nil
 	}
 	first, last := window.MaxTime, window.MinTime
-	from := rows.SeriesKey{Metric: t.r.metric, Node: 0}.Append(nil)
-	cursor := rows.NewCursor(rows.TableSeries, t.w.Table(rows.TableSeries))
-	for key, value := cursor.Seek(from); rows.Neighbours(key, from); key, value = cursor.Next() {
-		k, c, err := rows.ParseSeries(key, value, t.h.end.nodes)
+	for s, err := range t.w.Series(t.h.end.nodes).Of(t.r.metric) {
 		if err != nil {
-			return t.damagedSeries(k.Node, err)
+			return t.damagedSeries(s.Node, err)
 		}
-		first, last = min(first, c.First), max(last, c.Last)
-	}
-	if cursor.Err != nil {
-		return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", t.m.name), cursor.Err)
+		first, last = min(first, s.First), max(last, s.Last)
 	}
 	row.First, row.Last = first, last
 	return nil

@@ -74,11 +74,14 @@ func (db *DB) Compact(ctx context.Context) error {
 }
 
 // Replace makes the file at path the state, and takes it over: it is renamed to
-// the DB's own path, so it must be on the same file system. The file is verified
-// first; a damaged one, or one of another cluster, is refused and changes
+// the DB's own path, so it must be on the same file system. The file is migrated and
+// verified first; a damaged one, or one of another cluster, is refused and changes
 // nothing. The head is dropped. Readers that have begun go on reading the old
 // file, which the last of them closes.
 func (db *DB) Replace(path string) error {
+	if err := Migrate(context.Background(), path, db.log); err != nil {
+		return err
+	}
 	f, err := VerifyFile(path)
 	if err != nil {
 		return err
@@ -122,9 +125,9 @@ func (db *DB) Replace(path string) error {
 
 // CoveredBy returns ErrForgotten if the state in a file, which nobody else writes, lacks
 // batches that are counted here, but for those of producers that it has forgotten since.
-// A later state of the same log lacks none.
+// A later state of the same log lacks none. A file of an earlier release needs Migrate first.
 func (db *DB) CoveredBy(path string) error {
-	var later producers
+	var later *storedProducers
 	var clockMs int64
 	if err := boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
 		s, err := readState(tx)
@@ -139,7 +142,7 @@ func (db *DB) CoveredBy(path string) error {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	for id, p := range db.producers {
-		if missing := p.missingIn(later[id]); missing > 0 && !p.forgotten(clockMs) {
+		if missing := p.missingIn(later.producers[id]); missing > 0 && !p.forgotten(clockMs) {
 			return fmt.Errorf("%w: %d of producer %s, among others", ErrForgotten, missing, id)
 		}
 	}

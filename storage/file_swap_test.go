@@ -26,7 +26,7 @@ func expired(t *testing.T) *DB {
 			at := int64(hour*3600 + bucket*10)
 			var ds []Delta
 			for n := range 80 {
-				ds = append(ds, newDelta("m", fmt.Sprintf("node-%d", n), at, int64(n), at, at*at))
+				ds = append(ds, newDelta("m", fmt.Sprintf("node-%d", n), at, int64(n), at, at*at*int64(n+1)*7919))
 			}
 			mustApply(t, db, batches(index, at*1000+10_000, batch(0, index-1, 0, ds...)))
 		}

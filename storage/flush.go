@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"context"
 	"math"
 	"time"
@@ -87,50 +86,8 @@ func (db *DB) freeze() (*head, *boltfile.File, error) {
 	return h, db.gen, nil
 }
 
-// flushLoop flushes when time or the size of the head says so.
-func (db *DB) flushLoop() {
-	var staggered, tick <-chan time.Time
-	var buildUntil int64 // of DB.builds; what a flush interrupts is built after it
-	if db.flushEvery > 0 {
-		staggered = time.After(cmp.Or(db.stagger, db.flushEvery))
-	}
-	onTick := func() {
-		if db.worthFlushing() {
-			_ = db.Flush(context.Background()) // an error has stopped the DB and was reported by fail
-		}
-		buildUntil = db.builds.Load() + buildsPerTick
-	}
-	for {
-		select {
-		case <-db.quit:
-			return
-		case <-db.done:
-			return
-		case <-db.wantFlush:
-			_ = db.Flush(context.Background()) // as in onTick
-		case <-staggered:
-			tick = time.Tick(db.flushEvery)
-			onTick()
-		case <-tick:
-			onTick()
-		}
-		_ = db.buildTotals(int(buildUntil - db.builds.Load())) // likewise
-	}
-}
-
-// idleEntries is how many entries without content wait in the log before they
-// are worth two fsyncs.
-const idleEntries = 100
-
-func (db *DB) worthFlushing() bool {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.current.important || db.totalsToPlan() || len(db.stored.removals) > 0 || db.live.index > db.idleFrom+idleEntries ||
-		db.live.index > db.idleFrom && db.cluster.ID != "" && db.live.clockMs/1000 >= db.rollUpFrom
-}
-
 // flusher is one transaction: it writes a frozen head, which may be an empty one,
-// rolls up what the log clock has passed, and drops what has expired.
+// rolls up and packs what the log clock has passed, and drops what has expired.
 type flusher struct {
 	db        *DB
 	h         *head
@@ -138,11 +95,10 @@ type flusher struct {
 	tiers     window.Tiers
 	precision int
 
-	nodeTables []string // by tier
-	acc        *sketch.Accumulator
-	w          rows.Writer
-	slab       rows.Slab // of what bbolt keeps until the commit
-	yielder    yielder
+	acc     *sketch.Accumulator
+	w       *rows.Writer
+	slab    rows.Slab // of what bbolt keeps until the commit, and of merges for the next tier
+	yielder yielder
 
 	before    state // of the file, with rolledUp and progress as this flush has moved them
 	end       state // to be stored
@@ -153,6 +109,7 @@ type flusher struct {
 	allowance            int // rows that may be read to roll up, and dropped, until the next flush
 	work                 int // as many of them in this transaction
 	rows, rolledUp, gone int // put, read to roll up, and dropped
+	packed               int // fleet rows moved to their chunks
 	swept                int // looked at to carry out deletes
 	begun                []begunDelete
 	moved                movedRows
@@ -221,12 +178,4 @@ func (f *flusher) write() error {
 	f.writeMarks()
 	f.writeMeta()
 	return f.w.Flush()
-}
-
-// askFlush asks the background for a flush.
-func (db *DB) askFlush() {
-	select {
-	case db.wantFlush <- struct{}{}:
-	default: // it knows
-	}
 }

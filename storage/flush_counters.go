@@ -81,21 +81,17 @@ func (f *flusher) writeCounters() error {
 // had none.
 func (f *flusher) writeSeries(changes []seriesChange) (isNew bool, err error) {
 	k := changes[0].SeriesKey
-	f.key = k.Append(f.key[:0])
-	var c rows.Counters
-	b, err := f.w.Get(rows.TableSeries, f.key)
-	if err == nil && b != nil {
-		c, err = rows.ParseCounters(b)
-	}
+	series := f.w.Series(f.h.end.nodes)
+	c, err := series.Get(k)
 	if err != nil {
 		return false, damagedAt(rows.TableSeries, fmt.Sprintf("metric %d, node %d", k.Metric, k.Node), err)
 	}
+	isNew = c.Count == 0
 	for _, change := range changes {
 		c.Add(change.count, change.start, change.stored)
 	}
-	f.row = rows.Seal(rows.TableSeries, f.key, c.Append(f.row[:0]))
-	f.w.PutSealed(rows.TableSeries, f.key, f.slab.Copy(f.row))
-	return b == nil, f.w.Err
+	series.Put(k, c)
+	return isNew, f.w.Err
 }
 
 // writeNames stores the nodes that the head named first. New metrics are stored
@@ -107,20 +103,6 @@ func (f *flusher) writeNames() {
 	for n := f.db.durable.state.nodes; n < f.h.end.nodes; n++ {
 		f.w.Put(rows.TableNodes, rows.NumberKey(nil, n), []byte(names[n]))
 	}
-}
-
-// writeProducers brings the second table to the head's last entry and stores it.
-func (f *flusher) writeProducers() {
-	t := f.db.durable.producers
-	before := len(t)
-	for _, s := range f.h.settled {
-		t.settle(s)
-	}
-	t.dropForgotten(f.h.end.expiryMs)
-	if len(f.h.settled) == 0 && len(t) == before {
-		return
-	}
-	f.w.Put(rows.TableProducers, producersKey, t.append(nil, f.h.end.expiryMs))
 }
 
 func (f *flusher) writeMeta() {

@@ -9,93 +9,118 @@ import (
 
 // writeFleet merges a part into its fleet row, and sets p.stored and p.isNew.
 func (f *flusher) writeFleet(p *part) error {
-	table := rows.FleetTable(f.tiers[p.tier].Width)
-	k := rows.FleetKey{Metric: p.metric.number, Start: p.start}
-	f.key = k.Append(f.key[:0])
-	old := f.w.Table(table).Get(f.key)
-	f.set.Reset()
-	var gap uint64
-	var sketch []byte
-	var err error
-	if p.isNew = old == nil; !p.isNew {
-		var row rows.FleetRow
-		row, err = rows.ParseFleetRow(table, f.key, old)
-		gap, sketch = row.Gap, row.Sketch
-		if err == nil {
-			p.stored, err = rows.AppendNumbers(nil, row.Set, f.h.end.nodes)
-		}
-		for _, n := range p.stored {
-			f.set.Add(n)
-		}
-	} else {
-		gap, err = f.link(p.tier, p.metric, k)
+	old, err := f.fleetOf(p.tier).Get(p.metric.number, p.start)
+	if p.isNew = old.Sketch == nil; !p.isNew {
+		p.stored, err = rows.AppendNumbers(nil, old.Set, f.h.end.nodes)
 	}
 	if err == nil {
-		err = f.mergeFleet(p, sketch)
+		err = f.mergeFleet(p, old.Sketch)
 	}
 	if err != nil {
 		return f.damaged(p.tier, p.metric, allNodes, p.start, err)
+	}
+	f.set.Reset()
+	for _, n := range p.stored {
+		f.set.Add(n)
 	}
 	for i := range p.cells {
 		for _, d := range p.cells[i].sorted {
 			f.set.Add(d.node)
 		}
 	}
-	f.putFleet(table, k, gap)
-	return f.w.Err
+	return f.putFleet(p.tier, p.metric, p.start)
 }
 
 // putFleet stores the fleet row of the nodes in f.set and the sketch in f.fleet.
-func (f *flusher) putFleet(table string, k rows.FleetKey, gap uint64) {
+func (f *flusher) putFleet(tier int, m *metric, start int64) error {
+	record, err := f.metricRow(m)
+	if err != nil {
+		return err
+	}
+	// Once it is not the last row any more, nothing would reveal its loss; see rows.Chain.Skipped.
+	// A block that cannot be read goes on reporting that.
+	ends := &record.Chains[tier]
+	if ends.Some && ends.Last < start && ends.Last >= f.before.droppedAt(tier, true) {
+		if last, err := f.fleetOf(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
+			return f.damaged(tier, m, allNodes, ends.Last, rows.ErrMissing)
+		}
+	}
+	ends.Extend(start)
 	f.numbers = f.set.AppendTo(f.numbers[:0])
 	f.front = rows.AppendNodeSet(f.front[:0], f.numbers)
-	f.key = k.Append(f.key[:0])
-	row := rows.FleetRow{Gap: gap, Set: f.front, Sketch: f.fleet}
-	f.row = row.Append(f.row[:0], table, f.key)
-	f.w.PutSealed(table, f.key, f.slab.Copy(f.row))
+	f.fleetOf(tier).Put(m.number, start, rows.FleetRow{Set: f.front, Sketch: f.fleet})
 	f.rows++
+	return f.w.Err
 }
 
-// link puts a new row into the chain of its metric and tier: it returns the gap
-// of the row, and makes the one behind it, which late data have, point at it.
-func (f *flusher) link(tier int, m *metric, k rows.FleetKey) (gap uint64, err error) {
-	stored, err := f.metricRow(m)
+// deleteFleet deletes a fleet row. If it was the first or last of its metric, the record of that
+// gets the new one.
+func (f *flusher) deleteFleet(tier int, m *metric, start int64) error {
+	record, err := f.metricRow(m)
 	if err != nil {
-		return 0, err
+		return err
 	}
-	w := f.tiers[tier].Width
-	table := rows.FleetTable(w)
-	ends := &stored.Chains[tier]
-	f.key = k.Append(f.key[:0])
-	key, value := f.w.Table(table).Cursor().Seek(f.key)
-	var next rows.FleetKey
-	if key != nil {
-		next, err = rows.ParseFleetKey(key)
+	fleet, ends := f.fleetOf(tier), &record.Chains[tier]
+	fleet.Delete(m.number, start)
+	f.gone++
+	end, rest := &ends.Last, fleet.RowsBackward(m.number, window.Span{From: ends.First, To: start})
+	switch start {
+	case ends.Last:
+	case ends.First:
+		end, rest = &ends.First, fleet.Rows(m.number, window.Span{From: start, To: ends.Last + 1})
+	default:
+		return f.w.Err
 	}
-	if key == nil || err == nil && next.Metric != k.Metric {
-		if ends.Some {
-			gap = uint64(k.Start-ends.Last) / uint64(w)
+	for row, err := range rest {
+		if err != nil {
+			return f.damaged(tier, m, allNodes, row.Start, err)
 		}
-		ends.Extend(k.Start)
-		return gap, nil
+		*end = row.Start
+		return f.w.Err
 	}
-	var row rows.FleetRow
-	if err == nil {
-		row, err = rows.ParseFleetRow(table, key, value)
-	}
+	*ends = rows.Chain{}
+	return f.w.Err
+}
+
+// fleetRows calls fn for the fleet rows of a tier that start in a span, oldest first, with their
+// nodes. fn may change the rows that it was given.
+func (f *flusher) fleetRows(m *metric, tier int, span window.Span, fn func(row rows.FleetRowAt, nodes []uint32) error) error {
+	record, err := f.metricRow(m)
 	if err != nil {
-		return 0, fmt.Errorf("the row behind it: %w", err)
+		return err
 	}
-	step := uint64(next.Start-k.Start) / uint64(w)
-	if row.Gap > 0 {
-		gap = row.Gap - step
+	var numbers []uint32
+	ends, cursor := record.Chains[tier], f.fleetOf(tier).Cursor(m.number)
+	for span = ends.Clip(span); !span.Empty(); {
+		row, err := cursor.Next(span)
+		if err == nil {
+			err = f.checkSkipped(tier, ends, span, &row)
+		}
+		if err == nil && row.Sketch == nil {
+			break
+		}
+		if err == nil {
+			numbers, err = rows.AppendNumbers(numbers[:0], row.Set, f.h.end.nodes)
+		}
+		if err != nil {
+			return f.damaged(tier, m, allNodes, row.Start, err)
+		}
+		span.From = row.Start + 1
+		if err := fn(row, numbers); err != nil {
+			return err
+		}
 	}
-	row.Gap = step
-	ends.Extend(k.Start)
-	f.key = append(f.key[:0], key...)
-	f.row = row.Append(f.row[:0], table, f.key)
-	f.w.PutSealed(table, f.key, f.slab.Copy(f.row))
-	return gap, f.w.Err
+	return nil
+}
+
+// checkSkipped is rows.Chain.Skipped for any span. With an error it sets the start of row.
+func (f *flusher) checkSkipped(tier int, ends rows.Chain, span window.Span, row *rows.FleetRowAt) error {
+	span.From = max(span.From, f.before.droppedAt(tier, true))
+	if start, ok := ends.Skipped(span, *row); ok {
+		row.Start = start
+		return rows.ErrMissing
+	}
+	return nil
 }
 
 // mergeFleet sets f.fleet to the fleet sketches of the part's cells merged with
@@ -129,7 +154,7 @@ func (f *flusher) cellFleet(c *cell) ([]byte, error) {
 }
 
 // combine merges sketches, which are to be merged again for the next tier, and what is
-// stored to a row. One alone is canonical as it is.
+// stored to a row, which is valid until the next call. One alone is canonical as it is.
 func (f *flusher) combine(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
 	if merged = sketches[0]; len(sketches) > 1 {
 		if err := f.merge(&f.merged, sketches...); err != nil {
@@ -143,20 +168,19 @@ func (f *flusher) combine(stored []byte, sketches [][]byte) (merged, row []byte,
 	if err := f.merge(&f.merged, stored, merged); err != nil {
 		return nil, nil, err
 	}
-	return merged, f.slab.Copy(f.merged), nil
+	return merged, f.merged, nil
 }
 
 // merge merges sketches into dst[:0].
 func (f *flusher) merge(dst *[]byte, sketches ...[]byte) error {
 	f.acc.Reset(f.precision)
 	for _, b := range sketches {
-		if err := f.acc.MergeBinary(b); err != nil {
+		if err := f.acc.MergeCompact(b); err != nil {
 			return err
 		}
 	}
-	var err error
-	*dst, err = f.acc.AppendBinary((*dst)[:0])
-	return err
+	*dst = f.acc.AppendCompact((*dst)[:0])
+	return nil
 }
 
 // rowName names a row for people.

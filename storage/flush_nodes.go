@@ -1,13 +1,11 @@
 package storage
 
 import (
-	"cmp"
-
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
 // writeNodes writes the node rows of a part, and leaves one delta of each node for the
-// next tier. One delta and no row: it is stored as it came, not even decoded.
+// next tier. One delta and no row: it is stored as the head has it.
 func (f *flusher) writeNodes(p *part) error {
 	deltas := p.cells[0].sorted
 	merged := deltas[:0]
@@ -40,21 +38,21 @@ func (f *flusher) writeNodes(p *part) error {
 
 // hasRow looks for a node's row where no fleet row tells.
 func (f *flusher) hasRow(p *part, node uint32) (bool, error) {
-	f.key = rows.NodeKey{Start: p.start, Metric: p.metric.number, Node: node}.Append(f.key[:0])
-	value, err := f.w.Value(f.nodeTables[p.tier], f.key)
-	return value != nil, err
+	value, err := f.nodeRows(p.tier).Get(rows.Key{Start: p.start, Metric: p.metric.number, Node: node})
+	if err != nil {
+		return false, f.damaged(p.tier, p.metric, node, p.start, err)
+	}
+	return value != nil, nil
 }
 
 // writeNode merges deltas of one node into its row, and returns the merge of them.
 func (f *flusher) writeNode(p *part, deltas []delta, isStored bool) (merged delta, err error) {
-	table := f.nodeTables[p.tier]
 	merged = deltas[0]
-	k := rows.NodeKey{Start: p.start, Metric: p.metric.number, Node: merged.node}
-	f.key = k.Append(f.key[:0])
+	k := rows.Key{Start: p.start, Metric: p.metric.number, Node: merged.node}
 	var stored []byte
 	if isStored {
-		if stored, err = f.w.Value(table, f.key); stored == nil {
-			return merged, f.damaged(p.tier, p.metric, k.Node, k.Start, cmp.Or(err, rows.ErrMissing))
+		if stored, err = f.nodeRow(p.tier, p.metric, k.Node, k.Start); err != nil {
+			return merged, err
 		}
 	}
 	f.sketches = f.sketches[:0]
@@ -65,7 +63,7 @@ func (f *flusher) writeNode(p *part, deltas []delta, isStored bool) (merged delt
 	if merged.sketch, row, err = f.combine(stored, f.sketches); err != nil {
 		return merged, f.damaged(p.tier, p.metric, k.Node, k.Start, err)
 	}
-	f.w.PutSealed(table, f.key, row)
+	f.nodeRows(p.tier).Put(k, row)
 	f.rows++
 	return merged, f.w.Err
 }

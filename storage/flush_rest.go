@@ -26,7 +26,7 @@ const (
 // tidy rolls up and drops what a flush has left to do, in transactions of its own:
 // the head is in the file by then, and room for the next. turn is held.
 func (db *DB) tidy(gen *boltfile.File, f *flusher, info *FlushInfo) error {
-	left := f.allowance - f.rolledUp - f.gone - f.swept
+	left := f.allowance - f.rolledUp - f.packed - f.gone - f.swept
 	for db.durable.backlog && left > 0 {
 		if !db.mayTidy() {
 			return nil
@@ -45,7 +45,7 @@ func (db *DB) tidy(gen *boltfile.File, f *flusher, info *FlushInfo) error {
 			return err
 		}
 		db.releaseMapped(gen)
-		left -= max(1, step.rolledUp+step.gone+step.swept)
+		left -= max(1, step.rolledUp+step.packed+step.gone+step.swept)
 		info.RowsRolledUp += step.rolledUp
 		info.RowsDropped += step.gone
 	}

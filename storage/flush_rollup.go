@@ -1,7 +1,7 @@
 package storage
 
 import (
-	"bytes"
+	"cmp"
 	"errors"
 	"math"
 	"slices"
@@ -24,20 +24,27 @@ func (f *flusher) rollUpDue() error {
 				f.backlog = true
 				return nil
 			}
-			err := f.rollUpNext(tier, target, f.work-f.rolledUp)
-			var damaged *DamagedError
-			if errors.As(err, &damaged) {
-				f.db.noteDamage(err)
-				return nil
-			}
-			if err != nil {
-				return err
+			if err := f.rollUpNext(tier, target, f.work-f.rolledUp); err != nil {
+				return f.tolerateDamage(err)
 			}
 		}
-		if start, ok := f.nextStart(tier-1, f.before.rolledUp[tier]); ok {
+		start, ok, err := f.nextStart(tier-1, f.before.rolledUp[tier])
+		if err != nil {
+			return f.tolerateDamage(err)
+		}
+		if ok {
 			f.rollUpFrom = min(f.rollUpFrom, w.Floor(start)+int64(w)+int64(window.SealGrace.Seconds()))
 		}
 	}
+	return f.w.Err
+}
+
+// tolerateDamage logs a *DamagedError, and returns any other error.
+func (f *flusher) tolerateDamage(err error) error {
+	if !errors.As(err, new(*DamagedError)) {
+		return err
+	}
+	f.db.noteDamage(err)
 	return f.w.Err
 }
 
@@ -61,7 +68,10 @@ func (f *flusher) rollUpNext(tier int, target int64, budget int) error {
 	rolledUp, progress := &f.before.rolledUp[tier], &f.before.progress[tier]
 	start := w.Floor(*rolledUp)
 	end := start + int64(w)
-	number, ok := f.nextMetric(tier-1, start, end, progress.Metric)
+	number, ok, err := f.nextMetric(tier-1, start, end, progress.Metric)
+	if err != nil {
+		return err
+	}
 	if !ok || number >= rows.FirstTotal {
 		number, ok = f.nextTotal(tier-1, start, end, progress.Metric)
 	}
@@ -74,7 +84,11 @@ func (f *flusher) rollUpNext(tier int, target int64, budget int) error {
 		}
 		return f.rollUpMetric(tier, start, f.db.metricNumbered(number), budget)
 	}
-	if next, ok := f.nextStart(tier-1, end); ok {
+	next, ok, err := f.nextStart(tier-1, end)
+	if err != nil {
+		return err
+	}
+	if ok {
 		*rolledUp = min(target, max(end, w.Floor(next)))
 	} else {
 		*rolledUp = target
@@ -84,93 +98,57 @@ func (f *flusher) rollUpNext(tier int, target int64, budget int) error {
 }
 
 // nextStart returns the start of a tier's first bucket at or after from.
-func (f *flusher) nextStart(tier int, from int64) (int64, bool) {
-	t := f.w.Existing(rows.NodeTable(f.tiers[tier].Width))
-	if t == nil {
-		return 0, false
+func (f *flusher) nextStart(tier int, from int64) (int64, bool, error) {
+	r, err := f.firstNodeRow(tier, rows.Key{Start: from}, window.MaxTime)
+	return r.Start, r.Value != nil, err
+}
+
+// firstNodeRow returns the first node row from a key on that starts before end.
+func (f *flusher) firstNodeRow(tier int, from rows.Key, end int64) (rows.Record, error) {
+	r, err := f.nodeRows(tier).First(from, end)
+	if err != nil {
+		return r, damagedAt(rows.NodeTable(f.tiers[tier].Width), "key "+rows.KeyText(r.Append(nil)), err)
 	}
-	key, _ := t.Cursor().Seek(rows.NodeKey{Start: from}.Append(f.key[:0]))
-	k, err := rows.ParseNodeKey(key)
-	return k.Start, err == nil
+	return r, nil
 }
 
 // nextMetric returns the least metric, at or above from, that a tier has in
 // [start, end).
-func (f *flusher) nextMetric(tier int, start, end int64, from uint32) (uint32, bool) {
-	t := f.w.Existing(rows.NodeTable(f.tiers[tier].Width))
-	if t == nil {
-		return 0, false
-	}
-	least, found := uint32(math.MaxUint32), false
-	cursor := t.Cursor()
-	for at := start; at < end; {
-		key, _ := cursor.Seek(rows.NodeKey{Start: at, Metric: from, Node: 0}.Append(f.key[:0]))
-		k, err := rows.ParseNodeKey(key)
-		switch {
-		case err != nil || k.Start >= end:
-			return least, found
-		case k.Start > at:
-			at = k.Start
-			continue
+func (f *flusher) nextMetric(tier int, start, end int64, from uint32) (least uint32, found bool, err error) {
+	least = math.MaxUint32
+	for at := start; at < end && least > from; at += int64(f.tiers[tier].Width) {
+		r, err := f.firstNodeRow(tier, rows.Key{Start: at, Metric: from}, at+1)
+		if err != nil {
+			return 0, false, err
 		}
-		if !found || k.Metric < least {
-			least, found = k.Metric, true
+		if r.Value != nil {
+			least, found = min(least, r.Metric), true
 		}
-		at += int64(f.tiers[tier].Width)
 	}
-	return least, found
+	return least, found, nil
 }
 
 // nextTotal is nextMetric for totals. It goes by fleet rows, because some have no others.
 // It also returns a total that may have lost a row there, which rolling up then reports.
 func (f *flusher) nextTotal(tier int, start, end int64, from uint32) (uint32, bool) {
 	for n := max(from, rows.FirstTotal); f.h.end.hasRecord(n); n++ {
-		span := window.Span{From: start, To: end}
-		if err := f.chainedRows(f.db.metricNumbered(n), tier, span, func(rows.FleetRowAt) error { return errFound }); err != nil {
+		m := f.db.metricNumbered(n)
+		_, changed := f.changes[m]
+		if f.fleetRows(m, tier, window.Span{From: start, To: end}, func(rows.FleetRowAt, []uint32) error { return errFound }) != nil {
 			return n, true
+		}
+		if !changed { // its record was only read
+			delete(f.changes, m)
 		}
 	}
 	return 0, false
-}
-
-// chainedRows calls fn for the fleet rows of a tier that start in a span, and fails if their
-// chain lacks one.
-func (f *flusher) chainedRows(m *metric, tier int, span window.Span, fn func(rows.FleetRowAt) error) error {
-	record := f.changes[m]
-	if record == nil { // metricRow would have it written again
-		stored, err := readMetricRow(f.w.Tx, m.number)
-		if err != nil {
-			return err
-		}
-		record = &stored
-	}
-	w := f.tiers[tier].Width
-	links := rows.ChainCheck{Width: w, From: span.From, Ends: record.Chain(tier)}
-	for row, err := range rows.FleetRows(f.w.Tx, w, m.number, window.Span{From: span.From, To: window.MaxTime}, false) {
-		if err == nil {
-			err = links.Follow(row.Start, &row.FleetRow)
-		}
-		if err != nil {
-			return f.damaged(tier, m, allNodes, row.Start, err)
-		}
-		if row.Start >= span.To {
-			return nil
-		}
-		if err := fn(row); err != nil {
-			return err
-		}
-	}
-	if err := links.End(); err != nil {
-		return f.damaged(tier, m, allNodes, span.From, err)
-	}
-	return nil
 }
 
 // noteDamage tells the operator of a damaged row once.
 func (db *DB) noteDamage(err error) {
 	if !db.durable.damaged {
 		db.durable.damaged = true
-		db.log.Error("a damaged row cannot be rolled up; this member needs another snapshot", "path", db.path, "error", err)
+		db.log.Error("a damaged row cannot be rolled up or packed; this member needs another snapshot", "path", db.path, "error", err)
 	}
 }
 
@@ -178,8 +156,6 @@ func (db *DB) noteDamage(err error) {
 type finerBucket struct {
 	start   int64
 	numbers []uint32 // of the nodes that are still to come
-	cursor  *rows.Cursor
-	fresh   bool // the cursor is not at its first row yet
 }
 
 // rollUpMetric rolls up one bucket of one metric, from the node on to which that has
@@ -211,11 +187,9 @@ func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) err
 		}
 		*progress = rows.SeriesKey{Metric: m.number + 1, Node: 0}
 	}
-	table := rows.NodeTable(f.tiers[tier].Width)
 	for i, row := range merged {
 		f.yielder.yield(i, yieldDeltas)
-		f.key = rows.NodeKey{Start: start, Metric: m.number, Node: nodes[first+i]}.Append(f.key[:0])
-		f.w.PutSealed(table, f.key, row)
+		f.nodeRows(tier).Put(rows.Key{Start: start, Metric: m.number, Node: nodes[first+i]}, row)
 	}
 	f.rows += len(merged)
 	return f.w.Err
@@ -233,13 +207,15 @@ func (f *flusher) rollUpNodes(tier int, start int64, m *metric, finer []finerBuc
 		f.yielder.yield(i, yieldRows)
 		sketches = sketches[:0]
 		for k := range finer {
-			value, err := f.rowOf(tier-1, m, node, &finer[k])
+			b := &finer[k]
+			if len(b.numbers) == 0 || b.numbers[0] != node {
+				continue
+			}
+			value, err := f.nodeRow(tier-1, m, node, b.start)
 			if err != nil {
 				return nil, err
 			}
-			if value != nil {
-				sketches = append(sketches, value)
-			}
+			b.numbers, sketches = b.numbers[1:], append(sketches, value)
 		}
 		if err := f.rollUp(&f.merged, sketches); err != nil {
 			return nil, f.damaged(tier-1, m, node, start, err)
@@ -257,13 +233,7 @@ func (f *flusher) rollUpFleet(tier int, start int64, m *metric, finer [][]byte) 
 		return f.damaged(tier-1, m, allNodes, start, err)
 	}
 	f.rolledUp += len(finer)
-	k := rows.FleetKey{Metric: m.number, Start: start}
-	gap, err := f.link(tier, m, k)
-	if err != nil {
-		return f.damaged(tier, m, allNodes, start, err)
-	}
-	f.putFleet(rows.FleetTable(f.tiers[tier].Width), k, gap)
-	return f.w.Err
+	return f.putFleet(tier, m, start)
 }
 
 // unrollNodes deletes the rows of buckets that are rolled up for some of the nodes only,
@@ -274,12 +244,17 @@ func (f *flusher) unrollNodes() error {
 		if p.Node == 0 {
 			continue
 		}
-		w := f.tiers[tier].Width
-		k := rows.NodeKey{Start: w.Floor(f.before.rolledUp[tier]), Metric: p.Metric, Node: 0}
-		from := k.Append(nil)
-		k.Metric++
-		if _, err := f.deleteFrom(rows.NodeTable(w), from, k.Append(nil), math.MaxInt); err != nil {
-			return err
+		from := rows.Key{Start: f.tiers[tier].Width.Floor(f.before.rolledUp[tier]), Metric: p.Metric}
+		for {
+			r, err := f.firstNodeRow(tier, from, from.Start+1)
+			if err = cmp.Or(err, f.w.Err); err != nil {
+				return err
+			}
+			if r.Value == nil || r.Metric != p.Metric {
+				break
+			}
+			f.nodeRows(tier).Delete(r.Key)
+			from = r.Key
 		}
 		p.Node = 0
 	}
@@ -289,49 +264,18 @@ func (f *flusher) unrollNodes() error {
 // finerBuckets finds the rows of the bucket, those of nodes from one on, with the fleet
 // sketches, and sets f.set to the nodes of all of them.
 func (f *flusher) finerBuckets(tier int, start int64, m *metric, from uint32) (finer []finerBucket, fleets [][]byte, err error) {
-	fine := f.tiers[tier-1].Width
-	table := rows.NodeTable(fine)
-	nodes := f.w.Existing(table)
-	if nodes == nil {
-		return nil, nil, damagedAt(table, "all", rows.ErrNoTable)
-	}
 	f.set.Reset()
 	span := window.Span{From: start, To: start + int64(f.tiers[tier].Width)}
-	err = f.chainedRows(m, tier-1, span, func(row rows.FleetRowAt) error {
-		numbers, err := rows.AppendNumbers(nil, row.Set, f.h.end.nodes)
-		if err != nil {
-			return f.damaged(tier-1, m, allNodes, row.Start, err)
-		}
+	err = f.fleetRows(m, tier-1, span, func(row rows.FleetRowAt, numbers []uint32) error {
 		for _, n := range numbers {
 			f.set.Add(n)
 		}
 		first, _ := slices.BinarySearch(numbers, from)
-		numbers = numbers[first:]
 		fleets = append(fleets, row.Sketch)
-		finer = append(finer, finerBucket{start: row.Start, numbers: numbers, cursor: rows.NewCursor(table, nodes), fresh: true})
+		finer = append(finer, finerBucket{start: row.Start, numbers: slices.Clone(numbers[first:])})
 		return nil
 	})
 	return finer, fleets, err
-}
-
-// rowOf returns a node's row in a finer bucket, nil when it has none there.
-func (f *flusher) rowOf(tier int, m *metric, node uint32, s *finerBucket) ([]byte, error) {
-	if len(s.numbers) == 0 || s.numbers[0] != node {
-		return nil, nil
-	}
-	s.numbers = s.numbers[1:]
-	f.key = rows.NodeKey{Start: s.start, Metric: m.number, Node: node}.Append(f.key[:0])
-	var key, value []byte
-	if s.fresh {
-		key, value = s.cursor.Seek(f.key)
-	} else {
-		key, value = s.cursor.Next()
-	}
-	s.fresh = false
-	if !bytes.Equal(key, f.key) {
-		return nil, f.damaged(tier, m, node, s.start, s.cursor.Missing())
-	}
-	return value, nil
 }
 
 // rollUp merges sketches into dst[:0]. One alone is canonical as it is.

@@ -17,16 +17,16 @@ func rowsOf(t testing.TB, db *DB) map[string]int {
 	t.Helper()
 	counts := make(map[string]int)
 	err := db.gen.View(func(tx *bbolt.Tx) error {
+		r := rows.Reader{Tx: tx}
 		for _, tier := range db.cluster.Tiers {
-			for _, name := range []string{rows.NodeTable(tier.Width), rows.FleetTable(tier.Width)} {
-				if tx.Bucket([]byte(name)) == nil {
-					continue
-				}
-				v := verifier{ctx: ctx, tx: tx}
-				v.each(name, func(string, []byte, []byte) error { counts[name]++; return nil })
-				if v.fault != nil {
-					return v.fault
-				}
+			w := tier.Width
+			err := errors.Join(
+				r.Nodes(w).Check(func(rows.Record) error { counts[rows.NodeTable(w)]++; return nil },
+					func(_ []byte, err error) error { return err }),
+				r.Fleet(w).Check(func(uint32, rows.FleetRowAt) error { counts[rows.FleetTable(w)]++; return nil },
+					func(_ string, _ []byte, err error) error { return err }))
+			if err != nil {
+				return err
 			}
 		}
 		return nil
@@ -112,7 +112,7 @@ func TestRollUp_LeavesDamagedRowsWhereTheyAre(t *testing.T) {
 	mustApply(t, db, batches(2, 1000, batch(0, 1, 0, newDelta("m", "a", 0, 1), newDelta("m", "a", 10, 1), newDelta("m", "b", 10, 2))))
 	mustFlush(t, db)
 	path := streamTo(t, db)
-	edit(t, path, "nodes/10s", rows.NodeKey{Start: 10, Metric: 0, Node: 1}.Append(nil), func([]byte) []byte { return nil })
+	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: 1}, nil)
 	again := mustOpen(t, path, manual(t))
 	for range 3 {
 		tick(t, again, 4000)

@@ -12,15 +12,27 @@ import (
 // useTiers prepares for writing rows, and returns the function that ends it.
 func (f *flusher) useTiers() (done func()) {
 	f.tiers, f.precision = f.h.cluster.Tiers, f.h.cluster.Precision
-	for _, t := range f.tiers {
-		f.nodeTables = append(f.nodeTables, rows.NodeTable(t.Width))
-	}
 	f.acc = f.db.accumulator(f.precision)
 	return func() { f.db.accumulators.Put(f.acc) }
 }
 
+// nodeRows returns the node rows of a tier.
+func (f *flusher) nodeRows(tier int) *rows.Table { return f.w.Nodes(f.tiers[tier].Width) }
+
+// fleetOf returns the fleet rows of a tier.
+func (f *flusher) fleetOf(tier int) *rows.Fleet { return f.w.Fleet(f.tiers[tier].Width) }
+
+// nodeRow returns a node row that must exist.
+func (f *flusher) nodeRow(tier int, m *metric, node uint32, start int64) ([]byte, error) {
+	value, err := f.nodeRows(tier).Need(rows.Key{Start: start, Metric: m.number, Node: node})
+	if err != nil {
+		return nil, f.damaged(tier, m, node, start, err)
+	}
+	return value, nil
+}
+
 // writeTiers writes the rows of all tiers: it merges the head's deltas into the stored
-// rows, rolls up due buckets, and drops expired rows.
+// rows, rolls up due buckets, packs closed spans, and drops expired rows.
 func (f *flusher) writeTiers() error {
 	defer f.useTiers()()
 	if err := f.beginTotals(); err != nil {
@@ -28,6 +40,9 @@ func (f *flusher) writeTiers() error {
 	}
 	if len(f.before.rolledUp) == 0 { // the file was not initialised
 		f.before.begin(len(f.tiers))
+		for _, t := range f.tiers {
+			f.w.CreateTier(t.Width)
+		}
 	}
 	f.before.removals = cloneRemovals(f.before.removals)
 	f.before.rolledUp, f.before.progress = slices.Clone(f.before.rolledUp), slices.Clone(f.before.progress)
@@ -61,9 +76,8 @@ func (f *flusher) writeTiers() error {
 	}
 	f.end.rolledUp, f.end.progress, f.end.removals = f.before.rolledUp, f.before.progress, f.before.removals
 	if settled {
-		if err := f.drop(); err != nil {
-			return err
-		}
+		f.pack()
+		f.drop()
 	}
 	return f.writeCounters()
 }

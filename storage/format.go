@@ -64,41 +64,56 @@ func (db *DB) enableFormat(f ClusterFormat) {
 	}
 }
 
-// appendFormat appends the record "format" of table meta:
+// layout numbers the arrangements of the tables in a file of FormatVersion.
+type layout uint8
+
+const (
+	layoutUnpacked layout = 1 // see package layout1
+	layoutPacked   layout = 2
+)
+
+// fileFormat is the record "format" of table meta:
 //
-//	u8 FormatVersion . uvarint cluster format, omitted if 0
+//	u8 FormatVersion . uvarint cluster format . u8 layout
 //
-// Every release checks this record first. Those that predate cluster formats accept
-// only a single byte, so they ask for an update instead of reporting damage.
+// Layout 1 has no last field, nor a cluster format of 0. Every release checks this record
+// first, and accepts only the lengths that it knows. So it asks for an update instead of
+// reporting damage.
+type fileFormat struct {
+	cluster ClusterFormat
+	layout  layout
+}
+
+// appendFormat appends the record for the current layout.
 func appendFormat(b []byte, f ClusterFormat) []byte {
-	b = append(b, FormatVersion)
-	if f == 0 {
-		return b
-	}
-	return binary.AppendUvarint(b, uint64(f))
+	return append(binary.AppendUvarint(append(b, FormatVersion), uint64(f)), byte(layoutPacked))
 }
 
 // parseFormat decodes the record, and rejects a file that this build cannot use.
-func parseFormat(b []byte) (ClusterFormat, error) {
+func parseFormat(b []byte) (fileFormat, error) {
 	switch {
 	case len(b) == 1 && b[0] < FormatVersion:
-		return 0, fmt.Errorf("the file is of format %d, from before the first release, and this version reads %d: "+
+		return fileFormat{}, fmt.Errorf("the file is of format %d, from before the first release, and this version reads %d: "+
 			"begin with an empty directory, or let this member join again from one", b[0], FormatVersion)
 	case len(b) == 1 && b[0] == FormatVersion:
-		return 0, nil
+		return fileFormat{layout: layoutUnpacked}, nil
 	case len(b) > 1 && b[0] == FormatVersion:
 		r := binread.Reader{Rest: b[1:]}
-		if f := ClusterFormat(r.Number("cluster format", math.MaxUint32)); r.Done() == nil && f > 0 {
-			return f, f.check()
+		f := ClusterFormat(r.Number("cluster format", math.MaxUint32))
+		if r.Err == nil && len(r.Rest) == 0 && f > 0 {
+			return fileFormat{f, layoutUnpacked}, f.check()
+		}
+		if layout(r.Byte("layout")) == layoutPacked && r.Done() == nil {
+			return fileFormat{f, layoutPacked}, f.check()
 		}
 	}
-	return 0, fmt.Errorf("the file is of format %v, this version reads %d: update this member", b, FormatVersion)
+	return fileFormat{}, fmt.Errorf("the file is of format %v, this version reads %v: update this member", b, appendFormat(nil, latestClusterFormat))
 }
 
-func readFormat(tx *bbolt.Tx) (ClusterFormat, error) {
+func readFormat(tx *bbolt.Tx) (fileFormat, error) {
 	b, err := get(tx, rows.TableMeta, []byte(metaFormat))
 	if err != nil {
-		return 0, err
+		return fileFormat{}, err
 	}
 	return parseFormat(b)
 }

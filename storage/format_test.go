@@ -53,9 +53,14 @@ func TestClusterFormat_LaterOneIsRejected(t *testing.T) {
 }
 
 func TestClusterFormat_Layout(t *testing.T) {
-	for f, want := range map[ClusterFormat]string{0: "03", ClusterFormat1: "0301"} {
+	for f, want := range map[ClusterFormat]string{0: "030002", ClusterFormat1: "030102"} {
 		if got := hex.EncodeToString(appendFormat(nil, f)); got != want {
 			t.Errorf("appendFormat(%d) = %s, want %s", f, got, want)
+		}
+	}
+	for record, want := range map[string]ClusterFormat{"\x03": 0, "\x03\x02": ClusterFormat2} {
+		if got, err := parseFormat([]byte(record)); err != nil || got != (fileFormat{want, layoutUnpacked}) {
+			t.Errorf("parseFormat(%x) = %+v, %v, want format %d in the old layout", record, got, err, want)
 		}
 	}
 }
@@ -64,9 +69,10 @@ func FuzzFormat(f *testing.F) {
 	f.Add([]byte{FormatVersion})
 	f.Add([]byte{FormatVersion, 0})
 	f.Add([]byte{FormatVersion, 1})
+	f.Add(appendFormat(nil, 1))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if format, err := parseFormat(b); err == nil && !bytes.Equal(appendFormat(nil, format), b) {
-			t.Errorf("%x is accepted and encodes to %x", b, appendFormat(nil, format))
+		if format, err := parseFormat(b); err == nil && format.layout == layoutPacked && !bytes.Equal(appendFormat(nil, format.cluster), b) {
+			t.Errorf("%x is accepted and encodes to %x", b, appendFormat(nil, format.cluster))
 		}
 	})
 }

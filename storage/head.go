@@ -8,7 +8,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// delta is an encoded sketch as it came, not decoded.
+// delta is a sketch that was applied, in compact form.
 type delta struct {
 	sketch []byte
 	count  uint64
@@ -57,13 +57,17 @@ type head struct {
 	lastMetric uint32
 	serial     uint64 // of the heads since the file was opened
 	slab       rows.Slab
-	deltas     uint32 // so far; a view of the head is this number
-	bytes      int64  // of deltas and new names, with what holding them costs
+	scratch    []byte
+	large      []largeBucket // those with more than mergeNow deltas; only appended to
+	deltas     uint32        // so far; a view of the head is this number
+	bytes      int64         // of deltas and new names, with what holding them costs
 
-	marks     map[MarkKey][]byte // payloads of the rows that have changed; nil for one that goes
-	liveness  livenessLog
-	settled   []settlement
-	important bool // holds more than ticks
+	marks       map[MarkKey][]byte // payloads of the rows that have changed; nil for one that goes
+	markChanges int                // how often they have
+	deferred    int                // ticks at which its flush was put off
+	liveness    livenessLog
+	settled     []settlement
+	important   bool // holds more than ticks
 
 	// end is what the state machine was when the head was frozen.
 	end     state
@@ -71,6 +75,12 @@ type head struct {
 	config  configuration
 	// groupings were activated or retired at that moment.
 	groupings []*grouping
+}
+
+// largeBucket is a head bucket that queries do not merge by themselves.
+type largeBucket struct {
+	metric uint32
+	*headBucket
 }
 
 // deltaOverhead is about what a delta occupies beside its sketch, and what the
@@ -101,17 +111,35 @@ func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool)
 		b = h.bucket(metric, start)
 		h.last, h.lastMetric = b, metric
 	}
-	b.deltas = push(b.deltas, delta{sketch: h.slab.Copy(d.Sketch), count: d.Count, node: node, serial: h.deltas, late: late})
+	kept := h.keep(d.Sketch)
+	h.push(metric, b, delta{sketch: kept, count: d.Count, node: node, serial: h.deltas, late: late})
 	h.deltas++
-	h.bytes += int64(len(d.Sketch)) + deltaOverhead
+	h.bytes += int64(len(kept))
+}
+
+// keep returns a compact copy of a sketch. One that cannot be read is copied as it is: Apply
+// cannot fail, and the first merge of it reports the error.
+func (h *head) keep(encoded []byte) []byte {
+	compact, err := sketch.AppendCompact(h.scratch[:0], encoded)
+	if err != nil {
+		return h.slab.Copy(encoded)
+	}
+	h.scratch = compact
+	return h.slab.Copy(compact)
+}
+
+func (h *head) push(metric uint32, b *headBucket, d delta) {
+	b.deltas = push(b.deltas, d)
+	h.bytes += deltaOverhead
+	if len(b.deltas) == mergeNow+1 {
+		h.large = append(h.large, largeBucket{metric, b})
+	}
 }
 
 // addToTotals appends the delta that was added last to totals. They share its sketch.
 func (h *head) addToTotals(totals []*total, start int64) {
 	for _, t := range totals {
-		b := h.bucket(t.number, start)
-		b.deltas = push(b.deltas, h.last.deltas[len(h.last.deltas)-1])
-		h.bytes += deltaOverhead
+		h.push(t.number, h.bucket(t.number, start), h.last.deltas[len(h.last.deltas)-1])
 	}
 }
 
@@ -128,7 +156,7 @@ func push[T any](list []T, v T) []T {
 func (h *head) addSum(metric uint32, start int64, s *Sum) {
 	b := h.bucket(metric, start)
 	if from := len(b.deltas) - s.Deltas; from >= 0 && s.Deltas > 0 {
-		b.deltas[from].sum = &sum{h.slab.Copy(s.Sketch), s.Deltas}
+		b.deltas[from].sum = &sum{h.keep(s.Sketch), s.Deltas}
 		h.bytes += int64(len(s.Sketch)) + deltaOverhead
 	}
 }
@@ -203,7 +231,7 @@ func (b *headBucket) mergeOf(deltas []delta, slack int, acc *sketch.Accumulator,
 	}
 	acc.Reset(precision)
 	if begun.deltas > 0 {
-		if err := acc.MergeBinary(begun.sketch); err != nil {
+		if err := acc.MergeCompact(begun.sketch); err != nil {
 			return sum{}, err
 		}
 	}
@@ -214,16 +242,12 @@ func (b *headBucket) mergeOf(deltas []delta, slack int, acc *sketch.Accumulator,
 		if s := rest[0].sum; s != nil && s.deltas <= len(rest) {
 			next, n = s.sketch, s.deltas
 		}
-		if err := acc.MergeBinary(next); err != nil {
+		if err := acc.MergeCompact(next); err != nil {
 			return sum{}, err
 		}
 		rest = rest[n:]
 	}
-	encoded, err := acc.AppendBinary(nil)
-	if err != nil {
-		return sum{}, err
-	}
-	merged := sum{encoded, len(deltas)}
+	merged := sum{acc.AppendCompact(nil), len(deltas)}
 	b.merges = slices.Insert(b.merges, at, merged)
 	b.merges = slices.Delete(b.merges, 0, max(0, len(b.merges)-keptMerges))
 	return merged, nil

@@ -122,16 +122,15 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 	if len(cells) == 0 {
 		return row, nil
 	}
-	fleet, err := v.fleetTable(m, &row, 0)
-	if err != nil {
-		return row, err
-	}
-	series := rows.NewCursor(rows.TableSeries, v.table(rows.TableSeries))
+	record := row // as in the file
 	var fresh rows.NodeSet
 	for len(cells) > 0 {
 		n := sameStart(cells)
-		k := rows.FleetKey{Metric: m.number, Start: cells[0].start}
-		stored, inHole := fleet != nil && fleet.Get(k.Append(nil)) != nil, coarsenedTo(row.Coarsened, k.Start) > 0
+		fleet, err := v.baseRow(m, &record, cells[0].start)
+		if err != nil {
+			return row, err
+		}
+		stored, inHole := fleet.Sketch != nil, coarsenedTo(row.Coarsened, cells[0].start) > 0
 		for _, c := range cells[:n] {
 			for _, d := range c.deltas {
 				row.Add(d.count, c.start, stored || d.late || inHole)
@@ -141,15 +140,14 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 		}
 		cells = cells[n:]
 	}
-	var key []byte
 	for _, node := range fresh.AppendTo(nil) {
-		k := rows.SeriesKey{Metric: m.number, Node: node}
-		if key = k.Append(key[:0]); series.Get(key) == nil {
+		c, err := v.storedSeries().Get(rows.SeriesKey{Metric: m.number, Node: node})
+		if err != nil {
+			return row, damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
+		}
+		if c.Count == 0 {
 			row.Nodes++
 		}
-	}
-	if series.Err != nil {
-		return row, damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", m.name), series.Err)
 	}
 	return row, nil
 }
@@ -295,27 +293,20 @@ func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.C
 	if err != nil {
 		return err
 	}
-	n, before := uint32(0), int64(-1)
-	from := rows.SeriesKey{Metric: m.number, Node: 0}.Append(nil)
-	cursor := rows.NewCursor(rows.TableSeries, v.table(rows.TableSeries))
-	for key, value := cursor.Seek(from); rows.Neighbours(key, from); key, value = cursor.Next() {
-		k, c, err := rows.ParseSeries(key, value, uint32(len(v.nodes)))
-		if err == nil && int64(k.Node) <= before {
-			err = rows.ErrOrder // a damaged page may show one record twice
-		}
+	n := uint32(0)
+	for series, err := range v.storedSeries().Of(m.number) {
 		if err != nil {
-			return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q, key %s", m.name, rows.KeyText(key)), err)
+			return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
 		}
-		before = int64(k.Node)
-		fn(k.Node, c)
+		fn(series.Node, series.Counters)
 		if n++; n%checkEvery == 0 {
 			if err := v.alive(ctx); err != nil {
 				return err
 			}
 		}
 	}
-	if n != row.Nodes || cursor.Err != nil {
-		return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", m.name), cmp.Or(cursor.Err, fmt.Errorf("%d nodes, %d are right", n, row.Nodes)))
+	if n != row.Nodes {
+		return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", m.name), fmt.Errorf("%d nodes, %d are right", n, row.Nodes))
 	}
 	return nil
 }
@@ -338,24 +329,13 @@ func (v *view) addCells(series *seriesList, m *metric, row *rows.MetricRow, cell
 // storedNodes returns the nodes that the file has in a bucket of a metric.
 func (v *view) storedNodes(m *metric, row *rows.MetricRow, start int64) (*rows.NodeSet, error) {
 	nodes := new(rows.NodeSet)
-	base := v.cluster.Tiers.Base()
-	t, err := v.fleetTable(m, row, 0)
-	if t == nil {
+	fleet, err := v.baseRow(m, row, start)
+	if fleet.Sketch == nil {
 		return nodes, err
 	}
-	k := rows.FleetKey{Metric: m.number, Start: start}
-	key := k.Append(nil)
-	value := t.Get(key)
-	if value == nil {
-		return nodes, nil
-	}
-	fleet, err := rows.ParseFleetRow(rows.FleetTable(base), key, value)
-	if err == nil {
-		err = nodes.Union(fleet.Set, uint32(len(v.nodes)))
-	}
-	if err != nil {
-		bucket := window.Bucket{Start: start, Width: base}
-		return nil, damagedAt(rows.FleetTable(base), rowName(m.name, window.AllNodes, bucket), err)
+	if err := nodes.Union(fleet.Set, uint32(len(v.nodes))); err != nil {
+		bucket := v.cluster.Tiers.Base().Bucket(start)
+		return nil, damagedAt(rows.FleetTable(bucket.Width), rowName(m.name, window.AllNodes, bucket), err)
 	}
 	return nodes, nil
 }

@@ -225,7 +225,7 @@ func TestListings_ReportALostSeries(t *testing.T) {
 	}
 	err = file.Update(func(tx *bbolt.Tx) error {
 		table := tx.Bucket([]byte(rows.TableSeries))
-		key, _ := table.Cursor().Last()
+		key, _ := table.Cursor().Seek(rows.Key{Start: 1}.Append(nil))
 		return table.Delete(key)
 	})
 	if err = errors.Join(err, file.Close()); err != nil {

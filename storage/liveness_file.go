@@ -170,14 +170,12 @@ func (l *loaded) readLiveness(tx *bbolt.Tx) error {
 // the write. Damaged counters are left to the readers of their metric.
 func (l *loaded) restoreFromCounters(tx *bbolt.Tx) {
 	active, now := &l.names.active, l.state.clockMs/60_000
-	cursor := rows.NewCursor(rows.TableSeries, tx.Bucket([]byte(rows.TableSeries)))
-	for key, value := cursor.Seek(rows.SeriesKey{}.Append(nil)); key != nil; key, value = cursor.Next() {
-		k, c, err := rows.ParseSeries(key, value, l.state.nodes)
-		if err != nil || k.Metric >= l.state.metrics || !isRecent(c.Last/60, now) {
+	for s, err := range (&rows.Reader{Tx: tx}).Series(l.state.nodes).All() {
+		if err != nil || s.Metric >= l.state.metrics || !isRecent(s.Last/60, now) {
 			continue
 		}
-		if m := l.names.metrics[k.Metric]; !m.shadow && m.activity.find(k.Node) == nil {
-			active.observe(m, k.Node, rows.LiveSpan{First: c.Last, Last: c.Last}, min(c.Last/60, now))
+		if m := l.names.metrics[s.Metric]; !m.shadow && m.activity.find(s.Node) == nil {
+			active.observe(m, s.Node, rows.LiveSpan{First: s.Last, Last: s.Last}, min(s.Last/60, now))
 		}
 	}
 }

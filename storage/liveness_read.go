@@ -84,7 +84,7 @@ func (v *view) eachStoredLiveness(group uint32, fn func(k rows.LivenessKey, key,
 	if v.file.livenessRows == 0 {
 		return nil
 	}
-	table := v.table(rows.TableLiveness)
+	table := v.tx.Bucket([]byte(rows.TableLiveness))
 	if table == nil {
 		return damagedAt(rows.TableLiveness, "all", rows.ErrNoTable)
 	}
@@ -242,17 +242,11 @@ func (r *livenessReader) readExtents(m *metric, until int64) error {
 // seriesCountersOf returns the stored counters of the series of m by node.
 func seriesCountersOf(tx *bbolt.Tx, m *metric, nodes uint32) (map[uint32]rows.Counters, error) {
 	all := make(map[uint32]rows.Counters)
-	cursor := rows.NewCursor(rows.TableSeries, tx.Bucket([]byte(rows.TableSeries)))
-	first := rows.SeriesKey{Metric: m.number}.Append(nil)
-	for key, value := cursor.Seek(first); rows.Neighbours(key, first); key, value = cursor.Next() {
-		k, c, err := rows.ParseSeries(key, value, nodes)
+	for s, err := range (&rows.Reader{Tx: tx}).Series(nodes).Of(m.number) {
 		if err != nil {
-			return nil, damagedAt(rows.TableSeries, fmt.Sprintf("metric %q, node %d", m.name, k.Node), err)
+			return nil, damagedAt(rows.TableSeries, fmt.Sprintf("metric %q, node %d", m.name, s.Node), err)
 		}
-		all[k.Node] = c
-	}
-	if cursor.Err != nil {
-		return nil, damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", m.name), cursor.Err)
+		all[s.Node] = s.Counters
 	}
 	return all, nil
 }

@@ -120,6 +120,7 @@ func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
 func (db *DB) setMark(key MarkKey, value []byte) {
 	h := db.current
 	h.important = true
+	h.markChanges++
 	h.bytes += int64(len(value)) + deltaOverhead
 	db.marks.set(key, value, db.live.clockMs)
 	if len(value) == 0 {

@@ -188,10 +188,6 @@ type settlement struct {
 
 // settle records a batch that judge said is to be applied.
 func (t producers) settle(s settlement) {
-	if s.forget {
-		t.dropForgotten(s.expiryMs)
-		return
-	}
 	p := t[s.id]
 	if p == nil || p.forgotten(s.expiryMs) {
 		p = new(producer)
@@ -229,6 +225,11 @@ func (t producers) append(b []byte, clockMs int64) []byte {
 			ids = append(ids, id)
 		}
 	}
+	return t.appendSome(b, ids)
+}
+
+// appendSome is append for the producers of some ids, which it sorts.
+func (t producers) appendSome(b []byte, ids []ProducerID) []byte {
 	slices.SortFunc(ids, func(a, b ProducerID) int { return bytes.Compare(a[:], b[:]) })
 	b = binary.AppendUvarint(b, uint64(len(ids)))
 	for _, id := range ids {

@@ -33,14 +33,14 @@ func (f *flusher) hand(r *removal, tier int, start int64, node uint32, row []byt
 	if !r.moves || f.tiers.Finest(start, r.kept.node) != tier {
 		return nil
 	}
-	h, err := sketch.ReadHeader(row)
+	count, err := sketch.CompactCount(row)
 	if err != nil {
 		return err
 	}
 	if f.moved.head == nil {
 		f.moved = movedRows{head: newHead(), removal: r}
 	}
-	f.moved.add(r.into, start, node, &Delta{Sketch: row, Count: h.Count}, start < r.kept.fleet[0])
+	f.moved.add(r.into, start, node, &Delta{Sketch: row, Count: count}, start < r.kept.fleet[0])
 	f.moved.rows++
 	return nil
 }

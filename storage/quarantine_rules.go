@@ -195,7 +195,7 @@ func (r *Ruling) append(b []byte) []byte {
 func readRuling(r *binread.Reader) (l Ruling) {
 	l.Metric = string(r.Bytes("metric", window.MaxMetricBytes))
 	l.Span.From = r.Varint("quarantined from")
-	l.Span.To = l.Span.From + int64(r.Number("quarantined to", rows.MaxGap))
+	l.Span.To = l.Span.From + int64(r.Number("quarantined to", rows.MaxSeconds))
 	for range r.Number("patterns", window.MaxGlobs) {
 		l.Nodes = append(l.Nodes, string(r.Bytes("pattern", window.MaxGlobBytes)))
 	}

@@ -16,7 +16,7 @@ import (
 // pace is how much is done at a time. Tests make it small.
 type pace struct {
 	// gather is how many rows are gathered before they are merged. The gathered ones
-	// are slices of the file's mapping; what remembers them takes 64 bytes each. More
+	// are small or lie in the file's mapping; each takes 64 bytes more. More
 	// means fewer partial sketches of nodes, and more memory.
 	gather int
 
@@ -143,7 +143,7 @@ func (m *merger) merge(t *worker, p *pendingResult) error {
 
 // mergeCount merges as many zeros as an encoded sketch has values, without decoding its bins.
 func (t *worker) mergeCount(encoded []byte, precision int) error {
-	h, err := sketch.ReadHeader(encoded)
+	count, err := sketch.CompactCount(encoded)
 	if err != nil {
 		return err
 	}
@@ -151,7 +151,7 @@ func (t *worker) mergeCount(encoded []byte, precision int) error {
 		t.zeros = sketch.New(precision)
 	}
 	t.zeros.Reset()
-	t.zeros.AddIntN(0, h.Count)
+	t.zeros.AddIntN(0, count)
 	t.acc.Merge(t.zeros)
 	return nil
 }
@@ -161,7 +161,7 @@ func (m *merger) mergeRow(t *worker, g *gathered) error {
 	if m.countOnly {
 		err = t.mergeCount(g.sketch, m.cluster.Precision)
 	} else {
-		err = t.acc.MergeBinary(g.sketch)
+		err = t.acc.MergeCompact(g.sketch)
 	}
 	if err != nil {
 		table, node := rows.NodeTable(g.Width), window.AllNodes

@@ -111,11 +111,11 @@ func (s *search) countMissing(c *window.Completeness, span window.Span, missing 
 	before.group = &group{targets: targets}
 	var count uint64
 	g := before.gatherer(some, func(_ int, g gathered) error {
-		h, err := sketch.ReadHeader(g.sketch)
+		n, err := sketch.CompactCount(g.sketch)
 		if err != nil {
 			return s.damaged(g.metric, rows.NodeTable(g.Width), s.nodes[g.node], g.Bucket, err)
 		}
-		count += h.Count
+		count += n
 		return nil
 	})
 	if err := before.eachSource(g.bucket); err != nil {

@@ -233,7 +233,6 @@ func TestScaled(t *testing.T) {
 
 // A damaged record that only the completeness needs is named too.
 func TestCompleteness_NamesDamage(t *testing.T) {
-	flip := func(b []byte) []byte { b[len(b)/2] ^= 4; return b }
 	q := window.Query{Metric: "m", Span: spanOf(20, 40)} // before it is [0, 20)
 	f := func(table string, key []byte, change func([]byte) []byte, words string) {
 		t.Helper()
@@ -246,10 +245,9 @@ func TestCompleteness_NamesDamage(t *testing.T) {
 			t.Errorf("Query = %v, want a DamagedError in %s that names %s", err, table, words)
 		}
 	}
-	row := rows.NodeKey{Start: 10, Metric: 0, Node: 3}.Append(nil)
-	f("fleet/10s", rows.FleetKey{Metric: 0, Start: 10}.Append(nil), func(b []byte) []byte { b[3] ^= 1; return b }, // in the node set
-		`metric "m", node "*", bucket 10s@1970-01-01T00:00:10Z`)
-	f("nodes/10s", row, func(b []byte) []byte { b[1] ^= 1; return b }, `metric "m", node "node-3", bucket 10s@1970-01-01T00:00:10Z`)
-	f("nodes/10s", row, func([]byte) []byte { return nil }, `metric "m", node "node-3", bucket 10s@1970-01-01T00:00:10Z: the record is missing`)
-	f("catalogue/series", rows.SeriesKey{Metric: 0, Node: 3}.Append(nil), flip, `metric "m", node "node-3"`)
+	block := rows.Key{Start: 10, Metric: 0, Node: 3}.Append(nil)
+	f("fleet/10s", rows.Key{}.Append(nil), flipBit, `metric "m", node "*", bucket 10s@1970-01-01T00:00:00Z`)
+	f("nodes/10s", block, flipBit, `metric "m", node "node-0", bucket 10s@1970-01-01T00:00:10Z`)
+	f("nodes/10s", block, removeValue, `metric "m", node "node-0", bucket 10s@1970-01-01T00:00:10Z: the block that should hold it is missing`)
+	f("catalogue/series", rows.Key{Start: 0, Node: 3}.Append(nil), flipBit, `metric "m", node "node-0"`)
 }

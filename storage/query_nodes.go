@@ -17,6 +17,10 @@ const (
 
 	// fewNodes are looked up one by one, without a list of all nodes of a metric or bucket.
 	fewNodes = 8
+
+	// Node rows of up to maxCopiedRow bytes are copied when they are gathered. Each would
+	// otherwise keep a whole decompressed block in memory.
+	maxCopiedRow = 128
 )
 
 // chooseNodes finds the chosen nodes that may have values of the group in a span; none for
@@ -100,19 +104,14 @@ func (s *search) extent(t *target, all *rows.Counters) error {
 
 // extentOfFew looks the chosen nodes up one by one.
 func (v *view) extentOfFew(t *target, chosen []uint32, add func(uint32, rows.Counters)) error {
-	series := rows.NewCursor(rows.TableSeries, v.table(rows.TableSeries))
 	for _, node := range chosen {
-		key := rows.SeriesKey{Metric: t.metric.number, Node: node}.Append(nil)
-		value := series.Get(key)
-		if value == nil && series.Err == nil {
-			continue
-		}
-		_, c, err := rows.ParseSeries(key, value, uint32(len(v.nodes)))
-		err = cmp.Or(series.Err, err)
+		c, err := v.storedSeries().Get(rows.SeriesKey{Metric: t.metric.number, Node: node})
 		if err != nil {
 			return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes[node]), err)
 		}
-		add(node, c)
+		if c.Count > 0 {
+			add(node, c)
+		}
 	}
 	return nil
 }
@@ -124,14 +123,11 @@ type gatherer struct {
 	take   func(at int, g gathered) error
 	blind  bool // tells which rows there are, and does not look at those of the file
 
-	tier int          // of rows
-	rows *rows.Cursor // nil where there are none
-
 	stored    []uint32
 	positions []int
 	seen      []int64 // by node: serial of the bucket that was counted last
 	serial    int64
-	key       []byte
+	slab      rows.Slab
 }
 
 // gatherer returns one that hands over rows with the position of their node among
@@ -215,23 +211,19 @@ func (g *gatherer) storedPositions(set []byte) ([]int, error) {
 }
 
 func (g *gatherer) fromFile(src source) error {
-	tables := g.view.tier(src.tier)
-	if g.rows == nil || g.tier != src.tier {
-		if tables.nodes == nil {
-			return damagedAt(tables.nodeName, "all", rows.ErrNoTable)
-		}
-		g.rows, g.tier = rows.NewCursor(tables.nodeName, tables.nodes), src.tier
-	}
 	positions, err := g.storedPositions(src.row.Set)
 	if err != nil {
-		return g.damaged(g.metric, tables.fleetName, window.AllNodes, src.Bucket, err)
+		return g.damaged(g.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 	}
+	table := g.view.rows.Nodes(src.Width)
 	for _, at := range positions {
 		row := gathered{metric: g.metric, Bucket: src.Bucket, node: g.chosen[at]}
 		if !g.blind {
-			g.key = rows.NodeKey{Start: src.Start, Metric: g.metric.number, Node: row.node}.Append(g.key[:0])
-			if row.sketch = g.rows.Get(g.key); row.sketch == nil {
-				return g.damaged(g.metric, tables.nodeName, g.nodes[row.node], src.Bucket, g.rows.Missing())
+			if row.sketch, err = table.Need(rows.Key{Start: src.Start, Metric: g.metric.number, Node: row.node}); err != nil {
+				return g.damaged(g.metric, rows.NodeTable(src.Width), g.nodes[row.node], src.Bucket, err)
+			}
+			if len(row.sketch) <= maxCopiedRow {
+				row.sketch = g.slab.Copy(row.sketch)
 			}
 		}
 		if err := g.found(at, row); err != nil {

@@ -157,7 +157,7 @@ func TestHeldNodes_AreBounded(t *testing.T) {
 
 func TestOutliers_NamesDamage(t *testing.T) {
 	path := damageFixture(t)
-	edit(t, path, "nodes/10s", rows.NodeKey{Start: 10, Metric: 0, Node: 3}.Append(nil), func(b []byte) []byte { b[len(b)/2] ^= 4; return b })
+	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: 3}, flipBit(encode(1)))
 	db := mustOpen(t, path, manual(t))
 	_, err := db.Outliers(ctx, window.OutliersQuery{Query: ask(t, window.Query{Metric: "m", Span: spanOf(0, 20)}), Top: 1})
 	var damaged *DamagedError

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"slices"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -28,16 +26,12 @@ type scan struct {
 	runs   []window.Run // still to come, the one at hand first
 	rest   []bucketView // of the head, still to come
 
-	// nextRow has, by tier, a time before which no row is still to come. A run that ends by
-	// then needs no seek. It is nil for a single run.
-	nextRow []int64
-
-	cursor *bbolt.Cursor // through the run at hand
-	tier   int           // of the run at hand
-	begun  bool          // the run at hand was entered
-	links  rows.ChainCheck
-	ahead  source // the next row of the file
-	some   bool   // there is one
+	cursors []rows.FleetCursor // by tier; each is made when it is first needed
+	tier    int                // of the run at hand
+	begun   bool               // the run at hand was entered
+	stored  window.Span        // of the run at hand, in which rows of the file are still to come
+	ahead   source             // the next row of the file
+	some    bool               // there is one
 
 	source      // where the scan is
 	ok     bool // it is somewhere
@@ -46,9 +40,6 @@ type scan struct {
 // scan returns a scan of a target through the search's runs, at its first bucket.
 func (s *search) scan(t *target) (scan, error) {
 	c := scan{search: s, target: t, runs: s.runs, rest: t.cells}
-	if len(c.runs) > 1 {
-		c.nextRow = slices.Repeat([]int64{window.MinTime}, len(s.cluster.Tiers))
-	}
 	return c, c.next()
 }
 
@@ -84,7 +75,7 @@ func (c *scan) next() error {
 			n := cellsBefore(c.rest, c.ahead.End())
 			c.source, c.ok = c.ahead, true
 			c.cells, c.rest = c.rest[:n], c.rest[n:]
-			return c.read(c.cursor.Next())
+			return c.read()
 		}
 	}
 	return nil
@@ -100,55 +91,31 @@ func (c *scan) enter() error {
 	n, _ := slices.BinarySearchFunc(c.rest, run.Span.From, func(b bucketView, t int64) int { return cmp.Compare(b.start, t) })
 	c.rest = c.rest[n:]
 	c.tier = slices.IndexFunc(c.search.cluster.Tiers, func(t window.Tier) bool { return t.Width == run.Width })
-	ends := c.target.row.Chain(c.tier)
-	if ends.First >= run.Span.To || ends.Last < run.Span.From || c.nextRow != nil && c.nextRow[c.tier] >= run.Span.To {
+	if c.stored = c.target.row.Chain(c.tier).Clip(run.Span); c.stored.Empty() {
 		return nil
 	}
-	t, err := c.search.fleetTable(c.target.metric, &c.target.row, c.tier)
-	if t == nil {
-		return err
+	if c.cursors == nil {
+		c.cursors = make([]rows.FleetCursor, len(c.search.cluster.Tiers))
 	}
-	c.links = rows.ChainCheck{Width: run.Width, From: run.Span.From, Ends: ends}
-	if c.cursor == nil || c.cursor.Bucket() != t {
-		c.cursor = t.Cursor()
+	if !c.cursors[c.tier].Valid() {
+		c.cursors[c.tier] = c.search.view.rows.Fleet(run.Width).Cursor(c.target.metric.number)
 	}
-	return c.read(c.cursor.Seek(rows.FleetKey{Metric: c.target.metric.number, Start: run.Span.From}.Append(nil)))
+	return c.read()
 }
 
-// read takes the record that the cursor is at for the row ahead, if it belongs to
-// the run.
-func (c *scan) read(key, value []byte) error {
-	run := c.runs[0]
-	table := c.search.view.tier(c.tier).fleetName
-	c.some = false
-	damaged := func(b window.Bucket, err error) error {
-		return c.search.damaged(c.target.metric, table, window.AllNodes, b, err)
+// read takes the next row of the run at hand for the row ahead.
+func (c *scan) read() error {
+	width := c.runs[0].Width
+	row, err := c.cursors[c.tier].Next(c.stored)
+	if start, ok := c.target.row.Chain(c.tier).Skipped(c.stored, row); ok && err == nil {
+		row.Start, err = start, rows.ErrMissing
 	}
-	k := rows.FleetKey{Metric: c.target.metric.number + 1}
-	if key != nil {
-		var err error
-		if k, err = rows.ParseFleetKey(key); err != nil {
-			return damaged(run.Width.Bucket(run.Span.From), err)
-		}
+	if c.some = err == nil && row.Sketch != nil; err != nil {
+		return c.search.damaged(c.target.metric, rows.FleetTable(width), window.AllNodes, width.Bucket(row.Start), err)
 	}
-	if k.Metric != c.target.metric.number { // or a damaged key: then the end of the chain is missing
-		if err := c.links.End(); err != nil {
-			return damaged(run.Width.Bucket(run.Span.From), err)
-		}
-		return nil
-	}
-	b := window.Bucket{Start: k.Start, Width: run.Width}
-	row, err := rows.ParseFleetRow(table, key, value)
-	if err == nil {
-		err = c.links.Follow(k.Start, &row)
-	}
-	if err != nil {
-		return damaged(b, err)
-	}
-	if c.some = k.Start < run.Span.To; c.some {
-		c.ahead = source{Bucket: b, tier: c.tier, row: row}
-	} else if c.nextRow != nil {
-		c.nextRow[c.tier] = k.Start
+	if c.some {
+		c.ahead = source{Bucket: window.Bucket{Start: row.Start, Width: width}, tier: c.tier, row: row.FleetRow}
+		c.stored.From = row.Start + 1
 	}
 	return nil
 }

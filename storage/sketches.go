@@ -179,7 +179,7 @@ func (e *exporter) bucket(b window.Bucket, finer []source) error {
 func (e *exporter) row(b window.Bucket, pieces []gathered) error {
 	e.acc.Reset(e.cluster.Precision)
 	for _, p := range pieces {
-		if err := e.acc.MergeBinary(p.sketch); err != nil {
+		if err := e.acc.MergeCompact(p.sketch); err != nil {
 			return e.damaged(p.metric, rows.NodeTable(p.Width), e.nodes[p.node], p.Bucket, err)
 		}
 	}

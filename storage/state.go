@@ -10,8 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// FormatVersion is that of everything in the file. A file of another version is
-// refused, never guessed at. Version 1, from before the first release, had no blocks.
+// FormatVersion is the first byte of the format record of a file, in all releases. A file of
+// another version is refused, never guessed at. The rest of the record tells the layouts of
+// the releases apart.
 const FormatVersion = 3
 
 // Keys of table meta. All values are sealed.
@@ -111,16 +112,25 @@ func (h horizons) of(fleet bool) []int64 {
 // dropped returns from when on the file has the rows of each tier: what the next
 // tier has not taken up yet is there, though it may be hidden already.
 func (s *state) dropped(fleet bool) []int64 {
-	dropped := slices.Clone(s.kept.of(fleet))
-	for i := range len(dropped) - 1 {
-		dropped[i] = min(dropped[i], s.rolledUp[i+1])
+	dropped := make([]int64, len(s.kept.of(fleet)))
+	for tier := range dropped {
+		dropped[tier] = s.droppedAt(tier, fleet)
 	}
 	return dropped
 }
 
+// droppedAt is dropped for one tier.
+func (s *state) droppedAt(tier int, fleet bool) int64 {
+	kept := s.kept.of(fleet)
+	if tier == len(kept)-1 {
+		return kept[tier]
+	}
+	return min(kept[tier], s.rolledUp[tier+1])
+}
+
 // isHalf reports whether a node row is one of a bucket that is rolled up for some of
 // the nodes, so that it has no fleet row yet.
-func (s *state) isHalf(tier int, w window.Width, k rows.NodeKey) bool {
+func (s *state) isHalf(tier int, w window.Width, k rows.Key) bool {
 	p := s.progress[tier]
 	return k.Metric == p.Metric && k.Node < p.Node && k.Start == w.Floor(s.rolledUp[tier])
 }

@@ -18,7 +18,7 @@ type loaded struct {
 	config    configuration
 	names     *catalogue
 	producers producers
-	durable   producers // a second table of the same content
+	durable   *storedProducers // a second table of the same content
 	marks     *marks
 	groupings []storedGrouping
 }
@@ -46,23 +46,21 @@ func loadFile(g *boltfile.File) (*loaded, error) {
 }
 
 func createTables(tx *bbolt.Tx) error {
-	for _, name := range []string{rows.TableMeta, rows.TableMetrics, rows.TableNodes, rows.TableSeries, rows.TableProducers} {
+	for _, name := range []string{rows.TableMeta, rows.TableMetrics, rows.TableNodes, rows.TableProducers} {
 		if _, err := tx.CreateBucket([]byte(name)); err != nil {
 			return err
 		}
 	}
 	w := newWriter(tx)
+	w.CreateBlocks(rows.TableSeries)
 	w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, 0))
 	w.Put(rows.TableMeta, []byte(metaState), new(state).append(nil))
 	// Empty, so that missing is damaged.
 	w.Put(rows.TableMeta, []byte(metaCluster), nil)
 	w.Put(rows.TableMeta, []byte(metaConfiguration), nil)
-	w.Put(rows.TableProducers, producersKey, producers{}.append(nil, 0))
+	newStoredProducers().write(w)
 	return w.Err
 }
-
-// producersKey is the only key of its table.
-var producersKey = []byte("all")
 
 // get reads a sealed value of the file.
 func get(tx *bbolt.Tx, table string, key []byte) ([]byte, error) {
@@ -108,12 +106,10 @@ func (l *loaded) read(tx *bbolt.Tx) error {
 	if err := l.readLiveness(tx); err != nil {
 		return err
 	}
-	if l.producers, err = readProducers(tx); err != nil {
-		return err
-	}
 	if l.durable, err = readProducers(tx); err != nil {
 		return err
 	}
+	l.producers = l.durable.clone()
 	l.marks, err = readMarks(tx, l.state.marks)
 	return err
 }
@@ -143,7 +139,8 @@ func readCluster(tx *bbolt.Tx) (Cluster, error) {
 	if err != nil {
 		return Cluster{}, damagedAt(rows.TableMeta, metaCluster, err)
 	}
-	c.Format, err = readFormat(tx)
+	format, err := readFormat(tx)
+	c.Format = format.cluster
 	return c, err
 }
 
@@ -157,18 +154,6 @@ func readConfiguration(tx *bbolt.Tx) (configuration, error) {
 		return configuration{}, damagedAt(rows.TableMeta, metaConfiguration, err)
 	}
 	return c, nil
-}
-
-func readProducers(tx *bbolt.Tx) (producers, error) {
-	b, err := get(tx, rows.TableProducers, producersKey)
-	if err != nil {
-		return nil, err
-	}
-	t, err := parseProducers(b)
-	if err != nil {
-		return nil, damagedAt(rows.TableProducers, string(producersKey), err)
-	}
-	return t, nil
 }
 
 // readCatalogue reads the names. Their numbers have no gaps.
@@ -248,6 +233,6 @@ func flushed(tx *bbolt.Tx) (FlushedState, error) {
 }
 
 // newWriter returns a writer for which damaged blocks are *DamagedErrors.
-func newWriter(tx *bbolt.Tx) rows.Writer {
-	return rows.Writer{Tx: tx, Damaged: func(table, key string, err error) error { return damagedAt(table, key, err) }}
+func newWriter(tx *bbolt.Tx) *rows.Writer {
+	return rows.NewWriter(tx, func(table, key string, err error) error { return damagedAt(table, key, err) })
 }

@@ -156,7 +156,7 @@ func (r *removal) appendMove(b []byte) []byte {
 func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 	m := removal{index: r.Uvarint("index of a delete"), metric: uint32(r.Number("metric", math.MaxUint32))}
 	m.span.From = r.Varint("deleted from")
-	m.span.To = m.span.From + int64(r.Number("deleted to", rows.MaxGap))
+	m.span.To = m.span.From + int64(r.Number("deleted to", rows.MaxSeconds))
 	m.until = r.Varint("deleted until")
 	m.tier = int(r.Number("tier", rows.MaxTiers))
 	m.at = r.Varint("deleted up to")

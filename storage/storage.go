@@ -41,7 +41,8 @@ type Options struct {
 	// Logger receives what an operator should read. Nil discards.
 	Logger *slog.Logger
 	// FlushEvery is the time between background flushes. 0 means 5 s; negative
-	// leaves it to HeadLimit and to calls of Flush.
+	// leaves it to HeadLimit and to calls of Flush. A head with many streams of few
+	// points each waits up to twelve times as long.
 	FlushEvery time.Duration
 	// Stagger is the time until the first background flush, so that the members of
 	// a cluster do not flush at once. 0 means FlushEvery.
@@ -128,9 +129,10 @@ type DB struct {
 	onFatal    func(error)
 	diskLow    func() bool
 	openFile   boltfile.OpenFunc
-	readOnly   bool // see OpenReadOnly
-	work       int  // defaultWork; a test sets less
-	pace       pace // defaultPace; a test sets less
+	readOnly   bool   // see OpenReadOnly
+	converted  string // path of a temporary copy that Close removes
+	work       int    // defaultWork; a test sets less
+	pace       pace   // defaultPace; a test sets less
 	limits     queryLimits
 
 	totalsPolicy     totalsPolicy
@@ -191,20 +193,23 @@ type durable struct {
 	state     state
 	config    uint64 // index of the stored configuration
 	cluster   Cluster
-	backlog   bool     // the last flush left something to roll up or to drop
-	damaged   bool     // a damaged row was found and reported
-	dropped   horizons // up to when rows were dropped since Open; nil: not known
-	producers producers
+	backlog   bool // the last flush left something to roll up or to drop
+	damaged   bool // a damaged row was found and reported
+	producers *storedProducers
 	sweep     livenessSweep
 	groupings []storedGrouping // by number
 }
 
-// Open opens the state in a file, or creates it, empty and not initialised.
+// Open opens the state in a file, or creates it, empty and not initialised. It migrates
+// a file of an earlier release first; see Migrate.
 func Open(path string, o Options) (*DB, error) { return openWith(path, o, os.OpenFile) }
 
 func openWith(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
 	db := emptyDB(path, o, open)
 	gen, err := boltfile.Open(path, open)
+	if err == nil {
+		gen, err = migrated(context.Background(), gen, open, db.log)
+	}
 	if err == nil {
 		gen, err = db.compactAtOpen(gen)
 	}
@@ -308,7 +313,7 @@ func (db *DB) close(flush bool) error {
 	gen.Retire()
 	select {
 	case <-gen.Closed:
-		return errors.Join(err, gen.CloseErr)
+		return errors.Join(err, gen.CloseErr, removeConverted(db.converted))
 	case <-time.After(closeWait):
 		db.log.Warn("a reader keeps the file open after close", "path", db.path)
 		return err

@@ -257,7 +257,7 @@ func benchDirect(b *testing.B, size int) {
 			err := gen.Update(func(tx *bbolt.Tx) error {
 				w := newWriter(tx)
 				for _, d := range e.Batches[0].Deltas {
-					k := rows.NodeKey{Start: d.Start, Metric: 0, Node: uint32(n % nodes)}
+					k := rows.Key{Start: d.Start, Metric: 0, Node: uint32(n % nodes)}
 					w.PutSealed("nodes/10s", k.Append(nil), d.Sketch)
 					n++
 				}

@@ -239,7 +239,7 @@ func TestReplace_RefusesForeignAndDamagedFiles(t *testing.T) {
 		t.Errorf("Replace with a foreign file = %v, want ErrCluster", err)
 	}
 	damaged := streamTo(t, db)
-	edit(t, damaged, "nodes/10s", rows.NodeKey{Start: 0, Metric: 0, Node: 0}.Append(nil), func(b []byte) []byte { b[3] ^= 1; return b })
+	edit(t, damaged, "nodes/10s", rows.Key{Start: 0, Metric: 0, Node: 0}.Append(nil), func(b []byte) []byte { b[3] ^= 1; return b })
 	var de *DamagedError
 	if err := db.Replace(damaged); !errors.As(err, &de) {
 		t.Errorf("Replace with a damaged file = %v, want a DamagedError", err)

@@ -125,6 +125,9 @@ func (m *tierMachine) crash() {
 	if _, err := VerifyFile(path); err != nil {
 		m.t.Fatalf("VerifyFile: %v", err)
 	}
+	if rapid.IntRange(0, 3).Draw(m.t, "an earlier release has written it") == 0 {
+		toLayout1(m.t, path)
+	}
 	m.open(path)
 	m.replay(m.entries)
 }

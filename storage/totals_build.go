@@ -135,7 +135,7 @@ func (b *totalsBuilder) run(gen *boltfile.File) error {
 	b.w = newWriter(tx)
 	defer b.useTiers()()
 	b.db.mu.RLock()
-	v := &view{db: b.db, tx: tx, file: b.before, shown: &b.before, cluster: b.h.cluster, nodes: slices.Clip(b.db.names.nodes)}
+	v := &view{db: b.db, tx: tx, rows: &b.w.Reader, file: b.before, shown: &b.before, cluster: b.h.cluster, nodes: slices.Clip(b.db.names.nodes)}
 	b.db.mu.RUnlock()
 	b.reader = &search{view: v, ctx: context.Background()}
 	for b.current = b.next(); b.current != nil; b.current = b.next() {
@@ -275,7 +275,6 @@ func (b *totalsBuilder) storedTarget(t *total) (*target, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.reader.tiers = nil // a table may have been created
 	return &target{metric: &t.metric, row: *row}, nil
 }
 
@@ -344,10 +343,7 @@ func (b *totalsBuilder) rebuild(t unbuiltTotal, tier int, run window.Run) error 
 	}
 	for _, start := range slices.Sorted(maps.Keys(buckets)) {
 		if err := b.writeBucket(&t.metric, tier, start, buckets[start]); err != nil {
-			return b.damaged(tier, &t.metric, allNodes, start, err)
-		}
-		if b.w.Err != nil {
-			return b.w.Err
+			return err
 		}
 	}
 	return nil
@@ -356,7 +352,6 @@ func (b *totalsBuilder) rebuild(t unbuiltTotal, tier int, run window.Run) error 
 // gather reads the rows of a total's members, those of nodes from a time on.
 func (b *totalsBuilder) gather(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalBucket, error) {
 	buckets := make(map[int64]*totalBucket)
-	var cursor *rows.Cursor
 	add := func(src source) (err error) {
 		m := b.reader.target
 		if coarsenedTo(m.row.Coarsened, src.Start) > src.tier {
@@ -375,14 +370,10 @@ func (b *totalsBuilder) gather(t unbuiltTotal, run window.Run, nodesFrom int64) 
 		if b.reader.rows++; src.Start < nodesFrom {
 			return nil
 		}
-		if table := b.nodeTables[src.tier]; cursor == nil {
-			cursor = rows.NewCursor(table, b.w.Table(table))
-		}
 		for _, node := range into.nodes[first:] {
-			b.key = rows.NodeKey{Start: src.Start, Metric: m.metric.number, Node: node}.Append(b.key[:0])
-			value := cursor.Get(b.key)
-			if value == nil {
-				return b.damaged(src.tier, m.metric, node, src.Start, cursor.Missing())
+			value, err := b.nodeRow(src.tier, m.metric, node, src.Start)
+			if err != nil {
+				return err
 			}
 			into.rows = append(into.rows, delta{sketch: value, node: node})
 			b.reader.rows++
@@ -407,18 +398,17 @@ func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom
 	if err := b.eachRow(stored, run, func(src source) error { old = append(old, src); return nil }); err != nil {
 		return err
 	}
-	for _, src := range slices.Backward(old) { // so that the gaps of the others stay as they were read
+	for _, src := range old {
 		if b.reader.rows++; src.Start >= nodesFrom {
 			if b.numbers, err = b.nodesOf(b.numbers[:0], src); err != nil {
 				return err
 			}
 			for _, node := range b.numbers {
-				b.key = rows.NodeKey{Start: src.Start, Metric: t.number, Node: node}.Append(b.key[:0])
-				b.w.Delete(b.nodeTables[tier], b.key)
+				b.nodeRows(tier).Delete(rows.Key{Start: src.Start, Metric: t.number, Node: node})
 			}
 			b.reader.rows += len(b.numbers)
 		}
-		if err := b.unlink(tier, &t.metric, rows.FleetKey{Metric: t.number, Start: src.Start}, src.row.Gap); err != nil {
+		if err := b.deleteFleet(tier, &t.metric, src.Start); err != nil {
 			return err
 		}
 	}
@@ -435,22 +425,16 @@ func (b *totalsBuilder) writeBucket(m *metric, tier int, start int64, from *tota
 			b.sketches = append(b.sketches, rest[0].sketch)
 		}
 		if err := b.merge(&b.merged, b.sketches...); err != nil {
-			return err
+			return b.damaged(tier, m, node, start, err)
 		}
-		b.key = rows.NodeKey{Start: start, Metric: m.number, Node: node}.Append(b.key[:0])
-		b.w.PutSealed(b.nodeTables[tier], b.key, b.slab.Copy(b.merged))
+		b.nodeRows(tier).Put(rows.Key{Start: start, Metric: m.number, Node: node}, b.merged)
 	}
 	if err := b.merge(&b.fleet, from.fleets...); err != nil {
-		return err
+		return b.damaged(tier, m, allNodes, start, err)
 	}
 	b.set.Reset()
 	for _, node := range from.nodes {
 		b.set.Add(node)
 	}
-	k := rows.FleetKey{Metric: m.number, Start: start}
-	gap, err := b.link(tier, m, k)
-	if err == nil {
-		b.putFleet(rows.FleetTable(b.tiers[tier].Width), k, gap)
-	}
-	return err
+	return b.putFleet(tier, m, start)
 }

@@ -15,12 +15,12 @@ import (
 
 // The builder reads old pages that no flush would touch, and does so again after a restart.
 func TestTotals_DamagedPageDoesNotStopTheMember(t *testing.T) {
-	path := streamTo(t, newFleetDB(t, manual(t), ClusterFormat4, 20).DB)
+	path := streamTo(t, newFleetDB(t, manual(t), ClusterFormat4, 300).DB)
 	file, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	key := rows.FleetKey{Metric: fleetSets / 2, Start: 100}.Append(nil)
+	key := rows.Key{Start: 2500}.Append(nil)[:8] // of its blocks
 	for _, at := range pagesIn(t, file, flagLeaf) {
 		if bytes.Contains(file[at:at+boltfile.PageSize], key) {
 			file[at] ^= 1 // the number of the page
@@ -33,7 +33,7 @@ func TestTotals_DamagedPageDoesNotStopTheMember(t *testing.T) {
 	if err := db.buildTotals(100); err != nil || db.Stats().UnbuiltTotals == 0 {
 		t.Errorf("buildTotals: %v, %d groupings left, want no error and some left", err, db.Stats().UnbuiltTotals)
 	}
-	if _, err := db.Query(ctx, ask(t, window.Query{Metric: `lat{env="prod",job="s0",route="/0",status="0"}`})); err != nil {
+	if _, err := db.Query(ctx, ask(t, window.Query{Metric: `lat{env="prod",job="s0",route="/0",status="0"}`, Span: spanOf(0, 10)})); err != nil {
 		t.Errorf("Query of undamaged rows: %v", err)
 	}
 }
@@ -57,7 +57,7 @@ func TestRollUp_DoesNotHideALostRow(t *testing.T) {
 			q := window.Query{Metric: c.selector, Span: spanOf(0, 60)}
 			want := mustQuery(t, before.DB, q).Count()
 			path := streamTo(t, before.DB)
-			edit(t, path, rows.FleetTable(window.TenSeconds), rows.FleetKey{Metric: c.metric, Start: c.lost}.Append(nil), func([]byte) []byte { return nil })
+			editRow(t, path, rows.Key{Start: c.lost, Metric: c.metric, Node: allNodes}, nil)
 			db := mustOpen(t, path, manual(t))
 			index, _ := db.Applied()
 			mustApply(t, db, &Entry{Index: index + 1, Term: 1, ClockMs: 100_000, Kind: KindTick})

@@ -208,15 +208,7 @@ func totalsFixture(t testing.TB) string {
 
 func TestVerify_ComparesTotalsWithTheirMetrics(t *testing.T) {
 	path := totalsFixture(t)
-	table, key := rows.FleetTable(window.TenSeconds), rows.FleetKey{Metric: rows.FirstTotal + 1, Start: 10}.Append(nil)
-	edit(t, path, table, key, func(value []byte) []byte {
-		row, err := rows.ParseFleetRow(table, key, value)
-		if err != nil {
-			t.Fatal(err)
-		}
-		row.Sketch = encode(1, 2, 3) // with right checksums
-		return row.Append(nil, table, key)
-	})
+	editRow(t, path, rows.Key{Start: 10, Metric: rows.FirstTotal + 1, Node: allNodes}, encode(1, 2, 3))
 	if _, err := VerifyFile(path); err == nil || !strings.Contains(err.Error(), `total of lat{route="/0"}`) {
 		t.Errorf("VerifyFile = %v, want an error that names the total", err)
 	}
@@ -225,7 +217,7 @@ func TestVerify_ComparesTotalsWithTheirMetrics(t *testing.T) {
 // A total that lacked a lost row would give a wrong answer, where the metric gives an error.
 func TestTotals_AreNotBuiltFromDamagedRows(t *testing.T) {
 	path := streamTo(t, newFleetDB(t, manual(t), ClusterFormat4, 3).DB)
-	edit(t, path, rows.FleetTable(window.TenSeconds), rows.FleetKey{Metric: 5, Start: 10}.Append(nil), func([]byte) []byte { return nil })
+	edit(t, path, rows.RecentTable(window.TenSeconds), rows.Key{Start: 10, Metric: 5}.Append(nil), removeValue)
 	db := mustOpen(t, path, manual(t))
 	if err := db.buildTotals(100); err != nil || db.Stats().UnbuiltTotals != 4 {
 		t.Errorf("buildTotals: %v, %d groupings left, want all 4", err, db.Stats().UnbuiltTotals)

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -61,8 +60,49 @@ func CheckFile(ctx context.Context, path string, progress func(records uint64)) 
 
 func checkFile(ctx context.Context, path string, progress func(uint64)) (Report, error) {
 	v := verifier{ctx: ctx, progress: progress, pages: true}
-	err := boltfile.View(path, func(tx *bbolt.Tx, file *os.File) error { return v.check(tx, file) })
+	converted, err := v.convertOld(path)
+	if err != nil || len(v.Damaged) > 0 {
+		return v.Report, err
+	}
+	err = boltfile.View(cmp.Or(converted, path), v.check)
+	if converted != "" {
+		err = errors.Join(err, os.Remove(converted))
+	}
 	return v.Report, err
+}
+
+// convertOld returns the path of a converted copy if a file is of an earlier release. It
+// returns none if it has found damage, which it adds to the report.
+func (v *verifier) convertOld(path string) (converted string, err error) {
+	g, err := boltfile.OpenToRead(path)
+	if err != nil || g.Check() != nil { // which closes it
+		return "", nil //nolint:nilerr // the check proper reports it
+	}
+	defer func() { err = errors.Join(err, g.Close()) }()
+	if !hasOldLayout(g) {
+		return "", nil
+	}
+	c := newConversion(v.ctx, g)
+	c.damaged = func(d *DamagedError) error { v.found(d); return nil }
+	if v.progress != nil {
+		c.progress = func() { v.progress(0) } // the records are counted in the copy
+	}
+	converted, err = temporaryCopy(c)
+	var damaged *DamagedError
+	switch {
+	case errors.As(err, &damaged):
+		v.found(damaged)
+	case errors.Is(err, fileops.ErrPages):
+		v.found(damagedAt(c.table, "pages", err))
+	case err != nil || len(v.Damaged) == 0:
+		return converted, err
+	default:
+		// It was converted, so the records of the state can be read, or are listed as damaged by a later check.
+		_ = g.View(func(tx *bbolt.Tx) (err error) { v.State, err = flushed(tx); return err })
+		v.Records = c.records
+		return "", os.Remove(converted)
+	}
+	return "", nil
 }
 
 // Check is CheckFile for the file of a member that runs, after a flush. Queries,
@@ -103,23 +143,31 @@ type verifier struct {
 	fault    *DamagedError // the first that does not agree
 
 	loaded
-	tx      *bbolt.Tx
-	series  map[rows.SeriesKey]*rows.Counters // of the base tier's node rows
-	metrics map[uint32]*rows.MetricRow        // of the base tier's fleet rows
-	nodes   map[uint32]uint32                 // series by metric
-	totals  []totalCheck
+	tx        *bbolt.Tx
+	series    map[rows.SeriesKey]*rows.Counters // of the base tier's node rows
+	metrics   map[uint32]*rows.MetricRow        // of the base tier's fleet rows
+	nodes     map[uint32]uint32                 // series by metric
+	totals    []totalCheck
+	rows      *rows.Reader
+	dropped   []int64                   // by tier: from when on it has fleet rows
+	rolled    []map[uint32]*rollUpCheck // by tier and metric
+	coarsened map[uint32][]rows.Coarsened
 
 	// of the tier at hand
 	tier         int
 	width        window.Width
-	fleet, node  int64                 // from when on it has rows
-	ends         map[uint32]rows.Chain // of the metrics' fleet rows
-	fleets, sums uint64                // values of its fleet rows that have node rows, and of those
-	rest         []uint32              // nodes of the bucket at hand that are still to come
-	sum          uint64                // values of its nodes so far
-	at           rows.NodeKey          // the bucket
-	want         uint64                // values of its fleet row
+	fleet, node  int64                        // from when on it has rows
+	ends         map[uint32]rows.Chain        // of the metrics' fleet rows
+	cursors      map[uint32]*rows.FleetCursor // through these, beside the node rows of one span
+	fleets, sums uint64                       // values of its fleet rows that have node rows, and of those
+	rest         []uint32                     // nodes of the bucket at hand that are still to come
+	sum          uint64                       // values of its nodes so far
+	at           rows.Key                     // the bucket
+	want         uint64                       // values of its fleet row
 }
+
+// rollUpCheck has the values of a metric in the time for which both a tier and the next finer one have rows.
+type rollUpCheck struct{ coarse, fine uint64 }
 
 // progressEvery is how many records lie between two looks at the context.
 const progressEvery = 4096
@@ -160,7 +208,7 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 		}
 		return v.stop
 	}
-	v.tx = tx
+	v.tx, v.rows = tx, &rows.Reader{Tx: tx}
 	err := fileops.Guard(func() error { return v.read(tx) })
 	if err != nil && !errors.As(err, new(*DamagedError)) && !errors.Is(err, fileops.ErrPages) {
 		return err // not a file of ours, or of another version
@@ -213,19 +261,21 @@ func (v *verifier) tables() {
 		return err
 	})
 	v.series, v.metrics, v.nodes = make(map[rows.SeriesKey]*rows.Counters), make(map[uint32]*rows.MetricRow), make(map[uint32]uint32)
-	v.agree(v.beginTotals)
+	v.dropped = v.state.dropped(true)
+	v.agree(v.readCoarsened)
+	v.beginTotals()
 	for tier := range v.cluster.Tiers {
 		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
-		v.fleet, v.node = v.state.dropped(true)[tier], v.state.dropped(false)[tier]
-		v.ends = make(map[uint32]rows.Chain)
+		v.fleet, v.node = v.dropped[tier], v.state.dropped(false)[tier]
+		v.ends, v.cursors = make(map[uint32]rows.Chain), make(map[uint32]*rows.FleetCursor)
 		v.fleets, v.sums, v.rest, v.sum, v.want = 0, 0, v.rest[:0], 0, 0
-		v.each(rows.FleetTable(v.width), v.fleetRow)
-		v.each(rows.NodeTable(v.width), v.nodeRow)
+		v.eachFleetRow()
+		v.eachInBlocks(rows.NodeTable(v.width), v.nodeRow, func(r rows.Record) error { return checkSketch(r.Value) })
 		v.agree(v.endBucket)
 		v.agree(v.endTier)
 		v.agree(v.endTotals)
 	}
-	v.each(rows.TableSeries, v.seriesRow)
+	v.eachInBlocks(rows.TableSeries, v.seriesRow, nil)
 	v.agree(v.endSeries)
 	v.each(rows.TableMetrics, v.metricRow)
 	v.agree(v.others)
@@ -243,12 +293,16 @@ func (v *verifier) tablesAlone() {
 		v.found(damagedAt("all", "tables", err))
 	}
 	for _, table := range tables {
-		v.each(table, nil)
+		if rows.InBlocks(table) {
+			v.eachInBlocks(table, nil, nil)
+		} else {
+			v.each(table, nil)
+		}
 	}
 }
 
-// endTier checks that the fleet's rows hold as many values as those of the nodes, the ends
-// of the chains, and that a tier holds as many values as the finer rows that it was
+// endTier checks that the fleet's rows hold as many values as those of the nodes, the last
+// row of each metric, and that a tier holds as many values as the finer rows that it was
 // rolled up from.
 func (v *verifier) endTier() error {
 	if v.fleets != v.sums {
@@ -260,38 +314,57 @@ func (v *verifier) endTier() error {
 		if err != nil {
 			return err
 		}
-		want, got := row.Chain(v.tier), v.ends[n]
-		if got.Some && (!want.Some || got.Last != want.Last) || !got.Some && want.Some && want.Last >= v.fleet {
-			return damagedAt(table, fmt.Sprintf("metric %q", v.names.numbered(n).name), errors.New("the rows behind the last one are missing"))
+		if !endsAgree(row.Chain(v.tier), v.ends[n], v.fleet) {
+			return damagedAt(table, fmt.Sprintf("metric %q", v.names.numbered(n).name), errEndsMissing)
 		}
-		if v.tier == 0 || n >= rows.FirstTotal { // a total is compared with its members
-			continue
-		}
-		finer := v.tier - 1
-		from, to := v.state.dropped(true)[finer], v.state.rolledUp[v.tier]
-		if v.beingRemoved(n) {
-			continue // the tiers are cleaned one after the other
-		}
-		coarse, fine := uint64(0), uint64(0)
-		for _, c := range (&resolution{coarsened: row.Coarsened}).cut(window.Span{From: from, To: to}) {
-			if c.low > finer {
-				continue // the finer tier has none, since a node was deleted
-			}
-			more, err := v.values(v.tier, n, c.span.From, c.span.To)
-			if err != nil {
-				return err
-			}
-			coarse += more
-			if more, err = v.values(finer, n, c.span.From, c.span.To); err != nil {
-				return err
-			}
-			fine += more
-		}
-		if coarse != fine {
-			return damagedAt(table, fmt.Sprintf("metric %q", row.Name), fmt.Errorf("%d values, the finer tier has %d", coarse, fine))
+		// During a removal the tiers are cleaned one after the other.
+		if c := v.rolled[v.tier][n]; c != nil && c.coarse != c.fine && !v.beingRemoved(n) {
+			return damagedAt(table, fmt.Sprintf("metric %q", row.Name), fmt.Errorf("%d values, the finer tier has %d", c.coarse, c.fine))
 		}
 	}
 	return nil
+}
+
+var errEndsMissing = errors.New("its first or last rows are missing")
+
+// endsAgree compares the ends that the record of a metric names with those of its rows from a time on.
+func endsAgree(named, found rows.Chain, from int64) bool {
+	if found.Some {
+		return named.Some && named.Last == found.Last && (named.First == found.First || named.First < from)
+	}
+	return !named.Some || named.Last < from
+}
+
+// readCoarsened prepares the comparison of the tiers.
+func (v *verifier) readCoarsened() error {
+	for range v.cluster.Tiers {
+		v.rolled = append(v.rolled, make(map[uint32]*rollUpCheck))
+	}
+	v.coarsened = make(map[uint32][]rows.Coarsened)
+	for _, m := range v.names.metrics {
+		if m.coarsened {
+			row, err := readMetricRow(v.tx, m.number)
+			if err != nil {
+				return err
+			}
+			v.coarsened[m.number] = row.Coarsened
+		}
+	}
+	return nil
+}
+
+// rollUpCheckOf returns the check that compares a tier with the next finer one, nil if these do not
+// both have rows of a metric at a time.
+func (v *verifier) rollUpCheckOf(tier int, metric uint32, start int64) *rollUpCheck {
+	if tier == 0 || tier == len(v.rolled) || start < v.dropped[tier-1] || start >= v.state.rolledUp[tier] || coarsenedTo(v.coarsened[metric], start) >= tier {
+		return nil
+	}
+	c := v.rolled[tier][metric]
+	if c == nil {
+		c = new(rollUpCheck)
+		v.rolled[tier][metric] = c
+	}
+	return c
 }
 
 // beingRemoved reports whether rows of a metric are still to go that its counters
@@ -300,68 +373,71 @@ func (v *verifier) beingRemoved(metric uint32) bool {
 	return concernsAny(v.state.removals, func(n uint32) bool { return n == metric })
 }
 
-// values adds up the fleet rows of a metric in [from, to).
-func (v *verifier) values(tier int, metric uint32, from, to int64) (sum uint64, err error) {
-	for row, err := range rows.FleetRows(v.tx, v.cluster.Tiers[tier].Width, metric, window.Span{From: from, To: to}, false) {
-		if err != nil {
-			return 0, err
-		}
-		count, err := v.header(row.Sketch)
-		if err != nil {
-			return 0, err
-		}
-		sum += count
+// record checks one record: with together until something does not agree, and from then on by
+// itself. Their errors are about the record of a key.
+func (v *verifier) record(damaged func(error) *DamagedError, together, alone func() error) error {
+	if err := v.seen(); err != nil {
+		return err
 	}
-	return sum, nil
+	if v.fault == nil {
+		err := together()
+		if err == nil {
+			return nil
+		}
+		v.fault = damaged(err)
+	}
+	if err := alone(); err != nil {
+		v.found(damaged(err))
+	}
+	return nil
 }
 
-// each checks every record of a table: with fn until something does not agree, and from
-// then on by itself.
-func (v *verifier) each(table string, fn func(table string, key, value []byte) error) {
+// table runs the check of one table.
+func (v *verifier) table(name string, check func() error) {
 	if v.stop != nil {
 		return
 	}
-	one := func(key, value []byte) error {
-		if err := v.seen(); err != nil {
-			return err
-		}
-		if v.fault == nil {
-			err := fn(table, key, value)
-			if err == nil {
-				return nil
-			}
-			v.fault = v.damagedKey(table, key, err)
-		}
-		if err := checkRecord(table, key, value); err != nil {
-			v.found(v.damagedKey(table, key, err))
-		}
-		return nil
+	if err := fileops.Guard(check); err != nil && v.stop == nil {
+		v.found(damagedAt(name, "pages", err))
 	}
-	var b rows.Block
-	var before []byte // the key of the record before
-	err := fileops.Guard(func() error {
+}
+
+// each checks every record of a table of sealed values.
+func (v *verifier) each(table string, fn func(table string, key, value []byte) error) {
+	v.table(table, func() error {
 		t := v.tx.Bucket([]byte(table))
-		switch {
-		case t == nil:
+		if t == nil {
 			return nil
-		case !rows.InBlocks(table):
-			return t.ForEach(one)
 		}
 		return t.ForEach(func(key, value []byte) error {
-			if err := b.Parse(table, key, value); err != nil {
-				v.found(v.damagedKey(table, key, err))
-				return v.seen()
-			}
-			return b.Each(func(key, value []byte) error {
-				if before != nil && bytes.Compare(before, key) >= 0 {
-					v.agree(func() error { return v.damagedKey(table, key, rows.ErrOrder) })
-				}
-				before = append(before[:0], key...)
-				return one(key, value)
-			})
+			return v.record(func(err error) *DamagedError { return damagedAt(table, "key "+rows.KeyText(key), err) },
+				func() error { return fn(table, key, value) },
+				func() error { _, err := rows.Unseal(table, key, value); return err })
 		})
 	})
-	if err != nil && v.stop == nil {
-		v.found(damagedAt(table, "pages", err))
+}
+
+// eachInBlocks checks every block of a table, and its records as record does. alone may be nil.
+func (v *verifier) eachInBlocks(table string, together, alone func(rows.Record) error) {
+	if alone == nil {
+		alone = func(rows.Record) error { return nil }
 	}
+	v.table(table, func() error {
+		return v.rows.Blocks(table).Check(func(r rows.Record) error {
+			return v.record(func(err error) *DamagedError { return v.damagedRow(table, r.Key, err) },
+				func() error { return together(r) }, func() error { return alone(r) })
+		}, func(key []byte, err error) error { return v.damagedBlock(table, key, err) })
+	})
+}
+
+// eachFleetRow checks the fleet rows of the tier at hand.
+func (v *verifier) eachFleetRow() {
+	table := rows.FleetTable(v.width)
+	v.table(table, func() error {
+		return v.rows.Fleet(v.width).Check(func(metric uint32, row rows.FleetRowAt) error {
+			k := rows.Key{Start: row.Start, Metric: metric, Node: allNodes}
+			return v.record(func(err error) *DamagedError { return v.damagedRow(table, k, err) },
+				func() error { return v.fleetRow(k, row.FleetRow) }, func() error { return checkSketch(row.Sketch) })
+		}, v.damagedBlock)
+	})
 }

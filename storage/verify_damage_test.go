@@ -2,6 +2,7 @@ package storage
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -125,7 +126,11 @@ func TestDamage_FlippedBitNeverChangesAnAnswer(t *testing.T) {
 		case 1:
 			fixture = totalsFixture
 		}
-		flipBits(t, seed, fixture(t))
+		path := fixture(t)
+		if seed%4 == 2 {
+			toLayout1(t, path)
+		}
+		flipBits(t, seed, path)
 		return
 	}
 	ended := 0
@@ -235,9 +240,8 @@ func TestDamage_TruncatedFileIsRefused(t *testing.T) {
 	}
 }
 
-// edit changes the value of a key, or with nil deletes it, behind the back of
-// everything.
-func edit(t *testing.T, path, table string, key []byte, change func([]byte) []byte) {
+// editFile changes a closed file behind the back of everything.
+func editFile(t *testing.T, path string, change func(w *rows.Writer) error) {
 	t.Helper()
 	b, err := bbolt.Open(path, 0o600, nil)
 	if err != nil {
@@ -246,34 +250,68 @@ func edit(t *testing.T, path, table string, key []byte, change func([]byte) []by
 	defer b.Close()
 	err = b.Update(func(tx *bbolt.Tx) error {
 		w := newWriter(tx)
-		old, err := w.Value(table, key)
-		if old == nil || err != nil {
-			t.Fatalf("%s has no key %x: %v", table, key, err)
-		}
-		if value := change(bytes.Clone(old)); value != nil {
-			w.PutSealed(table, key, value)
-		} else {
-			w.Delete(table, key)
-		}
-		return w.Flush()
+		return errors.Join(change(w), w.Flush())
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 }
 
+// edit changes the stored bytes under a key, or with nil deletes them. In a table of blocks
+// it changes the block that holds the key.
+func edit(t *testing.T, path, table string, key []byte, change func([]byte) []byte) {
+	t.Helper()
+	editFile(t, path, func(w *rows.Writer) error {
+		found, old := w.Table(table).Cursor().Seek(key)
+		if found == nil || !rows.InBlocks(table) && !bytes.Equal(found, key) {
+			return fmt.Errorf("%s has no key %x", table, key)
+		}
+		if value := change(bytes.Clone(old)); value != nil {
+			w.PutSealed(table, bytes.Clone(found), value)
+		} else {
+			w.Delete(table, bytes.Clone(found))
+		}
+		return nil
+	})
+}
+
+func flipBit(b []byte) []byte { b[len(b)/2] ^= 4; return b }
+
+func removeValue([]byte) []byte { return nil }
+
+// editRow changes a row of the base tier, or with nil deletes it, and leaves all checksums right.
+// The node of a fleet row is allNodes.
+func editRow(t *testing.T, path string, k rows.Key, sketch []byte) {
+	t.Helper()
+	editFile(t, path, func(w *rows.Writer) error {
+		nodes, fleet := w.Nodes(window.TenSeconds), w.Fleet(window.TenSeconds)
+		if k.Node != allNodes {
+			_, err := nodes.Need(k)
+			if nodes.Delete(k); sketch != nil {
+				nodes.Put(k, sketch)
+			}
+			return err
+		}
+		row, err := fleet.Get(k.Metric, k.Start)
+		if row.Sketch == nil {
+			return cmp.Or(err, rows.ErrMissing)
+		}
+		if fleet.Delete(k.Metric, k.Start); sketch != nil {
+			fleet.Put(k.Metric, k.Start, rows.FleetRow{Set: row.Set, Sketch: sketch})
+		}
+		return nil
+	})
+}
+
 func TestDamage_IsNamed(t *testing.T) {
 	t.Parallel()
-	flip := func(b []byte) []byte { b[len(b)/2] ^= 4; return b }
-	remove := func([]byte) []byte { return nil }
-	byNode := window.Query{Metric: "m", ByNode: true}
+	fleet, byNode := window.Query{Metric: "m"}, window.Query{Metric: "m", ByNode: true}
 	node3 := window.Query{Metric: "m", Nodes: []string{"node-3"}}
-	nodeRow := rows.NodeKey{Start: 10, Metric: 0, Node: 3}.Append(nil)
-	fleetRow := rows.FleetKey{Metric: 0, Start: 10}.Append(nil)
-	f := func(table string, key []byte, change func([]byte) []byte, q window.Query, words string) {
+	nodeRow, fleetRow := rows.Key{Start: 10, Metric: 0, Node: 3}, rows.Key{Start: 10, Metric: 0, Node: allNodes}
+	f := func(table string, damage func(path, table string), q window.Query, words string) {
 		t.Helper()
 		path := damageFixture(t)
-		edit(t, path, table, key, change)
+		damage(path, table)
 		var damaged *DamagedError
 		if _, err := VerifyFile(path); !errors.As(err, &damaged) {
 			t.Errorf("%s: VerifyFile = %v, want a DamagedError", words, err)
@@ -283,14 +321,39 @@ func TestDamage_IsNamed(t *testing.T) {
 		if !errors.As(err, &damaged) || damaged.Table != table || !strings.Contains(err.Error(), words) {
 			t.Errorf("Query = %v, want a DamagedError in %s that names %s", err, table, words)
 		}
-		if a := mustQuery(t, db, window.Query{Metric: "n"}); a.Count() != 120 {
-			t.Errorf("the other metric has %d values, want 120", a.Count())
+		if a := mustQuery(t, db, window.Query{Metric: "n", Span: spanOf(0, 60), ByNode: true}); a.Count() != 120 {
+			t.Errorf("the rows of other blocks have %d values, want 120", a.Count())
 		}
 	}
-	f("nodes/10s", nodeRow, flip, byNode, `metric "m", node "node-3", bucket 10s@1970-01-01T00:00:10Z`)
-	f("nodes/10s", nodeRow, remove, byNode, `metric "m", node "node-3", bucket 10s@1970-01-01T00:00:10Z: the record is missing`)
-	f("nodes/10s", nodeRow, remove, node3, `metric "m", node "node-3", bucket 10s@1970-01-01T00:00:10Z: the record is missing`)
-	f("fleet/10s", fleetRow, flip, window.Query{Metric: "m"}, `metric "m", node "*", bucket 10s@1970-01-01T00:00:10Z`)
+	block := func(k rows.Key, change func([]byte) []byte) func(path, table string) {
+		return func(path, table string) { edit(t, path, table, k.Append(nil), change) }
+	}
+	row := func(k rows.Key, sketch []byte) func(path, table string) {
+		return func(path, _ string) { editRow(t, path, k, sketch) }
+	}
+	const ofNode, ofFleet = `metric "m", node "node-3", bucket 10s@1970-01-01T00:00:10Z`, `metric "m", node "*", bucket 10s@1970-01-01T00:00:`
+	f("nodes/10s", block(nodeRow, flipBit), node3, ofNode+": wrong checksum")
+	f("nodes/10s", block(nodeRow, removeValue), node3, ofNode+": the block that should hold it is missing")
+	f("nodes/10s", row(nodeRow, flipBit(encode(1, 2))), byNode, ofNode)
+	f("nodes/10s", row(nodeRow, nil), byNode, ofNode+": the record is missing")
+	f("nodes/10s", row(nodeRow, nil), node3, ofNode+": the record is missing")
+	f("fleet/10s", block(rows.Key{}, flipBit), fleet, ofFleet+"00Z: wrong checksum")
+	f("fleet/10s", block(rows.Key{}, removeValue), fleet, ofFleet+"00Z: the block that should hold it is missing")
+	f("fleet/10s", row(fleetRow, flipBit(encode(1, 2))), fleet, ofFleet+"10Z")
+	f("fleet/10s", row(fleetRow, nil), fleet, ofFleet+"10Z: the record is missing")
+}
+
+// A write that the disk has lost leaves older blocks, with right checksums. Later rows must not
+// cover that up.
+func TestDamage_LostLastRowIsNotCoveredUp(t *testing.T) {
+	path := damageFixture(t)
+	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: allNodes}, nil)
+	db := mustOpen(t, path, Options{FlushEvery: -1, OnFatal: func(error) {}})
+	index, _ := db.Applied()
+	mustApply(t, db, batches(index+1, 800_000, batch(1, 4, 0, newDelta("m", "node-1", 790, 1))))
+	if err := db.Flush(ctx); !errors.As(err, new(*DamagedError)) {
+		t.Errorf("Flush = %v, want a DamagedError", err)
+	}
 }
 
 func TestOpen_RefusesDamagedMeta(t *testing.T) {
@@ -308,7 +371,8 @@ func TestOpen_RefusesDamagedMeta(t *testing.T) {
 	for _, key := range []string{metaFormat, metaState, metaCluster, metaConfiguration} {
 		f(rows.TableMeta, []byte(key), key)
 	}
-	f(rows.TableProducers, producersKey, "producers")
+	f(rows.TableProducers, producerRowsKey, "producers")
+	f(rows.TableProducers, rows.NumberKey(nil, 1), "producers")
 	f(rows.TableNodes, rows.NumberKey(nil, 3), "node 3")
 	f(rows.TableMetrics, rows.NumberKey(nil, 1), "metric 1")
 	path := damageFixture(t)

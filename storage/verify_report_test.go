@@ -10,28 +10,29 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func TestCheckFile_NamesEveryDamagedRecord(t *testing.T) {
 	t.Parallel()
-	flip := func(b []byte) []byte { b[len(b)/2] ^= 4; return b }
 	path := damageFixture(t)
 	clean, err := CheckFile(ctx, path, nil)
 	if err != nil || len(clean.Damaged) != 0 || clean.Records == 0 || clean.State.Index == 0 {
 		t.Fatalf("CheckFile of a file that is right = %+v, %v", clean, err)
 	}
-	edit(t, path, "nodes/10s", rows.NodeKey{Start: 0, Metric: 0, Node: 3}.Append(nil), flip)
-	edit(t, path, "nodes/10s", rows.NodeKey{Start: 10, Metric: 0, Node: 17}.Append(nil), flip)
-	edit(t, path, "fleet/1m", rows.FleetKey{Metric: 1, Start: 0}.Append(nil), flip)
-	edit(t, path, "catalogue/series", rows.SeriesKey{Metric: 0, Node: 5}.Append(nil), flip)
+	editRow(t, path, rows.Key{Start: 0, Metric: 0, Node: 3}, flipBit(encode(1)))
+	edit(t, path, "nodes/10s", rows.Key{Start: 10, Metric: 0, Node: 17}.Append(nil), flipBit)
+	edit(t, path, "fleet/1m/recent", rows.Key{Start: 0, Metric: 1}.Append(nil), flipBit)
+	edit(t, path, "catalogue/series", rows.Key{Start: 0, Node: 5}.Append(nil), flipBit)
 	r, err := CheckFile(ctx, path, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i, words := range []string{
-		`metric "n", node "*", bucket 1m@1970-01-01T00:00:00Z`,
+		`rows of bucket 1m@1970-01-01T00:00:00Z`,
 		`metric "m", node "node-3", bucket 10s@1970-01-01T00:00:00Z`,
-		`metric "m", node "node-17", bucket 10s@1970-01-01T00:00:10Z`,
+		`rows of bucket 10s@1970-01-01T00:00:10Z`,
+		`series of metric "m"`,
 	} {
 		if !strings.Contains(fmt.Sprint(r.Damaged), words) {
 			t.Errorf("damaged %d: %v, want %s among them", i, r.Damaged, words)
@@ -40,8 +41,8 @@ func TestCheckFile_NamesEveryDamagedRecord(t *testing.T) {
 	if len(r.Damaged) != 4 {
 		t.Errorf("%d damaged records, want 4: %v", len(r.Damaged), r.Damaged)
 	}
-	if r.Records != clean.Records {
-		t.Errorf("%d records were looked at, want %d", r.Records, clean.Records)
+	if want := clean.Records - (40 + 2 + 40) + 3; r.Records != want { // a damaged block counts as one
+		t.Errorf("%d records were looked at, want %d", r.Records, want)
 	}
 }
 
@@ -49,7 +50,7 @@ func TestCheckFile_NamesEveryDamagedRecord(t *testing.T) {
 func TestCheckFile_NamesWhatIsMissing(t *testing.T) {
 	t.Parallel()
 	path := damageFixture(t)
-	edit(t, path, "nodes/10s", rows.NodeKey{Start: 0, Metric: 0, Node: 39}.Append(nil), func([]byte) []byte { return nil })
+	editRow(t, path, rows.Key{Start: 0, Metric: 0, Node: 39}, nil)
 	r, err := CheckFile(ctx, path, nil)
 	if err != nil || len(r.Damaged) != 1 || !strings.Contains(r.Damaged[0].Error(), "node 39") {
 		t.Errorf("CheckFile = %v, %v, want one that says that the row of node 39 is missing", r.Damaged, err)
@@ -59,13 +60,16 @@ func TestCheckFile_NamesWhatIsMissing(t *testing.T) {
 func TestCheckFile_DamagedNamesAndTooMany(t *testing.T) {
 	t.Parallel()
 	path := damageFixture(t)
-	for n := range uint32(40) {
-		for _, start := range []int64{0, 10} {
-			edit(t, path, "nodes/10s", rows.NodeKey{Start: start, Metric: 0, Node: n}.Append(nil), func(b []byte) []byte { b[3] ^= 1; return b })
+	editFile(t, path, func(w *rows.Writer) error {
+		for i := range int64(120) {
+			w.Nodes(window.TenSeconds).Put(rows.Key{Start: 1000 + 10*i}, encode(i))
 		}
-		edit(t, path, "nodes/10s", rows.NodeKey{Start: 0, Metric: 1, Node: n}.Append(nil), func(b []byte) []byte { b[3] ^= 1; return b })
+		return nil
+	})
+	for i := range int64(120) {
+		edit(t, path, "nodes/10s", rows.Key{Start: 1000 + 10*i}.Append(nil), flipBit)
 	}
-	edit(t, path, rows.TableNodes, rows.NumberKey(nil, 2), func(b []byte) []byte { b[0] ^= 1; return b })
+	edit(t, path, rows.TableNodes, rows.NumberKey(nil, 2), flipBit)
 	r, err := CheckFile(ctx, path, nil)
 	if err != nil || len(r.Damaged) != MaxDamaged || r.More != 121-MaxDamaged {
 		t.Errorf("CheckFile = %d damaged and %d more, %v, want %d and %d", len(r.Damaged), r.More, err, MaxDamaged, 121-MaxDamaged)
@@ -89,7 +93,7 @@ func TestCheckFile_RefusesWhatItCannotCheck(t *testing.T) {
 // The member goes on while its file is checked, and the damage is found there too.
 func TestCheck_OfAnOpenFile(t *testing.T) {
 	path := damageFixture(t)
-	edit(t, path, "nodes/10s", rows.NodeKey{Start: 10, Metric: 0, Node: 3}.Append(nil), func(b []byte) []byte { b[len(b)/2] ^= 4; return b })
+	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: 3}, flipBit(encode(1)))
 	db := mustOpen(t, path, manual(t))
 	index, _ := db.Applied()
 	mustApply(t, db, batches(index+1, 800_000, batch(1, 100, 0, newDelta("m", "late", 790, 1))))

@@ -1,10 +1,10 @@
 package storage
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"strings"
 
 	"go.etcd.io/bbolt"
 
@@ -21,7 +21,7 @@ func (v *verifier) checkBucket(metric uint32, start int64) error {
 }
 
 func (v *verifier) header(b []byte) (uint64, error) {
-	h, err := sketch.ReadHeader(b)
+	h, err := sketch.ReadCompactHeader(b)
 	switch {
 	case err != nil:
 		return 0, err
@@ -33,16 +33,8 @@ func (v *verifier) header(b []byte) (uint64, error) {
 	return h.Count, nil
 }
 
-func (v *verifier) fleetRow(table string, key, value []byte) error {
-	k, err := rows.ParseFleetKey(key)
-	if err != nil {
-		return err
-	}
+func (v *verifier) fleetRow(k rows.Key, row rows.FleetRow) error {
 	if err := v.checkBucket(k.Metric, k.Start); err != nil {
-		return err
-	}
-	row, err := rows.ParseFleetRow(table, key, value)
-	if err != nil {
 		return err
 	}
 	if _, err := rows.CheckNodeSet(row.Set, v.state.nodes); err != nil {
@@ -56,17 +48,21 @@ func (v *verifier) fleetRow(table string, key, value []byte) error {
 		return nil // expired, and to be dropped
 	}
 	ends := v.ends[k.Metric]
-	before, ok := row.Previous(k.Start, v.width)
-	if ends.Some && (!ok || before != ends.Last) || !ends.Some && ok && before >= v.fleet {
-		return rows.ErrChain
-	}
 	ends.Extend(k.Start)
 	v.ends[k.Metric] = ends
 	if k.Start >= v.node && v.names.numbered(k.Metric).hasNodeRows() {
 		v.fleets += count
 	}
-	v.weighRow(rows.NodeKey{Start: k.Start, Metric: k.Metric, Node: allNodes}, count)
-	if v.tier > 0 || k.Metric >= rows.FirstTotal {
+	if v.weighRow(k, count); k.Metric >= rows.FirstTotal { // a total is compared with its members
+		return nil
+	}
+	if c := v.rollUpCheckOf(v.tier, k.Metric, k.Start); c != nil {
+		c.coarse += count
+	}
+	if c := v.rollUpCheckOf(v.tier+1, k.Metric, k.Start); c != nil {
+		c.fine += count
+	}
+	if v.tier > 0 {
 		return nil
 	}
 	m := v.metrics[k.Metric]
@@ -78,11 +74,8 @@ func (v *verifier) fleetRow(table string, key, value []byte) error {
 	return nil
 }
 
-func (v *verifier) nodeRow(table string, key, value []byte) error {
-	k, err := rows.ParseNodeKey(key)
-	if err != nil {
-		return err
-	}
+func (v *verifier) nodeRow(r rows.Record) error {
+	k, value := r.Key, r.Value
 	if k.Start < v.node || v.state.isHalf(v.tier, v.width, k) {
 		_, err := v.header(value)
 		return err // expired and to be dropped, or not used yet
@@ -119,19 +112,21 @@ func (v *verifier) nodeRow(table string, key, value []byte) error {
 }
 
 // beginBucket looks up which nodes a bucket must have.
-func (v *verifier) beginBucket(k rows.NodeKey) error {
+func (v *verifier) beginBucket(k rows.Key) error {
 	if err := v.checkBucket(k.Metric, k.Start); err != nil {
 		return err
 	}
-	table := rows.FleetTable(v.width)
-	key := rows.FleetKey{Metric: k.Metric, Start: k.Start}.Append(nil)
-	t := v.tx.Bucket([]byte(table))
-	if t == nil || t.Get(key) == nil {
-		return errors.New("the bucket has no fleet row")
+	if span := rows.ChunkBuckets * v.width; span.Floor(k.Start) != span.Floor(v.at.Start) {
+		clear(v.cursors) // each holds a block
 	}
-	row, err := rows.ParseFleetRow(table, key, t.Get(key))
-	if err != nil {
-		return err
+	cursor := v.cursors[k.Metric]
+	if cursor == nil {
+		cursor = new(v.rows.Fleet(v.width).Cursor(k.Metric))
+		v.cursors[k.Metric] = cursor
+	}
+	row, err := cursor.Next(window.Span{From: k.Start, To: k.Start + 1})
+	if row.Sketch == nil {
+		return cmp.Or(err, errors.New("the bucket has no fleet row"))
 	}
 	if v.rest, err = rows.AppendNumbers(v.rest[:0], row.Set, v.state.nodes); err != nil {
 		return err
@@ -168,11 +163,12 @@ func (v *verifier) checkCounters(c rows.Counters, rows *rows.Counters) error {
 	return errors.New("the counters are not those of the rows")
 }
 
-func (v *verifier) seriesRow(_ string, key, value []byte) error {
-	k, c, err := rows.ParseSeries(key, value, v.state.nodes)
+func (v *verifier) seriesRow(r rows.Record) error {
+	row, err := v.rows.Series(v.state.nodes).Parse(r)
 	if err != nil {
 		return err
 	}
+	k, c := row.SeriesKey, row.Counters
 	if err := v.checkCounters(c, v.series[k]); err != nil && !v.beingRemoved(k.Metric) {
 		return err
 	}
@@ -222,10 +218,12 @@ func (v *verifier) metricRow(table string, key, value []byte) error {
 
 // others looks for tables and records that nothing explains.
 func (v *verifier) others() error {
-	want := map[string]uint32{rows.TableMetrics: v.state.metrics, rows.TableNodes: v.state.nodes, rows.TableProducers: 1}
+	want := map[string]uint32{rows.TableMetrics: v.state.metrics, rows.TableNodes: v.state.nodes, rows.TableProducers: uint32(v.durable.fileRows) + 1}
 	known := map[string]bool{rows.TableMeta: true, rows.TableSeries: true}
 	for _, t := range v.cluster.Tiers {
-		known[rows.NodeTable(t.Width)], known[rows.FleetTable(t.Width)] = true, true
+		for _, name := range rows.TierTables(t.Width) {
+			known[name] = true
+		}
 	}
 	if v.state.groupings > 0 {
 		want[rows.TableGroupings], want[rows.TableTotals] = v.state.groupings, v.state.totals
@@ -246,60 +244,42 @@ func (v *verifier) others() error {
 	})
 }
 
-// checkRecord checks the checksums of one record.
-func checkRecord(table string, key, value []byte) error {
-	encoded := value
-	switch {
-	case strings.HasPrefix(table, rows.PrefixNodes):
-		if _, err := rows.ParseNodeKey(key); err != nil {
-			return err
-		}
-	case strings.HasPrefix(table, rows.PrefixFleet):
-		if _, err := rows.ParseFleetKey(key); err != nil {
-			return err
-		}
-		row, err := rows.ParseFleetRow(table, key, value)
-		if err != nil {
-			return err
-		}
-		encoded = row.Sketch
-	default:
-		_, err := rows.Unseal(table, key, value)
-		return err
-	}
-	_, err := sketch.ReadHeader(encoded)
+func checkSketch(compact []byte) error {
+	_, err := sketch.ReadCompactHeader(compact)
 	return err
 }
 
-// damagedKey is the error for a record that is not right.
-func (v *verifier) damagedKey(table string, key []byte, err error) *DamagedError {
-	return damagedAt(table, "key "+rows.KeyText(key)+v.describeKey(table, key), err)
+// damagedRow is the error for a record of a table of blocks that is not right. It names a
+// row in words, where its numbers name something.
+func (v *verifier) damagedRow(table string, k rows.Key, err error) *DamagedError {
+	text := "key " + rows.KeyText(k.Append(nil))
+	if v.names == nil || table == rows.TableSeries || v.names.numbered(k.Metric) == nil {
+		return damagedAt(table, text, err)
+	}
+	id := window.AllNodes
+	if int(k.Node) < len(v.names.nodes) {
+		id = v.names.nodes[k.Node]
+	}
+	return damagedAt(table, text+": "+rowName(v.names.numbered(k.Metric).name, id, window.Bucket{Start: k.Start, Width: v.width}), err)
 }
 
-// describeKey names the row of a key in words, where its numbers name something.
-func (v *verifier) describeKey(table string, key []byte) string {
-	if v.names == nil {
-		return ""
-	}
-	var metric, node uint32
-	var start int64
-	id := window.AllNodes
-	switch {
-	case strings.HasPrefix(table, rows.PrefixFleet) && len(key) == rows.FleetKeySize:
-		k, _ := rows.ParseFleetKey(key) // the length is right
-		metric, start = k.Metric, k.Start
-	case strings.HasPrefix(table, rows.PrefixNodes) && len(key) == rows.NodeKeySize:
-		k, _ := rows.ParseNodeKey(key) // the length is right
-		metric, node, start = k.Metric, k.Node, k.Start
-		if int(node) < len(v.names.nodes) { // else it is the last block of a bucket
-			id = v.names.nodes[node]
+// damagedBlock reports a block that cannot be read, with the metric or the time of its records.
+// The key is nil if the table as a whole is at fault.
+func (v *verifier) damagedBlock(table string, key []byte, err error) error {
+	text := "key " + rows.KeyText(key)
+	switch k, bad := rows.ParseKey(key); {
+	case key == nil:
+		text = "all"
+	case bad != nil || v.names == nil:
+	case table == rows.TableSeries && k.Start >= 0 && k.Start < int64(len(v.names.metrics)):
+		text += fmt.Sprintf(": series of metric %q", v.names.metrics[k.Start].name)
+	case table != rows.TableSeries && k.Start >= window.MinTime && k.Start < window.MaxTime:
+		b := window.Bucket{Start: k.Start, Width: v.width}
+		if table == rows.FleetTable(v.width) {
+			b.Width *= rows.ChunkBuckets
 		}
-	default:
-		return ""
+		text += fmt.Sprintf(": rows of bucket %v", b)
 	}
-	m := v.names.numbered(metric)
-	if m == nil {
-		return ""
-	}
-	return ": " + rowName(m.name, id, window.Bucket{Start: start, Width: v.width})
+	v.found(damagedAt(table, text, err))
+	return v.seen()
 }

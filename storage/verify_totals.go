@@ -22,27 +22,21 @@ type totalCheck struct {
 var weightSeed = maphash.MakeSeed()
 
 // beginTotals prepares the checks of all totals.
-func (v *verifier) beginTotals() error {
+func (v *verifier) beginTotals() {
 	v.totals = make([]totalCheck, len(v.names.totals))
 	for i, t := range v.names.totals {
 		v.totals[i].unbuilt = v.groupings[t.grouping.number].Unbuilt
 		for _, m := range t.members {
-			if !m.coarsened {
-				continue
+			if m.coarsened {
+				v.totals[i].coarsened = together(v.totals[i].coarsened, v.coarsened[m.number])
 			}
-			row, err := readMetricRow(v.tx, m.number)
-			if err != nil {
-				return err
-			}
-			v.totals[i].coarsened = together(v.totals[i].coarsened, row.Coarsened)
 		}
 	}
-	return nil
 }
 
 // weighRow enters a row of the tier at hand into the checks that it concerns. The node of a
 // fleet row is allNodes.
-func (v *verifier) weighRow(k rows.NodeKey, count uint64) {
+func (v *verifier) weighRow(k rows.Key, count uint64) {
 	m, b := v.names.numbered(k.Metric), window.Span{From: k.Start, To: k.Start + int64(v.width)}
 	if m.total == nil && len(m.totals) == 0 || v.tier > 0 && b.To > v.state.rolledUp[v.tier] { // totals are rolled up last
 		return

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // view is the state at one index: a read transaction, and how long the deltas
@@ -37,7 +38,7 @@ type view struct {
 
 	heads [2]headView // the flushing and the current one, oldest first
 
-	tiers []*tierTables // each is opened when it is first needed
+	rows *rows.Reader // of tx
 }
 
 // headView is one head as of the view. A head that the transaction holds has no deltas.
@@ -46,12 +47,6 @@ type headView struct {
 	last     uint64 // index of its last entry
 	deltas   uint32
 	liveness livenessLog
-}
-
-// tierTables are the tables of a tier. A table without rows may be nil.
-type tierTables struct {
-	fleetName, nodeName string
-	fleet, nodes        *bbolt.Bucket
 }
 
 // begin takes a view for the metrics of a selection, or for all when c is nil. Its cost
@@ -180,6 +175,7 @@ func (v *view) open() error {
 	if v.tx, err = v.gen.Begin(false); err != nil {
 		return err
 	}
+	v.rows = &rows.Reader{Tx: v.tx}
 	v.db.views.add(v)
 	v.step()
 	v.file, err = readState(v.tx)
@@ -243,34 +239,21 @@ func (v *view) cells(number uint32) []bucketView {
 	return cells
 }
 
-// table returns a table of rows; nil when it has none yet.
-func (v *view) table(name string) *bbolt.Bucket { return v.tx.Bucket([]byte(name)) }
+// storedSeries returns the counters of the series in the file.
+func (v *view) storedSeries() rows.Series { return v.rows.Series(v.file.nodes) }
 
-// tier returns the tables of a tier.
-func (v *view) tier(tier int) *tierTables {
-	if v.tiers == nil {
-		v.tiers = make([]*tierTables, len(v.cluster.Tiers))
+// baseRow returns the fleet row of a base bucket in the file, with a nil sketch if there is none.
+// record is that of the metric in the file.
+func (v *view) baseRow(m *metric, record *rows.MetricRow, start int64) (rows.FleetRow, error) {
+	bucket := v.cluster.Tiers.Base().Bucket(start)
+	if record.Chain(0).Clip(window.Span{From: start, To: start + 1}).Empty() {
+		return rows.FleetRow{}, nil
 	}
-	if v.tiers[tier] == nil {
-		w := v.cluster.Tiers[tier].Width
-		t := &tierTables{fleetName: rows.FleetTable(w), nodeName: rows.NodeTable(w)}
-		t.fleet, t.nodes = v.table(t.fleetName), v.table(t.nodeName)
-		v.tiers[tier] = t
+	row, err := v.rows.Fleet(bucket.Width).Get(m.number, start)
+	if err != nil {
+		return row, damagedAt(rows.FleetTable(bucket.Width), rowName(m.name, window.AllNodes, bucket), err)
 	}
-	return v.tiers[tier]
-}
-
-// fleetTable returns a tier's table of fleet rows: nil when no row of the metric
-// can be in it, an error when there must be. row is the metric's in the file.
-func (v *view) fleetTable(m *metric, row *rows.MetricRow, tier int) (*bbolt.Bucket, error) {
-	if !row.Chain(tier).Some {
-		return nil, nil
-	}
-	t := v.tier(tier)
-	if t.fleet == nil {
-		return nil, damagedAt(t.fleetName, fmt.Sprintf("metric %q", m.name), rows.ErrNoTable)
-	}
-	return t.fleet, nil
+	return row, nil
 }
 
 // fileRow returns the catalogue row of a metric in the file, the zero one when it

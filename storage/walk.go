@@ -84,7 +84,7 @@ func (w *walker) fleetRegion(tier int) error {
 			at = b
 		}
 		if src.row.Sketch != nil {
-			err := w.acc.MergeBinary(src.row.Sketch)
+			err := w.acc.MergeCompact(src.row.Sketch)
 			if err == nil {
 				err = w.nodeSet.Union(src.row.Set, uint32(len(w.nodes)))
 			}
@@ -110,7 +110,7 @@ func (m *metric) row(node string, b window.Bucket, sketch []byte) Row {
 func (w *walker) mergeCells(cells []bucketView, nodes *rows.NodeSet) error {
 	for _, c := range cells {
 		for _, d := range c.deltas {
-			if err := w.acc.MergeBinary(d.sketch); err != nil {
+			if err := w.acc.MergeCompact(d.sketch); err != nil {
 				return w.damaged(w.metric, "head", w.nodes[d.node], w.cluster.Tiers.Base().Bucket(c.start), err)
 			}
 			nodes.Add(d.node)
@@ -207,28 +207,21 @@ func (w *walker) headPieces() []piece {
 // nodeScan calls fn for the node rows of one run.
 func (w *walker) nodeScan(run window.Run, fn func(piece) error) error {
 	table := rows.NodeTable(run.Width)
-	t := w.table(table)
-	if t == nil {
+	if len(w.file.rolledUp) == 0 { // the file is not initialised, and has no tables of rows
 		return nil
 	}
-	cursor := rows.NewCursor(table, t)
-	for key, value := cursor.Seek(rows.NodeKey{Start: run.Span.From}.Append(nil)); key != nil; key, value = cursor.Next() {
-		k, err := rows.ParseNodeKey(key)
-		if err == nil && k.Start >= run.Span.To {
-			break
-		}
-		if err == nil && k.Metric >= rows.FirstTotal && w.file.hasRecord(k.Metric) {
+	for r, err := range w.view.rows.Nodes(run.Width).Records(rows.Key{Start: run.Span.From}, run.Span.To) {
+		switch {
+		case err != nil:
+			return damagedAt(table, "key "+rows.KeyText(r.Append(nil)), err)
+		case r.Metric >= rows.FirstTotal && w.file.hasRecord(r.Metric):
 			continue
+		case int(r.Metric) >= len(w.metrics) || int(r.Node) >= len(w.nodes):
+			return damagedAt(table, "a key that names nothing", rows.ErrNodeSet)
 		}
-		if err != nil || int(k.Metric) >= len(w.metrics) || int(k.Node) >= len(w.nodes) {
-			return damagedAt(table, "a key that names nothing", cmp.Or(err, rows.ErrNodeSet))
-		}
-		if err := fn(piece{k.Metric, k.Node, window.Bucket{Start: k.Start, Width: run.Width}, value}); err != nil {
+		if err := fn(piece{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
 			return err
 		}
-	}
-	if cursor.Err != nil {
-		return damagedAt(table, "a block", cursor.Err)
 	}
 	return nil
 }
@@ -257,7 +250,7 @@ func (w *walker) emitNodes(b window.Bucket, pieces []piece) error {
 		w.acc.Reset(w.cluster.Precision)
 		for len(pieces) > 0 && byRow(pieces[0], row) == 0 {
 			p := pieces[0]
-			if err := w.acc.MergeBinary(p.sketch); err != nil {
+			if err := w.acc.MergeCompact(p.sketch); err != nil {
 				return w.damaged(w.metric, rows.NodeTable(p.bucket.Width), w.nodes[p.node], p.bucket, err)
 			}
 			pieces = pieces[1:]
@@ -274,17 +267,19 @@ func (w *walker) emitNodes(b window.Bucket, pieces []piece) error {
 	return nil
 }
 
-// emitNode hands over a row of one piece. It is canonical as it is: most rows are
-// of one, and to decode them was most of the work of a walk.
+// emitNode hands over a row of one piece, as most are. It needs no merge.
 func (w *walker) emitNode(p piece, b window.Bucket) error {
-	h, err := sketch.ReadHeader(p.sketch)
+	h, err := sketch.ReadCompactHeader(p.sketch)
 	if err == nil && h.Precision != w.cluster.Precision {
 		err = sketch.ErrPrecision
+	}
+	if err == nil {
+		w.encoded, err = sketch.AppendExpanded(w.encoded[:0], p.sketch)
 	}
 	if err != nil {
 		return w.damaged(w.metric, rows.NodeTable(p.bucket.Width), w.nodes[p.node], p.bucket, err)
 	}
-	return w.fn(w.metric.row(w.nodes[p.node], b, p.sketch))
+	return w.fn(w.metric.row(w.nodes[p.node], b, w.encoded))
 }
 
 // Producers calls fn for every producer that is remembered, in no order. fn must

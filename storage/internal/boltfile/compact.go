@@ -44,19 +44,30 @@ func (f *File) SizeAndFree() (size, free int64) {
 }
 
 // RemoveCompacted removes what a crash in the middle of compacting left behind.
-func RemoveCompacted(path string) error {
-	if err := os.Remove(path + compactSuffix); !errors.Is(err, os.ErrNotExist) {
+func RemoveCompacted(path string) error { return RemoveCopy(path + compactSuffix) }
+
+// RemoveCopy removes the temporary file of a Rewrite, if there is one.
+func RemoveCopy(temporary string) error {
+	if err := os.Remove(temporary); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return nil
 }
 
-// Compacted copies what the file at path holds into a new one, makes that the
-// file, and returns it open. The old one stays open and is the caller's to close.
-// An error leaves the old file in place, unless it is an ErrUnknownFile.
+// Compacted is Rewrite with a copy of f, which is the file at path.
 func (f *File) Compacted(path string, open OpenFunc) (*File, error) {
-	temporary := path + compactSuffix
-	if err := RemoveCompacted(path); err != nil {
+	into, err := Rewrite(path, path+compactSuffix, open, func(into *File) error { return bbolt.Compact(into.DB, f.DB, compactTx) })
+	if err != nil {
+		return nil, fmt.Errorf("compact %s: %w", path, err)
+	}
+	return into, nil
+}
+
+// Rewrite lets fill write a new file under a temporary name, syncs it, renames it to path, and
+// returns it open. The old file stays open and is the caller's to close. An error leaves
+// it in place, unless it is an ErrUnknownFile.
+func Rewrite(path, temporary string, open OpenFunc, fill func(into *File) error) (*File, error) {
+	if err := RemoveCopy(temporary); err != nil {
 		return nil, err
 	}
 	into, err := Open(temporary, open)
@@ -64,7 +75,7 @@ func (f *File) Compacted(path string, open OpenFunc) (*File, error) {
 		return nil, err
 	}
 	into.NoSync = true // until all is written
-	err = fileops.Guard(func() error { return bbolt.Compact(into.DB, f.DB, compactTx) })
+	err = fileops.Guard(func() error { return fill(into) })
 	if err == nil {
 		into.NoSync = false
 		err = into.Sync()
@@ -73,7 +84,6 @@ func (f *File) Compacted(path string, open OpenFunc) (*File, error) {
 		err = os.Rename(temporary, path)
 	}
 	if err != nil {
-		err = fmt.Errorf("compact %s: %w", path, err)
 		return nil, errors.Join(err, into.Close(), os.Remove(temporary))
 	}
 	if err := fileops.SyncDir(filepath.Dir(path)); err != nil {

@@ -1,230 +1,231 @@
 package rows
 
 import (
-	"bytes"
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
-	"slices"
-	"strings"
 
-	"go.etcd.io/bbolt"
+	"github.com/klauspost/compress/zstd"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
-// Block is one value of a table that holds the records of single nodes: node rows or
-// series. They are small and many: one by one each took 32 bytes of a page for its
-// key, and a call of bbolt. So neighbours that differ in nothing but the node lie in
-// one value:
+// A block is one bbolt value that holds consecutive records of one start. Its key is the
+// greatest Key that it may hold.
 //
-//	0
-//	+-----------------+----------------------------+-----------------+---------+-----
-//	| uvarint records | per record: uvarint gap to | CRC-32C, u32 LE | value   | …
-//	|                 | the node before, uvarint   |                 |         |
-//	|                 | size of its value          |                 |         |
-//	+-----------------+----------------------------+-----------------+---------+-----
+//	+------------------+---------------------+---------------------+------+-----------------+
+//	| uvarint records  | uvarint start, less | uvarint previous id | body | CRC-32C, u32 LE |
+//	| * 2 + compressed | the previous start  | plus 1, modulo 2^64 |      |                 |
+//	+------------------+---------------------+---------------------+------+-----------------+
 //
-// Its key is that of a record, with the greatest node that the block may hold: a
-// record lies in the first block whose key is not before its own. That of the last
-// block of a bucket or metric is lastNode. A gap is how many nodes lie between two
-// records; the first is counted from node 0.
+// "Previous" is the key of the block before it, or firstKey. An id is metric * 2^32 + node.
+// The checksum covers table, key and all before it. A compressed body is one zstd frame.
 //
-// The checksum covers table, key and all before it; values carry their own.
-type Block struct {
-	key     []byte // in the memory of the file
-	records []nodeRecord
-}
-
-// nodeRecord is one of a block.
-type nodeRecord struct {
-	node  uint32
-	value []byte
+//	body:  uvarint length of the ids . ids . uvarint sizes . values
+//	id:    uvarint (node - node before - 1) * 2, or
+//	       uvarint (metric - metric before) * 2 + 1 . zigzag (node - node before)
+//
+// The first id has the second form, and is relative to metric 0 and node 0.
+type frame struct {
+	key, previous Key
+	records       int
+	compressed    bool
+	body          []byte
 }
 
 const (
-	// blockSize is about how many bytes of records a block holds. More means fewer
-	// keys, but also more that is rewritten for a late value, and more that is left
-	// free at the end of a page.
-	blockSize = 1 << 10
+	// blockSize is about how many bytes of records a block holds before compression. More
+	// compresses better and needs fewer keys, but costs more to read or change one record,
+	// and leaves more of a page free.
+	blockSize = 2 << 10
 
-	lastNode = math.MaxUint32
-	nodeSize = 4 // of the number in which all keys of records end
+	// recordOverhead is about the size of a record's id and length.
+	recordOverhead = 2
+
+	// Blocks are compressed only if their records average at most maxCompressedRecord bytes.
+	// Larger sketches are entropy-coded already.
+	maxCompressedRecord = 128
+
+	// maxCompressedBody bounds the memory that decompression may ask for.
+	maxCompressedBody = 64 << 10
+
+	// A compressed body must be shorter by 1/minSaving. With less, readers would pay for
+	// decompression and gain little.
+	minSaving = 16
 )
 
-// InBlocks reports whether a table holds blocks.
-func InBlocks(table string) bool {
-	return table == TableSeries || strings.HasPrefix(table, PrefixNodes)
+var errBlock = errors.New("malformed block")
+
+// Both are safe for concurrent use. They hold channels, so they must not be initialised
+// inside a synctest bubble.
+var compressor, decompressor = newCodecs()
+
+func newCodecs() (*zstd.Encoder, *zstd.Decoder) {
+	e, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false),
+		zstd.WithWindowSize(maxCompressedBody), zstd.WithSingleSegment(true), zstd.WithAllLitEntropyCompression(true), zstd.WithLowerEncoderMem(true))
+	if err != nil {
+		panic(err) // the options are constants
+	}
+	e.EncodeAll([]byte{0}, nil) // initialises it
+	d, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxCompressedBody), zstd.WithDecoderConcurrency(0))
+	if err != nil {
+		panic(err) // likewise
+	}
+	return e, d
 }
 
-func nodeOf(key []byte) uint32 { return binary.BigEndian.Uint32(key[len(key)-nodeSize:]) }
+// size returns an upper bound of the encoding's length.
+func (f *frame) size() int { return 3*binary.MaxVarintLen64 + len(f.body) + sealSize }
 
-// withNode sets dst to a key with another node.
-func withNode(dst, key []byte, node uint32) []byte {
-	return binary.BigEndian.AppendUint32(append(dst[:0], key[:len(key)-nodeSize]...), node)
-}
-
-// Neighbours reports whether two keys differ in nothing but the node.
-func Neighbours(a, b []byte) bool {
-	return len(a) == len(b) && bytes.Equal(a[:len(a)-nodeSize], b[:len(b)-nodeSize])
-}
-
-// appendBlock appends the block of some records, which ascend, under a key.
-func appendBlock(b []byte, table string, key []byte, records []nodeRecord) []byte {
+func (f *frame) append(b []byte, table string, key []byte) []byte {
 	at := len(b)
-	b = binary.AppendUvarint(b, uint64(len(records)))
-	next := uint32(0)
+	if b = binary.AppendUvarint(b, 2*uint64(f.records)); f.compressed {
+		b[at] |= 1
+	}
+	b = binary.AppendUvarint(b, uint64(f.key.Start)-uint64(f.previous.Start))
+	b = binary.AppendUvarint(b, f.previous.id()+1)
+	b = append(b, f.body...)
+	return binary.LittleEndian.AppendUint32(b, checksum(table, key, b[at:]))
+}
+
+// parseFrame verifies the checksum of a block. The body shares memory with value.
+func parseFrame(table string, key, value []byte) (frame, error) {
+	k, err := ParseKey(key)
+	if err != nil {
+		return frame{}, err
+	}
+	payload, err := Unseal(table, key, value)
+	if err != nil {
+		return frame{}, err
+	}
+	r := binread.Reader{Rest: payload}
+	head := r.Number("records", math.MaxInt32)
+	f := frame{key: k, records: int(head / 2), compressed: head&1 != 0}
+	start := int64(uint64(k.Start) - r.Uvarint("previous start"))
+	f.previous = keyOf(start, r.Uvarint("previous id")-1)
+	if r.Err == nil && !f.previous.less(k) {
+		return frame{}, ErrOrder
+	}
+	f.body = r.Rest
+	return f, r.Err
+}
+
+// holds reports whether a key belongs to the range of the block.
+func (f *frame) holds(k Key) bool {
+	return (f.previous.less(k) || f.previous == firstKey) && !f.key.less(k)
+}
+
+// firstID returns the least id of a start that lies behind the previous block.
+func (f *frame) firstID(start int64) uint64 {
+	if f.previous.Start == start {
+		return f.previous.id() + 1
+	}
+	return 0
+}
+
+// record locates a value in the data of its block.
+type record struct {
+	id       uint64
+	at, size uint32
+}
+
+// bodyEncoder holds the memory that encoding uses again.
+type bodyEncoder struct{ ids, plain, packed []byte }
+
+// encode returns the body of some records, which is valid until the next call.
+func (e *bodyEncoder) encode(records []record, data []byte, mayCompress bool) (body []byte, compressed bool) {
+	e.ids = e.ids[:0]
+	var before Key
+	for i, r := range records {
+		k := keyOf(0, r.id)
+		if i > 0 && k.Metric == before.Metric {
+			e.ids = binary.AppendUvarint(e.ids, uint64(k.Node-before.Node-1)<<1)
+		} else {
+			e.ids = binary.AppendUvarint(e.ids, uint64(k.Metric-before.Metric)<<1|1)
+			e.ids = binary.AppendVarint(e.ids, int64(k.Node)-int64(before.Node))
+		}
+		before = k
+	}
+	b := AppendBytes(e.plain[:0], e.ids)
 	for _, r := range records {
-		b = binary.AppendUvarint(b, uint64(r.node-next))
-		b = binary.AppendUvarint(b, uint64(len(r.value)))
-		next = r.node + 1
+		b = binary.AppendUvarint(b, uint64(r.size))
 	}
-	b = binary.LittleEndian.AppendUint32(b, checksum(table, key, b[at:]))
 	for _, r := range records {
-		b = append(b, r.value...)
+		b = append(b, data[r.at:][:r.size]...)
 	}
-	return b
+	if e.plain = b; !mayCompress || len(records) < 2 || len(b) > min(maxCompressedRecord*len(records), maxCompressedBody) {
+		return b, false
+	}
+	if e.packed = compressor.EncodeAll(b, e.packed[:0]); len(e.packed) > len(b)-len(b)/minSaving {
+		return b, false
+	}
+	return e.packed, true
 }
 
-var errBlock = errors.New("a block that does not hold what it says")
-
-// Parse reads a block, but for the checksums of its values.
-func (b *Block) Parse(table string, key, value []byte) error {
-	b.key, b.records = key, b.records[:0]
-	if len(key) < nodeSize {
-		return fmt.Errorf("a key of %d bytes", len(key))
-	}
-	r := binread.Reader{Rest: value}
-	n := r.Number("records", uint64(len(value)))
-	next, total := uint64(0), uint64(0)
-	for range n {
-		next += r.Number("gap", math.MaxUint32)
-		size := r.Number("size", uint64(len(value)))
-		if r.Err != nil {
-			break
-		}
-		b.records = append(b.records, nodeRecord{uint32(next), value[:size]}) // the right part of it follows
-		next, total = next+1, total+size
-	}
-	front := value[:len(value)-len(r.Rest)]
-	sum := r.Next("checksum", sealSize)
-	switch {
-	case r.Err != nil:
-		return r.Err
-	case binary.LittleEndian.Uint32(sum) != checksum(table, key, front):
-		return errChecksum
-	case n == 0 || next > uint64(nodeOf(key))+1 || total != uint64(len(r.Rest)):
-		return errBlock
-	}
-	for i := range b.records {
-		v := &b.records[i].value
-		*v = r.Next("value", len(*v))
-	}
-	return nil
-}
-
-// Each calls fn for every record. The keys are valid until it returns.
-func (b *Block) Each(fn func(key, value []byte) error) error {
-	var key []byte
-	for _, r := range b.records {
-		key = withNode(key, b.key, r.node)
-		if err := fn(key, r.value); err != nil {
-			return err
+// decode returns the records of a block and their data, which share memory with the body
+// unless that is compressed.
+func (f *frame) decode() (records []record, data []byte, err error) {
+	body := f.body
+	if f.compressed {
+		if body, err = decompressor.DecodeAll(body, nil); err != nil {
+			return nil, nil, fmt.Errorf("%w: %w", errBlock, err)
 		}
 	}
-	return nil
-}
-
-// find returns where the record of a node is among some that ascend, or would be.
-func find(records []nodeRecord, node uint32) (at int, ok bool) {
-	return slices.BinarySearchFunc(records, node, func(r nodeRecord, n uint32) int { return cmp.Compare(r.node, n) })
-}
-
-// Cursor goes through the records of a table of blocks. It ends at a damaged
-// block, of which Err tells.
-type Cursor struct {
-	table  string
-	blocks *bbolt.Cursor
-	block  Block // at hand
-	at     int   // the record at hand
-	key    []byte
-	Err    error
-}
-
-// NewCursor returns a cursor that is at no record yet.
-func NewCursor(table string, t *bbolt.Bucket) *Cursor {
-	return &Cursor{table: table, blocks: t.Cursor()}
-}
-
-// Seek goes to the record of a key, or else to the next. The key that it returns
-// is valid until the next call.
-func (c *Cursor) Seek(key []byte) (found, value []byte) {
-	if !c.holds(key) && !c.load(c.find(key)) {
-		return nil, nil
+	r := binread.Reader{Rest: body}
+	n, ids := f.records, r.Bytes("ids", len(body))
+	if r.Err != nil || n > len(ids) {
+		return nil, nil, errBlock
 	}
-	c.at = 0
-	if Neighbours(c.block.key, key) {
-		c.at, _ = find(c.block.records, nodeOf(key))
+	records = make([]record, n)
+	if !decodeIDs(records, ids) || n > 0 && (records[0].id < f.firstID(f.key.Start) || records[n-1].id > f.key.id()) {
+		return nil, nil, errBlock
 	}
-	return c.record()
-}
-
-// holds reports whether a key lies between the records of the block at hand.
-func (c *Cursor) holds(key []byte) bool {
-	r, node := c.block.records, nodeOf(key)
-	return len(r) > 0 && Neighbours(c.block.key, key) && r[0].node <= node && node <= r[len(r)-1].node
-}
-
-// find finds the block that a key belongs into. Often it is the next one.
-func (c *Cursor) find(key []byte) (found, value []byte) {
-	if r := c.block.records; len(r) > 0 && Neighbours(c.block.key, key) && r[len(r)-1].node < nodeOf(key) {
-		if found, value = c.blocks.Next(); found != nil && bytes.Compare(key, found) <= 0 {
-			return found, value
+	data, total := r.Rest, uint64(0)
+	for i := range records {
+		var size uint64
+		if size, data = uvarint(data); size > uint64(len(data)) {
+			return nil, nil, errBlock
 		}
+		records[i].at, records[i].size = uint32(total), uint32(size)
+		total += size
 	}
-	return c.blocks.Seek(key)
+	if total != uint64(len(data)) {
+		return nil, nil, errBlock
+	}
+	return records, data[:total:total], nil
 }
 
-// Next goes to the next record.
-func (c *Cursor) Next() (key, value []byte) {
-	c.at++
-	return c.record()
-}
-
-// Get returns the value of a key, nil where it has none.
-func (c *Cursor) Get(key []byte) []byte {
-	found, value := c.Seek(key)
-	if !bytes.Equal(found, key) {
-		return nil
-	}
-	return value
-}
-
-// Missing says why a record is not there that has to be.
-func (c *Cursor) Missing() error { return cmp.Or(c.Err, ErrMissing) }
-
-// load takes the block that blocks is at.
-func (c *Cursor) load(key, value []byte) bool {
-	c.at, c.block.records = 0, c.block.records[:0]
-	if key == nil || c.Err != nil {
-		return false
-	}
-	if c.Err = c.block.Parse(c.table, key, value); c.Err != nil {
-		c.block.records = c.block.records[:0]
-	}
-	return c.Err == nil
-}
-
-// record returns the record at hand, which may be in the next block.
-func (c *Cursor) record() (key, value []byte) {
-	for c.at >= len(c.block.records) {
-		if !c.load(c.blocks.Next()) {
-			return nil, nil
+// decodeIDs sets the ids of the records, and reports whether they are well-formed and ascend.
+func decodeIDs(records []record, b []byte) bool {
+	var metric, node uint64
+	for i := range records {
+		var code, step uint64
+		if code, b = uvarint(b); code&1 == 0 {
+			node += code>>1 + 1
+		} else {
+			step, b = uvarint(b)
+			metric += code >> 1
+			node += step>>1 ^ -(step & 1)
 		}
+		id := metric<<32 | node
+		if metric|node > math.MaxUint32 || i > 0 && id <= records[i-1].id {
+			return false
+		}
+		records[i].id = id
 	}
-	r := c.block.records[c.at]
-	c.key = withNode(c.key, c.block.key, r.node)
-	return c.key, r.value
+	return len(b) == 0
+}
+
+// uvarint reads a number, and returns the rest. Where there is none, it returns the greatest
+// number, which no field allows. It is a few times faster than binread.
+func uvarint(b []byte) (uint64, []byte) {
+	if len(b) > 0 && b[0] < 0x80 {
+		return uint64(b[0]), b[1:]
+	}
+	v, n := binary.Uvarint(b)
+	if n <= 0 {
+		return math.MaxUint64, nil
+	}
+	return v, b[n:]
 }

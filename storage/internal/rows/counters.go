@@ -2,7 +2,6 @@ package rows
 
 import (
 	"encoding/binary"
-	"fmt"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -78,21 +77,4 @@ func ParseCounters(b []byte) (Counters, error) {
 		r.Fail("no values")
 	}
 	return c, r.Done()
-}
-
-// ParseSeries reads the counters of a series of one of so many nodes.
-func ParseSeries(key, value []byte, nodes uint32) (SeriesKey, Counters, error) {
-	k, err := ParseSeriesKey(key)
-	if err != nil {
-		return k, Counters{}, err
-	}
-	payload, err := Unseal(TableSeries, key, value)
-	if err != nil {
-		return k, Counters{}, err
-	}
-	if k.Node >= nodes {
-		return k, Counters{}, fmt.Errorf("node %d of %d", k.Node, nodes)
-	}
-	c, err := ParseCounters(payload)
-	return k, c, err
 }

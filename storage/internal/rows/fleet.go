@@ -1,14 +1,9 @@
 package rows
 
 import (
-	"encoding/binary"
-	"errors"
-	"hash/crc32"
 	"iter"
+	"math"
 
-	"go.etcd.io/bbolt"
-
-	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -17,66 +12,24 @@ import (
 // missing, without a look at node rows.
 //
 //	0
-//	+-------------+--------------+----------+-----------------+-----------------+
-//	| uvarint gap | uvarint size | node set | CRC-32C, u32 LE | sketch, ends in |
-//	|             | of the set   |          |                 | a CRC of its own|
-//	+-------------+--------------+----------+-----------------+-----------------+
-//
-// gap is how many widths back the metric's row before this one starts, 0 for its
-// first row. So the rows of a metric are a chain whose end its counters name, and
-// a scan knows that no row in its span is missing: not for a flipped key, nor for
-// a page that holds what it held before.
-//
-// The first checksum covers table, key, all before it, and the last four bytes
-// of the sketch: the sketch belongs to this key.
+//	+-------------------------+----------+----------------+
+//	| uvarint size of the set | node set | compact sketch |
+//	+-------------------------+----------+----------------+
 type FleetRow struct {
-	Gap    uint64
 	Set    []byte // see AppendNodeSet
 	Sketch []byte
 }
 
-// ErrChain says that the chain of a metric's rows is broken.
-var ErrChain = errors.New("a row before this one is missing")
+// Append appends the encoding.
+func (r FleetRow) Append(b []byte) []byte { return append(AppendBytes(b, r.Set), r.Sketch...) }
 
-// Previous returns the start of the metric's row before the one at start, false for
-// its first row.
-func (r *FleetRow) Previous(start int64, w window.Width) (int64, bool) {
-	return start - int64(r.Gap)*int64(w), r.Gap > 0
-}
-
-func fleetChecksum(table string, key, front, sketch []byte) uint32 {
-	return crc32.Update(checksum(table, key, front), castagnoli, sketch[len(sketch)-sealSize:])
-}
-
-// Append appends the value that is stored for the row under a key.
-func (r *FleetRow) Append(b []byte, table string, key []byte) []byte {
-	at := len(b)
-	b = binary.AppendUvarint(b, r.Gap)
-	b = AppendBytes(b, r.Set)
-	b = binary.LittleEndian.AppendUint32(b, fleetChecksum(table, key, b[at:], r.Sketch))
-	return append(b, r.Sketch...)
-}
-
-// MaxGap is more than there are base buckets in all time.
-const MaxGap = uint64(window.MaxTime - window.MinTime)
-
-// ParseFleetRow checks the row but for the sketch's own checksum.
-func ParseFleetRow(table string, key, value []byte) (FleetRow, error) {
-	r := binread.Reader{Rest: value}
-	row := FleetRow{Gap: r.Number("gap", MaxGap), Set: r.Bytes("node set", len(value))}
-	front := value[:len(value)-len(r.Rest)]
-	sum := r.Next("checksum", sealSize)
-	switch {
-	case r.Err != nil:
-		return FleetRow{}, r.Err
-	case len(r.Rest) < sealSize:
-		return FleetRow{}, errors.New("sketch: cut off")
+// ParseFleetRow splits a row into its parts, which it does not check.
+func ParseFleetRow(value []byte) (FleetRow, error) {
+	size, rest := uvarint(value)
+	if size >= uint64(len(rest)) {
+		return FleetRow{}, errFleetRow
 	}
-	row.Sketch = r.Rest
-	if binary.LittleEndian.Uint32(sum) != fleetChecksum(table, key, front, row.Sketch) {
-		return FleetRow{}, errChecksum
-	}
-	return row, nil
+	return FleetRow{Set: rest[:size:size], Sketch: rest[size:]}, nil
 }
 
 // FleetRowAt is a fleet row with the start of its bucket.
@@ -85,40 +38,205 @@ type FleetRowAt struct {
 	FleetRow
 }
 
-// FleetRows returns the rows of a metric that start in a span, the oldest first, or
-// back: the newest first. It ends at the first damaged one, with its start or, where that
-// is damaged, the span's. Other rows may be changed meanwhile.
-func FleetRows(tx *bbolt.Tx, w window.Width, metric uint32, span window.Span, back bool) iter.Seq2[FleetRowAt, error] {
+// ChunkBuckets is how many buckets a chunk spans. More saves seeks in long queries. It costs
+// seeks in queries of the present, and keeps expired rows on the disk for longer.
+const ChunkBuckets = 60
+
+// Fleet holds the fleet rows of one tier, in two tables. New rows go to the recent table, by
+// time, so that a flush appends to it. Pack moves those of a closed span to the packed table, where
+// the rows of a metric in that span lie together as a chunk.
+//
+//	         Key.Start            Key.Metric   Key.Node
+//	recent   start of the bucket  metric       0
+//	packed   start of the span    metric       position of the bucket in the span
+//
+// Each row has one place, which Packed decides. Late rows go straight to their chunk.
+type Fleet struct {
+	width          int64
+	recent, chunks fleetTable
+	packed         Packed
+	err            error // of reading packed
+	row            []byte
+}
+
+// fleetTable is a table in which one start holds the rows of length seconds.
+type fleetTable struct {
+	*Table
+	length window.Width
+}
+
+// boundary returns the time before which the rows of a metric are packed.
+func (f *Fleet) boundary(metric uint32) int64 {
+	if metric < f.packed.Metric {
+		return f.packed.Start + int64(f.chunks.length)
+	}
+	return f.packed.Start
+}
+
+// place returns the table and the key of the bucket that holds a time.
+func (f *Fleet) place(metric uint32, at int64) (*fleetTable, Key) {
+	t := &f.recent
+	if at < f.boundary(metric) {
+		t = &f.chunks
+	}
+	start := t.length.Floor(at)
+	return t, Key{Start: start, Metric: metric, Node: uint32((at - start) / f.width)}
+}
+
+// Get returns a row. Its sketch is nil if there is none.
+func (f *Fleet) Get(metric uint32, start int64) (FleetRow, error) {
+	if f.err != nil {
+		return FleetRow{}, f.err
+	}
+	t, k := f.place(metric, start)
+	value, err := t.Get(k)
+	if value == nil {
+		return FleetRow{}, err
+	}
+	return ParseFleetRow(value)
+}
+
+// Put stores a copy of a row. Like Delete, it reports errors in Writer.Err.
+func (f *Fleet) Put(metric uint32, start int64, row FleetRow) {
+	if t, k := f.place(metric, start); !t.failDamaged(k, f.err) {
+		f.row = row.Append(f.row[:0])
+		t.Put(k, f.row)
+	}
+}
+
+// Delete removes a row, if it exists.
+func (f *Fleet) Delete(metric uint32, start int64) {
+	if t, k := f.place(metric, start); !t.failDamaged(k, f.err) {
+		t.Delete(k)
+	}
+}
+
+// Drop is Table.Drop for the rows before a time. The chunks that the time cuts stay.
+func (f *Fleet) Drop(before int64, limit int) (rows int, done bool) {
+	packed, packedDone := f.chunks.Drop(math.MinInt64, f.chunks.length.Floor(before), limit)
+	rows, done = f.recent.Drop(math.MinInt64, before, limit-packed)
+	return packed + rows, packedDone && done
+}
+
+// FleetCursor reads the rows of one metric, forwards only. It holds on to its block, so that
+// the cursors of many metrics can advance side by side.
+type FleetCursor struct {
+	fleet  *Fleet
+	metric uint32
+	from   int64 // no row before it is still to come
+
+	table   *fleetTable
+	block   *block // nil if the next row has to be looked up
+	at      int    // in block: no record before it is still to come
+	changes uint64 // of table, when at was found
+}
+
+// Cursor returns a cursor before the first row of a metric.
+func (f *Fleet) Cursor(metric uint32) FleetCursor {
+	return FleetCursor{fleet: f, metric: metric, from: window.Width(f.width).Floor(window.MinTime)}
+}
+
+// Valid reports whether the cursor came from Fleet.Cursor.
+func (c *FleetCursor) Valid() bool { return c.fleet != nil }
+
+// Next returns the next row that starts in a span; its sketch is nil if there is none. Rows
+// before the span are skipped for good. With an error it returns the start that it looked for.
+func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
+	f := c.fleet
+	if c.from < span.From {
+		c.from = window.Width(f.width).Ceil(span.From)
+	}
+	for c.from < span.To {
+		if b := c.block; b == nil || c.changes != c.table.changes || c.from >= b.start+int64(c.table.length) {
+			if err := c.seek(); err != nil {
+				return FleetRowAt{Start: c.from}, err
+			}
+			continue
+		}
+		b := c.block
+		if c.at == len(b.records) || uint32(b.records[c.at].id>>32) != c.metric {
+			c.leaveBlock()
+			continue
+		}
+		start := b.start + int64(uint32(b.records[c.at].id))*f.width
+		if start >= span.To {
+			c.from = start
+			break
+		}
+		if c.at++; start >= c.from {
+			c.from = start + f.width
+			row, err := ParseFleetRow(b.value(c.at - 1))
+			return FleetRowAt{start, row}, err
+		}
+	}
+	return FleetRowAt{}, nil
+}
+
+// seek finds the block of c.from, or advances c.from over starts that have no blocks.
+func (c *FleetCursor) seek() error {
+	f := c.fleet
+	if c.block = nil; f.err != nil {
+		return f.err
+	}
+	t, k := f.place(c.metric, c.from)
+	b, err := t.block(k)
+	switch {
+	case err != nil:
+		return err
+	case b.stored:
+		c.table, c.block, c.changes = t, b, t.changes
+		c.at, _ = b.search(k.id())
+	case t == &f.chunks:
+		c.from = min(b.next, f.boundary(c.metric))
+	default:
+		c.from = b.next
+	}
+	return nil
+}
+
+// leaveBlock advances the cursor to the end of the range of its block.
+func (c *FleetCursor) leaveBlock() {
+	b, length := c.block, int64(c.table.length)
+	if last := keyOf(0, b.last); c.at == len(b.records) && last.Metric == c.metric { // the chunk goes on in the next block
+		length = min(length, (int64(last.Node)+1)*c.fleet.width)
+	}
+	c.from, c.block = max(c.from, b.start+length), nil
+}
+
+// Rows yields the rows of a metric that start in a span, the oldest first. It stops after an error.
+// Rows that it has yielded may be changed meanwhile.
+func (f *Fleet) Rows(metric uint32, span window.Span) iter.Seq2[FleetRowAt, error] {
 	return func(yield func(FleetRowAt, error) bool) {
-		table := FleetTable(w)
-		t := tx.Bucket([]byte(table))
-		if t == nil || span.From >= span.To {
-			return
+		for c := f.Cursor(metric); ; {
+			row, err := c.Next(span)
+			if err == nil && row.Sketch == nil || !yield(row, err) || err != nil {
+				return
+			}
 		}
-		cursor := t.Cursor()
-		edge, step := span.From, cursor.Next
-		if back {
-			edge, step = span.To, cursor.Prev
-		}
-		key, value := cursor.Seek(FleetKey{Metric: metric, Start: edge}.Append(nil))
-		switch {
-		case back && key == nil:
-			key, value = cursor.Last()
-		case back:
-			key, value = cursor.Prev()
-		}
-		for ; key != nil; key, value = step() {
-			row := FleetRowAt{Start: span.From}
-			k, err := ParseFleetKey(key)
-			if err == nil {
-				if k.Metric != metric || !span.Contains(k.Start) {
+	}
+}
+
+// RowsBackward is Rows with the newest first.
+func (f *Fleet) RowsBackward(metric uint32, span window.Span) iter.Seq2[FleetRowAt, error] {
+	return func(yield func(FleetRowAt, error) bool) {
+		var found []FleetRowAt
+		for length := f.width; span.From < span.To; length *= 2 { // so that a long gap takes few steps
+			part := window.Span{From: max(span.From, span.To-length), To: span.To}
+			found = found[:0]
+			for row, err := range f.Rows(metric, part) {
+				if err != nil {
+					yield(row, err)
 					return
 				}
-				row.Start = k.Start
-				row.FleetRow, err = ParseFleetRow(table, key, value)
+				found = append(found, row)
 			}
-			if !yield(row, err) || err != nil {
-				return
+			for i := len(found) - 1; i >= 0; i-- {
+				if !yield(found[i], nil) {
+					return
+				}
+			}
+			if span.To = part.From; len(found) > ChunkBuckets {
+				length /= 2
 			}
 		}
 	}

@@ -1,7 +1,9 @@
 package rows
 
 import (
+	"bytes"
 	"encoding/hex"
+	"math"
 	"slices"
 	"testing"
 
@@ -19,10 +21,9 @@ func TestRows_ArePinned(t *testing.T) {
 			t.Errorf("%s = %x, want %s", name, got, want)
 		}
 	}
-	f("node key", NodeKey{1763892000, 3, 258}.Append(nil), "80000000"+"6922db20"+"00000003"+"00000102")
-	f("node key before 1970", NodeKey{-10, 0, 0}.Append(nil), "7ffffffffffffff6"+"00000000"+"00000000")
-	f("fleet key", FleetKey{3, 1763892000}.Append(nil), "00000003"+"800000006922db20")
-	f("series key", SeriesKey{3, 258}.Append(nil), "00000003"+"00000102")
+	f("node key", Key{1763892000, 3, 258}.Append(nil), "80000000"+"6922db20"+"00000003"+"00000102")
+	f("node key before 1970", Key{-10, 0, 0}.Append(nil), "7ffffffffffffff6"+"00000000"+"00000000")
+	f("series key", SeriesKey{3, 258}.key().Append(nil), "8000000000000003"+"00000000"+"00000102")
 	f("number key", NumberKey(nil, 258), "00000102")
 
 	f("set of one", AppendNodeSet(nil, []uint32{300}), "00ac02")
@@ -45,41 +46,45 @@ func TestRows_ArePinned(t *testing.T) {
 	f("total", total.Append(nil), "ac02"+"0178"+"02"+"01"+"13"+"14"+"00")
 	f("seal", Seal("meta", []byte("k"), []byte("v")), "76"+"aba44706")
 
-	f("block", appendBlock(nil, "nodes/10s", NodeKey{10, 3, 300}.Append(nil), []nodeRecord{{2, []byte{1, 2, 3}}, {3, []byte{4}}, {300, []byte{5}}}),
-		"03"+"0203"+"0001"+"a80201"+"11f5a8c4"+"010203"+"04"+"05")
+	block := frame{key: Key{10, 4, 1}, previous: Key{0, math.MaxUint32, math.MaxUint32}, records: 4}
+	block.body, _ = new(bodyEncoder).encode([]record{{3<<32 | 2, 0, 3}, {3<<32 | 3, 3, 1}, {3<<32 | 300, 4, 1}, {4<<32 | 1, 5, 1}}, []byte{1, 2, 3, 4, 5, 6}, false)
+	f("block", block.append(nil, "nodes/10s", block.key.Append(nil)),
+		"08"+"0a"+"00"+"08"+"0704"+"00"+"d004"+"03d504"+"03010101"+"010203"+"04"+"05"+"06"+"3527d7ba")
 
-	row := FleetRow{Gap: 300, Set: AppendNodeSet(nil, []uint32{300}), Sketch: []byte{1, 2, 3, 4, 5, 6}}
-	f("fleet row", row.Append(nil, "fleet/10s", []byte("key")), "ac02"+"03"+"00ac02"+"e8ac5c96"+"010203040506")
+	row := FleetRow{Set: AppendNodeSet(nil, []uint32{300}), Sketch: []byte{1, 2, 3}}
+	f("fleet row", row.Append(nil), "03"+"00ac02"+"010203")
+	update(t, newFile(t), func(w *Writer) {
+		w.Fleet(testWidth).setPacked(Packed{Start: -600, Metric: 300})
+		packed, err := w.Get(TableMeta, []byte("fleet/10s"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		f("packed", packed, "af09"+"ac02")
+	})
 }
 
 func TestKeys_SortAsTheyMean(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		times := rapid.Int64Range(window.MinTime, window.MaxTime)
-		a := NodeKey{times.Draw(t, "a"), rapid.Uint32().Draw(t, "metric a"), rapid.Uint32().Draw(t, "node a")}
-		b := NodeKey{times.Draw(t, "b"), rapid.Uint32().Draw(t, "metric b"), rapid.Uint32().Draw(t, "node b")}
+		a := Key{times.Draw(t, "a"), rapid.Uint32().Draw(t, "metric a"), rapid.Uint32().Draw(t, "node a")}
+		b := Key{times.Draw(t, "b"), rapid.Uint32().Draw(t, "metric b"), rapid.Uint32().Draw(t, "node b")}
 		want := slices.Compare([]int64{a.Start, int64(a.Metric), int64(a.Node)}, []int64{b.Start, int64(b.Metric), int64(b.Node)})
 		if got := slices.Compare(a.Append(nil), b.Append(nil)); got != want {
 			t.Fatalf("%v against %v sorts %d, want %d", a, b, got, want)
 		}
-		x, y := FleetKey{a.Metric, a.Start}, FleetKey{b.Metric, b.Start}
-		want = slices.Compare([]int64{int64(a.Metric), a.Start}, []int64{int64(b.Metric), b.Start})
-		if got := slices.Compare(x.Append(nil), y.Append(nil)); got != want {
-			t.Fatalf("%v against %v sorts %d, want %d", x, y, got, want)
+		if a.less(b) != (want < 0) {
+			t.Fatalf("%v.less(%v) = %v", a, b, a.less(b))
 		}
-		if k, err := ParseNodeKey(a.Append(nil)); err != nil || k != a {
+		if k, err := ParseKey(a.Append(nil)); err != nil || k != a {
 			t.Fatalf("parse of %v = %v, %v", a, k, err)
-		}
-		if k, err := ParseFleetKey(x.Append(nil)); err != nil || k != x {
-			t.Fatalf("parse of %v = %v, %v", x, k, err)
 		}
 	})
 }
 
 func FuzzRows(f *testing.F) {
-	key := FleetKey{1, 10}.Append(nil)
-	row := FleetRow{1, AppendNodeSet(nil, []uint32{1, 2}), []byte("a sketch")}
-	f.Add(key, row.Append(nil, "fleet/10s", key))
-	f.Add(SeriesKey{1, 2}.Append(nil), Seal(TableSeries, SeriesKey{1, 2}.Append(nil), (&Counters{1, 1, 0, 0}).Append(nil)))
+	key := Key{1, 0, 2}.Append(nil)
+	f.Add(key, FleetRow{AppendNodeSet(nil, []uint32{1, 2}), []byte("a sketch")}.Append(nil))
+	f.Add(key, (&Counters{1, 1, 0, 0}).Append(nil))
 	f.Add(key, (&Grouping{Name: "m", Label: "a", Unbuilt: window.Span{From: -600, To: 600}}).Append(nil))
 	f.Add(key, (&TotalRow{Grouping: 1, Value: "x", Chains: []Chain{{true, -10, 10}, {}}}).Append(nil))
 	f.Fuzz(func(t *testing.T, key, value []byte) {
@@ -89,19 +94,15 @@ func FuzzRows(f *testing.F) {
 		if total, err := ParseTotalRow(value); err == nil && string(total.Append(nil)) != string(value) {
 			t.Errorf("total %x is accepted as %v", value, total)
 		}
-		if k, err := ParseNodeKey(key); err == nil && string(k.Append(nil)) != string(key) {
+		if k, err := ParseKey(key); err == nil && string(k.Append(nil)) != string(key) {
 			t.Errorf("node key %x is accepted as %v", key, k)
 		}
-		if k, err := ParseFleetKey(key); err == nil && string(k.Append(nil)) != string(key) {
-			t.Errorf("fleet key %x is accepted as %v", key, k)
-		}
-		if row, err := ParseFleetRow("fleet/10s", key, value); err == nil && string(row.Append(nil, "fleet/10s", key)) != string(value) {
+		if row, err := ParseFleetRow(value); err == nil && (len(row.Sketch) == 0 || !bytes.HasSuffix(value, slices.Concat(row.Set, row.Sketch))) {
 			t.Errorf("fleet row %x is accepted as %v", value, row)
 		}
-		if k, c, err := ParseSeries(key, value, 10); err == nil {
-			if again := Seal(TableSeries, k.Append(nil), c.Append(nil)); string(again) != string(value) {
-				t.Errorf("series %x: %x is accepted as %v", key, value, c)
-			}
+		k, _ := ParseKey(key)
+		if s, err := (Series{nodes: 10}).Parse(Record{k, value}); err == nil && (s.key() != k || !bytes.Equal(s.Append(nil), value)) {
+			t.Errorf("series %x: %x is accepted as %v", key, value, s)
 		}
 	})
 }

@@ -16,6 +16,9 @@ const ShadowMark = "!"
 // MaxTiers bounds the tiers of a cluster.
 const MaxTiers = 64
 
+// MaxSeconds is the length of all time.
+const MaxSeconds = uint64(window.MaxTime - window.MinTime)
+
 // Chain names the ends of the fleet rows of a metric in one tier. Rows that were
 // dropped stay part of it.
 type Chain struct {
@@ -29,6 +32,29 @@ func (c *Chain) Extend(start int64) {
 		*c = Chain{true, start, start}
 	}
 	c.First, c.Last = min(c.First, start), max(c.Last, start)
+}
+
+// Clip returns the part of a span in which rows may start.
+func (c Chain) Clip(span window.Span) window.Span {
+	if !c.Some {
+		return window.Span{}
+	}
+	return window.Span{From: max(span.From, c.First), To: min(span.To, c.Last+1)}
+}
+
+// Skipped returns an end that a cursor has passed without a row, if it was asked for a span and
+// returned row. The span must not include dropped rows.
+//
+// Blocks vouch for each other, but so do older ones that a lost write has left in their place.
+// The ends lie on another page, and reveal that.
+func (c Chain) Skipped(span window.Span, row FleetRowAt) (start int64, ok bool) {
+	if row.Sketch != nil {
+		span.To = row.Start
+	}
+	if span.Contains(c.First) {
+		return c.First, c.Some
+	}
+	return c.Last, c.Some && span.Contains(c.Last)
 }
 
 // MetricRow is a metric in the catalogue.
@@ -118,7 +144,7 @@ func readCoarsened(r *binread.Reader) (spans []Coarsened) {
 	for range n {
 		h := Coarsened{Tier: int(r.Number("tier of a coarsened span", MaxTiers-1))}
 		h.Span.From = r.Varint("coarsened from")
-		h.Span.To = h.Span.From + int64(r.Number("coarsened to", MaxGap))
+		h.Span.To = h.Span.From + int64(r.Number("coarsened to", MaxSeconds))
 		if r.Err == nil && (h.Tier == 0 || h.Span.From >= h.Span.To || len(spans) > 0 && spans[len(spans)-1].Span.To > h.Span.From) {
 			r.Fail("coarsened spans: out of order")
 		}
@@ -140,7 +166,7 @@ func readChains(r *binread.Reader) (chains []Chain) {
 		c := Chain{Some: r.Number("rows", 1) == 1}
 		if c.Some {
 			c.First = r.Varint("first row")
-			c.Last = c.First + int64(r.Number("last row", MaxGap))
+			c.Last = c.First + int64(r.Number("last row", MaxSeconds))
 		}
 		chains = append(chains, c)
 	}

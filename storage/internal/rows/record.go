@@ -7,9 +7,8 @@ import (
 	"hash/crc32"
 )
 
-// Every stored value ends in, or holds, a CRC-32C. That of a sketch is its own;
-// all others also cover the names of table and key, so that a value which turns
-// up under another key is found out too:
+// Every stored value ends in a CRC-32C. It also covers the names of table and key, so that a
+// value which turns up under another key is found out too:
 //
 //	+---------------------------+-----------------------------------+
 //	| payload                   | CRC-32C of table . key . payload, |

@@ -2,9 +2,12 @@ package rows
 
 import "slices"
 
-// slabSize is how much memory is taken at once. Larger wastes more at the end,
+// A slab takes twice as much memory each time, up to slabSize. Larger wastes more at the end,
 // smaller is more work for the garbage collector.
-const slabSize = 1 << 20
+const (
+	firstSlabSize = 4 << 10
+	slabSize      = 1 << 20
+)
 
 // Slab copies small byte slices into large ones, which live as long as any of them.
 type Slab struct{ free []byte }
@@ -16,7 +19,7 @@ func (s *Slab) Copy(b []byte) []byte { return s.keep(append(s.room(len(b)), b...
 // was.
 func (s *Slab) room(n int) []byte {
 	if n > cap(s.free)-len(s.free) {
-		s.free = make([]byte, 0, max(slabSize, n))
+		s.free = make([]byte, 0, max(firstSlabSize, min(2*cap(s.free), slabSize), n))
 	}
 	return s.free[len(s.free):]
 }

@@ -63,7 +63,7 @@ func ParseGrouping(b []byte) (Grouping, error) {
 	g.ByNode, g.Retired = flags&flagByNode != 0, flags&flagRetired != 0
 	if r.Err == nil && len(r.Rest) > 0 {
 		g.Unbuilt.From = r.Varint("unbuilt from")
-		g.Unbuilt.To = g.Unbuilt.From + int64(r.Number("unbuilt to", MaxGap))
+		g.Unbuilt.To = g.Unbuilt.From + int64(r.Number("unbuilt to", MaxSeconds))
 		if r.Err == nil && (g.Unbuilt.Empty() || g.Unbuilt.From < window.MinTime || g.Unbuilt.To > window.MaxTime) {
 			r.Fail("unbuilt span: empty or out of range")
 		}

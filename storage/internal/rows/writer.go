@@ -2,42 +2,50 @@ package rows
 
 import (
 	"fmt"
-	"strings"
+	"maps"
+	"slices"
 
 	"go.etcd.io/bbolt"
 )
 
-const (
-	// fillPercent of a page when it splits: the rest is room for counters and node
-	// sets to grow. Node rows are appended in order, and are most of the file.
-	fillPercent     = 0.95
-	nodeFillPercent = 1.0
-	// Marks come in no order: with full pages each split leaves a small one, and
-	// 100,000 marks take 1.8 times the space (BenchmarkMarked).
-	markFillPercent = 0.5
-)
+// fillPercentOf returns how full a page of a table is left when it splits.
+func fillPercentOf(table string) float64 {
+	switch {
+	case table == TableMarks:
+		// They come in no order. With full pages each split leaves a small one, and
+		// 100,000 marks take 1.8 times the space (BenchmarkMarked).
+		return 0.5
+	case InBlocks(table) && table != TableSeries:
+		return 1 // they are appended in order, and are most of the file
+	}
+	return 0.95 // the rest is room for counters to grow
+}
 
-// Writer puts values into the tables of one write transaction. What it holds of
-// tables of blocks is in them after Flush.
+// Writer changes the tables of one write transaction. Changes of tables of blocks reach the
+// transaction by Flush; its Reader sees them at once.
 type Writer struct {
-	Tx *bbolt.Tx
+	Reader
 	// Err is the first error. Nothing is written after it.
 	Err error
 	// Damaged makes the error for a damaged block that was to be changed.
 	Damaged func(table, key string, err error) error
 
-	tables map[string]*bbolt.Bucket
-	blocks map[string]*blockWriter
-	slab   Slab // of what they store
+	buckets map[string]*bbolt.Bucket
+	slab    Slab // of the blocks, which bbolt keeps until the transaction ends
+	encoder bodyEncoder
 }
 
-// Table returns a table, a new one where needed, with all that was put. bbolt does
-// not store the fill percentage, so every handle gets it.
+// NewWriter returns a writer for a transaction.
+func NewWriter(tx *bbolt.Tx, damaged func(table, key string, err error) error) *Writer {
+	w := &Writer{Damaged: damaged}
+	w.Reader = Reader{Tx: tx, writer: w}
+	return w
+}
+
+// Table returns a table of sealed values, a new one where needed. bbolt does not store the fill
+// percentage, so every handle gets it.
 func (w *Writer) Table(name string) *bbolt.Bucket {
-	if b := w.blocks[name]; b != nil && w.Err == nil {
-		w.fail(name, b.flush())
-	}
-	if t := w.tables[name]; t != nil || w.Err != nil {
+	if t := w.buckets[name]; t != nil || w.Err != nil {
 		return t
 	}
 	t, err := w.Tx.CreateBucketIfNotExists([]byte(name))
@@ -45,21 +53,15 @@ func (w *Writer) Table(name string) *bbolt.Bucket {
 		w.fail(name, err)
 		return nil
 	}
-	t.FillPercent = fillPercent
-	switch {
-	case strings.HasPrefix(name, PrefixNodes):
-		t.FillPercent = nodeFillPercent
-	case name == TableMarks:
-		t.FillPercent = markFillPercent
+	t.FillPercent = fillPercentOf(name)
+	if w.buckets == nil {
+		w.buckets = make(map[string]*bbolt.Bucket)
 	}
-	if w.tables == nil {
-		w.tables = make(map[string]*bbolt.Bucket)
-	}
-	w.tables[name] = t
+	w.buckets[name] = t
 	return t
 }
 
-// Existing returns a table with all that was put, nil if there is none.
+// Existing is Table for one that exists, and nil otherwise.
 func (w *Writer) Existing(name string) *bbolt.Bucket {
 	if w.Tx.Bucket([]byte(name)) == nil {
 		return nil
@@ -67,26 +69,19 @@ func (w *Writer) Existing(name string) *bbolt.Bucket {
 	return w.Table(name)
 }
 
-// records returns what writes a table of blocks, nil after an error.
-func (w *Writer) records(name string) *blockWriter {
-	if b := w.blocks[name]; b != nil || w.Err != nil {
-		return b
+// CreateBlocks creates an empty table of blocks, before its first use.
+func (w *Writer) CreateBlocks(name string) {
+	if w.Err == nil {
+		_, err := w.Tx.CreateBucket([]byte(name))
+		w.fail(name, err)
 	}
-	t := w.Table(name)
-	if w.Err != nil {
-		return nil
-	}
-	if w.blocks == nil {
-		w.blocks = make(map[string]*blockWriter)
-	}
-	w.blocks[name] = &blockWriter{damaged: w.Damaged, table: name, t: t, slab: &w.slab}
-	return w.blocks[name]
+	w.Blocks(name).putFrame(frame{key: lastKey, previous: firstKey, body: emptyBody})
 }
 
-// Flush puts what is held into the tables.
+// Flush stores the open blocks of all tables, and returns Err.
 func (w *Writer) Flush() error {
-	for name, b := range w.blocks {
-		w.fail(name, b.flush())
+	for _, name := range slices.Sorted(maps.Keys(w.tables)) {
+		w.tables[name].flush()
 	}
 	return w.Err
 }
@@ -106,26 +101,13 @@ func (w *Writer) Put(table string, key, payload []byte) {
 // a copy, until the transaction ends: it must stay as it is, and must not point
 // into the file's own mapping, which a growing file may move.
 func (w *Writer) PutSealed(table string, key, value []byte) {
-	if InBlocks(table) {
-		if b := w.records(table); b != nil {
-			w.fail(table, b.put(key, value))
-		}
-		return
-	}
 	if t := w.Table(table); w.Err == nil {
 		w.fail(table, t.Put(key, value))
 	}
 }
 
-// Value returns what is stored under a key, nil when nothing is.
+// Value returns what is stored under a key of a table of sealed values, nil when nothing is.
 func (w *Writer) Value(table string, key []byte) ([]byte, error) {
-	if InBlocks(table) {
-		b := w.records(table)
-		if b == nil {
-			return nil, w.Err
-		}
-		return b.get(key)
-	}
 	t := w.Table(table)
 	if w.Err != nil {
 		return nil, w.Err
@@ -136,20 +118,14 @@ func (w *Writer) Value(table string, key []byte) ([]byte, error) {
 // Get returns the payload of a sealed value, nil when there is none.
 func (w *Writer) Get(table string, key []byte) ([]byte, error) {
 	value, err := w.Value(table, key)
-	if err != nil || value == nil {
+	if value == nil {
 		return nil, err
 	}
 	return Unseal(table, key, value)
 }
 
-// Delete removes a key, if it is there.
+// Delete removes a sealed value, if it is there.
 func (w *Writer) Delete(table string, key []byte) {
-	if InBlocks(table) {
-		if b := w.records(table); b != nil {
-			w.fail(table, b.delete(key))
-		}
-		return
-	}
 	if t := w.Table(table); w.Err == nil {
 		w.fail(table, t.Delete(key))
 	}

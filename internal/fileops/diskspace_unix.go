@@ -1,12 +1,12 @@
 //go:build unix
 
-package raftfsm
+package fileops
 
 import "golang.org/x/sys/unix"
 
-// diskSpace returns the bytes available to this process on the volume of path, and the
+// DiskSpace returns the bytes available to this process on the volume of path, and the
 // size of that volume. Both are -1 if they are unknown.
-func diskSpace(path string) (free, total int64) {
+func DiskSpace(path string) (free, total int64) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(path, &st); err != nil {
 		return -1, -1

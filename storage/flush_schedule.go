@@ -1,0 +1,111 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+)
+
+// flushLoop flushes when time or the size of the head says so.
+func (db *DB) flushLoop() {
+	var staggered, tick <-chan time.Time
+	var buildUntil int64 // of DB.builds; what a flush interrupts is built after it
+	if db.flushEvery > 0 {
+		staggered = time.After(cmp.Or(db.stagger, db.flushEvery))
+	}
+	onTick := func() {
+		if db.deferFlush() {
+			db.mergeAhead()
+		} else if db.worthFlushing() {
+			_ = db.Flush(context.Background()) // an error has stopped the DB and was reported by fail
+		}
+		buildUntil = db.builds.Load() + buildsPerTick
+	}
+	for {
+		select {
+		case <-db.quit:
+			return
+		case <-db.done:
+			return
+		case <-db.wantFlush:
+			_ = db.Flush(context.Background()) // as in onTick
+		case <-staggered:
+			tick = time.Tick(db.flushEvery)
+			onTick()
+		case <-tick:
+			onTick()
+		}
+		_ = db.buildTotals(int(buildUntil - db.builds.Load())) // likewise
+	}
+}
+
+// askFlush asks the background for a flush.
+func (db *DB) askFlush() {
+	select {
+	case db.wantFlush <- struct{}{}:
+	default: // it knows
+	}
+}
+
+// idleEntries is how many entries without content wait in the log before they
+// are worth two fsyncs.
+const idleEntries = 100
+
+func (db *DB) worthFlushing() bool {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.current.important || db.totalsToPlan() || len(db.stored.removals) > 0 || db.live.index > db.idleFrom+idleEntries ||
+		db.live.index > db.idleFrom && db.cluster.ID != "" && db.live.clockMs/1000 >= db.rollUpFrom
+}
+
+// A stream's checkpoint and counters are many times the size of a point, and a flush writes them
+// once however often they have changed. So a head with many streams waits for more points of each.
+// The log keeps it safe meanwhile.
+const (
+	// manyMarks is the number of changed marks that fill about a page.
+	manyMarks = 64
+
+	// changesPerFlush is how often they must have changed on average. More writes less, and makes
+	// the head and the replay after a crash longer.
+	changesPerFlush = 4
+
+	// maxDeferredTicks bounds the wait, to a minute by default.
+	maxDeferredTicks = 11
+)
+
+// deferFlush reports whether the periodic flush is to wait for the next tick.
+func (db *DB) deferFlush() bool {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	h := db.current
+	if len(h.marks) < manyMarks || h.markChanges >= changesPerFlush*len(h.marks) || h.deferred >= maxDeferredTicks ||
+		len(db.stored.removals) > 0 || db.totalsToPlan() {
+		return false
+	}
+	h.deferred++
+	return true
+}
+
+// mergeAhead merges the large buckets of the current head, so that a query finds no more
+// unmerged deltas than it would after a flush. The flush goes on from these merges.
+func (db *DB) mergeAhead() {
+	db.mu.RLock()
+	h, names, precision := db.current, db.names, db.cluster.Precision
+	large := slices.Clip(h.large)
+	db.mu.RUnlock()
+	if len(large) == 0 {
+		return
+	}
+	acc := db.accumulator(precision)
+	defer db.accumulators.Put(acc)
+	var y yielder
+	for _, b := range large {
+		db.mu.RLock()
+		m, deltas := names.numbered(b.metric), b.deltas
+		db.mu.RUnlock()
+		m.fleetMu.Lock()
+		_, _ = b.mergeOf(deltas, mergeNow, acc, precision, &y) // the flush meets the same error, and reports it
+		m.fleetMu.Unlock()
+	}
+}

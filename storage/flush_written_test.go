@@ -1,0 +1,128 @@
+package storage
+
+import (
+	"encoding/binary"
+	"fmt"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// pagesWritten returns how many pages a flush allocates, and so writes.
+func pagesWritten(t *testing.T, db *DB) int64 {
+	t.Helper()
+	before := db.gen.Stats()
+	mustFlush(t, db)
+	after := db.gen.Stats()
+	return after.TxStats.GetPageCount() - before.TxStats.GetPageCount()
+}
+
+func TestFlush_WritesNoPageForEachLabelSet(t *testing.T) {
+	t.Parallel()
+	const labelSets, history = 250, 3600
+	db := newDB(t)
+	scrape := func(from, to int64) {
+		var deltas []Delta
+		for start := from; start < to; start += 10 {
+			for i := range int64(labelSets) {
+				deltas = append(deltas, newDelta(fmt.Sprintf(`m{route="/%d"}`, i), "pod", start, i*start, start*start))
+			}
+		}
+		index, _ := db.Applied()
+		mustApply(t, db, batches(index+1, to*1000, Batch{Producer: producerID(0), Seq: index, Deltas: deltas}))
+	}
+	for scrape(0, history); db.worthFlushing() || db.durable.backlog; {
+		mustFlush(t, db)
+	}
+	var pages int64
+	for start := int64(history); start < history+60; start += 10 { // the third closes a span and an hour
+		scrape(start, start+10)
+		pages += pagesWritten(t, db)
+	}
+	if pages > labelSets {
+		t.Errorf("six flushes write %d pages for %d label sets", pages, labelSets)
+	}
+}
+
+func TestFlush_WritesOnlyChangedProducers(t *testing.T) {
+	const many = 20_000
+	db := newDB(t)
+	all := make([]Batch, many)
+	for i := range all {
+		all[i] = batch(i, 1, 1000)
+	}
+	mustApply(t, db, batches(2, 1000, all...))
+	whole := pagesWritten(t, db)
+	mustApply(t, db, batches(3, 1000, batch(7, 2, 1000), batch(many, 1, 1000)))
+	if pages := pagesWritten(t, db); pages > whole/4 {
+		t.Errorf("two producers cost %d pages, all of them %d", pages, whole)
+	}
+	rows := len(db.durable.producers.rows)
+	later := 1000 + forgetAfter.Milliseconds()
+	mustApply(t, db, &Entry{Index: 4, Term: 1, ClockMs: later, Kind: KindAcceptClock})
+	mustFlush(t, db)
+	mustApply(t, db, batches(5, later, batch(many+1, 1, later)))
+	mustFlush(t, db)
+	if db = reopen(t, db); len(db.producers) != 1 || len(db.durable.producers.rows) != rows {
+		t.Errorf("%d producers in %d rows after the others were forgotten, want 1 in the %d that there were", len(db.producers), len(db.durable.producers.rows), rows)
+	}
+}
+
+func TestFlush_WaitsForMorePointsOfManyStreams(t *testing.T) {
+	for _, c := range []struct {
+		streams     int
+		every, want time.Duration
+	}{
+		{manyMarks - 1, 15 * time.Second, 5 * time.Second},
+		{manyMarks, time.Second, 5 * time.Second},
+		{manyMarks, 7 * time.Second, 25 * time.Second},
+		{manyMarks, time.Hour, time.Minute},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), Options{})
+			mustApply(t, db, initEntry())
+			began := time.Now()
+			for round := 0; db.Stats().Flushes == 0; time.Sleep(time.Second) {
+				if synctest.Wait(); db.Stats().Flushes > 0 {
+					break
+				}
+				if time.Since(began)%c.every == 0 {
+					scrapeStreams(t, db, c.streams, round)
+					round++
+				}
+				if time.Since(began) == 6*time.Second && c.every > 6*time.Second {
+					wantMergedAhead(t, db, c.streams)
+				}
+			}
+			if got := time.Since(began); got < c.want || got > c.want+time.Second {
+				t.Errorf("%d streams, a point every %v: the first flush is after %v, want %v", c.streams, c.every, got, c.want)
+			}
+		})
+	}
+}
+
+// scrapeStreams changes the marks of some streams, and adds a value of each to one bucket.
+func scrapeStreams(t *testing.T, db *DB, streams, round int) {
+	t.Helper()
+	value := func(round int) []byte { return binary.AppendUvarint(nil, uint64(round))[:min(1, round)] }
+	var list []Marked
+	for i := range streams {
+		mark := Mark{Key: MarkKey{1, byte(i)}, Before: MarkHash(value(round)), Value: value(round + 1)}
+		list = append(list, Marked{Marks: []Mark{mark}, Deltas: []Delta{newDelta("m", fmt.Sprint("pod-", i), 0, 1)}})
+	}
+	index, _ := db.Applied()
+	mustApply(t, db, marked(index+1, 1000, list...))
+}
+
+func wantMergedAhead(t *testing.T, db *DB, deltas int) {
+	t.Helper()
+	if merges := db.current.bucket(0, 0).merges; len(merges) != 1 || merges[0].deltas != deltas {
+		t.Errorf("the bucket has %d merges after a deferred flush, want one of %d deltas", len(merges), deltas)
+	}
+	if n := mustQuery(t, db, window.Query{Metric: "m"}).Count(); n != uint64(deltas) {
+		t.Errorf("%d values, want %d", n, deltas)
+	}
+}

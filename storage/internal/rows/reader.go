@@ -1,0 +1,73 @@
+package rows
+
+import (
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Reader opens the tables of blocks in one transaction, each once. It must not be copied after
+// its first use.
+type Reader struct {
+	Tx *bbolt.Tx
+
+	writer *Writer // nil if it only reads
+	tables map[string]*Table
+	tiers  []*tier
+}
+
+// tier holds the tables of one width that are open.
+type tier struct {
+	width window.Width
+	nodes *Table
+	fleet *Fleet
+}
+
+// Blocks returns a table of blocks. If it is missing, its methods return ErrNoTable.
+func (r *Reader) Blocks(name string) *Table {
+	t := r.tables[name]
+	if t == nil {
+		t = &Table{name: name, bucket: r.Tx.Bucket([]byte(name)), writer: r.writer}
+		if t.bucket != nil && t.writer != nil {
+			t.bucket.FillPercent = fillPercentOf(name)
+		}
+		if r.tables == nil {
+			r.tables = make(map[string]*Table)
+		}
+		r.tables[name] = t
+	}
+	return t
+}
+
+func (r *Reader) tier(w window.Width) *tier {
+	for _, t := range r.tiers {
+		if t.width == w {
+			return t
+		}
+	}
+	r.tiers = append(r.tiers, &tier{width: w})
+	return r.tiers[len(r.tiers)-1]
+}
+
+// Nodes returns the node rows of a tier. Their values are compact sketches.
+func (r *Reader) Nodes(w window.Width) *Table {
+	t := r.tier(w)
+	if t.nodes == nil {
+		t.nodes = r.Blocks(NodeTable(w))
+	}
+	return t.nodes
+}
+
+// Fleet returns the fleet rows of a tier.
+func (r *Reader) Fleet(w window.Width) *Fleet {
+	t := r.tier(w)
+	if t.fleet == nil {
+		f := &Fleet{width: int64(w), recent: fleetTable{r.Blocks(RecentTable(w)), w}, chunks: fleetTable{r.Blocks(FleetTable(w)), ChunkBuckets * w}}
+		f.packed, f.err = f.readPacked(r)
+		t.fleet = f
+	}
+	return t.fleet
+}
+
+// Series returns the counters of series, in a file with so many nodes.
+func (r *Reader) Series(nodes uint32) Series { return Series{r.Blocks(TableSeries), nodes} }

@@ -1,0 +1,79 @@
+package rows
+
+import (
+	"fmt"
+	"iter"
+	"math"
+)
+
+// Series holds the counters of all series. The start of a key is the number of its metric, so
+// that no block holds two metrics: a lookup decodes little, and a metric can be dropped whole.
+type Series struct {
+	table *Table
+	nodes uint32 // in the catalogue
+}
+
+// SeriesKey names a series: one metric of one node.
+type SeriesKey struct{ Metric, Node uint32 }
+
+func (k SeriesKey) key() Key { return Key{Start: int64(k.Metric), Node: k.Node} }
+
+// SeriesRow is a series with its counters.
+type SeriesRow struct {
+	SeriesKey
+	Counters
+}
+
+// Parse decodes a record of the table.
+func (s Series) Parse(r Record) (SeriesRow, error) {
+	row := SeriesRow{SeriesKey: SeriesKey{Metric: uint32(r.Start), Node: r.Node}}
+	if row.key() != r.Key || r.Node >= s.nodes {
+		return row, fmt.Errorf("node %d of %d, or a key that names no series", r.Node, s.nodes)
+	}
+	var err error
+	row.Counters, err = ParseCounters(r.Value)
+	return row, err
+}
+
+// Get returns the counters of a series. Their count is 0 if it has none.
+func (s Series) Get(k SeriesKey) (Counters, error) {
+	value, err := s.table.Get(k.key())
+	if value == nil {
+		return Counters{}, err
+	}
+	return ParseCounters(value)
+}
+
+// Of yields the series of a metric by node. It stops after an error.
+func (s Series) Of(metric uint32) iter.Seq2[SeriesRow, error] {
+	return s.between(int64(metric), int64(metric)+1)
+}
+
+// All yields the series of all metrics in order. It stops after an error.
+func (s Series) All() iter.Seq2[SeriesRow, error] { return s.between(0, math.MaxUint32) }
+
+func (s Series) between(from, to int64) iter.Seq2[SeriesRow, error] {
+	return func(yield func(SeriesRow, error) bool) {
+		for r, err := range s.table.Records(Key{Start: from}, to) {
+			row := SeriesRow{SeriesKey: SeriesKey{Metric: uint32(r.Start), Node: r.Node}}
+			if err == nil {
+				row, err = s.Parse(r)
+			}
+			if !yield(row, err) || err != nil {
+				return
+			}
+		}
+	}
+}
+
+// Put stores the counters of a series. Like Delete and Drop, it reports errors in Writer.Err.
+func (s Series) Put(k SeriesKey, c Counters) {
+	var room [40]byte
+	s.table.Put(k.key(), c.Append(room[:0]))
+}
+
+// Delete removes the counters of a series.
+func (s Series) Delete(k SeriesKey) { s.table.Delete(k.key()) }
+
+// Drop removes all series of a metric, even if they are damaged.
+func (s Series) Drop(metric uint32) { s.table.Drop(int64(metric), int64(metric)+1, math.MaxInt) }

@@ -1,0 +1,243 @@
+package rows
+
+import (
+	"cmp"
+	"errors"
+	"iter"
+	"math"
+
+	"go.etcd.io/bbolt"
+)
+
+// Table is a sorted map from Key to bytes within one transaction. Records are small and
+// many, so they are stored in blocks, which are the values of a bbolt bucket.
+//
+// The blocks tile the key space. Each names the key of the one before it under its checksum,
+// and an empty block under lastKey ends the table. A lookup therefore finds a block that
+// vouches for the key, whether or not it has a record of it. Any other outcome is damage.
+//
+// A Table keeps one decoded block for each start that it has used. Access is fast if keys
+// ascend within each start, however the starts alternate. Values that it returns are valid
+// until the transaction ends, and must not be changed. It is not safe for concurrent use.
+type Table struct {
+	name   string
+	bucket *bbolt.Bucket // nil if the table is missing
+	writer *Writer       // nil if it is only read
+
+	cursor  *bbolt.Cursor
+	found   frame // at the cursor, if located
+	located bool
+	key     []byte
+
+	open   map[int64]*block
+	recent *block // the one that was used last
+
+	changes uint64 // of records; positions in blocks are valid while it stays the same
+	created uint64 // blocks; an unstored block is valid while it stays the same
+}
+
+// maxOpenBlocks bounds Table.open, at about 6 KiB each. With fewer, a query that reads many
+// buckets of one metric after another decodes their shared blocks again.
+const maxOpenBlocks = 512
+
+var errBlockMissing = errors.New("the block that should hold it is missing")
+
+// block is a decoded block, or a range of ids for which the table has none.
+type block struct {
+	start       int64
+	first, last uint64 // the ids that it may hold
+	records     []record
+	data        []byte // only appended to
+	hint        int    // the position after the last record that was looked up
+
+	stored bool // the bucket has a block under the key (start, last)
+	dirty  bool // and that is out of date
+
+	// Of a block that is not stored: the starts of its neighbours, and Table.created.
+	previous, next int64
+	created        uint64
+}
+
+func (b *block) value(at int) []byte {
+	r := b.records[at]
+	return b.data[r.at:][:r.size:r.size]
+}
+
+// search returns the position of the first record at or behind an id, and whether it has that id.
+func (b *block) search(id uint64) (at int, ok bool) {
+	low, high := 0, len(b.records)
+	if h := b.hint; h <= high && (h == 0 || b.records[h-1].id < id) && (h == high || id <= b.records[h].id) {
+		low, high = h, h
+	}
+	for low < high {
+		if middle := int(uint(low+high) >> 1); b.records[middle].id < id {
+			low = middle + 1
+		} else {
+			high = middle
+		}
+	}
+	if ok = low < len(b.records) && b.records[low].id == id; ok {
+		b.hint = low + 1
+	}
+	return low, ok
+}
+
+// locate returns the stored block whose range holds a key.
+func (t *Table) locate(k Key) (frame, error) {
+	switch {
+	case t.located && t.found.holds(k):
+		return t.found, nil
+	case t.bucket == nil:
+		return frame{}, ErrNoTable
+	case t.cursor == nil:
+		t.cursor = t.bucket.Cursor()
+	}
+	var key, value []byte
+	if t.located && t.found.key.less(k) { // often it is the next one
+		key, value = t.cursor.Next()
+	}
+	if next, err := ParseKey(key); err != nil || next.less(k) {
+		t.key = k.Append(t.key[:0])
+		key, value = t.cursor.Seek(t.key)
+	}
+	if t.located = false; key == nil {
+		return frame{}, errBlockMissing
+	}
+	f, err := parseFrame(t.name, key, value)
+	if err == nil && !f.holds(k) {
+		err = errBlockMissing
+	}
+	t.found, t.located = f, err == nil
+	return f, err
+}
+
+// block returns the block that a key belongs to.
+func (t *Table) block(k Key) (*block, error) {
+	b := t.recent
+	if b == nil || b.start != k.Start {
+		b = t.open[k.Start]
+	}
+	if id := k.id(); b != nil && b.first <= id && id <= b.last && (b.stored || b.created == t.created) {
+		t.recent = b
+		return b, nil
+	}
+	switch {
+	case b != nil:
+		t.close(b)
+	case len(t.open) >= maxOpenBlocks:
+		t.flush()
+	}
+	f, err := t.locate(k)
+	if err != nil {
+		return nil, err
+	}
+	b = &block{start: k.Start, first: f.firstID(k.Start), last: math.MaxUint64}
+	if b.stored = f.key.Start == k.Start; b.stored {
+		b.last = f.key.id()
+		if b.records, b.data, err = f.decode(); err != nil {
+			return nil, err
+		}
+	} else {
+		b.previous, b.next, b.created = f.previous.Start, f.key.Start, t.created
+	}
+	if t.open == nil {
+		t.open = make(map[int64]*block)
+	}
+	t.open[k.Start], t.recent = b, b
+	return b, nil
+}
+
+// Get returns the value of a key, nil if there is none.
+func (t *Table) Get(k Key) ([]byte, error) {
+	b, err := t.block(k)
+	if err != nil {
+		return nil, err
+	}
+	if at, ok := b.search(k.id()); ok {
+		return b.value(at), nil
+	}
+	return nil, nil
+}
+
+// Need is Get for a record that must exist.
+func (t *Table) Need(k Key) ([]byte, error) {
+	value, err := t.Get(k)
+	if value == nil {
+		return nil, cmp.Or(err, ErrMissing)
+	}
+	return value, nil
+}
+
+// Record is a key with its value.
+type Record struct {
+	Key
+	Value []byte
+}
+
+// Records yields the records from a key on whose start is before end, in order. It stops after
+// an error, with which it yields the key that it looked for. The table may be changed meanwhile.
+func (t *Table) Records(from Key, end int64) iter.Seq2[Record, error] {
+	return func(yield func(Record, error) bool) {
+		for k := from; k.Start < end; {
+			b, err := t.block(k)
+			if err != nil {
+				yield(Record{Key: k}, err)
+				return
+			}
+			switch at, _ := b.search(k.id()); {
+			case at < len(b.records):
+				b.hint, k = at+1, keyOf(k.Start, b.records[at].id)
+				if !yield(Record{k, b.value(at)}, nil) {
+					return
+				}
+				k = k.next()
+			case b.stored:
+				k = keyOf(k.Start, b.last).next()
+			default:
+				k = Key{Start: b.next}
+			}
+		}
+	}
+}
+
+// First returns the first record that Records yields. Its value is nil if there is none.
+func (t *Table) First(from Key, end int64) (Record, error) {
+	for r, err := range t.Records(from, end) {
+		return r, err
+	}
+	return Record{}, nil
+}
+
+// Check visits all blocks of a table that nobody changes. It calls damaged for each block that
+// cannot be read or follows a missing one, and visit for the records of the others. It stops at
+// the first error of either.
+func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err error) error) error {
+	if t.bucket == nil {
+		return damaged(nil, ErrNoTable)
+	}
+	previous, known := firstKey, true
+	err := t.bucket.ForEach(func(key, value []byte) error {
+		var b block
+		f, err := parseFrame(t.name, key, value)
+		if err == nil {
+			b.records, b.data, err = f.decode()
+		}
+		follows := !known || f.previous == previous
+		if previous, known = f.key, err == nil; err == nil && !follows {
+			err = errors.New("the block before it is missing")
+		}
+		if err != nil {
+			return damaged(key, err)
+		}
+		for i, r := range b.records {
+			if err := visit(Record{keyOf(f.key.Start, r.id), b.value(i)}); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err == nil && known && previous != lastKey {
+		return damaged(nil, errors.New("the last block is missing"))
+	}
+	return err
+}

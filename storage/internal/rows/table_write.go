@@ -1,0 +1,219 @@
+package rows
+
+import (
+	"maps"
+	"slices"
+)
+
+// Changes go to open blocks, and reach the bucket when these are closed. The bucket is tiled at
+// all times: a new block is stored empty before it gets its first record.
+//
+// The methods in this file are for the tables of a Writer. They report errors in Writer.Err.
+
+// maxOpenSize is the size at which a growing block is stored, in parts. The next change decodes
+// the last part again, which a smaller limit would make more frequent.
+const maxOpenSize = 32 * blockSize
+
+// Put sets the value of a key to a copy of value, which must not be empty.
+func (t *Table) Put(k Key, value []byte) {
+	b := t.blockToChange(k)
+	if b == nil || !b.stored && !t.create(b) {
+		return
+	}
+	if len(value) > cap(b.data)-len(b.data) {
+		b.data = slices.Grow(b.data, max(len(value), min(3*len(b.data), maxOpenSize-len(b.data)), 256))
+	}
+	r := record{k.id(), uint32(len(b.data)), uint32(len(value))}
+	b.data = append(b.data, value...)
+	at, ok := b.search(r.id)
+	if ok {
+		b.records[at] = r
+	} else {
+		b.records = slices.Insert(b.records, at, r)
+	}
+	b.hint, b.dirty = at+1, true
+	if t.changes++; len(b.data) >= maxOpenSize {
+		t.close(b)
+	}
+}
+
+// Delete removes a record, if it exists.
+func (t *Table) Delete(k Key) {
+	b := t.blockToChange(k)
+	if b == nil {
+		return
+	}
+	if at, ok := b.search(k.id()); ok {
+		b.records, b.hint, b.dirty = slices.Delete(b.records, at, at+1), at, true
+		t.changes++
+	}
+}
+
+func (t *Table) blockToChange(k Key) *block {
+	if t.writer.Err != nil {
+		return nil
+	}
+	b, err := t.block(k)
+	t.failDamaged(k, err)
+	return b
+}
+
+// failDamaged records an error of reading, and reports whether there was one.
+func (t *Table) failDamaged(k Key, err error) bool {
+	if err != nil && t.writer.Err == nil {
+		t.writer.Err = t.writer.Damaged(t.name, "key "+KeyText(k.Append(nil)), err)
+	}
+	return err != nil
+}
+
+// create stores a block empty, and reports whether that worked.
+func (t *Table) create(b *block) bool {
+	key := keyOf(b.start, b.last)
+	next, err := t.locate(key)
+	if t.failDamaged(key, err) {
+		return false
+	}
+	t.putFrame(frame{key: key, previous: next.previous, body: emptyBody})
+	next.previous = key
+	t.putFrame(next)
+	b.stored = true
+	t.created++
+	return t.writer.Err == nil
+}
+
+// emptyBody has no records, and so no ids.
+var emptyBody = []byte{0}
+
+func (t *Table) putFrame(f frame) {
+	w := t.writer
+	if t.located = false; w.Err != nil {
+		return
+	}
+	t.key = f.key.Append(t.key[:0])
+	w.fail(t.name, t.bucket.Put(t.key, w.slab.keep(f.append(w.slab.room(f.size()), t.name, t.key))))
+}
+
+// close forgets an open block, after storing it if it has changed.
+func (t *Table) close(b *block) {
+	delete(t.open, b.start)
+	if t.recent = nil; !b.dirty {
+		return
+	}
+	b.dirty = false
+	key := keyOf(b.start, b.last)
+	stored, err := t.locate(key)
+	switch {
+	case t.failDamaged(key, err):
+	case len(b.records) == 0:
+		t.remove(stored)
+	default:
+		t.store(b, stored.previous)
+	}
+}
+
+// remove deletes a stored block. The next one takes its range over.
+func (t *Table) remove(f frame) {
+	next, err := t.locate(f.key.next())
+	if t.failDamaged(f.key.next(), err) {
+		return
+	}
+	next.previous = f.previous
+	t.putFrame(next)
+	t.writer.fail(t.name, t.bucket.Delete(f.key.Append(nil)))
+}
+
+// store writes a block, as several of like size if it has grown.
+func (t *Table) store(b *block, previous Key) {
+	rest, size := b.records, 0
+	for _, r := range rest {
+		size += int(r.size) + recordOverhead
+	}
+	for len(rest) > 0 {
+		n, taken := 0, 0
+		for share := size / max(1, (size+blockSize/2)/blockSize); taken < share; n++ {
+			taken += int(rest[n].size) + recordOverhead
+		}
+		f := frame{key: keyOf(b.start, rest[n-1].id), previous: previous, records: n}
+		if n == len(rest) {
+			f.key = keyOf(b.start, b.last)
+		}
+		// Listings look up series one by one, and counters are a small part of the file.
+		f.body, f.compressed = t.writer.encoder.encode(rest[:n], b.data, t.name != TableSeries)
+		t.putFrame(f)
+		previous, rest, size = f.key, rest[n:], size-taken
+	}
+}
+
+// flush closes all open blocks.
+func (t *Table) flush() {
+	if t.writer == nil {
+		clear(t.open)
+		t.recent = nil
+		return
+	}
+	for _, start := range slices.Sorted(maps.Keys(t.open)) {
+		t.close(t.open[start])
+	}
+}
+
+// Drop deletes the records whose start lies in [from, to), in order, until the block with which it
+// has deleted limit. It returns their number, and whether none are left. It gets rid of damaged
+// blocks too, which count as one record.
+func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
+	if t.bucket == nil {
+		t.failDamaged(Key{Start: from}, ErrNoTable)
+	}
+	if t.writer.Err != nil {
+		return 0, true
+	}
+	t.flush()
+	var keys [][]byte
+	cursor := t.bucket.Cursor()
+	done = true
+	for key, value := cursor.Seek(Key{Start: from}.Append(nil)); key != nil; key, value = cursor.Next() {
+		if k, err := ParseKey(key); err != nil || k.Start >= to {
+			break
+		}
+		if done = records < limit; !done {
+			break
+		}
+		f, _ := parseFrame(t.name, key, value)
+		keys, records = append(keys, slices.Clone(key)), records+max(1, f.records)
+	}
+	if len(keys) > 0 {
+		t.deleteBlocks(keys, t.keyBefore(keys[0], from), to)
+	}
+	return records, done
+}
+
+// keyBefore returns the key of the block before the first one that does not start before from.
+func (t *Table) keyBefore(first []byte, from int64) Key {
+	if from == firstKey.Start {
+		return firstKey
+	}
+	cursor := t.bucket.Cursor()
+	if f, err := parseFrame(t.name, first, t.bucket.Get(first)); err == nil && f.previous.Start < from {
+		return f.previous
+	}
+	cursor.Seek(first)
+	key, _ := cursor.Prev()
+	if k, err := ParseKey(key); err == nil {
+		return k
+	}
+	return firstKey
+}
+
+// deleteBlocks deletes consecutive blocks that start before to. The next block takes their range
+// over, unless it is damaged or follows a missing one of a later start: it goes on reporting that.
+func (t *Table) deleteBlocks(keys [][]byte, previous Key, to int64) {
+	t.located = false
+	t.changes++
+	for _, key := range keys {
+		t.writer.fail(t.name, t.bucket.Delete(key))
+	}
+	key, value := t.bucket.Cursor().Seek(keys[0])
+	if next, err := parseFrame(t.name, key, value); err == nil && next.previous.Start < to {
+		next.previous = previous
+		t.putFrame(next)
+	}
+}

@@ -1,0 +1,149 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+)
+
+// A file of layout 1 is never read in place. It is converted into a new file, which is synced and
+// then renamed over it. Until that rename the old file is unchanged, so a crash costs only time.
+
+// migrationSuffix is added to the name of a file for its converted copy.
+const migrationSuffix = ".migrate"
+
+// migrationLogEvery is the time between two log messages about progress.
+const migrationLogEvery = 5 * time.Second
+
+// Migrate converts a state file that an earlier release wrote, and that nobody has open, to the
+// current layout. It does nothing to a current file. Open and Replace do so by themselves.
+//
+// It needs free disk space of about the size of the file, and checks that first. After an error or
+// a crash the file is either unchanged or converted whole. Earlier releases refuse a converted file.
+// log receives the progress, and may be nil.
+func Migrate(ctx context.Context, path string, log *slog.Logger) error {
+	if _, err := os.Stat(path); err != nil {
+		return err
+	}
+	if log == nil {
+		log = slog.New(slog.DiscardHandler)
+	}
+	g, err := boltfile.Open(path, os.OpenFile)
+	if err == nil {
+		g, err = migrated(ctx, g, os.OpenFile, log)
+	}
+	if err != nil {
+		return err
+	}
+	return g.Close()
+}
+
+// migrated returns g if it has the current layout, and otherwise the file that has replaced it.
+// It closes g unless it returns it.
+func migrated(ctx context.Context, g *boltfile.File, open boltfile.OpenFunc, log *slog.Logger) (*boltfile.File, error) {
+	path := g.Path()
+	if err := boltfile.RemoveCopy(path + migrationSuffix); err != nil {
+		log.Warn("the copy of an interrupted migration cannot be removed", "path", path, "error", err)
+	}
+	if !hasOldLayout(g) {
+		return g, nil
+	}
+	began, logged := time.Now(), time.Now()
+	c := newConversion(ctx, g)
+	c.progress = func() {
+		if time.Since(logged) >= migrationLogEvery {
+			logged = time.Now()
+			log.Info("migrating the state file", "path", path, "table", c.table, "percent", c.percent())
+		}
+	}
+	var into *boltfile.File
+	err := checkRoom(filepath.Dir(path), c.usedBytes)
+	if err == nil {
+		log.Info("migrating the state file; earlier releases cannot open it once this is done", "path", path, "bytes", c.usedBytes)
+		into, err = boltfile.Rewrite(path, path+migrationSuffix, open, c.run)
+	}
+	switch {
+	case errors.As(err, new(*DamagedError)):
+		err = fmt.Errorf("%w; the file is unchanged: go on with the previous release, or start this member from a backup or an empty directory", err)
+		fallthrough
+	case err != nil:
+		return nil, errors.Join(fmt.Errorf("migrate %s: %w", path, err), g.Close())
+	}
+	after, _ := into.SizeAndFree()
+	log.Info("migrated the state file", "path", path, "before", c.usedBytes, "after", after, "took", time.Since(began))
+	if err := g.Close(); err != nil {
+		return nil, errors.Join(err, into.Close())
+	}
+	return into, nil
+}
+
+// hasOldLayout is false for a file whose format cannot be read, which loading it then reports.
+func hasOldLayout(g *boltfile.File) (old bool) {
+	err := fileops.Guard(func() error {
+		return g.View(func(tx *bbolt.Tx) error {
+			f, err := readFormat(tx)
+			old = f.layout == layoutUnpacked
+			return err
+		})
+	})
+	return err == nil && old
+}
+
+// freeDisk returns the bytes available in a directory, or -1. Tests replace it.
+var freeDisk = func(dir string) int64 {
+	free, _ := fileops.DiskSpace(dir)
+	return free
+}
+
+// checkRoom fails unless a directory has room for the converted copy of so many bytes. Large
+// sketches do not shrink, and may fill their pages a little less.
+func checkRoom(dir string, usedBytes int64) error {
+	const mebibyte = 1 << 20
+	need := usedBytes + usedBytes/10 + mebibyte
+	if free := freeDisk(dir); free >= 0 && free < need {
+		return fmt.Errorf("a converted copy needs up to %d MiB in %s, and %d MiB are free; the file is unchanged: free some space or enlarge the volume",
+			(need+mebibyte-1)/mebibyte, dir, free/mebibyte)
+	}
+	return nil
+}
+
+// temporaryCopy converts the file of c into a temporary one, and returns its path. That lies beside
+// the file if possible, and otherwise in the system's temporary directory. The caller removes it.
+func temporaryCopy(c *conversion) (path string, err error) {
+	var file *os.File
+	var refusals []error
+	for _, dir := range []string{filepath.Dir(c.from.Path()), os.TempDir()} {
+		if err = checkRoom(dir, c.usedBytes); err == nil {
+			file, err = os.CreateTemp(dir, filepath.Base(c.from.Path())+".*"+migrationSuffix)
+		}
+		if refusals = append(refusals, err); err == nil {
+			break
+		}
+	}
+	if err != nil {
+		return "", fmt.Errorf("a file of an earlier release is read through a converted copy, and there is no place for one (TMPDIR names another): %w",
+			errors.Join(refusals...))
+	}
+	path = file.Name()
+	var into *boltfile.File
+	if err = file.Close(); err == nil {
+		into, err = boltfile.Open(path, os.OpenFile)
+	}
+	if err == nil {
+		into.NoSync = true
+		err = errors.Join(fileops.Guard(func() error { return c.run(into) }), into.Close())
+	}
+	if err != nil {
+		return "", errors.Join(err, os.Remove(path))
+	}
+	return path, nil
+}

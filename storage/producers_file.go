@@ -1,0 +1,151 @@
+package storage
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/binread"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+)
+
+// Table producers has numbered rows, each of up to producersPerRow producers in the encoding of
+// producers.append, and under producerRowsKey their number as a uvarint. A row may be empty.
+//
+// A new producer goes to the first row with room. So producers that began together share
+// rows and pages, and those of replaced pods are not written again until they are forgotten.
+
+// producersPerRow makes rows of about 1.5 KiB. With more, a change rewrites more producers that
+// have not changed; with fewer, a flush needs more calls of bbolt.
+const producersPerRow = 16
+
+var producerRowsKey = []byte("rows")
+
+// storedProducers is the table of producers that follows the flushed head, with their rows.
+type storedProducers struct {
+	producers
+	rows     [][]ProducerID
+	rowOf    map[ProducerID]uint32
+	full     int             // the rows before it have no room
+	changed  map[uint32]bool // rows that are to be written
+	fileRows int             // how many rows the file has; -1 if it has no record of that
+}
+
+func newStoredProducers() *storedProducers {
+	return &storedProducers{producers: producers{}, rowOf: make(map[ProducerID]uint32), changed: make(map[uint32]bool), fileRows: -1}
+}
+
+// touch notes that a producer has changed, and gives it a row if it has none.
+func (t *storedProducers) touch(id ProducerID) {
+	row, ok := t.rowOf[id]
+	if !ok {
+		for t.full < len(t.rows) && len(t.rows[t.full]) >= producersPerRow {
+			t.full++
+		}
+		if t.full == len(t.rows) {
+			t.rows = append(t.rows, make([]ProducerID, 0, producersPerRow))
+		}
+		row = uint32(t.full)
+		t.rows[row], t.rowOf[id] = append(t.rows[row], id), row
+	}
+	t.changed[row] = true
+}
+
+// forget removes the producers that are forgotten at a log clock.
+func (t *storedProducers) forget(clockMs int64) {
+	for id, p := range t.producers {
+		if !p.forgotten(clockMs) {
+			continue
+		}
+		row := t.rowOf[id]
+		t.rows[row] = slices.DeleteFunc(t.rows[row], func(o ProducerID) bool { return o == id })
+		t.full, t.changed[row] = min(t.full, int(row)), true
+		delete(t.rowOf, id)
+		delete(t.producers, id)
+	}
+}
+
+// write stores the rows that have changed.
+func (t *storedProducers) write(w *rows.Writer) {
+	var scratch []byte
+	for _, row := range slices.Sorted(maps.Keys(t.changed)) {
+		scratch = t.appendSome(scratch[:0], t.rows[row])
+		w.Put(rows.TableProducers, rows.NumberKey(nil, row), append(make([]byte, 0, len(scratch)+4), scratch...))
+	}
+	clear(t.changed)
+	if t.fileRows != len(t.rows) {
+		t.fileRows = len(t.rows)
+		w.Put(rows.TableProducers, producerRowsKey, binary.AppendUvarint(nil, uint64(t.fileRows)))
+	}
+}
+
+// writeProducers brings the second table to the head's last entry, and stores the changes.
+func (f *flusher) writeProducers() {
+	if f.tidying {
+		return
+	}
+	t := f.db.durable.producers
+	for _, s := range f.h.settled {
+		if s.forget {
+			t.forget(s.expiryMs)
+			continue
+		}
+		t.settle(s)
+		t.touch(s.id)
+	}
+	t.forget(f.h.end.expiryMs)
+	t.write(f.w)
+}
+
+func readProducers(tx *bbolt.Tx) (*storedProducers, error) {
+	b, err := get(tx, rows.TableProducers, producerRowsKey)
+	if err != nil {
+		return nil, err
+	}
+	r, t := binread.Reader{Rest: b}, newStoredProducers()
+	if t.fileRows = int(r.Number("rows", math.MaxInt32)); r.Done() != nil {
+		return nil, damagedAt(rows.TableProducers, string(producerRowsKey), r.Err)
+	}
+	for row := range uint32(t.fileRows) {
+		b, err := get(tx, rows.TableProducers, rows.NumberKey(nil, row))
+		if err != nil {
+			return nil, err
+		}
+		if err := t.addRow(b); err != nil {
+			return nil, damagedAt(rows.TableProducers, fmt.Sprintf("row %d", row), err)
+		}
+	}
+	return t, nil
+}
+
+func (t *storedProducers) addRow(encoded []byte) error {
+	some, err := parseProducers(encoded)
+	if err != nil {
+		return err
+	}
+	ids := make([]ProducerID, 0, len(some))
+	for id, p := range some {
+		if t.producers[id] != nil {
+			return errors.New("a producer is in two rows")
+		}
+		t.producers[id], t.rowOf[id], ids = p, uint32(len(t.rows)), append(ids, id)
+	}
+	t.rows = append(t.rows, ids)
+	return nil
+}
+
+// clone returns a table that shares no memory with t.
+func (t producers) clone() producers {
+	c := make(producers, len(t))
+	for id, p := range t {
+		twin := *p
+		twin.ahead = slices.Clone(p.ahead)
+		c[id] = &twin
+	}
+	return c
+}
