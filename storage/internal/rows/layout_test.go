@@ -49,7 +49,7 @@ func TestRows_ArePinned(t *testing.T) {
 	block := frame{key: Key{10, 4, 1}, previous: Key{0, math.MaxUint32, math.MaxUint32}, records: 4}
 	block.body, _ = new(bodyEncoder).encode([]record{{3<<32 | 2, 0, 3}, {3<<32 | 3, 3, 1}, {3<<32 | 300, 4, 1}, {4<<32 | 1, 5, 1}}, []byte{1, 2, 3, 4, 5, 6}, false)
 	f("block", block.append(nil, "nodes/10s", block.key.Append(nil)),
-		"08"+"0a"+"00"+"08"+"0704"+"00"+"d004"+"03d504"+"03010101"+"010203"+"04"+"05"+"06"+"3527d7ba")
+		"08"+"0a"+"00"+"04"+"010000a802"+"e306"+"01"+"01"+"01"+"010203"+"04"+"05"+"06"+"b09f7156")
 
 	row := FleetRow{Set: AppendNodeSet(nil, []uint32{300}), Sketch: []byte{1, 2, 3}}
 	f("fleet row", row.Append(nil), "03"+"00ac02"+"010203")

@@ -81,9 +81,6 @@ func (t *Table) create(b *block) bool {
 	return t.writer.Err == nil
 }
 
-// emptyBody has no records, and so no ids.
-var emptyBody = []byte{0}
-
 func (t *Table) putFrame(f frame) {
 	w := t.writer
 	if t.located = false; w.Err != nil {

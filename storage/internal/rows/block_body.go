@@ -1,0 +1,206 @@
+package rows
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+// The body of a block lists the distinct nodes of its records, which are few, since neighbouring
+// metrics mostly come from the same pods. A record then has the position
+//
+//	metric * number of nodes + index of its node
+//
+// and is described by its gap, the number of free positions before it, and its size.
+//
+//	body:   uvarint nodes . per node: uvarint gap to the one before . per record: entry . values
+//	entry:  u8 gap * 32 + size . uvarint (gap - 7), if gap is 7 . uvarint size, if size is 0
+//
+// So most records of a fleet cost one byte beside their value. The body of an empty block is one 0.
+const (
+	sizeBits = 5
+	longGap  = 1<<(8-sizeBits) - 1
+
+	// recordOverhead is about the size of an entry.
+	recordOverhead = 2
+
+	// Blocks are compressed only if their records average at most maxCompressedRecord bytes.
+	// Larger sketches are entropy-coded already.
+	maxCompressedRecord = 128
+
+	// maxCompressedBody bounds the memory that decompression may ask for.
+	maxCompressedBody = 64 << 10
+
+	// A compressed body must be shorter by 1/minSaving. With less, readers would pay for
+	// decompression and gain little.
+	minSaving = 16
+)
+
+var emptyBody = []byte{0}
+
+var errBlock = errors.New("malformed block")
+
+// Both are safe for concurrent use. They hold channels, so they must not be initialised
+// inside a synctest bubble.
+var compressor, decompressor = newCodecs()
+
+func newCodecs() (*zstd.Encoder, *zstd.Decoder) {
+	e, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false),
+		zstd.WithWindowSize(maxCompressedBody), zstd.WithSingleSegment(true), zstd.WithAllLitEntropyCompression(true), zstd.WithLowerEncoderMem(true))
+	if err != nil {
+		panic(err) // the options are constants
+	}
+	e.EncodeAll([]byte{0}, nil) // initialises it
+	d, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxCompressedBody), zstd.WithDecoderConcurrency(0))
+	if err != nil {
+		panic(err) // likewise
+	}
+	return e, d
+}
+
+// record locates a value in the data of its block.
+type record struct {
+	id       uint64
+	at, size uint32
+}
+
+// bodyEncoder holds the memory that encoding uses again.
+type bodyEncoder struct {
+	nodes         []uint32
+	plain, packed []byte
+}
+
+// encode returns the body of some records, which is valid until the next call.
+func (e *bodyEncoder) encode(records []record, data []byte, mayCompress bool) (body []byte, compressed bool) {
+	b := e.appendEntries(e.appendNodes(e.plain[:0], records), records)
+	for _, r := range records {
+		b = append(b, data[r.at:][:r.size]...)
+	}
+	if e.plain = b; !mayCompress || len(records) < 2 || len(b) > min(maxCompressedRecord*len(records), maxCompressedBody) {
+		return b, false
+	}
+	if e.packed = compressor.EncodeAll(b, e.packed[:0]); len(e.packed) > len(b)-len(b)/minSaving {
+		return b, false
+	}
+	return e.packed, true
+}
+
+// appendNodes sets e.nodes to the distinct nodes of the records, and appends them.
+func (e *bodyEncoder) appendNodes(b []byte, records []record) []byte {
+	e.nodes = e.nodes[:0]
+	for _, r := range records {
+		if at, ok := slices.BinarySearch(e.nodes, uint32(r.id)); !ok {
+			e.nodes = slices.Insert(e.nodes, at, uint32(r.id))
+		}
+	}
+	b = binary.AppendUvarint(b, uint64(len(e.nodes)))
+	next := uint32(0)
+	for _, node := range e.nodes {
+		b, next = binary.AppendUvarint(b, uint64(node-next)), node+1
+	}
+	return b
+}
+
+func (e *bodyEncoder) appendEntries(b []byte, records []record) []byte {
+	next := uint64(0)
+	for _, r := range records {
+		index, _ := slices.BinarySearch(e.nodes, uint32(r.id))
+		position := r.id>>32*uint64(len(e.nodes)) + uint64(index)
+		gap, at := position-next, len(b)
+		if b = append(b, byte(min(gap, longGap))<<sizeBits); gap >= longGap {
+			b = binary.AppendUvarint(b, gap-longGap)
+		}
+		if r.size < 1<<sizeBits {
+			b[at] |= byte(r.size)
+		} else {
+			b = binary.AppendUvarint(b, uint64(r.size))
+		}
+		next = position + 1
+	}
+	return b
+}
+
+// decode returns the records of a block and their data, which share memory with the body
+// unless that is compressed.
+func (f *frame) decode() (records []record, data []byte, err error) {
+	body := f.body
+	if f.compressed {
+		if body, err = decompressor.DecodeAll(body, nil); err != nil {
+			return nil, nil, fmt.Errorf("%w: %w", errBlock, err)
+		}
+	}
+	var room [64]uint32
+	nodes, body, ok := decodeNodes(room[:0], body)
+	if !ok || f.records > len(body) || len(nodes) > f.records || len(nodes) == 0 && f.records > 0 {
+		return nil, nil, errBlock
+	}
+	records = make([]record, f.records)
+	data, ok = decodeEntries(records, nodes, body)
+	if n := len(records); !ok || n > 0 && (records[0].id < f.firstID(f.key.Start) || records[n-1].id > f.key.id()) {
+		return nil, nil, errBlock
+	}
+	return records, slices.Clip(data), nil
+}
+
+func decodeNodes(dst []uint32, b []byte) (nodes []uint32, rest []byte, ok bool) {
+	n, b := uvarint(b)
+	if n > uint64(len(b)) {
+		return nil, nil, false
+	}
+	for next := uint64(0); n > 0; n, next = n-1, next+1 {
+		var gap uint64
+		gap, b = uvarint(b)
+		if next += gap; gap|next > math.MaxUint32 {
+			return nil, nil, false
+		}
+		dst = append(dst, uint32(next))
+	}
+	return dst, b, true
+}
+
+// decodeEntries fills in the records, and returns their values.
+func decodeEntries(records []record, nodes []uint32, b []byte) (data []byte, ok bool) {
+	var metric, index, total uint64
+	width := uint64(len(nodes))
+	for i := range records {
+		if len(b) == 0 {
+			return nil, false
+		}
+		gap, size := uint64(b[0]>>sizeBits), uint64(b[0]&(1<<sizeBits-1))
+		if b = b[1:]; gap == longGap {
+			if gap, b = uvarint(b); gap > math.MaxInt64 {
+				return nil, false
+			}
+			gap += longGap
+		}
+		if size == 0 {
+			size, b = uvarint(b)
+		}
+		if index += gap; index >= width {
+			metric, index = metric+index/width, index%width
+		}
+		if metric > math.MaxUint32 || size == 0 || size > uint64(len(b)) {
+			return nil, false
+		}
+		records[i] = record{metric<<32 | uint64(nodes[index]), uint32(total), uint32(size)}
+		index, total = index+1, total+size
+	}
+	return b, total == uint64(len(b))
+}
+
+// uvarint reads a number, and returns the rest. Where there is none, it returns the greatest
+// number, which no field allows. It is a few times faster than binread.
+func uvarint(b []byte) (uint64, []byte) {
+	if len(b) > 0 && b[0] < 0x80 {
+		return uint64(b[0]), b[1:]
+	}
+	v, n := binary.Uvarint(b)
+	if n <= 0 {
+		return math.MaxUint64, nil
+	}
+	return v, b[n:]
+}
