@@ -79,8 +79,7 @@ func (db *DB) deferFlush() bool {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	h := db.current
-	if len(h.marks) < manyMarks || h.markChanges >= changesPerFlush*len(h.marks) || h.deferred >= maxDeferredTicks ||
-		len(db.stored.removals) > 0 || db.totalsToPlan() {
+	if len(h.marks) < manyMarks || h.markChanges >= changesPerFlush*len(h.marks) || h.deferred >= maxDeferredTicks || len(db.stored.removals) > 0 {
 		return false
 	}
 	h.deferred++
