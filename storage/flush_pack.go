@@ -5,11 +5,25 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// maxPackDelay, in seconds, is how long a closed span stays in the recent table while it still gets
+// rows. Prometheus sends at most two hours of backlog after an outage. Rows that come later go to their
+// chunk, which rewrites it and leaves its page less full. A longer delay would cost queries more seeks.
+const maxPackDelay = 2 * 3600
+
 // pack moves the recent fleet rows of closed spans to their chunks, as many as a flush is
 // allowed. A damaged block stays where it is, and so do the rows behind it.
 func (f *flusher) pack() {
+	d := &f.db.durable
+	if !f.tidying || d.oldestRecent == nil {
+		d.oldestRecent = make([]int64, len(f.tiers))
+		for tier := range f.tiers {
+			d.oldestRecent[tier] = f.fleetOf(tier).OldestRecent
+		}
+	}
 	for tier, t := range f.tiers {
-		moved, done, err := f.fleetOf(tier).Pack(f.end.closed(tier), f.work-f.packed)
+		closed := f.end.closed(tier)
+		abandoned := closed - maxPackDelay
+		moved, done, err := f.fleetOf(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestRecent[tier])), f.work-f.packed)
 		f.packed += moved
 		if err != nil {
 			f.db.noteDamage(damagedAt(rows.RecentTable(t.Width), "rows to be packed", err))

@@ -49,7 +49,7 @@ type fleetConversion struct {
 
 func (c *conversion) convertFleet(tier int, w window.Width) error {
 	c.table = rows.FleetTable(w)
-	if _, _, err := c.w.Fleet(w).Pack(c.state.closed(tier), 0); err != nil { // so that closed spans are written as chunks
+	if _, _, err := c.w.Fleet(w).Pack(c.state.closed(tier), c.state.closed(tier), 0); err != nil { // so that closed spans are written as chunks
 		return err
 	}
 	f := fleetConversion{conversion: c, width: w, kept: c.state.dropped(true)[tier]}

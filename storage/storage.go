@@ -190,14 +190,15 @@ type DB struct {
 
 // durable is what the file holds, as far as the next flush needs to know it.
 type durable struct {
-	state     state
-	config    uint64 // index of the stored configuration
-	cluster   Cluster
-	backlog   bool // the last flush left something to roll up or to drop
-	damaged   bool // a damaged row was found and reported
-	producers *storedProducers
-	sweep     livenessSweep
-	groupings []storedGrouping // by number
+	state        state
+	config       uint64 // index of the stored configuration
+	cluster      Cluster
+	backlog      bool    // the last flush left something to roll up or to drop
+	damaged      bool    // a damaged row was found and reported
+	oldestRecent []int64 // by tier, of the last flush; see rows.Fleet
+	producers    *storedProducers
+	sweep        livenessSweep
+	groupings    []storedGrouping // by number
 }
 
 // Open opens the state in a file, or creates it, empty and not initialised. It migrates

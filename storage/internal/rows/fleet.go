@@ -57,6 +57,9 @@ type Fleet struct {
 	packed         Packed
 	err            error // of reading packed
 	row            []byte
+
+	// OldestRecent is the least start of the rows that were put into the recent table.
+	OldestRecent int64
 }
 
 // fleetTable is a table in which one start holds the rows of length seconds.
@@ -101,6 +104,9 @@ func (f *Fleet) Put(metric uint32, start int64, row FleetRow) {
 	if t, k := f.place(metric, start); !t.failDamaged(k, f.err) {
 		f.row = row.Append(f.row[:0])
 		t.Put(k, f.row)
+		if t == &f.recent {
+			f.OldestRecent = min(f.OldestRecent, start)
+		}
 	}
 }
 

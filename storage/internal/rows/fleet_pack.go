@@ -42,10 +42,13 @@ func (f *Fleet) setPacked(p Packed) {
 	f.chunks.writer.Put(TableMeta, []byte(f.chunks.name), binary.AppendUvarint(binary.AppendVarint(nil, p.Start), uint64(p.Metric)))
 }
 
-// Pack moves the rows of all spans that end by a time to their chunks. It stops after the metric
-// with which it has moved limit rows, and reports whether it is done. An error is of reading the
-// recent rows; the tables are consistent after it. Cursors must not be used across a call.
-func (f *Fleet) Pack(closed int64, limit int) (moved int, done bool, err error) {
+// Pack moves the rows of all spans that end by closed to their chunks. Spans without rows count as
+// packed if they end by abandoned, or lie before others with rows.
+//
+// It stops after the metric with which it has moved limit rows, and reports whether it is done. An
+// error is of reading the recent rows; the tables are consistent after it. Cursors must not be used
+// across a call.
+func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, err error) {
 	if f.err != nil {
 		return 0, false, f.err
 	}
@@ -63,7 +66,7 @@ func (f *Fleet) Pack(closed int64, limit int) (moved int, done bool, err error) 
 				return moved, false, err
 			}
 			if first.Value == nil {
-				p.Start = end
+				p.Start = max(p.Start, min(end, length.Floor(abandoned)))
 				break
 			}
 			p.Start = length.Floor(first.Start)

@@ -60,7 +60,7 @@ func TestFleet_PackingChangesNoRow(t *testing.T) {
 					switch start := testWidth.Floor(at); r.IntN(6) {
 					case 0:
 						closed += int64(r.IntN(300) - 50)
-						if _, _, err := f.Pack(closed, r.IntN(40)); err != nil {
+						if _, _, err := f.Pack(closed-1000, closed, r.IntN(40)); err != nil {
 							t.Fatal(err)
 						}
 						halfPacked += min(1, int(f.packed.Metric))
@@ -104,7 +104,7 @@ func TestFleet_DropKeepsTheChunksThatItCuts(t *testing.T) {
 		for start := int64(0); start < 1800; start += 10 {
 			f.Put(1, start, FleetRow{Sketch: []byte{1}})
 		}
-		if moved, done, err := f.Pack(1200, 1000); moved != 120 || !done || err != nil {
+		if moved, done, err := f.Pack(0, 1200, 1000); moved != 120 || !done || err != nil {
 			t.Fatalf("Pack = %d, %v, %v, want 120 rows", moved, done, err)
 		}
 		for _, c := range []struct{ before, first int64 }{{590, 0}, {900, 600}, {1500, 1500}} {

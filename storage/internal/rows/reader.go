@@ -63,6 +63,7 @@ func (r *Reader) Fleet(w window.Width) *Fleet {
 	t := r.tier(w)
 	if t.fleet == nil {
 		f := &Fleet{width: int64(w), recent: fleetTable{r.Blocks(RecentTable(w)), w}, chunks: fleetTable{r.Blocks(FleetTable(w)), ChunkBuckets * w}}
+		f.OldestRecent = window.MaxTime
 		f.packed, f.err = f.readPacked(r)
 		t.fleet = f
 	}

@@ -37,8 +37,8 @@ type Table struct {
 }
 
 // maxOpenBlocks bounds Table.open, at about 6 KiB each. With fewer, a query that reads many
-// buckets of one metric after another decodes their shared blocks again.
-const maxOpenBlocks = 512
+// buckets of one metric after another decodes their shared blocks again, and so does a flush of late rows.
+const maxOpenBlocks = 1024
 
 var errBlockMissing = errors.New("the block that should hold it is missing")
 

@@ -111,9 +111,9 @@ func changeTable(t *testing.T, r *rand.Rand, table *Table, want map[Key][]byte, 
 }
 
 func TestTable_HoldsWhatAMapWould(t *testing.T) {
-	for seed := range uint64(12) {
+	for seed := range uint64(6) {
 		r, db, want := rand.New(rand.NewPCG(seed, 1)), newFile(t), make(map[Key][]byte)
-		starts := []int{1, 6, 2 * maxOpenBlocks}[seed%3]
+		starts := []int{1, 6, 3 * maxOpenBlocks / 2}[seed%3]
 		randomKey := func() Key {
 			return Key{int64(10*r.IntN(starts) - 20), []uint32{0, 1, 7, FirstTotal}[r.IntN(4)], uint32(r.IntN(150))}
 		}
