@@ -130,7 +130,7 @@ func (db *DB) initialise(c *Cluster) {
 // advance sets the applied index and wakes who waits for it.
 func (db *DB) advance(index, term uint64) {
 	db.live.index, db.live.term = index, term
-	db.live.metrics, db.live.nodes = uint32(len(db.names.metrics)), uint32(len(db.names.nodes))
+	db.live.metrics, db.live.nodes = uint32(len(db.names.metrics)), db.names.nodes.len()
 	db.live.marks = uint32(db.marks.len())
 	db.live.totals = uint32(len(db.names.totals))
 	db.waiters = slices.DeleteFunc(db.waiters, func(w waiter) bool {
@@ -208,7 +208,7 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	m.changed, db.names.changed = index, index
 	m.extend(window.Span{From: start, To: start + 1})
 	db.names.addSeries(m, node)
-	db.names.nodeExtents[node].extend(start, start)
+	db.names.nodeExtents.extend(node, start, start)
 	db.applySignal(m, node, start, rows.SignalValue)
 	db.current.add(m.number, start, node, d, start < db.live.kept.fleet[0])
 	db.current.addToTotals(m.totals, start)

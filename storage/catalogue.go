@@ -13,11 +13,11 @@ import (
 // to, so that a prefix of them is the catalogue at an earlier index.
 type catalogue struct {
 	metrics       []*metric
-	nodes         []string
+	nodes         nodeIDs
 	metricNumbers map[string]*metric
 	families      map[string]*family // by name without labels
-	nodeNumbers   map[string]uint32
-	nodeExtents   []nodeExtent // by number; DB.mu guards the elements too
+	nodeIndex     nodeIndex
+	nodeExtents   nodeExtents
 
 	// Totals are this member's own: see totals.go.
 	groupings []*grouping
@@ -74,7 +74,7 @@ type metric struct {
 }
 
 func newCatalogue() *catalogue {
-	return &catalogue{metricNumbers: make(map[string]*metric), nodeNumbers: make(map[string]uint32)}
+	return &catalogue{metricNumbers: make(map[string]*metric)}
 }
 
 // metric returns the metric of a name, a new one where needed. The name is
@@ -92,15 +92,16 @@ func (c *catalogue) metric(name string) (m *metric, isNew bool) {
 
 // node returns the number of a node, a new one where needed. The id is copied.
 func (c *catalogue) node(id string) (n uint32, isNew bool) {
-	if n, ok := c.nodeNumbers[id]; ok {
+	if n, ok := c.nodeNumber(id); ok {
 		return n, false
 	}
-	n = uint32(len(c.nodes))
-	id = strings.Clone(id)
-	c.nodes, c.nodeExtents = append(c.nodes, id), append(c.nodeExtents, noValues)
-	c.nodeNumbers[id] = n
-	return n, true
+	c.nodes.append(id)
+	c.nodeIndex.addLast(&c.nodes)
+	return c.nodes.len() - 1, true
 }
+
+// nodeNumber returns the number of a node, and whether it has one. DB.mu is held.
+func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) { return c.nodeIndex.find(&c.nodes, id) }
 
 // ChangedAt returns the index of the last entry that counted values of the metric's
 // variants or deleted some, quarantined ones too, or, when that was before this state was
@@ -189,7 +190,7 @@ func (db *DB) KnowsProducer(id ProducerID) bool {
 func (db *DB) Knows(metricName, nodeID string) (metric, node, series bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	n, node := db.names.nodeNumbers[nodeID]
+	n, node := db.names.nodeNumber(nodeID)
 	for _, name := range []string{metricName, rows.ShadowMark + metricName} {
 		if m := db.names.metricNumbers[name]; m != nil && !m.seen.empty() {
 			metric, series = true, series || node && m.seen.has(n)

@@ -80,10 +80,10 @@ func TestCensus_MatchesARecount(t *testing.T) {
 		default:
 			db.apply(deletion(0, 0, metric, everything, node[:1]+"*"))
 		}
-		series, metrics, nodes := 0, map[uint32]bool{}, map[int]bool{}
+		series, metrics, nodes := 0, map[uint32]bool{}, map[uint32]bool{}
 		for _, m := range db.names.metrics {
-			for n := range db.names.nodes {
-				if s := m.activity.find(uint32(n)); s != nil && s.counts() {
+			for n := range db.names.nodes.len() {
+				if s := m.activity.find(n); s != nil && s.counts() {
 					metrics[m.number], nodes[n] = true, true
 					if s.Last >= AliveFrom(at) {
 						series++

@@ -99,9 +99,9 @@ func (db *DB) nodeSetOf(patterns []string) (set []byte, some bool) {
 		return nil, err == nil
 	}
 	var chosen []uint32
-	for n, id := range db.names.nodes {
-		if nodes.Match(id) {
-			chosen = append(chosen, uint32(n))
+	for n := range db.names.nodes.len() {
+		if nodes.Match(db.names.nodes.id(n)) {
+			chosen = append(chosen, n)
 		}
 	}
 	if len(chosen) == 0 {

@@ -98,10 +98,10 @@ func (f *flusher) writeSeries(changes []seriesChange) (isNew bool, err error) {
 // with their counters.
 func (f *flusher) writeNames() {
 	f.db.mu.RLock()
-	names := f.db.names.nodes[:f.h.end.nodes]
+	names := f.db.names.nodes
 	f.db.mu.RUnlock()
 	for n := f.db.durable.state.nodes; n < f.h.end.nodes; n++ {
-		f.w.Put(rows.TableNodes, rows.NumberKey(nil, n), []byte(names[n]))
+		f.w.Put(rows.TableNodes, rows.NumberKey(nil, n), []byte(names.id(n)))
 	}
 }
 

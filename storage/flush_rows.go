@@ -307,7 +307,7 @@ func (f *flusher) damaged(tier int, m *metric, node uint32, start int64, err err
 	id, table := window.AllNodes, rows.FleetTable(w)
 	if node != allNodes {
 		f.db.mu.RLock()
-		id, table = f.db.names.nodes[node], rows.NodeTable(w)
+		id, table = f.db.names.nodes.id(node), rows.NodeTable(w)
 		f.db.mu.RUnlock()
 	}
 	return damagedAt(table, rowName(m.name, id, window.Bucket{Start: start, Width: w}), err)

@@ -73,8 +73,8 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 		d.bytes([]byte(m.name))
 	}
 	d.number(uint64(v.live.nodes))
-	for _, id := range v.nodes[:v.live.nodes] {
-		d.bytes([]byte(id))
+	for n := range v.live.nodes {
+		d.bytes([]byte(v.nodes.id(n)))
 	}
 	d.bytes(v.producers)
 	for i := range v.live.rulings {

@@ -197,13 +197,13 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 
 // nodeInfos merges the counters of series by node, and sorts them by id.
 func (v *view) nodeInfos(series []nodeCounters) []NodeInfo {
-	slices.SortFunc(series, func(a, b nodeCounters) int { return strings.Compare(v.nodes[a.node], v.nodes[b.node]) })
+	slices.SortFunc(series, func(a, b nodeCounters) int { return strings.Compare(v.nodes.id(a.node), v.nodes.id(b.node)) })
 	base := v.cluster.Tiers.Base()
 	infos := make([]NodeInfo, 0, len(series))
 	for i, c := range series {
 		span := c.Span(base)
 		if i == 0 || c.node != series[i-1].node {
-			infos = append(infos, NodeInfo{v.nodes[c.node], c.Count, span, c.Buckets})
+			infos = append(infos, NodeInfo{v.nodes.id(c.node), c.Count, span, c.Buckets})
 			continue
 		}
 		n := &infos[len(infos)-1]
@@ -263,7 +263,7 @@ func (v *view) series(ctx context.Context, m *metric) ([]nodeCounters, error) {
 	if err != nil {
 		return nil, err
 	}
-	series := &seriesList{list: make([]nodeCounters, 0, min(int(row.Nodes), len(v.nodes))), fresh: make(map[uint32]int)}
+	series := &seriesList{list: make([]nodeCounters, 0, min(row.Nodes, v.nodes.len())), fresh: make(map[uint32]int)}
 	err = v.eachSeries(ctx, m, func(node uint32, c rows.Counters) { series.list = append(series.list, nodeCounters{node, c}) })
 	if err != nil {
 		return nil, err
@@ -333,7 +333,7 @@ func (v *view) storedNodes(m *metric, row *rows.MetricRow, start int64) (*rows.N
 	if fleet.Sketch == nil {
 		return nodes, err
 	}
-	if err := nodes.Union(fleet.Set, uint32(len(v.nodes))); err != nil {
+	if err := nodes.Union(fleet.Set, v.nodes.len()); err != nil {
 		bucket := v.cluster.Tiers.Base().Bucket(start)
 		return nil, damagedAt(rows.FleetTable(bucket.Width), rowName(m.name, window.AllNodes, bucket), err)
 	}

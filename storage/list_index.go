@@ -93,7 +93,7 @@ func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 				return err
 			}
 			for _, n := range nodes {
-				ids = append(ids, l.nodes[n])
+				ids = append(ids, l.nodes.id(n))
 				l.wanted.Remove(n) // it needs no other witness
 			}
 		}
@@ -125,7 +125,7 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 			}
 			ids := make([]string, len(nodes))
 			for i, n := range nodes {
-				ids[i] = l.nodes[n]
+				ids[i] = l.nodes.id(n)
 			}
 			slices.Sort(ids)
 			for _, id := range ids[:min(len(ids), limit-len(series))] {
@@ -226,16 +226,13 @@ func (l *lister) wantedNodes() *rows.NodeSet {
 	if l.wanted != nil {
 		return l.wanted
 	}
-	l.wanted = new(rows.NodeSet)
 	widest := l.cluster.Tiers[len(l.cluster.Tiers)-1].Width
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
-	for n, e := range l.names.nodeExtents[:len(l.nodes)] {
+	l.wanted = l.names.nodeExtents.selected(l.nodes.len(), func(first, last int64) bool {
 		// A quarantine moves a row with the start of its bucket, in any tier.
-		if e != noValues && l.selects(e.first-int64(widest), e.last, false) {
-			l.wanted.Add(uint32(n))
-		}
-	}
+		return l.selects(first-int64(widest), last, false)
+	})
 	return l.wanted
 }
 
@@ -245,7 +242,7 @@ func (l *lister) wants(node uint32) bool {
 	if !l.wanted.Has(node) {
 		return false
 	}
-	if l.filter.Node != nil && l.tested.Add(node) && !l.filter.Node(l.nodes[node]) {
+	if l.filter.Node != nil && l.tested.Add(node) && !l.filter.Node(l.nodes.id(node)) {
 		l.wanted.Remove(node)
 		return false
 	}

@@ -109,7 +109,7 @@ func (db *DB) applyReports(list []SeriesReport) {
 	}
 	for _, r := range list {
 		m := db.names.metricNumbers[r.Metric]
-		node, ok := db.names.nodeNumbers[r.Node]
+		node, ok := db.names.nodeNumber(r.Node)
 		if m == nil || !ok {
 			continue
 		}
@@ -134,9 +134,9 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 	m.addLivenessGroups(&groups)
 	for _, group := range groups.AppendTo(nil) {
 		var mask uint64
-		ids := db.names.nodes[group*rows.GroupSize:]
-		for slot, id := range ids[:min(len(ids), rows.GroupSize)] {
-			if nodes.Match(id) {
+		first := group * rows.GroupSize
+		for slot := range min(db.names.nodes.len()-first, rows.GroupSize) {
+			if nodes.Match(db.names.nodes.id(first + slot)) {
 				mask |= 1 << slot
 			}
 		}

@@ -178,7 +178,7 @@ type livenessReader struct {
 
 func (r *livenessReader) add(k rows.SeriesKey, span window.Span) {
 	span = window.Span{From: max(span.From, r.span.From), To: min(span.To, r.span.To)}
-	if span.From < span.To && r.matcher.Match(r.nodes[k.Node]) {
+	if span.From < span.To && r.matcher.Match(r.nodes.id(k.Node)) {
 		r.found[k] = append(r.found[k], span)
 	}
 }
@@ -263,7 +263,7 @@ func (r *livenessReader) result() []LiveSeries {
 				merged = append(merged, s)
 			}
 		}
-		list = append(list, LiveSeries{Metric: window.Metric(r.metrics[k.Metric].name), Node: r.nodes[k.Node], Spans: merged})
+		list = append(list, LiveSeries{Metric: window.Metric(r.metrics[k.Metric].name), Node: r.nodes.id(k.Node), Spans: merged})
 	}
 	slices.SortFunc(list, func(a, b LiveSeries) int {
 		return cmp.Or(cmp.Compare(a.Metric, b.Metric), strings.Compare(a.Node, b.Node))

@@ -21,7 +21,7 @@ func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 	base := db.cluster.Tiers.Base()
 	return slices.DeleteFunc(list, func(r SeriesReport) bool {
 		m := db.names.metricNumbers[r.Metric]
-		node, ok := db.names.nodeNumbers[r.Node]
+		node, ok := db.names.nodeNumber(r.Node)
 		if m == nil || !ok {
 			// The first values of the series may be in the same request.
 			return !r.Ended && db.unknownReports.isRepeat(r, base)

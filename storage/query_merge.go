@@ -168,7 +168,7 @@ func (m *merger) mergeRow(t *worker, g *gathered) error {
 		if g.node == allNodes {
 			table = rows.FleetTable(g.Width)
 		} else {
-			node = m.nodes[g.node]
+			node = m.nodes.id(g.node)
 		}
 		if g.head {
 			table = "head"

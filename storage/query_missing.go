@@ -73,7 +73,7 @@ func (s *search) complete(span window.Span, bound func(*window.Completeness)) er
 func (s *search) unite() error {
 	return s.eachSource(func(src source) error {
 		if src.row.Sketch != nil {
-			if err := s.nodeSet.Union(src.row.Set, uint32(len(s.nodes))); err != nil {
+			if err := s.nodeSet.Union(src.row.Set, s.nodes.len()); err != nil {
 				return s.damaged(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 			}
 		}
@@ -113,7 +113,7 @@ func (s *search) countMissing(c *window.Completeness, span window.Span, missing 
 	g := before.gatherer(some, func(_ int, g gathered) error {
 		n, err := sketch.CompactCount(g.sketch)
 		if err != nil {
-			return s.damaged(g.metric, rows.NodeTable(g.Width), s.nodes[g.node], g.Bucket, err)
+			return s.damaged(g.metric, rows.NodeTable(g.Width), s.nodes.id(g.node), g.Bucket, err)
 		}
 		count += n
 		return nil
@@ -141,10 +141,10 @@ func (s *search) nameMissing(c *window.Completeness, missing []uint32) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	slices.SortFunc(missing, func(a, b uint32) int { return strings.Compare(s.nodes[a], s.nodes[b]) })
+	slices.SortFunc(missing, func(a, b uint32) int { return strings.Compare(s.nodes.id(a), s.nodes.id(b)) })
 	missing = missing[:min(len(missing), window.MaxMissingNamed)]
 	for _, node := range missing {
-		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes[node]})
+		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes.id(node)})
 	}
 	if s.countOnly {
 		return nil

@@ -44,7 +44,7 @@ func (s *search) isChosen(node uint32) bool {
 	if s.matcher.All() {
 		return true
 	}
-	if s.tested.Add(node) && s.matcher.Match(s.nodes[node]) {
+	if s.tested.Add(node) && s.matcher.Match(s.nodes.id(node)) {
 		s.matched.Add(node)
 	}
 	return s.matched.Has(node)
@@ -69,7 +69,7 @@ func (s *search) lookUp(ids []string) []uint32 {
 	s.db.mu.RLock()
 	defer s.db.mu.RUnlock()
 	for _, id := range ids {
-		if n, ok := s.names.nodeNumbers[id]; ok && int(n) < len(s.nodes) {
+		if n, ok := s.names.nodeNumber(id); ok && n < s.nodes.len() {
 			numbers = append(numbers, n)
 		}
 	}
@@ -107,7 +107,7 @@ func (v *view) extentOfFew(t *target, chosen []uint32, add func(uint32, rows.Cou
 	for _, node := range chosen {
 		c, err := v.storedSeries().Get(rows.SeriesKey{Metric: t.metric.number, Node: node})
 		if err != nil {
-			return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes[node]), err)
+			return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes.id(node)), err)
 		}
 		if c.Count > 0 {
 			add(node, c)
@@ -190,7 +190,7 @@ func (g *gatherer) storedPositions(set []byte) ([]int, error) {
 		return g.positions, nil
 	}
 	var err error
-	if g.stored, err = rows.AppendNumbers(g.stored[:0], set, uint32(len(g.nodes))); err != nil {
+	if g.stored, err = rows.AppendNumbers(g.stored[:0], set, g.nodes.len()); err != nil {
 		return nil, err
 	}
 	stored := g.stored
@@ -220,7 +220,7 @@ func (g *gatherer) fromFile(src source) error {
 		row := gathered{metric: g.metric, Bucket: src.Bucket, node: g.chosen[at]}
 		if !g.blind {
 			if row.sketch, err = table.Need(rows.Key{Start: src.Start, Metric: g.metric.number, Node: row.node}); err != nil {
-				return g.damaged(g.metric, rows.NodeTable(src.Width), g.nodes[row.node], src.Bucket, err)
+				return g.damaged(g.metric, rows.NodeTable(src.Width), g.nodes.id(row.node), src.Bucket, err)
 			}
 			if len(row.sketch) <= maxCopiedRow {
 				row.sketch = g.slab.Copy(row.sketch)
@@ -239,7 +239,7 @@ func (s *search) byNode() error {
 	defer m.close()
 	sorted := slices.Clone(s.group.nodes)
 	if s.held == nil { // else nobody sees the order
-		slices.SortFunc(sorted, func(a, b uint32) int { return strings.Compare(s.nodes[a], s.nodes[b]) })
+		slices.SortFunc(sorted, func(a, b uint32) int { return strings.Compare(s.nodes.id(a), s.nodes.id(b)) })
 	}
 	for len(sorted) > 0 {
 		n := min(s.nodesNow(), len(sorted))
@@ -295,7 +295,7 @@ func sortResults(results []window.Result) {
 func (s *search) eachNode(m *merger, chunk []uint32) error {
 	pending := make([]pendingResult, len(chunk))
 	for i, n := range chunk {
-		pending[i] = newPending(s.nodes[n])
+		pending[i] = newPending(s.nodes.id(n))
 	}
 	rows := s.gatherer(chunk, func(at int, g gathered) error {
 		m.add(&pending[at], g)

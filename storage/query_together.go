@@ -53,7 +53,7 @@ func (s *search) fleetRows(src source, add func(gathered) error) error {
 	s.merged++
 	g := gathered{metric: s.metric, Bucket: src.Bucket, node: allNodes}
 	if src.row.Sketch != nil {
-		if err := s.nodeSet.Union(src.row.Set, uint32(len(s.nodes))); err != nil {
+		if err := s.nodeSet.Union(src.row.Set, s.nodes.len()); err != nil {
 			return s.damaged(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 		}
 		g.sketch = src.row.Sketch

@@ -18,7 +18,7 @@ func (s *search) weighed() error {
 	defer m.close()
 	pending := make([]pendingResult, len(s.group.nodes))
 	for i, n := range s.group.nodes {
-		pending[i] = newPending(s.nodes[n])
+		pending[i] = newPending(s.nodes.id(n))
 	}
 	rows := s.gatherer(s.group.nodes, func(at int, g gathered) error {
 		m.add(&pending[at], g)

@@ -112,7 +112,7 @@ func (e *exporter) eachRow(t *target) error {
 
 // nodeParts divides nodes, by their ids, into parts whose rows fit into memory.
 func (e *exporter) nodeParts(numbers []uint32) (parts []*nodesPart) {
-	byID := func(a, b uint32) int { return strings.Compare(e.nodes[a], e.nodes[b]) }
+	byID := func(a, b uint32) int { return strings.Compare(e.nodes.id(a), e.nodes.id(b)) }
 	slices.SortFunc(numbers, byID)
 	for chosen := range slices.Chunk(numbers, sketchesNodes) {
 		p := &nodesPart{sorted: make([]int, len(chosen)), pieces: make([][]gathered, len(chosen))}
@@ -180,7 +180,7 @@ func (e *exporter) row(b window.Bucket, pieces []gathered) error {
 	e.acc.Reset(e.cluster.Precision)
 	for _, p := range pieces {
 		if err := e.acc.MergeCompact(p.sketch); err != nil {
-			return e.damaged(p.metric, rows.NodeTable(p.Width), e.nodes[p.node], p.Bucket, err)
+			return e.damaged(p.metric, rows.NodeTable(p.Width), e.nodes.id(p.node), p.Bucket, err)
 		}
 	}
 	encoded, err := e.acc.AppendBinary(nil)
@@ -193,7 +193,7 @@ func (e *exporter) row(b window.Bucket, pieces []gathered) error {
 			b.Width = c.Width
 		}
 	}
-	e.part = append(e.part, e.metric.row(e.nodes[pieces[0].node], b, encoded))
+	e.part = append(e.part, e.metric.row(e.nodes.id(pieces[0].node), b, encoded))
 	if e.bytes += len(encoded); e.bytes < sketchesPart {
 		return nil
 	}

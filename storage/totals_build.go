@@ -135,7 +135,7 @@ func (b *totalsBuilder) run(gen *boltfile.File) error {
 	b.w = newWriter(tx)
 	defer b.useTiers()()
 	b.db.mu.RLock()
-	v := &view{db: b.db, tx: tx, rows: &b.w.Reader, file: b.before, shown: &b.before, cluster: b.h.cluster, nodes: slices.Clip(b.db.names.nodes)}
+	v := &view{db: b.db, tx: tx, rows: &b.w.Reader, file: b.before, shown: &b.before, cluster: b.h.cluster, nodes: b.db.names.nodes}
 	b.db.mu.RUnlock()
 	b.reader = &search{view: v, ctx: context.Background()}
 	for b.current = b.next(); b.current != nil; b.current = b.next() {

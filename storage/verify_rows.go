@@ -257,8 +257,8 @@ func (v *verifier) damagedRow(table string, k rows.Key, err error) *DamagedError
 		return damagedAt(table, text, err)
 	}
 	id := window.AllNodes
-	if int(k.Node) < len(v.names.nodes) {
-		id = v.names.nodes[k.Node]
+	if k.Node < v.names.nodes.len() {
+		id = v.names.nodes.id(k.Node)
 	}
 	return damagedAt(table, text+": "+rowName(v.names.numbered(k.Metric).name, id, window.Bucket{Start: k.Start, Width: v.width}), err)
 }

@@ -29,7 +29,7 @@ type view struct {
 	names   *catalogue
 	chosen  *selection // what it is a view of; nil for everything
 	metrics []*metric  // at least those of the view
-	nodes   []string   // likewise
+	nodes   nodeIDs    // likewise
 
 	// table is that of the producers when the heads were taken, encoded. Only
 	// begin with producers sets it.
@@ -132,7 +132,7 @@ func (v *view) finish() error {
 	v.index = v.shown.index
 	// The transaction may know names that came after the heads were taken.
 	v.db.mu.RLock()
-	v.metrics, v.nodes = slices.Clip(v.names.metrics), slices.Clip(v.names.nodes)
+	v.metrics, v.nodes = slices.Clip(v.names.metrics), v.names.nodes
 	if v.chosen != nil && v.shown == &v.file {
 		v.chosen.lookUp(v.names)
 	}

@@ -86,7 +86,7 @@ func (w *walker) fleetRegion(tier int) error {
 		if src.row.Sketch != nil {
 			err := w.acc.MergeCompact(src.row.Sketch)
 			if err == nil {
-				err = w.nodeSet.Union(src.row.Set, uint32(len(w.nodes)))
+				err = w.nodeSet.Union(src.row.Set, w.nodes.len())
 			}
 			if err != nil {
 				return w.damaged(w.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
@@ -111,7 +111,7 @@ func (w *walker) mergeCells(cells []bucketView, nodes *rows.NodeSet) error {
 	for _, c := range cells {
 		for _, d := range c.deltas {
 			if err := w.acc.MergeCompact(d.sketch); err != nil {
-				return w.damaged(w.metric, "head", w.nodes[d.node], w.cluster.Tiers.Base().Bucket(c.start), err)
+				return w.damaged(w.metric, "head", w.nodes.id(d.node), w.cluster.Tiers.Base().Bucket(c.start), err)
 			}
 			nodes.Add(d.node)
 		}
@@ -130,7 +130,7 @@ func (w *walker) emitFleet(b window.Bucket) error {
 	}
 	row := w.metric.row(window.AllNodes, b, w.encoded)
 	for _, n := range w.nodeSet.AppendTo(nil) {
-		row.Nodes = append(row.Nodes, w.nodes[n])
+		row.Nodes = append(row.Nodes, w.nodes.id(n))
 	}
 	w.acc.Reset(w.cluster.Precision)
 	w.nodeSet.Reset()
@@ -216,7 +216,7 @@ func (w *walker) nodeScan(run window.Run, fn func(piece) error) error {
 			return damagedAt(table, "key "+rows.KeyText(r.Append(nil)), err)
 		case r.Metric >= rows.FirstTotal && w.file.hasRecord(r.Metric):
 			continue
-		case int(r.Metric) >= len(w.metrics) || int(r.Node) >= len(w.nodes):
+		case int(r.Metric) >= len(w.metrics) || r.Node >= w.nodes.len():
 			return damagedAt(table, "a key that names nothing", rows.ErrNodeSet)
 		}
 		if err := fn(piece{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
@@ -251,7 +251,7 @@ func (w *walker) emitNodes(b window.Bucket, pieces []piece) error {
 		for len(pieces) > 0 && byRow(pieces[0], row) == 0 {
 			p := pieces[0]
 			if err := w.acc.MergeCompact(p.sketch); err != nil {
-				return w.damaged(w.metric, rows.NodeTable(p.bucket.Width), w.nodes[p.node], p.bucket, err)
+				return w.damaged(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.id(p.node), p.bucket, err)
 			}
 			pieces = pieces[1:]
 		}
@@ -259,7 +259,7 @@ func (w *walker) emitNodes(b window.Bucket, pieces []piece) error {
 		if w.encoded, err = w.acc.AppendBinary(w.encoded[:0]); err != nil {
 			return err
 		}
-		err = w.fn(w.metric.row(w.nodes[row.node], b, w.encoded))
+		err = w.fn(w.metric.row(w.nodes.id(row.node), b, w.encoded))
 		if err != nil {
 			return err
 		}
@@ -277,9 +277,9 @@ func (w *walker) emitNode(p piece, b window.Bucket) error {
 		w.encoded, err = sketch.AppendExpanded(w.encoded[:0], p.sketch)
 	}
 	if err != nil {
-		return w.damaged(w.metric, rows.NodeTable(p.bucket.Width), w.nodes[p.node], p.bucket, err)
+		return w.damaged(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.id(p.node), p.bucket, err)
 	}
-	return w.fn(w.metric.row(w.nodes[p.node], b, w.encoded))
+	return w.fn(w.metric.row(w.nodes.id(p.node), b, w.encoded))
 }
 
 // Producers calls fn for every producer that is remembered, in no order. fn must

@@ -1,0 +1,46 @@
+package storage
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestCatalogue_FindsNodesByIDAndNumber(t *testing.T) {
+	c := newCatalogue()
+	var copies []nodeIDs
+	for n := range uint32(5*idsPerBlock + 3) {
+		if got, ok := c.nodeNumber(fmt.Sprint("pod-", n)); ok {
+			t.Fatalf("nodeNumber(pod-%d) = %d before it was added", n, got)
+		}
+		if got, isNew := c.node(fmt.Sprint("pod-", n)); got != n || !isNew {
+			t.Fatalf("node(pod-%d) = %d, %v, want %d, true", n, got, isNew, n)
+		}
+		copies = append(copies, c.nodes)
+	}
+	for last, ids := range copies { // later appends change no copy
+		if got := ids.len(); got != uint32(last+1) {
+			t.Fatalf("copy %d has %d ids, want %d", last, got, last+1)
+		}
+		for n := range ids.len() {
+			id := fmt.Sprint("pod-", n)
+			if got, isNew := c.node(id); ids.id(n) != id || got != n || isNew {
+				t.Fatalf("copy %d: id(%d) = %q, and node(%q) = %d, %v", last, n, ids.id(n), id, got, isNew)
+			}
+		}
+	}
+}
+
+func TestNodeExtents_ContainTheirTimes(t *testing.T) {
+	for _, at := range []int64{window.MinTime, -1, 0, epoch.Unix(), epoch.Unix() + extentUnit - 1, window.MaxTime - 1} {
+		var x nodeExtents
+		x.extend(130, at, at)
+		x.extend(131, at+1000, at+1000) // not below the limit
+		for from, want := range map[int64]int{at: 1, at + extentUnit + 1: 0} {
+			if got := x.selected(131, func(first, last int64) bool { return first <= from && from <= last }); got.Count != want || got.Has(130) != (want == 1) {
+				t.Errorf("a value at %d: selected at %d = %v, want %d nodes", at, from, got.AppendTo(nil), want)
+			}
+		}
+	}
+}
