@@ -113,7 +113,7 @@ func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 }
 
 // waitFor waits for a condition.
-func waitFor(ctx context.Context, t *testing.T, what string, ok func() bool) {
+func waitFor(ctx context.Context, t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()

@@ -76,7 +76,7 @@ func runFleetModel(t *testing.T, seed uint64) {
 	checkFleetCounts(t, c.Server(c.Leader()), m.want)
 }
 
-func waitForStreamFormat(t *testing.T, s *server.Server) {
+func waitForStreamFormat(t testing.TB, s *server.Server) {
 	t.Helper()
 	waitFor(t.Context(), t, "cluster format 3", func() bool { return s.Node().FormatEnabled(storage.ClusterFormat3) })
 }
@@ -145,7 +145,7 @@ type fleetRequest struct {
 	body        []byte
 }
 
-func (r fleetRequest) post(t *testing.T, addr string) (status int, answer string) {
+func (r fleetRequest) post(t testing.TB, addr string) (status int, answer string) {
 	if r.remoteWrite {
 		return write(t, addr, r.body)
 	}
@@ -167,7 +167,7 @@ func (r fleetRequest) deliver(t *testing.T, addrs []string, random *rand.Rand) b
 }
 
 // fleetExport encodes the points of one resource, given as names and values in turns.
-func fleetExport(t *testing.T, resource []string, cumulative bool, points []fleetPoint) fleetRequest {
+func fleetExport(t testing.TB, resource []string, cumulative bool, points []fleetPoint) fleetRequest {
 	temporality := metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA
 	if cumulative {
 		temporality = metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_CUMULATIVE
