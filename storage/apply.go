@@ -205,6 +205,9 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	if newMetric || newNode {
 		db.current.bytes += int64(len(d.Metric) + len(d.Node))
 	}
+	if newNode {
+		db.names.active.metricsOf[node] = &indexedNode{liveMinute: db.live.clockMs / 60_000}
+	}
 	m.changed, db.names.changed = index, index
 	m.extend(window.Span{From: start, To: start + 1})
 	db.names.addSeries(m, node)

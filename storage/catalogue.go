@@ -74,7 +74,7 @@ type metric struct {
 }
 
 func newCatalogue() *catalogue {
-	return &catalogue{metricNumbers: make(map[string]*metric)}
+	return &catalogue{metricNumbers: make(map[string]*metric), active: activeIndex{metricsOf: make(livenessIndex)}}
 }
 
 // metric returns the metric of a name, a new one where needed. The name is

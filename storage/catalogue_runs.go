@@ -155,6 +155,15 @@ func (s *runSet) runs() iter.Seq[numberRun] {
 	}
 }
 
+// addTo adds all numbers to another set.
+func (s *runSet) addTo(other *rows.NodeSet) {
+	for r := range s.runs() {
+		for n := int64(r.first); n <= int64(r.last); n++ {
+			other.Add(uint32(n))
+		}
+	}
+}
+
 // common yields the numbers that are also in another set, descending. It skips the chunks in
 // whose range that set has none.
 func (s *runSet) common(other *rows.NodeSet) iter.Seq[uint32] {

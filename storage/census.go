@@ -123,6 +123,8 @@ type activeIndex struct {
 	byNode                 []*nodeActivity        // by node group; nil where no series is counted
 	evictedMinute          int64                  // log clock of the last pass
 
+	metricsOf livenessIndex
+
 	// backfill is the last minute of log clock in which a series was counted with data
 	// older than an hour, and the newest time of such data in that minute.
 	backfill struct{ minute, at int64 }
@@ -194,6 +196,7 @@ func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute
 	if s == nil {
 		s = m.activity.insert(node, span)
 		m.noteLivenessGroup(node / rows.GroupSize)
+		x.metricsOf.add(node, m.number)
 	}
 	before, at := *s, span.Last
 	s.writtenMinute, s.hasValues = int32(minute), s.hasValues || m.seen.has(node)
@@ -266,6 +269,12 @@ func (x *activeIndex) count(m *metric, node uint32, last int64) {
 // node returns the activity of a node whose group has a counted series.
 func (x *activeIndex) node(n uint32) *activity {
 	return &x.byNode[n/rows.GroupSize].nodes[n%rows.GroupSize]
+}
+
+// countsNode reports whether a node has a counted series.
+func (x *activeIndex) countsNode(n uint32) bool {
+	group := int(n / rows.GroupSize)
+	return group < len(x.byNode) && x.byNode[group] != nil && x.node(n).series > 0
 }
 
 func (x *activeIndex) setName(name string, counts *timeCounts) {
@@ -353,4 +362,5 @@ func (db *DB) evictInactive() {
 			x.forget(m, number, old)
 		}
 	}
+	x.metricsOf.evict(now, x.countsNode)
 }

@@ -163,11 +163,7 @@ func (m *metric) addLivenessGroups(groups *rows.NodeSet) {
 			groups.Add(group)
 		}
 	}
-	for r := range m.otherGroups.runs() {
-		for group := r.first; group <= r.last; group++ {
-			groups.Add(group)
-		}
-	}
+	m.otherGroups.addTo(groups)
 }
 
 // liveTime returns the time in which a span makes its series live.
@@ -280,18 +276,20 @@ func (r livenessRun) in(logs []livenessLog) livenessLog {
 	return livenessLog{events: logs[r.log].events[r.from:r.to], stamps: logs[r.log].stamps}
 }
 
-// livenessRuns splits logs into the runs of the wanted rows, sorted by key and then in log
-// order. A nil want selects all rows.
-func livenessRuns(logs []livenessLog, want func(rows.LivenessKey) bool) []livenessRun {
+// livenessRuns splits the wanted events of logs into runs, sorted by key and then in log order.
+// A nil want selects all events.
+func livenessRuns(logs []livenessLog, want func(*livenessEvent) bool) []livenessRun {
 	var runs []livenessRun
 	for n, l := range logs {
-		for from, to := 0, 0; from < len(l.events); from = to {
-			key := l.events[from].key
-			for to < len(l.events) && l.events[to].key == key {
-				to++
+		for i := range l.events {
+			e := &l.events[i]
+			if want != nil && !want(e) {
+				continue
 			}
-			if want == nil || want(key) {
-				runs = push(runs, livenessRun{key, n, from, to})
+			if last := len(runs) - 1; last >= 0 && runs[last].key == e.key && runs[last].log == n && runs[last].to == i {
+				runs[last].to++
+			} else {
+				runs = push(runs, livenessRun{e.key, n, i, i + 1})
 			}
 		}
 	}

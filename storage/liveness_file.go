@@ -126,7 +126,7 @@ func (f *flusher) sweepLiveness(fold *livenessFold, horizon int64) error {
 	return nil
 }
 
-// readLiveness checks all liveness rows, and rebuilds the index of active series.
+// readLiveness checks all liveness rows, and rebuilds the indexes of active series and recent nodes.
 func (l *loaded) readLiveness(tx *bbolt.Tx) error {
 	if l.cluster.ID == "" {
 		return nil
@@ -135,6 +135,7 @@ func (l *loaded) readLiveness(tx *bbolt.Tx) error {
 	active.base = l.cluster.Tiers.Base()
 	var fold livenessFold
 	var n uint64
+	indexer := livenessIndexer{index: active.metricsOf, now: l.state.clockMs / 60_000}
 	if table := tx.Bucket([]byte(rows.TableLiveness)); table != nil {
 		err := table.ForEach(func(key, value []byte) error {
 			k, err := rows.ParseLivenessKey(key)
@@ -149,6 +150,7 @@ func (l *loaded) readLiveness(tx *bbolt.Tx) error {
 				return damagedLiveness(key, errors.New("the series is not in the catalogue"))
 			}
 			n++
+			indexer.addRow(k, &fold.LivenessRow)
 			active.restore(l.names.metrics[k.Metric], k.Group, &fold.LivenessRow, l.state.clockMs/60_000)
 			return nil
 		})
@@ -156,6 +158,7 @@ func (l *loaded) readLiveness(tx *bbolt.Tx) error {
 			return err
 		}
 	}
+	indexer.finishGroup()
 	if n != l.state.livenessRows {
 		return damagedAt(rows.TableLiveness, "all", fmt.Errorf("%d records, %d are right", n, l.state.livenessRows))
 	}

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -19,9 +20,12 @@ import (
 // Unless nodes is nil, only their series are right, and rows without them may be left out.
 func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.NodeSet, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
 	logs := []livenessLog{v.heads[0].liveness, v.heads[1].liveness}
-	runs := livenessRuns(logs, func(k rows.LivenessKey) bool {
-		_, ok := slices.BinarySearch(groups, k.Group)
-		return ok && want(v.metrics[k.Metric])
+	wanted := newNodeSet(groups)
+	runs := livenessRuns(logs, func(e *livenessEvent) bool {
+		if nodes != nil && !e.delete && nodes.Word(e.key.Group)&(1<<e.slot) == 0 {
+			return false
+		}
+		return wanted.Has(e.key.Group) && want(v.metrics[e.key.Metric])
 	})
 	fold := &livenessFold{base: v.cluster.Tiers.Base()}
 	horizon := v.shown.livenessStamp().horizon
@@ -43,7 +47,7 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.No
 		if err := v.alive(ctx); err != nil {
 			return err
 		}
-		err := v.eachStoredLiveness(group, func(k rows.LivenessKey, key, value []byte) error {
+		err := v.eachStoredLiveness(group, nodes, func(k rows.LivenessKey, key, value []byte) error {
 			if nodes != nil {
 				if present, err := storedSeries(key, value); err != nil || present&nodes.Word(group) == 0 {
 					return err
@@ -79,8 +83,9 @@ func storedSeries(key, value []byte) (present uint64, err error) {
 	return present, nil
 }
 
-// eachStoredLiveness calls fn for the rows of a node group in the file.
-func (v *view) eachStoredLiveness(group uint32, fn func(k rows.LivenessKey, key, value []byte) error) error {
+// eachStoredLiveness calls fn in key order for the rows of a node group in the file. Unless
+// nodes is nil, it may leave out rows that have none of them.
+func (v *view) eachStoredLiveness(group uint32, nodes *rows.NodeSet, fn func(k rows.LivenessKey, key, value []byte) error) error {
 	if v.file.livenessRows == 0 {
 		return nil
 	}
@@ -89,6 +94,15 @@ func (v *view) eachStoredLiveness(group uint32, fn func(k rows.LivenessKey, key,
 		return damagedAt(rows.TableLiveness, "all", rows.ErrNoTable)
 	}
 	cursor := table.Cursor()
+	if nodes != nil {
+		var metrics rows.NodeSet
+		v.db.mu.RLock()
+		indexed := v.names.active.metricsOf.addMetrics(&metrics, group, nodes.Word(group))
+		v.db.mu.RUnlock()
+		if indexed {
+			return seekLiveness(cursor, group, metrics.AppendTo(nil), fn)
+		}
+	}
 	for key, value := cursor.Seek(rows.LivenessKey{Group: group}.Append(nil)); key != nil; key, value = cursor.Next() {
 		k, err := rows.ParseLivenessKey(key)
 		switch {
@@ -104,6 +118,48 @@ func (v *view) eachStoredLiveness(group uint32, fn func(k rows.LivenessKey, key,
 		}
 	}
 	return nil
+}
+
+// seekLiveness calls fn for the rows that a node group has of some metrics, which ascend.
+func seekLiveness(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(k rows.LivenessKey, key, value []byte) error) error {
+	var wanted, key, value []byte
+	for _, metric := range metrics {
+		k := rows.LivenessKey{Group: group, Metric: metric}
+		if wanted = k.Append(wanted[:0]); key != nil { // the metrics of a node are often neighbours
+			key, value = cursor.Next()
+		}
+		if !bytes.Equal(key, wanted) {
+			key, value = cursor.Seek(wanted)
+		}
+		var err error
+		if bytes.Equal(key, wanted) {
+			err = fn(k, key, value)
+		} else {
+			err = checkNeighbours(cursor, key, value)
+			key = nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkNeighbours checks the rows on both sides of a key that a seek has not found. The row may
+// be in the head, or have expired. But if a damaged key hides it, that key is one of these.
+func checkNeighbours(cursor *bbolt.Cursor, key, value []byte) error {
+	previous := cursor.Last
+	if key != nil {
+		if _, err := storedSeries(key, value); err != nil {
+			return err
+		}
+		previous = cursor.Prev
+	}
+	if key, value = previous(); key == nil {
+		return nil
+	}
+	_, err := storedSeries(key, value)
+	return err
 }
 
 // hashLiveness adds all liveness to a content hash. Below ClusterFormat2 it adds nothing.
