@@ -88,7 +88,11 @@ func BenchmarkYearOfRollouts(b *testing.B) {
 	}
 	each := func(name string, fn func(*testing.B, *rollingFleet, window.Span)) {
 		for _, f := range fleets {
-			b.Run(fmt.Sprintf("%s/day%d", name, f.day), func(b *testing.B) { fn(b, f, window.Span{From: f.now - 3600, To: f.now}) })
+			b.Run(fmt.Sprintf("%s/day%d", name, f.day), func(b *testing.B) {
+				began := cpuTime()
+				fn(b, f, window.Span{From: f.now - 3600, To: f.now})
+				b.ReportMetric(float64(cpuTime()-began)/float64(b.N), "cpu-ns/op")
+			})
 		}
 	}
 	for _, c := range []struct {
