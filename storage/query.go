@@ -60,6 +60,7 @@ func (s *search) begin(ctx context.Context, db *DB) error {
 		return err
 	}
 	s.ctx, s.coarse = ctx, s.shown.coarse.of(sel.Name())
+	s.brief = s.countOnly || ctx.Value(briefKey{}) != nil
 	if ids, ok := s.matcher.Exact(); ok {
 		s.listed = s.lookUp(ids)
 		s.listedSet = newNodeSet(s.listed)

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"cmp"
+	"context"
 	"math"
 	"math/big"
 	"slices"
@@ -16,6 +17,15 @@ import (
 // before. More makes the estimate better and the answer slower, half a
 // microsecond per node and row.
 const maxCounted = 256
+
+type briefKey struct{}
+
+// BriefCompleteness returns a context in which the completeness of an answer has only the
+// numbers and names of nodes, as that of Count. The rest takes time in proportion to the label
+// sets of the name, even if totals answer the query.
+func BriefCompleteness(ctx context.Context) context.Context {
+	return context.WithValue(ctx, briefKey{}, true)
+}
 
 // beside returns a search of the same view and group over another span.
 func (s *search) beside(span window.Span, fleet bool) *search {
@@ -90,7 +100,7 @@ func (s *search) unite() error {
 // what they had in the span. What is kept of single nodes may be wider, or
 // shorter.
 func (s *search) countMissing(c *window.Completeness, span window.Span, missing []uint32) error {
-	if len(missing) == 0 || s.countOnly {
+	if len(missing) == 0 || s.brief {
 		return nil
 	}
 	before := s.beside(span, false)
@@ -146,7 +156,7 @@ func (s *search) nameMissing(c *window.Completeness, missing []uint32) error {
 	for _, node := range missing {
 		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes.id(node)})
 	}
-	if s.countOnly {
+	if s.brief {
 		return nil
 	}
 	last := make(map[uint32]int64, len(missing))

@@ -20,6 +20,7 @@ type search struct {
 	query     window.Query
 	fleet     bool // asks for all nodes together
 	countOnly bool // see DB.Count
+	brief     bool // see BriefCompleteness
 	maxRows   int  // 0 for any number
 	matcher   window.NodeMatcher
 	listed    []uint32         // the chosen nodes, ascending, if the query names each

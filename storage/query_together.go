@@ -36,7 +36,7 @@ func (s *search) together() error {
 	if told {
 		return m.finishWith(func(acc *sketch.Accumulator) error {
 			return s.complete(before, func(c *window.Completeness) {
-				if !s.countOnly {
+				if !s.brief {
 					c.Bound(acc)
 				}
 			})

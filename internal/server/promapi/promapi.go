@@ -179,16 +179,16 @@ type request struct {
 	label  string // label name in the path
 }
 
-// Query implements promql.Source.
+// Query implements promql.Source. The warning about missing nodes needs only their names.
 func (p *request) Query(ctx context.Context, q window.Query) (window.Answer, error) {
 	q.Read = window.Stale
-	return p.reader.Query(ctx, q, p.reader.Now())
+	return p.reader.Query(storage.BriefCompleteness(ctx), q, p.reader.Now())
 }
 
 // QueryStream implements promql.Source.
 func (p *request) QueryStream(ctx context.Context, q window.Query, take func(window.Answer) error) error {
 	q.Read = window.Stale
-	return p.reader.QueryStream(ctx, q, p.reader.Now(), func(_ window.Query, part window.Answer) error { return take(part) })
+	return p.reader.QueryStream(storage.BriefCompleteness(ctx), q, p.reader.Now(), func(_ window.Query, part window.Answer) error { return take(part) })
 }
 
 // Count implements promql.Source.
