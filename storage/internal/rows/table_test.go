@@ -225,3 +225,35 @@ func FuzzBlock(f *testing.F) {
 		}
 	})
 }
+
+// A damaged block does not name the one before it, and earlier drops may have emptied the pages between them.
+func TestTable_DropsADamagedBlockBehindEmptyPages(t *testing.T) {
+	const damaged = 40
+	db, table := newFile(t), NodeTable(testWidth)
+	value := make([]byte, 20<<10) // few to a page
+	update(t, db, func(w *Writer) {
+		for start := range int64(damaged + 2) {
+			w.Nodes(testWidth).Put(Key{Start: start}, value)
+		}
+	})
+	for last := int64(damaged - 4); last <= damaged; last++ { // one of them begins a page
+		tx, err := db.Begin(true)
+		if err != nil {
+			t.Fatal(err)
+		}
+		w := NewWriter(tx, func(_, _ string, err error) error { return err })
+		nodes := w.Nodes(testWidth)
+		nodes.Drop(1, last, math.MaxInt)
+		w.PutSealed(table, keyOf(last, math.MaxUint64).Append(nil), []byte("damaged"))
+		nodes.Drop(last, last+1, math.MaxInt)
+		for _, start := range []int64{last + 1, 0} {
+			if got, err := nodes.Get(Key{Start: start}); err != nil || len(got) != len(value) {
+				t.Errorf("after dropping [1, %d]: Get(%d) = %d bytes, %v, want %d", last, start, len(got), err, len(value))
+			}
+		}
+		checked := nodes.Check(func(Record) error { return nil }, func(_ []byte, err error) error { return err })
+		if err := errors.Join(w.Err, checked, tx.Rollback()); err != nil {
+			t.Errorf("after dropping [1, %d]: %v", last, err)
+		}
+	}
+}

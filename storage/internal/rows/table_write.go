@@ -1,6 +1,7 @@
 package rows
 
 import (
+	"bytes"
 	"maps"
 	"slices"
 )
@@ -188,16 +189,17 @@ func (t *Table) keyBefore(first []byte, from int64) Key {
 	if from == firstKey.Start {
 		return firstKey
 	}
-	cursor := t.bucket.Cursor()
 	if f, err := parseFrame(t.name, first, t.bucket.Get(first)); err == nil && f.previous.Start < from {
 		return f.previous
 	}
-	cursor.Seek(first)
-	key, _ := cursor.Prev()
-	if k, err := ParseKey(key); err == nil {
-		return k
+	// Only damage leads here. Cursor.Prev would stop at a page that this transaction has emptied.
+	previous, cursor := firstKey, t.bucket.Cursor()
+	for key, _ := cursor.First(); key != nil && !bytes.Equal(key, first); key, _ = cursor.Next() {
+		if k, err := ParseKey(key); err == nil && k.Start < from {
+			previous = k
+		}
 	}
-	return firstKey
+	return previous
 }
 
 // deleteBlocks deletes consecutive blocks that start before to. The next block takes their range
