@@ -257,3 +257,23 @@ func TestTable_DropsADamagedBlockBehindEmptyPages(t *testing.T) {
 		}
 	}
 }
+
+func TestTable_EmptiesABlockBeforeADamagedOne(t *testing.T) {
+	db := newFile(t)
+	update(t, db, func(w *Writer) {
+		w.Nodes(testWidth).Put(Key{Start: 0}, []byte{1})
+		w.Nodes(testWidth).Put(Key{Start: 10}, []byte{2})
+	})
+	update(t, db, func(w *Writer) {
+		w.PutSealed(NodeTable(testWidth), keyOf(10, math.MaxUint64).Append(nil), []byte("damaged"))
+		w.Nodes(testWidth).Delete(Key{Start: 0})
+	})
+	view(t, db, func(in *Reader) {
+		if got, err := in.Nodes(testWidth).Get(Key{Start: 0}); got != nil || err != nil {
+			t.Errorf("Get of the deleted record = %x, %v, want none", got, err)
+		}
+		if got, err := in.Nodes(testWidth).Get(Key{Start: 10}); err == nil {
+			t.Errorf("Get of the damaged record = %x, want an error", got)
+		}
+	})
+}

@@ -109,10 +109,12 @@ func (t *Table) close(b *block) {
 	}
 }
 
-// remove deletes a stored block. The next one takes its range over.
+// remove deletes a stored block. The next one takes its range over. If that is damaged, the
+// block stays, empty.
 func (t *Table) remove(f frame) {
 	next, err := t.locate(f.key.next())
-	if t.failDamaged(f.key.next(), err) {
+	if err != nil {
+		t.putFrame(frame{key: f.key, previous: f.previous, body: emptyBody})
 		return
 	}
 	next.previous = f.previous
