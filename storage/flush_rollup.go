@@ -116,14 +116,16 @@ func (f *flusher) firstNodeRow(tier int, from rows.Key, end int64) (rows.Record,
 // [start, end).
 func (f *flusher) nextMetric(tier int, start, end int64, from uint32) (least uint32, found bool, err error) {
 	least = math.MaxUint32
-	for at := start; at < end && least > from; at += int64(f.tiers[tier].Width) {
-		r, err := f.firstNodeRow(tier, rows.Key{Start: at, Metric: from}, at+1)
+	for at := start; at < end && least > from; {
+		k := rows.Key{Start: at, Metric: from}
+		r, err := f.firstNodeRow(tier, k, at+1)
 		if err != nil {
 			return 0, false, err
 		}
 		if r.Value != nil {
 			least, found = min(least, r.Metric), true
 		}
+		at = max(at+int64(f.tiers[tier].Width), f.nodeRows(tier).SkipGap(k))
 	}
 	return least, found, nil
 }

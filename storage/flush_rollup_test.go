@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"path/filepath"
+	"runtime"
 	"testing"
 
 	"go.etcd.io/bbolt"
@@ -220,4 +222,23 @@ func TestRollUp_SomeNodesAtATime(t *testing.T) {
 	db.work = 1 << 16
 	mustFlush(t, db)
 	finish(db, 78, 79)
+}
+
+// Each bucket that is looked at costs an allocation, and this tier spans three million.
+func TestRollUp_SkipsEmptyBuckets(t *testing.T) {
+	const year = 365 * window.Day
+	db, init := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manual(t)), initEntry()
+	init.Cluster.Tiers = window.Tiers{{Width: window.TenSeconds}, {Width: year}}
+	mustApply(t, db, init)
+	mustApply(t, db, batches(2, 1000, batch(0, 1, 0, newDelta("m", "a", 0, 1), newDelta("n", "a", int64(year)-10, 2))))
+	mustFlush(t, db)
+	tick(t, db, int64(year+window.Minute))
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	mustFlush(t, db)
+	runtime.ReadMemStats(&after)
+	if n := after.Mallocs - before.Mallocs; n > 100_000 {
+		t.Errorf("rolling up two rows takes %d allocations", n)
+	}
+	wantRows(t, db, map[string]int{"nodes/10s": 2, "fleet/10s": 2, rows.NodeTable(year): 2, rows.FleetTable(year): 2})
 }

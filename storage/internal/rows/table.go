@@ -208,6 +208,15 @@ func (t *Table) First(from Key, end int64) (Record, error) {
 	return Record{}, nil
 }
 
+// SkipGap returns the least start that may have records from a key on. It decodes no block of a
+// later start, so the one that is open there stays open.
+func (t *Table) SkipGap(from Key) int64 {
+	if b, err := t.block(from); err == nil && !b.stored {
+		return b.next
+	}
+	return from.Start // reading it reports an error
+}
+
 // Check visits all blocks of a table that nobody changes. It calls damaged for each block that
 // cannot be read or follows a missing one, and visit for the records of the others. It stops at
 // the first error of either.
