@@ -277,3 +277,29 @@ func TestTable_EmptiesABlockBeforeADamagedOne(t *testing.T) {
 		}
 	})
 }
+
+// A delete goes through all buckets of one metric before those of the next.
+func TestTable_KeepsTheBlocksOfAStandardTierOpen(t *testing.T) {
+	var buckets int64
+	for _, tier := range window.StandardTiers() {
+		buckets = max(buckets, tier.KeepNode/int64(tier.Width))
+	}
+	update(t, newFile(t), func(w *Writer) {
+		table := w.Nodes(testWidth)
+		for start := range buckets {
+			table.Put(Key{Start: start}, []byte{1})
+		}
+		if got := int64(len(table.open)); got != buckets {
+			t.Errorf("%d blocks are open, want all %d", got, buckets)
+		}
+		want := make(map[Key][]byte)
+		for start := range int64(3 * maxWriterBlocks / 2) {
+			want[Key{Start: start}] = []byte{2}
+			table.Put(Key{Start: start}, []byte{2})
+		}
+		if len(table.open) > maxWriterBlocks {
+			t.Errorf("%d blocks are open, want at most %d", len(table.open), maxWriterBlocks)
+		}
+		compareTable(t, table, want, firstKey)
+	})
+}
