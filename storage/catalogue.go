@@ -61,6 +61,9 @@ type metric struct {
 	seen        runSet
 	unseenNodes bool
 
+	// damagedSeries says that seen lacks nodes whose counters could not be read. DB.mu guards it.
+	damagedSeries bool
+
 	// otherGroups are the node groups in which it may have a liveness row although seen has
 	// none of their nodes: see addLivenessGroups. DB.mu guards it.
 	otherGroups runSet
@@ -172,7 +175,7 @@ func (c *catalogue) dropSeries(m *metric) {
 		for _, group := range groups.AppendTo(nil) { // an older view still has their rows
 			m.otherGroups.add(group)
 		}
-		m.seen, m.unseenNodes = runSet{}, true
+		m.seen, m.unseenNodes, m.damagedSeries = runSet{}, true, false
 	}
 }
 

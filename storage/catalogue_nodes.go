@@ -62,11 +62,14 @@ func (x nodeExtents) selected(limit uint32, accepts func(first, last int64) bool
 // the reader of the metric finds the damage.
 func (c *catalogue) readSeries(tx *bbolt.Tx) {
 	missing := c.readExtents(tx)
-	for s, err := range (&rows.Reader{Tx: tx}).Series(c.nodes.len()).All() {
-		if err == nil && int(s.Metric) < len(c.metrics) {
-			c.addSeries(c.metrics[s.Metric], s.Node)
-			c.nodeExtents.extend(s.Node, s.First, s.Last)
-			missing--
+	series := (&rows.Reader{Tx: tx}).Series(c.nodes.len())
+	for _, m := range c.metrics {
+		for s, err := range series.Of(m.number) {
+			if m.damagedSeries = err != nil; err == nil {
+				c.addSeries(m, s.Node)
+				c.nodeExtents.extend(s.Node, s.First, s.Last)
+				missing--
+			}
 		}
 	}
 	if missing != 0 {

@@ -47,7 +47,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 	db.mu.RLock()
 	kept := db.live.retained(true)
 	for _, m := range db.names.metrics {
-		if !m.seen.empty() && !m.shadow && m.extent.Overlaps(kept) {
+		if (!m.seen.empty() || m.damagedSeries) && !m.shadow && m.extent.Overlaps(kept) {
 			metrics = append(metrics, m)
 		}
 	}

@@ -173,12 +173,12 @@ func (l *loaded) readLiveness(tx *bbolt.Tx) error {
 // the write. Damaged counters are left to the readers of their metric.
 func (l *loaded) restoreFromCounters(tx *bbolt.Tx) {
 	active, now := &l.names.active, l.state.clockMs/60_000
-	for s, err := range (&rows.Reader{Tx: tx}).Series(l.state.nodes).All() {
-		if err != nil || s.Metric >= l.state.metrics || !isRecent(s.Last/60, now) {
-			continue
-		}
-		if m := l.names.metrics[s.Metric]; !m.shadow && m.activity.find(s.Node) == nil {
-			active.observe(m, s.Node, rows.LiveSpan{First: s.Last, Last: s.Last}, min(s.Last/60, now))
+	series := (&rows.Reader{Tx: tx}).Series(l.state.nodes)
+	for _, m := range l.names.metrics {
+		for s, err := range series.Of(m.number) {
+			if err == nil && isRecent(s.Last/60, now) && !m.shadow && m.activity.find(s.Node) == nil {
+				active.observe(m, s.Node, rows.LiveSpan{First: s.Last, Last: s.Last}, min(s.Last/60, now))
+			}
 		}
 	}
 }

@@ -391,3 +391,19 @@ func TestOpen_SecondOneIsLockedOut(t *testing.T) {
 		t.Errorf("second Open = %v, want ErrLocked", err)
 	}
 }
+
+func TestOpen_CountsTheSeriesBehindDamagedOnes(t *testing.T) {
+	db := newDB(t)
+	mustApply(t, db, batches(2, 1000, batch(0, 1, 0, newDelta("m", "a", 0, 1), newDelta("n", "a", 0, 2), newDelta("n", "b", 0, 3))))
+	if err := db.Close(); err != nil {
+		t.Fatal(err)
+	}
+	edit(t, db.path, rows.TableSeries, rows.Key{}.Append(nil), flipBit)
+	db = mustOpen(t, db.path, manual(t))
+	if got := db.CensusAt(1).Series; got != 2 {
+		t.Errorf("%d active series, want the 2 of the intact metric", got)
+	}
+	if first, all, err := db.FirstMetrics(ctx, 10); err != nil || len(first) != 2 || len(all) != 2 {
+		t.Errorf("FirstMetrics = %v, %v, %v, want both metrics", first, all, err)
+	}
+}

@@ -46,15 +46,8 @@ func (s Series) Get(k SeriesKey) (Counters, error) {
 
 // Of yields the series of a metric by node. It stops after an error.
 func (s Series) Of(metric uint32) iter.Seq2[SeriesRow, error] {
-	return s.between(int64(metric), int64(metric)+1)
-}
-
-// All yields the series of all metrics in order. It stops after an error.
-func (s Series) All() iter.Seq2[SeriesRow, error] { return s.between(0, math.MaxUint32) }
-
-func (s Series) between(from, to int64) iter.Seq2[SeriesRow, error] {
 	return func(yield func(SeriesRow, error) bool) {
-		for r, err := range s.table.Records(Key{Start: from}, to) {
+		for r, err := range s.table.Records(Key{Start: int64(metric)}, int64(metric)+1) {
 			row := SeriesRow{SeriesKey: SeriesKey{Metric: uint32(r.Start), Node: r.Node}}
 			if err == nil {
 				row, err = s.Parse(r)
