@@ -29,6 +29,7 @@ type scan struct {
 	cursors []rows.FleetCursor // by tier; each is made when it is first needed
 	tier    int                // of the run at hand
 	begun   bool               // the run at hand was entered
+	ends    rows.Chain         // of that tier
 	stored  window.Span        // of the run at hand, in which rows of the file are still to come
 	ahead   source             // the next row of the file
 	some    bool               // there is one
@@ -91,7 +92,8 @@ func (c *scan) enter() error {
 	n, _ := slices.BinarySearchFunc(c.rest, run.Span.From, func(b bucketView, t int64) int { return cmp.Compare(b.start, t) })
 	c.rest = c.rest[n:]
 	c.tier = slices.IndexFunc(c.search.cluster.Tiers, func(t window.Tier) bool { return t.Width == run.Width })
-	if c.stored = c.target.row.Chain(c.tier).Clip(run.Span); c.stored.Empty() {
+	c.ends = c.target.row.Chain(c.tier)
+	if c.stored = c.ends.Clip(run.Span); c.stored.Empty() {
 		return nil
 	}
 	if c.cursors == nil {
@@ -107,7 +109,7 @@ func (c *scan) enter() error {
 func (c *scan) read() error {
 	width := c.runs[0].Width
 	row, err := c.cursors[c.tier].Next(c.stored)
-	if start, ok := c.target.row.Chain(c.tier).Skipped(c.stored, row); ok && err == nil {
+	if start, ok := c.ends.Skipped(c.stored, row); ok && err == nil {
 		row.Start, err = start, rows.ErrMissing
 	}
 	if c.some = err == nil && row.Sketch != nil; err != nil {

@@ -254,16 +254,19 @@ func (s *NodeSet) Floor(n int64) int64 {
 
 // Union adds an encoded set whose numbers are below limit.
 func (s *NodeSet) Union(b []byte, limit uint32) error {
-	if len(b) > 0 && b[0] == setBitmap {
+	switch {
+	case IsBitmap(b):
 		return s.unionBitmap(b, limit)
+	case len(b) < 2 || b[0] != setList:
+		return fmt.Errorf("%w: cut off or of unknown form", ErrNodeSet)
 	}
-	var room [64]uint32
-	numbers, err := AppendNumbers(room[:0], b, limit)
-	if err != nil {
-		return err
-	}
-	for _, n := range numbers {
-		s.Add(n)
+	for next, rest := uint64(0), b[1:]; len(rest) > 0; next++ {
+		var gap uint64
+		gap, rest = uvarint(rest)
+		if next += gap; max(gap, next) >= uint64(limit) {
+			return fmt.Errorf("%w: list out of range", ErrNodeSet)
+		}
+		s.Add(uint32(next))
 	}
 	return nil
 }
