@@ -16,7 +16,7 @@ type catalogue struct {
 	nodes         nodeIDs
 	metricNumbers map[string]*metric
 	families      map[string]*family // by name without labels
-	nodeIndex     nodeIndex
+	nodeIndex     keyIndex[string]
 	nodeExtents   nodeExtents
 
 	// Totals are this member's own: see totals.go.
@@ -98,13 +98,16 @@ func (c *catalogue) node(id string) (n uint32, isNew bool) {
 	if n, ok := c.nodeNumber(id); ok {
 		return n, false
 	}
+	n = c.nodes.len()
 	c.nodes.append(id)
-	c.nodeIndex.addLast(&c.nodes)
-	return c.nodes.len() - 1, true
+	c.nodeIndex.add(id, n, c.nodes.id)
+	return n, true
 }
 
 // nodeNumber returns the number of a node, and whether it has one. DB.mu is held.
-func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) { return c.nodeIndex.find(&c.nodes, id) }
+func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) {
+	return c.nodeIndex.find(id, c.nodes.id)
+}
 
 // ChangedAt returns the index of the last entry that counted values of the metric's
 // variants or deleted some, quarantined ones too, or, when that was before this state was

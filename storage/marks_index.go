@@ -56,7 +56,7 @@ const marksPerChunk = 512
 // marks holds all marks. Each has a number, its place in chunks. Numbers and the order within a
 // list differ between members, so Apply may depend on the length of a list only.
 type marks struct {
-	numbers map[MarkKey]uint32
+	numbers keyIndex[MarkKey]
 	chunks  []*[marksPerChunk]mark
 	free    []uint32 // numbers of removed marks
 
@@ -71,18 +71,20 @@ type marks struct {
 
 func newMarks() *marks {
 	return &marks{
-		numbers: make(map[MarkKey]uint32), active: make(map[int64]int), senders: make(map[uint64]int),
+		active: make(map[int64]int), senders: make(map[uint64]int),
 		groups: make(map[groupKey][]uint32), families: make(map[uint64][]uint32),
 	}
 }
 
-func (t *marks) len() int { return len(t.numbers) }
+func (t *marks) len() int { return t.numbers.count }
 
 func (t *marks) at(number uint32) *mark { return &t.chunks[number/marksPerChunk][number%marksPerChunk] }
 
+func (t *marks) keyAt(number uint32) MarkKey { return t.at(number).key }
+
 // get returns a copy of a mark, or the zero mark.
 func (t *marks) get(key MarkKey) mark {
-	if number, ok := t.numbers[key]; ok {
+	if number, ok := t.numbers.find(key, t.keyAt); ok {
 		return *t.at(number)
 	}
 	return mark{}
@@ -103,13 +105,13 @@ func (t *marks) all() iter.Seq[*mark] {
 
 // allocate returns the number for a new key.
 func (t *marks) allocate(key MarkKey) uint32 {
-	number := uint32(len(t.numbers))
+	number := uint32(t.numbers.count)
 	if last := len(t.free) - 1; last >= 0 {
 		number, t.free = t.free[last], t.free[:last]
 	} else if int(number) == len(t.chunks)*marksPerChunk {
 		t.chunks = append(t.chunks, new([marksPerChunk]mark))
 	}
-	t.numbers[key] = number
+	t.numbers.add(key, number, t.keyAt)
 	return number
 }
 
@@ -145,7 +147,7 @@ func (t *marks) set(key MarkKey, value []byte, changedMs int64) {
 	if key == watermarkKey {
 		t.forgotten = parseWatermark(value)
 	}
-	number, exists := t.numbers[key]
+	number, exists := t.numbers.find(key, t.keyAt)
 	var m mark
 	switch {
 	case len(value) > 0:
@@ -153,7 +155,7 @@ func (t *marks) set(key MarkKey, value []byte, changedMs int64) {
 			number = t.allocate(key)
 		}
 	case exists:
-		delete(t.numbers, key)
+		t.numbers.remove(key, t.keyAt)
 		t.free = append(t.free, number)
 	default:
 		return

@@ -1,0 +1,74 @@
+package storage
+
+import "hash/maphash"
+
+// keyIndex finds the number of a key. The keys are stored elsewhere, by number, and each method
+// gets the function that reads them. Every number must be less than the greatest count of keys
+// so far, as it is if numbers are handed out in order or reused. The zero value is empty.
+//
+// It is a hash table with linear probing, of 5 to 11 bytes for each key. A map takes 30 to 50,
+// and grows further when keys are replaced, since it marks deleted slots instead of freeing them.
+type keyIndex[K comparable] struct {
+	seed  maphash.Seed
+	count int
+
+	// slots are a power of two, and at most three quarters are in use. A free one is 0. The
+	// others have number + 1 in the bits of mask, and hash bits above, which spare most reads of
+	// other keys.
+	slots []uint32
+}
+
+func (x *keyIndex[K]) mask() uint32 { return uint32(len(x.slots) - 1) }
+
+// hash returns the first slot of a key in the bits of mask.
+func (x *keyIndex[K]) hash(key K) uint32 { return uint32(maphash.Comparable(x.seed, key)) }
+
+// position returns the slot that has a key, or else the free one where it belongs.
+func (x *keyIndex[K]) position(key K, hash uint32, keyOf func(uint32) K) uint32 {
+	mask := x.mask()
+	for i := hash & mask; ; i = (i + 1) & mask {
+		if s := x.slots[i]; s == 0 || (s^hash)&^mask == 0 && keyOf(s&mask-1) == key {
+			return i
+		}
+	}
+}
+
+// find returns the number of a key, and whether it has one.
+func (x *keyIndex[K]) find(key K, keyOf func(uint32) K) (number uint32, ok bool) {
+	if x.count == 0 {
+		return 0, false
+	}
+	if s := x.slots[x.position(key, x.hash(key), keyOf)]; s != 0 {
+		return s&x.mask() - 1, true
+	}
+	return 0, false
+}
+
+// add adds a key that is not in the index.
+func (x *keyIndex[K]) add(key K, number uint32, keyOf func(uint32) K) {
+	if x.count >= len(x.slots)/4*3 {
+		old, mask := x.slots, x.mask()
+		*x = keyIndex[K]{seed: maphash.MakeSeed(), slots: make([]uint32, max(16, 2*len(old)))}
+		for _, s := range old {
+			if s != 0 {
+				x.add(keyOf(s&mask-1), s&mask-1, keyOf)
+			}
+		}
+	}
+	hash := x.hash(key)
+	x.slots[x.position(key, hash, keyOf)] = hash&^x.mask() | (number + 1)
+	x.count++
+}
+
+// remove removes a key that is in the index.
+func (x *keyIndex[K]) remove(key K, keyOf func(uint32) K) {
+	mask, free := x.mask(), x.position(key, x.hash(key), keyOf)
+	// A search stops at a free slot, so move up every later key whose search passes this one.
+	for i := (free + 1) & mask; x.slots[i] != 0; i = (i + 1) & mask {
+		if first := x.hash(keyOf(x.slots[i]&mask - 1)); (i-first)&mask >= (i-free)&mask {
+			x.slots[free], free = x.slots[i], i
+		}
+	}
+	x.slots[free] = 0
+	x.count--
+}
