@@ -2,13 +2,13 @@
 
 package fileops
 
-import "golang.org/x/sys/unix"
+import "syscall"
 
 // DiskSpace returns the bytes available to this process on the volume of path, and the
 // size of that volume. Both are -1 if they are unknown.
 func DiskSpace(path string) (free, total int64) {
-	var st unix.Statfs_t
-	if err := unix.Statfs(path, &st); err != nil {
+	var st syscall.Statfs_t
+	if err := syscall.Statfs(path, &st); err != nil {
 		return -1, -1
 	}
 	block := int64(st.Bsize) //nolint:unconvert // types differ by system
