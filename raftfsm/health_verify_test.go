@@ -150,24 +150,25 @@ func TestVerify_NamesWhoDoesNotAnswer(t *testing.T) {
 	})
 }
 
-// flipRows damages node rows of batches of 5 in the file of a member that is stopped.
-// They lie side by side at the end of a block, all of one size.
-func flipRows(t *testing.T, m *testMember, fromBehind ...int) {
+// flipRows flips a bit in the first block of each table, in the file of a stopped member.
+func flipRows(t *testing.T, m *testMember, tables ...string) {
 	t.Helper()
-	size := len(testBatch(t, 1, 1, "n", 5).Deltas[0].Sketch)
 	b, err := bbolt.Open(filepath.Join(m.dir, "group-0", "state.db"), 0o600, &bbolt.Options{Timeout: time.Second})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer b.Close()
 	err = b.Update(func(tx *bbolt.Tx) error {
-		table := tx.Bucket([]byte("nodes/10s"))
-		key, value := table.Cursor().First()
-		bad := slices.Clone(value)
-		for _, n := range fromBehind {
-			bad[len(bad)-n*size-size/2] ^= 1
+		for _, name := range tables {
+			table := tx.Bucket([]byte(name))
+			key, value := table.Cursor().First()
+			bad := slices.Clone(value)
+			bad[len(bad)/2] ^= 1
+			if err := table.Put(slices.Clone(key), bad); err != nil {
+				return err
+			}
 		}
-		return table.Put(slices.Clone(key), bad)
+		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -188,7 +189,7 @@ func TestVerify_DamageIsNamedAndRaisesAnAlarm(t *testing.T) {
 			return ""
 		})
 		bad.stop()
-		flipRows(t, bad, 2, 6)
+		flipRows(t, bad, "nodes/10s", "catalogue/series")
 		bad.start()
 		c.ready()
 		v := c.verified()
@@ -200,7 +201,7 @@ func TestVerify_DamageIsNamedAndRaisesAnAlarm(t *testing.T) {
 			case m.ID != bad.id && (len(m.Damaged) > 0 || m.Differs):
 				t.Errorf("member %+v has nothing wrong", m)
 			case m.ID == bad.id && (len(m.Damaged) != 2 || m.Damaged[0].Table != "nodes/10s" || m.Hash != ""):
-				t.Errorf("member %+v, want two damaged rows in nodes/10s", m)
+				t.Errorf("member %+v, want two damaged blocks, the first in nodes/10s", m)
 			}
 		}
 		alarm := func(want bool) {

@@ -192,7 +192,7 @@ func TestRecover_Refuses(t *testing.T) {
 			m.stop()
 		}
 
-		flipRows(t, last, 2)
+		flipRows(t, last, "nodes/10s")
 		if _, err := Recover(t.Context(), last.dir, RecoverOptions{}); !errors.Is(err, ErrDamaged) {
 			t.Errorf("Recover of a damaged directory = %v, want ErrDamaged", err)
 		}
@@ -200,7 +200,7 @@ func TestRecover_Refuses(t *testing.T) {
 		if len(r.Damaged) != 1 || r.Kept != 0 && r.Dropped != 0 {
 			t.Errorf("Recover = %+v, want one damaged record", r)
 		}
-		flipRows(t, last, 2) // back, to compare
+		flipRows(t, last, "nodes/10s") // back, to compare
 		last.start()
 		c.leader()
 		c.equal(want)

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 	"github.com/hashicorp/raft"
 )
 
@@ -286,8 +287,11 @@ func TestSnapshot_DamagedInstallIsRefused(t *testing.T) {
 		if err := install(meta.Index, data[:len(data)/2]); err == nil {
 			t.Error("half of a snapshot was accepted")
 		}
-		// One bit of a stored sketch, which lies in the file as it was sent.
-		row := testBatch(t, 1, 1, "n", 4).Deltas[0].Sketch
+		// One bit of a stored sketch, which lies in the file in its compact form.
+		row, err := sketch.AppendCompact(nil, testBatch(t, 1, 1, "n", 4).Deltas[0].Sketch)
+		if err != nil {
+			t.Fatal(err)
+		}
 		at := bytes.Index(data, row)
 		if at < 0 {
 			t.Fatal("the sketch is not in the snapshot")

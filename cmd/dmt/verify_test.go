@@ -83,7 +83,9 @@ func scriptDamage(ts *testscript.TestScript, _ bool, args []string) {
 		ts.Check(err)
 		s.AddInt(v)
 	}
-	stored, err := s.MarshalBinary()
+	encoded, err := s.MarshalBinary()
+	ts.Check(err)
+	stored, err := sketch.AppendCompact(nil, encoded)
 	ts.Check(err)
 	file := ts.MkAbs(args[0])
 	b, err := os.ReadFile(file)
