@@ -24,6 +24,24 @@ const migrationSuffix = ".migrate"
 // migrationLogEvery is the time between two log messages about progress.
 const migrationLogEvery = 5 * time.Second
 
+// ErrNoRoom is returned if the disk has no room for the converted copy of a file of an earlier release.
+var ErrNoRoom = errors.New("not enough free disk")
+
+// MigrationBytes returns an upper bound on the free disk that Migrate needs. It is 0 for a file
+// of the current layout, and for one that is missing, unreadable or open for writing.
+func MigrationBytes(path string) int64 {
+	g, err := boltfile.OpenToRead(path)
+	if err != nil || g.Check() != nil { // which closes it
+		return 0
+	}
+	defer func() { _ = g.Close() }() // it was only read
+	if !hasOldLayout(g) {
+		return 0
+	}
+	size, free := g.SizeAndFree()
+	return copyBytes(size - free)
+}
+
 // Migrate converts a state file that an earlier release wrote, and that nobody has open, to the
 // current layout. It does nothing to a current file. Open and Replace do so by themselves.
 //
@@ -104,14 +122,18 @@ var freeDisk = func(dir string) int64 {
 	return free
 }
 
-// checkRoom fails unless a directory has room for the converted copy of so many bytes. Large
-// sketches do not shrink, and may fill their pages a little less.
+const mebibyte = 1 << 20
+
+// copyBytes bounds the size of the converted copy of so many bytes. Large sketches do not
+// shrink, and may fill their pages a little less.
+func copyBytes(usedBytes int64) int64 { return usedBytes + usedBytes/10 + mebibyte }
+
+// checkRoom returns ErrNoRoom unless a directory has room for the converted copy of so many bytes.
 func checkRoom(dir string, usedBytes int64) error {
-	const mebibyte = 1 << 20
-	need := usedBytes + usedBytes/10 + mebibyte
+	need := copyBytes(usedBytes)
 	if free := freeDisk(dir); free >= 0 && free < need {
-		return fmt.Errorf("a converted copy needs up to %d MiB in %s, and %d MiB are free; the file is unchanged: free some space or enlarge the volume",
-			(need+mebibyte-1)/mebibyte, dir, free/mebibyte)
+		return fmt.Errorf("%w: a converted copy needs up to %d MiB in %s, and %d MiB are free; the file is unchanged: free some space or enlarge the volume",
+			ErrNoRoom, (need+mebibyte-1)/mebibyte, dir, free/mebibyte)
 	}
 	return nil
 }
