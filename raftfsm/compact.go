@@ -30,7 +30,8 @@ type DirCompaction struct {
 }
 
 // CompactDir compacts the state file and the log of a member that does not run,
-// whatever they hold. storage.ErrLocked says that it does.
+// whatever they hold. storage.ErrLocked says that it does. A state file of an earlier
+// release is migrated.
 func CompactDir(dir string) (DirCompaction, error) {
 	ident, err := readIdentity(dir)
 	if err != nil {

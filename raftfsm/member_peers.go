@@ -58,8 +58,8 @@ type Heartbeat struct {
 	Version       string
 	DiskStalled   bool // an append to its log hangs
 
-	// MinFreeDisk is how much disk the member keeps free, as in Options. 0 for a member
-	// from before it was said.
+	// MinFreeDisk is how much disk the member keeps free, as in Options, or more while
+	// it lacks room to convert a snapshot. 0 for a member from before it was said.
 	MinFreeDisk int64
 
 	// AppendTakes is how long an append to its log takes, 0 while that is not known.

@@ -178,7 +178,7 @@ func (n *Node) HandleHeartbeat() Heartbeat {
 	return Heartbeat{
 		ID: n.ident.ID, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDisk(n.dir),
 		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logs.stalled(), Formats: n.formats(),
-		MinFreeDisk: n.o.MinFreeDisk, AppendTakes: time.Duration(n.logs.pace.last.Load()),
+		MinFreeDisk: n.reportedReserve(), AppendTakes: time.Duration(n.logs.pace.last.Load()),
 		UUID: n.ident.UUID, History: n.Identity().History, Life: n.life, Committed: n.markAt(math.MaxUint64),
 	}
 }

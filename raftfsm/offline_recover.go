@@ -182,14 +182,14 @@ var currentTerm = []byte("CurrentTerm")
 
 // appendConfiguration writes a configuration behind the last entry of a log.
 func appendConfiguration(group string, r *Recovery, conf raft.Configuration) error {
-	// Its lock keeps the member from being started meanwhile.
-	db, err := storage.Open(filepath.Join(group, "state.db"), storage.Options{FlushEvery: -1, OnFatal: func(error) {}})
+	// The lock keeps the member from being started meanwhile. Opening the file would migrate it.
+	release, err := storage.Hold(filepath.Join(group, "state.db"))
 	if err != nil {
 		return fmt.Errorf("raftfsm: recover: %w", err)
 	}
 	store, err := raftlog.Open(group, raftlog.Options{AcceptDamage: true}) // damage was accepted, if there is any
 	if err != nil {
-		return errors.Join(fmt.Errorf("raftfsm: recover: %w", err), db.Close())
+		return errors.Join(fmt.Errorf("raftfsm: recover: %w", err), release())
 	}
 	err = func() error {
 		last, err := store.LastIndex()
@@ -213,7 +213,7 @@ func appendConfiguration(group string, r *Recovery, conf raft.Configuration) err
 			Index: r.LogLast + 1, Term: r.LogTerm, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(conf),
 		}})
 	}()
-	if err := errors.Join(err, store.Close(), db.Close()); err != nil {
+	if err := errors.Join(err, store.Close(), release()); err != nil {
 		return fmt.Errorf("raftfsm: recover: write to the log: %w", err)
 	}
 	return nil

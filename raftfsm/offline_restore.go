@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 
@@ -40,6 +41,8 @@ type RestoreOptions struct {
 	Force bool
 	// Progress, unless it is nil, is told how many records were checked.
 	Progress func(uint64)
+	// Logger, unless it is nil, receives the progress of converting a backup of an earlier release.
+	Logger *slog.Logger
 }
 
 // Restored is the member that a restore has made.
@@ -200,9 +203,6 @@ func (r *restore) check(ctx context.Context) error {
 	case r.State.Cluster.ID == "":
 		return fmt.Errorf("raftfsm: restore: %s holds no cluster", r.file)
 	}
-	if r.Tokens, err = readTokens(r.file, nil); err != nil {
-		return fmt.Errorf("raftfsm: restore: %w", err)
-	}
 	if r.o.NewCluster {
 		r.State.Cluster.ID = randomHex(16)
 	}
@@ -210,20 +210,27 @@ func (r *restore) check(ctx context.Context) error {
 }
 
 // write writes the files of a member that stands alone.
-func (r *restore) write(context.Context) error {
+func (r *restore) write(ctx context.Context) error {
 	ident := Identity{ID: r.ID, UUID: randomHex(16), ClusterID: r.State.Cluster.ID, History: newHistory("")}
-	if err := r.writeGroup(ident); err != nil {
+	if err := r.writeGroup(ctx, ident); err != nil {
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	}
 	return nil
 }
 
-func (r *restore) writeGroup(ident Identity) error {
+func (r *restore) writeGroup(ctx context.Context, ident Identity) (err error) {
 	if err := r.empty(); err != nil {
 		return err
 	}
 	path := filepath.Join(r.beside(), "state.db")
 	if err := copyFile(path, r.file); err != nil {
+		return err
+	}
+	// A lack of space must show now, before the member in the directory is replaced.
+	if err := storage.Migrate(ctx, path, r.o.Logger); err != nil {
+		return err
+	}
+	if r.Tokens, err = readTokens(path, nil); err != nil {
 		return err
 	}
 	if err := storage.SetClusterID(path, ident.ClusterID); err != nil {

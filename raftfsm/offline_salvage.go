@@ -124,7 +124,7 @@ func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64))
 		s.ID, s.ClusterID = ident.ID, ident.ClusterID
 	}
 	db, err := storage.OpenReadOnly(filepath.Join(s.group, "state.db"))
-	if errors.Is(err, storage.ErrLocked) {
+	if errors.Is(err, storage.ErrLocked) || errors.Is(err, storage.ErrNoRoom) { // the file itself is readable
 		return nil, fmt.Errorf("raftfsm: %w", err)
 	}
 	if err != nil {

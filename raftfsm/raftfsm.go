@@ -105,6 +105,7 @@ type membership struct {
 	addresses   addressBook
 	differences differences
 	withheld    withheldSnapshots
+	room        atomic.Pointer[snapshotRoom] // see migrateSnapshot
 
 	suspects atomic.Pointer[string] // address of a leader whose log may have diverged from ours
 	invited  atomic.Pointer[string] // address of a leader that was asked to add this server
@@ -167,6 +168,9 @@ func (n *Node) open() error {
 	if err := os.MkdirAll(n.dir, 0o700); err != nil {
 		return fmt.Errorf("raftfsm: %w", err)
 	}
+	if err := migrateDir(n.ctx, &n.o); err != nil {
+		return err
+	}
 	so := n.o.Storage
 	so.DiskLow = n.lacksRoomForTotals
 	so.OnFatal = n.stopProcess
@@ -226,7 +230,7 @@ func (n *Node) open() error {
 		db: n.db, logs: n.logs, fatal: n.stopProcess, moved: n.applied, orders: &n.orders, verify: n.beginVerification,
 		installed: func() { n.tally.installs.Add(1); n.orders.begin() }, replacing: n.logMayEnd, forgotten: n.forgotten, moving: make(chan struct{}, 1),
 	}
-	n.snaps.raise, n.snaps.move = n.fsm.raise, n.askTick
+	n.snaps.raise, n.snaps.move, n.snaps.migrate = n.fsm.raise, n.askTick, n.migrateSnapshot
 	return n.openRaft()
 }
 

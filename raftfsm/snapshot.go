@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -28,11 +29,14 @@ const liveID = "live"
 //   - List and Open describe the state file as it is now, which is at or beyond
 //     the last snapshot taken, so that the log never starts after its end.
 //   - A snapshot received from a leader (Create, Write) goes to a file of its
-//     own, is synced and verified, and replaces the state file in Restore.
+//     own, is synced, converted if it has an earlier layout, and verified. It
+//     replaces the state file in Restore.
 type snapshotStore struct {
 	dir   string
 	db    *storage.DB
 	raise func(index, term uint64, conf raft.Configuration) // see fsm.raise
+
+	migrate func(path string, sizeBytes int64) error // see Node.migrateSnapshot
 
 	begun atomic.Uint64 // streams since Open
 	last  atomic.Uint64 // index of the last one that went out
@@ -51,7 +55,7 @@ type received struct {
 
 const installPrefix = "install-"
 
-// newSnapshotStore removes what an interrupted install left behind.
+// newSnapshotStore removes what an interrupted install left behind, its converted copy too.
 func newSnapshotStore(dir string, db *storage.DB) (*snapshotStore, error) {
 	names, err := filepath.Glob(filepath.Join(dir, installPrefix+"*"))
 	if err != nil {
@@ -263,11 +267,7 @@ func (k *snapshotSink) Close() error {
 	if err := errors.Join(k.file.Sync(), k.file.Close()); err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: receive snapshot: %w", err), os.Remove(k.file.Name()))
 	}
-	state, err := storage.VerifyFile(k.file.Name())
-	if err == nil && (state.Index != k.meta.Index || state.Term != k.meta.Term) {
-		err = fmt.Errorf("it holds index %d of term %d", state.Index, state.Term)
-	}
-	if err != nil {
+	if err := k.check(k.file.Name()); err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: received snapshot at %d: %w", k.meta.Index, err), os.Remove(k.file.Name()))
 	}
 	k.meta.ID = k.ID()
@@ -275,6 +275,18 @@ func (k *snapshotSink) Close() error {
 	k.store.installed[k.meta.ID] = &received{path: k.file.Name(), meta: k.meta}
 	k.store.mu.Unlock()
 	return nil
+}
+
+// check converts a received file to the current layout, and verifies the result.
+func (k *snapshotSink) check(path string) error {
+	if err := k.store.migrate(path, fileops.Size(path)); err != nil {
+		return err
+	}
+	state, err := storage.VerifyFile(path)
+	if err == nil && (state.Index != k.meta.Index || state.Term != k.meta.Term) {
+		err = fmt.Errorf("it holds index %d of term %d", state.Index, state.Term)
+	}
+	return err
 }
 
 // Cancel ends a snapshot that failed.

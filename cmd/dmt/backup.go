@@ -95,6 +95,7 @@ func receiveBackup(ctx context.Context, s cli.Streams, c *client.Client, f *os.F
 		return b, err
 	}
 	lines := cli.ProgressLines{Streams: s}
+	cli.AnnounceConversion(s, f.Name())
 	r, err := storage.CheckFile(ctx, f.Name(), func(n uint64) { lines.Say("checking", cli.Grouped(n)+" records") })
 	if err == nil && len(r.Damaged) > 0 {
 		err = fmt.Errorf("member %s sent a damaged file: %w; see \"dmt verify\", and take the backup from another one", b.ID, r.Damaged[0])

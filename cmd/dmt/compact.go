@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 type compactArgs struct {
@@ -37,7 +38,8 @@ It is rarely needed: freed space is used again, and a member that starts with a
 file that is more than half empty compacts it.
 
 With --dir compact does the same for a member that does not run, and to its log,
-which cannot be compacted otherwise.`,
+which cannot be compacted otherwise. It migrates a directory of an earlier release,
+as "dmt serve" does: that release cannot start on it afterwards.`,
 		Example: "  dmt compact --all\n  dmt compact --addr 127.0.0.1:7171\n  dmt compact --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runCompact(cmd.Context(), s, a) },
@@ -62,7 +64,7 @@ func runCompact(ctx context.Context, s cli.Streams, a *compactArgs) error {
 	}
 	var err error
 	if a.dir != "" {
-		err = compactDir(a, add)
+		err = compactDir(ctx, s, a, add)
 	} else {
 		err = compactMembers(ctx, s, a, add)
 	}
@@ -75,7 +77,12 @@ func runCompact(ctx context.Context, s cli.Streams, a *compactArgs) error {
 	return err
 }
 
-func compactDir(a *compactArgs, add func(member, file string, c raftfsm.Compaction)) error {
+func compactDir(ctx context.Context, s cli.Streams, a *compactArgs, add func(member, file string, c raftfsm.Compaction)) error {
+	if raftfsm.NeedsMigration(a.dir) { // CompactDir would do it in silence
+		if err := storage.Migrate(ctx, stateFile(a.dir), cli.ProgressLogger(s)); err != nil {
+			return cli.DirError(err)
+		}
+	}
 	r, err := raftfsm.CompactDir(a.dir)
 	if err != nil {
 		return cli.DirError(err)

@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -72,6 +73,7 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 		a.file = stateFile(a.file)
 	}
 	lines := cli.ProgressLines{Streams: s}
+	cli.AnnounceConversion(s, a.file)
 	report, err := storage.CheckFile(ctx, a.file, func(n uint64) { lines.Say(a.file, cli.Grouped(n)+" records checked") })
 	if err != nil {
 		return cli.DirError(err)
@@ -104,6 +106,9 @@ func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage
 	}
 	metrics := metricsTable(&a.Output, infos)
 	m := storedFile(db, cluster, state, infos)
+	if storage.MigrationBytes(a.file) > 0 {
+		m.Size = fileops.Size(a.file) // db is a converted copy
+	}
 	if a.Format != "table" {
 		return a.Write(s.Out, metrics, m)
 	}

@@ -160,6 +160,7 @@ func backupError(path string, err error) error {
 
 // queryFile answers a question from a backup.
 func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
+	cli.AnnounceConversion(s, a.file)
 	db, cluster, err := openBackup(a.file)
 	if err != nil {
 		return err

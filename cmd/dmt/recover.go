@@ -84,6 +84,7 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 			lines.Say(a.dir, cli.Grouped(n)+" records checked")
 		}
 	}}
+	cli.AnnounceConversion(s, stateFile(a.dir))
 	r, err := raftfsm.Recover(ctx, a.dir, o)
 	if err != nil {
 		return recoverError(err)

@@ -34,7 +34,8 @@ refused by the other.
 The backup is checked first, every page and record. One that is damaged, or a
 directory that holds a member, is refused, and nothing is changed. A restore that
 was interrupted is done again with the same command; where DIR held no member, none
-is started there before.
+is started there before. A backup of an earlier release stays as it is, but DIR gets
+the current layout, which that release cannot open.
 
 The clock of the cluster jumps from the backup's to the present. What is past its
 retention by then expires a day later, or with "dmt clock accept"; "dmt retention set"
@@ -67,6 +68,8 @@ them with --force, delete the directories of the others and let them join.`,
 func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	lines := cli.ProgressLines{Streams: s}
 	a.Progress = func(n uint64) { lines.Say(a.file, cli.Grouped(n)+" records checked") }
+	a.Logger = cli.ProgressLogger(s)
+	cli.AnnounceConversion(s, a.file)
 	r, err := raftfsm.Restore(ctx, a.file, a.dir, a.RestoreOptions)
 	if errors.Is(err, raftfsm.ErrNotEmpty) {
 		return cli.Failuref("%w; take another directory, or --force to delete what it holds", err)

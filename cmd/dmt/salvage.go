@@ -91,6 +91,7 @@ func runSalvage(ctx context.Context, s cli.Streams, a *salvageArgs) (err error) 
 		return err
 	}
 	a.lines.Streams = s
+	cli.AnnounceConversion(s, stateFile(a.dir))
 	found, err := raftfsm.OpenSalvage(ctx, a.dir, func(n uint64) {
 		if n%(1<<10) == 0 {
 			a.lines.Say(a.dir, cli.Grouped(n)+" log entries read")

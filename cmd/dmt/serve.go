@@ -72,6 +72,9 @@ with the same --join and --bootstrap-expect 3, in any order, form one cluster, o
 A server with --join alone joins the cluster that it finds there. --precision and
 --retention are used when the cluster is formed.
 
+A directory of an earlier release is migrated first, which needs free disk of about the
+size of its state file. Once that is done, the earlier release cannot start on it again.
+
 With --cert, --key and --ca the member speaks TLS, and clients need a token or a
 certificate of that authority; see "dmt token --help" and "dmt cert --help". Without
 them clients use plain text, so addresses beyond this machine need --insecure, and
@@ -150,7 +153,14 @@ func runServe(ctx context.Context, s cli.Streams, a *serveArgs) error {
 		o.Audit = slog.New(slog.NewJSONHandler(log, nil))
 	}
 	member.LimitMemory(&o)
+	if raftfsm.NeedsMigration(a.dir) {
+		cli.Notify(o.Logger, "STATUS=migrating the state file")
+	}
 	srv, err := server.Start(ctx, o)
+	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
+		o.Logger.Info("stopping", "during", err)
+		return nil
+	}
 	if err != nil {
 		return err
 	}

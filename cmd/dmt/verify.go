@@ -258,6 +258,7 @@ func verificationError(v *client.Verification) error {
 func verifyDir(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	lines := cli.ProgressLines{Streams: s}
 	began := time.Now()
+	cli.AnnounceConversion(s, stateFile(a.dir))
 	r, err := raftfsm.CheckDir(ctx, a.dir, func(n uint64) {
 		if n%(1<<16) == 0 {
 			lines.Say(a.dir, cli.Grouped(n)+" records")

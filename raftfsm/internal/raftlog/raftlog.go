@@ -402,7 +402,7 @@ func (s *Store) writeStable(key []byte, set func() error) error {
 }
 
 // Close checkpoints the journals and closes the files. It leaves empty journals in the
-// first format version, so that the first release can still open the log.
+// first format version, so that the first release can still open the log after an offline command.
 func (s *Store) Close() error {
 	return errors.Join(s.write(func() error {
 		if err := s.flush(nil); err != nil {
