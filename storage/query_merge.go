@@ -15,9 +15,9 @@ import (
 
 // pace is how much is done at a time. Tests make it small.
 type pace struct {
-	// gather is how many rows are gathered before they are merged. The gathered ones
-	// are small or lie in the file's mapping; each takes 64 bytes more. More
-	// means fewer partial sketches of nodes, and more memory.
+	// gather is how many rows are gathered before they are merged. Each takes 64 bytes beside
+	// its sketch, which mostly lies in a block. More means fewer partial sketches of nodes, and
+	// more memory.
 	gather int
 
 	// merge is how many rows of one result are gathered before they are merged:

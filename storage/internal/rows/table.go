@@ -36,16 +36,10 @@ type Table struct {
 	created uint64 // blocks; an unstored block is valid while it stays the same
 }
 
-const (
-	// maxOpenBlocks bounds Table.open, at about 6 KiB each. With fewer, a query that reads many
-	// buckets of one metric after another decodes their shared blocks again.
-	maxOpenBlocks = 1024
-
-	// maxWriterBlocks is that bound for the tables of a Writer, of which a file has one at a time. It
-	// exceeds the 2,880 buckets of node rows that a standard tier keeps at most. With fewer, a delete of
-	// many metrics decodes and compresses a block for each row.
-	maxWriterBlocks = 4096
-)
+// maxOpenBlocks bounds Table.open, at about 5 KiB each. It exceeds the 2,880 buckets of node rows that
+// a standard tier keeps at most. With fewer, a query or delete that goes through the buckets of one
+// metric after another decodes a block for each row.
+const maxOpenBlocks = 4096
 
 var errBlockMissing = errors.New("the block that should hold it is missing")
 
@@ -131,7 +125,7 @@ func (t *Table) block(k Key) (*block, error) {
 	switch {
 	case b != nil:
 		t.close(b)
-	case len(t.open) >= maxWriterBlocks, len(t.open) >= maxOpenBlocks && t.writer == nil:
+	case len(t.open) >= maxOpenBlocks:
 		t.flush()
 	}
 	f, err := t.locate(k)

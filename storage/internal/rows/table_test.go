@@ -113,7 +113,7 @@ func changeTable(t *testing.T, r *rand.Rand, table *Table, want map[Key][]byte, 
 func TestTable_HoldsWhatAMapWould(t *testing.T) {
 	for seed := range uint64(6) {
 		r, db, want := rand.New(rand.NewPCG(seed, 1)), newFile(t), make(map[Key][]byte)
-		starts := []int{1, 6, 3 * maxOpenBlocks / 2}[seed%3]
+		starts := []int{1, 6, 400}[seed%3]
 		randomKey := func() Key {
 			return Key{int64(10*r.IntN(starts) - 20), []uint32{0, 1, 7, FirstTotal}[r.IntN(4)], uint32(r.IntN(150))}
 		}
@@ -293,12 +293,12 @@ func TestTable_KeepsTheBlocksOfAStandardTierOpen(t *testing.T) {
 			t.Errorf("%d blocks are open, want all %d", got, buckets)
 		}
 		want := make(map[Key][]byte)
-		for start := range int64(3 * maxWriterBlocks / 2) {
+		for start := range int64(3 * maxOpenBlocks / 2) {
 			want[Key{Start: start}] = []byte{2}
 			table.Put(Key{Start: start}, []byte{2})
 		}
-		if len(table.open) > maxWriterBlocks {
-			t.Errorf("%d blocks are open, want at most %d", len(table.open), maxWriterBlocks)
+		if len(table.open) > maxOpenBlocks {
+			t.Errorf("%d blocks are open, want at most %d", len(table.open), maxOpenBlocks)
 		}
 		compareTable(t, table, want, firstKey)
 	})
