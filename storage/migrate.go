@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -69,7 +70,7 @@ func Migrate(ctx context.Context, path string, log *slog.Logger) error {
 // It closes g unless it returns it.
 func migrated(ctx context.Context, g *boltfile.File, open boltfile.OpenFunc, log *slog.Logger) (*boltfile.File, error) {
 	path := g.Path()
-	if err := boltfile.RemoveCopy(path + migrationSuffix); err != nil {
+	if err := removeCopies(path); err != nil {
 		log.Warn("the copy of an interrupted migration cannot be removed", "path", path, "error", err)
 	}
 	if !hasOldLayout(g) {
@@ -102,6 +103,20 @@ func migrated(ctx context.Context, g *boltfile.File, open boltfile.OpenFunc, log
 		return nil, errors.Join(err, into.Close())
 	}
 	return into, nil
+}
+
+// removeCopies removes the converted copies that killed processes have left beside a file.
+func removeCopies(path string) error {
+	dir, name := filepath.Split(path)
+	entries, err := os.ReadDir(filepath.Clean(dir))
+	for _, e := range entries {
+		rest, mine := strings.CutPrefix(e.Name(), name)
+		number, isCopy := strings.CutSuffix(rest, migrationSuffix)
+		if mine && isCopy && strings.Trim(number, ".0123456789") == "" {
+			err = errors.Join(err, boltfile.RemoveCopy(dir+e.Name()))
+		}
+	}
+	return err
 }
 
 // hasOldLayout is false for a file whose format cannot be read, which loading it then reports.

@@ -104,6 +104,7 @@ func TestMigrate_SurvivesCrashes(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "state.db")
 		copyFile(t, f.path, path)
 		copyFile(t, f.path+migrationSuffix, path+migrationSuffix)
+		copyFile(t, f.path+migrationSuffix, path+".123"+migrationSuffix) // of a reader
 		crashed, tables[c.table] = append(crashed, path), true
 	}
 	into, err := boltfile.Rewrite(f.path, f.path+migrationSuffix, os.OpenFile, c.run)
