@@ -195,8 +195,8 @@ func (v *verifier) alive() error {
 	return v.stop
 }
 
-// metaRecords are those of table meta, and the one of the producers. Like the
-// names of nodes, and marks, they are checked when they are read.
+// metaRecords are the four that table meta always has, and the one that counts the rows of producers.
+// Like these rows, the names of nodes, and marks, they are checked when they are read.
 const metaRecords = 5
 
 // check fills in the report. Its error is for a file that cannot be checked.
@@ -215,7 +215,8 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	}
 	v.agree(func() error { return err })
 	if err == nil {
-		v.Records = uint64(v.state.nodes) + uint64(v.state.marks) + v.state.livenessRows + uint64(v.state.groupings) + uint64(v.state.totals) + metaRecords
+		v.Records = uint64(v.state.nodes) + uint64(v.state.marks) + v.state.livenessRows + uint64(v.state.groupings) + uint64(v.state.totals) +
+			uint64(v.durable.fileRows) + uint64(len(v.cluster.Tiers)) + metaRecords
 		v.tables()
 	} else {
 		v.names = nil
