@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
@@ -37,8 +38,9 @@ func OpenToRead(path string) (*File, error) {
 	if errors.Is(err, berrors.ErrTimeout) {
 		return nil, ErrLocked
 	}
-	if errors.Is(err, berrors.ErrInvalid) {
-		return nil, fmt.Errorf("%w: damaged, compressed, or a file of another kind", err)
+	// bbolt has no sentinel for a file that is shorter than two pages.
+	if errors.Is(err, berrors.ErrInvalid) || err != nil && strings.Contains(err.Error(), "file size too small") {
+		return nil, fmt.Errorf("%w: damaged, compressed, or a file of another kind", berrors.ErrInvalid)
 	}
 	return f, err
 }
