@@ -143,9 +143,9 @@ func TestMigrate_ReadersLeaveTheFileAlone(t *testing.T) {
 }
 
 func TestMigrate_ChecksTheDiskFirst(t *testing.T) {
-	f, real := newOldFile(t, damageFixture), freeDisk
+	f, original := newOldFile(t, damageFixture), freeDisk
 	freeDisk = func(string) int64 { return int64(len(f.content)) }
-	defer func() { freeDisk = real }()
+	defer func() { freeDisk = original }()
 	if _, err := Open(f.path, manual(t)); err == nil || !strings.Contains(err.Error(), "needs up to 2 MiB") {
 		t.Errorf("Open = %v, want an error that names the space", err)
 	}
