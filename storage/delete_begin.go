@@ -53,7 +53,7 @@ func (f *flusher) beginDelete(r *removal) error {
 		return err
 	}
 	r.until = window.MinTime
-	for i, c := range t.row.Chains {
+	for i, c := range t.row.Ends {
 		if c.Some {
 			r.until = max(r.until, c.Last+int64(f.tiers[i].Width))
 		}

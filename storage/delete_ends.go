@@ -69,7 +69,7 @@ func (t *subtraction) find(want map[uint32]bool, spans []tierSpan, span window.S
 		if back {
 			read = t.fleetOf(c.tier).RowsBackward
 		}
-		for row, err := range read(t.r.metric, t.row.Chains[c.tier].Clip(in)) {
+		for row, err := range read(t.r.metric, t.row.Ends[c.tier].Clip(in)) {
 			nodes = slices.DeleteFunc(nodes, func(n uint32) bool {
 				if err != nil {
 					return false

@@ -39,7 +39,7 @@ func (f *flusher) carryOutTier(r *removal, m *metric, budget int) (done bool, er
 		return false, err
 	}
 	span := window.Span{From: max(r.at, w.Floor(r.span.From)), To: min(r.until, r.span.To)}
-	for row, err := range f.fleetOf(r.tier).Rows(r.metric, record.Chains[r.tier].Clip(span)) {
+	for row, err := range f.fleetOf(r.tier).Rows(r.metric, record.Ends[r.tier].Clip(span)) {
 		if err != nil {
 			return false, f.damaged(r.tier, m, allNodes, row.Start, err)
 		}

@@ -22,14 +22,14 @@ func (f *flusher) metricRow(m *metric) (*rows.MetricRow, error) {
 		}
 		return row, err
 	}
-	row := &rows.MetricRow{Name: m.name, Chains: make([]rows.Chain, len(f.tiers))}
+	row := &rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(f.tiers))}
 	key := rows.NumberKey(nil, m.number)
 	b, err := f.w.Get(rows.TableMetrics, key)
 	if err == nil && b != nil {
 		*row, err = rows.ParseMetricRow(b)
-		if first := row.Chain(0); len(row.Chains) == 0 {
-			row.Chains = make([]rows.Chain, len(f.tiers))
-			row.Chains[0] = first
+		if first := row.EndsOf(0); len(row.Ends) == 0 {
+			row.Ends = make([]rows.Ends, len(f.tiers))
+			row.Ends[0] = first
 		}
 	}
 	if err != nil {
@@ -53,7 +53,7 @@ func (f *flusher) writeCounters() error {
 	for _, m := range metrics {
 		row := f.changes[m]
 		if t := m.total; t != nil {
-			record := rows.TotalRow{Grouping: t.grouping.number, Value: t.value, Chains: row.Chains}
+			record := rows.TotalRow{Grouping: t.grouping.number, Value: t.value, Ends: row.Ends}
 			f.w.Put(rows.TableTotals, rows.NumberKey(nil, m.number), record.Append(nil))
 			continue
 		}

@@ -37,9 +37,9 @@ func (f *flusher) putFleet(tier int, m *metric, start int64) error {
 	if err != nil {
 		return err
 	}
-	// Once it is not the last row any more, nothing would reveal its loss; see rows.Chain.Skipped.
+	// Once it is not the last row any more, nothing would reveal its loss; see rows.Ends.Skipped.
 	// A block that cannot be read goes on reporting that.
-	ends := &record.Chains[tier]
+	ends := &record.Ends[tier]
 	if ends.Some && ends.Last < start && ends.Last >= f.before.droppedAt(tier, true) {
 		if last, err := f.fleetOf(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
 			return f.damaged(tier, m, allNodes, ends.Last, rows.ErrMissing)
@@ -60,7 +60,7 @@ func (f *flusher) deleteFleet(tier int, m *metric, start int64) error {
 	if err != nil {
 		return err
 	}
-	fleet, ends := f.fleetOf(tier), &record.Chains[tier]
+	fleet, ends := f.fleetOf(tier), &record.Ends[tier]
 	fleet.Delete(m.number, start)
 	f.gone++
 	end, rest := &ends.Last, fleet.RowsBackward(m.number, window.Span{From: ends.First, To: start})
@@ -78,7 +78,7 @@ func (f *flusher) deleteFleet(tier int, m *metric, start int64) error {
 		*end = row.Start
 		return f.w.Err
 	}
-	*ends = rows.Chain{}
+	*ends = rows.Ends{}
 	return f.w.Err
 }
 
@@ -90,7 +90,7 @@ func (f *flusher) fleetRows(m *metric, tier int, span window.Span, fn func(row r
 		return err
 	}
 	var numbers []uint32
-	ends, cursor := record.Chains[tier], f.fleetOf(tier).Cursor(m.number)
+	ends, cursor := record.Ends[tier], f.fleetOf(tier).Cursor(m.number)
 	for span = ends.Clip(span); !span.Empty(); {
 		row, err := cursor.Next(span)
 		if err == nil {
@@ -113,8 +113,8 @@ func (f *flusher) fleetRows(m *metric, tier int, span window.Span, fn func(row r
 	return nil
 }
 
-// checkSkipped is rows.Chain.Skipped for any span. With an error it sets the start of row.
-func (f *flusher) checkSkipped(tier int, ends rows.Chain, span window.Span, row *rows.FleetRowAt) error {
+// checkSkipped is rows.Ends.Skipped for any span. With an error it sets the start of row.
+func (f *flusher) checkSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
 	span.From = max(span.From, f.before.droppedAt(tier, true))
 	if start, ok := ends.Skipped(span, *row); ok {
 		row.Start = start

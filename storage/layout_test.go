@@ -91,7 +91,7 @@ func FuzzMeta(f *testing.F) {
 	f.Add(s.append(nil))
 	s.peakMs, s.peakExpiryMs = 2000, 1500
 	f.Add(s.append(nil))
-	m.Chains = []rows.Chain{{Some: true, First: -10, Last: 10}, {}}
+	m.Ends = []rows.Ends{{Some: true, First: -10, Last: 10}, {}}
 	f.Add(m.Append(nil))
 	m.Coarsened = []rows.Coarsened{{Span: window.Span{From: -600, To: 600}, Tier: 1}}
 	f.Add(m.Append(nil))

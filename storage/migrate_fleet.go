@@ -19,9 +19,9 @@ import (
 // oldFleet is how far the fleet rows of one metric are converted.
 type oldFleet struct {
 	metric uint32
-	next   int64      // start of the next row
-	span   int64      // start of the span of that
-	seen   rows.Chain // of the rows so far that have not expired
+	next   int64     // start of the next row
+	span   int64     // start of the span of that
+	seen   rows.Ends // of the rows so far that have not expired
 }
 
 // oldFleets is a heap by span and metric.
@@ -133,11 +133,11 @@ func (f *fleetConversion) checkEnds(tier int, all map[uint32]*oldFleet) error {
 		if err != nil {
 			return err
 		}
-		var seen rows.Chain
+		var seen rows.Ends
 		if m := all[n]; m != nil {
 			seen = m.seen
 		}
-		if !endsAgree(record.Chain(tier), seen, f.kept) {
+		if !endsAgree(record.EndsOf(tier), seen, f.kept) {
 			if err := f.damaged(damagedAt(f.table, fmt.Sprintf("metric %d %q", n, record.Name), errEndsMissing)); err != nil {
 				return err
 			}

@@ -7,7 +7,7 @@ import (
 )
 
 // A quarantine sets values aside without losing them. Each metric has, once it is
-// needed, a hidden twin, its shadow: a metric like any other, with tiers, chains and
+// needed, a hidden twin, its shadow: a metric like any other, with tiers and
 // counters of its own, that no listing and no selector shows. A quarantine moves
 // what was counted so far from the metric to its shadow, and what arrives later goes
 // there at once; a release moves it back. So the metric always answers as if it

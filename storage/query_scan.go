@@ -29,7 +29,7 @@ type scan struct {
 	cursors []rows.FleetCursor // by tier; each is made when it is first needed
 	tier    int                // of the run at hand
 	begun   bool               // the run at hand was entered
-	ends    rows.Chain         // of that tier
+	ends    rows.Ends          // of that tier
 	stored  window.Span        // of the run at hand, in which rows of the file are still to come
 	ahead   source             // the next row of the file
 	some    bool               // there is one
@@ -92,7 +92,7 @@ func (c *scan) enter() error {
 	n, _ := slices.BinarySearchFunc(c.rest, run.Span.From, func(b bucketView, t int64) int { return cmp.Compare(b.start, t) })
 	c.rest = c.rest[n:]
 	c.tier = slices.IndexFunc(c.search.cluster.Tiers, func(t window.Tier) bool { return t.Width == run.Width })
-	c.ends = c.target.row.Chain(c.tier)
+	c.ends = c.target.row.EndsOf(c.tier)
 	if c.stored = c.ends.Clip(run.Span); c.stored.Empty() {
 		return nil
 	}

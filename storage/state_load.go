@@ -196,11 +196,11 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 	return c, nil
 }
 
-// readMetricRow reads the record of a metric. That of a total has only chains.
+// readMetricRow reads the record of a metric. That of a total has only ends.
 func readMetricRow(tx *bbolt.Tx, n uint32) (rows.MetricRow, error) {
 	if n >= rows.FirstTotal {
 		row, err := readTotalRow(tx, n)
-		return rows.MetricRow{Chains: row.Chains}, err
+		return rows.MetricRow{Ends: row.Ends}, err
 	}
 	key := rows.NumberKey(nil, n)
 	b, err := rows.Unseal(rows.TableMetrics, key, tx.Bucket([]byte(rows.TableMetrics)).Get(key))

@@ -224,7 +224,7 @@ func (b *totalsBuilder) unbuiltTotals(record *storedGrouping) ([]unbuiltTotal, e
 		if err != nil {
 			return nil, err
 		}
-		for _, c := range row.Chains {
+		for _, c := range row.Ends {
 			if c.Some {
 				used = hull(used, window.Span{From: c.First, To: c.Last + 1})
 			}

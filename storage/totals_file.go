@@ -82,7 +82,7 @@ func (l *loaded) readTotals(tx *bbolt.Tx) error {
 		if err != nil {
 			return err
 		}
-		if row.Grouping >= l.state.groupings || c.groupings[row.Grouping].byValue[row.Value] != nil || len(row.Chains) != len(l.cluster.Tiers) {
+		if row.Grouping >= l.state.groupings || c.groupings[row.Grouping].byValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
 			return damagedAt(rows.TableTotals, fmt.Sprint("total ", n), errors.New("of an unknown grouping, listed twice, or with other tiers"))
 		}
 		c.newTotal(c.groupings[row.Grouping], row.Value)
@@ -98,10 +98,10 @@ func (l *loaded) readTotals(tx *bbolt.Tx) error {
 	return nil
 }
 
-// totalRow returns the chains of a total in the file, as the row of a metric without counters.
+// totalRow returns the ends of a total in the file, as the row of a metric without counters.
 func (f *flusher) totalRow(t *total) (*rows.MetricRow, error) {
 	if !f.db.durable.state.hasRecord(t.number) {
-		return &rows.MetricRow{Chains: make([]rows.Chain, len(f.tiers))}, nil
+		return &rows.MetricRow{Ends: make([]rows.Ends, len(f.tiers))}, nil
 	}
 	row, err := readMetricRow(f.w.Tx, t.number)
 	return &row, err

@@ -157,7 +157,7 @@ type verifier struct {
 	tier         int
 	width        window.Width
 	fleet, node  int64                        // from when on it has rows
-	ends         map[uint32]rows.Chain        // of the metrics' fleet rows
+	ends         map[uint32]rows.Ends         // of the metrics' fleet rows
 	cursors      map[uint32]*rows.FleetCursor // through these, beside the node rows of one span
 	fleets, sums uint64                       // values of its fleet rows that have node rows, and of those
 	rest         []uint32                     // nodes of the bucket at hand that are still to come
@@ -268,7 +268,7 @@ func (v *verifier) tables() {
 	for tier := range v.cluster.Tiers {
 		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
 		v.fleet, v.node = v.dropped[tier], v.state.dropped(false)[tier]
-		v.ends, v.cursors = make(map[uint32]rows.Chain), make(map[uint32]*rows.FleetCursor)
+		v.ends, v.cursors = make(map[uint32]rows.Ends), make(map[uint32]*rows.FleetCursor)
 		v.fleets, v.sums, v.rest, v.sum, v.want = 0, 0, v.rest[:0], 0, 0
 		v.eachFleetRow()
 		v.eachInBlocks(rows.NodeTable(v.width), v.nodeRow, func(r rows.Record) error { return checkSketch(r.Value) })
@@ -315,7 +315,7 @@ func (v *verifier) endTier() error {
 		if err != nil {
 			return err
 		}
-		if !endsAgree(row.Chain(v.tier), v.ends[n], v.fleet) {
+		if !endsAgree(row.EndsOf(v.tier), v.ends[n], v.fleet) {
 			return damagedAt(table, fmt.Sprintf("metric %q", v.names.numbered(n).name), errEndsMissing)
 		}
 		// During a removal the tiers are cleaned one after the other.
@@ -329,7 +329,7 @@ func (v *verifier) endTier() error {
 var errEndsMissing = errors.New("its first or last rows are missing")
 
 // endsAgree compares the ends that the record of a metric names with those of its rows from a time on.
-func endsAgree(named, found rows.Chain, from int64) bool {
+func endsAgree(named, found rows.Ends, from int64) bool {
 	if found.Some {
 		return named.Some && named.Last == found.Last && (named.First == found.First || named.First < from)
 	}

@@ -246,7 +246,7 @@ func (v *view) storedSeries() rows.Series { return v.rows.Series(v.file.nodes) }
 // record is that of the metric in the file.
 func (v *view) baseRow(m *metric, record *rows.MetricRow, start int64) (rows.FleetRow, error) {
 	bucket := v.cluster.Tiers.Base().Bucket(start)
-	if record.Chain(0).Clip(window.Span{From: start, To: start + 1}).Empty() {
+	if record.EndsOf(0).Clip(window.Span{From: start, To: start + 1}).Empty() {
 		return rows.FleetRow{}, nil
 	}
 	row, err := v.rows.Fleet(bucket.Width).Get(m.number, start)

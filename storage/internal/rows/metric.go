@@ -19,27 +19,27 @@ const MaxTiers = 64
 // MaxSeconds is the length of all time.
 const MaxSeconds = uint64(window.MaxTime - window.MinTime)
 
-// Chain names the ends of the fleet rows of a metric in one tier. Rows that were
-// dropped stay part of it.
-type Chain struct {
+// Ends names the first and the last fleet row of a metric in one tier. Dropping
+// expired rows does not change it.
+type Ends struct {
 	Some        bool // there are, or were, rows
 	First, Last int64
 }
 
 // Extend adds a row.
-func (c *Chain) Extend(start int64) {
-	if !c.Some {
-		*c = Chain{true, start, start}
+func (e *Ends) Extend(start int64) {
+	if !e.Some {
+		*e = Ends{true, start, start}
 	}
-	c.First, c.Last = min(c.First, start), max(c.Last, start)
+	e.First, e.Last = min(e.First, start), max(e.Last, start)
 }
 
 // Clip returns the part of a span in which rows may start.
-func (c Chain) Clip(span window.Span) window.Span {
-	if !c.Some {
+func (e Ends) Clip(span window.Span) window.Span {
+	if !e.Some {
 		return window.Span{}
 	}
-	return window.Span{From: max(span.From, c.First), To: min(span.To, c.Last+1)}
+	return window.Span{From: max(span.From, e.First), To: min(span.To, e.Last+1)}
 }
 
 // Skipped returns an end that a cursor has passed without a row, if it was asked for a span and
@@ -47,14 +47,14 @@ func (c Chain) Clip(span window.Span) window.Span {
 //
 // Blocks vouch for each other, but so do older ones that a lost write has left in their place.
 // The ends lie on another page, and reveal that.
-func (c Chain) Skipped(span window.Span, row FleetRowAt) (start int64, ok bool) {
+func (e Ends) Skipped(span window.Span, row FleetRowAt) (start int64, ok bool) {
 	if row.Sketch != nil {
 		span.To = row.Start
 	}
-	if span.Contains(c.First) {
-		return c.First, c.Some
+	if span.Contains(e.First) {
+		return e.First, e.Some
 	}
-	return c.Last, c.Some && span.Contains(c.Last)
+	return e.Last, e.Some && span.Contains(e.Last)
 }
 
 // MetricRow is a metric in the catalogue.
@@ -70,19 +70,19 @@ type MetricRow struct {
 	Name  string
 	Nodes uint32 // that ever sent a value of it
 	Counters
-	Chains    []Chain
+	Ends      []Ends
 	Coarsened []Coarsened
 }
 
-// Chain returns the ends of a tier's rows.
-func (m *MetricRow) Chain(tier int) Chain {
+// EndsOf returns the ends of a tier's rows.
+func (m *MetricRow) EndsOf(tier int) Ends {
 	switch {
-	case tier < len(m.Chains):
-		return m.Chains[tier]
-	case tier == 0 && len(m.Chains) == 0 && m.Count > 0:
-		return Chain{true, m.First, m.Last}
+	case tier < len(m.Ends):
+		return m.Ends[tier]
+	case tier == 0 && len(m.Ends) == 0 && m.Count > 0:
+		return Ends{true, m.First, m.Last}
 	}
-	return Chain{}
+	return Ends{}
 }
 
 // Append appends the encoding.
@@ -90,25 +90,25 @@ func (m *MetricRow) Append(b []byte) []byte {
 	b = AppendBytes(b, m.Name)
 	b = binary.AppendUvarint(b, uint64(m.Nodes))
 	b = m.Counters.Append(b)
-	if len(m.Chains) == 0 {
+	if len(m.Ends) == 0 {
 		return b
 	}
-	b = appendChains(b, m.Chains)
+	b = appendEnds(b, m.Ends)
 	if len(m.Coarsened) > 0 {
 		b = appendCoarsened(b, m.Coarsened)
 	}
 	return b
 }
 
-func appendChains(b []byte, chains []Chain) []byte {
-	b = binary.AppendUvarint(b, uint64(len(chains)))
-	for _, c := range chains {
-		if !c.Some {
+func appendEnds(b []byte, ends []Ends) []byte {
+	b = binary.AppendUvarint(b, uint64(len(ends)))
+	for _, e := range ends {
+		if !e.Some {
 			b = append(b, 0)
 			continue
 		}
-		b = binary.AppendVarint(append(b, 1), c.First)
-		b = binary.AppendUvarint(b, uint64(c.Last-c.First))
+		b = binary.AppendVarint(append(b, 1), e.First)
+		b = binary.AppendUvarint(b, uint64(e.Last-e.First))
 	}
 	return b
 }
@@ -153,7 +153,7 @@ func readCoarsened(r *binread.Reader) (spans []Coarsened) {
 	return spans
 }
 
-func readChains(r *binread.Reader) (chains []Chain) {
+func readEnds(r *binread.Reader) (ends []Ends) {
 	if len(r.Rest) == 0 {
 		return nil
 	}
@@ -161,16 +161,16 @@ func readChains(r *binread.Reader) (chains []Chain) {
 	if r.Err == nil && n == 0 {
 		r.Fail("tiers: none")
 	}
-	chains = make([]Chain, 0, min(n, MaxTiers))
+	ends = make([]Ends, 0, min(n, MaxTiers))
 	for range n {
-		c := Chain{Some: r.Number("rows", 1) == 1}
-		if c.Some {
-			c.First = r.Varint("first row")
-			c.Last = c.First + int64(r.Number("last row", MaxSeconds))
+		e := Ends{Some: r.Number("rows", 1) == 1}
+		if e.Some {
+			e.First = r.Varint("first row")
+			e.Last = e.First + int64(r.Number("last row", MaxSeconds))
 		}
-		chains = append(chains, c)
+		ends = append(ends, e)
 	}
-	return chains
+	return ends
 }
 
 // ParseMetricRow reads a metric in the catalogue.
@@ -178,7 +178,7 @@ func ParseMetricRow(b []byte) (MetricRow, error) {
 	r := binread.Reader{Rest: b}
 	m := MetricRow{Name: string(r.Bytes("name", len(ShadowMark)+window.MaxMetricBytes)), Nodes: uint32(r.Number("nodes", math.MaxUint32))}
 	m.Counters = readCounters(&r)
-	m.Chains = readChains(&r)
+	m.Ends = readEnds(&r)
 	m.Coarsened = readCoarsened(&r)
 	if r.Err == nil && m.Count == 0 && m.Nodes > 0 {
 		r.Fail("%d nodes without values", m.Nodes)

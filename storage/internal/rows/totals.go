@@ -76,24 +76,24 @@ func ParseGrouping(b []byte) (Grouping, error) {
 
 // TotalRow is a total in the catalogue.
 //
-//	uvarint grouping . uvarint length . label value . chains as in MetricRow
+//	uvarint grouping . uvarint length . label value . ends as in MetricRow
 type TotalRow struct {
 	Grouping uint32
 	Value    string
-	Chains   []Chain
+	Ends     []Ends
 }
 
 // Append appends the encoding.
 func (t *TotalRow) Append(b []byte) []byte {
 	b = AppendBytes(binary.AppendUvarint(b, uint64(t.Grouping)), t.Value)
-	return appendChains(b, t.Chains)
+	return appendEnds(b, t.Ends)
 }
 
 // ParseTotalRow is the inverse of TotalRow.Append.
 func ParseTotalRow(b []byte) (TotalRow, error) {
 	r := binread.Reader{Rest: b}
 	t := TotalRow{Grouping: uint32(r.Number("grouping", math.MaxUint32)), Value: string(r.Bytes("value", window.MaxMetricBytes))}
-	if t.Chains = readChains(&r); r.Err == nil && len(t.Chains) == 0 {
+	if t.Ends = readEnds(&r); r.Err == nil && len(t.Ends) == 0 {
 		r.Fail("tiers: none")
 	}
 	return t, r.Done()
