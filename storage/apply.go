@@ -206,7 +206,7 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 		db.current.bytes += int64(len(d.Metric) + len(d.Node))
 	}
 	if newNode {
-		db.names.active.metricsOf[node] = &indexedNode{liveMinute: db.live.clockMs / 60_000}
+		db.names.active.metricsOf.begin(node, db.live.clockMs/60_000)
 	}
 	m.changed, db.names.changed = index, index
 	m.extend(window.Span{From: start, To: start + 1})

@@ -16,27 +16,58 @@ const indexedMinutes = 24 * 60
 // An entry begins when the node is first named, or at Open, and then only grows. So it has
 // every metric of the node in any view. A node that returns after its entry was dropped gets
 // none until the next Open. No result depends on the index. DB.mu guards it.
-type livenessIndex map[uint32]*indexedNode
+type livenessIndex map[uint32]*indexedGroup
+
+// indexedGroup holds the entries of a node group. Nodes that are numbered together mostly send
+// together, so Apply finds them side by side.
+type indexedGroup struct {
+	present uint64 // bit i: nodes[i] is an entry
+	nodes   [rows.GroupSize]indexedNode
+}
 
 type indexedNode struct {
 	metrics    runSet // numbers of those with a signal of the node
 	liveMinute int64  // log clock at which the node was last seen alive
 }
 
+// begin gives a node an entry without metrics.
+func (x livenessIndex) begin(node uint32, liveMinute int64) {
+	g := x[node/rows.GroupSize]
+	if g == nil {
+		g = new(indexedGroup)
+		x[node/rows.GroupSize] = g
+	}
+	g.present |= 1 << (node % rows.GroupSize)
+	g.nodes[node%rows.GroupSize] = indexedNode{liveMinute: liveMinute}
+}
+
+// find returns the entry of a node, nil if it has none.
+func (x livenessIndex) find(node uint32) *indexedNode {
+	if g := x[node/rows.GroupSize]; g != nil && g.present>>(node%rows.GroupSize)&1 == 1 {
+		return &g.nodes[node%rows.GroupSize]
+	}
+	return nil
+}
+
 // add notes that a node has a signal of a metric.
 func (x livenessIndex) add(node, metric uint32) {
-	if n := x[node]; n != nil {
+	if n := x.find(node); n != nil {
 		n.metrics.add(metric)
 	}
 }
 
 // evict drops the nodes that have not been alive for indexedMinutes.
 func (x livenessIndex) evict(now int64, alive func(node uint32) bool) {
-	for node, n := range x {
-		if alive(node) || n.liveMinute > now { // the clock may have been put back
-			n.liveMinute = now
-		} else if now-n.liveMinute > indexedMinutes {
-			delete(x, node)
+	for group, g := range x {
+		for slot := range rows.Slots(g.present) {
+			if n := &g.nodes[slot]; alive(group*rows.GroupSize+uint32(slot)) || n.liveMinute > now { // the clock may have been put back
+				n.liveMinute = now
+			} else if now-n.liveMinute > indexedMinutes {
+				*n, g.present = indexedNode{}, g.present&^(1<<slot)
+			}
+		}
+		if g.present == 0 {
+			delete(x, group)
 		}
 	}
 }
@@ -45,7 +76,7 @@ func (x livenessIndex) evict(now int64, alive func(node uint32) bool) {
 // index has all of these nodes.
 func (x livenessIndex) addMetrics(metrics *rows.NodeSet, group uint32, slots uint64) bool {
 	for slot := range rows.Slots(slots) {
-		n := x[group*rows.GroupSize+uint32(slot)]
+		n := x.find(group*rows.GroupSize + uint32(slot))
 		if n == nil {
 			return false
 		}
@@ -79,7 +110,7 @@ func (b *livenessIndexer) addRow(k rows.LivenessKey, row *rows.LivenessRow) {
 	for slot := range rows.Slots(row.Present &^ b.recent) {
 		if written := row.Series[slot].WrittenMinute; b.now-written <= indexedMinutes {
 			b.recent |= 1 << slot
-			b.index[k.Group*rows.GroupSize+uint32(slot)] = &indexedNode{liveMinute: written}
+			b.index.begin(k.Group*rows.GroupSize+uint32(slot), written)
 		}
 	}
 }

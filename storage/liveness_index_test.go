@@ -46,7 +46,7 @@ func TestLivenessIndex_FindsEverySeries(t *testing.T) {
 		if count := v.nodes.len(); count > 0 {
 			nodes := newNodeSet([]uint32{r.Uint32N(count), count - 1 - r.Uint32N(min(count, 10))})
 			for _, n := range nodes.AppendTo(nil) {
-				indexed[db.names.active.metricsOf[n] != nil]++
+				indexed[db.names.active.metricsOf.find(n) != nil]++
 			}
 			if got, want := seriesSpans(t, v, nodes, nodes), seriesSpans(t, v, nil, nodes); !reflect.DeepEqual(got, want) {
 				t.Fatalf("step %d: series of %v = %v, want %v", step, nodes.AppendTo(nil), got, want)

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"math/bits"
 	"slices"
 	"testing"
 )
@@ -12,8 +13,12 @@ func TestRollouts_LeaveNothingInTheCensus(t *testing.T) {
 	for _, when := range []string{"running", "restarted"} {
 		names := f.db.names
 		groups := slices.DeleteFunc(slices.Clone(names.active.byNode), func(a *nodeActivity) bool { return a == nil })
-		if len(groups) != 1 || len(names.active.metricsOf) > 40 {
-			t.Errorf("%s: %d active node groups and %d indexed nodes, want 1 and at most those of two days", when, len(groups), len(names.active.metricsOf))
+		indexed := 0
+		for _, g := range names.active.metricsOf {
+			indexed += bits.OnesCount64(g.present)
+		}
+		if len(groups) != 1 || indexed > 40 || len(names.active.metricsOf) > 2 {
+			t.Errorf("%s: %d active node groups and %d indexed nodes, want 1 and at most those of two days", when, len(groups), indexed)
 		}
 		for _, m := range names.metrics {
 			if len(m.activity.groups) != 1 || cap(m.seen.chunks) != 1 || !m.otherGroups.empty() {
