@@ -165,7 +165,7 @@ func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
 			continue // some of it may have gone there
 		}
 		m, _ := db.names.metric(b.Sums[i].Metric)
-		db.current.addSum(m.number, db.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
+		db.current.addSum(m, db.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
 	}
 	return Outcome{Status: Applied, Refused: refused, Index: index}
 }

@@ -152,12 +152,22 @@ func push[T any](list []T, v T) []T {
 	return append(list, v)
 }
 
-// addSum notes the merge of the deltas that a bucket got last.
-func (h *head) addSum(metric uint32, start int64, s *Sum) {
-	b := h.bucket(metric, start)
-	if from := len(b.deltas) - s.Deltas; from >= 0 && s.Deltas > 0 {
-		b.deltas[from].sum = &sum{h.keep(s.Sketch), s.Deltas}
-		h.bytes += int64(len(s.Sketch)) + deltaOverhead
+// addSum notes the merge of the deltas that a bucket got last. It serves the totals of the
+// metric too, where no other deltas have come between them.
+func (h *head) addSum(m *metric, start int64, s *Sum) {
+	b := h.bucket(m.number, start)
+	from := len(b.deltas) - s.Deltas
+	if from < 0 || s.Deltas <= 0 {
+		return
+	}
+	first := &b.deltas[from]
+	first.sum = &sum{h.keep(s.Sketch), s.Deltas}
+	h.bytes += int64(len(s.Sketch)) + deltaOverhead
+	for _, t := range m.totals {
+		deltas := h.bucket(t.number, start).deltas
+		if from := len(deltas) - s.Deltas; from >= 0 && deltas[from].serial == first.serial {
+			deltas[from].sum = first.sum
+		}
 	}
 }
 

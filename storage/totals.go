@@ -31,14 +31,15 @@ import (
 type totalsPolicy struct {
 	// setsPerValue is how many label sets a label needs for each of its values, and
 	// setsPerNode how many the nodes need on average for totals by node. With fewer, a total
-	// saves queries little, and takes nearly as many rows as its metrics.
+	// saves queries little, and takes nearly as many rows as its metrics. Totals by node cost
+	// most: they decode every delta, where the others can use the leader's merge of a batch.
 	setsPerValue, setsPerNode int
 
 	// labels bounds the labels of a name that have totals. Each costs a merge per delta.
 	labels int
 }
 
-var defaultTotalsPolicy = totalsPolicy{setsPerValue: 8, setsPerNode: 4, labels: 6}
+var defaultTotalsPolicy = totalsPolicy{setsPerValue: 8, setsPerNode: 16, labels: 6}
 
 // grouping divides the metrics of a family among totals. DB.mu guards it.
 type grouping struct {

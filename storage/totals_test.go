@@ -297,3 +297,21 @@ func TestTotals_AreReadyAfterTheFirstPeriodicFlush(t *testing.T) {
 		}
 	})
 }
+
+func TestTotals_UseTheSumsOfBatches(t *testing.T) {
+	db := newFleetDB(t, manual(t), ClusterFormat4, 1)
+	mustBuild(t, db.DB)
+	all := fleetDeltas(10) // two of each metric, side by side
+	index, _ := db.Applied()
+	mustApply(t, db.DB, batches(index+1, 1000, batch(100, 1, 0, all[0], all[1]), batch(101, 1, 0, all[2], all[4], all[3], all[5])))
+	var summed []int
+	for i, d := range db.current.bucket(rows.FirstTotal, 10).deltas {
+		if d.sum != nil {
+			summed = append(summed, i)
+		}
+	}
+	if len(summed) != 1 || summed[0] != 0 {
+		t.Errorf("the deltas %v of the total have sums, want only the first: the others are interleaved", summed)
+	}
+	rowsRead(ctx, t, db.DB, window.Query{Metric: "lat{*}", Span: spanOf(0, 20)})
+}
