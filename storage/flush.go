@@ -87,7 +87,7 @@ func (db *DB) freeze() (*head, *boltfile.File, error) {
 }
 
 // flusher is one transaction: it writes a frozen head, which may be an empty one,
-// rolls up and packs what the log clock has passed, and drops what has expired.
+// rolls up due buckets, packs closed spans, and drops expired rows.
 type flusher struct {
 	db        *DB
 	h         *head

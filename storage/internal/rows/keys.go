@@ -85,7 +85,7 @@ func (k Key) Append(b []byte) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, uint64(k.Start)^1<<63), k.id())
 }
 
-// ParseKey reads what Append writes.
+// ParseKey is the inverse of Key.Append.
 func ParseKey(b []byte) (Key, error) {
 	if len(b) != keySize {
 		return Key{}, keySizeError(len(b))

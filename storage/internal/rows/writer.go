@@ -106,7 +106,7 @@ func (w *Writer) PutSealed(table string, key, value []byte) {
 	}
 }
 
-// Value returns what is stored under a key of a table of sealed values, nil when nothing is.
+// Value returns a sealed value with its checksum, nil when there is none.
 func (w *Writer) Value(table string, key []byte) ([]byte, error) {
 	t := w.Table(table)
 	if w.Err != nil {
