@@ -66,9 +66,9 @@ const (
 	// manyMarks is the number of changed marks that fill about a page.
 	manyMarks = 64
 
-	// changesPerFlush is how often they must have changed on average. More writes less, and makes
+	// pointsPerMark is how many points the head must have for each. More writes less, and makes
 	// the head and the replay after a crash longer.
-	changesPerFlush = 4
+	pointsPerMark = 4
 
 	// maxDeferredTicks bounds the wait, to a minute by default.
 	maxDeferredTicks = 11
@@ -79,7 +79,8 @@ func (db *DB) deferFlush() bool {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	h := db.current
-	if len(h.marks) < manyMarks || h.markChanges >= changesPerFlush*len(h.marks) || h.deferred >= maxDeferredTicks || len(db.stored.removals) > 0 {
+	points := max(h.markChanges, int(h.deltas)) // a request with many points of a stream changes its mark once
+	if len(h.marks) < manyMarks || points >= pointsPerMark*len(h.marks) || h.deferred >= maxDeferredTicks || len(db.stored.removals) > 0 {
 		return false
 	}
 	h.deferred++

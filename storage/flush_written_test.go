@@ -104,6 +104,22 @@ func TestFlush_WaitsForMorePointsOfManyStreams(t *testing.T) {
 	}
 }
 
+func TestFlush_DoesNotWaitWithABacklogOfEachStream(t *testing.T) {
+	db := newDB(t)
+	var list []Marked
+	for i := range manyMarks {
+		m := Marked{Marks: []Mark{{Key: MarkKey{1, byte(i)}, Value: []byte{1}}}}
+		for point := range int64(pointsPerMark) {
+			m.Deltas = append(m.Deltas, newDelta("m", fmt.Sprint("pod-", i), 10*point, 1))
+		}
+		list = append(list, m)
+	}
+	mustApply(t, db, marked(2, 1000, list...))
+	if db.deferFlush() {
+		t.Error("the flush waits, although each stream has brought enough points at once")
+	}
+}
+
 // scrapeStreams changes the marks of some streams, and adds a value of each to one bucket.
 func scrapeStreams(t *testing.T, db *DB, streams, round int) {
 	t.Helper()
