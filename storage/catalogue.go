@@ -35,8 +35,10 @@ type catalogue struct {
 type metric struct {
 	name   string
 	number uint32
-	shadow bool    // holds what is quarantined of another one
-	family *family // nil for a total
+	shadow bool // holds what is quarantined of another one
+
+	family   *family // nil for a total
+	position uint32  // in family.metrics
 
 	total  *total   // not nil if the metric is one
 	totals []*total // of which it is a member; DB.mu guards it
@@ -47,6 +49,9 @@ type metric struct {
 	// spans. It only grows while the file is open, so members may differ in it. DB.mu
 	// guards it.
 	extent window.Span
+
+	// live contains the live time of all its series. It only grows, like extent. DB.mu guards it.
+	live window.Span
 
 	// coarsened says that the metric is in family.coarsened. DB.mu guards it.
 	coarsened bool
@@ -64,8 +69,8 @@ type metric struct {
 	// damagedSeries says that seen lacks nodes whose counters could not be read. DB.mu guards it.
 	damagedSeries bool
 
-	// otherGroups are the node groups in which it may have a liveness row although seen has
-	// none of their nodes: see addLivenessGroups. DB.mu guards it.
+	// otherGroups are the node groups in which it may have liveness of a node that seen
+	// lacks: see addLivenessGroups. DB.mu guards it.
 	otherGroups runSet
 
 	// activity is its part of catalogue.active. DB.mu guards it.

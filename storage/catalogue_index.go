@@ -35,6 +35,8 @@ type family struct {
 	// coarsened are the metrics that have coarsened spans, had some, or are about to.
 	coarsened []*metric
 
+	liveGroups runSet // node groups in which a metric may have a liveness row
+
 	groupings []*grouping // retired ones included
 	grown     bool        // it is in catalogue.grown
 
@@ -63,7 +65,8 @@ func (c *catalogue) index(m *metric) {
 		f = &family{name: name}
 		c.families[name] = f
 	}
-	f.metrics, m.family = append(f.metrics, m), f
+	m.family, m.position = f, uint32(len(f.metrics))
+	f.metrics = append(f.metrics, m)
 	f.indexLabels()
 	c.addToTotals(m)
 	c.noteGrown(f)

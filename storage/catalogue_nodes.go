@@ -8,9 +8,9 @@ import (
 )
 
 // nodeExtents bounds the starts of the base buckets in which each node has values, of any
-// metric or shadow. Like the extent of a metric, the bounds only grow while the file is open.
-// DB.mu guards it.
-type nodeExtents []*groupExtent // by node group; nil without values
+// metric or shadow, and the time in which it was live. Like the extent of a metric, the bounds
+// only grow while the file is open. DB.mu guards it.
+type nodeExtents []*groupExtent // by node group; nil without values or signals
 
 // groupExtent is the extents of a node group. Nodes are numbered as they appear, so they
 // share the lower bound.

@@ -83,14 +83,11 @@ func (s *runSet) chunkOf(n uint32) int {
 
 func (s *runSet) empty() bool { return len(s.chunks) == 0 }
 
-func (s *runSet) has(n uint32) bool { return s.overlaps(numberRun{n, n}) }
-
-// overlaps reports whether the set has a number of a run.
-func (s *runSet) overlaps(other numberRun) bool {
-	if i := s.chunkOf(other.last); i >= 0 {
+func (s *runSet) has(n uint32) bool {
+	if i := s.chunkOf(n); i >= 0 {
 		for r := range s.chunks[i].runs() {
-			if r.first <= other.last {
-				return r.last >= other.first
+			if r.first <= n {
+				return r.last >= n
 			}
 		}
 	}

@@ -50,8 +50,8 @@ func TestRunSet_AgreesWithMap(t *testing.T) {
 		var probes []uint32
 		for _, first := range firsts[:r.IntN(len(firsts)+1)] {
 			n := max(first, 2) - 2 + r.Uint32N(6)
-			if got, some := set.overlaps(numberRun{n, n + 1}), want[n] || want[n+1]; got != some || set.has(n) != want[n] {
-				t.Fatalf("seed %d: overlaps(%d, %d) = %v and has = %v, want %v and %v", seed, n, n+1, got, set.has(n), some, want[n])
+			if got := set.has(n); got != want[n] {
+				t.Fatalf("seed %d: has(%d) = %v, want %v", seed, n, got, want[n])
 			}
 			probes = append(probes, n%(1<<21))
 		}

@@ -195,7 +195,7 @@ func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute
 	s := m.activity.find(node)
 	if s == nil {
 		s = m.activity.insert(node, span)
-		m.noteLivenessGroup(node / rows.GroupSize)
+		m.noteLivenessRow(node/rows.GroupSize, 1<<(node%rows.GroupSize))
 		x.metricsOf.add(node, m.number)
 	}
 	before, at := *s, span.Last
@@ -229,7 +229,7 @@ func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute
 
 // restore adds the recently written series of a stored row.
 func (x *activeIndex) restore(m *metric, group uint32, row *rows.LivenessRow, now int64) {
-	m.noteLivenessGroup(group)
+	m.noteLivenessRow(group, row.Present)
 	for slot := range rows.Slots(row.Present) {
 		if s := &row.Series[slot]; isRecent(s.WrittenMinute, now) {
 			x.observe(m, group*rows.GroupSize+uint32(slot), s.Spans[len(s.Spans)-1], s.WrittenMinute)

@@ -159,7 +159,12 @@ type lister struct {
 	wanted  *rows.NodeSet // see wantedNodes
 	tested  rows.NodeSet  // against the node condition
 	steps   int           // see tick
-	scratch []uint32      // see nodesOf
+	scratch []uint32      // see countersOf
+
+	// These serve eachLiveSeries, and are made on first use.
+	events  *eventIndex
+	fold    *livenessFold
+	shadows *shadows
 }
 
 // tick counts a step of the work, and returns now and then whether the listing has to stop.
@@ -172,7 +177,13 @@ func (l *lister) tick() error {
 
 // list calls fn with a lister for a new view.
 func (db *DB) list(ctx context.Context, f Filter, fn func(*lister) error) error {
-	v, err := db.begin(ctx, nil)
+	var concerned *selection
+	if len(f.Names) == 1 { // so that deletes of other names do not hold it up
+		if sel, err := window.ParseSelector(f.Names[0] + "{*}"); err == nil {
+			concerned = &selection{sel: sel, open: true}
+		}
+	}
+	v, err := db.begin(ctx, concerned)
 	if err != nil {
 		return err
 	}
@@ -252,6 +263,19 @@ func (l *lister) wants(node uint32) bool {
 // nodesOf returns, in no order, the wanted nodes whose counters in a metric meet the span.
 // The slice is valid until the next call.
 func (l *lister) nodesOf(m *metric) ([]uint32, error) {
+	counters, err := l.countersOf(m)
+	nodes := l.scratch[:0]
+	for node, c := range counters {
+		if c.Count > 0 && l.selects(c.First, c.Last, false) {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes, err
+}
+
+// countersOf returns the counters of a metric for the wanted nodes. It may leave out those
+// that do not meet the span.
+func (l *lister) countersOf(m *metric) (map[uint32]rows.Counters, error) {
 	wanted := l.wantedNodes()
 	var nodes []uint32
 	l.db.mu.RLock()
@@ -290,13 +314,7 @@ func (l *lister) nodesOf(m *metric) ([]uint32, error) {
 			}
 		}
 	}
-	nodes = nodes[:0]
-	for node, c := range counters {
-		if c.Count > 0 && l.selects(c.First, c.Last, false) {
-			nodes = append(nodes, node)
-		}
-	}
-	return nodes, nil
+	return counters, nil
 }
 
 // matchingMetrics returns, sorted by text, the visible metrics that have the names and

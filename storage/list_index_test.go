@@ -68,9 +68,9 @@ func bruteForce(ctx context.Context, db *DB, f Filter, label string) (bruteLists
 
 func sortedSet(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
 
-// compareListings compares all listings for a random filter with brute force. The spans
-// begin and end at or beside one of the times.
-func compareListings(db *DB, random *rand.Rand, selectors []string, times []int64) error {
+// randomFilter returns a context with some visibility, a filter, and the selector that its label
+// conditions are from. The span begins and ends at or beside one of the times.
+func randomFilter(random *rand.Rand, selectors []string, times []int64) (context.Context, Filter, window.Selector) {
 	ctx := context.Background()
 	switch random.IntN(6) {
 	case 0:
@@ -98,6 +98,12 @@ func compareListings(db *DB, random *rand.Rand, selectors []string, times []int6
 		}
 		f.Span = window.Span{From: min(a, b), To: max(a, b) + 1}
 	}
+	return ctx, f, sel
+}
+
+// compareListings compares all listings for a random filter with brute force.
+func compareListings(db *DB, random *rand.Rand, selectors []string, times []int64) error {
+	ctx, f, sel := randomFilter(random, selectors, times)
 	label, limit := []string{"a", "b", "job", "__res_job", "unit", "none"}[random.IntN(6)], []int{0, 3, 1000, 1000}[random.IntN(4)]
 	want, err := bruteForce(ctx, db, f, label)
 	want.Series = append([]Series(nil), want.Series[:min(limit, len(want.Series))]...)
@@ -128,15 +134,20 @@ var listSelectors = []string{
 	`m{a="3",*}`, `m{job!="x"}`, `m{__res_job="",*}`, `m{unit="s",*}`,
 }
 
-// checkListings compares the listings that use the catalogue's index with brute force.
-func (m *tierMachine) checkListings() {
+// times returns the clock and the starts of all buckets with values.
+func (m *tierMachine) times() []int64 {
 	times := map[int64]bool{m.clockMs / 1000: true}
 	for _, f := range m.facts {
 		times[f.start] = true
 	}
+	return slices.Sorted(maps.Keys(times))
+}
+
+// checkListings compares the listings that use the catalogue's index with brute force.
+func (m *tierMachine) checkListings() {
 	random := rand.New(rand.NewPCG(m.index, 0))
 	for range 4 {
-		if err := compareListings(m.db, random, listSelectors, slices.Sorted(maps.Keys(times))); err != nil {
+		if err := compareListings(m.db, random, listSelectors, m.times()); err != nil {
 			m.t.Fatal(err)
 		}
 	}
@@ -201,8 +212,10 @@ func TestListings_EqualBruteForce(t *testing.T) {
 					db = mustOpen(t, path, manual(t))
 				}
 			}
+			series := allLiveSeries(t, db)
 			for range 2 {
-				if err := compareListings(db, random, listSelectors, times); err != nil {
+				ctx, f, _ := randomFilter(random, listSelectors, times)
+				if err := errors.Join(compareListings(db, random, listSelectors, times), compareLiveGroups(ctx, db, random, series, f)); err != nil {
 					t.Fatalf("seed %d, step %d: %v", seed, step, err)
 				}
 			}

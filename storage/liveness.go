@@ -97,7 +97,9 @@ func (db *DB) applySignal(m *metric, node uint32, at int64, signal rows.Signal) 
 	if at < window.MinTime || at >= window.MaxTime {
 		return
 	}
-	db.names.active.observe(m, node, rows.LiveSpan{First: at, Last: at, Signal: signal}, db.live.clockMs/60_000)
+	span := rows.LiveSpan{First: at, Last: at, Signal: signal}
+	db.names.extendLive(m, node, span)
+	db.names.active.observe(m, node, span, db.live.clockMs/60_000)
 	key := rows.LivenessKey{Group: node / rows.GroupSize, Metric: m.number}
 	db.logLiveness(livenessEvent{key: key, at: at, slot: uint8(node % rows.GroupSize), signal: signal})
 }
@@ -147,10 +149,22 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 	}
 }
 
-// noteLivenessGroup notes that the metric has a liveness row in a node group. DB.mu is held.
-func (m *metric) noteLivenessGroup(group uint32) {
-	if first := group * rows.GroupSize; !m.seen.overlaps(numberRun{first, first + rows.GroupSize - 1}) {
-		m.otherGroups.add(group)
+// extendLive adds the live time of a span to the extents of its metric and node. DB.mu is held.
+func (c *catalogue) extendLive(m *metric, node uint32, s rows.LiveSpan) {
+	span := liveTime(s, c.active.base)
+	m.live = hull(m.live, span)
+	c.nodeExtents.extend(node, span.From, span.To-1)
+}
+
+// noteLivenessRow notes that the metric has a liveness row with some slots of a node group.
+// DB.mu is held.
+func (m *metric) noteLivenessRow(group uint32, slots uint64) {
+	m.family.liveGroups.add(group)
+	for slot := range rows.Slots(slots) {
+		if !m.seen.has(group*rows.GroupSize + uint32(slot)) {
+			m.otherGroups.add(group)
+			return
+		}
 	}
 }
 
@@ -232,18 +246,21 @@ type livenessFold struct {
 // expired here too.
 func (f *livenessFold) apply(run livenessLog) {
 	for i := range run.events {
-		e := &run.events[i]
-		if e.delete {
-			f.Present &^= uint64(e.at)
-			continue
-		}
-		s, stamp := &f.Series[e.slot], run.stamps[e.stamp]
-		if f.Present&(1<<e.slot) == 0 {
-			f.Present, s.Spans = f.Present|1<<e.slot, s.Spans[:0]
-		}
-		f.expireSeries(s, stamp.horizon)
-		s.WrittenMinute, s.Spans = stamp.minute, addSignal(s.Spans, e.at, e.signal, f.base)
+		f.applyEvent(&run.events[i], run.stamps)
 	}
+}
+
+func (f *livenessFold) applyEvent(e *livenessEvent, stamps []livenessStamp) {
+	if e.delete {
+		f.Present &^= uint64(e.at)
+		return
+	}
+	s, stamp := &f.Series[e.slot], stamps[e.stamp]
+	if f.Present&(1<<e.slot) == 0 {
+		f.Present, s.Spans = f.Present|1<<e.slot, s.Spans[:0]
+	}
+	f.expireSeries(s, stamp.horizon)
+	s.WrittenMinute, s.Spans = stamp.minute, addSignal(s.Spans, e.at, e.signal, f.base)
 }
 
 // expire drops the spans that end by horizon, and reports whether there were any.

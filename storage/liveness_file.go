@@ -151,6 +151,11 @@ func (l *loaded) readLiveness(tx *bbolt.Tx) error {
 			}
 			n++
 			indexer.addRow(k, &fold.LivenessRow)
+			for slot := range rows.Slots(fold.Present) {
+				for _, s := range fold.Series[slot].Spans {
+					l.names.extendLive(l.names.metrics[k.Metric], k.Group*rows.GroupSize+uint32(slot), s)
+				}
+			}
 			active.restore(l.names.metrics[k.Metric], k.Group, &fold.LivenessRow, l.state.clockMs/60_000)
 			return nil
 		})

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"maps"
-	"reflect"
+	"math/rand/v2"
 	"slices"
 	"strings"
 
@@ -158,23 +158,42 @@ func (m *tierMachine) report() {
 	}
 }
 
+// liveSeries returns the live time of each series: what has neither expired nor is quarantined.
+func (m *tierMachine) liveSeries() map[seriesName][]window.Span {
+	series := make(map[seriesName][]window.Span)
+	for s := range m.signals {
+		for _, span := range m.spansOf(s) {
+			span.From = max(span.From, m.kept.node[len(m.tiers)-1])
+			series[s] = append(series[s], unquarantined(m.db, s, span.Span)...)
+		}
+	}
+	return series
+}
+
+// unquarantined returns the parts of a span in which Apply would count a value of a series.
+func unquarantined(db *DB, s seriesName, span window.Span) (parts []window.Span) {
+	list, _ := db.Rulings()
+	cuts := []int64{span.From, span.To}
+	for _, r := range list {
+		cuts = append(cuts, r.Span.From, r.Span.To)
+	}
+	slices.Sort(cuts)
+	w := rulings(list).shadows().of(s.metric, ClusterFormat2)
+	for i, at := range cuts[:len(cuts)-1] {
+		if span.Contains(at) && at < cuts[i+1] && !w.matches(s.node, at) {
+			parts = append(parts, window.Span{From: at, To: cuts[i+1]})
+		}
+	}
+	return parts
+}
+
 func (m *tierMachine) checkLiveness() {
 	if m.format < ClusterFormat2 {
 		return
 	}
-	var want []LiveSeries
-	for s := range m.signals {
-		series := LiveSeries{Metric: window.Metric(s.metric), Node: s.node}
-		for _, span := range m.spansOf(s) {
-			series.Spans = append(series.Spans, window.Span{From: max(span.From, m.kept.node[len(m.tiers)-1]), To: span.To})
-		}
-		if series.Metric.Name() == "m" && len(series.Spans) > 0 {
-			want = append(want, series)
-		}
-	}
-	slices.SortFunc(want, func(a, b LiveSeries) int { return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Node, b.Node)) })
-	got, _, err := m.db.Liveness(ctx, window.Query{Metric: "m{*}"})
-	if err != nil && !errors.Is(err, window.ErrUnknownMetric) || len(got)+len(want) > 0 && !reflect.DeepEqual(got, want) {
-		m.t.Fatalf("Liveness = %v, %v\nwant %v", got, err, want)
+	random, series := rand.New(rand.NewPCG(m.index, 1)), m.liveSeries()
+	fctx, f, _ := randomFilter(random, listSelectors, m.times())
+	if err := errors.Join(compareLiveGroups(ctx, m.db, random, series, Filter{}), compareLiveGroups(fctx, m.db, random, series, f)); err != nil {
+		m.t.Fatal(err)
 	}
 }

@@ -76,20 +76,21 @@ func (db *liveDB) always(check func()) {
 	}
 }
 
-func (db *liveDB) wantLive(q window.Query, want string) {
+func (db *liveDB) wantLive(f Filter, want string) {
 	db.t.Helper()
 	db.always(func() {
 		db.t.Helper()
-		list, index, err := db.Liveness(ctx, q)
+		f.Names = []string{"m"}
+		list, err := db.LiveGroups(ctx, f, nil, true)
 		var got []string
-		for _, s := range list {
+		for _, s := range sortLiveGroups(list) {
 			got = append(got, s.Node)
 			for _, span := range s.Spans {
 				got = append(got, fmt.Sprintf("%d-%d", span.From, span.To))
 			}
 		}
-		if err != nil || index != db.index || strings.Join(got, " ") != want {
-			db.t.Errorf("Liveness(%s) = %v at %d, %v, want %s at %d", q.Metric, got, index, err, want, db.index)
+		if err != nil || strings.Join(got, " ") != want {
+			db.t.Errorf("LiveGroups(%+v) = %v, %v, want %s", f, got, err, want)
 		}
 	})
 }
@@ -105,13 +106,13 @@ func TestLiveness_Spans(t *testing.T) {
 	db.values("other", "valueless", 100)
 	db.report("m", "valueless", false, 100)
 	db.report("m", "unknown", false, 100)
-	db.wantLive(window.Query{Metric: "m"}, "ended 100-130 gaps 100-270 430-440 idle 100-340 valueless 100-140")
-	db.wantLive(window.Query{Metric: "m", Span: spanOf(200, 300), Exclude: []string{"gaps"}}, "idle 200-300")
+	db.wantLive(Filter{}, "ended 100-130 gaps 100-270 430-440 idle 100-340 valueless 100-140")
+	db.wantLive(Filter{Span: spanOf(200, 300), Node: func(id string) bool { return id != "gaps" }}, "idle 200-300")
 
 	db.report("m", "ended", false, 200)
 	db.apply(deletion(0, 0, "m", everything, "gaps", "valueless"))
 	db.apply(deletion(0, 0, "m", spanOf(100, 110), "idle"))
-	db.wantLive(window.Query{Metric: "m"}, "ended 100-240 idle 100-340")
+	db.wantLive(Filter{}, "ended 100-240 idle 100-340")
 }
 
 func TestLiveness_BoundsSpans(t *testing.T) {
@@ -137,21 +138,21 @@ func TestLiveness_ExpiresFromTheFile(t *testing.T) {
 	if n := db.durable.state.livenessRows; n != 0 {
 		t.Errorf("%d rows are left, want 0", n)
 	}
-	db.wantLive(window.Query{Metric: "m{*}"}, "")
+	db.wantLive(Filter{}, "")
 }
 
 func TestLiveness_BeginsWithFormat2(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat1, window.ForeverTiers())
 	db.values("m", "a", 100, 500)
 	db.report("m", "a", false, 900)
-	db.wantLive(window.Query{Metric: "m"}, "a 100-510")
+	db.wantLive(Filter{}, "a 100-510")
 	if db.durable.state.hasLiveness() {
 		t.Errorf("state at format 1 = %+v, want no liveness", db.durable.state)
 	}
 	db.values("m", "b", 200, 990)
 	db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat2})
 	db.values("m", "b", 1000, 2000)
-	db.wantLive(window.Query{Metric: "m"}, "a 100-510 b 200-1010 2000-2010")
+	db.wantLive(Filter{}, "a 100-510 b 200-1010 2000-2010")
 }
 
 func TestLiveness_IsHashed(t *testing.T) {

@@ -14,9 +14,12 @@ type queryLimits struct {
 
 	// rows bounds the work, at a microsecond or two for each row.
 	rows int
+
+	// liveGroups bounds the result of LiveGroups, at about 150 bytes for each group.
+	liveGroups int
 }
 
-var defaultQueryLimits = queryLimits{labelSets: 1 << 18, rows: 1 << 27}
+var defaultQueryLimits = queryLimits{labelSets: 1 << 18, rows: 1 << 27, liveGroups: 1 << 19}
 
 func tooManyLabelSets(sel window.Selector, selected, limit int) error {
 	return &window.InputError{

@@ -95,6 +95,13 @@ func (r *Reader) FirstSeries(ctx context.Context, f storage.Filter, limit int) (
 	return runRead(ctx, r, func(ctx context.Context) ([]storage.Series, error) { return r.node.Store().FirstSeries(ctx, f, limit) })
 }
 
+// LiveGroups says when groups of series were live in the local state: see storage.DB.LiveGroups.
+func (r *Reader) LiveGroups(ctx context.Context, f storage.Filter, groupBy []string, byNode bool) ([]storage.LiveGroup, error) {
+	return runRead(ctx, r, func(ctx context.Context) ([]storage.LiveGroup, error) {
+		return r.node.Store().LiveGroups(ctx, f, groupBy, byNode)
+	})
+}
+
 // Quarantines lists the current and recent quarantine rules in the caller's scope.
 func (r *Reader) Quarantines(ctx context.Context, f Freshness) (rules []storage.Ruling, index uint64, err error) {
 	all, index, err := runList(ctx, r, f, r.node.Quarantines)
