@@ -1,0 +1,195 @@
+package upstream
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/base64"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	// reloadInterval is the least time between two reads of the credential files. A
+	// smaller one notices a rotation sooner, and reads more often.
+	reloadInterval = time.Second
+
+	// connectTimeout bounds a dial and a TLS handshake. A smaller one reports a dead
+	// upstream sooner, and fails on a lossy network.
+	connectTimeout = 5 * time.Second
+
+	// idleTimeout closes unused connections. It outlasts the usual refresh
+	// interval of a dashboard.
+	idleTimeout = 90 * time.Second
+
+	// maxHeaderBytes bounds the header of a response.
+	maxHeaderBytes = 64 << 10
+)
+
+// credentials are immutable, and built from one version of the files.
+type credentials struct {
+	header    http.Header
+	transport *http.Transport
+	secrets   []string // longest first
+}
+
+// scrub hides the secrets in a text from the upstream, which may echo a request.
+func (c *credentials) scrub(text string) string {
+	for _, s := range c.secrets {
+		text = strings.ReplaceAll(text, s, redacted)
+	}
+	return text
+}
+
+// fileTexts holds the contents of the credential files.
+type fileTexts struct{ token, password, ca, cert, key string }
+
+// credentialLoader follows changes to the credential files. While they are
+// unusable, as in the middle of a rotation, it keeps the previous credentials.
+type credentialLoader struct {
+	cfg  Config
+	user *url.Userinfo // from the URL, or nil
+
+	mu       sync.Mutex // guards the fields below
+	loadedAt time.Time
+	texts    fileTexts
+	current  *credentials
+	failing  bool // the last reload failed, and that was logged
+}
+
+// get returns the current credentials. The first call of load must have succeeded.
+func (l *credentialLoader) get() *credentials {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if time.Since(l.loadedAt) >= reloadInterval {
+		err := l.load()
+		if err != nil && !l.failing {
+			l.cfg.Logger.Warn("cannot reload the credentials of the upstream Prometheus; keeping the previous ones", "error", err)
+		}
+		l.failing = err != nil
+	}
+	return l.current
+}
+
+func (l *credentialLoader) closeIdleConnections() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.current.transport.CloseIdleConnections()
+}
+
+// load reads the files. The caller holds mu, or has not shared l yet.
+func (l *credentialLoader) load() error {
+	l.loadedAt = time.Now()
+	texts, err := l.readFiles()
+	if err != nil || l.current != nil && texts == l.texts {
+		return err
+	}
+	next := &credentials{}
+	if next.header, next.secrets, err = l.buildHeader(texts); err != nil {
+		return err
+	}
+	if next.transport, err = l.buildTransport(texts); err != nil {
+		return err
+	}
+	if l.current != nil {
+		l.current.transport.CloseIdleConnections()
+	}
+	l.texts, l.current = texts, next
+	return nil
+}
+
+func (l *credentialLoader) readFiles() (fileTexts, error) {
+	texts := l.texts
+	for _, f := range []struct {
+		suffix, path string
+		text         *string
+	}{
+		{"-token-file", l.cfg.TokenFile, &texts.token}, {"-password-file", l.cfg.PasswordFile, &texts.password},
+		{"-ca", l.cfg.CAFile, &texts.ca}, {"-cert", l.cfg.CertFile, &texts.cert}, {"-key", l.cfg.KeyFile, &texts.key},
+	} {
+		if f.path == "" {
+			continue
+		}
+		if info, err := os.Stat(f.path); err == nil && !info.Mode().IsRegular() && l.current != nil {
+			continue // a second read of a pipe would block
+		}
+		content, err := os.ReadFile(f.path)
+		if err != nil {
+			return fileTexts{}, &SettingError{f.suffix, err}
+		}
+		if *f.text = strings.TrimSpace(strings.TrimPrefix(string(content), "\ufeff")); *f.text == "" {
+			return fileTexts{}, settingErrorf(f.suffix, "%s is empty", f.path)
+		}
+	}
+	return texts, nil
+}
+
+// buildHeader returns the header of every request, and the secrets in it.
+func (l *credentialLoader) buildHeader(texts fileTexts) (header http.Header, secrets []string, err error) {
+	if header, err = parseHeaders(l.cfg.Headers); err != nil {
+		return nil, nil, err
+	}
+	for name, values := range header {
+		if name != tenantHeader {
+			secrets = append(secrets, values...)
+		}
+	}
+	user, password := l.cfg.User, texts.password
+	if l.user != nil {
+		user = l.user.Username()
+		password, _ = l.user.Password()
+	}
+	switch {
+	case strings.ContainsFunc(texts.token, isControl):
+		return nil, nil, settingErrorf("-token-file", "%s must have only the token, on one line", l.cfg.TokenFile)
+	case texts.token != "":
+		header.Set("Authorization", "Bearer "+texts.token)
+		secrets = append(secrets, texts.token)
+	case user != "" || password != "":
+		encoded := base64.StdEncoding.EncodeToString([]byte(user + ":" + password))
+		header.Set("Authorization", "Basic "+encoded)
+		secrets = append(secrets, encoded, cmp.Or(password, user))
+	}
+	slices.SortFunc(secrets, func(a, b string) int { return len(b) - len(a) })
+	header.Set("User-Agent", cmp.Or(header.Get("User-Agent"), "dmt"))
+	header.Set("Accept", "application/json")
+	header.Set(loopHeader, "1")
+	return header, secrets, nil
+}
+
+// buildTransport returns a transport that speaks HTTP/1.1, where a canceled call closes
+// its connection. With HTTP/2, later calls would reuse a connection that is dead.
+func (l *credentialLoader) buildTransport(texts fileTexts) (*http.Transport, error) {
+	config := &tls.Config{MinVersion: tls.VersionTLS12}
+	if texts.ca != "" {
+		config.RootCAs = x509.NewCertPool()
+		if !config.RootCAs.AppendCertsFromPEM([]byte(texts.ca)) {
+			return nil, settingErrorf("-ca", "%s has no certificate in PEM", l.cfg.CAFile)
+		}
+	}
+	if texts.cert != "" {
+		cert, err := tls.X509KeyPair([]byte(texts.cert), []byte(texts.key))
+		if err != nil {
+			return nil, settingErrorf("-cert", "%s, %s: %w", l.cfg.CertFile, l.cfg.KeyFile, err)
+		}
+		config.Certificates = []tls.Certificate{cert}
+	}
+	return &http.Transport{
+		// A dial outlives the call that began it, so it needs its own bounds.
+		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+			defer cancel()
+			return l.cfg.Dial(ctx, network, address)
+		},
+		MaxConnsPerHost: maxCalls, MaxIdleConnsPerHost: maxCalls, IdleConnTimeout: idleTimeout,
+		TLSClientConfig: config, TLSHandshakeTimeout: connectTimeout,
+		MaxResponseHeaderBytes: maxHeaderBytes,
+	}, nil
+}
