@@ -150,7 +150,11 @@ func parseSetting(line string) (name, value string, err error) {
 	}
 	name, value, ok := strings.Cut(line, "=")
 	name, value = strings.TrimSpace(name), strings.TrimSpace(value)
-	if !ok || name == "" {
+	if !ok || name == "" || strings.ContainsAny(name, ": \t") {
+		// The value is not quoted, since it may be a URL with a password.
+		if end := strings.IndexAny(line, "=: \t"); end >= 0 {
+			line = line[:end+1] + "..."
+		}
 		return "", "", fmt.Errorf("%q is not of the form name = value", line)
 	}
 	if strings.HasPrefix(value, `"`) {
