@@ -23,6 +23,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/server/proxy"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/internal/tokens"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
@@ -56,6 +57,7 @@ type serveArgs struct {
 	hosts, trustedProxies    []string
 	proxies                  proxy.Trusted // parsed by check
 	prometheus               remotewrite.Options
+	upstream                 member.UpstreamFlags
 	settings                 cli.Settings
 }
 
@@ -124,6 +126,7 @@ alarms; docs/settings.md the settings; docs/limits.md the limits; docs/security.
 	f.BoolVar(&a.prometheus.IgnoreClassic, "prometheus-ignore-classic", false, "ignore the series of classic histograms in remote writes")
 	f.StringVar(&a.prometheus.NodeLabel, "prometheus-node", remotewrite.DefaultNodeLabel, "`label` of Prometheus that names the node")
 	f.StringSliceVar(&a.prometheus.ReplicaLabels, "prometheus-replica", remotewrite.DefaultReplicaLabels(), "external `labels` that tell the replicas of one Prometheus apart; of these one is heard")
+	a.upstream.Flags(cmd)
 	a.settings.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	return cmd
@@ -160,6 +163,9 @@ func runServe(ctx context.Context, s cli.Streams, a *serveArgs) error {
 	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
 		o.Logger.Info("stopping", "during", err)
 		return nil
+	}
+	if setting := (*upstream.SettingError)(nil); errors.As(err, &setting) {
+		return cli.UsageError{Err: err}
 	}
 	if err != nil {
 		return err
@@ -211,7 +217,7 @@ func (a *serveArgs) check() error {
 			return cli.Usagef("--join: %q is not host:port; commas separate addresses", address)
 		}
 	}
-	return nil
+	return a.upstream.Check()
 }
 
 func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
@@ -235,6 +241,9 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 	if err != nil {
 		return server.Options{}, cli.Usagef("--member-secret-file: %v", err)
 	}
+	if err := a.upstream.CheckFileModes(logger); err != nil {
+		return server.Options{}, err
+	}
 	return server.Options{
 		Certificates: certificates, MemberSecret: secret, PlainText: server.PlainText(a.plainText),
 
@@ -246,7 +255,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 		Limits:    limits,
 		OTLP:      a.otlp,
 
-		RemoteWrite: a.prometheus, TrustedProxies: a.proxies,
+		RemoteWrite: a.prometheus, Upstream: a.upstream.Config, TrustedProxies: a.proxies,
 
 		MaxConnections: a.connections, MaxConnectionsPerAddress: a.connectionsOfOne,
 		Raft: raftfsm.Options{

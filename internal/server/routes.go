@@ -31,7 +31,7 @@ func (s *Server) routes(o Options) []route.Route {
 		withProtocol("api", tracker),
 		s.protocolRoutes(o, options),
 		withProtocol("member", s.memberRoutes(tracker, options)),
-		withProtocol("system", s.systemRoutes()),
+		withProtocol("system", s.systemRoutes(o)),
 		withProtocol("promql", promapi.Routes(s.reader, s.errs, s.metrics)),
 		withProtocol("page", ui.Routes()),
 	)
@@ -122,7 +122,7 @@ func (s *Server) memberRoutes(tracker []route.Route, options connect.HandlerOpti
 }
 
 // systemRoutes lists the endpoints for monitoring and API discovery.
-func (s *Server) systemRoutes() []route.Route {
+func (s *Server) systemRoutes(o Options) []route.Route {
 	get := []string{http.MethodGet}
 	health := func(pattern string, h http.HandlerFunc) route.Route {
 		return route.Route{Pattern: pattern, Methods: get, Permission: route.Public, Kind: route.Probe, Handler: h}
@@ -132,7 +132,7 @@ func (s *Server) systemRoutes() []route.Route {
 	}
 	reflector := grpcreflect.NewStaticReflector(dmtv1connect.TrackerName, grpchealth.HealthV1ServiceName)
 	return []route.Route{
-		{Pattern: profilesPath, Permission: route.Admin, Kind: route.Control, Handler: profiles()},
+		{Pattern: profilesPath, Permission: route.Admin, Kind: route.Control, Handler: profiles(o.Upstream.Redact)},
 		{Pattern: "/metrics", Methods: get, Permission: route.Monitor, Kind: route.Probe, Diagnostic: true, Handler: s.metrics.Handler(s.log)},
 		{Pattern: "/" + api.ProtoFile, Methods: get, Permission: route.Public, Handler: http.HandlerFunc(serveProto)},
 		health("/healthz", s.healthz),

@@ -8,6 +8,7 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/server/refusal"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -54,6 +56,9 @@ type Metrics struct {
 
 	queries    *prometheus.HistogramVec // read
 	rowsMerged prometheus.Counter
+
+	upstreamCalls *prometheus.CounterVec // result
+	upstreamTimes prometheus.Histogram
 
 	entryBatches, entryBytes, entryTimes prometheus.Histogram
 	flushTimes                           prometheus.Histogram
@@ -112,6 +117,8 @@ func New() *Metrics {
 	m.queries = prometheus.NewHistogramVec(histogramOpts("dmt_query_seconds", "Time to answer a query, by read level.", secondsBuckets), []string{"read"})
 	m.registry.MustRegister(m.queries)
 	m.rowsMerged = counter("dmt_query_rows_merged_total", "Stored sketches that queries merged.")
+	m.upstreamCalls = counters("dmt_upstream_requests_total", "Requests to the upstream Prometheus, by result: ok, bad_query, too_large, overload, timeout, unavailable or canceled.", "result")
+	m.upstreamTimes = histogram("dmt_upstream_request_seconds", "Duration of a request to the upstream Prometheus, including its time in the queue.", slices.Concat(secondsBuckets, []float64{30, 60}))
 	m.entryBatches = histogram("dmt_entry_batches", "Batches of values that share a log entry.", prometheus.ExponentialBuckets(1, 2, 11))
 	m.entryBytes = histogram("dmt_entry_bytes", "Size of log entries that this member proposed.", prometheus.ExponentialBuckets(64, 4, 10))
 	m.entryTimes = histogram("dmt_entry_commit_seconds", "From the proposal of a log entry until it is applied on the leader.", secondsBuckets)
@@ -141,6 +148,9 @@ func New() *Metrics {
 	}
 	for _, r := range []string{api.ReasonTooOld, api.ReasonTooNew} {
 		m.refusedSketches.WithLabelValues(r)
+	}
+	for _, r := range upstream.Results() {
+		m.upstreamCalls.WithLabelValues(string(r))
 	}
 	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return m
@@ -225,6 +235,12 @@ func (m *Metrics) ObserveRejected(reasons map[string]int) {
 func (m *Metrics) ObserveQuery(read window.Read, rows int, took time.Duration) {
 	m.queries.WithLabelValues(read.String()).Observe(took.Seconds())
 	m.rowsMerged.Add(float64(rows))
+}
+
+// ObserveUpstream records a call to the upstream Prometheus.
+func (m *Metrics) ObserveUpstream(result upstream.Result, took time.Duration) {
+	m.upstreamCalls.WithLabelValues(string(result)).Inc()
+	m.upstreamTimes.Observe(took.Seconds())
 }
 
 // ObserveFlush records a flush of the head.

@@ -1,0 +1,46 @@
+package server
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+)
+
+func TestUpstream_IsMeasuredAndClosed(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		network := new(memnet.Network)
+		l, err := network.Listen("127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		srv, err := Start(t.Context(), Options{
+			Listener: l, Dial: network.Dial, Raft: raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1},
+			Upstream: upstream.Config{URL: "http://127.0.0.1:9090", Dial: network.DialContext},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(srv.Kill)
+		if _, err := srv.upstream.Call(t.Context(), "query", nil); err == nil {
+			t.Error("Call of a dead upstream succeeded")
+		}
+		scrape := httptest.NewRecorder()
+		srv.metrics.Handler(srv.log).ServeHTTP(scrape, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+		for _, want := range []string{`dmt_upstream_requests_total{result="unavailable"} 1`, "dmt_upstream_request_seconds_count 1"} {
+			if !strings.Contains(scrape.Body.String(), want) {
+				t.Errorf("/metrics lacks %s", want)
+			}
+		}
+		srv.Kill()
+		if _, err := srv.upstream.Call(t.Context(), "query", nil); err == nil || !strings.Contains(err.Error(), "stopping") {
+			t.Errorf("Call after Kill = %v, want an error that the member is stopping", err)
+		}
+	})
+}
