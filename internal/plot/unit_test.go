@@ -1,0 +1,30 @@
+package plot
+
+import "testing"
+
+func TestUnit_Format(t *testing.T) {
+	f := func(name, stated, text, want string) {
+		t.Helper()
+		if got := UnitOf(name, stated).Format(text); got != want {
+			t.Errorf("UnitOf(%q, %q).Format(%q) = %q, want %q", name, stated, text, got, want)
+		}
+	}
+	f("http_seconds", "", "0.02 to 1.5", "20 ms to 1.5 s")
+	f("http_seconds", "", "0.07974636", "79.74636 ms")
+	f("http_seconds", "", "-2.5e-07", "-250 ns")
+	f("http_seconds", "", "above 7200", "above 7,200 s")
+	f("http_seconds", "", "0", "0 s")
+	f("http_seconds", "", "1e+300", "1e+300 s")
+	f("http_seconds", "", "-inf", "-inf")
+	f("page_us", "", "1,500,000", "1.5 s")
+	f("page_ns", "", "9007199254740993", "9007199254740993 ns")
+	f("body_bytes", "", "2000", "2 kB")
+	f("lat_seconds", "ms", "20", "20 ms")
+	f("body", "By", "999", "999 B")
+	f("speed", "m/s", "3", "3 m/s")
+	f("speed", "furlongs per fortnight", "3", "3 furlong…")
+	f("queue", "{request}", "3", "3")
+	f("ratio", "1", "0.5", "0.5")
+	f("seconds", "", "0.5", "0.5")
+	f("status", "", "200", "200")
+}
