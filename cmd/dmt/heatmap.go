@@ -27,7 +27,7 @@ func newHeatmapCmd(s cli.Streams) *cobra.Command {
 		Short: "Show how the distribution of a metric changes over time",
 		Long: `Heatmap draws a histogram of each step side by side, all with the same edges: the
 darker a cell, the more values it has, by the square root. A step without data stays
-empty. --save x.svg or x.png writes a picture instead.
+empty. --save x.svg or x.png writes a picture instead, with a colour scale.
 
 --bins, --edges and --closed are those of "dmt histogram". --step auto takes the shortest
 round step for which there is room. Without data in the window the exit code is 3.`,

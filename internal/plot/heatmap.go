@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -15,13 +14,12 @@ import (
 // Heatmap is how the distribution of one metric changes over time: a histogram
 // for each step, all with the same edges.
 type Heatmap struct {
-	series Series // steps that have data, without estimates
-	edges  []sketch.Number
-	closed window.Closed
-	counts [][]uint64 // by point, then by row
-	first  int        // bin that is the lowest row
-	rows   int
-	most   uint64 // of any cell, 1 at least
+	series     Series // steps that have data, without estimates
+	layout     Rows
+	histograms []*sketch.Histogram // by point
+	first      int                 // bin that is the lowest row
+	rows       int
+	most       uint64 // of any cell, 1 at least
 }
 
 // HeatmapOf returns the heatmap of an answer to a query with a step and edges,
@@ -41,26 +39,38 @@ func HeatmapOf(a window.Answer, step window.Width) (Heatmap, error) {
 			return Heatmap{}, fmt.Errorf("plot %s: node %q in %v is no next step of one series", name, r.Node, r.Span)
 		case r.Histogram == nil || len(r.Histogram.Edges) == 0 || len(r.Histogram.Counts) != len(r.Histogram.Edges)+1:
 			return Heatmap{}, fmt.Errorf("plot %s: no histogram in %v", name, r.Span)
-		case h.edges != nil && (!slices.Equal(h.edges, r.Histogram.Edges) || h.closed != r.Closed):
+		case h.layout.edges != nil && (!slices.Equal(h.layout.edges, r.Histogram.Edges) || h.layout.closed != r.Closed):
 			return Heatmap{}, fmt.Errorf("plot %s: other edges in %v", name, r.Span)
 		}
-		h.edges, h.closed, end = r.Histogram.Edges, r.Closed, r.Span.To
+		h.layout.edges, h.layout.closed, end = r.Histogram.Edges, r.Closed, r.Span.To
 		h.series.Points = append(h.series.Points, Point{Span: r.Span, Count: r.Count})
-		counts := make([]uint64, len(r.Histogram.Counts))
-		for i, c := range r.Histogram.Counts {
-			counts[i] = c.Value
+		counts := r.Histogram.Counts
+		for _, c := range counts {
 			h.most = max(h.most, c.Value)
 		}
-		h.counts = append(h.counts, counts)
-		below = below || counts[0] > 0
-		above = above || counts[len(counts)-1] > 0
+		h.histograms = append(h.histograms, r.Histogram)
+		below = below || counts[0].Value > 0
+		above = above || counts[len(counts)-1].Value > 0
 	}
-	if h.rows = len(h.edges) + 1; !below {
+	if h.rows = len(h.layout.edges) + 1; !below {
 		h.first, h.rows = 1, h.rows-1
 	}
 	if !above {
 		h.rows--
 	}
+	return h, nil
+}
+
+// Heatmap is HeatmapOf for the answer to r.Query. s is the series of the same answer.
+func (r Rows) Heatmap(a window.Answer, s Series) (Heatmap, error) {
+	h, err := HeatmapOf(a, s.Step)
+	if err != nil {
+		return Heatmap{}, err
+	}
+	if !slices.Equal(h.layout.edges, r.edges) {
+		return Heatmap{}, fmt.Errorf("plot %s: the answer does not have the edges of the rows", clean(s.Metric))
+	}
+	h.layout, h.series.Zone, h.series.Unit = r, s.Zone, s.Unit
 	return h, nil
 }
 
@@ -74,10 +84,10 @@ func (h Heatmap) In(zone window.Zone) Heatmap {
 func (h Heatmap) row(i int) (from, to sketch.Real) {
 	from, to = sketch.Inf(-1), sketch.Inf(1)
 	if at := h.first + i; at > 0 {
-		from = h.edges[at-1].Real()
+		from = h.layout.edges[at-1].Real()
 	}
-	if at := h.first + i; at < len(h.edges) {
-		to = h.edges[at].Real()
+	if at := h.first + i; at < len(h.layout.edges) {
+		to = h.layout.edges[at].Real()
 	}
 	return from, to
 }
@@ -85,7 +95,7 @@ func (h Heatmap) row(i int) (from, to sketch.Real) {
 // level returns how dark a cell is, of so many levels: 0 for no value, and else
 // by the square root, so that few values are seen beside many.
 func (h Heatmap) level(point, row, levels int) int {
-	count := h.counts[point][h.first+row]
+	count := h.histograms[point].Counts[h.first+row].Value
 	return int(math.Ceil(math.Sqrt(float64(count)/float64(h.most)) * float64(levels)))
 }
 
@@ -118,79 +128,4 @@ func (h Heatmap) Terminal(o TerminalOptions) string {
 	b.WriteString(h.series.timeAxis(left, wide, o.Zone))
 	b.WriteString(h.series.caption(o.Zone) + "\n")
 	return b.String()
-}
-
-// heatLevels is how many tones an SVG has: each is one path.
-const heatLevels = 16
-
-// SVG returns the heatmap as a document, or as a part of an HTML page. All bins
-// are equally high in the picture, whatever they span.
-func (h Heatmap) SVG(o SVGOptions) []byte {
-	o = o.withDefaults()
-	d := &drawing{Series: h.series, o: o}
-	room := max(1, (o.Height-102)/16) // labels
-	every := max(1, (h.rows+room-1)/room)
-	for i := 0; i <= h.rows; i += every {
-		x, _ := h.row(min(i, h.rows-1))
-		if i == h.rows {
-			_, x = h.row(h.rows - 1)
-		}
-		if x.Infinite() == 0 {
-			d.axis.ticks = append(d.axis.ticks, tick{float64(i) / float64(max(1, h.rows)), edge(x)})
-		}
-	}
-	d.frame()
-	d.head(h.summary(o.Zone))
-	d.gaps()
-	d.grid()
-	d.cells(h)
-	d.mark()
-	d.title()
-	d.tones(h)
-	d.text(12, float64(o.Height)-10, quietLook, d.caption())
-	d.steps(h.readout)
-	d.WriteString("</svg>\n")
-	return d.Bytes()
-}
-
-// tone returns the look of a level.
-func tone(level int) string {
-	return fmt.Sprintf(`class="dmt-certain" fill="#0550ae" fill-opacity="%.2f"`, 0.06+0.94*float64(level)/heatLevels)
-}
-
-func (d *drawing) cells(h Heatmap) {
-	high := (d.bottom - d.top) / float64(max(1, h.rows))
-	paths := make([]strings.Builder, heatLevels+1)
-	for i, p := range h.series.Points {
-		from, to := d.x(p.Span.From), d.x(p.Span.To)
-		for row := range h.rows {
-			if level := h.level(i, row, heatLevels); level > 0 {
-				top := d.bottom - float64(float64(row+1)*high)
-				fmt.Fprintf(&paths[level], "M%s %sH%sV%sH%sZ", px(from), px(top), px(to), px(top+high), px(from))
-			}
-		}
-	}
-	for level := range paths {
-		if paths[level].Len() > 0 {
-			d.put(`<path d="%s" %s/>`+"\n", paths[level].String(), tone(level))
-		}
-	}
-}
-
-// tones is the legend: from few values to the most that a cell has.
-func (d *drawing) tones(h Heatmap) {
-	for level := 1; level <= heatLevels; level++ {
-		d.put(`<rect x="%d" y="32" width="8" height="11" %s/>`+"\n", 12+8*(level-1), tone(level))
-	}
-	text := number(h.most, "value") + " a cell"
-	if h.most > 1 {
-		text = "1 to " + text
-	}
-	d.text(12+8*heatLevels+8, 42, quietLook, text)
-}
-
-// summary says in words what the picture shows.
-func (h Heatmap) summary(zone *time.Location) string {
-	return fmt.Sprintf("Heatmap of %s, a histogram of %s for each step: %s; a cell has %s at most.", clean(h.series.Metric), number(uint64(h.rows), "bin"),
-		h.series.caption(zone), number(h.most, "value"))
 }

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -86,14 +85,6 @@ func edge(x sketch.Real) string {
 		return strconv.FormatFloat(f, 'g', 7, 64)
 	}
 	return x.String()
-}
-
-// binText names a bin. The outermost bins of classic histograms read as their quantiles do.
-func binText(from, to sketch.Real, closed window.Closed) string {
-	if closed == window.ClosedRight {
-		return display.Between(edge(from), edge(to), true)
-	}
-	return edge(from) + " to " + edge(to)
 }
 
 // certain writes what a count is for certain.

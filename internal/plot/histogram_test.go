@@ -145,10 +145,14 @@ func TestHeatmap_GapsStayEmptyAndCellsAreDrawn(t *testing.T) {
 			}
 		}
 	}
-	for i := range h.counts {
+	for i, histogram := range h.histograms {
+		drawn := make([]uint64, h.rows)
+		for _, c := range h.cellsOf(i, h.bounds()) {
+			drawn[c.from] = c.count
+		}
 		for row := range h.rows {
-			if drawn := h.level(i, row, heatLevels) > 0; drawn != (h.counts[i][h.first+row] > 0) {
-				t.Errorf("step %d, row %d: %d values, drawn %v", i, row, h.counts[i][h.first+row], drawn)
+			if count := histogram.Counts[h.first+row].Value; drawn[row] != count || (h.level(i, row, len(shades)-1) > 0) != (count > 0) {
+				t.Errorf("step %d, row %d: %d values, drawn %d", i, row, count, drawn[row])
 			}
 		}
 	}

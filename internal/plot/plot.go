@@ -34,6 +34,7 @@ type Series struct {
 	Span   window.Span // of the time axis
 	Step   window.Width
 	Zone   window.Zone // whose days steps of a day or more follow
+	Unit   Unit        // labels the values in an SVG
 	Points []Point
 }
 

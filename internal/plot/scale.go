@@ -37,6 +37,7 @@ type axis struct {
 type tick struct {
 	at    float64 // in [0, 1]
 	label string
+	value float64 // not set by logAxis
 }
 
 // newAxis returns the axis that has all values, with round ends and about the
@@ -66,16 +67,21 @@ func logAxis(near0, far float64, negative bool, ticks int) axis {
 			continue
 		}
 		at := (float64(d) - a.lo) / (a.hi - a.lo)
-		label := "1e" + strconv.Itoa(d)
-		if -4 <= d && d <= 8 {
-			label = decimal(math.Pow10(d), max(0, -d))
-		}
+		label := powerLabel(1, d)
 		if negative {
 			at, label = 1-at, "-"+label
 		}
-		a.ticks = append(a.ticks, tick{at, label})
+		a.ticks = append(a.ticks, tick{at: at, label: label})
 	}
 	return a
+}
+
+// powerLabel writes digit·10^exponent.
+func powerLabel(digit float64, exponent int) string {
+	if -4 <= exponent && exponent <= 8 {
+		return decimal(power(digit, exponent), max(0, -exponent))
+	}
+	return decimal(digit, 0) + "e" + strconv.Itoa(exponent)
 }
 
 // linearAxis has ticks at the multiples of 1, 2 or 5 times a power of ten.
@@ -111,7 +117,7 @@ func linearAxis(lo, hi float64, ticks int) axis {
 	a.shift = -e - 1
 	for k := first; k <= last; k++ {
 		v := power(k*times, exponent)
-		a.ticks = append(a.ticks, tick{a.at(v), a.label(v, exponent)})
+		a.ticks = append(a.ticks, tick{a.at(v), a.label(v, exponent), v})
 	}
 	return a
 }

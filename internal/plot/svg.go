@@ -26,6 +26,9 @@ type SVGOptions struct {
 	// Width and Height are in pixels and kept within the bounds above. 0 means
 	// 900 and 360.
 	Width, Height int
+	// Fluid makes a picture for an HTML page that fills the available width, and has no title
+	// or caption. Width is ignored. It applies to a Series and a Heatmap.
+	Fluid bool
 	// Labels is how many characters the value axis has room for at least, so that pictures
 	// below each other have one time axis.
 	Labels int
@@ -72,33 +75,60 @@ const character, narrow = 7.0, 6.2
 // SVG returns the picture as a document, or as a part of an HTML page.
 func (s Series) SVG(o SVGOptions) []byte {
 	o = o.withDefaults()
-	d := &drawing{Series: s, o: o, axis: newAxis(s.values(!o.NoTail), o.Scale, o.Height/50)}
+	d := &drawing{Series: s, o: o, axis: s.axis(o)}
 	d.frame()
 	d.head(s.summary(o))
 	d.gaps()
 	d.mark()
 	d.grid()
-	d.curves()
-	open := d.arrows()
-	d.title()
+	open := false
+	d.stretched(func() {
+		d.curves()
+		open = d.arrows()
+	})
+	d.titles()
 	swatches := []swatch{{"median", lineShape + medianLook}, {"certified interval", boxShape + certainLook}, {"p25 to p75", boxShape + bandLook}, {"p99", lineShape + tailLook}}
+	if o.Fluid {
+		swatches[1].name = "interval" // the width may be that of a phone
+	}
 	if o.NoTail {
 		swatches = swatches[:3]
 	}
 	if open {
 		swatches = slices.Insert(swatches, 1, swatch{"no upper bound", arrowShape + quietLook})
 	}
-	d.legend(swatches...)
-	d.text(12, float64(o.Height)-10, quietLook, d.caption())
-	d.steps(s.readout)
+	d.inLegend(func() { d.legend(swatches...) })
+	d.steps("", func(i int) (string, string) { return s.readout(i), "" })
 	d.WriteString("</svg>\n")
 	return d.Bytes()
+}
+
+// axis returns the value axis, with units.
+func (s Series) axis(o SVGOptions) axis {
+	a := newAxis(s.values(!o.NoTail), o.Scale, o.Height/50)
+	for i, t := range a.ticks {
+		a.ticks[i].label = s.Unit.Format(t.label)
+	}
+	return a
+}
+
+// Labels returns the length of the longest label of the value axis: see SVGOptions.Labels.
+func (s Series) Labels(o SVGOptions) int { return longestLabel(s.axis(o.withDefaults()).ticks) }
+
+func longestLabel(ticks []tick) (longest int) {
+	for _, t := range ticks {
+		longest = max(longest, utf8.RuneCountInString(t.label))
+	}
+	return longest
 }
 
 // withDefaults fills in what is 0 and keeps the size within its bounds.
 func (o SVGOptions) withDefaults() SVGOptions {
 	if o.Width == 0 {
 		o.Width = 900
+	}
+	if o.Fluid {
+		o.Width = fluidWidth
 	}
 	if o.Height == 0 {
 		o.Height = 360
@@ -115,17 +145,26 @@ func (o SVGOptions) withDefaults() SVGOptions {
 
 // frame finds the part inside the axes, given the labels of the value axis.
 func (d *drawing) frame() {
-	longest := d.o.Labels
-	for _, t := range d.axis.ticks {
-		longest = max(longest, utf8.RuneCountInString(t.label))
+	labels := character * float64(max(d.o.Labels, longestLabel(d.axis.ticks)))
+	if d.o.Fluid {
+		d.margin, d.left, d.right, d.top, d.bottom = 14+labels, 0, fluidWidth, 26, float64(d.o.Height)-24
+		return
 	}
-	d.left, d.right = 18+character*float64(longest), float64(d.o.Width)-18
+	d.left, d.right = 18+labels, float64(d.o.Width)-18
 	d.top, d.bottom = 56, float64(d.o.Height)-46
 }
 
 // title writes the name of the metric.
 func (d *drawing) title() {
 	d.text(12, 22, textLook+` font-size="15" font-weight="600"`, shortened(clean(d.Metric), (d.o.Width-24)/9))
+}
+
+// titles writes the title and the caption, which a fluid picture leaves to its page.
+func (d *drawing) titles() {
+	if !d.o.Fluid {
+		d.title()
+		d.text(12, float64(d.o.Height)-10, quietLook, d.caption())
+	}
 }
 
 // drawing is an SVG on its way.
@@ -135,6 +174,7 @@ type drawing struct {
 	o                        SVGOptions
 	axis                     axis
 	left, right, top, bottom float64 // of the part inside the axes
+	margin                   float64 // left of a fluid picture, for its labels
 }
 
 // x returns where a time is.
@@ -159,23 +199,32 @@ func (d *drawing) escape(s string) {
 	_ = xml.EscapeText(&d.Buffer, []byte(s))
 }
 
-func (d *drawing) text(x, y float64, look, text string) {
-	d.put(`<text x="%s" y="%s" %s>`, px(x), px(y), look)
+func (d *drawing) text(x, y float64, look, text string) { d.textAt(px(x), y, look, text) }
+
+func (d *drawing) textAt(x string, y float64, look, text string) {
+	d.put(`<text x="%s" y="%s" %s>`, x, px(y), look)
 	d.escape(text)
 	d.WriteString("</text>\n")
 }
 
 // head begins the document: a description for readers, colours, the ground.
 func (d *drawing) head(description string) {
-	d.put(`<svg xmlns="http://www.w3.org/2000/svg" class="dmt-plot" viewBox="0 0 %d %d" width="%d" height="%d" role="img" aria-labelledby="%s-title %s-desc" font-family="system-ui,-apple-system,'Segoe UI',Roboto,'DejaVu Sans',sans-serif" font-size="12">`+"\n",
-		d.o.Width, d.o.Height, d.o.Width, d.o.Height, d.o.ID, d.o.ID)
+	size, css := fmt.Sprintf(`viewBox="0 0 %d %d" width="%d"`, d.o.Width, d.o.Height, d.o.Width), style
+	if d.o.Fluid {
+		size = fmt.Sprintf(`style="margin-left:%spx;width:calc(100%% - %[1]spx);overflow:visible"`, px(d.margin))
+		css += "\n" + fluidStyle
+	}
+	d.put(`<svg xmlns="http://www.w3.org/2000/svg" class="dmt-plot" %s height="%d" role="img" aria-labelledby="%s-title %s-desc" font-family="system-ui,-apple-system,'Segoe UI',Roboto,'DejaVu Sans',sans-serif" font-size="12">`+"\n",
+		size, d.o.Height, d.o.ID, d.o.ID)
 	d.put(`<title id="%s-title">`, d.o.ID)
 	d.escape(clean(d.Metric))
 	d.put("</title>\n"+`<desc id="%s-desc">`, d.o.ID)
 	d.escape(description)
-	d.put("</desc>\n<style>%s</style>\n", style)
+	d.put("</desc>\n<style>%s</style>\n", css)
 	d.put(`<defs><pattern id="%s-gap" width="7" height="7" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><path d="M0 0V7" %s stroke-opacity="0.35"/></pattern></defs>`+"\n", d.o.ID, gapLook)
-	d.put(`<rect width="%d" height="%d" class="dmt-back" fill="#ffffff"/>`+"\n", d.o.Width, d.o.Height)
+	if !d.o.Fluid {
+		d.put(`<rect width="%d" height="%d" class="dmt-back" fill="#ffffff"/>`+"\n", d.o.Width, d.o.Height)
+	}
 }
 
 // caption returns the line at the bottom: as much as fits, all of it is in the
@@ -194,9 +243,9 @@ func (d *drawing) caption() string {
 func (d *drawing) gaps() {
 	for _, gap := range d.Series.gaps() {
 		from, to := d.x(gap.From), d.x(gap.To)
-		d.put(`<rect x="%s" y="%s" width="%s" height="%s" fill="url(#%s-gap)"/>`+"\n", px(from), px(d.top), px(to-from), px(d.bottom-d.top), d.o.ID)
-		if to-from > 60 {
-			d.text((from+to)/2, (d.top+d.bottom)/2, quietLook+` text-anchor="middle"`, "no data")
+		d.put(`<rect x="%s" y="%s" width="%s" height="%s" fill="url(#%s-gap)"/>`+"\n", d.across(from), px(d.top), d.across(to-from), px(d.bottom-d.top), d.o.ID)
+		if to-from > 60 && (!d.o.Fluid || to-from > fluidWidth/5) {
+			d.textAt(d.across((from+to)/2), (d.top+d.bottom)/2, quietLook+` text-anchor="middle"`, "no data")
 		}
 	}
 }
@@ -205,16 +254,25 @@ func (d *drawing) gaps() {
 func (d *drawing) values() {
 	for _, t := range d.axis.ticks {
 		y := d.bottom - float64(t.at*(d.bottom-d.top))
-		d.put(`<path d="M%s %sH%s" %s/>`+"\n", px(d.left), px(y), px(d.right), gridLook)
+		d.rule(y, gridLook)
 		d.text(d.left-8, y+4, quietLook+` text-anchor="end"`, t.label)
 	}
+}
+
+// rule draws a line along the whole time axis.
+func (d *drawing) rule(y float64, look string) {
+	d.stretched(func() { d.put(`<path d="M%s %sH%s" %s/>`+"\n", px(d.left), px(y), px(d.right), look) })
 }
 
 // grid draws the axes: a line for each round value and a notch for each round
 // time.
 func (d *drawing) grid() {
 	d.values()
-	d.put(`<path d="M%s %sH%s" %s/>`+"\n", px(d.left), px(d.bottom), px(d.right), gapLook)
+	d.rule(d.bottom, gapLook)
+	if d.o.Fluid {
+		d.fluidTimes()
+		return
+	}
 	for _, t := range timeTicks(d.Span, d.o.Zone, int(d.right-d.left)/80) {
 		x := d.x(t.unix)
 		d.put(`<path d="M%s %sv5" %s/>`+"\n", px(x), px(d.bottom), gapLook)

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
 func TestPage_ShowsWhatIsMeasured(t *testing.T) {
@@ -45,7 +47,7 @@ func TestPage_ShowsWhatIsMeasured(t *testing.T) {
 		}
 		overview := f("/", 200, "/metric?metric=rtt", "&lt;script&gt;", `<td class="n">3</td><td class="n">1</td>`)
 		link := "/metric?" + url.Values{"metric": {`latency_us{route="</td><script>alert(1)</script>"}`}}.Encode()
-		view := f(link, 200, "3 values of 1 node", "between 12 and 900", "<td>median</td><td class=\"n\">15</td>", "<svg", "/plot.svg?", `aria-current="true">hour</a>`)
+		view := f(link, 200, "3 values of 1 node", "between 12 µs and 900 µs", "<td>median</td><td class=\"n\">15 µs</td>", "<svg", "/plot.svg?", `aria-current="true">hour</a>`)
 		for _, body := range []string{overview, view} {
 			if strings.Contains(body, "<script>") || strings.Contains(body, "<b>") {
 				t.Errorf("a name is markup in\n%s", body)
@@ -199,5 +201,45 @@ func TestPage_ShowsResourceLabels(t *testing.T) {
 		f("/metric?metric=lat&by=unit", param(`lat{unit="ms"}`), param(`lat{__res_unit=""}`))
 		f("/metric?"+param(`lat{unit="ms"}`), "1 value of 1 node")
 		f("/metric?"+param(`lat{__res_unit=""}`), "1 value of 1 node")
+	})
+}
+
+func TestPage_LimitedToken(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c, now := startCluster(t, 1), time.Now().Unix()
+		addAt(t, c, `lat{route="/a"}`, "web-1", now, 1)
+		addAt(t, c, `billing{__res_unit="secret",plan="secret"}`, "secret-1", now, 2)
+		addAt(t, c, `billing{plan="secret2"}`, "secret-1", now, 2)
+		all := newAuthClient(t, c.Addr(0), nil)
+		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		reader := all.as(admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat*"}}))
+		get := func(who authClient, path string) string {
+			t.Helper()
+			res, err := (&http.Client{Transport: who}).Get(who.base + path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer res.Body.Close()
+			body, err := io.ReadAll(res.Body)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return string(body)
+		}
+		for path, hidden := range map[string]string{
+			"/": "billing", "/?sort=sets": "billing", "/?name=billing": "secret",
+			"/metric?metric=billing%7B*%7D": "plan", "/metric?metric=billing": "plan", "/metric?metric=billing%7Bplan=%22x%22%7D&label=plan&find=s": "secret",
+		} {
+			if body := get(admin, path); !strings.Contains(body, hidden) {
+				t.Errorf("GET %s as admin: no %q in\n%s", path, hidden, body)
+			}
+			if body := get(reader, path); strings.Contains(body, hidden) {
+				t.Errorf("GET %s with a limited token: %q in\n%s", path, hidden, body)
+			}
+		}
+		if body := get(reader, "/metric?metric=lat%7B*%7D"); !strings.Contains(body, ">/a</a>") {
+			t.Errorf("a limited token is not offered its own label values in\n%s", body)
+		}
 	})
 }

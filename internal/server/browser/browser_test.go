@@ -199,10 +199,15 @@ func TestPage_InABrowser(t *testing.T) {
 	b.await("document.querySelector('#picture[tabindex]')")
 
 	// Under the pointer, by drag, by click.
-	for graph, says := range []string{"median 900", ": 8"} {
+	for graph, says := range []string{"median 900 µs", ": 0 (0 %)"} {
 		x, y := b.inGraph(graph, 0.58)
 		b.do(chromedp.MouseEvent("mouseMoved", x, y))
 		b.await("!readout.hidden && readout.textContent.includes('" + says + "') && !cursors[1].hidden")
+		if graph == 1 {
+			top := eval[float64](b, "areas()[1].getBoundingClientRect().top")
+			b.do(chromedp.MouseEvent("mouseMoved", x, top+1))
+			b.await(`/µs to \d+ µs: 4 \(57 %\)/.test(readout.textContent)`)
+		}
 		toX, _ := b.inGraph(graph, 0.8)
 		b.do(chromedp.DragAndDropXY(x, y, toX, y, 5))
 		b.zoomed()
@@ -271,7 +276,7 @@ func TestPage_InABrowser(t *testing.T) {
 	b.do(chromedp.Navigate("http://" + cluster.Addr(follower) + "/metric?metric=page_us&last=all"))
 	count := func() int {
 		t.Helper()
-		words := strings.Fields(eval[string](b, "[...document.querySelectorAll('main p')].find((p) => p.textContent.includes(' of ')).textContent"))
+		words := strings.Fields(eval[string](b, "[...document.querySelectorAll('main p')].find((p) => p.textContent.includes(' values of ')).textContent"))
 		n, err := strconv.Atoi(words[0])
 		if err != nil {
 			t.Fatal(err)
@@ -346,4 +351,31 @@ func TestRefresh_KeepsFocusAndInput(t *testing.T) {
 	cluster.Kill(cluster.Len() - leader - follower)
 	b.awaitRefresh("main.innerText.includes('may be out of date')")
 	check("the loss of the quorum", "picture")
+}
+
+func TestFilters_InABrowser(t *testing.T) {
+	b := open(t)
+	cluster := clustertest.Start(t, 1)
+	r := cluster.Client().Recorder("n", client.RecorderOptions{})
+	for i := range 70 {
+		r.AddInts(fmt.Sprintf(`lat{route="/r%02d"}`, i), []int64{1})
+	}
+	r.AddInts(`lat{route="z \"<b>&ü"}`, []int64{5, 6})
+	if err := cluster.Client().Flush(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	b.do(chromedp.EmulateViewport(2000, 900), chromedp.Navigate("http://"+cluster.Addr(0)+"/metric?metric=lat{*}"))
+	b.await("areas().length === 2 && areas().every((a) => a.getBoundingClientRect().width > 1800)")
+
+	// The menu stays open while its search replaces the page, and closes after a choice.
+	b.do(chromedp.Click("#filter-route summary"), chromedp.SendKeys("input[name=find]", "<b"))
+	b.await("document.querySelectorAll('details[open] a').length === 1 && document.activeElement.value === '<b' && !asking")
+	b.do(chromedp.Click("details[open] a"))
+	b.await("main.innerText.includes('between 5 and 6') && !document.querySelector('details[open]')")
+	if got, want := eval[string](b, "document.forms.query.metric.value"), `lat{route="z \"<b>&ü",*}`; got != want {
+		t.Errorf("selector after a click = %s, want %s", got, want)
+	}
+	b.do(chromedp.Click("#filter-route summary"), chromedp.Click("main > h1"))
+	b.await("!document.querySelector('details[open]')")
+	b.clean()
 }

@@ -2,7 +2,6 @@ package webui
 
 import (
 	"context"
-	"errors"
 	"net/url"
 	"slices"
 	"strconv"
@@ -11,55 +10,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/display"
-	"github.com/distributed-median-tracker/dmt/internal/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-const (
-	// heatRows and heatSteps bound the heat map. More cells are too small to
-	// distinguish, and enlarge every refresh.
-	heatRows  = 16
-	heatSteps = 100
-
-	// maxGroupRows bounds the table of groups.
-	maxGroupRows = 100
-)
-
-// heatmap queries the distribution over time.
-func (ui *UI) heatmap(ctx context.Context, form url.Values) (h plot.Heatmap, err error) {
-	now := ui.Reader.Now()
-	q, err := api.QueryFromProto(queryOf(form), now)
-	if err != nil {
-		return h, err
-	}
-	if q.Span, err = q.Span.At(now); err != nil {
-		return h, err
-	}
-	tiers, err := ui.Reader.Tiers()
-	if err != nil {
-		return h, err
-	}
-	q.Bins, q.Closed = heatRows, window.ClosedAuto
-	res, err := ui.Reader.Query(ctx, q, now)
-	if err != nil {
-		return h, err
-	}
-	if len(res.Results) != 1 || res.Results[0].Histogram == nil {
-		return h, errors.New("no histogram")
-	}
-	if q.Span.IsAll() {
-		q.Span = res.Span
-	}
-	step := plot.Step(res.Span, tiers.Base(), heatSteps)
-	q.Step, q.Edges, q.Bins, q.Closed = step.Duration(), res.Results[0].Histogram.Edges, 0, res.Results[0].Closed
-	if res, err = ui.Reader.Query(ctx, q, now); err != nil {
-		return h, err
-	}
-	h, err = plot.HeatmapOf(res, step)
-	return h.In(q.Zone), err
-}
+// maxGroupRows bounds the table of groups.
+const maxGroupRows = 100
 
 // labelsOf returns a group-by link for each label of the selected metrics. The link
 // of the active label removes the grouping.
@@ -88,17 +44,9 @@ func (ui *UI) labelsOf(ctx context.Context, form url.Values) []pageLink {
 func (ui *UI) groupableLabels(ctx context.Context, sel window.Selector) (names []string, err error) {
 	own, closed := sel.Metric()
 	if !closed {
-		f := storage.Filter{Names: []string{sel.Name()}}
-		for _, c := range sel.Conditions() {
-			f.Labels = append(f.Labels, c)
-		}
-		stored, err := ui.Reader.LabelNames(ctx, f)
+		stored, err := ui.Reader.LabelNames(ctx, filterOf(sel.Name(), conditionsOf(sel), window.Span{}))
 		for _, name := range stored {
-			short := strings.TrimPrefix(name, window.ResourcePrefix)
-			if _, invalid := window.ParseMetric(short); invalid == nil && !slices.Contains(stored, short) {
-				name = short
-			}
-			names = append(names, name)
+			names = append(names, shortLabel(name, stored))
 		}
 		return names, err
 	}
@@ -155,6 +103,8 @@ func (ui *UI) groups(ctx context.Context, form url.Values, q *dmtv1.QueryRequest
 	return v, nil
 }
 
+// labelsText writes labels as in a selector. Their values are printable, so Go quotes them
+// in the same way.
 func labelsText(labels []window.Label) string {
 	texts := make([]string, len(labels))
 	for i, l := range labels {
@@ -166,11 +116,14 @@ func labelsText(labels []window.Label) string {
 // groupLink returns the URL of one group, or "" if the page's selector cannot be
 // extended by its labels.
 func groupLink(form url.Values, labels []window.Label) string {
-	text := strings.TrimSpace(form.Get("metric"))
+	sel, err := api.SelectorFromProto(form.Get("metric"))
+	if err != nil {
+		return ""
+	}
 	var selector string
-	if before, open := strings.CutSuffix(text, "*}"); open {
-		selector = before + labelsText(labels) + ",*}"
-	} else if m, err := window.ParseMetric(text); err == nil {
+	if m, closed := sel.Metric(); !closed {
+		selector = openSelector(sel.Name(), conditionsOf(sel), labels...)
+	} else {
 		// The groups of a closed selector differ in resource labels. Only the stored name
 		// of one can select its absence.
 		all := m.Labels()

@@ -31,6 +31,8 @@ type metricView struct {
 	Tail              pageLink // toggles p99 in the plot
 	zone              *time.Location
 	Windows, Moves    []pageLink
+	Filters           []filterView
+	find              formField // label whose menu is searched, and the text
 
 	Behind  string     // notice that the data may be stale
 	Units   *pageLink  // set if the values have different units: lists them, and groups by unit
@@ -44,9 +46,11 @@ type metricView struct {
 	Estimates                            []estimateLine
 	Missing                              *missingView // nil if no nodes are expected
 	Compared                             *nodesView
-	Picture, SmallPicture                template.HTML
-	Heat, SmallHeat                      template.HTML // empty without a histogram
-	By                                   string        // group-by labels from the URL
+	Picture                              template.HTML
+	Heat                                 template.HTML // empty without a histogram
+	Step                                 string        // width of the graphs' steps
+	Unit                                 plot.Unit
+	By                                   string // group-by labels from the URL
 	Labels                               []pageLink
 	Groups                               *groupsView
 	UTCUntil                             string // if set, the plot uses UTC days up to this time
@@ -55,9 +59,9 @@ type metricView struct {
 
 type estimateLine struct{ Name, Value, Lower, Upper string }
 
-// smallWidth and smallHeight size the plot for phones. Scaling down the large one
-// would make its labels unreadable.
-const smallWidth, smallHeight = 420, 320
+// mediansHeight and heatHeight are in pixels. Both graphs fit on a desktop screen, and a row
+// of the heat map is at least three pixels high.
+const mediansHeight, heatHeight = 250, 440
 
 // compareAll is the URL parameter that compares nodes beyond maxAutoCompareNodes.
 const compareAll = "compare"
@@ -85,6 +89,9 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*page, error) {
 	form.Del("step")
 	compare := form.Has(compareAll)
 	form.Del(compareAll)
+	v.find = formField{form.Get(findLabel), form.Get(findText)}
+	form.Del(findLabel)
+	form.Del(findText)
 	v.Windows = windowLinks(form)
 	if name, _, some := strings.Cut(v.Metric, "{"); some && v.Metric != name+"{*}" {
 		v.Whole = &pageLink{Text: name + "{*}", Link: metricLink(form, "metric", name+"{*}")}
@@ -150,25 +157,15 @@ func (ui *UI) fillMetric(ctx context.Context, v *metricView, form url.Values, co
 	if !span.IsAll() {
 		v.Moves = moveLinks(form, span, marked, now.Unix())
 	}
-	series, utcUntil, err := ui.series(ctx, queryOf(form))
+	v.Filters = ui.filters(ctx, form, span, v.find)
+	g, err := ui.queryGraphs(ctx, form, true)
 	if err != nil {
 		return err
 	}
 	if span.IsAll() {
-		v.Moves = moveLinks(form, series.Span, marked, now.Unix())
+		v.Moves = moveLinks(form, g.series.Span, marked, now.Unix())
 	}
-	if utcUntil != 0 {
-		v.UTCUntil = pageTime(utcUntil, v.zone)
-	}
-	options := plot.SVGOptions{Zone: v.zone, Steps: true, Marked: marked, NoTail: v.P99 == "", Labels: len("1,000,000")}
-	v.Picture = template.HTML(series.SVG(options)) // our own renderer, which escapes
-	small := options
-	small.Width, small.Height, small.ID = smallWidth, smallHeight, "small"
-	v.SmallPicture = template.HTML(series.SVG(small))
-	if heat, err := ui.heatmap(ctx, form); err == nil { // the page is useful without the heat map
-		options.Height, options.ID, small.ID = smallHeight, "heat", "small-heat"
-		v.Heat, v.SmallHeat = template.HTML(heat.SVG(options)), template.HTML(heat.SVG(small))
-	}
+	v.drawGraphs(g, marked)
 	part := queryOf(form)
 	if !marked.Empty() {
 		v.Marked = &pageLink{Text: "Back to the whole window", Link: metricLink(form, "at", "")}
@@ -179,6 +176,22 @@ func (ui *UI) fillMetric(ctx context.Context, v *metricView, form url.Values, co
 	}
 	v.throttleRefresh(time.Since(began))
 	return nil
+}
+
+// drawGraphs renders g with one time axis.
+func (v *metricView) drawGraphs(g graphs, marked window.Span) {
+	v.Step, v.Unit = g.series.Step.String(), g.series.Unit
+	if g.utcUntil != 0 {
+		v.UTCUntil = pageTime(g.utcUntil, v.zone)
+	}
+	o := plot.SVGOptions{Fluid: true, Height: mediansHeight, Zone: v.zone, Steps: true, Marked: marked, NoTail: v.P99 == ""}
+	if g.heat != nil {
+		o.Labels = max(g.series.Labels(o), g.heat.Labels())
+		heat := o
+		heat.Height, heat.ID = heatHeight, "heat"
+		v.Heat = template.HTML(g.heat.SVG(heat)) // our own renderer, which escapes
+	}
+	v.Picture = template.HTML(g.series.SVG(o))
 }
 
 // fillSummary fills in the quantiles, groups and nodes for part. Links are based on

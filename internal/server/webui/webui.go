@@ -73,6 +73,7 @@ type Reader interface {
 	SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) ([]storage.MetricInfo, map[string]int, error)
 	Metrics(context.Context, query.Freshness, *window.Selector) ([]storage.MetricInfo, uint64, error)
 	LabelNames(context.Context, storage.Filter) ([]string, error)
+	LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error)
 }
 
 // Authenticator is the part of an auth.Authorizer that the login uses.
@@ -216,11 +217,11 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*page, error) {
 	if notice != "" { // an image cannot carry the notice
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address for a picture of these`))
 	}
-	series, _, err := ui.series(ctx, queryOf(form))
+	g, err := ui.queryGraphs(ctx, form, false)
 	if err != nil {
 		return nil, err
 	}
-	return &page{http.StatusOK, "image/svg+xml", series.SVG(plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"})}, nil
+	return &page{http.StatusOK, "image/svg+xml", g.series.SVG(plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"})}, nil
 }
 
 // queryOf builds the query of a page from its URL. It is a stale read, because
@@ -239,36 +240,4 @@ func queryOf(form url.Values) *dmtv1.QueryRequest {
 		}
 	}
 	return q
-}
-
-// series queries the points of a plot, by default with the smallest step that fits.
-// Up to utcUntil, days are UTC days.
-func (ui *UI) series(ctx context.Context, q *dmtv1.QueryRequest) (series plot.Series, utcUntil int64, err error) {
-	q.Quantiles = plot.Quantiles()
-	tiers, err := ui.Reader.Tiers()
-	if err != nil {
-		return series, 0, err
-	}
-	step, err := api.QueryFromProto(q, ui.Reader.Now())
-	if err != nil {
-		return series, 0, err
-	}
-	if step.Step == 0 {
-		whole, err := ui.query(ctx, q)
-		if err != nil {
-			return series, 0, err
-		}
-		if len(whole.Results) == 0 {
-			return series, 0, connect.NewError(connect.CodeNotFound, errors.New("no data in this window"))
-		}
-		step.Step = plot.Step(whole.Span, tiers.Base(), plot.MaxPoints).Duration()
-		q.Step = window.FormatDuration(step.Step)
-	}
-	res, err := ui.query(ctx, q)
-	if err != nil {
-		return series, 0, err
-	}
-	series, err = plot.FromAnswer(res, window.Width(step.Step/time.Second))
-	series.Zone = step.Zone
-	return series, res.UTCUntil, err
 }

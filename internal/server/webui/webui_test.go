@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -20,27 +21,37 @@ type noTokens struct{ Authenticator }
 
 func (noTokens) HasTokens() bool { return false }
 
+// serve returns an empty cluster, and a function that requests a page of it.
+func serve(t *testing.T) (*raftfsm.Node, func(target string) (status int, body string)) {
+	t.Helper()
+	node, forwarder := nodetest.Open(t)
+	ui := &UI{
+		Reader: query.NewReader(node, forwarder, func(window.Read, int, time.Duration) {}),
+		Auth:   noTokens{}, Errors: nodetest.Errors, ClusterID: node.ClusterID,
+		Status: func(context.Context) *dmtv1.StatusResponse {
+			return &dmtv1.StatusResponse{Alarms: []string{"disk_full"}}
+		},
+	}
+	mux := route.NewMux(ui.Routes(), http.NotFound)
+	return node, func(target string) (int, string) {
+		w := httptest.NewRecorder()
+		mux.ServeHTTP(w, httptest.NewRequest(http.MethodGet, target, nil))
+		return w.Code, w.Body.String()
+	}
+}
+
 func TestUI_RendersAndEscapes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node, forwarder := nodetest.Open(t)
+		node, get := serve(t)
 		nodetest.Add(t, node, `lat{route="<blink>"}`, "<blink>", 5)
 		nodetest.Add(t, node, `lat{route="/b"}`, "web-2", 7)
-		ui := &UI{
-			Reader: query.NewReader(node, forwarder, func(window.Read, int, time.Duration) {}),
-			Auth:   noTokens{}, Errors: nodetest.Errors, ClusterID: node.ClusterID,
-			Status: func(context.Context) *dmtv1.StatusResponse {
-				return &dmtv1.StatusResponse{Alarms: []string{"disk_full"}}
-			},
-		}
-		mux := route.NewMux(ui.Routes(), http.NotFound)
 		f := func(target string, wantStatus int, want string) {
 			t.Helper()
-			w := httptest.NewRecorder()
-			mux.ServeHTTP(w, httptest.NewRequest(http.MethodGet, target, nil))
-			if body := w.Body.String(); w.Code != wantStatus || !strings.Contains(body, want) || strings.Contains(body, "<blink>") {
-				t.Errorf("GET %s = %d %s, want %d with %s", target, w.Code, body, wantStatus, want)
+			if status, body := get(target); status != wantStatus || !strings.Contains(body, want) || strings.Contains(body, "<blink>") {
+				t.Errorf("GET %s = %d %s, want %d with %s", target, status, body, wantStatus, want)
 			}
 		}
+		f("/metric?metric=lat{*}&label=route&find=<blink>&<blink>=<blink>", 200, `value="&lt;blink&gt;"`)
 		f("/", 200, "disk_full")
 		f("/?q=BLINK&sort=-values", 200, "&lt;blink&gt;")
 		f("/metric?metric=lat{*}&by=route&sort=node", 200, "&lt;blink&gt;")
@@ -49,6 +60,36 @@ func TestUI_RendersAndEscapes(t *testing.T) {
 		f("/metric?metric=<blink>", 400, "metric: ")
 		f("/plot.svg?metric=lat{*}", 200, "<svg")
 		f("/login?to=<blink>", 200, `name="token"`)
+	})
+}
+
+func TestMetricPage_ShowsUnits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serve(t)
+		for _, m := range []string{`page_us`, `lat_us{__res_unit="ms"}`, `lat_us{__res_unit="s",a="b"}`, `odd{__res_unit="<blink>"}`} {
+			nodetest.Add(t, node, m, "n", 2000)
+		}
+		f := func(selector, want string) {
+			t.Helper()
+			_, body := get("/metric?metric=" + selector)
+			form, graphs, _ := strings.Cut(body, `id="picture"`)
+			medians, heat, _ := strings.Cut(graphs, `id="heatmap"`)
+			if tick := ">" + want + "</text>"; !strings.Contains(medians, tick) || !strings.Contains(heat, tick) || !strings.Contains(heat, ">"+want+"</td>") {
+				t.Errorf("page of %s: want %q on both axes and in the table of %s", selector, want, graphs)
+			}
+			if !strings.Contains(form, `<input name="metric"`) {
+				t.Errorf("page of %s: the selector is not above the graphs", selector)
+			}
+		}
+		f("page_us", "2 ms")
+		f("lat_us", "2 s")
+		f(`lat_us{a="b",*}`, "2,000 s")
+		if _, body := get("/metric?metric=lat_us{*}"); !strings.Contains(body, ">2,000</text>") {
+			t.Errorf("mixed units are labelled with one of them in %s", body)
+		}
+		if _, body := get("/metric?metric=odd"); !strings.Contains(body, "2,000 &lt;blink&gt;") || strings.Contains(body, "<blink>") {
+			t.Errorf("a unit is not escaped in %s", body)
+		}
 	})
 }
 

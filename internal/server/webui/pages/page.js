@@ -93,6 +93,9 @@ function updateNode(old, source) {
     if (old.nodeValue !== source.nodeValue) old.nodeValue = source.nodeValue;
     return;
   }
+  // A menu stays open, and in its place.
+  if (old.matches('details')) source.toggleAttribute('open', old.open);
+  if (old.matches('.menu')) source.style.translate = old.style.translate;
   for (const { name } of [...old.attributes]) if (!source.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of source.attributes) {
     if (old.getAttribute(name) === value) continue;
@@ -125,8 +128,26 @@ main.addEventListener('click', (event) => {
   if (!link || event.button || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
   if (link.origin !== location.origin || link.pathname !== location.pathname) return;
   event.preventDefault();
+  clearTimeout(typing);
+  closeMenu();
   show(link.href, 'push');
 });
+
+// closeMenu closes the open menu of label values, and keeps the focus visible.
+function closeMenu() {
+  const menu = main.querySelector('details[open]');
+  if (menu?.contains(document.activeElement)) menu.querySelector('summary').focus();
+  menu?.removeAttribute('open');
+}
+
+addEventListener('click', (event) => event.target.closest('details') || closeMenu());
+addEventListener('keydown', (event) => event.key === 'Escape' && closeMenu());
+main.addEventListener('toggle', ({ target }) => {
+  const menu = target.open && target.querySelector('.menu');
+  if (!menu) return;
+  menu.style.translate = ''; // a menu at the end of a line must not leave the screen
+  menu.style.translate = `${Math.min(0, document.documentElement.clientWidth - 8 - menu.getBoundingClientRect().right)}px`;
+}, true);
 
 main.addEventListener('submit', (event) => {
   if (event.target.method !== 'get') return;
@@ -162,10 +183,11 @@ readout.setAttribute('role', 'status');
 
 let pointed = null; // { from, to } in unix seconds
 let beside = null; // the area that the readout is in
+let height = null; // of the pointer in that area, from 0 at the bottom to 1
 let dragged = null; // where a drag began: { area, x, time }
 
-// areas are the parts inside the axes of the graphs that are shown, the medians first.
-const areas = () => [...document.querySelectorAll('.dmt-area')].filter((a) => a.getBoundingClientRect().width > 0);
+// areas are the parts inside the axes of the graphs, the medians first.
+const areas = () => [...document.querySelectorAll('.dmt-area')];
 const areaOf = (event) => areas().find((a) => a.closest('figure').contains(event.target));
 const spanOf = (element) => ({ from: Number(element.dataset.from), to: Number(element.dataset.to) });
 const steps = (area) => [...area.parentNode.querySelectorAll('.dmt-step')];
@@ -175,9 +197,29 @@ function timeAt(area, x) {
   return from + Math.min(1, Math.max(0, (x - box.left) / box.width)) * (to - from);
 }
 
+function heightAt(area, y) {
+  const box = area.getBoundingClientRect();
+  return Math.min(1, Math.max(0, (box.bottom - y) / box.height));
+}
+
 const stepAt = (area, time) => steps(area).find((s) => Number(s.dataset.from) <= time && time < Number(s.dataset.to));
 const clock = (time) => new Date(time * 1000).toLocaleString('sv-SE', { timeZone: main.dataset.zone }); // 2026-12-20 21:58:00
 const inAddress = (time) => new Date(time * 1000).toISOString().slice(0, 19) + 'Z';
+
+// cellText describes the cell of a heat map under the pointer. Package plot documents the
+// attributes, at rowData and cellData.
+function cellText(area, step) {
+  if (!area.dataset.rows || height === null) return '';
+  const rows = JSON.parse(area.dataset.rows), cells = step.dataset.cells.split(',');
+  let first = rows.findIndex(([top]) => top >= height), last = first;
+  if (first < 0) return '';
+  while (cells[first] === '^') first--;
+  while (cells[last + 1] === '^') last++;
+  const from = rows[first][1], to = rows[last][2], count = cells[first] || '0';
+  const total = cells.reduce((sum, cell) => sum + (Number(cell.replace('~', '')) || 0), 0), n = Number(count.replace('~', ''));
+  const share = Number((100 * n / total).toPrecision(2));
+  return `\n${from === to ? from : `${from} to ${to}`}: ${count[0] === '~' ? 'about ' : ''}${n.toLocaleString('en')} (${share} %)`;
+}
 
 // point shows what is pointed at, or nothing.
 function point(span = pointed, area = beside) {
@@ -192,12 +234,13 @@ function point(span = pointed, area = beside) {
   if (readout.hidden) return;
   const within = steps(beside).filter((s) => Number(s.dataset.from) < pointed.to && pointed.from < Number(s.dataset.to));
   if (pointed.from === pointed.to) readout.textContent = `${clock(pointed.from)}\nno data`;
-  else if (within.length === 1) readout.textContent = within[0].dataset.text;
+  else if (within.length === 1) readout.textContent = within[0].dataset.text + cellText(beside, within[0]);
   else readout.textContent = `${clock(pointed.from)} to\n${clock(pointed.to)}`;
   const { left, right } = cursors[shown.indexOf(beside)].getBoundingClientRect();
   const wide = readout.offsetWidth, room = document.documentElement.clientWidth;
   const x = right + 12 + wide < room ? right + 12 : left - 12 - wide;
-  Object.assign(readout.style, { left: `${Math.max(4, Math.min(x, room - wide - 4)) + scrollX}px`, top: `${beside.getBoundingClientRect().top + scrollY + 4}px` });
+  const box = beside.getBoundingClientRect(), above = beside.dataset.rows && height !== null ? (1 - height) * (box.height - readout.offsetHeight) : 4;
+  Object.assign(readout.style, { left: `${Math.max(4, Math.min(x, room - wide - 4)) + scrollX}px`, top: `${box.top + above + scrollY}px` });
 }
 
 // cover lays a cursor over what is pointed at in an area.
@@ -232,6 +275,7 @@ const far = (event) => Math.abs(event.clientX - dragged.x) > 5;
 addEventListener('pointermove', (event) => {
   const area = dragged?.area ?? areaOf(event);
   if (area) {
+    height = heightAt(area, event.clientY);
     const time = timeAt(area, event.clientX), step = stepAt(area, time);
     if (dragged && far(event)) point({ from: Math.min(dragged.time, time), to: Math.max(dragged.time, time) }, area);
     else point(step ? spanOf(step) : { from: time, to: time }, area);
@@ -248,6 +292,7 @@ addEventListener('pointerup', (event) => {
     point(null);
     zoom({ from: Math.min(time, end), to: Math.max(time, end) });
   } else if (step) {
+    height = heightAt(area, event.clientY);
     point(spanOf(step), area);
     mark(pointed);
   }

@@ -1,0 +1,107 @@
+package webui
+
+import (
+	"fmt"
+	"html"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+var linkPattern = regexp.MustCompile(`<a href="\./(metric[^"]*)"[^>]*>(?:<i>)?([^<]*)`)
+
+// menuOf returns the links in the menu of a label, by their text.
+func menuOf(body, label string) map[string]string {
+	_, menu, _ := strings.Cut(body, `id="filter-`+label+`"`)
+	menu, _, _ = strings.Cut(menu, "</details>")
+	links := make(map[string]string)
+	for _, m := range linkPattern.FindAllStringSubmatch(menu, -1) {
+		links[html.UnescapeString(m[2])] = "/" + html.UnescapeString(m[1])
+	}
+	return links
+}
+
+func TestFilters_SelectAnyValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serve(t)
+		values := []string{`a"b`, `back\slash`, "<blink>", "a&b c+d", "größe 日本", "two\nlines", `x",y="z`, ",*}", "100%"}
+		for i, value := range values {
+			m, err := window.NewMetric("lat", window.Label{Name: "v", Value: value})
+			if err != nil {
+				t.Fatal(err)
+			}
+			nodetest.Add(t, node, string(m), "n", int64(i))
+		}
+		_, body := get("/metric?metric=lat{*}")
+		for i, value := range values { // each click starts from the previous one's page
+			link := menuOf(body, "v")[value]
+			if link == "" {
+				t.Fatalf("no link for %q in %s", value, body)
+			}
+			_, body = get(link)
+			if want := fmt.Sprintf("between %d and %d.", i, i); !strings.Contains(body, want) || strings.Contains(body, "<blink>") {
+				t.Errorf("GET %s for %q = %s, want %s", link, value, body, want)
+			}
+		}
+	})
+}
+
+func TestFilters_KeepOtherConditions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serve(t)
+		for _, m := range []string{`lat{code="200",route="/a"}`, `lat{code="500",route="/b"}`, `lat{__res_job="cart",code="200",route="/c"}`} {
+			nodetest.Add(t, node, m, "n", 1)
+		}
+		f := func(selector, label string, want ...string) {
+			t.Helper()
+			_, body := get("/metric?tz=UTC&metric=" + url.QueryEscape(selector))
+			var got []string
+			for _, link := range menuOf(body, label) {
+				u, err := url.Parse(link)
+				if err != nil || u.Query().Get("tz") != "UTC" {
+					t.Errorf("link %s loses the zone: %v", link, err)
+					continue
+				}
+				got = append(got, u.Query().Get("metric"))
+			}
+			if slices.Sort(got); !slices.Equal(got, want) {
+				t.Errorf("menu %s of %s = %q, want %q", label, selector, got, want)
+			}
+		}
+		f(`lat{code=~"2.*"}`, "route", `lat{code=~"2.*",route="/a"}`, `lat{code=~"2.*",route="/c"}`)
+		f(`lat{code=~"2.*"}`, "code", `lat{*}`, `lat{code="200",*}`, `lat{code="500",*}`)
+		f(`lat{code="500",route="/b"}`, "route", `lat{code="500",*}`, `lat{code="500",route="/b",*}`)
+		f(`lat{__res_job="cart",*}`, "job", `lat{*}`, `lat{job="cart",*}`)
+		f(`lat`, "code", `lat{code="200",*}`, `lat{code="500",*}`) // it has no data itself
+		f(`lat{typo="x",*}`, "typo", `lat{*}`)
+		if _, body := get(`/metric?by=route&metric=lat{code=~"2.*"}`); !strings.Contains(body, `route=&#34;/a&#34;</a>`) {
+			t.Errorf("a group of a selector with a pattern has no link in %s", body)
+		}
+		if _, body := get("/metric?metric=lat{*}&last=10s"); strings.Contains(body, "filter-route") {
+			t.Errorf("labels without values in the window are offered in %s", body)
+		}
+	})
+}
+
+func TestFilters_SearchManyValues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serve(t)
+		for i := range maxFilterValues + 2 {
+			nodetest.Add(t, node, fmt.Sprintf(`lat{route="/r%03d"}`, i), "n", 1)
+		}
+		if _, body := get("/metric?metric=lat{*}"); len(menuOf(body, "route")) != maxFilterValues || !strings.Contains(body, ">2 more<") || !strings.Contains(body, `name="find"`) {
+			t.Errorf("want %d values, 2 more and a search in %s", maxFilterValues, body)
+		}
+		status, body := get("/metric?metric=lat{*}&label=route&find=R061")
+		if menu := menuOf(body, "route"); status != http.StatusOK || len(menu) != 1 || menu["/r061"] == "" || strings.Contains(body, "find=") {
+			t.Errorf("search = %d %v, want only /r061, and no link that repeats the search", status, menu)
+		}
+	})
+}

@@ -1,0 +1,102 @@
+package webui
+
+import (
+	"context"
+	"errors"
+	"net/url"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/plot"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// graphs holds the pictures of a window, which have the same steps.
+type graphs struct {
+	series   plot.Series
+	heat     *plot.Heatmap // nil if it was not requested, or there is no histogram
+	utcUntil int64         // up to this time, days are UTC days
+}
+
+// queryGraphs queries the medians and optionally the heat map, by default with the smallest
+// step that fits.
+func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeat bool) (g graphs, err error) {
+	now := ui.Reader.Now()
+	q, err := api.QueryFromProto(queryOf(form), now)
+	if err != nil {
+		return g, err
+	}
+	q.Quantiles = plot.Quantiles()
+	var rows plot.Rows
+	if q.Step == 0 || withHeat {
+		survey, err := ui.Reader.Query(ctx, plot.SurveyQuery(q), now)
+		if err != nil {
+			return g, err
+		}
+		if len(survey.Results) == 0 {
+			return g, connect.NewError(connect.CodeNotFound, errors.New("no data in this window"))
+		}
+		tiers, err := ui.Reader.Tiers()
+		if err != nil {
+			return g, err
+		}
+		if q.Step == 0 {
+			q.Step = plot.Step(survey.Span, tiers.Base(), plot.MaxPoints).Duration()
+		}
+		if withHeat {
+			rows, withHeat = plot.RowsOf(survey.Results[0])
+		}
+	}
+	if withHeat {
+		q = rows.Query(q)
+	}
+	res, err := ui.Reader.Query(ctx, q, now)
+	if err != nil {
+		return g, err
+	}
+	if g.series, err = plot.FromAnswer(res, window.Width(q.Step/time.Second)); err != nil {
+		return g, err
+	}
+	g.series.Zone, g.series.Unit, g.utcUntil = q.Zone, ui.unitOf(ctx, res), res.UTCUntil
+	if withHeat {
+		if heat, err := rows.Heatmap(res, g.series); err == nil { // the page is useful without it
+			g.heat = &heat
+		}
+	}
+	return g, nil
+}
+
+// unitOf returns the unit of the values in a. It is unknown if the selected metrics state
+// several.
+func (ui *UI) unitOf(ctx context.Context, a window.Answer) plot.Unit {
+	sel, err := window.ParseSelector(string(a.Metric))
+	if err != nil || len(a.Units) > 0 {
+		return plot.Unit{}
+	}
+	var units []string
+	if _, closed := sel.Metric(); closed {
+		variants, _, err := ui.Reader.Metrics(ctx, query.Stale, &sel)
+		if err != nil {
+			return plot.Unit{}
+		}
+		for _, m := range variants {
+			if !m.Span.Intersect(a.Span).Empty() {
+				units = append(units, m.Metric.Unit())
+			}
+		}
+	} else if units, err = ui.Reader.LabelValues(ctx, filterOf(sel.Name(), conditionsOf(sel), a.Span), window.UnitLabel); err != nil {
+		return plot.Unit{}
+	}
+	slices.Sort(units)
+	switch units = slices.DeleteFunc(slices.Compact(units), func(u string) bool { return u == "" }); len(units) {
+	case 0:
+		return plot.UnitOf(sel.Name(), "")
+	case 1:
+		return plot.UnitOf(sel.Name(), units[0])
+	}
+	return plot.Unit{}
+}
