@@ -53,7 +53,7 @@ func TestPage_ShowsWhatIsMeasured(t *testing.T) {
 				t.Errorf("a name is markup in\n%s", body)
 			}
 		}
-		f("/?q=rtt", 200, `<a href="./metric?metric=rtt%7B%2A%7D">rtt{*}</a>`)
+		f("/?q=rtt", 200, `<a href="./metric?metric=rtt%7B%2A%7D">rtt</a>`)
 		f("/metric?metric=rtt%7Bto=%22b%22%7D&tz=UTC", 200, `<a href="./metric?last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">rtt{*}</a>`)
 		f("/metric?metric=rtt%7B*%7D&tz=UTC", 200, "Group by", `<a href="./metric?by=to&amp;last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">to</a>`)
 		if body := f("/metric?metric=rtt", 200, "Show p99", "p99=off"); strings.Contains(body, ">p99</text>") {
@@ -192,7 +192,7 @@ func TestPage_ShowsResourceLabels(t *testing.T) {
 		}
 		param := func(selector string) string { return "metric=" + url.QueryEscape(selector) }
 		const cart = `lat{job=&#34;cart&#34;,unit=&#34;s&#34;}`
-		f("/", ">"+cart+"<", param(`lat{job="cart",unit="s"}`))
+		f("/?name=lat", ">"+cart+"<", param(`lat{job="cart",unit="s"}`))
 		f("/?q=res", "No metric has this in its name")
 		if body := f("/metric?"+param(`lat{__res_job="cart",__res_unit="s"}`), "<h1>"+cart+"</h1>"); strings.Contains(body, "mix the units") {
 			t.Error("the page of one unit warns of mixed units")

@@ -20,22 +20,40 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+const (
+	// maxPageMetrics bounds the rows of the overview.
+	maxPageMetrics = 200
+
+	// maxSummedMetrics is the most label sets whose counters the overview reads, unless it
+	// has to sort by them. Each costs 3 µs on every refresh and every key of a search.
+	maxSummedMetrics = 50_000
+)
+
 // overview is the template data of the start page.
 type overview struct {
 	layout
-	Alarms  []string // with details
-	Search  string
-	Sort    string
-	Problem string     // error in the search
-	Names   []pageLink // links for names with several label sets
-	Columns []column
-	Metrics []metricLine
-	Left    int // metrics that are not listed
-	Members []memberLine
-	CanLose int // voter failures tolerated; -1 if unknown
+	Alarms   []string // with details
+	Search   string
+	Sort     string
+	Name     string // if set, the table lists the label sets of this name
+	AllNames string // URL of the same search without Name
+	Problem  string // error in the search
+	Columns  []column
+	Metrics  []metricLine
+	Left     int  // rows that are not listed
+	Unsummed bool // the rows have no counters
+	Members  []memberLine
+	CanLose  int // voter failures tolerated; -1 if unknown
 }
 
-type metricLine struct{ Name, Link, Count, Nodes, First, Last string }
+type metricLine struct{ Name, Link, Sets, SetsLink, Count, Nodes, First, Last string }
+
+// metricRow is one label set, or the sum of several of one name. Then Metric is only the
+// name, and Nodes is the maximum.
+type metricRow struct {
+	storage.MetricInfo
+	sets int
+}
 
 type memberLine struct {
 	ID, Address, Role, Applied, FreeDisk, Skew string
@@ -47,31 +65,23 @@ type memberLine struct {
 func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*page, error) {
 	began := time.Now()
 	status := ui.Status(ctx)
-	metrics, names, err := ui.findMetrics(ctx, form.Get("q"), form.Get("sort"))
+	data := overview{layout: ui.newLayout("Distributed Median Tracker"), Alarms: alarmLines(status)}
+	data.Search, data.Sort, data.Name = form.Get("q"), form.Get("sort"), form.Get("name")
+	data.AllNames = "./?" + withParams(form, "name", "").Encode()
+	rows, total, err := ui.findMetrics(ctx, data.Search, data.Name, data.Sort)
 	var input *window.InputError
 	if err != nil && !errors.As(err, &input) && connect.CodeOf(err) != connect.CodeInvalidArgument {
 		return nil, err
 	}
-	data := overview{layout: ui.newLayout("Distributed Median Tracker"), Alarms: alarmLines(status)}
-	data.Search, data.Sort = form.Get("q"), form.Get("sort")
 	if err != nil {
 		data.Problem = messageOf(err)
 	}
-	data.Columns = sortTable(metrics, metricColumns, data.Sort, func(by string) string { return "./?" + withParams(form, "sort", by).Encode() })
-	for _, name := range slices.Sorted(maps.Keys(names)) {
-		if data.Left += names[name]; names[name] > 1 && len(data.Names) < maxPageNames {
-			data.Names = append(data.Names, pageLink{Text: name + "{*}", Link: metricLink(nil, "metric", name+"{*}")})
-		}
+	data.Columns = sortTable(rows, metricColumns, data.Sort, func(by string) string { return "./?" + withParams(form, "sort", by).Encode() })
+	for _, row := range rows[:min(len(rows), maxPageMetrics)] {
+		data.Metrics = append(data.Metrics, newMetricLine(row, form))
+		data.Unsummed = data.Unsummed || row.Count == 0
 	}
-	metrics = metrics[:min(len(metrics), maxPageMetrics)]
-	data.Left -= len(metrics)
-	for _, m := range metrics {
-		name := string(m.Metric.Short())
-		data.Metrics = append(data.Metrics, metricLine{
-			Name: name, Link: metricLink(nil, "metric", name),
-			Count: strconv.FormatUint(m.Count, 10), Nodes: strconv.Itoa(m.Nodes), First: pageTime(m.Span.From, time.UTC), Last: pageTime(m.Span.To, time.UTC),
-		})
-	}
+	data.Left = total - len(data.Metrics)
 	for _, m := range status.GetMembers() {
 		line := newMemberLine(m)
 		if status.GetLeaderId() == "" {
@@ -140,23 +150,86 @@ func newMatcher(search string) (func(window.Metric) bool, error) {
 	}, nil
 }
 
-// findMetrics lists the matching metrics and counts them by name. In the default
-// order it reads only those that fit on the page.
-func (ui *UI) findMetrics(ctx context.Context, search, order string) (list []storage.MetricInfo, names map[string]int, err error) {
-	match, err := newMatcher(search)
+// findMetrics returns the rows for a search, and their number if only the first are returned.
+// There is a row for each name. If a name is given or the search is a selector, there is one
+// for each label set.
+func (ui *UI) findMetrics(ctx context.Context, search, name, order string) (rows []metricRow, total int, err error) {
+	matchSearch, err := newMatcher(search)
 	if err != nil {
-		return nil, nil, err
+		return nil, 0, err
 	}
+	match := func(m window.Metric) bool { return (name == "" || m.Name() == name) && matchSearch(m) }
+	byName := name == "" && !strings.Contains(search, "{")
+	limit := maxPageMetrics
 	if order != "" {
-		return ui.Reader.SearchMetrics(ctx, match, 0)
+		limit = 0
 	}
-	return ui.Reader.SearchMetrics(ctx, match, maxPageMetrics)
+	list, sets, err := ui.Reader.SearchMetrics(ctx, match, limit)
+	for _, n := range sets {
+		total += n
+	}
+	if err == nil && byName && len(list) < total && total <= maxSummedMetrics {
+		list, sets, err = ui.Reader.SearchMetrics(ctx, match, 0)
+		total = len(list)
+	}
+	switch {
+	case err != nil:
+		return nil, 0, err
+	case byName && len(list) < total:
+		return sumByName(nil, sets), len(sets), nil
+	case byName:
+		return sumByName(list, sets), len(sets), nil
+	}
+	for _, m := range list {
+		rows = append(rows, metricRow{m, 1})
+	}
+	return rows, total, nil
 }
 
-var metricColumns = []sortable[storage.MetricInfo]{
-	{"", "Metric", false, func(a, b storage.MetricInfo) int { return strings.Compare(string(a.Metric), string(b.Metric)) }},
-	{"values", "Values", true, func(a, b storage.MetricInfo) int { return cmp.Compare(b.Count, a.Count) }},
-	{"nodes", "Nodes", true, func(a, b storage.MetricInfo) int { return cmp.Compare(b.Nodes, a.Nodes) }},
-	{"first", "First", false, func(a, b storage.MetricInfo) int { return cmp.Compare(a.Span.From, b.Span.From) }},
-	{"last", "Last", false, func(a, b storage.MetricInfo) int { return cmp.Compare(b.Span.To, a.Span.To) }},
+// sumByName returns a row for each name in sets, which counts its label sets, with the
+// counters in list.
+func sumByName(list []storage.MetricInfo, sets map[string]int) []metricRow {
+	sums := make(map[string]storage.MetricInfo, len(sets))
+	for _, m := range list {
+		name := m.Metric.Name()
+		if sum, ok := sums[name]; ok {
+			m.Count, m.Nodes = sum.Count+m.Count, max(sum.Nodes, m.Nodes)
+			m.Span = window.Span{From: min(sum.Span.From, m.Span.From), To: max(sum.Span.To, m.Span.To)}
+		}
+		sums[name] = m
+	}
+	rows := make([]metricRow, 0, len(sets))
+	for _, name := range slices.Sorted(maps.Keys(sets)) {
+		row := metricRow{sums[name], sets[name]}
+		if row.sets > 1 || row.Count == 0 {
+			row.Metric = window.Metric(name)
+		}
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+func newMetricLine(row metricRow, form url.Values) metricLine {
+	name := string(row.Metric.Short())
+	line := metricLine{Name: name, Link: metricLink(nil, "metric", name), Sets: strconv.Itoa(row.sets), Count: "-", Nodes: "-", First: "-", Last: "-"}
+	if row.sets > 1 || row.Count == 0 {
+		line.Link, line.SetsLink = metricLink(nil, "metric", name+"{*}"), "./?"+withParams(form, "name", name).Encode()
+	}
+	if row.Count > 0 {
+		line.Count, line.Nodes = strconv.FormatUint(row.Count, 10), strconv.Itoa(row.Nodes)
+		line.First, line.Last = pageTime(row.Span.From, time.UTC), pageTime(row.Span.To, time.UTC)
+		if row.sets > 1 {
+			line.Nodes = "≥\u00a0" + line.Nodes
+		}
+	}
+	return line
+}
+
+var metricColumns = []sortable[metricRow]{
+	{"", "Metric", false, func(a, b metricRow) int { return strings.Compare(string(a.Metric), string(b.Metric)) }},
+	{"sets", "Label sets", true, func(a, b metricRow) int { return cmp.Compare(b.sets, a.sets) }},
+	{"values", "Values", true, func(a, b metricRow) int { return cmp.Compare(b.Count, a.Count) }},
+	{"nodes", "Nodes", true, func(a, b metricRow) int { return cmp.Compare(b.Nodes, a.Nodes) }},
+	{"first", "First", false, func(a, b metricRow) int { return cmp.Compare(a.Span.From, b.Span.From) }},
+	{"last", "Last", false, func(a, b metricRow) int { return cmp.Compare(b.Span.To, a.Span.To) }},
 }

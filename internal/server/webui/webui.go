@@ -47,12 +47,6 @@ const (
 	maxRefreshSeconds = 60
 
 	scriptPath = "/page.js"
-
-	// maxPageMetrics bounds the metrics on the overview.
-	maxPageMetrics = 200
-
-	// maxPageNames bounds its links to names with several label sets.
-	maxPageNames = 30
 )
 
 // pageHeaders forbid caching, framing and content from other sites.

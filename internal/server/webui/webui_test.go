@@ -51,6 +51,7 @@ func TestUI_RendersAndEscapes(t *testing.T) {
 				t.Errorf("GET %s = %d %s, want %d with %s", target, status, body, wantStatus, want)
 			}
 		}
+		f("/?name=<blink>", 200, "Label sets of &lt;blink&gt;")
 		f("/metric?metric=lat{*}&label=route&find=<blink>&<blink>=<blink>", 200, `value="&lt;blink&gt;"`)
 		f("/", 200, "disk_full")
 		f("/?q=BLINK&sort=-values", 200, "&lt;blink&gt;")

@@ -1,0 +1,70 @@
+package webui
+
+import (
+	"context"
+	"regexp"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestOverview_ListsNames(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serve(t)
+		for _, m := range []string{`lat{route="/a"}`, `lat{route="/a"}`, `lat{route="/ab"}`, `lat{route="/c"}`, `age{of="x"}`} {
+			nodetest.Add(t, node, m, "n", 1)
+		}
+		row := regexp.MustCompile(`class="name"><a [^>]*>([^<]*)</a></td><td class="n">(?:<a [^>]*>)?(\d+)(?:</a>)?</td><td class="n">(\d+)`)
+		f := func(target, want, wantLink string) {
+			t.Helper()
+			_, body := get(target)
+			var rows []string
+			for _, m := range row.FindAllStringSubmatch(body, -1) {
+				rows = append(rows, strings.ReplaceAll(strings.Join(m[1:], " "), "&#34;", ""))
+			}
+			if got := strings.Join(rows, "; "); got != want || !strings.Contains(body, `href="`+wantLink+`"`) {
+				t.Errorf("GET %s lists %q, want %q and a link to %s in %s", target, got, want, wantLink, body)
+			}
+		}
+		f("/", "age{of=x} 1 1; lat 3 4", "./metric?metric=lat%7B%2A%7D")
+		f("/?sort=sets", "lat 3 4; age{of=x} 1 1", "./?name=lat&amp;sort=sets")
+		f("/?q=/a", "lat 2 3", "./?name=lat&amp;q=%2Fa")
+		f("/?q=/a&name=lat&sort=-values", "lat{route=/ab} 1 1; lat{route=/a} 1 2", "./?q=%2Fa&amp;sort=-values")
+		f(`/?q=lat{route!="/a"}`, "lat{route=/ab} 1 1; lat{route=/c} 1 1", "./metric?metric=lat%7Broute%3D%22%2Fc%22%7D")
+	})
+}
+
+// manySets has so many label sets of one name, each with one value.
+type manySets struct {
+	Reader
+	sets int
+}
+
+func (r manySets) SearchMetrics(_ context.Context, _ func(window.Metric) bool, limit int) ([]storage.MetricInfo, map[string]int, error) {
+	if limit == 0 {
+		limit = r.sets
+	}
+	list := make([]storage.MetricInfo, limit)
+	for i := range list {
+		list[i] = storage.MetricInfo{Metric: `lat{a="b"}`, Count: 1}
+	}
+	return list, map[string]int{"lat": r.sets}, nil
+}
+
+func TestFindMetrics_SumsAllLabelSetsOrNone(t *testing.T) {
+	f := func(sets int, order string, want uint64) {
+		t.Helper()
+		ui := &UI{Reader: manySets{sets: sets}}
+		rows, total, err := ui.findMetrics(t.Context(), "", "", order)
+		if err != nil || total != 1 || len(rows) != 1 || rows[0].Metric != "lat" || rows[0].sets != sets || rows[0].Count != want {
+			t.Errorf("findMetrics of %d label sets by %q = %v, %d, %v, want one row with %d values", sets, order, rows, total, err, want)
+		}
+	}
+	f(maxSummedMetrics, "", maxSummedMetrics)
+	f(maxSummedMetrics+1, "", 0)
+	f(maxSummedMetrics+1, "values", maxSummedMetrics+1)
+}
