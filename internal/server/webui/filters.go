@@ -19,6 +19,10 @@ const (
 	maxFilters      = 24
 	maxFilterValues = 60
 
+	// maxMenuBytes bounds the links of one menu. Each repeats the page's URL, which a client
+	// can make long.
+	maxMenuBytes = 64 << 10
+
 	// findLabel and findText are the URL parameters of that search.
 	findLabel, findText = "label", "find"
 )
@@ -156,16 +160,17 @@ func (menu *filterView) fill(form url.Values, name string, own, others []conditi
 			}
 		}
 	}
-	find := strings.ToLower(menu.Find)
+	find, size := strings.ToLower(menu.Find), 0
 	for _, value := range values {
 		if !strings.Contains(strings.ToLower(value), find) {
 			continue
 		}
-		if len(menu.Values) == maxFilterValues {
+		if len(menu.Values) == maxFilterValues || size > maxMenuBytes {
 			menu.Left++
 		} else if selector := openSelector(name, others, window.Label{Name: menu.Label, Value: value}); selector != "" {
 			chosen := len(own) > 0 && !slices.ContainsFunc(own, func(c condition) bool { return !c.Match(value) })
-			menu.Values = append(menu.Values, pageLink{value, metricLink(form, "metric", selector), chosen})
+			link := metricLink(form, "metric", selector)
+			menu.Values, size = append(menu.Values, pageLink{value, link, chosen}), size+len(link)
 		}
 	}
 }

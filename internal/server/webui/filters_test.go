@@ -99,6 +99,9 @@ func TestFilters_SearchManyValues(t *testing.T) {
 		if _, body := get("/metric?metric=lat{*}"); len(menuOf(body, "route")) != maxFilterValues || !strings.Contains(body, ">2 more<") || !strings.Contains(body, `name="find"`) {
 			t.Errorf("want %d values, 2 more and a search in %s", maxFilterValues, body)
 		}
+		if _, body := get("/metric?metric=lat{*}&x=" + strings.Repeat("x", maxMenuBytes/2)); len(menuOf(body, "route")) != 2 {
+			t.Errorf("a menu repeats a long URL %d times, want 2", len(menuOf(body, "route")))
+		}
 		status, body := get("/metric?metric=lat{*}&label=route&find=R061")
 		if menu := menuOf(body, "route"); status != http.StatusOK || len(menu) != 1 || menu["/r061"] == "" || strings.Contains(body, "find=") {
 			t.Errorf("search = %d %v, want only /r061, and no link that repeats the search", status, menu)
