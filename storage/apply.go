@@ -194,20 +194,14 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	if d.Count == 0 {
 		return m
 	}
-	start, name, newMetric := db.cluster.Tiers.Base().Floor(d.Start), d.Metric, false
+	start, name := db.cluster.Tiers.Base().Floor(d.Start), d.Metric
 	if w := db.shadowOf(name); w.matches(d.Node, start) {
 		name = w.name
 	}
 	if m == nil || m.name != name {
-		m, newMetric = db.names.metric(name)
+		m = db.addMetric(name)
 	}
-	node, newNode := db.names.node(d.Node)
-	if newMetric || newNode {
-		db.current.bytes += int64(len(d.Metric) + len(d.Node))
-	}
-	if newNode {
-		db.names.active.metricsOf.begin(node, db.live.clockMs/60_000)
-	}
+	node := db.addNode(d.Node)
 	m.changed, db.names.changed = index, index
 	m.extend(window.Span{From: start, To: start + 1})
 	db.names.addSeries(m, node)
@@ -216,6 +210,25 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	db.current.add(m.number, start, node, d, start < db.live.kept.fleet[0])
 	db.current.addToTotals(m.totals, start)
 	return m
+}
+
+// addMetric returns the metric of a name, which it adds to the catalogue if needed.
+func (db *DB) addMetric(name string) *metric {
+	m, isNew := db.names.metric(name)
+	if isNew {
+		db.current.bytes += int64(len(name))
+	}
+	return m
+}
+
+// addNode returns the number of a node, which it adds to the catalogue if needed.
+func (db *DB) addNode(id string) uint32 {
+	node, isNew := db.names.node(id)
+	if isNew {
+		db.current.bytes += int64(len(id))
+		db.names.active.metricsOf.begin(node, db.live.clockMs/60_000)
+	}
+	return node
 }
 
 // SetConfiguration hands over the consensus configuration that the entry at

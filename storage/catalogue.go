@@ -18,6 +18,7 @@ type catalogue struct {
 	families      map[string]*family // by name without labels
 	nodeIndex     keyIndex[string]
 	nodeExtents   nodeExtents
+	valuedNodes   rows.NodeSet // that have had a value; Open forgets those whose values are deleted
 
 	// Totals are this member's own: see totals.go.
 	groupings []*grouping
@@ -168,6 +169,7 @@ func (c *catalogue) addSeries(m *metric, node uint32) {
 	if s := m.activity.find(node); s != nil && s.hasValues || !m.seen.add(node) {
 		return
 	}
+	c.valuedNodes.Add(node)
 	f := m.family
 	if f.series++; f.nodes.add(node) {
 		f.nodeCount++
@@ -196,12 +198,13 @@ func (db *DB) KnowsProducer(id ProducerID) bool {
 	return db.producers[id] != nil
 }
 
-// Knows reports whether a metric has values, a node was ever named, and whether the
-// metric ever had a value of the node, be it a quarantined one.
+// Knows reports whether a metric has values, whether a node has had any, and whether the
+// metric ever had a value of the node, be it a quarantined one. Reports do not count.
 func (db *DB) Knows(metricName, nodeID string) (metric, node, series bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	n, node := db.names.nodeNumber(nodeID)
+	node = node && db.names.valuedNodes.Has(n)
 	for _, name := range []string{metricName, rows.ShadowMark + metricName} {
 		if m := db.names.metricNumbers[name]; m != nil && !m.seen.empty() {
 			metric, series = true, series || node && m.seen.has(n)

@@ -35,7 +35,8 @@ type family struct {
 	// coarsened are the metrics that have coarsened spans, had some, or are about to.
 	coarsened []*metric
 
-	liveGroups runSet // node groups in which a metric may have a liveness row
+	liveGroups     runSet // node groups in which a metric may have a liveness row
+	trackedMetrics int    // see trackedCounts
 
 	groupings []*grouping // retired ones included
 	grown     bool        // it is in catalogue.grown

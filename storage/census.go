@@ -123,6 +123,7 @@ type activeIndex struct {
 	byNode                 []*nodeActivity        // by node group; nil where no series is counted
 	evictedMinute          int64                  // log clock of the last pass
 
+	tracked   trackedCounts
 	metricsOf livenessIndex
 
 	// backfill is the last minute of log clock in which a series was counted with data
@@ -145,8 +146,9 @@ type nodeActivity struct {
 // metricActivity is the part of the index that belongs to one metric.
 type metricActivity struct {
 	activity
-	name   *timeCounts             // its entry in byName, while it has counted series
-	groups map[uint32]*activeGroup // by node group; none is empty
+	tracked int                     // series, see trackedCounts
+	name    *timeCounts             // its entry in byName, while it has counted series
+	groups  map[uint32]*activeGroup // by node group; none is empty
 }
 
 // activeGroup holds the active series of a metric among rows.GroupSize nodes.
@@ -160,10 +162,12 @@ func (g *activeGroup) position(slot uint32) int { return bits.OnesCount64(g.pres
 type activeSeries struct {
 	rows.LiveSpan // the newest; Reported is not maintained
 	writtenMinute int32
-	hasValues     bool // a series that only reports was not admitted, and is not counted
+	hasValues     bool // a series that only reports is tracked, but not counted
 }
 
-func (s *activeSeries) counts() bool { return s.hasValues && s.Signal != rows.SignalEnd }
+func (s *activeSeries) isTracked() bool { return s.Signal != rows.SignalEnd }
+
+func (s *activeSeries) counts() bool { return s.hasValues && s.isTracked() }
 
 // find returns the active series of a node, or nil.
 func (a *metricActivity) find(node uint32) *activeSeries {
@@ -193,6 +197,7 @@ func (a *metricActivity) insert(node uint32, span rows.LiveSpan) *activeSeries {
 // span must be a single bucket. The newest span then changes as in addSignal.
 func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute int64) {
 	s := m.activity.find(node)
+	wasTracked := s != nil && s.isTracked()
 	if s == nil {
 		s = m.activity.insert(node, span)
 		m.noteLivenessRow(node/rows.GroupSize, 1<<(node%rows.GroupSize))
@@ -210,6 +215,12 @@ func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute
 		s.Last, s.Signal = at, span.Signal
 	default:
 		s.LiveSpan = span
+	}
+	switch {
+	case s.isTracked() && !wasTracked:
+		x.tracked.add(m, node)
+	case wasTracked && !s.isTracked():
+		x.tracked.remove(m, node)
 	}
 	switch {
 	case before.counts() && s.counts():
@@ -271,12 +282,6 @@ func (x *activeIndex) node(n uint32) *activity {
 	return &x.byNode[n/rows.GroupSize].nodes[n%rows.GroupSize]
 }
 
-// countsNode reports whether a node has a counted series.
-func (x *activeIndex) countsNode(n uint32) bool {
-	group := int(n / rows.GroupSize)
-	return group < len(x.byNode) && x.byNode[group] != nil && x.node(n).series > 0
-}
-
 func (x *activeIndex) setName(name string, counts *timeCounts) {
 	if x.byName == nil {
 		x.byName = make(map[string]*timeCounts)
@@ -326,11 +331,16 @@ func (x *activeIndex) forget(m *metric, group uint32, mask uint64) {
 	}
 	var kept []activeSeries
 	for slot := range rows.Slots(g.present) {
-		switch s := g.series[g.position(uint32(slot))]; {
-		case mask&(1<<slot) == 0:
+		s, node := g.series[g.position(uint32(slot))], group*rows.GroupSize+uint32(slot)
+		if mask&(1<<slot) == 0 {
 			kept = append(kept, s)
-		case s.counts():
-			x.uncount(m, group*rows.GroupSize+uint32(slot), s.Last)
+			continue
+		}
+		if s.isTracked() {
+			x.tracked.remove(m, node)
+		}
+		if s.counts() {
+			x.uncount(m, node, s.Last)
 		}
 	}
 	if g.present, g.series = g.present&^mask, kept; g.present == 0 {
@@ -362,5 +372,5 @@ func (db *DB) evictInactive() {
 			x.forget(m, number, old)
 		}
 	}
-	x.metricsOf.evict(now, x.countsNode)
+	x.metricsOf.evict(now, x.tracked.hasNode)
 }

@@ -66,7 +66,7 @@ func TestCensus_LeavesOutExpiredSeries(t *testing.T) {
 
 // The incremental counts equal a recount of the index after any sequence of changes.
 func TestCensus_MatchesARecount(t *testing.T) {
-	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
+	db := newLiveDB(t, ClusterFormat6, window.ForeverTiers())
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 5000 {
 		metric, node, at := fmt.Sprintf(`m{a="%d"}`, r.IntN(5)), fmt.Sprint(r.IntN(150)), (db.now-r.Int64N(40_000))/10*10
@@ -81,8 +81,12 @@ func TestCensus_MatchesARecount(t *testing.T) {
 			db.apply(deletion(0, 0, metric, everything, node[:1]+"*"))
 		}
 		series, metrics, nodes := 0, map[uint32]bool{}, map[uint32]bool{}
+		tracked, trackedMetrics, trackedNodes := 0, map[uint32]bool{}, map[uint32]bool{}
 		for _, m := range db.names.metrics {
 			for n := range db.names.nodes.len() {
+				if s := m.activity.find(n); s != nil && s.isTracked() {
+					tracked, trackedMetrics[m.number], trackedNodes[n] = tracked+1, true, true
+				}
 				if s := m.activity.find(n); s != nil && s.counts() {
 					metrics[m.number], nodes[n] = true, true
 					if s.Last >= AliveFrom(at) {
@@ -90,6 +94,9 @@ func TestCensus_MatchesARecount(t *testing.T) {
 					}
 				}
 			}
+		}
+		if got, want := db.Tracked(), (Tracked{len(trackedMetrics), len(trackedNodes), tracked}); got != want || db.TrackedLabelled("m") != want.Metrics {
+			t.Fatalf("Tracked = %+v with %d of name m, want %+v", got, db.TrackedLabelled("m"), want)
 		}
 		got, all := db.CensusAt(at), db.CensusAt(window.MinTime)
 		if got.Series != series || all.Metrics != len(metrics) || all.Nodes != len(nodes) || db.LabelledAt("m", at) != got.Metrics {

@@ -94,12 +94,18 @@ func (f *flusher) writeSeries(changes []seriesChange) (isNew bool, err error) {
 	return isNew, f.w.Err
 }
 
-// writeNames stores the nodes that the head named first. New metrics are stored
-// with their counters.
+// writeNames stores the nodes that the head named first, and those of its new metrics that were
+// only reported. The others were stored with their counters.
 func (f *flusher) writeNames() {
 	f.db.mu.RLock()
-	names := f.db.names.nodes
+	metrics, names := f.db.names.metrics, f.db.names.nodes
 	f.db.mu.RUnlock()
+	for n := f.db.durable.state.metrics; n < f.h.end.metrics; n++ {
+		if m := metrics[n]; f.changes[m] == nil {
+			row := rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(f.h.cluster.Tiers))}
+			f.w.Put(rows.TableMetrics, rows.NumberKey(nil, n), row.Append(nil))
+		}
+	}
 	for n := f.db.durable.state.nodes; n < f.h.end.nodes; n++ {
 		f.w.Put(rows.TableNodes, rows.NumberKey(nil, n), []byte(names.id(n)))
 	}

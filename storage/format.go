@@ -38,7 +38,11 @@ const (
 	// packed layout. It adds no log entries.
 	ClusterFormat5 ClusterFormat = 5
 
-	latestClusterFormat = ClusterFormat5
+	// ClusterFormat6 lets a report add its metric and its node to the catalogue, so that a
+	// series is live before its first value. It adds no log entries.
+	ClusterFormat6 ClusterFormat = 6
+
+	latestClusterFormat = ClusterFormat6
 )
 
 // LatestClusterFormat returns the highest format that this build supports.

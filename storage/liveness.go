@@ -27,8 +27,9 @@ const (
 )
 
 // SeriesReport says that a series was live at some time without new values, or that it
-// has ended. Reports may arrive repeatedly and in any order. A report has no effect unless
-// its metric and its node have each had a value, though not necessarily together.
+// has ended. Reports may arrive repeatedly and in any order. From ClusterFormat6 on, a report
+// that is no end adds its metric and its node to the catalogue, so the leader must have checked
+// them and the limits. Any other report has no effect unless the catalogue has both.
 type SeriesReport struct {
 	Metric, Node string
 	// At is the start of the base bucket that the report falls into, in Unix seconds.
@@ -110,6 +111,10 @@ func (db *DB) applyReports(list []SeriesReport) {
 		return
 	}
 	for _, r := range list {
+		if db.cluster.Format >= ClusterFormat6 && !r.Ended {
+			db.addMetric(r.Metric)
+			db.addNode(r.Node)
+		}
 		m := db.names.metricNumbers[r.Metric]
 		node, ok := db.names.nodeNumber(r.Node)
 		if m == nil || !ok {

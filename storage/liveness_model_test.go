@@ -132,7 +132,8 @@ func (m *tierModel) isSilent(sel window.Selector, node string, before, now windo
 	return len(stopped) > 0 || !ended
 }
 
-// report reports on series that have had values, near one of those or near the clock.
+// report reports on series that have had values, near one of those or near the clock. From
+// ClusterFormat6 on it also reports on others.
 func (m *tierMachine) report() {
 	if len(m.facts) == 0 {
 		return
@@ -140,11 +141,19 @@ func (m *tierMachine) report() {
 	var list []SeriesReport
 	for range rapid.IntRange(1, 6).Draw(m.t, "reports") {
 		f := m.facts[rapid.IntRange(0, len(m.facts)-1).Draw(m.t, "fact")]
+		if m.format >= ClusterFormat6 && rapid.Bool().Draw(m.t, "without values") {
+			f.metric, f.node = m.genMetric.Draw(m.t, "metric"), rapid.SampledFrom([]string{f.node, "a", "idle", "node-idle"}).Draw(m.t, "node")
+		}
 		near := rapid.SampledFrom([]int64{f.start, f.start, m.clockMs / 1000}).Draw(m.t, "near")
 		list = append(list, SeriesReport{
 			Metric: strings.TrimPrefix(f.metric, rows.ShadowMark), Node: f.node,
 			At: window.TenSeconds.Floor(near + rapid.Int64Range(-200, 400).Draw(m.t, "after")), Ended: rapid.Bool().Draw(m.t, "ended"),
 		})
+	}
+	metrics, nodes := make(map[string]bool), make(map[string]bool)
+	for _, r := range list {
+		metrics[r.Metric] = m.db.names.metricNumbers[r.Metric] != nil
+		_, nodes[r.Node] = m.db.names.nodeNumber(r.Node)
 	}
 	m.append(&Entry{Kind: KindMarked, Marked: []Marked{{Reports: list}}}, 1000)
 	for _, r := range list {
@@ -152,7 +161,10 @@ func (m *tierMachine) report() {
 		if r.Ended {
 			sig.signal = rows.SignalEnd
 		}
-		if m.db.names.metricNumbers[r.Metric] != nil {
+		if m.format >= ClusterFormat6 && !r.Ended {
+			metrics[r.Metric], nodes[r.Node] = true, true
+		}
+		if metrics[r.Metric] && nodes[r.Node] {
 			m.signal(r.Metric, r.Node, sig)
 		}
 	}

@@ -1,12 +1,9 @@
 package storage
 
 import (
-	"hash/maphash"
 	"slices"
-	"sync"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // NeededReports returns the reports that are worth a place in the log: those that the
@@ -23,8 +20,8 @@ func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 		m := db.names.metricNumbers[r.Metric]
 		node, ok := db.names.nodeNumber(r.Node)
 		if m == nil || !ok {
-			// The first values of the series may be in the same request.
-			return !r.Ended && db.unknownReports.isRepeat(r, base)
+			// An end adds no name, but the series may begin in the same request.
+			return !r.Ended && db.cluster.Format < ClusterFormat6
 		}
 		s := m.activity.find(node)
 		switch {
@@ -35,33 +32,4 @@ func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 		}
 		return r.At < liveTime(s.LiveSpan, base).To
 	})
-}
-
-// maxUnknownReports bounds a reportThrottle, at about 35 bytes each. With more series than
-// this, more of their reports enter the log.
-const maxUnknownReports = 1 << 19
-
-// reportThrottle thins out the reports of series whose metric or node has never had a value.
-// The state does not record those, so it cannot tell that one is a repeat. The zero value is
-// ready for concurrent use.
-type reportThrottle struct {
-	mu     sync.Mutex       // guards the fields below; taken after DB.mu
-	seed   maphash.Seed     // valid if passed is not nil
-	passed map[uint64]int64 // time of the last report that passed, by hash of the series
-}
-
-// isRepeat reports whether r closely follows a report that passed. A retry of that report
-// passes again, since its first attempt may have failed.
-func (t *reportThrottle) isRepeat(r SeriesReport, base window.Width) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.passed == nil || len(t.passed) >= maxUnknownReports {
-		t.seed, t.passed = maphash.MakeSeed(), make(map[uint64]int64)
-	}
-	key := maphash.Comparable(t.seed, [2]string{r.Metric, r.Node})
-	if last, ok := t.passed[key]; ok && last < r.At && r.At < last+int64(base)+reportCover {
-		return true
-	}
-	t.passed[key] = r.At
-	return false
 }

@@ -226,9 +226,13 @@ func TestNeededReports(t *testing.T) {
 		f("idle", true, []int64{220}, 220)
 		f("ended", false, []int64{220}, 210, 220)
 		f("ended", true, nil, 210)
-		f("unknown", false, []int64{100, 100, 140}, 100, 100, 110, 130, 140)
+		f("unknown", false, nil, 100)
 		f("unknown", true, []int64{150}, 150)
 	})
+	db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat6})
+	f("unknown", false, []int64{100}, 100)
+	db.report("m", "unknown", false, 100)
+	f("unknown", false, []int64{140}, 100, 130, 140)
 }
 
 func TestCompleteness_MissingMeansSilentWithoutEnd(t *testing.T) {

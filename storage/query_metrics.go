@@ -76,7 +76,12 @@ func (v *view) checkVisible() error {
 		return unknown(sel.Name(), shadows)
 	}
 	v.db.mu.RLock()
-	named := v.names.named(sel.Name())
+	var named []*metric // without those that were only reported
+	for _, m := range v.names.named(sel.Name()) {
+		if !m.extent.Empty() {
+			named = append(named, m)
+		}
+	}
 	v.db.mu.RUnlock()
 	if !shadows && sel.String() == sel.Name() && slices.ContainsFunc(named, c.visible.includes) {
 		return fmt.Errorf(`%q is counted with labels only, a question about "%s{*}" has all of them: %w`, sel, sel, window.ErrUnknownMetric)

@@ -142,8 +142,6 @@ type DB struct {
 	tally tally
 	views openViews
 
-	unknownReports reportThrottle
-
 	turn    chan struct{} // holds one token: to flush, swap or close
 	durable durable       // guarded by turn
 

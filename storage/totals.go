@@ -211,8 +211,10 @@ func (db *DB) planTotals() (changed []*grouping) {
 	c := db.names
 	for _, f := range c.grown {
 		p := totalsPlanner{totalsPolicy: db.totalsPolicy, names: c, family: f}
-		p.planName()
-		p.planLabels()
+		if p.countLabelSets(); p.labelSets >= minIndexed || len(f.groupings) > 0 {
+			p.planName()
+			p.planLabels()
+		}
 		changed, f.grown = append(changed, p.changed...), false
 	}
 	for _, g := range changed {
@@ -229,6 +231,39 @@ type totalsPlanner struct {
 	names   *catalogue
 	family  *family
 	changed []*grouping
+
+	// Label sets that were only reported have no rows to merge, so the ratios leave them out.
+	valued    []bool // by position
+	labelSets int    // that are valued
+}
+
+func (p *totalsPlanner) countLabelSets() {
+	p.valued = make([]bool, len(p.family.metrics))
+	for i, m := range p.family.metrics {
+		if p.valued[i] = !m.extent.Empty(); p.valued[i] {
+			p.labelSets++
+		}
+	}
+}
+
+// countValues returns how many values a label has in the valued label sets. Absence counts as one.
+func (p *totalsPlanner) countValues(index *labelIndex) (values int) {
+	labelled := 0
+	for _, positions := range index.postings {
+		before := labelled
+		for _, at := range positions {
+			if p.valued[at] {
+				labelled++
+			}
+		}
+		if labelled > before {
+			values++
+		}
+	}
+	if labelled < p.labelSets {
+		values++
+	}
+	return values
 }
 
 // find returns a grouping of the family, nil if it never had it.
@@ -273,27 +308,24 @@ func (p *totalsPlanner) planName() {
 // their totals also serve every label that they determine, as a job does its namespace.
 func (p *totalsPlanner) planLabels() {
 	f := p.family
-	values := func(label string) int {
-		index := f.labels[label]
-		if index.metrics < len(f.metrics) {
-			return len(index.values) + 1
-		}
-		return len(index.values)
+	values := make(map[string]int, len(f.labels))
+	for label, index := range f.labels {
+		values[label] = p.countValues(index)
 	}
 	var active []*grouping
 	for _, g := range f.groupings {
 		switch {
 		case g.retired || g.label == "":
-		case values(g.label)*p.setsPerValue > 2*len(f.metrics):
+		case values[g.label]*p.setsPerValue > 2*p.labelSets:
 			p.set(g.label, false, false)
 		default:
 			active = append(active, g)
 		}
 	}
 	labels := slices.DeleteFunc(slices.Collect(maps.Keys(f.labels)), func(label string) bool {
-		return strings.HasPrefix(label, window.ResourcePrefix) || values(label) < 2 || values(label)*p.setsPerValue > len(f.metrics)
+		return strings.HasPrefix(label, window.ResourcePrefix) || values[label] < 2 || values[label]*p.setsPerValue > p.labelSets
 	})
-	slices.SortFunc(labels, func(a, b string) int { return cmp.Or(cmp.Compare(values(b), values(a)), strings.Compare(a, b)) })
+	slices.SortFunc(labels, func(a, b string) int { return cmp.Or(cmp.Compare(values[b], values[a]), strings.Compare(a, b)) })
 	for _, label := range labels {
 		if len(active) < p.labels && !slices.ContainsFunc(active, func(g *grouping) bool { return g.determines(label) }) {
 			p.set(label, false, true)

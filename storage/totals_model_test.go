@@ -54,14 +54,13 @@ func TestTotals_NeverChangeAnAnswer(t *testing.T) {
 		if rapid.IntRange(0, 3).Draw(rt, "one unit") > 0 {
 			m.genMetric = genLabelSet.Filter(func(text string) bool { return window.Metric(text).Unit() != "ms" })
 		}
-		m.begin(ClusterFormat4)
+		m.begin(ClusterFormat6)
 		defer func() { _ = m.db.Kill() }()
 		for len(m.db.names.named("m")) < minIndexed {
 			m.ingest()
 		}
 		actions := m.actions()
 		delete(actions, "live")
-		delete(actions, "report")
 		actions["build"] = func(*rapid.T) { m.build() }
 		actions["verify"] = func(*rapid.T) { m.verify() }
 		for _, name := range []string{"settle", "settle again"} {

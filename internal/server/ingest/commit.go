@@ -40,6 +40,9 @@ func (in *Ingester) commit(ctx context.Context, batches []*validate.Batch, field
 	if err != nil {
 		return nil, err
 	}
+	releaseReports, dropped := in.limiter.ReserveReports(in.node.Store(), batches)
+	defer releaseReports()
+	in.metrics.ObserveDroppedReports(dropped)
 	propose := in.proposeNumbered
 	if batches[0].Stream {
 		propose = in.proposeCheckpointed

@@ -53,6 +53,7 @@ type Metrics struct {
 	assemblyBytes         prometheus.Gauge
 	baselines             *prometheus.CounterVec // cause
 	forgottenStreams      prometheus.Counter
+	droppedReports        prometheus.Counter
 
 	queries    *prometheus.HistogramVec // read
 	rowsMerged prometheus.Counter
@@ -109,6 +110,7 @@ func New() *Metrics {
 	m.otlpPoints = counters("dmt_otlp_points_total", "Points of OpenTelemetry that this member has settled as the leader, by outcome.", "outcome")
 	m.remoteWriteHistograms = counters("dmt_remote_write_histograms_total", "Native and assembled classic histograms of Prometheus that this member has settled as the leader, by outcome.", "outcome")
 	m.baselines = counters("dmt_stream_baselines_total", "First points of cumulative streams whose values this member has not counted as the leader, by cause.", "cause")
+	m.droppedReports = counter("dmt_stream_reports_dropped_total", "Points without new values whose series this member, as the leader, has not made live because of a limit on metrics, nodes or series.")
 	m.forgottenStreams = counter("dmt_streams_forgotten_total", "Ended or silent metric streams that this member has forgotten as the leader.")
 	m.remoteWriteIgnored = counters("dmt_remote_write_ignored_total", "What Prometheus sent besides histograms, by kind: taken by this member as the leader, and ignored. The kind float_histogram stands for all results of recording rules.", "kind")
 	m.classicEvents = counters("dmt_remote_write_assembly_total", "Events in the assembly of classic histograms on this member as the leader.", "event")
@@ -180,6 +182,9 @@ func (m *Metrics) ObserveOTLP(accepted, rejected, ignored uint64) {
 func (m *Metrics) ObserveBaseline(cause stream.Cause) {
 	m.baselines.WithLabelValues(cause.String()).Inc()
 }
+
+// ObserveDroppedReports records that n reports of new series were dropped at a limit.
+func (m *Metrics) ObserveDroppedReports(n int) { m.droppedReports.Add(float64(n)) }
 
 // ObserveForgotten records that n metric streams were forgotten.
 func (m *Metrics) ObserveForgotten(n int) { m.forgottenStreams.Add(float64(n)) }

@@ -24,7 +24,7 @@ import (
 //
 // At a limit, existing series continue. A sketch of a new metric, node or series is
 // rejected and the rest of its batch is stored. A batch of a new producer or metric
-// stream is rejected whole.
+// stream is rejected whole. A report of a new series is dropped: see ReserveReports.
 type Limits struct {
 	Producers int64 // entries of the deduplication table
 	Metrics   int64 // metrics that are alive, see storage.Census
@@ -98,6 +98,9 @@ type Limiter struct {
 	exact       counts     // exact additions reserved near a limit
 	refilled    time.Time  // last refill of valueTokens
 	valueTokens uint64     // see valueRate
+
+	reportsMu sync.Mutex // guards reported; never held together with mu
+	reported  counts     // additions reserved by reports
 }
 
 // NewLimiter returns a Limiter with nothing reserved.

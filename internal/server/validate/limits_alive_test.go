@@ -31,7 +31,7 @@ func newBackfill(t *testing.T, limits Limits) *backfill {
 	t.Cleanup(func() { _ = db.Kill() })
 	b := &backfill{t: t, db: db, limiter: NewLimiter(limits)}
 	b.apply(&storage.Entry{Kind: storage.KindInit, Cluster: &storage.Cluster{
-		ID: "test", Precision: sketch.DefaultPrecision, Tiers: window.StandardTiers(), Format: storage.ClusterFormat2,
+		ID: "test", Precision: sketch.DefaultPrecision, Tiers: window.StandardTiers(), Format: storage.ClusterFormat6,
 	}})
 	return b
 }

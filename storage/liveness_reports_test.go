@@ -1,0 +1,91 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+func TestReports_AddNamesFromFormat6(t *testing.T) {
+	db := newLiveDB(t, ClusterFormat5, window.ForeverTiers())
+	db.report("m", "early", false, 100)
+	db.wantLive(Filter{}, "")
+	if n := db.names.nodes.len(); n != 0 || len(db.names.metrics) != 0 {
+		t.Errorf("format 5 has %d nodes and %d metrics, want none", n, len(db.names.metrics))
+	}
+	db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat6})
+	db.report("m", "idle", false, 1000, 1040)
+	db.report("m", "ended", true, 1000)
+	db.wantLive(Filter{}, "idle 1000-1080")
+	db.values("m", "idle", 1100)
+	db.wantLive(Filter{}, "idle 1000-1110")
+}
+
+func TestReports_ShowNoSeriesWithoutValues(t *testing.T) {
+	db := newLiveDB(t, ClusterFormat6, window.ForeverTiers())
+	db.values("m", "busy", 700, 900)
+	db.report("m", "idle", false, 700)
+	for i := range 4 * minIndexed {
+		db.report(fmt.Sprintf(`idle{i="%d"}`, i), "idle", false, 900)
+	}
+	db.always(func() {
+		metrics, _, err := db.Metrics(ctx)
+		_, names, firstErr := db.FirstMetrics(ctx, 10)
+		nodes, _, nodesErr := db.Nodes(ctx, "m")
+		if err := errors.Join(err, firstErr, nodesErr); err != nil || len(metrics) != 1 || len(names) != 1 || len(nodes) != 1 {
+			t.Errorf("metrics %v, names %v, nodes %v, %v, want one of each", metrics, names, nodes, err)
+		}
+		for _, metric := range []window.Metric{"idle", "idle{*}", `idle{i="1"}`} {
+			if _, err := db.Query(ctx, ask(t, window.Query{Metric: metric})); !errors.Is(err, window.ErrUnknownMetric) || strings.Contains(err.Error(), "labels only") {
+				t.Errorf("Query(%s) = %v, want an unknown metric without advice", metric, err)
+			}
+		}
+		if c := completenessOf(t, db.DB, window.Query{Metric: "m", Span: spanOf(800, 1000)}); c.Expected != 1 || c.Missing != 0 {
+			t.Errorf("completeness = %+v, want only the busy node", c)
+		}
+		if metric, node, series := db.Knows(`idle{i="1"}`, "idle"); metric || node || series {
+			t.Errorf("Knows = %v, %v, %v, want nothing: its values would bypass the limits", metric, node, series)
+		}
+		if got, want := db.Census(), (Census{Metrics: 1, Nodes: 1, Series: 1}); got != want {
+			t.Errorf("Census = %+v, want %+v", got, want)
+		}
+		if got, want := db.Tracked(), (Tracked{Metrics: 33, Nodes: 2, Series: 34}); got != want {
+			t.Errorf("Tracked = %+v, want %+v", got, want)
+		}
+		if n := len(db.names.groupings); n != 0 {
+			t.Errorf("%d groupings of totals, want none", n)
+		}
+	})
+	if db.wait(2 * aliveSeconds); db.Tracked() != (Tracked{}) {
+		t.Errorf("Tracked = %+v after two silent hours, want nothing", db.Tracked())
+	}
+}
+
+// BenchmarkReportedSeries measures the heap of a fleet of 400 pods whose 20,000 label sets never
+// have a value. Each pod reports 500 of them, and all pods are replaced on each of 30 days.
+func BenchmarkReportedSeries(b *testing.B) {
+	for b.Loop() {
+		before := liveHeapMiB()
+		db := newLiveDB(b, ClusterFormat6, window.StandardTiers())
+		var first float64
+		for day := range 30 {
+			db.now += 86400
+			for pod := range 400 {
+				reports := make([]SeriesReport, 500)
+				for i := range reports {
+					reports[i] = SeriesReport{Metric: fmt.Sprintf(`m{code="%d",job="%d",route="%d"}`, i%10, pod/10, i/10), Node: fmt.Sprint("pod-", day, "-", pod), At: db.now}
+				}
+				db.apply(marked(0, 0, Marked{Reports: reports}))
+			}
+			if mustFlush(b, db.DB); day == 0 {
+				first = liveHeapMiB()
+			}
+		}
+		b.ReportMetric(first-before, "first-day-MiB")
+		b.ReportMetric((liveHeapMiB()-first)*1024/29, "KiB/day")
+		_ = db.Kill()
+	}
+}
