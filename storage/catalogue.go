@@ -70,8 +70,8 @@ type metric struct {
 	// damagedSeries says that seen lacks nodes whose counters could not be read. DB.mu guards it.
 	damagedSeries bool
 
-	// otherGroups are the node groups in which it may have liveness of a node that seen
-	// lacks: see addLivenessGroups. DB.mu guards it.
+	// otherGroups are the node groups in which it may have liveness of a node that neither seen
+	// nor activity has: see addLivenessGroups. DB.mu guards it.
 	otherGroups runSet
 
 	// activity is its part of catalogue.active. DB.mu guards it.
@@ -154,13 +154,7 @@ func newNodeSet(nodes []uint32) *rows.NodeSet {
 // mayHaveAny is false only if no view has values of the metric for any of the nodes. DB.mu
 // is held.
 func (m *metric) mayHaveAny(nodes *rows.NodeSet) bool {
-	if m.unseenNodes {
-		return true
-	}
-	for range m.seen.common(nodes) {
-		return true
-	}
-	return false
+	return m.unseenNodes || m.seen.meets(nodes)
 }
 
 // addSeries notes that a metric has values of a node.

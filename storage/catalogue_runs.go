@@ -161,6 +161,14 @@ func (s *runSet) addTo(other *rows.NodeSet) {
 	}
 }
 
+// meets reports whether the set has a number of another set.
+func (s *runSet) meets(other *rows.NodeSet) bool {
+	for range s.common(other) {
+		return true
+	}
+	return false
+}
+
 // common yields the numbers that are also in another set, descending. It skips the chunks in
 // whose range that set has none.
 func (s *runSet) common(other *rows.NodeSet) iter.Seq[uint32] {

@@ -12,8 +12,9 @@ import (
 // in the last hour of log clock, and counts them, their metrics and their nodes by the time
 // of their last signal. So the census for any data time is a short sum.
 //
-// The index serves only the leader's admission and NeededReports. Nothing that is replicated
-// depends on it, and members may differ slightly. Open rebuilds it from the file.
+// The index serves the leader's admission and NeededReports, and tells readers where series
+// without values have liveness rows. Nothing that is replicated depends on it, and members may
+// differ slightly. Open rebuilds it from the file.
 const (
 	// aliveSeconds is how long a silent series counts. A larger value lets replaced pods
 	// hold their places for longer. A smaller one admits faster growth of the catalogue.
@@ -146,9 +147,10 @@ type nodeActivity struct {
 // metricActivity is the part of the index that belongs to one metric.
 type metricActivity struct {
 	activity
-	tracked int                     // series, see trackedCounts
-	name    *timeCounts             // its entry in byName, while it has counted series
-	groups  map[uint32]*activeGroup // by node group; none is empty
+	tracked   int                     // series, see trackedCounts
+	valueless int                     // active series without hasValues
+	name      *timeCounts             // its entry in byName, while it has counted series
+	groups    map[uint32]*activeGroup // by node group; none is empty
 }
 
 // activeGroup holds the active series of a metric among rows.GroupSize nodes.
@@ -200,11 +202,15 @@ func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute
 	wasTracked := s != nil && s.isTracked()
 	if s == nil {
 		s = m.activity.insert(node, span)
-		m.noteLivenessRow(node/rows.GroupSize, 1<<(node%rows.GroupSize))
+		m.activity.valueless++
+		m.family.liveGroups.add(node / rows.GroupSize)
 		x.metricsOf.add(node, m.number)
 	}
 	before, at := *s, span.Last
 	s.writtenMinute, s.hasValues = int32(minute), s.hasValues || m.seen.has(node)
+	if s.hasValues && !before.hasValues {
+		m.activity.valueless--
+	}
 	switch {
 	case at < s.First && joins(at, s.First, x.base):
 		s.First = at
@@ -240,10 +246,12 @@ func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute
 
 // restore adds the recently written series of a stored row.
 func (x *activeIndex) restore(m *metric, group uint32, row *rows.LivenessRow, now int64) {
-	m.noteLivenessRow(group, row.Present)
+	m.family.liveGroups.add(group)
 	for slot := range rows.Slots(row.Present) {
-		if s := &row.Series[slot]; isRecent(s.WrittenMinute, now) {
-			x.observe(m, group*rows.GroupSize+uint32(slot), s.Spans[len(s.Spans)-1], s.WrittenMinute)
+		if s, node := &row.Series[slot], group*rows.GroupSize+uint32(slot); isRecent(s.WrittenMinute, now) {
+			x.observe(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute)
+		} else if !m.seen.has(node) {
+			m.otherGroups.add(group)
 		}
 	}
 }
@@ -335,6 +343,10 @@ func (x *activeIndex) forget(m *metric, group uint32, mask uint64) {
 		if mask&(1<<slot) == 0 {
 			kept = append(kept, s)
 			continue
+		}
+		if !s.hasValues { // its liveness row must still be found
+			m.activity.valueless--
+			m.otherGroups.add(group)
 		}
 		if s.isTracked() {
 			x.tracked.remove(m, node)

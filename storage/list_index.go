@@ -14,10 +14,11 @@ import (
 // read the counters of each. The catalogue in memory only grows: it has every metric of
 // a view, and also deleted, expired and later ones. So it proposes
 // candidates, and each string is listed once the counters in the view confirm one metric
-// that has it, its witness. The newest metrics are tried first.
+// that has it, its witness. The newest metrics are tried first. If the counters confirm none,
+// liveness may: see list_live.go.
 
 // Filter selects the metrics and nodes of a listing. The zero Filter selects all that have
-// values, have not expired and are visible in the context.
+// values or were live, have not expired and are visible in the context.
 type Filter struct {
 	// Names are the names of the metrics, without labels. Nil selects all.
 	Names []string
@@ -27,7 +28,8 @@ type Filter struct {
 	// selects all.
 	Node func(id string) bool
 	// Span selects the metrics and nodes whose time from the first to the last bucket
-	// overlaps it. The zero Span is all time. It must not be relative.
+	// overlaps it, and those of the series that were live in it, as LiveGroups defines that.
+	// The zero Span is all time. It must not be relative.
 	Span window.Span
 }
 
@@ -80,15 +82,15 @@ func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string
 }
 
 // NodeIDs returns the sorted ids of the selected nodes that have unexpired rows of a
-// selected metric.
+// selected metric, or were live in one.
 func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 	var ids []string
-	err := db.eachFamily(ctx, f, func(l *familyLister) error {
+	err := db.eachFamily(ctx, f, func(l *familyLister) (err error) {
 		for p := len(l.metrics) - 1; p >= 0 && l.wantedNodes().Count > 0; p-- {
 			if !l.matches(p) {
 				continue
 			}
-			nodes, err := l.nodesOf(l.metrics[p])
+			nodes, err := l.nodesWithValues(l.metrics[p])
 			if err != nil {
 				return err
 			}
@@ -97,7 +99,8 @@ func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 				l.wanted.Remove(n) // it needs no other witness
 			}
 		}
-		return nil
+		ids, err = l.appendLiveIDs(ids)
+		return err
 	})
 	if err != nil {
 		return nil, err
@@ -106,8 +109,8 @@ func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 	return ids, nil
 }
 
-// FirstSeries returns the selected series that have unexpired rows, sorted by metric and
-// node, and at most limit of them.
+// FirstSeries returns the selected series that have unexpired rows or were live, sorted by
+// metric and node, and at most limit of them.
 func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, error) {
 	var series []Series
 	err := db.list(ctx, f, func(l *lister) error {
@@ -156,10 +159,11 @@ type lister struct {
 	filter  Filter
 	visible visibility
 
-	wanted  *rows.NodeSet // see wantedNodes
-	tested  rows.NodeSet  // against the node condition
-	steps   int           // see tick
-	scratch []uint32      // see countersOf
+	wanted       *rows.NodeSet // see wantedNodes
+	wantedGroups rows.NodeSet  // of the nodes that were wanted at first
+	tested       rows.NodeSet  // against the node condition
+	steps        int           // see tick
+	scratch      []uint32      // see countersOf
 
 	// These serve eachLiveSeries, and are made on first use.
 	events  *eventIndex
@@ -215,7 +219,7 @@ func (l *lister) maySelect(m *metric) bool {
 // confirm reports whether the counters of a metric meet the span and the node condition.
 func (l *lister) confirm(m *metric) (bool, error) {
 	if l.filter.Node != nil {
-		nodes, err := l.nodesOf(m)
+		nodes, err := l.nodesWithValues(m)
 		return len(nodes) > 0, err
 	}
 	row, err := l.fileRow(m)
@@ -244,6 +248,9 @@ func (l *lister) wantedNodes() *rows.NodeSet {
 		// A quarantine moves a row with the start of its bucket, in any tier.
 		return l.selects(first-int64(widest), last, false)
 	})
+	for group := range l.wanted.Words() {
+		l.wantedGroups.Add(group)
+	}
 	return l.wanted
 }
 
@@ -260,9 +267,18 @@ func (l *lister) wants(node uint32) bool {
 	return true
 }
 
-// nodesOf returns, in no order, the wanted nodes whose counters in a metric meet the span.
-// The slice is valid until the next call.
+// nodesOf returns, in no order, the wanted nodes whose counters in a metric meet the span, or
+// that were live in it. The slice is valid until the next call.
 func (l *lister) nodesOf(m *metric) ([]uint32, error) {
+	nodes, err := l.nodesWithValues(m)
+	if err != nil {
+		return nil, err
+	}
+	return l.appendLiveNodes(nodes, m)
+}
+
+// nodesWithValues is nodesOf without the nodes that were only live.
+func (l *lister) nodesWithValues(m *metric) ([]uint32, error) {
 	counters, err := l.countersOf(m)
 	nodes := l.scratch[:0]
 	for node, c := range counters {
@@ -322,11 +338,7 @@ func (l *lister) countersOf(m *metric) (map[uint32]rows.Counters, error) {
 func (l *lister) matchingMetrics() ([]*metric, error) {
 	var metrics []*metric
 	err := l.eachFamily(func(f *familyLister) error {
-		for p, m := range f.metrics {
-			if f.matches(p) {
-				metrics = append(metrics, m)
-			}
-		}
+		metrics = append(metrics, f.matchingInFamily()...)
 		return nil
 	})
 	slices.SortFunc(metrics, byText)
@@ -345,6 +357,8 @@ type familyLister struct {
 	passed []uint64
 	// confirmed holds the results of confirm, by position.
 	confirmed map[int]bool
+	// nodesTested says that testNodes has run.
+	nodesTested bool
 }
 
 // eachFamily calls fn for the families that have a name of the filter, in no order.
@@ -431,6 +445,21 @@ func (l *familyLister) matches(p int) bool {
 	return l.hasPassed(p) && (l.visible.byName || l.visible.includes(l.metrics[p]))
 }
 
+// matchingInFamily returns, by number, the metrics that meet the label conditions and are visible.
+// The caller must not change the slice.
+func (l *familyLister) matchingInFamily() []*metric {
+	if l.passed == nil && l.visible.byName {
+		return l.metrics
+	}
+	var metrics []*metric
+	for p, m := range l.metrics {
+		if l.matches(p) {
+			metrics = push(metrics, m)
+		}
+	}
+	return metrics
+}
+
 // posting is a label name or value, with the ascending positions of metrics that have it.
 type posting struct {
 	key       string
@@ -496,10 +525,15 @@ func (l *familyLister) collect(postings []posting, found map[string]bool) error 
 
 // hasWitness reports whether the filter selects the metric at one of n ascending positions.
 func (l *familyLister) hasWitness(n int, position func(int) int) (bool, error) {
+	mayBeLive := false
 	for i := n - 1; i >= 0; i-- {
 		l.db.mu.RLock()
 		for ; i >= 0; i-- {
-			if p := position(i); l.hasPassed(p) && l.maySelect(l.metrics[p]) {
+			p := position(i)
+			if !l.hasPassed(p) {
+				continue
+			}
+			if mayBeLive = mayBeLive || l.mayBeLive(l.metrics[p]); l.maySelect(l.metrics[p]) {
 				break
 			}
 		}
@@ -523,5 +557,8 @@ func (l *familyLister) hasWitness(n int, position func(int) int) (bool, error) {
 			return true, nil
 		}
 	}
-	return false, nil
+	if !mayBeLive {
+		return false, nil
+	}
+	return l.hasLiveWitness(n, position)
 }

@@ -25,30 +25,45 @@ type bruteLists struct {
 	Series             []Series
 }
 
-// bruteForce evaluates a filter on each visible metric and each of its nodes.
-func bruteForce(ctx context.Context, db *DB, f Filter, label string) (bruteLists, error) {
+// bruteForce evaluates a filter on each visible metric and each of its nodes. live has the live
+// time of all series.
+func bruteForce(ctx context.Context, db *DB, live map[seriesName][]window.Span, f Filter, label string) (bruteLists, error) {
 	want := bruteLists{Names: map[string][]string{}}
 	infos, _, err := db.Metrics(ctx)
 	if err != nil {
 		return want, err
 	}
 	within := func(s window.Span) bool { return f.Span.IsAll() || s.Overlaps(f.Span) }
+	selected := make(map[window.Metric][]string) // nodes
 	for _, info := range infos {
 		m := info.Metric
-		if f.Names != nil && !slices.Contains(f.Names, m.Name()) || !within(info.Span) ||
-			slices.ContainsFunc(f.Labels, func(c LabelCondition) bool { return !c.Match(m.Group([]string{c.Label()})[0].Value) }) {
+		if !within(info.Span) {
 			continue
 		}
 		nodes, _, err := db.Nodes(Visible(ctx, func(other window.Metric) bool { return other == m }), m) // without its variants
 		if err != nil && !errors.Is(err, window.ErrUnknownMetric) {
 			return want, err
 		}
-		nodes = slices.DeleteFunc(nodes, func(n NodeInfo) bool { return !within(n.Span) || f.Node != nil && !f.Node(n.Node) })
-		if f.Node != nil && len(nodes) == 0 {
+		selected[m] = nil
+		for _, n := range nodes {
+			if within(n.Span) {
+				selected[m] = append(selected[m], n.Node)
+			}
+		}
+	}
+	for s, spans := range live {
+		if m, visible := window.Metric(s.metric), visibilityOf(ctx).match; slices.ContainsFunc(spans, within) && (visible == nil || visible(m)) {
+			selected[m] = append(selected[m], s.node)
+		}
+	}
+	for _, m := range slices.Sorted(maps.Keys(selected)) {
+		nodes := slices.DeleteFunc(sortedSet(selected[m]), func(id string) bool { return f.Node != nil && !f.Node(id) })
+		if f.Names != nil && !slices.Contains(f.Names, m.Name()) || f.Node != nil && len(nodes) == 0 ||
+			slices.ContainsFunc(f.Labels, func(c LabelCondition) bool { return !c.Match(m.Group([]string{c.Label()})[0].Value) }) {
 			continue
 		}
-		for _, n := range nodes {
-			want.ID, want.Series = append(want.ID, n.Node), append(want.Series, Series{m, n.Node})
+		for _, id := range nodes {
+			want.ID, want.Series = append(want.ID, id), append(want.Series, Series{m, id})
 		}
 		units := want.Names[m.Name()]
 		if m.Unit() != "" {
@@ -102,10 +117,10 @@ func randomFilter(random *rand.Rand, selectors []string, times []int64) (context
 }
 
 // compareListings compares all listings for a random filter with brute force.
-func compareListings(db *DB, random *rand.Rand, selectors []string, times []int64) error {
+func compareListings(db *DB, random *rand.Rand, live map[seriesName][]window.Span, selectors []string, times []int64) error {
 	ctx, f, sel := randomFilter(random, selectors, times)
 	label, limit := []string{"a", "b", "job", "__res_job", "unit", "none"}[random.IntN(6)], []int{0, 3, 1000, 1000}[random.IntN(4)]
-	want, err := bruteForce(ctx, db, f, label)
+	want, err := bruteForce(ctx, db, live, f, label)
 	want.Series = append([]Series(nil), want.Series[:min(limit, len(want.Series))]...)
 	var got bruteLists
 	var errs [5]error
@@ -147,7 +162,7 @@ func (m *tierMachine) times() []int64 {
 func (m *tierMachine) checkListings() {
 	random := rand.New(rand.NewPCG(m.index, 0))
 	for range 4 {
-		if err := compareListings(m.db, random, listSelectors, m.times()); err != nil {
+		if err := compareListings(m.db, random, m.liveSeries(), listSelectors, m.times()); err != nil {
 			m.t.Fatal(err)
 		}
 	}
@@ -179,7 +194,7 @@ func TestListings_EqualBruteForce(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "db")
 		db, index, now := mustOpen(t, path, manual(t)), uint64(1), epoch.Unix()
 		tiers := window.Tiers{{Width: 10, KeepNode: 600, KeepFleet: 600}, {Width: 600, KeepNode: 3600, KeepFleet: 7200}}
-		mustApply(t, db, &Entry{Kind: KindInit, Index: 1, Term: 1, ClockMs: now * 1000, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers, Format: ClusterFormat2}})
+		mustApply(t, db, &Entry{Kind: KindInit, Index: 1, Term: 1, ClockMs: now * 1000, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers, Format: ClusterFormat6}})
 		written, times := []Delta{newDelta("m", "a", now, 1)}, []int64{now}
 		for step := range 80 {
 			now += random.Int64N(400)
@@ -187,7 +202,17 @@ func TestListings_EqualBruteForce(t *testing.T) {
 			old := written[len(written)-1-random.IntN(min(len(written), 100))]
 			span := []window.Span{everything, window.Width(600).Bucket(window.Width(600).Floor(old.Start)).Span()}[random.IntN(2)]
 			nodes := [][]string{nil, {old.Node}}[random.IntN(2)]
-			switch random.IntN(8) {
+			switch random.IntN(10) {
+			case 8, 9:
+				reports := make([]SeriesReport, 8)
+				for i := range reports {
+					r := &reports[i]
+					r.Metric = []string{old.Metric, randomMetric(t, random)}[random.IntN(2)]
+					r.Node = []string{old.Node, fmt.Sprint("node-idle-", step+i)}[random.IntN(2)]
+					r.At, r.Ended = window.TenSeconds.Floor(now-random.Int64N(900)), random.IntN(8) == 0
+					times = append(times, r.At)
+				}
+				mustApply(t, db, marked(index, now*1000, Marked{Reports: reports}))
 			case 0:
 				mustApply(t, db, deletion(index, now*1000, old.Metric, span, nodes...))
 			case 1, 2:
@@ -215,11 +240,31 @@ func TestListings_EqualBruteForce(t *testing.T) {
 			series := allLiveSeries(t, db)
 			for range 2 {
 				ctx, f, _ := randomFilter(random, listSelectors, times)
-				if err := errors.Join(compareListings(db, random, listSelectors, times), compareLiveGroups(ctx, db, random, series, f)); err != nil {
+				if err := errors.Join(compareListings(db, random, series, listSelectors, times), compareLiveGroups(ctx, db, random, series, f)); err != nil {
 					t.Fatalf("seed %d, step %d: %v", seed, step, err)
 				}
 			}
 		}
+	}
+}
+
+// Series without values are found through the active index at first, and later without it.
+func TestListings_IncludeIdleSeries(t *testing.T) {
+	db := newLiveDB(t, ClusterFormat6, window.ForeverTiers())
+	db.values(`m{code="200"}`, "quiet", 100)
+	db.values(`m{code="404"}`, "gone", 100)
+	db.report(`m{code="200"}`, "quiet", false, 900)
+	db.report(`m{code="500"}`, "new", false, 900)
+	f := Filter{Span: spanOf(800, 1000)}
+	for range 2 {
+		db.always(func() {
+			ids, err := db.NodeIDs(ctx, f)
+			codes, codesErr := db.LabelValues(ctx, f, "code")
+			if err := errors.Join(err, codesErr); err != nil || !slices.Equal(ids, []string{"new", "quiet"}) || !slices.Equal(codes, []string{"200", "500"}) {
+				t.Errorf("nodes %q and codes %q, %v, want those that were reported", ids, codes, err)
+			}
+		})
+		db.wait(2 * aliveSeconds)
 	}
 }
 

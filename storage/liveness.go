@@ -161,18 +161,6 @@ func (c *catalogue) extendLive(m *metric, node uint32, s rows.LiveSpan) {
 	c.nodeExtents.extend(node, span.From, span.To-1)
 }
 
-// noteLivenessRow notes that the metric has a liveness row with some slots of a node group.
-// DB.mu is held.
-func (m *metric) noteLivenessRow(group uint32, slots uint64) {
-	m.family.liveGroups.add(group)
-	for slot := range rows.Slots(slots) {
-		if !m.seen.has(group*rows.GroupSize + uint32(slot)) {
-			m.otherGroups.add(group)
-			return
-		}
-	}
-}
-
 // addLivenessGroups adds the node groups in which any view may have a liveness row of the
 // metric to a set. Nearly all follow from the nodes that had values. The others have series
 // that were only reported, quarantined or deleted. DB.mu is held.
@@ -183,6 +171,9 @@ func (m *metric) addLivenessGroups(groups *rows.NodeSet) {
 		}
 	}
 	m.otherGroups.addTo(groups)
+	for group := range m.activity.groups {
+		groups.Add(group)
+	}
 }
 
 // liveTime returns the time in which a span makes its series live.

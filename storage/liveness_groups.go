@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -51,12 +50,7 @@ type liveGrouper struct {
 }
 
 func (g *liveGrouper) addFamily(l *familyLister) error {
-	metrics := make([]*metric, 0, len(l.metrics))
-	for p, m := range l.metrics {
-		if l.matches(p) {
-			metrics = append(metrics, m)
-		}
-	}
+	metrics := l.matchingInFamily()
 	l.testNodes()
 	classes, count := l.classify(g.groupBy)
 	labelSets := make([]uint32, count) // by class: position in g.labelSets, plus 1
@@ -108,28 +102,6 @@ func (g *liveGrouper) add(l *lister, set, node uint32, spans []window.Span) erro
 		g.groups[at].Spans = addSpan(g.groups[at].Spans, s)
 	}
 	return nil
-}
-
-// testNodes evaluates the node condition for the wanted nodes that the family may have, so that
-// no row is read for the others.
-func (l *familyLister) testNodes() {
-	if l.filter.Node == nil {
-		return
-	}
-	wanted := l.wantedNodes()
-	var groups []uint32
-	l.db.mu.RLock()
-	for group := range wanted.Words() {
-		if l.family.liveGroups.has(group) {
-			groups = append(groups, group)
-		}
-	}
-	l.db.mu.RUnlock()
-	for _, group := range groups {
-		for slot := range rows.Slots(wanted.Word(group)) {
-			l.wants(group*rows.GroupSize + uint32(slot))
-		}
-	}
 }
 
 // classify returns a class below count for each position. The metrics of a class agree in the

@@ -66,60 +66,74 @@ type groupPlan struct {
 	events  []uint32 // by metric, then in log order
 }
 
-// scanPlan holds the plans by node group.
+// scanPlan holds the plans by node group. The zero value is empty.
 type scanPlan map[uint32]*groupPlan
 
 // add plans to read the row of a metric. Metrics must be added in ascending order.
-func (p scanPlan) add(group, metric uint32) {
-	g := p[group]
+func (p *scanPlan) add(group, metric uint32) {
+	if *p == nil {
+		*p = make(scanPlan)
+	}
+	g := (*p)[group]
 	if g == nil {
 		g = new(groupPlan)
-		p[group] = g
+		(*p)[group] = g
 	}
 	if n := len(g.metrics); n == 0 || g.metrics[n-1] != metric {
 		g.metrics = push(g.metrics, metric)
 	}
 }
 
+// mayBeLive is false only if the live extent of a metric rules it out. DB.mu is held.
+func (l *lister) mayBeLive(m *metric) bool { return m.live.Overlaps(l.liveSpan()) }
+
 // planRows returns the rows in which the metrics may have a live series of a wanted node.
 func (l *lister) planRows(metrics []*metric) scanPlan {
-	plan, span, wanted := make(scanPlan), l.liveSpan(), l.wantedNodes()
-	var groups *rows.NodeSet
+	var plan scanPlan
+	wanted := l.wantedNodes()
 	for chunk := range slices.Chunk(metrics, checkEvery) {
 		l.db.mu.RLock()
+		// In a listing, the nodes that are left often belong to other names.
+		withValues := len(chunk) == 1 || chunk[0].family.nodes.meets(wanted)
 		for _, m := range chunk {
-			if !m.live.Overlaps(span) {
+			if !l.mayBeLive(m) {
 				continue
 			}
-			last := ^uint32(0)
-			for node := range m.seen.common(wanted) {
-				if group := node / rows.GroupSize; group != last {
-					last = group
-					plan.add(group, m.number)
-				}
+			if withValues {
+				l.planSeen(&plan, m)
 			}
-			if m.otherGroups.empty() {
-				continue
-			}
-			if groups == nil {
-				groups = groupsOf(wanted)
-			}
-			for group := range m.otherGroups.common(groups) {
-				plan.add(group, m.number)
-			}
+			l.planUnseen(&plan, m)
 		}
 		l.db.mu.RUnlock()
 	}
 	return plan
 }
 
-// groupsOf returns the node groups of some nodes.
-func groupsOf(nodes *rows.NodeSet) *rows.NodeSet {
-	groups := new(rows.NodeSet)
-	for group := range nodes.Words() {
-		groups.Add(group)
+// planSeen plans the rows of a metric for the nodes that had values of it. DB.mu is held.
+func (l *lister) planSeen(plan *scanPlan, m *metric) {
+	last := ^uint32(0)
+	for node := range m.seen.common(l.wanted) {
+		if group := node / rows.GroupSize; group != last {
+			last = group
+			plan.add(group, m.number)
+		}
 	}
-	return groups
+}
+
+// planUnseen plans the rows of a metric for the other nodes. DB.mu is held.
+func (l *lister) planUnseen(plan *scanPlan, m *metric) {
+	if m.activity.valueless > 0 {
+		for group, g := range m.activity.groups {
+			if g.present&l.wanted.Word(group) != 0 {
+				plan.add(group, m.number)
+			}
+		}
+	}
+	for group := range m.otherGroups.common(&l.wantedGroups) {
+		if l.wanted.Word(group) != 0 {
+			plan.add(group, m.number)
+		}
+	}
 }
 
 // planEvents adds the events of the heads that concern wanted nodes to a plan.
@@ -145,8 +159,8 @@ func (l *lister) planEvents(plan scanPlan, metrics []*metric) {
 }
 
 // eachLiveSeries calls fn for each series of the metrics and the wanted nodes that was live in
-// the filter's span, outside quarantines. The metrics must ascend by number. The spans ascend,
-// are clipped, and are valid until fn returns.
+// the filter's span, outside quarantines. The metrics must have one name and ascend by number.
+// The spans ascend, are clipped, and are valid until fn returns. fn may remove wanted nodes.
 func (l *lister) eachLiveSeries(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
 	plan := l.planRows(metrics)
 	if len(plan) == 0 {

@@ -1,0 +1,95 @@
+package storage
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// A series without values in the span of a listing is listed if it was live there. Counters
+// are cheaper to read than liveness, so the listings turn to the functions in this file only
+// for what the counters have left open.
+
+// witnessBatch is how many metrics are scanned together for a live witness. A larger value
+// seeks less often, and plans more rows that are not needed.
+const witnessBatch = 32
+
+// hasLiveWitness reports whether a matching metric at one of n ascending positions has a
+// selected series that was live in the span.
+func (l *familyLister) hasLiveWitness(n int, position func(int) int) (bool, error) {
+	l.testNodes()
+	var room [witnessBatch]*metric
+	for i := n - 1; i >= 0; {
+		batch := room[:0]
+		for ; i >= 0 && len(batch) < witnessBatch; i-- {
+			if p := position(i); l.matches(p) {
+				batch = append(batch, l.metrics[p])
+			}
+		}
+		slices.Reverse(batch)
+		err := l.eachLiveSeries(batch, func(*metric, uint32, []window.Span) error { return errFound })
+		if errors.Is(err, errFound) {
+			return true, nil
+		}
+		if err != nil {
+			return false, err
+		}
+	}
+	return false, nil
+}
+
+// appendLiveIDs appends the ids of the wanted nodes that were live in a matching metric, and
+// removes them from the wanted ones.
+func (l *familyLister) appendLiveIDs(ids []string) ([]string, error) {
+	if l.testNodes(); l.wantedNodes().Count == 0 {
+		return ids, nil
+	}
+	err := l.eachLiveSeries(l.matchingInFamily(), func(_ *metric, node uint32, _ []window.Span) error {
+		ids = append(ids, l.nodes.id(node))
+		l.wanted.Remove(node)
+		return nil
+	})
+	return ids, err
+}
+
+// appendLiveNodes appends the wanted nodes that were live in a metric and are not among nodes.
+func (l *lister) appendLiveNodes(nodes []uint32, m *metric) ([]uint32, error) {
+	// Without them, most metrics have no row to read.
+	known := len(nodes)
+	for _, n := range nodes {
+		l.wanted.Remove(n)
+	}
+	err := l.eachLiveSeries([]*metric{m}, func(_ *metric, node uint32, _ []window.Span) error {
+		nodes = append(nodes, node)
+		return nil
+	})
+	for _, n := range nodes[:known] {
+		l.wanted.Add(n)
+	}
+	return nodes, err
+}
+
+// testNodes evaluates the node condition for the wanted nodes that the family may have, so that
+// no row is read for the others.
+func (l *familyLister) testNodes() {
+	if l.filter.Node == nil || l.nodesTested {
+		return
+	}
+	l.nodesTested = true
+	wanted := l.wantedNodes()
+	var groups []uint32
+	l.db.mu.RLock()
+	for group := range wanted.Words() {
+		if l.family.liveGroups.has(group) {
+			groups = append(groups, group)
+		}
+	}
+	l.db.mu.RUnlock()
+	for _, group := range groups {
+		for slot := range rows.Slots(wanted.Word(group)) {
+			l.wants(group*rows.GroupSize + uint32(slot))
+		}
+	}
+}
