@@ -135,14 +135,6 @@ func (n *Node) waitTermOpen(ctx context.Context, term uint64) error {
 // be Stale and see as much: a member never goes back.
 func (n *Node) CatchUp(ctx context.Context, read window.Read) error { return n.gate(ctx, read, 0) }
 
-// Count is Query for a caller that needs no values: see storage.DB.Count.
-func (n *Node) Count(ctx context.Context, q window.Query) (window.Answer, error) {
-	if err := n.gate(ctx, q.Read, q.MaxStaleness); err != nil {
-		return window.Answer{}, err
-	}
-	return n.db.Count(ctx, q)
-}
-
 // gate waits until the local state is as fresh as the read level asks.
 func (n *Node) gate(ctx context.Context, read window.Read, maxStale time.Duration) error {
 	if n.closing.Load() {

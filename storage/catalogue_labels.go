@@ -44,6 +44,12 @@ func valueOrEmpty(labels []window.Label, name string) string {
 	return value
 }
 
+// meetsAll reports whether a metric meets all conditions.
+func meetsAll(m window.Metric, conditions []LabelCondition) bool {
+	labels := addressableLabels(m)
+	return !slices.ContainsFunc(conditions, func(c LabelCondition) bool { return !c.Match(valueOrEmpty(labels, c.Label())) })
+}
+
 // withShortNames appends the unprefixed resource labels of addressableLabels to labels.
 func withShortNames(labels []window.Label) []window.Label {
 	for _, l := range labels {
@@ -116,15 +122,10 @@ func (f *labelFilter) accepts(value string) bool {
 	return exception != f.absent
 }
 
-// labelFilters evaluates the conditions of an open selector on an indexed family. It omits
+// filterLabels evaluates the conditions of an open selector on an indexed family. It omits
 // those that every metric meets, as the "All" of a dashboard variable does. The filters
 // hold for the metrics that the family had when the call began.
-func (db *DB) labelFilters(ctx context.Context, f *family, sel window.Selector) ([]labelFilter, error) {
-	return filterLabels(ctx, db, f, sel.Conditions())
-}
-
-// filterLabels is labelFilters for conditions of any type.
-func filterLabels[C LabelCondition](ctx context.Context, db *DB, f *family, conditions []C) ([]labelFilter, error) {
+func filterLabels(ctx context.Context, db *DB, f *family, conditions []LabelCondition) ([]labelFilter, error) {
 	var filters []labelFilter
 	for _, c := range conditions {
 		filter := labelFilter{LabelCondition: c, absent: c.Match("")}

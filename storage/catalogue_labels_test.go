@@ -44,7 +44,7 @@ func TestLabelIndex_SelectsWhatTheSelectorMatches(t *testing.T) {
 		}
 		v := &view{db: db, chosen: &selection{sel: sel, open: true}}
 		if v.chosen.lookUp(db.names); v.chosen.indexed {
-			if v.chosen.filters, err = db.labelFilters(ctx, v.chosen.family, sel); err != nil {
+			if v.chosen.filters, err = filterLabels(ctx, db, v.chosen.family, v.chosen.conditions()); err != nil {
 				t.Fatal(err)
 			}
 		}

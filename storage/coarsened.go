@@ -116,6 +116,22 @@ func (s *resolution) outward(span window.Span) window.Span {
 	}
 }
 
+// inward returns the whole buckets within a span, given its outward. It returns the zero Span
+// if there are none.
+func (s *resolution) inward(span, outer window.Span) window.Span {
+	inner := outer
+	if outer.From < span.From {
+		inner.From = s.outward(window.Span{From: span.From, To: span.From + 1}).To
+	}
+	if outer.To > span.To {
+		inner.To = s.outward(window.Span{From: span.To - 1, To: span.To}).From
+	}
+	if inner != outer && (inner.Empty() || s.outward(inner) != inner) {
+		return window.Span{}
+	}
+	return inner
+}
+
 // inside reports whether a time lies inside a bucket that cannot be cut.
 func (s *resolution) inside(t int64) bool {
 	return s.tiers[s.finest(t)].Width.Floor(t) != t || slices.ContainsFunc(s.coarse, func(c Coarse) bool { return c.inside(t) })

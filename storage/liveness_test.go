@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -262,11 +261,6 @@ func TestCompleteness_MissingMeansSilentWithoutEnd(t *testing.T) {
 		if !slices.Equal(got, want) || c.Missing != 5 || c.Expected != 10 || c.Reported != 1 || c.Estimated != 6 {
 			t.Errorf("completeness = %+v, want %v missing of 10, with 6 values", c, want)
 		}
-		q := ask(t, window.Query{Metric: `m{code="500"}`, Span: spanOf(600, 900)})
-		brief, err := db.Query(BriefCompleteness(ctx), q)
-		counted, countErr := db.Count(ctx, q)
-		if err != nil || countErr != nil || !reflect.DeepEqual(brief.Completeness, counted.Completeness) || !reflect.DeepEqual(brief.Results, mustQuery(t, db.DB, q).Results) {
-			t.Errorf("brief answer = %+v, %v, want the full results and the completeness %+v, %v", brief, err, counted.Completeness, countErr)
-		}
+		sameWindows(t, db.DB, ask(t, window.Query{Metric: `m{code="500",*}`, Span: spanOf(600, 900)}))
 	})
 }

@@ -3,6 +3,7 @@ package storage
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -20,22 +21,13 @@ func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) 
 	return db.answer(ctx, &search{query: q})
 }
 
-// Count is Query for a caller that needs no values. It reads only the headers of sketches.
-// The results have labels, node, span, count and nodes. The completeness has only the numbers
-// and names of nodes. Whatever q asks about the values is ignored.
-func (db *DB) Count(ctx context.Context, q window.Query) (window.Answer, error) {
-	q.Quantiles, q.Counts, q.Stats, q.Edges, q.Bins = []float64{0.5}, nil, nil, nil, 0 // for the limit on results
-	q.Vote, q.MaxShare = window.PerValue, 0
-	return db.answer(ctx, &search{query: q, countOnly: true})
-}
-
 // answer evaluates the query of a new search.
 func (db *DB) answer(ctx context.Context, s *search) (window.Answer, error) {
 	if err := s.begin(ctx, db); err != nil {
 		return window.Answer{}, err
 	}
 	defer s.close()
-	s.fleet = s.matcher.All() && !s.query.ByNode && !s.query.Weighs()
+	s.fleet = s.matcher.All() && !s.query.ByNode && !s.query.Weighs() && s.acceptsAllNodes()
 	s.maxRows = db.limits.rows
 	if s.held != nil {
 		s.held.precision = s.cluster.Precision
@@ -56,13 +48,16 @@ func (s *search) begin(ctx context.Context, db *DB) error {
 	if err != nil {
 		return err
 	}
-	if s.view, err = db.viewOfSelector(ctx, sel, s.query.Quarantined); err != nil {
+	var conditions []LabelCondition
+	if s.explicit != nil {
+		conditions = s.explicit.Labels
+	}
+	if s.view, err = db.viewOfSelector(ctx, sel, s.query.Quarantined, conditions...); err != nil {
 		return err
 	}
 	s.ctx, s.coarse = ctx, s.shown.coarse.of(sel.Name())
-	s.brief = s.countOnly || ctx.Value(briefKey{}) != nil
 	if ids, ok := s.matcher.Exact(); ok {
-		s.listed = s.lookUp(ids)
+		s.listed = slices.DeleteFunc(s.lookUp(ids), func(n uint32) bool { return !s.isChosen(n) })
 		s.listedSet = newNodeSet(s.listed)
 	}
 	return nil
@@ -90,6 +85,9 @@ func (s *search) resolveSpan() error {
 func (s *search) run() error {
 	if err := s.resolveSpan(); err != nil {
 		return err
+	}
+	if s.explicit != nil {
+		s.resolveWindows()
 	}
 	merged := s.covered
 	if s.query.Rolls() {
@@ -126,7 +124,11 @@ func (s *search) run() error {
 		return err
 	}
 	for i := range groups {
-		if err := s.answerGroup(&groups[i]); err != nil {
+		err := s.answerGroup(&groups[i])
+		if err == nil && s.explicit != nil && len(s.results)*s.query.Estimates() >= s.db.pace.part {
+			err = s.sendWindows()
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -175,7 +177,7 @@ func (s *search) checkAlign() error {
 // answer returns the results with what they stand for.
 func (s *search) answer() window.Answer {
 	span := s.covered
-	if !span.Empty() {
+	if !span.Empty() && s.explicit == nil {
 		span.From = s.reached()
 	}
 	merged := s.merged

@@ -50,9 +50,13 @@ func (s *search) groups(targets []*target) ([]group, error) {
 	}
 	byValues := make(map[string]int)
 	var groups []group
+	keyOf := valuesOf
+	if s.explicit != nil && s.explicit.GroupKey != nil {
+		keyOf = s.explicit.GroupKey
+	}
 	for _, t := range targets {
 		labels := t.like.text().Group(s.query.GroupBy)
-		key := valuesOf(labels)
+		key := keyOf(labels)
 		at, ok := byValues[key]
 		if !ok {
 			if at = len(groups); at == window.MaxGroups {

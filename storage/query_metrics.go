@@ -17,8 +17,9 @@ import (
 // every metric with values in the view.
 type selection struct {
 	sel     window.Selector
-	mark    string // rows.ShadowMark if it selects shadows
-	open    bool   // the selector leaves ordinary labels open
+	extra   []LabelCondition // beyond those of sel, which is then open
+	mark    string           // rows.ShadowMark if it selects shadows
+	open    bool             // the selector leaves ordinary labels open
 	visible visibility
 
 	family *family // nil for an unknown name
@@ -33,9 +34,9 @@ type selection struct {
 
 // viewOfSelector takes a view for the metrics of a selector, or for their shadows. It
 // returns window.ErrUnknownMetric if the caller can see no candidate.
-func (db *DB) viewOfSelector(ctx context.Context, sel window.Selector, shadows bool) (*view, error) {
+func (db *DB) viewOfSelector(ctx context.Context, sel window.Selector, shadows bool, extra ...LabelCondition) (*view, error) {
 	_, closed := sel.Metric()
-	c := &selection{sel: sel, open: !closed, visible: visibilityOf(ctx)}
+	c := &selection{sel: sel, extra: extra, open: !closed, visible: visibilityOf(ctx)}
 	if shadows {
 		c.mark = rows.ShadowMark
 	}
@@ -44,7 +45,7 @@ func (db *DB) viewOfSelector(ctx context.Context, sel window.Selector, shadows b
 		return nil, err
 	}
 	if err = v.checkVisible(); err == nil && c.indexed {
-		c.filters, err = db.labelFilters(ctx, c.family, sel)
+		c.filters, err = filterLabels(ctx, db, c.family, c.conditions())
 	}
 	if err != nil {
 		v.close()
@@ -97,6 +98,20 @@ func unknown(name string, shadows bool) error {
 	return fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
 }
 
+// conditions returns all conditions of an open selection.
+func (c *selection) conditions() []LabelCondition {
+	all := slices.Clone(c.extra)
+	for _, condition := range c.sel.Conditions() {
+		all = append(all, condition)
+	}
+	return all
+}
+
+// matches evaluates the conditions for one metric.
+func (c *selection) matches(m *metric) bool {
+	return c.sel.Match(m.text()) && (len(c.extra) == 0 || meetsAll(m.text(), c.extra))
+}
+
 // concerns reports whether the result depends on a metric.
 func (c *selection) concerns(number uint32) bool {
 	_, ok := slices.BinarySearchFunc(c.candidates, number, func(m *metric, n uint32) int { return cmp.Compare(m.number, n) })
@@ -116,7 +131,7 @@ func (v *view) matching() []*metric {
 			found = append(found, c.candidates[p])
 		}
 	} else {
-		found = slices.DeleteFunc(slices.Clone(c.candidates), func(m *metric) bool { return c.open && !c.sel.Match(m.text()) })
+		found = slices.DeleteFunc(slices.Clone(c.candidates), func(m *metric) bool { return c.open && !c.matches(m) })
 	}
 	if c.visible.byName { // which checkVisible has accepted
 		return found
@@ -145,7 +160,7 @@ func (s *search) coarsenedSpans() (spans []rows.Coarsened, err error) {
 		if err := s.tick(); err != nil {
 			return nil, err
 		}
-		if !c.sel.Match(m.text()) || !c.visible.includes(m) {
+		if !c.matches(m) || !c.visible.includes(m) {
 			continue
 		}
 		t, err := s.view.target(m)

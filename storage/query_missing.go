@@ -2,7 +2,6 @@ package storage
 
 import (
 	"cmp"
-	"context"
 	"math"
 	"math/big"
 	"slices"
@@ -17,15 +16,6 @@ import (
 // before. More makes the estimate better and the answer slower, half a
 // microsecond per node and row.
 const maxCounted = 256
-
-type briefKey struct{}
-
-// BriefCompleteness returns a context in which the completeness of an answer has only the
-// numbers and names of nodes, as that of Count. The rest takes time in proportion to the label
-// sets of the name, even if totals answer the query.
-func BriefCompleteness(ctx context.Context) context.Context {
-	return context.WithValue(ctx, briefKey{}, true)
-}
 
 // beside returns a search of the same view and group over another span.
 func (s *search) beside(span window.Span, fleet bool) *search {

@@ -41,11 +41,14 @@ func (s *search) chooseNodes(g *group, span window.Span) error {
 
 // isChosen reports whether the query is about a node.
 func (s *search) isChosen(node uint32) bool {
-	if s.matcher.All() {
+	filtered := s.explicit != nil && s.explicit.Node != nil
+	if s.matcher.All() && !filtered {
 		return true
 	}
-	if s.tested.Add(node) && s.matcher.Match(s.nodes.id(node)) {
-		s.matched.Add(node)
+	if s.tested.Add(node) {
+		if id := s.nodes.id(node); s.matcher.Match(id) && (!filtered || s.explicit.Node(id)) {
+			s.matched.Add(node)
+		}
 	}
 	return s.matched.Has(node)
 }

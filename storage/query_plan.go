@@ -19,8 +19,8 @@ type search struct {
 	ctx       context.Context
 	query     window.Query
 	fleet     bool // asks for all nodes together
-	countOnly bool // see DB.Count
-	brief     bool // see BriefCompleteness
+	countOnly bool // reads only the headers of sketches
+	brief     bool // the completeness has only the numbers and names of nodes
 	maxRows   int  // 0 for any number
 	matcher   window.NodeMatcher
 	listed    []uint32         // the chosen nodes, ascending, if the query names each
@@ -31,7 +31,8 @@ type search struct {
 	coarsened []rows.Coarsened // of all metrics asked about
 	coarse    coarseList
 	held      *packedNodes
-	supply    *supply // nil for an answer that is held
+	supply    *supply        // nil for an answer that is held
+	explicit  *windowsSearch // nil except in QueryWindows
 
 	group   *group        // at hand
 	*target               // at hand

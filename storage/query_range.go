@@ -168,6 +168,9 @@ func newPass(windows []window.Span) pass {
 
 // windows returns the windows of the steps, widened.
 func (s *search) windows() ([]window.Span, error) {
+	if s.explicit != nil {
+		return s.explicit.outerWindows(), nil
+	}
 	step := window.Width(s.query.Step / time.Second)
 	if s.covered.Outward(step).Seconds()/int64(step) > maxWindows {
 		return nil, tooMuch("step", window.MaxPoints, "points")
@@ -192,6 +195,9 @@ func (s *search) nodesNow() int {
 	most := nodesAtOnce
 	for i := range s.passes {
 		most = min(most, rollingNodes, maxHeldSlices/slices.Max(s.passes[i].counts))
+	}
+	if s.explicit != nil {
+		most = min(most, s.db.pace.part/(len(s.explicit.stored)*s.query.Estimates()))
 	}
 	if s.supply != nil {
 		most = s.supply.nodesNow(most, s.group.points*s.query.Estimates())

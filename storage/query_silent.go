@@ -26,7 +26,6 @@ func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, erro
 	if len(absent) == 0 || s.query.Quarantined {
 		return absent, nil
 	}
-	sel := s.chosen.sel
 	named := func(m *metric) bool { return m.family == s.chosen.family && s.chosen.visible.includes(m) }
 	// A selected series may be live although its metric has no values near the window, so
 	// the targets of the search are not enough.
@@ -38,7 +37,7 @@ func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, erro
 		}
 		match, ok := matches[m]
 		if !ok && named(m) {
-			match = sel.Match(window.Metric(m.name))
+			match = s.chosen.matches(m)
 			matches[m] = match
 		}
 		return match

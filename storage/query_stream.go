@@ -159,6 +159,9 @@ func (s *supply) nodesNow(most, numbers int) int {
 
 // send gives the results so far to who waits for them.
 func (s *search) send() error {
+	if s.explicit != nil {
+		return s.sendWindows()
+	}
 	if s.supply == nil || len(s.results) == 0 {
 		return nil
 	}

@@ -197,7 +197,7 @@ func (m *tierMachine) query() {
 	}
 	sameStreamed(m.t, m.db, q, got)
 	sameSketches(m.t, m.db, q)
-	m.sameCounts(q, got)
+	sameWindows(m.t, m.db, q)
 	got.AppliedIndex, got.BucketsMerged = 0, 0
 	if len(got.Results) == 0 {
 		got.Results, want.Results = nil, nil
@@ -211,31 +211,6 @@ func (m *tierMachine) query() {
 		// With addresses in the text of a failure, rapid takes each for another one and does not minimise.
 		m.t.Logf("Query(%+v) at clock %d, kept %v\n got %+v %+v\nwant %+v %+v", q, m.clockMs/1000, m.kept, got, got.Completeness, want, want.Completeness)
 		m.t.Fatalf("Query: another answer than that of all deltas, see above")
-	}
-}
-
-// sameCounts compares DB.Count with the answer of DB.Query.
-func (m *tierMachine) sameCounts(q window.Query, full window.Answer) {
-	if q.Weighs() {
-		return // which reads the rows of nodes, and these are kept for another time
-	}
-	got, err := m.db.Count(context.Background(), q)
-	want := make([]window.Result, len(full.Results))
-	for i, r := range full.Results {
-		want[i] = window.Result{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes}
-	}
-	if err != nil || got.Span != full.Span || len(got.Results)+len(want) > 0 && !reflect.DeepEqual(got.Results, want) {
-		m.t.Fatalf("Count(%+v) = %+v, %v, want %+v", q, got, err, want)
-	}
-	var nodes *window.Completeness
-	if c := full.Completeness; c != nil {
-		nodes = &window.Completeness{Before: c.Before, Reported: c.Reported, Expected: c.Expected, Missing: c.Missing}
-		for _, n := range c.MissingNodes {
-			nodes.MissingNodes = append(nodes.MissingNodes, window.MissingNode{Node: n.Node})
-		}
-	}
-	if !reflect.DeepEqual(got.Completeness, nodes) {
-		m.t.Fatalf("Count(%+v) has the completeness %+v, want %+v", q, got.Completeness, nodes)
 	}
 }
 

@@ -4,6 +4,8 @@ package imports
 
 import (
 	"os/exec"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -43,7 +45,7 @@ func TestImports_PointOneWay(t *testing.T) {
 	only("go.etcd.io/bbolt", "storage", "storage/internal/", "raftfsm", "raftfsm/internal/raftlog", "client/spool")
 	only("github.com/hashicorp/raft", "raftfsm", "raftfsm/internal/")
 	only("github.com/spf13/", "cmd/")
-	only("github.com/prometheus/", "internal/server/metrics", "internal/remotewrite/writetest", "internal/promql")
+	only("github.com/prometheus/", "internal/server/metrics", "internal/remotewrite/writetest", "internal/promql", "internal/server/promapi")
 	only("github.com/guptarohit/asciigraph", "internal/plot")
 	only("go.opentelemetry.io/", "internal/otlp")
 	only(module+"internal/server", "internal/server", "internal/server/", "cmd/", "client/clustertest")
@@ -70,6 +72,36 @@ func TestImports_PointOneWay(t *testing.T) {
 	for pkg := range deps(t, "-deps", "./client") {
 		if matches(pkg, []string{"storage", "raftfsm", "internal/server", "go.etcd.io/bbolt", "golang.org/x/", "github.com/hashicorp/", "github.com/prometheus/"}) {
 			t.Errorf("client reaches %s", pkg)
+		}
+	}
+}
+
+// modulesOf returns the sorted paths of the other modules that a package links.
+func modulesOf(t *testing.T, pkg string) []string {
+	t.Helper()
+	cmd := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}", pkg)
+	cmd.Dir = "../.."
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("go list %s: %v", pkg, err)
+	}
+	return slices.Compact(slices.Sorted(slices.Values(strings.Fields(string(out)))))
+}
+
+func TestImports_ClientLinksTwoModules(t *testing.T) {
+	want := []string{"connectrpc.com/connect", "google.golang.org/protobuf"}
+	if got := modulesOf(t, "./client"); !slices.Equal(got, want) {
+		t.Errorf("client links %v, want %v", got, want)
+	}
+}
+
+// The module of Prometheus requires the SDKs of its service discovery, and some of its versions
+// reach them from the engine.
+func TestImports_BinaryLinksNoCloudSDK(t *testing.T) {
+	sdk := regexp.MustCompile(`(?i)k8s\.io|aws|azure|cloud|digitalocean|docker|moby|consul|nomad|linode|scaleway|vultr|ovh|google\.golang\.org/(api|grpc)$|oauth2`)
+	for _, path := range modulesOf(t, "./cmd/dmt") {
+		if sdk.MatchString(path) {
+			t.Errorf("cmd/dmt links %s", path)
 		}
 	}
 }

@@ -1,13 +1,12 @@
 package promql
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/prometheus/otlptranslator"
 
-	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // maxUnitWords bounds the words of a unit suffix; bytes_per_second has three. A name is
@@ -45,29 +44,16 @@ func UnitName(unit string) string {
 // target is one meaning of a name in an expression.
 type target struct {
 	name   string   // as stored; empty if there is no such metric
-	suffix string   // "", or a key of partOfSuffix
+	suffix string   // "", or a key of quantityOfSuffix
 	units  []string // selected by a unit suffix; nil for all
 }
 
-var partOfSuffix = map[string]part{"_bucket": whole, "_count": count, "_sum": sum}
-
-// UnitIn returns the condition that a metric states one of the units.
-func UnitIn(units ...string) Condition {
-	if len(units) == 1 {
-		return Condition{matcher{label: window.UnitLabel, op: "=", value: units[0]}}
-	}
-	patterns := make([]string, len(units))
-	for i, unit := range units {
-		patterns[i] = regexp.QuoteMeta(unit)
-	}
-	value := strings.Join(patterns, "|")
-	return Condition{matcher{label: window.UnitLabel, op: "=~", value: value, re: regexp.MustCompile("^(?:" + value + ")$")}}
-}
+var quantityOfSuffix = map[string]quantity{"_bucket": distribution, "_count": count, "_sum": sum}
 
 // formsOf returns a name as it is, and without the suffix of a part if it has one.
 func formsOf(name string) []target {
 	forms := []target{{name: name}}
-	for suffix := range partOfSuffix {
+	for suffix := range quantityOfSuffix {
 		if base, ok := strings.CutSuffix(name, suffix); ok {
 			forms = append(forms, target{name: base, suffix: suffix})
 		}
@@ -96,10 +82,34 @@ func storedNames(name string) (names []string) {
 	return names
 }
 
+// resolveName sets the target of a selection, unless dmt does not have exactly one such metric.
+func (v *evaluation) resolveName(s *selection) (err error) {
+	matchers := Selector{s.selector.LabelMatchers}
+	s.written = exactName(matchers.matchers)
+	name := s.written
+	if name == "" && v.Upstream == nil { // the upstream may have further metrics that match
+		all, err := v.Source.Names(v.ctx, storage.Filter{})
+		if err != nil {
+			return err
+		}
+		var found []string
+		for stored := range all {
+			found = append(found, matchers.MatchNames(stored)...)
+		}
+		if s.ambiguous = len(found) > 1; len(found) == 1 {
+			name, s.written = found[0], found[0]
+		}
+	}
+	if name != "" && matchers.matchesName(name) {
+		s.target, err = v.resolve(name)
+	}
+	return err
+}
+
 // resolve returns the meaning of a name. A stored name takes precedence over one with a
 // unit suffix, and a warning names the hidden metric.
 func (v *evaluation) resolve(name string) (target, error) {
-	units, err := v.source.Units(v.ctx, storedNames(name))
+	units, err := v.Source.Names(v.ctx, storage.Filter{Names: storedNames(name)})
 	if err != nil {
 		return target{}, err
 	}
@@ -120,12 +130,11 @@ func (v *evaluation) resolve(name string) (target, error) {
 		}
 	}
 	if len(found) == 0 {
-		v.infos = note(v.infos, "there is no metric %s", name)
 		return target{}, nil
 	}
 	for _, hidden := range found[1:] {
 		if hidden.name != found[0].name {
-			v.warnings = note(v.warnings, "%s is ambiguous: the result is of the metric %s; for the other one, write %s%s{unit=%q}",
+			v.Warn("%s is ambiguous: the result is of the metric %s; for the other one, write %s%s{unit=%q}",
 				name, found[0].name, hidden.name, hidden.suffix, hidden.units[0])
 		}
 	}

@@ -25,13 +25,13 @@ func TestPrometheus_ResourceLabelsAndUnits(t *testing.T) {
 				t.Errorf("%s %s: %d %s, want %s in it", path, value, status, got, want)
 			}
 		}
-		f("query", "query", `increase(lat_milliseconds_count[1m])`, fmt.Sprintf(`[{"metric":{"job":"pay","node":"web-2"},"value":[%d,"2"]}]}}`, past+10))
-		f("labels", "match[]", `lat`, `["__name__","job","node","unit"]`)
-		f("label/__name__/values", "", "", `["lat","lat_milliseconds","lat_seconds","wait","wait_seconds"]`)
+		f("query", "query", `increase(lat_milliseconds_count[1m])`, fmt.Sprintf(`[{"metric":{"instance":"web-2","job":"pay"},"value":[%d,"2"]}]}}`, past+10))
+		f("labels", "match[]", `lat`, `["__name__","instance","job","node","unit"]`)
+		f("label/__name__/values", "match[]", `{__name__!~".*_(bucket|count|sum)"}`, `["lat","lat_milliseconds","lat_seconds","wait","wait_seconds"]`)
 		f("label/job/values", "match[]", `lat_seconds_bucket`, `["cart"]`)
 		f("label/node/values", "match[]", `lat{job=""}`, `["web-0"]`)
 		f("label/node/values", "match[]", `wait_seconds`, `["web-3"]`)
-		f("series", "match[]", `lat_seconds_count`, `[{"__name__":"lat_seconds_count","job":"cart","node":"web-1","unit":"s"}]`)
+		f("series", "match[]", `lat_seconds_count`, `[{"__name__":"lat_seconds_count","instance":"web-1","job":"cart","node":"web-1","unit":"s"}]`)
 		f("metadata", "metric", `lat_seconds`, `{"lat_seconds":[{"type":"histogram","help":"","unit":"seconds"}]}`)
 	})
 }

@@ -32,7 +32,7 @@ func (s *Server) routes(o Options) []route.Route {
 		s.protocolRoutes(o, options),
 		withProtocol("member", s.memberRoutes(tracker, options)),
 		withProtocol("system", s.systemRoutes(o)),
-		withProtocol("promql", promapi.Routes(s.reader, s.errs, s.metrics)),
+		withProtocol("promql", promapi.Routes(s.reader, s.upstream, s.errs, s.metrics)),
 		withProtocol("page", ui.Routes()),
 	)
 }

@@ -9,20 +9,19 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math"
 	"net/http"
 	"net/url"
-	"strconv"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -41,84 +40,78 @@ const (
 
 // Reader is the part of a query.Reader that the API uses.
 type Reader interface {
+	promql.Source
 	Now() time.Time
 	Tiers() (window.Tiers, error)
 	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
-	Query(context.Context, window.Query, time.Time) (window.Answer, error)
-	QueryStream(ctx context.Context, q window.Query, now time.Time, send func(window.Query, window.Answer) error) error
-	Count(context.Context, window.Query, time.Time) (window.Answer, error)
-	Names(context.Context, storage.Filter) (map[string][]string, error)
-	LabelNames(context.Context, storage.Filter) ([]string, error)
 	LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error)
 	NodeIDs(context.Context, storage.Filter) ([]string, error)
 	FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error)
 }
 
 type handler struct {
-	reader  Reader
-	errs    rpcerr.Mapper
-	metrics *metrics.Metrics
+	reader   Reader
+	upstream *upstream.Client
+	errs     rpcerr.Mapper
+	metrics  *metrics.Metrics
 }
 
-// response is a successful result. Its write function encodes the field "data".
-type response struct {
-	warnings, infos []string
-	write           func(*bufio.Writer)
+// request is one API call. The member has already caught up, so all of its reads are stale reads.
+type request struct {
+	reader   Reader
+	upstream *upstream.Client // nil if there is none, or the caller's token is limited
+	ctx      context.Context  // scoped to the HTTP request
+	form     url.Values
+	label    string // label name in the path
+	limit    int    // of series or list items; 0 for none
+
+	promql.Notes // of the response
 }
 
-// staticResponse returns an endpoint with constant data.
-func staticResponse(data string) func(*request) (response, error) {
-	return func(*request) (response, error) {
-		return response{write: func(w *bufio.Writer) { _, _ = w.WriteString(data) }}, nil // fails only if the client has disconnected
-	}
-}
+// data writes the field "data" of a successful response. Writes fail only if the client has
+// disconnected, so their errors are dropped.
+type data func(*bufio.Writer)
 
-// Routes returns the rows of the route table for this API.
-func Routes(reader Reader, errs rpcerr.Mapper, m *metrics.Metrics) []route.Route {
-	h := &handler{reader: reader, errs: errs, metrics: m}
+type endpoint func(*request) (data, error)
+
+func text(s string) data { return func(w *bufio.Writer) { _, _ = w.WriteString(s) } }
+
+func raw(b json.RawMessage) data { return func(w *bufio.Writer) { _, _ = w.Write(b) } }
+
+func constant(s string) endpoint { return func(*request) (data, error) { return text(s), nil } }
+
+// Routes returns the rows of the route table for this API. prometheus may be nil.
+func Routes(reader Reader, prometheus *upstream.Client, errs rpcerr.Mapper, m *metrics.Metrics) []route.Route {
+	h := &handler{reader: reader, upstream: prometheus, errs: errs, metrics: m}
 	var routes []route.Route
-	for path, endpoint := range map[string]func(*request) (response, error){
+	for path, e := range map[string]endpoint{
 		"query":               (*request).query,
 		"query_range":         (*request).queryRange,
+		"format_query":        (*request).formatQuery,
 		"labels":              (*request).labelNames,
 		"label/{name}/values": (*request).labelValues,
 		"series":              (*request).series,
 		"metadata":            (*request).metadata,
-		"status/buildinfo":    staticResponse(`{"version":"` + apiVersion + `"}`),
-		"query_exemplars":     staticResponse(`[]`),
-		"rules":               staticResponse(`{"groups":[]}`),
-		"alerts":              staticResponse(`{"alerts":[]}`),
+		"query_exemplars":     fromUpstream("query_exemplars", `[]`, "query", "start", "end"),
+		"rules":               fromUpstream("rules", `{"groups":[]}`, ruleParameters...),
+		"alerts":              fromUpstream("alerts", `{"alerts":[]}`),
+		// These describe the member. Those of the upstream would reveal its configuration.
+		"status/buildinfo": constant(`{"version":"` + apiVersion + `"}`),
+		"status/flags":     constant(`{}`),
+		"targets":          constant(`{"activeTargets":[],"droppedTargets":[]}`),
 	} {
 		routes = append(routes, route.Route{
 			Pattern: pathPrefix + path, Methods: []string{http.MethodGet, http.MethodPost}, Permission: route.Read, WriteError: writeError,
-			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(w, r, path, endpoint) }),
+			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(w, r, path, e) }),
 		})
 	}
 	return routes
 }
 
-func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, endpoint func(*request) (response, error)) {
+func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e endpoint) {
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
-	defer cancel()
-	res, err := func() (res response, err error) {
-		if err := r.ParseForm(); err != nil {
-			return res, &promql.Error{Message: "parameters: " + err.Error()}
-		}
-		notice, err := h.reader.CatchUp(ctx, r.Form.Get("read"), time.UTC)
-		if err != nil {
-			return res, err
-		}
-		if res, err = endpoint(&request{reader: h.reader, ctx: ctx, form: r.Form, label: r.PathValue("name")}); notice != "" {
-			res.warnings = append(res.warnings, notice)
-		}
-		return res, err
-	}()
-	var invalid *promql.Error
-	if errors.As(err, &invalid) {
-		err = connect.NewError(connect.CodeInvalidArgument, invalid)
-	}
-	err = h.errs.Map(err)
+	write, notes, err := h.call(r, e)
+	err = h.errs.Map(classify(err))
 	h.metrics.ObserveRequest(r.Context(), path, false, time.Since(began), err)
 	if err != nil {
 		writeError(w, r, h.errs.ConnectError(err))
@@ -129,18 +122,72 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, end
 	to, end := route.Compress(w, r)
 	defer end()
 	b := bufio.NewWriter(to)
-	_, _ = b.WriteString(`{"status":"success","data":`) // here and below, writes fail only if the client has disconnected
-	res.write(b)
-	for name, list := range map[string][]string{"warnings": res.warnings, "infos": res.infos} {
-		if len(list) > 0 {
-			_, _ = b.WriteString(`,"` + name + `":` + jsonText(list))
-		}
+	text(`{"status":"success","data":`)(b)
+	write(b)
+	if len(notes.Warnings) > 0 {
+		text(`,"warnings":` + jsonText(notes.Warnings))(b)
 	}
-	_, _ = b.WriteString("}\n")
-	_ = b.Flush()
+	if len(notes.Infos) > 0 {
+		text(`,"infos":` + jsonText(notes.Infos))(b)
+	}
+	text("}\n")(b)
+	_ = b.Flush() // see data
 }
 
-// jsonText encodes strings, and slices and maps of them.
+// call reads the parameters that all endpoints have, waits for the read level, and runs e.
+func (h *handler) call(r *http.Request, e endpoint) (data, promql.Notes, error) {
+	if h.upstream != nil && upstream.IsForwarded(r) {
+		return nil, promql.Notes{}, connect.NewError(connect.CodeUnavailable,
+			errors.New("this member has an upstream itself, which may be a loop: point --prometheus-upstream at a Prometheus"))
+	}
+	if err := r.ParseForm(); err != nil {
+		return nil, promql.Notes{}, invalid("parameters: %v", err)
+	}
+	p := &request{reader: h.reader, form: r.Form, label: r.PathValue("name")}
+	if !auth.CallerOf(r.Context()).Scoped {
+		p.upstream = h.upstream
+	}
+	timeout, err := p.commonParameters()
+	if err != nil {
+		return nil, promql.Notes{}, err
+	}
+	var cancel context.CancelFunc
+	p.ctx, cancel = context.WithTimeout(r.Context(), timeout)
+	defer cancel()
+	notice, err := h.reader.CatchUp(p.ctx, r.Form.Get("read"), time.UTC)
+	if err != nil {
+		return nil, promql.Notes{}, err
+	}
+	write, err := e(p)
+	if notice != "" {
+		p.Warn("%s", notice)
+	}
+	return write, p.Notes, err
+}
+
+func invalid(format string, args ...any) error {
+	return &promql.Error{Message: fmt.Sprintf(format, args...)}
+}
+
+// classify gives the errors of expressions and of the upstream the codes that writeError maps
+// to their status.
+func classify(err error) error {
+	var ours *promql.Error
+	var theirs *upstream.Error
+	switch {
+	case errors.As(err, &ours) && ours.Execution, errors.As(err, &theirs) && theirs.Status == http.StatusUnprocessableEntity:
+		return connect.NewError(connect.CodeFailedPrecondition, err)
+	case ours != nil, theirs != nil && theirs.Status == http.StatusBadRequest:
+		return connect.NewError(connect.CodeInvalidArgument, err)
+	case theirs != nil && theirs.Type == "timeout":
+		return connect.NewError(connect.CodeDeadlineExceeded, err)
+	case theirs != nil:
+		return connect.NewError(connect.CodeUnavailable, err)
+	}
+	return err
+}
+
+// jsonText encodes strings, valid JSON, statistics, and collections of these.
 func jsonText(v any) string {
 	b, _ := json.Marshal(v) // cannot fail for these types
 	return string(b)
@@ -168,117 +215,4 @@ func writeError(w http.ResponseWriter, _ *http.Request, ce *connect.Error) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	_, _ = fmt.Fprintf(w, `{"status":"error","errorType":%q,"error":%s}`+"\n", kind, jsonText("dmt: "+ce.Message())) // fails only if the client has disconnected
-}
-
-// request is one API call, and the promql.Source of its expression. The member has
-// already caught up, so all of its reads are stale reads.
-type request struct {
-	reader Reader
-	ctx    context.Context // scoped to the HTTP request
-	form   url.Values
-	label  string // label name in the path
-}
-
-// Query implements promql.Source. The warning about missing nodes needs only their names.
-func (p *request) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	q.Read = window.Stale
-	return p.reader.Query(storage.BriefCompleteness(ctx), q, p.reader.Now())
-}
-
-// QueryStream implements promql.Source.
-func (p *request) QueryStream(ctx context.Context, q window.Query, take func(window.Answer) error) error {
-	q.Read = window.Stale
-	return p.reader.QueryStream(storage.BriefCompleteness(ctx), q, p.reader.Now(), func(_ window.Query, part window.Answer) error { return take(part) })
-}
-
-// Count implements promql.Source.
-func (p *request) Count(ctx context.Context, q window.Query) (window.Answer, error) {
-	q.Read = window.Stale
-	return p.reader.Count(ctx, q, p.reader.Now())
-}
-
-// Units implements promql.Source.
-func (p *request) Units(ctx context.Context, names []string) (map[string][]string, error) {
-	return p.reader.Names(ctx, storage.Filter{Names: names})
-}
-
-// LabelNames implements promql.Source.
-func (p *request) LabelNames(ctx context.Context, s promql.Scope) ([]string, error) {
-	return p.reader.LabelNames(ctx, narrow(storage.Filter{Names: []string{s.Name}, Span: s.Span}, s.Labels...))
-}
-
-// Nodes implements promql.Source.
-func (p *request) Nodes(ctx context.Context, s promql.Scope, match func(id string) bool) ([]string, error) {
-	return p.reader.NodeIDs(ctx, narrow(storage.Filter{Names: []string{s.Name}, Span: s.Span, Node: match}, s.Labels...))
-}
-
-var _ promql.Source = (*request)(nil)
-
-// timeParam reads a parameter: unix seconds with a fraction, or RFC 3339.
-func (p *request) timeParam(name string, fallback int64) (ms int64, err error) {
-	text := p.form.Get(name)
-	if text == "" {
-		return fallback, nil
-	}
-	if seconds, err := strconv.ParseFloat(text, 64); err == nil && math.Abs(seconds) < float64(window.MaxTime) {
-		return int64(math.Round(seconds * 1000)), nil
-	}
-	t, err := time.Parse(time.RFC3339Nano, text)
-	if err != nil {
-		return 0, &promql.Error{Message: fmt.Sprintf("%s: %.40q is neither unix seconds nor a time like 2026-11-23T10:00:00Z", name, text)}
-	}
-	return t.UnixMilli(), nil
-}
-
-func (p *request) query() (response, error) {
-	at, err := p.timeParam("time", p.reader.Now().UnixMilli())
-	if err != nil {
-		return response{}, err
-	}
-	return p.evalQueryParam(promql.Instants{From: at, To: at}, false)
-}
-
-func (p *request) queryRange() (response, error) {
-	now := p.reader.Now().UnixMilli()
-	from, err := p.timeParam("start", now)
-	if err != nil {
-		return response{}, err
-	}
-	to, err := p.timeParam("end", now)
-	if err != nil {
-		return response{}, err
-	}
-	text := p.form.Get("step")
-	step, err := strconv.ParseFloat(text, 64)
-	if err != nil {
-		d, err := window.ParseDuration(text)
-		if err != nil {
-			return response{}, &promql.Error{Message: fmt.Sprintf("step: %.40q is neither seconds nor a duration like 1m", text)}
-		}
-		step = d.Seconds()
-	}
-	if !(step >= 0.001 && step < float64(window.MaxTime)) || to < from {
-		return response{}, &promql.Error{Message: "step has to be more than 0, and start not after end"}
-	}
-	return p.evalQueryParam(promql.Instants{From: from, To: to, Step: int64(step * 1000)}, true)
-}
-
-func (p *request) evalQueryParam(at promql.Instants, matrix bool) (response, error) {
-	expression := p.form.Get("query")
-	if strings.TrimSpace(expression) == "" {
-		return response{}, &promql.Error{Message: "query: there is no expression"}
-	}
-	r, err := p.eval(expression, at)
-	if err != nil {
-		return response{}, err
-	}
-	return response{warnings: r.Warnings, infos: r.Infos, write: func(w *bufio.Writer) { writeResult(w, r, at, matrix) }}, nil
-}
-
-func (p *request) eval(expression string, at promql.Instants) (*promql.Result, error) {
-	tiers, err := p.reader.Tiers()
-	if err != nil {
-		return nil, err
-	}
-	return promql.Eval(p.ctx, p, promql.Clock{Now: p.reader.Now(), Tiers: tiers}, expression, at)
 }

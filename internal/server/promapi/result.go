@@ -5,111 +5,115 @@ import (
 	"math"
 	"strconv"
 
+	"github.com/prometheus/prometheus/model/labels"
+	prom "github.com/prometheus/prometheus/promql"
+
 	"github.com/distributed-median-tracker/dmt/internal/promql"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// writeResult writes the value of an expression: a matrix for a range, otherwise a scalar or
-// a vector. Times are numbers and values are strings, as Grafana requires.
+// writeResult writes the value of an expression, and the JSON of its statistics unless that is
+// empty. Times are numbers and values are strings, as Grafana requires.
 //
-//	{"resultType":"matrix","result":[{"metric":{"node":"a"},"values":[[1790000000,"1.5"]]}]}
-//	{"resultType":"vector","result":[{"metric":{"node":"a"},"value":[1790000000.123,"1.5"]}]}
+//	{"resultType":"matrix","result":[{"metric":{"job":"a"},"values":[[1790000000,"1.5"]]}]}
+//	{"resultType":"vector","result":[{"metric":{"job":"a"},"value":[1790000000.123,"1.5"]}]}
 //	{"resultType":"scalar","result":[1790000000,"2"]}
 //
 // In place of value and values, histogram and histograms have objects: see histogram.
-func writeResult(to *bufio.Writer, r *promql.Result, at promql.Instants, matrix bool) {
-	w := resultWriter{Writer: to, at: at, edges: make(map[uint64]string)}
-	series := r.Series
-	switch {
-	case matrix:
-		w.text(`{"resultType":"matrix","result":[`)
-		if r.Scalar != nil {
-			values := make([]float64, at.Len())
-			for i := range values {
-				values[i] = *r.Scalar
-			}
-			series = []promql.Series{{Values: values}}
-		}
-	case r.Scalar != nil:
+func writeResult(to *bufio.Writer, r *promql.Result, graph bool, stats string) {
+	w := resultWriter{Writer: to, times: make(map[int64]string), edges: make(map[uint64]string)}
+	switch value := r.Value.(type) {
+	case prom.Scalar:
 		w.text(`{"resultType":"scalar","result":`)
-		w.value(0, *r.Scalar)
-		w.text("}")
-		return
+		w.value(value.T, value.V)
+	case prom.String:
+		w.text(`{"resultType":"string","result":`)
+		w.time(value.T)
+		w.text(jsonText(value.V) + "]")
+	case prom.Vector:
+		w.text(`{"resultType":"vector","result":`)
+		writeList(&w, value, func(s prom.Sample) {
+			w.metric(s.Metric, "value")
+			w.value(s.T, s.F)
+			w.text("}")
+		})
+	case prom.Matrix:
+		w.text(`{"resultType":"matrix","result":`)
+		writeList(&w, value, func(s prom.Series) {
+			w.metric(s.Metric, "values")
+			writeList(&w, s.Floats, func(p prom.FPoint) { w.value(p.T, p.F) })
+			w.text("}")
+		})
 	default:
-		w.text(`{"resultType":"vector","result":[`)
+		w.heatMaps(r.HeatMaps, graph)
 	}
-	for i, s := range series {
+	if stats != "" {
+		w.text(`,"stats":` + stats)
+	}
+	w.text("}")
+}
+
+func (w *resultWriter) heatMaps(list []promql.HeatMap, graph bool) {
+	if graph {
+		w.text(`{"resultType":"matrix","result":`)
+	} else {
+		w.text(`{"resultType":"vector","result":`)
+	}
+	writeList(w, list, func(m promql.HeatMap) {
+		if graph {
+			w.metric(m.Labels, "histograms")
+			writeList(w, m.Histograms, w.histogram)
+		} else {
+			w.metric(m.Labels, "histogram")
+			w.histogram(m.Histograms[0])
+		}
+		w.text("}")
+	})
+}
+
+func writeList[T any](w *resultWriter, list []T, write func(T)) {
+	w.text("[")
+	for i := range list {
 		if i > 0 {
 			w.text(",")
 		}
-		w.series(s, matrix)
+		write(list[i])
 	}
-	w.text("]}")
+	w.text("]")
 }
 
 type resultWriter struct {
 	*bufio.Writer
-	at      promql.Instants
 	scratch []byte
 
 	// Formatting a number is the largest part of the work, and these repeat in every series.
-	times []string          // by instant
+	times map[int64]string  // by Unix milliseconds
 	edges map[uint64]string // of histogram bins, by their bits
 }
 
 func (w *resultWriter) text(s string) { _, _ = w.WriteString(s) } // fails only if the client has disconnected
 
-func (w *resultWriter) series(s promql.Series, matrix bool) {
-	w.text(`{"metric":`)
-	w.metric(s.Labels)
-	name, end := `,"value`, ""
-	if s.Histograms != nil {
-		name = `,"histogram`
-	}
-	if w.text(name); matrix {
-		w.text(`s":[`)
-		end = "]"
-	} else {
-		w.text(`":`)
-	}
+// metric begins the object of a series, up to the value of its second field.
+func (w *resultWriter) metric(all labels.Labels, field string) {
+	w.text(`{"metric":{`)
 	comma := ""
-	for i := range w.at.Len() {
-		switch {
-		case s.Histograms != nil && s.Histograms[i] != nil:
-			w.text(comma)
-			w.histogram(i, s.Histograms[i])
-		case s.Histograms == nil && !promql.Absent(s.Values[i]):
-			w.text(comma)
-			w.value(i, s.Values[i])
-		default:
-			continue
-		}
+	all.Range(func(l labels.Label) {
+		w.text(comma + jsonText(l.Name) + ":" + jsonText(l.Value))
 		comma = ","
-	}
-	w.text(end + "}")
+	})
+	w.text(`},"` + field + `":`)
 }
 
-func (w *resultWriter) metric(labels []window.Label) {
-	w.text("{")
-	for i, l := range labels {
-		if i > 0 {
-			w.text(",")
-		}
-		w.text(jsonText(l.Name) + ":" + jsonText(l.Value))
+// time begins a sample.
+func (w *resultWriter) time(ms int64) {
+	text, ok := w.times[ms]
+	if !ok {
+		text = "[" + secondsText(ms) + ","
+		w.times[ms] = text
 	}
-	w.text("}")
+	w.text(text)
 }
 
-func (w *resultWriter) time(i int) {
-	if w.times == nil {
-		w.times = make([]string, w.at.Len())
-	}
-	if w.times[i] == "" {
-		w.scratch = strconv.AppendFloat(append(w.scratch[:0], '['), float64(w.at.At(i))/1000, 'f', -1, 64)
-		w.times[i] = string(append(w.scratch, ','))
-	}
-	w.text(w.times[i])
-}
+func secondsText(ms int64) string { return strconv.FormatFloat(float64(ms)/1000, 'f', -1, 64) }
 
 // format returns a number as a JSON string, which is valid until the next call.
 func (w *resultWriter) format(f float64) []byte {
@@ -137,8 +141,8 @@ func (w *resultWriter) edge(f float64) {
 	w.text(text)
 }
 
-func (w *resultWriter) value(i int, f float64) {
-	w.time(i)
+func (w *resultWriter) value(ms int64, f float64) {
+	w.time(ms)
 	w.number(f)
 	w.text("]")
 }
@@ -146,17 +150,14 @@ func (w *resultWriter) value(i int, f float64) {
 // histogram writes h as
 // [time,{"count":"6","sum":"12.5","buckets":[[1,"1","2","2"]]}]. The 1 means that a
 // bucket is closed on the left and open on the right.
-func (w *resultWriter) histogram(i int, h *promql.Histogram) {
-	w.time(i)
+func (w *resultWriter) histogram(h promql.Histogram) {
+	w.time(h.T)
 	w.text(`{"count":`)
 	w.number(h.Count)
 	w.text(`,"sum":`)
 	w.number(h.Sum)
-	w.text(`,"buckets":[`)
-	for k, b := range h.Bins {
-		if k > 0 {
-			w.text(",")
-		}
+	w.text(`,"buckets":`)
+	writeList(w, h.Bins, func(b promql.Bin) {
 		if h.ClosedRight {
 			w.text("[0,")
 		} else {
@@ -168,6 +169,6 @@ func (w *resultWriter) histogram(i int, h *promql.Histogram) {
 		w.text(",")
 		w.number(b.Count)
 		w.text("]")
-	}
-	w.text("]}]")
+	})
+	w.text("}]")
 }

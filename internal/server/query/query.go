@@ -101,17 +101,8 @@ func runStream[P any](
 
 // Query evaluates q. Relative times count from now.
 func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
-	return r.answer(ctx, q, now, r.node.Query)
-}
-
-// Count is Query for a caller that needs no values: see storage.DB.Count.
-func (r *Reader) Count(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
-	return r.answer(ctx, q, now, r.node.Count)
-}
-
-func (r *Reader) answer(ctx context.Context, q window.Query, now time.Time, read func(context.Context, window.Query) (window.Answer, error)) (window.Answer, error) {
 	began := time.Now()
-	res, err := runQuery(ctx, r, q, now, read)
+	res, err := runQuery(ctx, r, q, now, r.node.Query)
 	if err == nil {
 		r.observe(q.Read, res.BucketsMerged, time.Since(began))
 	}
@@ -130,6 +121,30 @@ func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time,
 		r.observe(q.Read, merged, time.Since(began))
 	}
 	return err
+}
+
+// QueryWindows evaluates q on the local state: see storage.DB.QueryWindows.
+func (r *Reader) QueryWindows(ctx context.Context, q storage.WindowsQuery, take func(storage.WindowsPart) error) error {
+	began, merged := time.Now(), 0
+	err := r.node.Store().QueryWindows(ctx, q, func(part storage.WindowsPart) error {
+		merged = part.BucketsMerged
+		return take(part)
+	})
+	if err != nil {
+		return err
+	}
+	r.observe(window.Stale, merged, time.Since(began))
+	return auth.CallerOf(ctx).Recheck()
+}
+
+// SomeNodeIDs samples the nodes of the local state: see storage.DB.SomeNodeIDs.
+func (r *Reader) SomeNodeIDs(ctx context.Context, f storage.Filter, limit int) ([]string, error) {
+	return runRead(ctx, r, func(ctx context.Context) ([]string, error) { return r.node.Store().SomeNodeIDs(ctx, f, limit) })
+}
+
+// FirstValue returns when values of the local state begin: see storage.DB.FirstValue.
+func (r *Reader) FirstValue(ctx context.Context, f storage.Filter) (int64, error) {
+	return runRead(ctx, r, func(ctx context.Context) (int64, error) { return r.node.Store().FirstValue(ctx, f) })
 }
 
 // Sketches passes the stored rows that q selects to send, and returns the log index of their state.

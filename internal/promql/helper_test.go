@@ -1,0 +1,165 @@
+package promql
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	prom "github.com/prometheus/prometheus/promql"
+
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// begin is when the values of tests begin: a midnight.
+const begin int64 = 1_790_035_200
+
+// store is a real store whose clock the test sets.
+type store struct {
+	t     testing.TB
+	db    *storage.DB
+	tiers window.Tiers
+	now   int64
+	index uint64
+
+	pending  storage.Marked
+	upstream Upstream
+}
+
+// newStore returns a store whose clock is a little more than ten minutes after begin.
+func newStore(t testing.TB, tiers window.Tiers) *store {
+	t.Helper()
+	db, err := storage.Open(filepath.Join(t.TempDir(), "state.db"), storage.Options{FlushEvery: -1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = db.Kill() })
+	s := &store{t: t, db: db, tiers: tiers, now: begin + 615}
+	s.apply(&storage.Entry{Kind: storage.KindInit, Cluster: &storage.Cluster{ID: "test", Precision: sketch.DefaultPrecision, Tiers: tiers}})
+	s.apply(&storage.Entry{Kind: storage.KindFormat, Format: storage.LatestClusterFormat()})
+	return s
+}
+
+func (s *store) apply(e *storage.Entry) {
+	s.t.Helper()
+	s.index++
+	e.Index, e.Term, e.ClockMs = s.index, 1, s.now*1000
+	outcomes, err := s.db.Apply(e)
+	if err != nil || slices.ContainsFunc(outcomes, func(o storage.Outcome) bool { return o.Status != storage.Applied }) {
+		s.t.Fatalf("Apply = %v, %v", outcomes, err)
+	}
+}
+
+// add stores values of a series, or reports it if there are none.
+func (s *store) add(metric, node string, at int64, values ...float64) {
+	s.t.Helper()
+	m, err := window.ParseMetric(metric)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	start := s.tiers.Base().Floor(at)
+	if len(values) == 0 {
+		s.pending.Reports = append(s.pending.Reports, storage.SeriesReport{Metric: string(m), Node: node, At: start})
+		return
+	}
+	k := sketch.New(sketch.DefaultPrecision)
+	for _, v := range values {
+		if err := k.Add(v); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	encoded, err := k.MarshalBinary()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.pending.Deltas = append(s.pending.Deltas, storage.Delta{Metric: string(m), Node: node, Start: start, Sketch: encoded, Count: k.Count()})
+}
+
+func (s *store) commit() {
+	if len(s.pending.Deltas)+len(s.pending.Reports) > 0 {
+		s.apply(&storage.Entry{Kind: storage.KindMarked, Marked: []storage.Marked{s.pending}})
+		s.pending = storage.Marked{}
+	}
+}
+
+// advance moves the clock, which expires buckets.
+func (s *store) advance(seconds int64) {
+	s.commit()
+	s.now += seconds
+	s.apply(&storage.Entry{Kind: storage.KindAcceptClock})
+}
+
+func (s *store) eval(expression string, at Instants) (*Result, error) {
+	s.commit()
+	return Evaluator{Source: s.db, Upstream: s.upstream, Now: time.Unix(s.now, 0), Tiers: s.tiers}.Eval(context.Background(), expression, at)
+}
+
+func (s *store) mustEval(expression string, at Instants) *Result {
+	s.t.Helper()
+	r, err := s.eval(expression, at)
+	if err != nil {
+		s.t.Fatalf("%.200s: %v", expression, err)
+	}
+	return r
+}
+
+// instant and graph take seconds since begin.
+func instant(t int64) Instants { return graph(t, t, 0) }
+
+func graph(from, to, step int64) Instants {
+	return Instants{From: (begin + from) * 1000, To: (begin + to) * 1000, Step: step * 1000}
+}
+
+// matrixOf returns any result of floats as a matrix.
+func matrixOf(r *Result) (m prom.Matrix) {
+	switch value := r.Value.(type) {
+	case prom.Scalar:
+		m = append(m, prom.Series{Floats: []prom.FPoint{{T: value.T, F: value.V}}})
+	case prom.Vector:
+		for _, s := range value {
+			m = append(m, prom.Series{Metric: s.Metric, Floats: []prom.FPoint{{T: s.T, F: s.F}}})
+		}
+	case prom.Matrix:
+		m = value
+	}
+	return m
+}
+
+// textOf returns a result as `{a="b"} 1 2; {a="c"} 3 4`, sorted.
+func textOf(r *Result) string {
+	var lines []string
+	for _, s := range matrixOf(r) {
+		line := strings.ReplaceAll(s.Metric.String(), ", ", ",")
+		for _, p := range s.Floats {
+			line += fmt.Sprintf(" %.6g", p.F)
+		}
+		lines = append(lines, line)
+	}
+	slices.Sort(lines)
+	return strings.Join(lines, "; ")
+}
+
+// want compares the textOf a result, and returns its notes other than of missing nodes.
+func (s *store) want(expression string, at Instants, want string) (notes string) {
+	s.t.Helper()
+	r := s.mustEval(expression, at)
+	if got := textOf(r); got != want {
+		s.t.Errorf("%.200s = %s, want %s", expression, got, want)
+	}
+	return strings.Join(slices.DeleteFunc(append(r.Warnings, r.Infos...), func(n string) bool { return strings.Contains(n, "nodes are missing") }), "\n")
+}
+
+// wantNoted is want with a text that the notes contain. If it is empty, there must be none.
+func (s *store) wantNoted(expression string, at Instants, want, note string) {
+	s.t.Helper()
+	if notes := s.want(expression, at, want); !strings.Contains(notes, note) || note == "" && notes != "" {
+		s.t.Errorf("%.200s has the notes %q, want %q", expression, notes, note)
+	}
+}
+
+func repeat(value float64, n int) []float64 { return slices.Repeat([]float64{value}, n) }

@@ -1,0 +1,145 @@
+package server_test
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/memnet"
+	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+)
+
+// fakePrometheus has constant data for each path, and records the last request.
+type fakePrometheus struct {
+	*httptest.Server
+	mu   sync.Mutex
+	last string
+}
+
+func (p *fakePrometheus) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	r.ParseForm()
+	p.mu.Lock()
+	p.last = strings.TrimSpace(fmt.Sprint(r.Form.Encode(), " ", r.Header.Get("Authorization")))
+	p.mu.Unlock()
+	w.Header().Set("Content-Type", "application/json")
+	if r.Form.Get("query") == "clash" {
+		w.WriteHeader(http.StatusUnprocessableEntity)
+		fmt.Fprint(w, `{"status":"error","errorType":"execution","error":"many-to-many"}`)
+		return
+	}
+	fmt.Fprintf(w, `{"status":"success","data":%s}`, map[string]string{
+		"query":             `{"resultType":"vector","result":[{"metric":{"instance":"web-1"},"value":[` + r.Form.Get("time") + `,"4"]}]}`,
+		"labels":            `["__name__","cpu"]`,
+		"label/job/values":  `["node"]`,
+		"label/node/values": `["worker-1"]`,
+		"label/le/values":   `["0.1","+Inf"]`,
+		"series":            `[{"__name__":"lat_count","instance":"web-1"}]`,
+		"metadata":          `{"cores":[{"type":"gauge","help":"Cores.","unit":""}]}`,
+		"rules":             `{"groups":[{"name":"theirs"}]}`,
+	}[strings.TrimPrefix(r.URL.Path, "/api/v1/")])
+}
+
+// takeLast returns the parameters and the authorization of the last request since the last call.
+func (p *fakePrometheus) takeLast() (last string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	last, p.last = p.last, ""
+	return last
+}
+
+func startInFrontOf(t *testing.T, address string) *server.Server {
+	t.Helper()
+	srv, err := startServer(t, server.Options{
+		Listen:   "127.0.0.1:0",
+		Raft:     raftfsm.Options{Dir: t.TempDir(), MinFreeDisk: -1},
+		Upstream: upstream.Config{URL: "http://" + address, Dial: memnet.Shared.DialContext},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(srv.Kill)
+	if err := srv.WaitReady(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return srv
+}
+
+func TestPrometheus_Upstream(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		l, err := memnet.Shared.Listen("127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		prometheus := new(fakePrometheus)
+		prometheus.Server = &httptest.Server{Listener: l, Config: &http.Server{Handler: prometheus}}
+		prometheus.Start()
+		defer prometheus.Close()
+		srv := startInFrontOf(t, l.Addr().String())
+		req := &dmtv1.AddValuesRequest{Metric: `lat{job="shop"}`, Node: "web-1", Values: []int64{1, 2}, At: fmt.Sprint(time.Now().Unix() - 30)}
+		if _, err := srv.AddValues(t.Context(), connect.NewRequest(req)); err != nil {
+			t.Fatal(err)
+		}
+		all := newAuthClient(t, srv.Addr(), nil)
+		admin := all.as(all.makeToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}))
+		who := admin
+		f := func(path, form string, status int, want, asked string) {
+			t.Helper()
+			got, answer := grafana{t, who.base, &http.Client{Transport: who}}.ask(http.MethodPost, path, form)
+			if last := prometheus.takeLast(); got != status || !strings.Contains(answer, want) || last != asked {
+				t.Errorf("%s %s: %d %s after asking %q, want %d %s after %q", path, form, got, answer, last, status, want, asked)
+			}
+		}
+		now := fmt.Sprint("&time=", time.Now().Unix())
+		own, mixed := "query=sum(increase(lat_count[1m]))"+now, "limit=5&query="+url.QueryEscape("increase(lat_count[1m]) / on (instance) cores")+now
+		f("query", own, 200, `"2"]`, "")
+		f("query", "query=cores&limit=5&tenant=other&time=1", 200, `[1,"4"]`, "limit=5&query=cores&time=1")
+		f("query", mixed, 200, `"0.5"]`, "query=cores"+now)
+		f("query", "query=clash&time=1", 422, "many-to-many", "query=clash&time=1")
+		f("labels", "", 200, `["__name__","cpu","instance","job","le","node"]`, "")
+		f("label/job/values", "start=1", 200, `["node","shop"]`, "start=1")
+		f("label/job/values", "match[]=up", 200, `["node"]}`, "match%5B%5D=up")
+		f("label/node/values", "", 200, `["worker-1"]`, "")
+		f("label/le/values", "match[]=lat_bucket", 200, `["+Inf","0.1"]`, "match%5B%5D=lat_bucket")
+		f("series", "match[]=lat_count", 200, `"data":[{"__name__":"lat_count","instance":"web-1"}]`, "match%5B%5D=lat_count")
+		f("metadata", "", 200, `"Cores.","unit":""}],"lat":[`, "")
+		f("rules", "type=alert", 200, "theirs", "type=alert")
+
+		who = all.as(admin.makeToken(t, &dmtv1.Token{Name: "reader", Role: "read", Metrics: []string{"lat", "cores"}}))
+		f("query", own, 200, `"2"]`, "")
+		f("query", "query=cores", 200, `"result":[]},"warnings":["there is no metric cores`, "")
+		f("query", "query=sum(lat_count)", 400, "without a window", "")
+		f("label/job/values", "start=1", 200, `["shop"]`, "")
+		f("series", "match[]=cores", 200, `"data":[]`, "")
+		f("metadata", "metric=cores", 200, `"data":{}`, "")
+		f("rules", "type=alert", 200, `{"groups":[]}`, "")
+
+		who = admin
+		prometheus.Close()
+		f("query", own, 200, `"2"]`, "")
+		f("query", mixed, 503, "upstream Prometheus at", "")
+		f("label/job/values", "", 200, `["shop"],"warnings":["the list has only dmt's metrics: upstream Prometheus at`, "")
+		f("label/job/values", "match[]=up", 503, "upstream Prometheus at", "")
+	})
+}
+
+func TestPrometheus_UpstreamLoopIsRefused(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		first := startInFrontOf(t, startInFrontOf(t, "127.0.0.1:1").Addr())
+		status, answer := grafana{t, "http://" + first.Addr(), httpClient(t)}.ask(http.MethodGet, "query", "query=up")
+		if status != 503 || !strings.Contains(answer, "may be a loop") {
+			t.Errorf("%d %s, want a refusal of the loop", status, answer)
+		}
+	})
+}

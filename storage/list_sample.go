@@ -1,0 +1,57 @@
+package storage
+
+import (
+	"context"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// SomeNodeIDs returns up to limit of the ids that NodeIDs lists, in no order. It stops reading
+// when it has found them.
+func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, error) {
+	var ids []string
+	err := db.eachFamily(ctx, f, func(l *familyLister) error {
+		for p := len(l.metrics) - 1; p >= 0 && len(ids) < limit && l.wantedNodes().Count > 0; p-- {
+			if !l.matches(p) {
+				continue
+			}
+			nodes, err := l.nodesOf(l.metrics[p])
+			if err != nil {
+				return err
+			}
+			for _, n := range nodes[:min(len(nodes), limit-len(ids))] {
+				ids = append(ids, l.nodes.id(n))
+				l.wanted.Remove(n) // it needs no other witness
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return ids, nil
+}
+
+// FirstValue returns a time before which the metrics of f.Names and f.Labels have no value that
+// is still kept, or window.MaxTime if they never had one. Unless values were deleted, it is the
+// start of their first bucket.
+func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
+	first := int64(window.MaxTime)
+	err := db.eachFamily(ctx, f, func(l *familyLister) error {
+		var metrics []*metric
+		for p, m := range l.metrics {
+			if l.matches(p) {
+				metrics = append(metrics, m)
+			}
+		}
+		db.mu.RLock()
+		defer db.mu.RUnlock()
+		for _, m := range metrics {
+			if !m.extent.Empty() {
+				first = min(first, max(m.extent.From, l.shown.oldestKept(true)))
+			}
+		}
+		return nil
+	})
+	return first, err
+}

@@ -1,0 +1,112 @@
+package storage
+
+import (
+	"context"
+	"reflect"
+	"slices"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// fataler is a *testing.T or a *rapid.T.
+type fataler interface{ Fatalf(string, ...any) }
+
+// queryWindows returns the parts of an answer as one.
+func queryWindows(t fataler, db *DB, q WindowsQuery) (all WindowsPart) {
+	err := db.QueryWindows(context.Background(), q, func(part WindowsPart) error {
+		part.Results = append(all.Results, part.Results...)
+		all = part
+		return nil
+	})
+	if err != nil {
+		t.Fatalf("QueryWindows(%+v): %v", q, err)
+	}
+	return all
+}
+
+// sameWindows compares QueryWindows with a Query of each window, for the selection of a query
+// that succeeds. Other tests compare Query with the raw values.
+func sameWindows(t fataler, db *DB, q window.Query) {
+	sel, _ := window.ParseSelector(string(q.Metric))
+	if _, closed := sel.Metric(); closed || q.Weighs() || q.Quarantined || q.Span.IsAll() {
+		return
+	}
+	q.Step, q.Range, q.Zone = 0, 0, window.Zone{}
+	query := func(q window.Query, span window.Span) window.Answer {
+		q.Span = span
+		a, err := db.Query(context.Background(), q)
+		if err != nil {
+			t.Fatalf("Query(%+v): %v", q, err)
+		}
+		return a
+	}
+	x := WindowsQuery{Name: sel.Name(), Labels: (&selection{sel: sel}).conditions(), Query: q}
+	for _, shift := range []int64{-700, 0, 0, 3, 45} {
+		x.Windows = append(x.Windows, window.Span{From: q.Span.From + shift, To: q.Span.To + shift})
+	}
+	got := queryWindows(t, db, x)
+	for i, w := range x.Windows {
+		stored, want := got.Windows[i], query(q, w)
+		results := slices.DeleteFunc(slices.Clone(got.Results), func(r window.Result) bool { return r.Span != stored.Outer })
+		if stored.Outer != want.Span && !want.Span.Empty() || len(results)+len(want.Results) > 0 && !reflect.DeepEqual(results, want.Results) {
+			t.Fatalf("QueryWindows(%+v) has %+v in %+v, want %+v", x, results, stored, want)
+		}
+		if in := stored.Inner; !in.Empty() && (in.From < w.From || in.To > w.To || query(q, in).Span != in) {
+			t.Fatalf("QueryWindows(%+v): %v is not whole buckets within %v", x, in, w)
+		}
+	}
+
+	// Without estimates, and with the nodes as a predicate.
+	want := query(q, q.Span)
+	matcher, _ := q.NodeMatcher() // of a checked query
+	x.Windows, x.Query = []window.Span{q.Span}, window.Query{GroupBy: q.GroupBy, ByNode: q.ByNode}
+	if !matcher.All() {
+		x.Node = matcher.Match
+	}
+	if got = queryWindows(t, db, x); got.Span != want.Span && !want.Span.Empty() {
+		// The rows of the fleet were read, which are kept in finer buckets.
+		x.Windows[0] = want.Span
+		got, want.Completeness = queryWindows(t, db, x), nil
+	}
+	for i, r := range want.Results {
+		want.Results[i] = window.Result{Labels: r.Labels, Node: r.Node, Span: r.Span, Count: r.Count, Nodes: r.Nodes}
+	}
+	if len(got.Results)+len(want.Results) > 0 && !reflect.DeepEqual(got.Results, want.Results) {
+		t.Fatalf("QueryWindows(%+v) of the nodes of %+v counts %+v, want %+v", x, q, got.Results, want.Results)
+	}
+	if g, w := got.Completeness, want.Completeness; w != nil && (g == nil || g.Before == w.Before && briefly(g) != briefly(w)) {
+		t.Fatalf("QueryWindows(%+v) has the completeness %+v, want %+v", x, g, w)
+	}
+}
+
+type briefCompleteness struct {
+	reported, expected, missing int
+	names                       string
+}
+
+func briefly(c *window.Completeness) briefCompleteness {
+	b := briefCompleteness{reported: c.Reported, expected: c.Expected, missing: c.Missing}
+	for _, n := range c.MissingNodes {
+		b.names += n.Node + " "
+	}
+	return b
+}
+
+func TestQueryWindows_PredicateOfAllNodesReadsTheFleet(t *testing.T) {
+	db, start := newDB(t), epoch.Unix()
+	mustApply(t, db, batches(2, epoch.UnixMilli(), batch(1, 1, epoch.UnixMilli(),
+		newDelta("m", "a", start, 1), newDelta("m", "b", start, 2), newDelta("m", "d", start, 2), newDelta("m", "gone", start-6000, 3), newDelta("other", "c", start, 4))))
+	mustFlush(t, db)
+	f := func(rows int, count uint64, nodes ...string) {
+		t.Helper()
+		got := queryWindows(t, db, WindowsQuery{
+			Name: "m", Node: func(id string) bool { return slices.Contains(nodes, id) }, Windows: []window.Span{{From: start, To: start + 10}},
+		})
+		if got.BucketsMerged != rows || got.Count() != count {
+			t.Errorf("nodes %v: %d values from %d rows, want %d from %d", nodes, got.Count(), got.BucketsMerged, count, rows)
+		}
+	}
+	f(2, 2, "a", "c", "d")
+	f(1, 3, "a", "b", "d")
+}
