@@ -36,7 +36,7 @@ func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, e
 // is still kept, or window.MaxTime if they never had one. Unless values were deleted, it is the
 // start of their first bucket.
 func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
-	first := int64(window.MaxTime)
+	first := window.MaxTime
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
 		var metrics []*metric
 		for p, m := range l.metrics {

@@ -9,7 +9,7 @@ datasources:
     url: http://127.0.0.1:7171
     jsonData:
       httpMethod: POST
-      timeInterval: 10s # the width of a bucket
+      timeInterval: 1m # a multiple of the senders' interval and of 10s, see docs/grafana.md
       manageAlerts: false
       disableRecordingRules: true
       httpHeaderName1: Authorization

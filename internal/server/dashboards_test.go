@@ -71,7 +71,7 @@ func TestDashboards_Fleet(t *testing.T) {
 			}
 		}
 		for _, v := range b.Templating.List {
-			path, form := "label/__name__/values", url.Values{"match[]": {`{__name__=~".*"}`}} // metrics(.*)
+			path, form := "label/__name__/values", url.Values{"match[]": {`{__name__=~".*_bucket"}`}} // metrics(.*_bucket)
 			if inside, ok := strings.CutPrefix(v.Definition, "label_values($metric, "); ok {
 				path, form = "label/"+strings.TrimSuffix(inside, ")")+"/values", url.Values{"match[]": {"lat"}}
 			}
