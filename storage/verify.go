@@ -97,10 +97,13 @@ func (v *verifier) convertOld(path string) (converted string, err error) {
 	case err != nil || len(v.Damaged) == 0:
 		return converted, err
 	default:
-		// It was converted, so the records of the state can be read, or are listed as damaged by a later check.
-		_ = g.View(func(tx *bbolt.Tx) (err error) { v.State, err = flushed(tx); return err })
 		v.Records = c.records
-		return "", os.Remove(converted)
+		err = g.View(func(tx *bbolt.Tx) (err error) { v.State, err = flushed(tx); return err })
+		if errors.As(err, &damaged) {
+			v.found(damaged)
+			err = nil
+		}
+		return "", errors.Join(err, os.Remove(converted))
 	}
 	return "", nil
 }

@@ -61,14 +61,6 @@ func (w *Writer) Table(name string) *bbolt.Bucket {
 	return t
 }
 
-// Existing is Table for one that exists, and nil otherwise.
-func (w *Writer) Existing(name string) *bbolt.Bucket {
-	if w.Tx.Bucket([]byte(name)) == nil {
-		return nil
-	}
-	return w.Table(name)
-}
-
 // CreateBlocks creates an empty table of blocks, before its first use.
 func (w *Writer) CreateBlocks(name string) {
 	if w.Err == nil {
