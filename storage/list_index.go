@@ -31,6 +31,10 @@ type Filter struct {
 	// overlaps it, and those of the series that were live in it, as LiveGroups defines that.
 	// The zero Span is all time. It must not be relative.
 	Span window.Span
+	// PendingSince, unless 0, is when the silence of a series may still turn out to be a gap
+	// between two signals. A series whose last signal is from then on, and is no end, counts
+	// as live for the longest such gap. Span must begin no later.
+	PendingSince int64
 }
 
 // LabelCondition is a condition on one label. window.Condition implements it, and

@@ -174,8 +174,12 @@ func (l *lister) eachLiveSeries(metrics []*metric, fn func(m *metric, node uint3
 		rules := l.rulesOf(m)
 		for slot := range rows.Slots(row.Present & l.wanted.Word(k.Group)) {
 			spans = spans[:0]
-			for _, s := range row.Series[slot].Spans {
-				spans = addSpan(spans, liveTime(s, base).Intersect(within))
+			for i, s := range row.Series[slot].Spans {
+				live := liveTime(s, base)
+				if since := l.filter.PendingSince; since != 0 && s.Last >= since && s.Signal != rows.SignalEnd && i == len(row.Series[slot].Spans)-1 {
+					live.To = s.Last + int64(base) + maxLiveGap
+				}
+				spans = addSpan(spans, live.Intersect(within))
 			}
 			node := k.Group*rows.GroupSize + uint32(slot)
 			if len(spans) == 0 || !l.wants(node) {

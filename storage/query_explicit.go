@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -113,12 +114,22 @@ func (x *windowsSearch) outerWindows() []window.Span {
 	return slices.Compact(list)
 }
 
+// groupKey calls GroupKey.
+func (x *windowsSearch) groupKey(labels []window.Label) (key string) {
+	_ = fileops.Unguarded(func() error { // which has no error of its own
+		key = x.GroupKey(labels)
+		return nil
+	})
+	return key
+}
+
 // sendWindows passes on the results so far.
 func (s *search) sendWindows() error {
 	if len(s.results) == 0 {
 		return nil
 	}
-	err := s.explicit.take(WindowsPart{s.answer(), s.explicit.stored})
+	part := WindowsPart{s.answer(), s.explicit.stored}
+	err := fileops.Unguarded(func() error { return s.explicit.take(part) })
 	s.results = s.results[:0]
 	return err
 }

@@ -52,7 +52,7 @@ func (s *search) groups(targets []*target) ([]group, error) {
 	var groups []group
 	keyOf := valuesOf
 	if s.explicit != nil && s.explicit.GroupKey != nil {
-		keyOf = s.explicit.GroupKey
+		keyOf = s.explicit.groupKey
 	}
 	for _, t := range targets {
 		labels := t.like.text().Group(s.query.GroupBy)

@@ -92,7 +92,7 @@ func parseBuckets(texts []string) (list []bucket) {
 }
 
 // spellings returns the texts that a matcher accepts, if they are few. An unescaped dot is
-// taken for a dot, as in le=~"0.5|1".
+// taken for a dot where a number may have one, as in le=~"0.5|1".
 func spellings(m *labels.Matcher) ([]string, bool) {
 	if m.Type != labels.MatchRegexp {
 		return []string{m.Value}, m.Type == labels.MatchEqual
@@ -101,7 +101,10 @@ func spellings(m *labels.Matcher) ([]string, bool) {
 	if err != nil { // the parser has compiled it
 		return nil, false
 	}
-	return expand(tree.Simplify())
+	texts, ok := expand(tree.Simplify())
+	return texts, ok && !slices.ContainsFunc(texts, func(text string) bool { // as from le=~"0.."
+		return strings.Count(text, ".") > 1 || strings.Trim(text, ".") != text
+	})
 }
 
 func expand(re *syntax.Regexp) (texts []string, ok bool) {

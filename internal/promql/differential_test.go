@@ -57,6 +57,9 @@ func (p *reference) eval(expression string, at Instants) (*Result, error) {
 // query is an Upstream.
 func (p *reference) query(_ context.Context, expression string, at Instants) (json.RawMessage, Notes, error) {
 	p.asked = append(p.asked, expression)
+	if at.Len()-1 > 11_000 {
+		return nil, Notes{}, fmt.Errorf("%d steps", at.Len()-1)
+	}
 	r, err := p.eval(expression, at)
 	if err != nil {
 		return nil, Notes{}, err
@@ -128,6 +131,7 @@ func scrapedShop(t *testing.T) (*store, *reference) {
 		target := labels.FromStrings(InstanceLabel, instance, "job", "shop")
 		p.addFloats("up", target, func(int64) float64 { return float64(min(i, 1)) })
 		p.addFloats("cpu_seconds_total", target, func(at int64) float64 { return float64(int(at-firstScrape) * (i + 1)) })
+		p.addFloats("pod_info", labels.NewBuilder(target).Set("node", fmt.Sprint("worker-", i/2)).Labels(), func(int64) float64 { return 1 })
 		p.addFloats("build_info", labels.NewBuilder(target).Set("version", fmt.Sprint("v", i/2)).Labels(), func(int64) float64 { return 1 })
 	}
 	p.addHistogram(s, `idle{code="200"}`, "a:80", counts[0], steady(1))
@@ -163,6 +167,9 @@ $C / on (instance) group_left sum by (instance) ($C)
 sum by (job, route) ($C) > ignoring (job) $R / 2
 sum by (node) (rate(kube_count[1m]))
 rate(kube_count{node="worker-0"}[1m])
+rate(kube_count[1m]) / ignoring (node) rate(spike_count[5m] offset 1m)
+sum without (node) (rate(kube_count[1m])) / rate(spike_count[5m] offset 1m)
+sum by (node, instance) (label_replace(rate(spike_count[5m] offset 1m), "node", "w", "instance", ".*"))
 sum(rate(lat_count{instance=~"[^d]:\\d+",instance!~"b.*",route=~"(?i)/X|",missing=""}[1m]))
 sum by (le) (rate(lat_bucket{job="shop",le=~"0.5|1(\\.0)?"}[1m]))
 1 - sum(rate(lat_bucket{job="shop",le="0.5"}[5m])) / sum(rate(lat_count{job="shop"}[5m]))
@@ -195,6 +202,8 @@ sum by (instance) ($C) / on (instance) rate(cpu_seconds_total[1m])
 $C * on (instance) group_left (version) build_info
 histogram_quantile(0.9, sum by (le, instance) ($B)) and on (instance) up == 1
 up or $Q
+sum by (node) (rate(cpu_seconds_total[1m]) / sum without (route) ($C) * on (instance) group_left (node) pod_info)
+max_over_time((sum($C) / sum(up))[4h:1s] @ end())
 $R / scalar(count(up))
 topk(scalar(sum(up)), $C)
 max_over_time((sum($C) / sum(up))[5m:1m] offset 30s)
@@ -202,6 +211,7 @@ sum($C) + sum(rate(cpu_seconds_total[1m] @ end()))
 $Q / on () group_left histogram_quantile(0.5, sum by (le) (rate(unsent_bucket[1m])))
 sum(lat_sum) / sum(lat_count) + sum($C)
 sum(rate(lat_bucket[1m]))
+sum(rate(lat_bucket{route="/x"}[1m]) or vector(0)) / sum(rate(lat_bucket[1m]))
 sum by (job) (rate(lat_count{job="unsent"}[1m])) or sum($C)
 absent(lat_count{job="unsent"})
 quantile_over_time(scalar(sum($C)) / 1000, up[5m])

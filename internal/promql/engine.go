@@ -33,12 +33,9 @@ var engine = prom.NewEngine(prom.EngineOpts{
 type leaves map[string][]prom.Series
 
 // add stores the result of a part, and returns the expression that replaces the part.
-func (l *leaves) add(series []prom.Series, p part) parser.Expr {
-	if *l == nil {
-		*l = make(leaves)
-	}
-	name := "__dmt_part_" + strconv.Itoa(len(*l))
-	(*l)[name] = series
+func (l leaves) add(series []prom.Series, p part) parser.Expr {
+	name := "__dmt_part_" + strconv.Itoa(len(l))
+	l[name] = series
 	leaf := &parser.VectorSelector{Name: name}
 	switch {
 	case p.read != nil && p.read.around != nil:

@@ -51,6 +51,13 @@ func (v *evaluation) planHeatMap(root parser.Expr, at Instants) (*read, error) {
 
 // heatMapResult evaluates the read of planHeatMap.
 func (v *evaluation) heatMapResult(r *read, expression string) (*Result, error) {
+	if r.bound != estimate {
+		v.Warn("%s has no effect on a histogram: apply histogram_count, histogram_fraction or histogram_quantile", boundLabel)
+		r.bound = estimate
+	}
+	if err := v.settle(r); err != nil {
+		return nil, err
+	}
 	edges, closed, err := v.edgesOf(r)
 	if err != nil {
 		return nil, err
@@ -124,9 +131,9 @@ func (r *read) scaledHistogram(h, _ Histogram, w coverage) Histogram {
 // edgesOf returns round edges between which all values of r lie, so that all instants have the
 // same rows. For classic histograms they are the senders' edges.
 func (v *evaluation) edgesOf(r *read) (edges []sketch.Number, closed window.Closed, err error) {
-	windows, err := v.windowsOf(r)
+	windows := v.windowsOf(r)
 	if len(windows) == 0 {
-		return nil, 0, err
+		return nil, 0, nil
 	}
 	q := r.query(window.Query{Bins: heatMapRows, BinScale: window.LogBins, Closed: window.ClosedAuto})
 	q.Windows = []window.Span{{From: windows[0].From, To: windows[len(windows)-1].To}}

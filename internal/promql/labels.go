@@ -92,19 +92,23 @@ func (s *selection) storedName(name string) string {
 
 // mentions holds the label names that an expression uses.
 type mentions struct {
-	listed  map[string]bool // in by, without, on and ignoring, or as the source of a new label
-	matched map[string]bool // in matchers, as a name that the metric does not have itself
+	listed    map[string]bool // in by, without, on and ignoring, or as the source of a new label
+	matched   map[string]bool // in matchers, as a name that the metric does not have itself
+	makesNode bool            // label_replace or label_join sets the label node
 	// byUnit has the selectors within by (unit) or on (unit).
 	byUnit map[*parser.VectorSelector]bool
 }
 
 // mentionsOf collects the lists of an expression. Matchers are added as selectors are resolved.
 func mentionsOf(e parser.Expr) mentions {
-	m := mentions{make(map[string]bool), make(map[string]bool), make(map[*parser.VectorSelector]bool)}
+	m := mentions{listed: make(map[string]bool), matched: make(map[string]bool), byUnit: make(map[*parser.VectorSelector]bool)}
 	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
 		names, _ := labelList(node)
 		for _, name := range names {
 			m.listed[name] = true
+		}
+		if c, ok := node.(*parser.Call); ok && len(names) > 0 && stringOf(c.Args[1]) == NodeLabel && !slices.Contains(names, NodeLabel) {
+			m.makesNode = true
 		}
 		if of, ok := node.(*parser.VectorSelector); ok {
 			m.byUnit[of] = slices.ContainsFunc(path, func(outer parser.Node) bool {
@@ -147,6 +151,7 @@ type columns struct {
 	groupBy []string    // stored names
 	names   [][]string  // in PromQL, for each of groupBy
 	node    []string    // names of the node in PromQL; none unless results are by node
+	name    string      // the metric name, if results have it
 	steps   []labelStep // that remain to be applied; nil if choosing the columns has done that
 }
 
@@ -163,11 +168,28 @@ func (v *evaluation) columnsOf(r *read) columns {
 			c.groupBy, c.names = append(c.groupBy, label), append(c.names, names)
 		}
 	}
-	c.node = v.keptNames(r, slices.DeleteFunc(slices.Clone(nodeLabels), r.has))
+	c.node = v.keptNames(r, v.nodeNames(r))
+	if r.withName {
+		c.name = r.written
+	}
 	if r.relabels() {
 		c.steps = r.steps
 	}
 	return c
+}
+
+// nodeNames returns the names by which an expression may refer to the node in the results of r.
+// Beside series that have a label node of their own, that name means theirs, as in
+// ignoring (node), unless r itself groups by it.
+func (v *evaluation) nodeNames(r *read) []string {
+	groupsByNode := slices.ContainsFunc(r.steps, func(s labelStep) bool { return !s.without && slices.Contains(s.names, NodeLabel) })
+	names := slices.DeleteFunc(slices.Clone(nodeLabels), func(name string) bool {
+		return r.has(name) || name == NodeLabel && (v.hasOwnNode || v.mentions.makesNode) && !groupsByNode
+	})
+	if v.Upstream != nil && slices.Contains(names, NodeLabel) && (v.mentions.listed[NodeLabel] || v.mentions.matched[NodeLabel]) {
+		v.inform("%s has no label node of its own, so node means the instance, unlike in Prometheus", r.written)
+	}
+	return names
 }
 
 // keptNames returns the names under which the results of r have a label.
@@ -194,6 +216,9 @@ func (c columns) labelsOf(group []window.Label, node string) labels.Labels {
 	}
 	for _, name := range c.node {
 		b.Add(name, node)
+	}
+	if c.name != "" {
+		b.Add(NameLabel, c.name)
 	}
 	b.Sort()
 	return relabel(b.Labels(), c.steps)

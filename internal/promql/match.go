@@ -47,6 +47,9 @@ type read struct {
 	averaged        bool // the last grouping is an avg, which leaves only the shape right
 	nonEmpty        bool // "> 0" has removed idle groups
 
+	withName bool    // results have the label __name__
+	arrival  arrival // set by settle
+
 	// around returns the expression that the engine applies to the result. It may be nil.
 	around func(parser.Expr) parser.Expr
 }
@@ -117,6 +120,9 @@ func (v *evaluation) matchShape(c *parser.Call, q quantity, at Instants) (*read,
 	if !r.buckets.all() {
 		v.inform("%s reads all values of %s, whatever le selects", c.Func.Name, r.written)
 	}
+	if r.suffix == "_bucket" && !r.keeps(LeLabel) {
+		v.Warn("Prometheus gives no result for %s of %s without le: add le to by (..)", c.Func.Name, r.written)
+	}
 	r.quantity = q
 	return r, nil
 }
@@ -147,15 +153,9 @@ func (v *evaluation) matchAmount(e parser.Expr, at Instants, shape bool) (*read,
 		case "rate", "irate", "increase":
 			return v.matchRate(n, at)
 		case "label_replace", "label_join":
-			l := relabelingOf(n)
-			if !shape || l == nil {
-				return nil, nil
+			if shape {
+				return v.matchRelabeling(n, at)
 			}
-			r, err := v.matchAmount(n.Args[0], at, shape)
-			if r != nil {
-				r.steps = append(r.steps, labelStep{relabeling: l})
-			}
-			return r, err
 		case "histogram_count", "histogram_sum":
 			r, err := v.matchAmount(n.Args[0], at, false)
 			if r == nil || r.quantity != distribution || !r.buckets.all() {
@@ -168,6 +168,22 @@ func (v *evaluation) matchAmount(e parser.Expr, at Instants, shape bool) (*read,
 		}
 	}
 	return nil, nil
+}
+
+func (v *evaluation) matchRelabeling(c *parser.Call, at Instants) (*read, error) {
+	if _, err := v.checkCost(c, Instants{}); err != nil {
+		return nil, err
+	}
+	r, err := v.matchAmount(c.Args[0], at, true)
+	if r == nil {
+		return nil, err
+	}
+	l := relabelingOf(c)
+	if l == nil {
+		return nil, nil
+	}
+	r.steps = append(r.steps, labelStep{relabeling: l})
+	return r, nil
 }
 
 func (v *evaluation) matchOperator(n *parser.BinaryExpr, at Instants, shape bool) (*read, error) {
@@ -255,12 +271,12 @@ func (v *evaluation) matchPresenceAggregation(n *parser.AggregateExpr, at Instan
 	if r == nil {
 		return nil, err
 	}
-	if n.Op == parser.GROUP {
+	if n.Op == parser.GROUP { // which needs no single series
 		r.steps = []labelStep{{without: n.Without, names: n.Grouping}}
-	} else {
-		r.around = func(e parser.Expr) parser.Expr {
-			return &parser.AggregateExpr{Op: parser.COUNT, Expr: e, Grouping: n.Grouping, Without: n.Without}
-		}
+	}
+	r.withName = true
+	r.around = func(e parser.Expr) parser.Expr {
+		return &parser.AggregateExpr{Op: n.Op, Expr: e, Grouping: n.Grouping, Without: n.Without}
 	}
 	if r.suffix == "_bucket" && r.keeps(LeLabel) { // the senders' buckets are not stored as series
 		return nil, nil

@@ -227,6 +227,9 @@ func (r *read) quantileSeries(v *evaluation) ([]prom.Series, error) {
 		beyond := q * math.Inf(1)
 		return floatSeries(v, r, constantMeasure(beyond, beyond))
 	}
+	if r.factor == 0 { // no value is left
+		return floatSeries(v, r, constantMeasure(math.NaN(), math.NaN()))
+	}
 	if r.bound != estimate {
 		return floatSeries(v, r, r.quantileBoundMeasure(q))
 	}

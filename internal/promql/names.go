@@ -87,7 +87,7 @@ func (v *evaluation) resolveName(s *selection) (err error) {
 	matchers := Selector{s.selector.LabelMatchers}
 	s.written = exactName(matchers.matchers)
 	name := s.written
-	if name == "" && v.Upstream == nil { // the upstream may have further metrics that match
+	if name == "" {
 		all, err := v.Source.Names(v.ctx, storage.Filter{})
 		if err != nil {
 			return err
@@ -96,7 +96,8 @@ func (v *evaluation) resolveName(s *selection) (err error) {
 		for stored := range all {
 			found = append(found, matchers.MatchNames(stored)...)
 		}
-		if s.ambiguous = len(found) > 1; len(found) == 1 {
+		// The upstream may have further metrics that match.
+		if s.ambiguous = len(found) > 1 || len(found) == 1 && v.Upstream != nil; len(found) == 1 && !s.ambiguous {
 			name, s.written = found[0], found[0]
 		}
 	}

@@ -43,14 +43,16 @@ func (v *evaluation) noteCoverage(r *read, windows []coverage) error {
 	return err
 }
 
-// dataBegin returns when the selected label sets first had a value or were live, within a span.
+// dataBegin returns when the selected series first had a value or were live, within a span.
 func (v *evaluation) dataBegin(s *selection, span window.Span) (int64, error) {
-	f := storage.Filter{Names: []string{s.name}, Labels: s.conditions}
-	first, err := v.Source.FirstValue(v.ctx, f)
-	if err != nil || first <= span.From {
-		return span.From, err
+	f := s.filter(span)
+	if f.Node == nil { // else only liveness can tell
+		first, err := v.Source.FirstValue(v.ctx, f)
+		if err != nil || first <= span.From {
+			return span.From, err
+		}
+		f.Span.To = min(first, span.To)
 	}
-	f.Span = window.Span{From: span.From, To: min(first, span.To)}
 	live, err := v.Source.LiveGroups(v.ctx, f, nil, false)
 	if len(live) > 0 {
 		return live[0].Spans[0].From, err

@@ -1,6 +1,7 @@
 package promql
 
 import (
+	"regexp"
 	"regexp/syntax"
 	"strings"
 
@@ -16,6 +17,7 @@ const (
 	maxDepth           = 128  // of parentheses
 	maxOperators       = 1000 // each adds a level to the tree
 	maxRepeated        = 1 << 20
+	maxLargeClasses    = 100 // each takes up to milliseconds to compile
 )
 
 var language = parser.NewParser(parser.Options{})
@@ -25,7 +27,7 @@ func checkSize(expression string) error {
 	if len(expression) > maxExpressionBytes {
 		return invalid("the expression has %d bytes, the limit is %d: for all values of a variable, use .*", len(expression), maxExpressionBytes)
 	}
-	var depth, operators, repeated int
+	var depth, operators, repeated, classes int
 	lexer := parser.Lex(expression)
 	for range maxTokens {
 		var token parser.Item
@@ -38,7 +40,11 @@ func checkSize(expression string) error {
 		case t == parser.RIGHT_PAREN:
 			depth--
 		case t == parser.STRING:
-			repeated += repeatedSize(token.Val)
+			text, _ := strutil.Unquote(token.Val) // the parser reports an error
+			if classes += largeClasses(text); classes > maxLargeClasses {
+				return invalid("the regular expressions have more than %d Unicode classes", maxLargeClasses)
+			}
+			repeated += repeatedSize(text)
 		case t.IsOperator():
 			operators++
 		}
@@ -54,11 +60,25 @@ func checkSize(expression string) error {
 	return invalid("the expression has more than %d tokens", maxTokens)
 }
 
-// repeatedSize returns the approximate number of instructions that a quoted string compiles to,
-// if it is a regular expression with counted repetition. Others compile to about their length.
-func repeatedSize(quoted string) int {
-	text, err := strutil.Unquote(quoted)
-	if err != nil || !strings.Contains(text, "{") {
+var (
+	foldFlag     = regexp.MustCompile(`\(\?[a-zA-Z]*i`)
+	unicodeRange = regexp.MustCompile(`-(\\x|[^\x00-\x7f])`)
+)
+
+// largeClasses returns at least the number of character classes in a regular expression that
+// are slow to parse: those of Unicode, and wide ranges that ignore case.
+func largeClasses(text string) int {
+	n := strings.Count(text, `\p`) + strings.Count(text, `\P`)
+	if strings.Contains(text, "(?") && foldFlag.MatchString(text) {
+		n += len(unicodeRange.FindAllStringIndex(text, maxLargeClasses+1))
+	}
+	return n
+}
+
+// repeatedSize returns the approximate number of instructions that a string compiles to, if it
+// is a regular expression with counted repetition. Others compile to about their length.
+func repeatedSize(text string) int {
+	if !strings.Contains(text, "{") {
 		return 0
 	}
 	tree, err := syntax.Parse(text, syntax.Perl)

@@ -2,6 +2,7 @@ package promql
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/prometheus/prometheus/promql/parser"
@@ -32,7 +33,7 @@ type part struct {
 // source for its whole range.
 func (v *evaluation) plan(e *parser.Expr, at Instants) (origin, error) {
 	r, err := v.matchRead(*e, at)
-	if err != nil {
+	if err = cmp.Or(err, v.ctx.Err()); err != nil {
 		return 0, err
 	}
 	if r != nil {
@@ -48,10 +49,10 @@ func (v *evaluation) plan(e *parser.Expr, at Instants) (origin, error) {
 	case *parser.MatrixSelector:
 		return v.planSelector(n, n.VectorSelector.(*parser.VectorSelector), at)
 	case *parser.SubqueryExpr:
-		at = subqueryInstants(n, at)
-		from, err := v.plan(&n.Expr, at)
-		if err == nil && from != fromUpstream && at.Len() > maxSubquerySteps {
-			err = invalid("a subquery has %d steps, the limit is %d: use a longer step after the colon", at.Len(), maxSubquerySteps)
+		inner := subqueryInstants(n, at)
+		from, err := v.plan(&n.Expr, inner)
+		if err == nil && from == fromParts { // before these are read
+			err = checkSubquery(n, at, inner)
 		}
 		return from, err
 	case *parser.Call:
@@ -79,6 +80,14 @@ func (v *evaluation) planOperands(e parser.Expr, at Instants) (origin, error) {
 	if all != fromParts {
 		return all, nil
 	}
+	if addsUpBuckets(e, v.parts[first:]) {
+		const advice = "an aggregation of cumulative buckets depends on their edges; keep le with by (le)"
+		if v.Upstream != nil {
+			v.parts = v.parts[:first]
+			return v.refuse(e, advice)
+		}
+		v.Warn("%s differs from the result of Prometheus: %s", brief(e), advice)
+	}
 	for _, p := range remote {
 		if (*p.expr).Type() == parser.ValueTypeMatrix { // which a range query cannot return
 			v.parts = v.parts[:first]
@@ -87,6 +96,18 @@ func (v *evaluation) planOperands(e parser.Expr, at Instants) (origin, error) {
 	}
 	v.parts = append(v.parts, remote...)
 	return fromParts, nil
+}
+
+// addsUpBuckets reports whether e aggregates over le, and one of its parts has edges that dmt
+// has chosen. The greatest bucket is the same for any edges.
+func addsUpBuckets(e parser.Expr, parts []part) bool {
+	n, ok := e.(*parser.AggregateExpr)
+	if !ok || n.Op == parser.MAX || n.Op == parser.GROUP || slices.Contains(n.Grouping, LeLabel) != n.Without {
+		return false
+	}
+	return slices.ContainsFunc(parts, func(p part) bool {
+		return p.read != nil && p.read.quantity == distribution && p.read.keeps(LeLabel) && !p.read.buckets.listed
+	})
 }
 
 // operands returns the places of the direct subexpressions of e.
@@ -122,10 +143,10 @@ func (v *evaluation) planSelector(e parser.Expr, of *parser.VectorSelector, at I
 		return v.refuse(e, "dmt stores the values of each window, not samples; use rate, irate or increase, as in histogram_quantile(1, sum(rate("+s.name+"[1h]))) for the maximum")
 	case s.known():
 		return v.refuse(e, "without a window it would be all values since the process started; use rate("+s.name+s.suffix+"[5m]) or increase")
+	case s.ambiguous:
+		return v.refuse(e, "a pattern may match several metrics; name one, and combine the results with or")
 	case v.Upstream != nil:
 		return fromUpstream, nil
-	case s.ambiguous:
-		return v.refuse(e, "it names several metrics; select one, and combine the results with or")
 	}
 	v.WarnUnknown(cmp.Or(s.written, brief(of)))
 	return fromNowhere, nil
@@ -165,7 +186,7 @@ func (v *evaluation) refuse(e parser.Expr, advice string) (origin, error) {
 	if v.Upstream == nil {
 		return 0, invalid("%s cannot be answered from sketches: %s", brief(e), advice)
 	}
-	v.inform("%s comes from the upstream Prometheus: %s", brief(e), advice)
+	v.inform("%s comes from the upstream Prometheus, without any values that only dmt has: %s", brief(e), advice)
 	return fromUpstream, nil
 }
 

@@ -32,9 +32,6 @@ const (
 
 	// maxParts bounds the parts of an expression, each of which takes a few queries.
 	maxParts = 50
-
-	// maxSubquerySteps bounds the instants of a subquery. It allows [30d:1m] in a graph of a month.
-	maxSubquerySteps = 110_000
 )
 
 // Source reads the stored metrics. storage.DB implements it, and documents the methods.
@@ -151,10 +148,13 @@ type evaluation struct {
 	parts      []part
 	mentions   mentions
 	aliases    map[string]string // see addAliases
+	hasOwnNode bool              // some series has a label node that is not dmt's node
+	latest     int64             // see settle
 
 	checked     map[string]bool // for missing nodes, by selector and window
 	fallbackErr error           // of the first fallback that failed
-	points      int
+	points      int             // see maxPoints
+	cells       int             // see maxCells
 	widths      display.Widths
 }
 
@@ -205,15 +205,46 @@ func (v *evaluation) evaluate(expression string, at Instants) (*Result, error) {
 	case len(v.parts) > maxParts:
 		return nil, invalid("the expression reads %d selectors, the limit is %d: split it", len(v.parts), maxParts)
 	}
-	var leaves leaves
+	leaves, err := v.replaceParts(&root)
+	if err == nil {
+		_, err = v.checkCost(root, at)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return v.runEngine(root, leaves, at)
+}
+
+// replaceParts evaluates the parts of an expression, and puts leaves in their places. Those of the
+// upstream go first, because the names of dmt's labels depend on theirs.
+func (v *evaluation) replaceParts(root *parser.Expr) (leaves, error) {
+	var remote, local []part
+	var reads []*read
 	for _, p := range v.parts {
-		series, err := v.evaluatePart(p, p.expr == &root)
+		if p.read == nil {
+			remote = append(remote, p)
+		} else {
+			local, reads = append(local, p), append(reads, p.read)
+		}
+	}
+	if err := v.settle(reads...); err != nil {
+		return nil, err
+	}
+	all := make(leaves)
+	for _, p := range append(remote, local...) {
+		series, err := v.evaluatePart(p, p.expr == root)
+		if err == nil {
+			err = v.reserve(len(series), p.at)
+		}
 		if err != nil {
 			return nil, err
 		}
-		*p.expr = leaves.add(series, p)
+		if p.read == nil && slices.ContainsFunc(series, func(s prom.Series) bool { return s.Metric.Has(NodeLabel) }) {
+			v.hasOwnNode = true
+		}
+		*p.expr = all.add(series, p)
 	}
-	return v.runEngine(root, leaves, at)
+	return all, nil
 }
 
 // hold counts points that are kept, and fails beyond the limit.

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -112,6 +113,8 @@ func TestEval_Numbers(t *testing.T) {
 	f("histogram_quantile(0.5, sum(rate(x{dmt_bound='upper'}[1m]))) >= histogram_quantile(0.5, sum(rate(x{dmt_bound='lower'}[1m])))", "{} 30.5")
 	f("sum(rate(x_count[1m] offset 1m)) or vector(0)", "{} 0")
 	f("sum(increase(x_count[25s]))", "{} 25")
+	f("sum(increase(x_count[0.0001]))", "{} 1")
+	f("histogram_quantile(0.5, sum(rate(x[1m])) * 0)", "{} NaN")
 	f("sum(increase(x_count[1m] @ end()))", "{} 60")
 	f(`sum(rate({__name__=~"x_co.*"}[1m]))`, "{} 1")
 	f(`rate(x_count{node=""}[5m])`, "")
@@ -136,8 +139,12 @@ func TestEval_Buckets(t *testing.T) {
 	f(`le=~"[45]\\d+\\.0"`, `{le="40"} 40; {le="50"} 50`, "")
 	f(`le!~"[1-5+].*",le!="8"`, `{le="6.3"} 6; {le="63"} 60`, "")
 	f(`le="many"`, "", "")
+	f(`le=~"6.."`, `{le="6.3"} 6`, "")
+	f(`le=~"6."`, `{le="63"} 60`, "")
 	s.wantNoted(`sum(increase(x_bucket{le=~"3|4"}[1m]))`, instant(60), "{} 7", "keep le")
-	s.wantNoted(`count(sum by (le) (increase(x_bucket[1m])) > 55)`, instant(60), "{} 2", "dmt chooses the le")
+	s.wantNoted(`count(sum by (le) (increase(x_bucket[1m])) > 55)`, instant(60), "{} 2", "differs from the result of Prometheus")
+	s.wantNoted(`max(sum by (le) (increase(x_bucket[1m])) > 55)`, instant(60), "{} 60", "dmt chooses the le")
+	s.wantNoted(`histogram_quantile(1, sum(rate(x_bucket[1m])))`, instant(60), "{} 60", "Prometheus gives no result")
 	s.wantNoted(`histogram_quantile(1, sum by (le) (rate(x_bucket{le!="1"}[1m])))`, instant(60), "{} 60", "whatever le selects")
 }
 
@@ -154,6 +161,9 @@ func TestEval_HeatMap(t *testing.T) {
 	}
 	if r = s.mustEval("sum(rate(x_bucket[1m]))", instant(60)); len(r.HeatMaps) != 1 || !strings.Contains(fmt.Sprint(r.Warnings), "cumulative buckets") {
 		t.Errorf("buckets without le = %+v, want a heat map with a warning", r)
+	}
+	if r = s.mustEval(`sum(rate(x{dmt_bound="lower"}[1m]))`, instant(60)); !strings.Contains(fmt.Sprint(r.Warnings), "no effect") {
+		t.Errorf("a bound of a heat map = %+v, want a warning", r)
 	}
 }
 
@@ -201,7 +211,14 @@ func TestEval_Limits(t *testing.T) {
 	f("x{"+strings.Repeat(`a="b",`, maxTokens)+"}", instant(60), "more than")
 	f(`x{a="`+strings.Repeat("b", maxExpressionBytes)+`"}`, instant(60), "bytes")
 	f(`x{a=~"`+strings.Repeat("(ab{1000})", 1100)+`"}`, instant(60), "repeat too much")
+	f(`x{a=~"(?i)`+strings.Repeat(`[B-\\x{1e942}]`, 3000)+`"}`, instant(60), "Unicode classes")
 	f("max_over_time(vector(1)[10y:1ms])", instant(60), "a subquery has")
+	f("max_over_time(rate(x_count[1m])[10y:1ms])", instant(60), "a subquery has")
+	f("quantile_over_time(0.5, quantile_over_time(0.5, vector(time())[15h:1s])[15h:1s])", instant(60), "points together")
+	f(`count_over_time(count_values("v", vector(time()))[1d:1s])`, instant(60), "count_values")
+	join := func(e string) string { return `label_join(` + e + `, "a", "-"` + strings.Repeat(`, "a"`, 100) + `)` }
+	f(join(join(join("vector(1)"))), instant(60), "bytes to a series")
+	f("histogram_quantile(0.5, "+join(join(join("rate(x[1m])")))+")", instant(60), "bytes to a series")
 	f(`max_over_time(increase(x_bucket{le=~"[1-9][0-9]"}[2m] @ 1790035260)[1d:1s])`, instant(60), "points")
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -234,7 +251,7 @@ func TestEval_AnyStepUpToThePresent(t *testing.T) {
 	// An instant in the future keeps its window, unless the caller's clock is just ahead.
 	s.want("sum(increase(lat_count[1d]))", instant(86400+300), "{} 900")
 	s.want("sum(increase(lat_count[1m]))", instant(86400), "")
-	s.want("sum(increase(lat_count[1m]))", instant(640), "{} 150")
+	s.want("sum(increase(lat_count[1m]))", instant(640), "{} 180")
 }
 
 func TestEval_IdleSeriesAreZero(t *testing.T) {
@@ -277,6 +294,51 @@ func TestEval_SteadyTrafficIsSteadyOrNoted(t *testing.T) {
 		}
 		s.wantNoted("sum(irate(pay_count[5m]))", graph(500, 600, 10), "{}"+strings.Repeat(" 1", 11), "")
 	}
+}
+
+func TestEval_MixedIntervals(t *testing.T) {
+	for _, slow := range [][2]string{{`pay{job="fast"}`, "a-slow"}, {`pay{job="fast"}`, "z-slow"}, {`pay{job="slow"}`, "n1"}} {
+		s := newStore(t, window.ForeverTiers())
+		for at := begin + 3; at < begin+610; at += 15 {
+			for i := range 9 {
+				s.add(`pay{job="fast"}`, fmt.Sprint("n", i), at, repeat(1, 15)...)
+			}
+			if at%60 == 3 {
+				s.add(slow[0], slow[1], at, repeat(1, 60)...)
+			}
+		}
+		for end := int64(550); end <= 600; end += 10 {
+			s.wantNoted("sum(irate(pay_count[5m]))", instant(end), "{} 10", "")
+			if r := s.mustEval("sum(rate(pay_count[90s]))", instant(end)); !strings.Contains(fmt.Sprint(r.Infos), "data source to 1m") {
+				t.Errorf("slow sender %v: a window of 90 s at %d has the notes %q", slow, end, r.Infos)
+			}
+		}
+	}
+}
+
+func TestEval_WaitsForTheLastScrape(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	s.now = begin + 602
+	for at := begin + 58; at < begin+598; at += 60 { // that of 598 is on its way
+		s.add("pay", "a", at, repeat(1, 60)...)
+	}
+	s.add("once", "a", begin+598, 1)
+	s.want("sum(rate(pay_count[4m]))", instant(602), "{} 1")
+	s.want("sum(increase(once_count[4m]))", instant(602), "{} 1")
+}
+
+func TestEval_PresenceEndsWithTheSeries(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	for at := begin + 10; at <= begin+550; at += 60 {
+		s.add("pay", "slow", at, 1)
+		s.add("pay", "ended", at, 1)
+		if at < begin+400 {
+			s.add("pay", "silent", at, 1)
+		}
+	}
+	s.pending.Reports = append(s.pending.Reports, storage.SeriesReport{Metric: "pay", Node: "ended", At: begin + 570, Ended: true})
+	s.want("group by (__name__, instance) (pay_count)", instant(615), `{__name__="pay_count",instance="slow"} 1`)
+	s.want("count(pay_count)", graph(360, 600, 120), "{} 3 2 1")
 }
 
 func TestEval_IrateFollowsTheNewestValues(t *testing.T) {

@@ -68,9 +68,9 @@ func (all groups[T]) of(l labels.Labels) *group[T] {
 
 // evaluateRead returns the groups of r that have any sample, sorted by their labels.
 func evaluateRead[R, V any](v *evaluation, r *read, m measure[R, V]) ([]group[V], error) {
-	asked, err := v.windowsOf(r)
-	if err != nil || len(asked) == 0 || r.empty {
-		return nil, err
+	asked := v.windowsOf(r)
+	if len(asked) == 0 {
+		return nil, nil
 	}
 	c := v.columnsOf(r)
 	m.query.GroupBy, m.query.ByNode = c.groupBy, len(c.node) > 0
@@ -224,7 +224,11 @@ func (f *fetcher[R, V]) addIdle(r *read, windows []coverage) error {
 	if r.nonEmpty || len(q.GroupBy) == 0 && !q.ByNode && len(f.groups.of(f.columns.labelsOf(nil, "")).samples) == len(windows) {
 		return nil
 	}
-	live, err := f.Source.LiveGroups(f.ctx, r.filter(span), q.GroupBy, q.ByNode)
+	filter := r.filter(span)
+	if since := f.Now.Unix() - pendingGap; r.window == 0 && span.To > since {
+		filter.PendingSince, filter.Span.From = since, min(span.From, since)
+	}
+	live, err := f.Source.LiveGroups(f.ctx, filter, q.GroupBy, q.ByNode)
 	if err != nil {
 		return err
 	}

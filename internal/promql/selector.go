@@ -1,6 +1,7 @@
 package promql
 
 import (
+	"math"
 	"regexp"
 	"slices"
 	"strings"
@@ -40,7 +41,7 @@ type selection struct {
 	target
 	selector  *parser.VectorSelector
 	written   string // the name in the expression; empty if it has none
-	ambiguous bool   // its conditions on the name match several metrics
+	ambiguous bool   // its conditions on the name match a stored metric, and maybe others
 
 	labelNames       []string // of the stored metrics, without the prefix of resource labels
 	onlyResourceUnit bool     // the label unit is not an ordinary one
@@ -82,6 +83,7 @@ func (v *evaluation) selectionOf(of *parser.VectorSelector, length time.Duration
 		s.labelNames = append(s.labelNames, shortName(name))
 	}
 	s.labelNames = slices.Compact(slices.Sorted(slices.Values(s.labelNames)))
+	v.hasOwnNode = v.hasOwnNode || s.has(NodeLabel)
 	for _, m := range of.LabelMatchers {
 		if err := v.addMatcher(s, m); err != nil {
 			return nil, err
@@ -99,7 +101,7 @@ func (s *selection) timeOf(instant int64) int64 {
 	return min(max(t, window.MinTime+int64(window.Day)), window.MaxTime-int64(window.Day))
 }
 
-func wholeSeconds(d time.Duration) int64 { return (d.Milliseconds() + 999) / 1000 }
+func wholeSeconds(d time.Duration) int64 { return int64(math.Ceil(d.Seconds())) }
 
 func (v *evaluation) addMatcher(s *selection, m *labels.Matcher) error {
 	switch label := s.storedName(m.Name); {

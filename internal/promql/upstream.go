@@ -13,6 +13,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	prom "github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
+
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // forward evaluates the whole expression on the upstream.
@@ -34,31 +36,56 @@ func (v *evaluation) forwardUnparsed(expression string, at Instants, parseErr er
 	return nil, invalid("%v", parseErr)
 }
 
-// upstreamSeries evaluates a subexpression on the upstream.
+// upstreamSeries evaluates a subexpression on the upstream. A subquery may have more instants
+// than one request.
 func (v *evaluation) upstreamSeries(ctx context.Context, e parser.Expr, at Instants) ([]prom.Series, error) {
-	if at.Len() == 0 {
-		return nil, nil
-	}
-	data, notes, err := v.Upstream(ctx, e.String(), at)
-	if err != nil {
-		return nil, err
-	}
-	v.Merge(notes)
-	series, err := decodeSeries(data, at)
-	if err != nil {
-		return nil, failed("%s from the upstream Prometheus: %v", brief(e), err)
-	}
-	for _, s := range series {
-		if err := v.hold(len(s.Floats)); err != nil {
+	var all []prom.Series
+	positions := make(map[string]int)
+	for first := 0; first < at.Len(); first += window.MaxPoints + 1 {
+		piece := Instants{at.At(first), min(at.To, at.At(first+window.MaxPoints)), at.Step}
+		data, notes, err := v.Upstream(ctx, e.String(), piece)
+		if err != nil {
 			return nil, err
 		}
+		v.Merge(notes)
+		series, err := decodeSeries(data, piece)
+		if err != nil {
+			return nil, failed("%s from the upstream Prometheus: %v", brief(e), err)
+		}
+		for _, s := range series {
+			if err := v.hold(len(s.Floats)); err != nil {
+				return nil, err
+			}
+			key := string(s.Metric.Bytes(nil))
+			if i, ok := positions[key]; ok && first > 0 {
+				all[i].Floats = append(all[i].Floats, s.Floats...)
+			} else {
+				positions[key], all = len(all), append(all, s)
+			}
+		}
 	}
-	return series, nil
+	return all, nil
 }
 
-// fallbackTimeout bounds the wait for an upstream that dmt's own panels can do without. With a
+// maxOptionalWait bounds the wait for an upstream that dmt's own panels can do without. With a
 // larger value they load more slowly while it hangs. With a smaller one, its slow answers are lost.
-const fallbackTimeout = 10 * time.Second
+const maxOptionalWait = 10 * time.Second
+
+// Optionally calls the upstream for something that a response can do without. It leaves at least
+// half of the time of ctx for the rest.
+func Optionally(ctx context.Context, call func(context.Context) error) error {
+	wait := maxOptionalWait
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, time.Until(deadline)/2)
+	}
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	err := call(ctx)
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("the upstream Prometheus has not answered within %v", wait.Round(time.Millisecond))
+	}
+	return err
+}
 
 // fallBack calls ask for a read without any series: the upstream may have label sets that it
 // does not send to dmt, and times before it began to. It reports whether ask has succeeded. A
@@ -69,11 +96,10 @@ func (v *evaluation) fallBack(r *read, ask func(context.Context) (found bool, er
 	}
 	var found bool
 	if v.fallbackErr == nil {
-		ctx, cancel := context.WithTimeout(v.ctx, fallbackTimeout)
-		defer cancel()
-		if found, v.fallbackErr = ask(ctx); ctx.Err() != nil && v.fallbackErr != nil {
-			v.fallbackErr = fmt.Errorf("the upstream Prometheus has not answered within %v", fallbackTimeout)
-		}
+		v.fallbackErr = Optionally(v.ctx, func(ctx context.Context) (err error) {
+			found, err = ask(ctx)
+			return err
+		})
 	}
 	switch {
 	case v.fallbackErr != nil:

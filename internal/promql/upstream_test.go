@@ -26,9 +26,13 @@ func TestEval_NotesTheSource(t *testing.T) {
 	f("sum(increase(x_count[1m]))", "{} 60", "")
 	f("sum(increase(x_count[2m]))", "{} 60", "dmt has x_count only since 2026-09-22T00:00:00Z")
 	f("sum(increase(x_count[1m])) + other", "{} 67", "theirs")
-	f("sum(increase(x_count[1m])) + sum(x_count)", "{} 67", "x_count comes from the upstream Prometheus: without a window")
+	f("sum(increase(x_count[1m])) + sum(x_count)", "{} 67", "x_count comes from the upstream Prometheus, without any values that only dmt has: without a window")
 	f("sum(increase(x_count[1m] offset 1h))", "{} 7", "dmt has no such series")
 	f("sum(increase(x_count{dmt_bound='upper'}[1m] offset 1h))", "", "")
+	f(`sum(increase({__name__=~"x_co.*"}[1m]))`, "", "values that only dmt has")
+	f("sum by (node) (increase(x_count{node='n0'}[1m]))", `{node="n0"} 30`, "node means the instance")
+	s.add("x", "late", begin+50, 1)
+	f("sum(increase(x_count{instance='late'}[1m]))", "{} 1", "only since 2026-09-22T00:00:50Z")
 	f("holt_winters(other[1h], 0.1, 0.1)", "", "dmt cannot parse")
 }
 
@@ -54,8 +58,8 @@ func TestEval_OwnPanelsWorkWithoutTheUpstream(t *testing.T) {
 			return nil, Notes{}, ctx.Err()
 		}
 		began := time.Now()
-		if s.wantNoted(errorRatio, instant(60), "{} 0", "has not answered"); time.Since(began) != fallbackTimeout {
-			t.Errorf("waited for %v, want %v", time.Since(began), fallbackTimeout)
+		if s.wantNoted(errorRatio, instant(60), "{} 0", "has not answered"); time.Since(began) != maxOptionalWait {
+			t.Errorf("waited for %v, want %v", time.Since(began), maxOptionalWait)
 		}
 	})
 }

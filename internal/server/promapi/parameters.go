@@ -11,9 +11,9 @@ import (
 )
 
 // commonParameters sets p.limit, and returns the time that the request may take.
-func (p *request) commonParameters() (timeout time.Duration, err error) {
+func (p *request) commonParameters(path string) (timeout time.Duration, err error) {
 	if text := p.form.Get("limit"); text != "" {
-		if p.limit, err = strconv.Atoi(text); err != nil || p.limit < 0 {
+		if p.limit, err = strconv.Atoi(text); err != nil || p.limit < 0 && path != "metadata" { // there it means no limit
 			return 0, invalid("limit: %.40q is not a whole number from 0 on", text)
 		}
 	}

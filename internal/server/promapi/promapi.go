@@ -110,7 +110,7 @@ func Routes(reader Reader, prometheus *upstream.Client, errs rpcerr.Mapper, m *m
 
 func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e endpoint) {
 	began := time.Now()
-	write, notes, err := h.call(r, e)
+	write, notes, err := h.call(r, path, e)
 	err = h.errs.Map(classify(err))
 	h.metrics.ObserveRequest(r.Context(), path, false, time.Since(began), err)
 	if err != nil {
@@ -135,7 +135,7 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e e
 }
 
 // call reads the parameters that all endpoints have, waits for the read level, and runs e.
-func (h *handler) call(r *http.Request, e endpoint) (data, promql.Notes, error) {
+func (h *handler) call(r *http.Request, path string, e endpoint) (data, promql.Notes, error) {
 	if h.upstream != nil && upstream.IsForwarded(r) {
 		return nil, promql.Notes{}, connect.NewError(connect.CodeUnavailable,
 			errors.New("this member has an upstream itself, which may be a loop: point --prometheus-upstream at a Prometheus"))
@@ -147,7 +147,7 @@ func (h *handler) call(r *http.Request, e endpoint) (data, promql.Notes, error) 
 	if !auth.CallerOf(r.Context()).Scoped {
 		p.upstream = h.upstream
 	}
-	timeout, err := p.commonParameters()
+	timeout, err := p.commonParameters(path)
 	if err != nil {
 		return nil, promql.Notes{}, err
 	}

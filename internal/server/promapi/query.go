@@ -2,7 +2,9 @@ package promapi
 
 import (
 	"bufio"
+	"math"
 	"strings"
+	"time"
 
 	prom "github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/util/stats"
@@ -52,6 +54,9 @@ func (p *request) evalQueryParameter(at promql.Instants) (data, error) {
 	expression := p.form.Get("query")
 	if strings.TrimSpace(expression) == "" {
 		return nil, invalid("query: there is no expression")
+	}
+	if max(-at.From, at.To) > math.MaxInt64/int64(time.Millisecond) { // the engine counts nanoseconds
+		return nil, invalid("the time of a query must lie between the years 1678 and 2262")
 	}
 	var prometheus promql.Upstream
 	if p.upstream != nil {

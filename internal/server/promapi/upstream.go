@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/url"
-	"time"
 
 	"connectrpc.com/connect"
 
@@ -19,10 +18,6 @@ var (
 	listParameters = []string{"match[]", "start", "end", "limit"}
 	ruleParameters = []string{"type", "rule_name[]", "rule_group[]", "file[]", "exclude_alerts", "match[]", "group_limit", "group_next_token"}
 )
-
-// optionalListTimeout bounds the wait for the upstream's part of a list of which dmt has a part
-// too. With a larger value, variables load more slowly while the upstream hangs.
-const optionalListTimeout = 10 * time.Second
 
 // formOf returns some of the request's parameters.
 func (p *request) formOf(names ...string) url.Values {
@@ -71,26 +66,22 @@ func (p *request) upstreamList(path string, haveOwn bool, list any, parameters .
 	if p.upstream == nil {
 		return nil
 	}
-	ctx := p.ctx
-	if haveOwn {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, optionalListTimeout)
-		defer cancel()
-	}
-	res, err := p.upstream.Call(ctx, path, p.formOf(parameters...))
-	p.Merge(promql.Notes{Warnings: res.Warnings, Infos: res.Infos})
-	if err == nil {
-		if err = json.Unmarshal(res.Data, list); err != nil {
-			err = connect.NewError(connect.CodeUnavailable, fmt.Errorf("upstream Prometheus at %s: unexpected data: %w", p.upstream, err))
+	call := func(ctx context.Context) error {
+		res, err := p.upstream.Call(ctx, path, p.formOf(parameters...))
+		if err != nil {
+			return err
 		}
+		p.Merge(promql.Notes{Warnings: res.Warnings, Infos: res.Infos})
+		if err := json.Unmarshal(res.Data, list); err != nil {
+			return connect.NewError(connect.CodeUnavailable, fmt.Errorf("upstream Prometheus at %s: unexpected data: %w", p.upstream, err))
+		}
+		return nil
 	}
-	switch {
-	case err == nil || !haveOwn || p.ctx.Err() != nil:
-		return err
-	case ctx.Err() != nil:
-		p.Warn("the list has only dmt's metrics: the upstream Prometheus has not answered within %v", optionalListTimeout)
-	default:
+	if !haveOwn {
+		return call(p.ctx)
+	}
+	if err := promql.Optionally(p.ctx, call); err != nil {
 		p.Warn("the list has only dmt's metrics: %v", err)
 	}
-	return nil
+	return p.ctx.Err()
 }
