@@ -3,6 +3,7 @@ package storage
 import (
 	"context"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
@@ -90,18 +91,8 @@ func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string
 func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 	var ids []string
 	err := db.eachFamily(ctx, f, func(l *familyLister) (err error) {
-		for p := len(l.metrics) - 1; p >= 0 && l.wantedNodes().Count > 0; p-- {
-			if !l.matches(p) {
-				continue
-			}
-			nodes, err := l.nodesWithValues(l.metrics[p])
-			if err != nil {
-				return err
-			}
-			for _, n := range nodes {
-				ids = append(ids, l.nodes.id(n))
-				l.wanted.Remove(n) // it needs no other witness
-			}
+		if ids, err = l.appendIDsWithValues(ids, math.MaxInt); err != nil {
+			return err
 		}
 		ids, err = l.appendLiveIDs(ids)
 		return err
@@ -110,6 +101,25 @@ func (db *DB) NodeIDs(ctx context.Context, f Filter) ([]string, error) {
 		return nil, err
 	}
 	slices.Sort(ids)
+	return ids, nil
+}
+
+// appendIDsWithValues appends the wanted nodes that have values of a matching metric, until ids
+// has limit elements. These nodes are then no longer wanted.
+func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, error) {
+	for p := len(l.metrics) - 1; p >= 0 && len(ids) < limit && l.wantedNodes().Count > 0; p-- {
+		if !l.matches(p) {
+			continue
+		}
+		nodes, err := l.nodesWithValues(l.metrics[p])
+		if err != nil {
+			return nil, err
+		}
+		for _, n := range nodes[:min(len(nodes), limit-len(ids))] {
+			ids = append(ids, l.nodes.id(n))
+			l.wanted.Remove(n) // it needs no other witness
+		}
+	}
 	return ids, nil
 }
 

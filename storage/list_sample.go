@@ -6,25 +6,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// SomeNodeIDs returns up to limit of the ids that NodeIDs lists, in no order. It stops reading
-// when it has found them.
+// SomeNodeIDs returns up to limit of the ids that NodeIDs lists, in no order, and without the
+// nodes that were only live. It stops reading when it has found them.
 func (db *DB) SomeNodeIDs(ctx context.Context, f Filter, limit int) ([]string, error) {
 	var ids []string
-	err := db.eachFamily(ctx, f, func(l *familyLister) error {
-		for p := len(l.metrics) - 1; p >= 0 && len(ids) < limit && l.wantedNodes().Count > 0; p-- {
-			if !l.matches(p) {
-				continue
-			}
-			nodes, err := l.nodesOf(l.metrics[p])
-			if err != nil {
-				return err
-			}
-			for _, n := range nodes[:min(len(nodes), limit-len(ids))] {
-				ids = append(ids, l.nodes.id(n))
-				l.wanted.Remove(n) // it needs no other witness
-			}
-		}
-		return nil
+	err := db.eachFamily(ctx, f, func(l *familyLister) (err error) {
+		ids, err = l.appendIDsWithValues(ids, limit)
+		return err
 	})
 	if err != nil {
 		return nil, err

@@ -31,8 +31,8 @@ const (
 // labelCost is an estimate of the labels of a series, in bytes.
 type labelCost struct{ longest, added int }
 
-// checkCost checks an expression that the engine evaluates at some instants. Its parts have been
-// replaced, and have v.points points.
+// checkCost checks an expression that the engine evaluates at some instants. The check of
+// count_values is complete only once the parts have been read, and v.points counts their points.
 func (v *evaluation) checkCost(e parser.Expr, at Instants) (labelCost, error) {
 	if n, ok := e.(*parser.SubqueryExpr); ok {
 		inner := subqueryInstants(n, at)

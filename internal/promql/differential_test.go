@@ -196,7 +196,7 @@ present_over_time(kube_count[5m])
 count by (route) (lat_count{job="shop"})
 group by (code) (idle_bucket)`), "\n")
 
-// mixedExpressions read what only Prometheus has, or forms that sketches cannot answer.
+// mixedExpressions read metrics that only Prometheus has, or have forms that sketches cannot answer.
 var mixedExpressions = strings.Split(expandLetters(`up == 0
 sum by (instance) ($C) / on (instance) rate(cpu_seconds_total[1m])
 $C * on (instance) group_left (version) build_info

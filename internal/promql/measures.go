@@ -16,7 +16,7 @@ import (
 //
 // A window that cuts buckets has all values of its inner result, and any subset of the further
 // values of its outer result. Of a window that reaches into expired time, nothing bounds the
-// values that are gone. Estimates never exceed what was counted.
+// values that are gone. Estimates never exceed the stored counts.
 
 // evaluatePart returns the series of a part. root says that it is the whole expression.
 func (v *evaluation) evaluatePart(p part, root bool) ([]prom.Series, error) {

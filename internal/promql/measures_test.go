@@ -48,8 +48,9 @@ func TestEval_BoundsHoldForWidenedAndExpiredWindows(t *testing.T) {
 		"histogram_quantile(0.97, H)":    func(v []float64) float64 { return exactQuantile(v, 0.97) },
 	}
 	compared := 0
-	for _, by := range []string{"", "node"} {
-		length := 1 + random.Int64N([]int64{100, 1000, 20_000}[random.IntN(3)])
+	for i := range 6 {
+		by, least := []string{"", "node"}[i%2], []int64{1, 100, 2000}[i/2]
+		length := least + random.Int64N(100+10*least)
 		for form, truth := range truths {
 			for bound, sign := range map[string]float64{"lower": 1, "upper": -1} {
 				expression := strings.NewReplacer(
@@ -74,7 +75,9 @@ func TestEval_BoundsHoldForWidenedAndExpiredWindows(t *testing.T) {
 			}
 		}
 	}
-	t.Logf("seed %d: %d bounds", seed, compared)
+	if compared == 0 {
+		t.Errorf("seed %d: no bound was compared", seed)
+	}
 }
 
 func TestEval_NeverScalesCountsUp(t *testing.T) {

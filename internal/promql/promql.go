@@ -123,7 +123,7 @@ func (r *Result) LabelValues(name string) (values []string) {
 	return values
 }
 
-// Error says what is wrong with an expression or parameter.
+// Error reports an invalid expression or parameter, or a failed evaluation.
 type Error struct {
 	Message string
 	// Execution is set if the expression is valid, but fails on this data.

@@ -316,6 +316,17 @@ func TestEval_MixedIntervals(t *testing.T) {
 	}
 }
 
+func TestEval_IdleNodesDoNotHideTheInterval(t *testing.T) {
+	s := newStore(t, window.ForeverTiers())
+	for at := begin + 3; at < begin+610; at += 15 {
+		s.add(`pay{code="200"}`, "busy", at, 1)
+		for i := range sampledNodes {
+			s.add(`pay{code="500"}`, fmt.Sprint("idle", i), at)
+		}
+	}
+	s.wantNoted("sum(increase(pay_count[40s]))", instant(600), "{} 2", "data source to 30s")
+}
+
 func TestEval_WaitsForTheLastScrape(t *testing.T) {
 	s := newStore(t, window.ForeverTiers())
 	s.now = begin + 602

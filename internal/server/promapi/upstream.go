@@ -12,7 +12,7 @@ import (
 )
 
 // This file makes the calls to the upstream Prometheus. Only the parameters that are named here
-// are passed on: another one, such as a tenant, could widen what the caller may read.
+// are passed on: another one, such as a tenant, could widen the caller's access.
 
 var (
 	listParameters = []string{"match[]", "start", "end", "limit"}
