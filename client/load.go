@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"time"
 
+	"connectrpc.com/connect"
+
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -25,8 +27,15 @@ const (
 
 // LoadOptions say how a Load goes about it. The zero value is right for most.
 type LoadOptions struct {
-	// Timeout bounds the wait for the cluster to acknowledge one batch. 0 is 30 s.
+	// Timeout bounds the time in which the cluster acknowledges no batch of the Load.
+	// A single batch may take longer while others get through. If a busy cluster asks
+	// for a retry delay, the longest such delay is added once. 0 is 30 s.
 	Timeout time.Duration
+
+	// OnWait is called from within the methods of the Load, at most once a second,
+	// while they wait for a cluster that rejects batches for now or does not answer.
+	// It may be nil.
+	OnWait func(LoadWait)
 
 	// OnRefused is called, from within the methods of the Load, for values that the
 	// cluster refused with one reason, "too_old" or "too_new". They are named by
@@ -73,6 +82,9 @@ type Load struct {
 	flying []*loadBatch // oldest first
 	stats  LoadStats
 	err    error
+
+	watchdog *loadWatchdog
+	reportAt time.Time // earliest time of the next OnWait
 }
 
 type loadRow struct {
@@ -114,7 +126,7 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 		base: window.Width(width / time.Second), seenMs: st.Clock.UnixMilli(),
 		rows: make(map[loadRow]uint32), stats: LoadStats{Refused: make(map[string]uint64)},
 	}
-	l.options.Timeout = cmp.Or(o.Timeout, patience)
+	l.watchdog = newLoadWatchdog(cmp.Or(o.Timeout, patience))
 	l.low, err = l.settled(ctx)
 	return l, err
 }
@@ -299,19 +311,47 @@ func (l *Load) send(ctx context.Context, entries []loadEntry, positions [][]uint
 	l.flying = append(l.flying, b)
 	l.client.work.Go(func() {
 		defer close(b.done)
-		b.result, b.err = l.deliver(ctx, b.message)
+		b.result, b.err = l.deliver(ctx, b)
 	})
 	return nil
 }
 
-// deliver returns what became of a batch.
-func (l *Load) deliver(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
-	ctx, cancel := context.WithTimeout(ctx, l.options.Timeout)
-	defer cancel()
-	res, err := ask(ctx, l.client, ingestOne(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}}))
-	if err == nil {
-		return res.GetResults()[0], nil
+// deliver returns the result of a batch. If it fails, the other batches end too.
+func (l *Load) deliver(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, error) {
+	watched, done := l.watchdog.startBatch(ctx)
+	defer done()
+	stop := context.AfterFunc(l.client.life, func() { l.watchdog.abort(ErrClosed) })
+	defer stop()
+	result, err := l.ingest(watched, b.message)
+	if err != nil {
+		if watched.Err() != nil && ctx.Err() == nil {
+			return nil, context.Cause(l.watchdog.ctx)
+		}
+		l.watchdog.abort(err)
+		return nil, err
 	}
+	values := uint64(0)
+	for _, n := range b.values {
+		values += n
+	}
+	l.watchdog.recordAck(values)
+	return result, nil
+}
+
+// ingest sends a batch until it is acknowledged or refused, or ctx ends.
+func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
+	try := ingestOne(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}})
+	res, err := attempt(ctx, l.client, policy{asked: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
+		res, err := try(ctx, m)
+		if err != nil {
+			l.watchdog.recordFailedTry(err)
+		}
+		return res, err
+	})
+	if err == nil {
+		return res.Msg.GetResults()[0], nil
+	}
+	err = typed(err)
 	if late := (*RefusedError)(nil); errors.As(err, &late) && late.Reason == api.ReasonTooOldToDeduplicate {
 		// Somebody who loads the same may be further.
 		if low, asked := l.settled(ctx); asked == nil && message.GetSeq() <= low {
@@ -326,7 +366,7 @@ func (l *Load) deliver(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchR
 func (l *Load) await(most int) error {
 	for len(l.flying) > most || l.err != nil && len(l.flying) > 0 {
 		b := l.flying[0]
-		<-b.done
+		l.waitFor(b)
 		l.flying = l.flying[1:]
 		if b.err != nil {
 			l.err = cmp.Or(l.err, b.err)

@@ -1,0 +1,201 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+)
+
+const (
+	// loadReportEvery is the least time between two calls of LoadOptions.OnWait.
+	loadReportEvery = time.Second
+
+	// loadMaxRetryDelay bounds the retry delay that extends the timeout of a load.
+	// Members ask for at most half of it. A larger value lets a faulty server hold a
+	// load for longer.
+	loadMaxRetryDelay = time.Minute
+
+	// loadDrainTime is how long the batches in flight may still take after one has
+	// failed, or the client was closed. A longer time delays the error. With a shorter
+	// one, LoadStats miss more batches that the cluster has counted.
+	loadDrainTime = time.Second
+)
+
+// LoadWait describes a Load that waits for the cluster.
+type LoadWait struct {
+	// Acknowledged is the number of values in the batches that the cluster has
+	// acknowledged to this Load. Unlike Stats, it includes batches that overtook others.
+	Acknowledged uint64
+
+	// Stalled is the time since the last acknowledgement, or since the Load began to
+	// send after a pause.
+	Stalled time.Duration
+
+	// Err is the error of the last failed try. It is nil if the cluster is only slow.
+	Err error
+
+	// Busy reports that Err asks for a retry because of overload or a limit.
+	Busy bool
+}
+
+// loadWatchdog ends the batches of a Load when none of them makes progress.
+//
+// The batches in flight compete for the same capacity, so one of them may be rejected
+// many times while the load advances. They therefore share one deadline:
+//
+//	last acknowledgement + timeout + longest retry delay requested since then
+//
+// The last term lets a batch follow a delay that exceeds the timeout. It is a maximum
+// and not a sum, so that a cluster that rejects everything still ends the load.
+type loadWatchdog struct {
+	timeout time.Duration
+	ctx     context.Context // ends when the load has failed; the cause is its error
+	fail    context.CancelCauseFunc
+
+	mu           sync.Mutex
+	timer        *time.Timer // runs while inFlight > 0
+	inFlight     int
+	acknowledged uint64        // values
+	progressAt   time.Time     // last acknowledgement, or start after a pause
+	extension    time.Duration // of the timeout
+	retryAt      time.Time     // end of the last retry delay
+	lastErr      error         // of the last failed try
+	lastErrAt    time.Time
+	abortErr     error // set once; the timer then runs out after loadDrainTime
+}
+
+func newLoadWatchdog(timeout time.Duration) *loadWatchdog {
+	w := &loadWatchdog{timeout: timeout}
+	w.ctx, w.fail = context.WithCancelCause(context.Background())
+	return w
+}
+
+// startBatch returns the context for the tries of a batch. The caller calls done when
+// the batch has ended.
+func (w *loadWatchdog) startBatch(ctx context.Context) (_ context.Context, done func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.inFlight++; w.inFlight == 1 {
+		w.progressAt, w.extension = time.Now(), 0
+		w.timer = time.AfterFunc(w.timeout, w.expire)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(w.ctx, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if w.inFlight--; w.inFlight == 0 {
+			w.timer.Stop()
+		}
+	}
+}
+
+// recordAck restarts the timeout after a batch with that many values was acknowledged.
+func (w *loadWatchdog) recordAck(values uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.acknowledged += values
+	w.progressAt = time.Now()
+	w.extension = max(0, w.retryAt.Sub(w.progressAt)) // other batches may still be waiting
+	w.resetTimer()
+}
+
+// recordFailedTry keeps the error of a try, and allows for the delay that it requests.
+func (w *loadWatchdog) recordFailedTry(err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.lastErr, w.lastErrAt = err, time.Now()
+	detail, _ := api.FromError(err)
+	if !isBusy(err) || detail.GetRetryAfterMs() <= 0 {
+		return
+	}
+	delay := time.Duration(min(detail.GetRetryAfterMs(), loadMaxRetryDelay.Milliseconds())) * time.Millisecond
+	delay += backoffAsked // the jitter that pause adds
+	if at := w.lastErrAt.Add(delay); at.After(w.retryAt) {
+		w.retryAt = at
+	}
+	w.extension = max(w.extension, delay)
+	w.resetTimer()
+}
+
+// isBusy reports whether err rejects a request for now, because of overload or a limit.
+func isBusy(err error) bool {
+	return connect.CodeOf(err) == connect.CodeResourceExhausted && judge(err).fate == again
+}
+
+// resetTimer moves the timer to the current deadline. mu is held.
+func (w *loadWatchdog) resetTimer() {
+	if w.abortErr == nil {
+		w.timer.Reset(time.Until(w.progressAt.Add(w.timeout).Add(w.extension)))
+	}
+}
+
+// abort ends the batches in flight with err after loadDrainTime.
+func (w *loadWatchdog) abort(err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.abortErr == nil && w.inFlight > 0 {
+		w.abortErr = err
+		w.timer.Reset(loadDrainTime)
+	}
+}
+
+func (w *loadWatchdog) expire() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.abortErr != nil {
+		w.fail(w.abortErr)
+		return
+	}
+	stalled := time.Since(w.progressAt).Round(time.Millisecond)
+	err := fmt.Errorf("%w: no batch was acknowledged for %v: %w", errEnded, stalled, context.DeadlineExceeded)
+	if last := w.errSince(w.progressAt); last != nil {
+		err = fmt.Errorf("%w; last try: %w", err, last)
+	}
+	w.fail(typed(err))
+}
+
+// errSince returns the error of the last failed try, or nil if that was before t. mu is held.
+func (w *loadWatchdog) errSince(t time.Time) error {
+	if w.lastErrAt.Before(t) {
+		return nil
+	}
+	return w.lastErr
+}
+
+// status describes the wait. held is false if the load has advanced without a failed
+// try during the last loadReportEvery.
+func (w *loadWatchdog) status() (wait LoadWait, held bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	now := time.Now()
+	wait = LoadWait{Acknowledged: w.acknowledged, Stalled: now.Sub(w.progressAt)}
+	if wait.Err = w.errSince(now.Add(-max(wait.Stalled, loadReportEvery))); w.retryAt.After(now) {
+		wait.Err = w.lastErr
+	}
+	wait.Busy = isBusy(wait.Err)
+	return wait, w.inFlight > 0 && (wait.Err != nil || wait.Stalled >= loadReportEvery)
+}
+
+// waitFor waits until b has ended, and calls OnWait meanwhile.
+func (l *Load) waitFor(b *loadBatch) {
+	for l.options.OnWait != nil {
+		select {
+		case <-b.done:
+			return
+		case <-time.After(time.Until(l.reportAt)):
+		}
+		l.reportAt = time.Now().Add(loadReportEvery)
+		if wait, held := l.watchdog.status(); held && l.err == nil {
+			l.options.OnWait(wait)
+		}
+	}
+	<-b.done
+}
