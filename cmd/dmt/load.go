@@ -74,6 +74,7 @@ docs/load.md has every form of a file, and how to correct rows.`,
 	f.BoolVar(&a.dryRun, "check", false, "read everything and count nothing; needs no cluster")
 	f.BoolVar(&a.again, "again", false, "count what was loaded before once more")
 	a.Asker.Flags(cmd)
+	f.Lookup("timeout").Usage = loadTimeoutUsage
 	return cmd
 }
 
@@ -253,7 +254,7 @@ func (l *loader) file(ctx context.Context, f *loadFile, id [16]byte, bar *cli.Ba
 		return err
 	}
 	defer func() { err = errors.Join(err, rows.Close()) }()
-	load, err := l.begin(ctx, id)
+	load, err := l.begin(ctx, id, reportLoadWait(bar.Above(), f.name))
 	if err != nil {
 		return err
 	}
@@ -274,10 +275,10 @@ func (l *loader) file(ctx context.Context, f *loadFile, id [16]byte, bar *cli.Ba
 	return err
 }
 
-func (l *loader) begin(ctx context.Context, id [16]byte) (*client.Load, error) {
+func (l *loader) begin(ctx context.Context, id [16]byte, onWait func(client.LoadWait)) (*client.Load, error) {
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
-	return l.client.Load(ctx, id, client.LoadOptions{Timeout: l.args.Timeout})
+	return l.client.Load(ctx, id, client.LoadOptions{Timeout: l.args.Timeout, OnWait: onWait})
 }
 
 // errChanged ends a load whose id stands for other rows. What a load of the file as

@@ -1,0 +1,29 @@
+package main
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client"
+)
+
+func TestReportLoadWait_WritesALineEveryFewSeconds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		report := reportLoadWait(&out, "a.csv")
+		for i := range 4 {
+			report(client.LoadWait{Acknowledged: uint64(100 * i), Busy: true, Err: errors.New("overloaded")})
+			time.Sleep(time.Second)
+		}
+		report(client.LoadWait{Acknowledged: 300, Stalled: 1500 * time.Millisecond})
+		want := "a.csv: waiting for a busy cluster: 200 values acknowledged; last try: overloaded\n" +
+			"a.csv: waiting for the cluster: 300 values acknowledged, none for 1s\n"
+		if out.String() != want {
+			t.Errorf("stderr = %q, want %q", out.String(), want)
+		}
+	})
+}
