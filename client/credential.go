@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/tokens"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -34,6 +35,9 @@ func newCredential(o *Options) (*credential, error) {
 	case o.TokenFile != "":
 		if c.secret, err = tokens.Read(o.TokenFile); err != nil {
 			return nil, fmt.Errorf("TokenFile: %w", err)
+		}
+		if fileops.IsStream(o.TokenFile) {
+			c.file = ""
 		}
 		if tokens.WorldReadable(o.TokenFile) {
 			c.log.Warn("token file is readable by all users", "file", o.TokenFile)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
@@ -185,7 +186,7 @@ func (a *localArgs) file() string { return filepath.Join(a.dir, "local.json") }
 
 func (a *localArgs) recall() (places, error) {
 	var p places
-	b, err := os.ReadFile(a.file())
+	b, err := fileops.ReadSmall(a.file(), fileops.MaxSettingsBytes)
 	if errors.Is(err, fs.ErrNotExist) {
 		return p, nil
 	}

@@ -11,11 +11,12 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 // Member is the organizational unit in the certificates of members. Who has it may speak
@@ -86,12 +87,12 @@ func (p *Pair) now() held {
 		return p.held
 	}
 	p.looked = time.Now()
-	var texts [3]string
+	texts := [3]string{p.texts.cert, p.texts.key, p.texts.ca}
 	for i, name := range []string{p.files.Cert, p.files.Key, p.files.CA} {
-		if name == "" {
+		if name == "" || p.held.ca != nil && fileops.IsStream(name) {
 			continue
 		}
-		text, err := os.ReadFile(name)
+		text, err := fileops.ReadSmall(name, fileops.MaxSettingsBytes)
 		if err != nil {
 			p.err = err
 			return p.held

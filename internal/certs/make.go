@@ -69,13 +69,25 @@ func signed(dir, name string, template *x509.Certificate) error {
 	if name == "ca" || name != filepath.Base(name) {
 		return fmt.Errorf("%q cannot be the name of a file beside those of the authority", name)
 	}
-	ca, err := tls.LoadX509KeyPair(filepath.Join(dir, AuthorityCert), filepath.Join(dir, AuthorityKey))
+	ca, err := readAuthority(dir)
 	if err != nil {
 		return err
 	}
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 	return write(dir, name, template, &ca)
+}
+
+func readAuthority(dir string) (tls.Certificate, error) {
+	cert, err := fileops.ReadSmall(filepath.Join(dir, AuthorityCert), fileops.MaxSettingsBytes)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	key, err := fileops.ReadSmall(filepath.Join(dir, AuthorityKey), fileops.MaxSettingsBytes)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(cert, key)
 }
 
 // write makes a key and a certificate for it, signed by ca or by itself. The certificate

@@ -1,5 +1,6 @@
 // Package fileops provides the file operations that crash-safe stores share: syncing,
-// atomic replacement, and recovery from faults in memory-mapped files.
+// atomic replacement, and recovery from faults in memory-mapped files. It also reads the
+// small files that users name, within a limit.
 package fileops
 
 import (

@@ -49,10 +49,11 @@ func WorldReadable(path string) bool {
 	return err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o004 != 0
 }
 
-// CheckMode rejects a file with a secret if all users may write it.
+// CheckMode rejects a file with a secret if all users may write it. Devices such as
+// /dev/null are exempt, because nobody should be advised to change their mode.
 func CheckMode(path string) error {
 	info, err := os.Stat(path)
-	if err == nil && info.Mode().Perm()&0o002 != 0 {
+	if err == nil && info.Mode()&fs.ModeCharDevice == 0 && info.Mode().Perm()&0o002 != 0 {
 		return fmt.Errorf("%s is writable by all users (mode %v): chmod 600 %s", path, info.Mode().Perm(), path)
 	}
 	return err
@@ -63,7 +64,7 @@ func Read(path string) (string, error) {
 	if err := CheckMode(path); err != nil {
 		return "", err
 	}
-	text, err := os.ReadFile(path)
+	text, err := fileops.ReadSmall(path, fileops.MaxSecretBytes)
 	if err != nil {
 		return "", err
 	}
@@ -112,7 +113,7 @@ func AskReset(dir, name, secret string) error {
 
 // PendingReset returns what is asked for in a directory, nil for nothing.
 func PendingReset(dir string) (*Reset, error) {
-	text, err := os.ReadFile(resetPath(dir))
+	text, err := fileops.ReadSmall(resetPath(dir), fileops.MaxSecretBytes)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}

@@ -9,11 +9,12 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
 const (
@@ -110,17 +111,21 @@ func (l *credentialLoader) readFiles() (fileTexts, error) {
 	for _, f := range []struct {
 		suffix, path string
 		text         *string
+		limitBytes   int64
 	}{
-		{"-token-file", l.cfg.TokenFile, &texts.token}, {"-password-file", l.cfg.PasswordFile, &texts.password},
-		{"-ca", l.cfg.CAFile, &texts.ca}, {"-cert", l.cfg.CertFile, &texts.cert}, {"-key", l.cfg.KeyFile, &texts.key},
+		{"-token-file", l.cfg.TokenFile, &texts.token, fileops.MaxSecretBytes},
+		{"-password-file", l.cfg.PasswordFile, &texts.password, fileops.MaxSecretBytes},
+		{"-ca", l.cfg.CAFile, &texts.ca, fileops.MaxSettingsBytes},
+		{"-cert", l.cfg.CertFile, &texts.cert, fileops.MaxSettingsBytes},
+		{"-key", l.cfg.KeyFile, &texts.key, fileops.MaxSettingsBytes},
 	} {
 		if f.path == "" {
 			continue
 		}
-		if info, err := os.Stat(f.path); err == nil && !info.Mode().IsRegular() && l.current != nil {
-			continue // a second read of a pipe would block
+		if l.current != nil && fileops.IsStream(f.path) {
+			continue
 		}
-		content, err := os.ReadFile(f.path)
+		content, err := fileops.ReadSmall(f.path, f.limitBytes)
 		if err != nil {
 			return fileTexts{}, &SettingError{f.suffix, err}
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench/fleet"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/loopback"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -103,7 +104,7 @@ func (c *cluster) startAlone(ctx context.Context, binary string) error {
 
 func readManifest(dir string) (m manifest, err error) {
 	path := filepath.Join(dir, manifestFile)
-	text, err := os.ReadFile(path)
+	text, err := fileops.ReadSmall(path, fileops.MaxSettingsBytes)
 	if err != nil {
 		return m, cli.Usagef("--reuse: needs the directory of a finished run with --keep: %v", err)
 	}

@@ -136,7 +136,7 @@ func (o Outcome) Unwrap() error { return o.Err }
 // Report writes an error for a person, with what to do next where that is
 // known.
 func Report(w io.Writer, err error) {
-	Say(w, "dmt: %v", err)
+	Say(w, "dmt: %s", shortenLines(err.Error()))
 	var leaderless leaderlessError
 	switch {
 	case errors.As(err, new(Outcome)):

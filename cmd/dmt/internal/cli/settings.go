@@ -28,7 +28,16 @@ func (s *Settings) Flags(cmd *cobra.Command) {
 	Must(cmd.MarkFlagFilename(configFlag))
 }
 
-const configFlag = "config"
+const (
+	configFlag = "config"
+
+	// maxSettingBytes bounds a line with a setting, and so the text that an error quotes
+	// and compares with the names of flags.
+	maxSettingBytes = 64 << 10
+
+	// maxSettingErrors is the number of bad lines after which a file is not read further.
+	maxSettingErrors = 10
+)
 
 // notSettings are the flags that a file cannot have.
 var notSettings = map[string]bool{configFlag: true, "print-config": true, "help": true}
@@ -90,11 +99,19 @@ func fromFile(cmd *cobra.Command) error {
 	}
 	s := settingsFile{cmd: cmd, given: givenFlags(cmd.Flags()), places: make(map[string]string)}
 	var errs []error
-	for i, line := range strings.Split(text, "\n") {
-		place := fmt.Sprintf("%s:%d", path, i+1)
-		if err := s.take(line, place); err != nil {
-			errs = append(errs, UsageError{Err: fmt.Errorf("%s: %w", place, err)})
+	number := 0
+	for line := range strings.SplitSeq(text, "\n") {
+		number++
+		place := fmt.Sprintf("%s:%d", path, number)
+		err := s.take(line, place)
+		if err == nil {
+			continue
 		}
+		if len(errs) == maxSettingErrors {
+			errs = append(errs, Usagef("%s: more errors follow: check that it is the right file", place))
+			break
+		}
+		errs = append(errs, UsageError{Err: fmt.Errorf("%s: %w", place, err)})
 	}
 	return errors.Join(errs...)
 }
@@ -107,6 +124,9 @@ type settingsFile struct {
 }
 
 func (s *settingsFile) take(line, place string) error {
+	if len(line) > maxSettingBytes {
+		return fmt.Errorf("the line is longer than %d KiB", maxSettingBytes>>10)
+	}
 	name, value, err := parseSetting(line)
 	if err != nil || name == "" {
 		return err
@@ -135,7 +155,7 @@ func (s *settingsFile) unknown(name string) error {
 			names = append(names, f.Name)
 		}
 	})
-	return suggest(fmt.Errorf(`%q is no setting of "%s", whose --help lists them`, name, s.cmd.CommandPath()), name, names)
+	return suggest(fmt.Errorf(`%.80q is no setting of "%s", whose --help lists them`, name, s.cmd.CommandPath()), name, names)
 }
 
 // parseSetting reads a line of a file with settings. Comments and empty lines have no name.
@@ -155,19 +175,19 @@ func parseSetting(line string) (name, value string, err error) {
 		if end := strings.IndexAny(line, "=: \t"); end >= 0 {
 			line = line[:end+1] + "..."
 		}
-		return "", "", fmt.Errorf("%q is not of the form name = value", line)
+		return "", "", fmt.Errorf("%.80q is not of the form name = value", line)
 	}
 	if strings.HasPrefix(value, `"`) {
 		quoted, err := strconv.QuotedPrefix(value)
 		rest := strings.TrimSpace(value[len(quoted):])
 		if err != nil || rest != "" && rest[0] != '#' {
-			return "", "", fmt.Errorf("%s: a value that begins with a quote ends with one", name)
+			return "", "", fmt.Errorf("%.80s: a value that begins with a quote ends with one", name)
 		}
 		value, err = strconv.Unquote(quoted)
 		return name, value, err
 	}
 	if strings.HasPrefix(value, "'") {
-		return "", "", fmt.Errorf(`%s: quotes are ", not '`, name)
+		return "", "", fmt.Errorf(`%.80s: quotes are ", not '`, name)
 	}
 	for i := range value {
 		if value[i] == '#' && (i == 0 || value[i-1] == ' ' || value[i-1] == '\t') {

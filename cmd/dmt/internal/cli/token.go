@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/tokens"
 )
 
@@ -58,7 +59,7 @@ func (t *Token) Secret() (string, error) {
 	if t.warn != nil {
 		t.warn()
 	}
-	if info, err := os.Stat(t.File); err != nil || !info.Mode().IsRegular() {
+	if fileops.IsStream(t.File) {
 		t.piped = secret
 	}
 	return secret, nil

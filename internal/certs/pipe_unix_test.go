@@ -1,0 +1,33 @@
+//go:build unix
+
+package certs
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestPair_ReadsAPipeOnce(t *testing.T) {
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = r.Close() }) // only read
+	if _, err := w.WriteString(strings.Repeat("s", minSecretLength)); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.Close(); err != nil {
+		t.Fatal(err)
+	}
+	p, err := OpenSecret(fmt.Sprint("/dev/fd/", r.Fd()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.looked = time.Time{}
+	if held := p.now(); held.ca == nil || p.err != nil {
+		t.Errorf("second look at a pipe: %v, want the first content and no error", p.err)
+	}
+}

@@ -1,0 +1,53 @@
+package fileops
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+)
+
+// Limits for ReadSmall. docs/limits.md states them.
+const (
+	// MaxSecretBytes is for a token or a password, which must fit in an HTTP header.
+	MaxSecretBytes = 64 << 10
+
+	// MaxSettingsBytes is for settings, certificates and keys. The largest usual file is
+	// the CA bundle of an operating system, with less than 1 MiB.
+	MaxSettingsBytes = 4 << 20
+)
+
+// ReadSmall is os.ReadFile for a file that a user names. It reads at most limitBytes+1
+// bytes, also from a device or a pipe, and returns an error if there are more than
+// limitBytes. The error does not quote the content.
+func ReadSmall(path string, limitBytes int64) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	content, err := io.ReadAll(io.LimitReader(f, limitBytes+1))
+	if err = errors.Join(err, f.Close()); err != nil {
+		return nil, err
+	}
+	if int64(len(content)) > limitBytes {
+		return nil, fmt.Errorf("%s is larger than the limit of %s: check that it is the right file", path, formatLimit(limitBytes))
+	}
+	return content, nil
+}
+
+func formatLimit(bytes int64) string {
+	switch {
+	case bytes%(1<<20) == 0:
+		return fmt.Sprintf("%d MiB", bytes>>20)
+	case bytes%(1<<10) == 0:
+		return fmt.Sprintf("%d KiB", bytes>>10)
+	}
+	return fmt.Sprintf("%d bytes", bytes)
+}
+
+// IsStream reports whether path is a pipe or a device. Such a file can be read only
+// once: a second read finds it empty, or blocks.
+func IsStream(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && !info.Mode().IsRegular() && !info.IsDir()
+}
