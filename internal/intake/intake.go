@@ -53,12 +53,19 @@ type Intake struct {
 	// Refused and Ignored count what was left out, by reason and by kind.
 	Refused, Ignored map[string]uint64
 
+	// Describe, if set, returns the name and labels of a spelling before they were mapped
+	// to m, in the form of the function Describe. The Intake then warns once for each
+	// metric that is reached from two different descriptions.
+	Describe func(as Spelling, m window.Metric) string
+
 	open      func(window.Metric) Target
 	maxSeries int
 	log       *slog.Logger
 	spellings map[Spelling]*Series
 	series    map[window.Metric]*Series
 	warned    map[string]*warning // by reason
+
+	collisions *Collisions
 }
 
 // Spelling is how a measurement names its series. Finding the series by it spares making the
@@ -82,6 +89,7 @@ func New(open func(window.Metric) Target, maxSeries int, log *slog.Logger) *Inta
 	return &Intake{
 		Refused: make(map[string]uint64), Ignored: make(map[string]uint64), open: open, maxSeries: maxSeries, log: log,
 		spellings: make(map[Spelling]*Series), series: make(map[window.Metric]*Series), warned: make(map[string]*warning),
+		collisions: NewCollisions(maxSeries, log),
 	}
 }
 
@@ -101,6 +109,9 @@ func (in *Intake) Series(as Spelling, metric func() (window.Metric, error)) (*Se
 		}
 		s = &Series{target: in.open(m)}
 		in.series[m] = s
+	}
+	if in.Describe != nil {
+		in.collisions.ObserveMetric(string(m), in.Describe(as, m))
 	}
 	if len(in.spellings) >= 4*in.maxSeries {
 		clear(in.spellings) // labels in ever other orders: begin again

@@ -128,3 +128,69 @@ func TestRefuse_LogsOncePerReasonAndWhile(t *testing.T) {
 		}
 	})
 }
+
+func TestMetric_EscapesNamesThatAreNotASCII(t *testing.T) {
+	f := func(name, label string, want window.Metric) {
+		t.Helper()
+		var labels Labels
+		labels.Add(label, "v")
+		if got, err := Metric(name, labels); got != want || (err == nil) != (want != "") {
+			t.Errorf("Metric(%q) with label %q = %s, %v, want %s", name, label, got, err, want)
+		}
+	}
+	f("1a.b-c:d e", "2k.x:y", `_1a_b_c:d_e{_2k_x_y="v"}`)
+	f("shop.支付", "k", `U__shop_2e__652f__4ed8_{k="v"}`)
+	f("shop.登录", "k", `U__shop_2e__767b__5f55_{k="v"}`)
+	f("1_é:2", "1_é:2", `U___31____e9_:2{U___31____e9__3a_2="v"}`)
+	f("é\xff", "k", "")
+	f("é\x01", "k", "")
+	f("m", "é\xff", "")
+	f(strings.Repeat("支", window.MaxMetricBytes/6+1), "k", "")
+}
+
+func TestMetric_NamesThatAreNotASCIINeverMerge(t *testing.T) {
+	seen := make(map[window.Metric]string)
+	var extend func(name string)
+	extend = func(name string) {
+		if strings.ContainsAny(name, "éໞ") {
+			m, err := Metric(name, nil)
+			if other, ok := seen[m]; ok || err != nil {
+				t.Fatalf("Metric(%q) = %s, %v, like that of %q", name, m, err, other)
+			}
+			seen[m] = name
+		}
+		if len([]rune(name)) < 6 {
+			for _, r := range "_.e9éໞ" {
+				extend(name + string(r))
+			}
+		}
+	}
+	extend("")
+}
+
+func TestRepairLabelValue_KeepsValuesApart(t *testing.T) {
+	long := strings.Repeat("é", window.MaxLabelValueBytes/2)
+	seen := make(map[string]bool)
+	for _, value := range []string{long, long + "a", long + "b", "a\x01", "a\x02", "a\xff", "a\xfe", "a\ufffd"} {
+		got := RepairLabelValue(value)
+		if _, err := Metric("m", Labels{{Name: "k", Value: got}}); err != nil || seen[got] {
+			t.Errorf("RepairLabelValue(%q) = %q, %v, want a new valid value", value, got, err)
+		}
+		seen[got] = true
+	}
+	if !seen[long] || !seen["a\ufffd"] {
+		t.Error("RepairLabelValue changed a valid value")
+	}
+}
+
+func TestCollisions_BoundsItsMemory(t *testing.T) {
+	c := NewCollisions(10, slog.New(slog.DiscardHandler))
+	for i := range 100 {
+		c.ObserveMetric(fmt.Sprint("m", i), strings.Repeat("x", 10_000))
+	}
+	for _, first := range c.first {
+		if len(c.first) != 10 || len(first.excerpt) > maxLoggedName {
+			t.Fatalf("%d names, one of %d bytes, want 10 of at most %d", len(c.first), len(first.excerpt), maxLoggedName)
+		}
+	}
+}

@@ -1,7 +1,10 @@
 package intake
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -20,11 +23,19 @@ type Labels []window.Label
 
 // Add adds a label. Metric refuses labels with a name that is empty or cannot be shown.
 func (l *Labels) Add(name, value string) {
-	label, ok := LabelName(name)
-	if !ok {
-		label = "" // which is no name for package window either
+	*l = append(*l, window.Label{Name: name, Value: value})
+	(*l)[len(*l)-1:].MapNames()
+}
+
+// MapNames replaces the names of another system with label names, as Add does.
+func (l Labels) MapNames() {
+	for i := range l {
+		label, ok := LabelName(l[i].Name)
+		if !ok {
+			label = "" // which is no name for package window either
+		}
+		l[i].Name = label
 	}
-	*l = append(*l, window.Label{Name: label, Value: value})
 }
 
 // Set replaces all values of a label, whose name must be valid.
@@ -55,6 +66,27 @@ func (l Labels) sort() {
 	})
 }
 
+// Describe returns name{label="value",...} without mapping any name or joining any values.
+// The order of the labels, repeated labels and empty values make no difference. If
+// Metric would change nothing, the result equals the metric. Describe may reorder the labels.
+func Describe(name string, labels Labels) string {
+	labels.sort()
+	var buffer [512]byte
+	b, separator := append(buffer[:0], name...), byte('{')
+	for i, l := range labels {
+		if l.Value == "" || i > 0 && l == labels[i-1] {
+			continue
+		}
+		b = append(append(append(b, separator), l.Name...), '=', '"')
+		b, _ = appendQuoted(b, l.Value) // Metric refuses the values that fail here
+		b, separator = append(b, '"'), ','
+	}
+	if separator == ',' {
+		b = append(b, '}')
+	}
+	return string(b)
+}
+
 // LabelName returns the label name for a name of another system, or false if it has none.
 func LabelName(name string) (string, bool) {
 	var buffer [64]byte
@@ -65,8 +97,9 @@ func LabelName(name string) (string, bool) {
 	return string(label), ok
 }
 
-// Metric returns the metric for a name and labels of another system, or a *Refusal. What
-// is no letter, digit, _ or : becomes _ in names, so that page.load is page_load. Several
+// Metric returns the metric for a name and labels of another system, or a *Refusal. In an
+// ASCII name, each character that is no letter, digit, _ or : becomes _, so that page.load is
+// page_load. Other names are escaped without loss, see appendEscapedName. Several
 // values of a label are sorted and joined: a,b. Metric may reorder the labels. Its result
 // shares no memory with its arguments.
 func Metric(name string, labels Labels) (window.Metric, error) {
@@ -94,13 +127,16 @@ func appendName(b []byte, name string, colon bool) ([]byte, bool) {
 	if len(name) == 0 {
 		return b, false
 	}
+	start := len(b)
 	if '0' <= name[0] && name[0] <= '9' {
 		b = append(b, '_')
 	}
 	for i, r := range name {
 		switch {
-		case 'a' <= r && r <= 'z', 'A' <= r && r <= 'Z', '0' <= r && r <= '9', r == '_', r == ':' && colon:
+		case isNameRune(r, colon):
 			b = append(b, byte(r))
+		case r >= utf8.RuneSelf:
+			return appendEscapedName(b[:start], name, colon)
 		case !isPrintable(r, name[i:]):
 			return b, false
 		default:
@@ -108,6 +144,50 @@ func appendName(b []byte, name string, colon bool) ([]byte, bool) {
 		}
 	}
 	return b, true
+}
+
+// appendEscapedName is appendName for a name that is not ASCII. It uses the "values"
+// escaping of Prometheus, which is reversible: the prefix U__, then __ for each _, and
+// _HEX_ for the code point of each character that is not allowed in its place.
+//
+//	größe.max    U__gr_f6__df_e_2e_max
+func appendEscapedName(b []byte, name string, colon bool) ([]byte, bool) {
+	b = append(b, "U__"...)
+	for i, r := range name {
+		switch {
+		case r == '_':
+			b = append(b, "__"...)
+		case isNameRune(r, colon) && (i > 0 || !unicode.IsDigit(r)):
+			b = append(b, byte(r))
+		case !isPrintable(r, name[i:]):
+			return b, false
+		default:
+			b = append(strconv.AppendInt(append(b, '_'), int64(r), 16), '_')
+		}
+	}
+	return b, true
+}
+
+func isNameRune(r rune, colon bool) bool {
+	return 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || r == '_' || r == ':' && colon
+}
+
+// RepairLabelValue returns value if a label can hold it. Otherwise it replaces the characters
+// that cannot be shown, shortens the text, and appends ~ and a hash of the original, so that
+// different values stay different.
+func RepairLabelValue(value string) string {
+	text := strings.Map(func(r rune) rune {
+		if unicode.IsPrint(r) {
+			return r
+		}
+		return utf8.RuneError
+	}, value)
+	if text == value && len(value) <= window.MaxLabelValueBytes {
+		return value
+	}
+	sum := sha256.Sum256([]byte(value))
+	suffix := "~" + hex.EncodeToString(sum[:8])
+	return Shorten(text, window.MaxLabelValueBytes-len(suffix)) + suffix
 }
 
 // isPrintable reports whether r, with which text begins, is valid UTF-8 and can be shown.

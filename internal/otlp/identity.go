@@ -190,3 +190,18 @@ func (h *prefixHash) sum(rest key) [sha256.Size]byte {
 	h.digest.Sum(h.result[:0])
 	return h.result
 }
+
+// observeNames passes the names of a point to Options.Collisions, unless the previous point
+// of the instrument had the same.
+func (d *decoder) observeNames(in *instrument, m window.Metric, from attributes) {
+	c := d.options.Collisions
+	sameKey := func(a, b *common.KeyValue) bool { return a.GetKey() == b.GetKey() }
+	if c == nil || in.observed && slices.EqualFunc(from, in.observedKeys, sameKey) {
+		return
+	}
+	in.observed, in.observedKeys = true, from
+	c.ObserveMetric(m.Name(), in.name)
+	for _, a := range from {
+		c.ObserveLabel(m, a.GetKey())
+	}
+}

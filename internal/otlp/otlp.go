@@ -77,6 +77,9 @@ type Options struct {
 	// Without it they are left out, and Answer.Ignored counts their points.
 	Values bool
 
+	// Collisions, if not nil, observes the names of metrics and labels.
+	Collisions *intake.Collisions
+
 	// Buffers, if not nil, receives the points of one request. It must be empty.
 	Buffers *intake.Buffers
 }
@@ -130,6 +133,9 @@ type instrument struct {
 	key    key            // process, scope, name, unit and type
 	labels []window.Label // resource labels
 	hashed bool           // the decoder's prefixes are those of key
+
+	observed     bool       // Options.Collisions has seen the name
+	observedKeys attributes // and the keys of these
 }
 
 func (d *decoder) resource(r *metrics.ResourceMetrics) {
@@ -215,6 +221,7 @@ func (d *decoder) add(in *instrument, attributes attributes, flags uint32, p str
 	case r.nodeWarning != nil && !p.End:
 		d.answer.warn(in.name, 1, r.nodeWarning)
 	}
+	d.observeNames(in, m, attributes)
 	point := Point{Metric: m, Node: r.node, Stream: d.identify(in, attributes, p), Point: p}
 	d.options.Buffers.Add(&point)
 	d.err = d.memory.AddPoint(&point)

@@ -4,9 +4,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
-	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	common "go.opentelemetry.io/proto/otlp/common/v1"
 	"google.golang.org/protobuf/proto"
@@ -106,14 +103,8 @@ func appendResourceLabel(labels []window.Label, name, value string) []window.Lab
 	if value == "" {
 		return labels
 	}
-	value = strings.Map(func(r rune) rune {
-		if unicode.IsPrint(r) {
-			return r
-		}
-		return utf8.RuneError
-	}, value)
 	name, _ = intake.LabelName(name) // see CheckResourceLabels
-	return append(slices.Clip(labels), window.Label{Name: window.ResourcePrefix + name, Value: intake.Shorten(value, window.MaxLabelValueBytes)})
+	return append(slices.Clip(labels), window.Label{Name: window.ResourcePrefix + name, Value: intake.RepairLabelValue(value)})
 }
 
 // senderOf identifies the process of a resource. Without an instance ID all attributes

@@ -2,9 +2,11 @@ package otlp
 
 import (
 	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -30,7 +32,7 @@ func TestDecode_KeepsResourceLabels(t *testing.T) {
 	f(`m`, Options{}, "", "host.name=a")
 	f(`m{__res_job="shop/cart",__res_service_name="cart",__res_unit="s"}`, Options{}, "s", "service.name=cart", "service.namespace=shop", "zone=z")
 	f(`m{__res_cloud_zone="z"}`, Options{ResourceLabels: []string{"cloud.zone", "absent"}}, "", "host.name=a", "cloud.zone=z")
-	f(window.Metric(`m{__res_unit="�`+strings.Repeat("x", 250)+`..."}`), Options{}, "\x01"+strings.Repeat("x", 300), "host.name=a")
+	f(window.Metric(`m{__res_unit="�`+strings.Repeat("x", 233)+`...~f89663116b14c709"}`), Options{}, "\x01"+strings.Repeat("x", 300), "host.name=a")
 }
 
 func TestCheckResourceLabels_RejectsUnusableNames(t *testing.T) {
@@ -64,6 +66,26 @@ func TestDecode_OnlyJavaScriptStartsAtItsOwnTime(t *testing.T) {
 	} {
 		if got := pointOf(t, Options{}, "", strings.Fields("host.name=a "+resource)...).Instant; got != want {
 			t.Errorf("Instant with %s = %v, want %v", resource, got, want)
+		}
+	}
+}
+
+func TestDecode_WarnsOfNamesThatCollide(t *testing.T) {
+	var log strings.Builder
+	o := Options{Collisions: intake.NewCollisions(10, slog.New(slog.NewTextHandler(&log, nil)))}
+	send := func(name, key string) {
+		p := fortyTwo(1)
+		p.Attributes = attrs(key + "=v")
+		decode(t, request(attrs("host.name=a"), histogram(name, cumulative, p)), o)
+	}
+	for range 2 {
+		send("a.b", "k.1")
+		send("a-b", "k.1")
+		send("a.b", "k_1")
+	}
+	for _, want := range []string{"metric=a_b first=a.b second=a-b\n", "metric=a_b label=k_1 first=k.1 second=k_1\n"} {
+		if strings.Count(log.String(), want) != 1 || strings.Count(log.String(), "\n") != 2 {
+			t.Errorf("log = %s, want two lines, one with %s", &log, want)
 		}
 	}
 }

@@ -2,13 +2,16 @@ package remotewrite
 
 import (
 	"fmt"
+	"log/slog"
 	"math"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/assembly"
+	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/remotewrite/writetest"
 )
 
@@ -117,4 +120,19 @@ func BenchmarkClassic(b *testing.B) {
 		a.Finish(a.Add(r.Classic, nil, at), false)
 	}
 	b.ReportMetric(float64(b.Elapsed())/float64(8000*b.N), "ns/sample")
+}
+
+func TestDecode_EscapesNamesAndWarnsOfCollisions(t *testing.T) {
+	var log strings.Builder
+	o := Options{Collisions: intake.NewCollisions(100, slog.New(slog.NewTextHandler(&log, nil)))}
+	for range 2 {
+		decodeV2(t, o, named("a_b_bucket", 1, "le", "1", "instance", "n"), named("a.b_bucket", 1, "le", "1", "instance", "n"))
+	}
+	if want := "metric=a_b first=a.b second=a_b\n"; !strings.HasSuffix(log.String(), want) || strings.Count(log.String(), "\n") != 1 {
+		t.Errorf("log = %s, want one line with %s", &log, want)
+	}
+	r := decodeV2(t, o, named("支付_bucket", 1, "le", "1", "instance", "n", "区", "x"))
+	if got, want := r.Classic.Samples[0].Series.Metric, `U___652f__4ed8_{U___533a_="x"}`; string(got) != want {
+		t.Errorf("metric = %s, want %s", got, want)
+	}
 }

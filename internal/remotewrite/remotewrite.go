@@ -33,6 +33,9 @@ type Options struct {
 	// storage.ClusterFormat3 cannot store.
 	Flat bool
 
+	// Collisions, if not nil, observes the names of metrics and labels.
+	Collisions *intake.Collisions
+
 	// Buffers, if not nil, receives the points of one request. It must be empty.
 	Buffers *intake.Buffers
 }

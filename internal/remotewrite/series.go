@@ -52,6 +52,7 @@ type seriesReader struct {
 	key, target, process, replica []byte
 	labels                        intake.Labels
 	roles                         []labelRole // of the last series' labels, sorted
+	mapsLabel                     bool        // one of roles has another name in the metric
 
 	targetHash, processHash, replicaHash, nameHash intake.Hasher
 
@@ -87,7 +88,20 @@ func (r *seriesReader) read(labels []label, o *Options) (s assembly.Series, why 
 		}
 		return s, errName
 	}
+	r.observeNames(o.Collisions, s.Metric, name)
 	return s, nil
+}
+
+// observeNames passes the names of a series to c, which may be nil. Most senders have only
+// names that need no mapping, and cause no lookups.
+func (r *seriesReader) observeNames(c *intake.Collisions, m window.Metric, name string) {
+	if c == nil || !c.Active() && !r.mapsLabel && m.Name() == name {
+		return
+	}
+	c.ObserveMetric(m.Name(), name)
+	for i := range r.roles {
+		c.ObserveLabel(m, r.roles[i].name)
+	}
 }
 
 // labelRole says what a label means, which follows from its name.
@@ -118,9 +132,10 @@ func (r *seriesReader) sortLabels(labels []label, o *Options) {
 		return
 	}
 	slices.SortStableFunc(labels, func(a, b label) int { return strings.Compare(a.name, b.name) })
-	r.roles = r.roles[:0]
+	r.roles, r.mapsLabel = r.roles[:0], false
 	for _, l := range labels {
-		r.roles = append(r.roles, roleOf(l.name, o))
+		role := roleOf(l.name, o)
+		r.roles, r.mapsLabel = append(r.roles, role), r.mapsLabel || role.metricName != l.name
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
 	"github.com/distributed-median-tracker/dmt/internal/server/ingest"
@@ -91,6 +92,8 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 // protocolRoutes lists the ingest protocols of other systems.
 func (s *Server) protocolRoutes(o Options, options connect.HandlerOption) []route.Route {
 	const otlpProcedure = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export"
+	o.OTLP.Collisions = intake.NewCollisions(intake.MemberCollisionLimit, s.log.With("protocol", "otlp"))
+	o.RemoteWrite.Collisions = intake.NewCollisions(intake.MemberCollisionLimit, s.log.With("protocol", "remote_write"))
 	otlp := ingest.OTLP(o.OTLP, s.metrics)
 	post := func(pattern, name string, h http.Handler, writeError route.ErrorWriter, payload string) route.Route {
 		h = httpjson.RequirePost(payload, h)

@@ -14,22 +14,36 @@ const internal = "dd.internal."
 // Metric returns the metric that the name and the tags of the line stand for, or an
 // *intake.Refusal.
 func (l *Line) Metric() (window.Metric, error) {
-	name, inName := cutTags(l.Name)
-	var labels intake.Labels
-	for tag := range strings.SplitSeq(l.Tags, ",") {
+	var buffer [16]window.Label
+	name, labels := splitTags(buffer[:0], l.Name, l.Tags)
+	labels.MapNames()
+	return intake.Metric(name, labels)
+}
+
+// Describe returns the Name and Tags of a Line as intake.Describe does. Lines that differ only
+// in the order or the dialect of their tags have the same description.
+func Describe(name, tags string) string {
+	var buffer [16]window.Label
+	return intake.Describe(splitTags(buffer[:0], name, tags))
+}
+
+// splitTags returns the bare name, and appends all tags to labels with their names unchanged.
+func splitTags(labels intake.Labels, fullName, tags string) (string, intake.Labels) {
+	name, inName := cutTags(fullName)
+	for tag := range strings.SplitSeq(tags, ",") {
 		name, value, ok := strings.Cut(tag, ":")
 		if !ok {
 			value = "true"
 		}
 		if tag != "" { // else a comma too many
-			addLabel(&labels, name, value)
+			labels = appendTag(labels, name, value)
 		}
 	}
 	for _, tag := range inName {
 		name, value, _ := strings.Cut(tag, "=")
-		addLabel(&labels, name, value)
+		labels = appendTag(labels, name, value)
 	}
-	return intake.Metric(name, labels)
+	return name, labels
 }
 
 // cutTags takes tags out of a name, as Influx (name,k=v), Librato (name#k=v),
@@ -60,8 +74,9 @@ func cutTags(text string) (name string, tags []string) {
 	return name, tags
 }
 
-func addLabel(labels *intake.Labels, name, value string) {
-	if !strings.HasPrefix(name, internal) {
-		labels.Add(name, value)
+func appendTag(labels intake.Labels, name, value string) intake.Labels {
+	if strings.HasPrefix(name, internal) {
+		return labels
 	}
+	return append(labels, window.Label{Name: name, Value: value})
 }

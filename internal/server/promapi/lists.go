@@ -6,10 +6,13 @@ import (
 	"maps"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
+	"unicode"
 
 	"github.com/prometheus/common/model"
 
+	"github.com/distributed-median-tracker/dmt/internal/intake"
 	"github.com/distributed-median-tracker/dmt/internal/promql"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -103,6 +106,9 @@ func (p *request) labelNames() (data, error) {
 func (p *request) labelValues() (data, error) {
 	path := "label/" + url.PathEscape(p.label) + "/values"
 	label := model.UnescapeName(p.label, model.ValueEncodingEscaping)
+	if stored, ok := intake.LabelName(label); ok && strings.ContainsFunc(label, func(r rune) bool { return r > unicode.MaxASCII }) {
+		label = stored // a name that is not ASCII is stored escaped
+	}
 	var own []string
 	var err error
 	switch label {

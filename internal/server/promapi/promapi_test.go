@@ -22,6 +22,7 @@ func TestRoutes_RespondInTheFormatOfPrometheus(t *testing.T) {
 		node, forwarder := nodetest.Open(t)
 		nodetest.Add(t, node, `lat{route="/a"}`, "web-1", 5)
 		nodetest.Add(t, node, `lat{route="/b"}`, "web-2", 5)
+		nodetest.Add(t, node, `escaped{U___533a_="x"}`, "web-2", 5)
 		m := metrics.New()
 		mux := route.NewMux(Routes(query.NewReader(node, forwarder, m.ObserveQuery), nil, nodetest.Errors, m), http.NotFound)
 		f := func(target string, wantStatus int, want string) {
@@ -45,6 +46,7 @@ func TestRoutes_RespondInTheFormatOfPrometheus(t *testing.T) {
 		f("/api/v1/labels?match[]=unknown", 200, `"data":[],"warnings":["there is no metric unknown:`)
 		f("/api/v1/labels?limit=-1", 400, "limit")
 		f("/api/v1/label/U__route/values?start=-292273086-05-16T16:47:06Z&end=292277025-08-18T07:12:54.999999999Z", 200, `["/a","/b"]`)
+		f("/api/v1/label/U___533a_/values", 200, `["x"]`)
 		f("/api/v1/label/route/values?start=-1e18&end=1e18", 200, `["/a","/b"]`)
 		f("/api/v1/query?query=increase(lat_count[5m])&limit=1", 200, `"1"]}]},"warnings":["results truncated due to limit"`)
 		f("/api/v1/query?query='a'&time=1", 200, `{"resultType":"string","result":[1,"a"]}`)

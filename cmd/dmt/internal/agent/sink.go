@@ -40,7 +40,22 @@ type sink struct {
 
 func newSink(r *client.Recorder, maxSeries int, log *slog.Logger) *sink {
 	open := func(m window.Metric) intake.Target { return r.Metric(string(m)) }
-	return &sink{intake: intake.New(open, maxSeries, log)}
+	return &sink{intake: newIntake(open, maxSeries, log)}
+}
+
+// plainLabels marks the spelling of a line of stdin, where a name may mean another metric than
+// in StatsD. The tags of a StatsD line cannot contain a bar.
+const plainLabels = "|plain"
+
+func newIntake(open func(window.Metric) intake.Target, maxSeries int, log *slog.Logger) *intake.Intake {
+	in := intake.New(open, maxSeries, log)
+	in.Describe = func(as intake.Spelling, m window.Metric) string {
+		if as.Labels == plainLabels {
+			return string(m) // nothing is mapped
+		}
+		return statsd.Describe(as.Name, as.Labels)
+	}
+	return in
 }
 
 // close makes the sink ignore an input that was left behind.
@@ -141,8 +156,7 @@ func (k *sink) plain(line, metric string) error {
 	if err != nil {
 		return errPlainValue
 	}
-	// The labels keep it apart from StatsD, where the same name may mean another metric.
-	s, err := k.intake.Series(intake.Spelling{Name: metric, Labels: "plain"}, func() (window.Metric, error) {
+	s, err := k.intake.Series(intake.Spelling{Name: metric, Labels: plainLabels}, func() (window.Metric, error) {
 		m, err := window.ParseMetric(metric)
 		if err != nil {
 			return "", errPlainName

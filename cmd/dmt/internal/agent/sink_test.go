@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // testSink counts into a client that never reaches anybody.
@@ -58,5 +60,45 @@ func TestSink_BoundsLines(t *testing.T) {
 	}
 	if k.intake.Refused["too_long"] != 3 || c.Stats().Values != 6 {
 		t.Errorf("%v refused, %d values", k.intake.Refused, c.Stats().Values)
+	}
+}
+
+func TestSink_WarnsOnceOfNamesThatCollide(t *testing.T) {
+	// Lines without a colon are those of stdin.
+	f := func(want string, lines ...string) {
+		t.Helper()
+		var log strings.Builder
+		k := &sink{intake: newIntake(func(window.Metric) intake.Target { return discardTarget{} }, 10, slog.New(slog.NewTextHandler(&log, nil)))}
+		for _, line := range append(lines, lines...) {
+			if strings.Contains(line, ":") {
+				k.packet("udp", line, false)
+			} else if err := k.plain(line, ""); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := log.String(); !strings.Contains(got, want) || strings.Count(got, "\n") != min(len(want), 1) {
+			t.Errorf("%q: log = %q, want only %q", lines, got, want)
+		}
+	}
+	f("metric=a_b first=a.b second=a-b", "a.b:1|ms", "a-b:1|ms", "a_b:1|ms")
+	f("metric=a_b first=a_b second=a.b", "a_b 1", "a.b:1|ms")
+	f("first=1a second=_1a", "1a:1|ms", "_1a:1|ms")
+	f("first=é second=U___e9_", "é:1|ms", "U___e9_:1|ms")
+	f(`second="m{k-1=`, "m:1|ms|#k.1:v", "m:1|ms|#k-1:v")
+	f(`second="m{k=\"a,b\"}"`, "m:1|ms|#k:a,k:b", "m;k=a,b:1|ms")
+	f("", "shop.支付:1|ms", "shop.登录:1|ms", "m:1|ms|#区:a", "m:1|ms|#市:a")
+	f("", "a.b:1|ms|#x:1,y:2", "a.b:1|d|#y:2,x:1,x:1,dd.internal.entity_id:7", "a.b,x=1,y=2:1|ms")
+	f("", `m{y="2",x="\"1"} 1`, `m:1|ms|#x:"1,y:2`)
+}
+
+func TestSink_KeepsStdinApartFromTags(t *testing.T) {
+	var opened []window.Metric
+	k := &sink{intake: newIntake(func(m window.Metric) intake.Target {
+		opened = append(opened, m)
+		return discardTarget{}
+	}, 10, slog.New(slog.DiscardHandler))}
+	k.packet("udp", "a:1|ms|#plain", false)
+	if err := k.plain("a 1", ""); err != nil || len(opened) != 2 {
+		t.Errorf("metrics = %q, %v, want a with and without the label", opened, err)
 	}
 }

@@ -1,0 +1,33 @@
+package agent
+
+import (
+	"fmt"
+	"log/slog"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/intake"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+type discardTarget struct{}
+
+func (discardTarget) AddIntN(int64, uint64)      {}
+func (discardTarget) AddN(float64, uint64) error { return nil }
+
+// BenchmarkSink measures a datagram with one line. In "uncached" there are more spellings
+// than the intake remembers, so every line is mapped to its metric again.
+func BenchmarkSink(b *testing.B) {
+	for name, spellings := range map[string]int{"cached": 100, "uncached": 10_000} {
+		b.Run(name, func(b *testing.B) {
+			k := &sink{}
+			k.intake = newIntake(func(window.Metric) intake.Target { return discardTarget{} }, 100, slog.New(slog.DiscardHandler))
+			lines := make([]string, spellings)
+			for i := range lines {
+				lines[i] = fmt.Sprintf("page.load:320|ms|#env:prod,route:/r%d,dd.internal.entity_id:%d", i%100, i)
+			}
+			for i := 0; b.Loop(); i++ {
+				k.packet("udp", lines[i%len(lines)], false)
+			}
+		})
+	}
+}
