@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"strings"
 	"sync"
@@ -25,17 +26,18 @@ const maxSeriesLimit = 1_000_000
 
 type options struct {
 	cli.Asker
-	node       string
-	metric     string
-	statsd     string
-	socket     string
-	stdin      bool
-	insecure   bool
-	flushEvery time.Duration
-	maxSeries  int
-	spool      string
-	logs       cli.LogFlags
-	settings   cli.Settings
+	node        string
+	metric      string
+	statsd      string
+	socket      string
+	stdin       bool
+	insecure    bool
+	flushEvery  time.Duration
+	maxSeries   int
+	bufferBytes int64
+	spool       string
+	logs        cli.LogFlags
+	settings    cli.Settings
 }
 
 // New returns the command agent.
@@ -54,6 +56,10 @@ it listens, and runs until it is interrupted. At its end it ships what it has an
 prints a summary. With --spool, what could not be sent waits in a directory for the
 next start, also after a crash.
 
+The kernel drops UDP datagrams while the receive buffer is full. On Linux the agent logs
+a warning and shows their number as kernel_dropped; --statsd-buffer enlarges the buffer.
+Such drops do not change the exit code.
+
 The exit code is 4 if values are lost because they could not be sent, 5 if the cluster
 refused some, and 1 if lines of stdin were left out. docs/agent.md shows each form of
 line, and what is refused; docs/settings.md how flags are set in the environment or in
@@ -70,6 +76,7 @@ the file that --config names.`,
 	f.StringVar(&a.metric, "metric", "", "`name` of what the values on stdin are; the lines then hold a value only")
 	f.StringVar(&a.statsd, "statsd", "", "`host:port` to listen on for StatsD over UDP; port 0 takes any that is free")
 	f.StringVar(&a.socket, "statsd-socket", "", "`path` of a Unix datagram socket to listen on for StatsD")
+	cli.SizeVar(f, &a.bufferBytes, bufferFlag, defaultBufferBytes, "`size` of the receive buffer of each StatsD socket; Linux grants at most net.core.rmem_max")
 	f.BoolVar(&a.stdin, "stdin", false, "read stdin besides a socket")
 	f.BoolVar(&a.insecure, "insecure", false, "allow to listen for UDP beyond this machine: whoever reaches the port may add values")
 	cli.DurationVar(f, &a.flushEvery, "flush-every", 10*time.Second, "ship every `duration`; a bucket of ten seconds goes out at once by default")
@@ -109,6 +116,8 @@ func (a *options) check() error {
 		return cli.Usagef("--flush-every: %v is not between 100ms and 1h", a.flushEvery)
 	case a.maxSeries < 1 || a.maxSeries > maxSeriesLimit:
 		return cli.Usagef("--max-series: %d is not in 1..%d", a.maxSeries, maxSeriesLimit)
+	case a.bufferBytes < minBufferBytes || a.bufferBytes > maxBufferBytes:
+		return cli.Usagef("--%s: %s is not between %s and %s", bufferFlag, cli.Size(a.bufferBytes), cli.Size(minBufferBytes), cli.Size(maxBufferBytes))
 	case a.Timeout <= 0:
 		return cli.Usagef("--timeout: %v is not positive", a.Timeout)
 	}
@@ -126,7 +135,7 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 	if err != nil {
 		return err
 	}
-	sockets, err := a.listen(ctx)
+	sockets, err := a.listen(ctx, logger)
 	if err != nil {
 		return err
 	}
@@ -152,7 +161,7 @@ func run(ctx context.Context, s cli.Streams, a *options) error {
 		defer cancel()
 	}
 	closeErr := c.Close(closing)
-	return errors.Join(err, a.verdict(s, k, c.Stats(), closeErr))
+	return errors.Join(err, a.verdict(s, k, sockets, c.Stats(), closeErr))
 }
 
 // collect reads all inputs until the last of them ends, one breaks, or ctx
@@ -168,6 +177,9 @@ func (a *options) collect(ctx context.Context, s cli.Streams, k *sink, sockets [
 				stop(cli.Failure{Err: err})
 			}
 		})
+		if socket.drops != nil {
+			reading.Go(func() { socket.drops.watch(ctx) })
+		}
 	}
 	if a.stdin {
 		// A read of a terminal or a pipe cannot be called off. When we are told
@@ -186,6 +198,7 @@ func (a *options) collect(ctx context.Context, s cli.Streams, k *sink, sockets [
 			err = broken
 		}
 	}
+	stop(nil) // also after a failed announcement
 	for _, socket := range sockets {
 		err = errors.Join(err, socket.stop())
 	}
@@ -208,7 +221,7 @@ func announceSockets(s cli.Streams, sockets []*socket) error {
 }
 
 // listen opens the sockets that were asked for.
-func (a *options) listen(ctx context.Context) ([]*socket, error) {
+func (a *options) listen(ctx context.Context, log *slog.Logger) ([]*socket, error) {
 	var sockets []*socket
 	if a.statsd != "" {
 		udp, err := listenUDP(ctx, a.statsd, a.insecure)
@@ -216,6 +229,9 @@ func (a *options) listen(ctx context.Context) ([]*socket, error) {
 			return nil, err
 		}
 		sockets = append(sockets, udp)
+		if udp.drops, err = newDropMonitor(udp.conn, a.bufferBytes, log); err != nil {
+			return nil, errors.Join(err, closeSockets(sockets))
+		}
 	}
 	if a.socket != "" {
 		unix, err := listenUnix(a.socket)
@@ -223,6 +239,7 @@ func (a *options) listen(ctx context.Context) ([]*socket, error) {
 			return nil, errors.Join(err, closeSockets(sockets))
 		}
 		sockets = append(sockets, unix)
+		setBuffer(unix.conn, a.bufferBytes, log)
 	}
 	return sockets, nil
 }

@@ -18,6 +18,8 @@ type result struct {
 	Packets uint64 `json:"packets,string"`
 	Lines   uint64 `json:"lines,string"`
 
+	*udpResult // nil without a UDP socket
+
 	// Lines that were no measurement, by reason and by kind.
 	Bad     cli.Counts `json:"bad"`
 	Ignored cli.Counts `json:"ignored"`
@@ -71,6 +73,9 @@ func (r *result) write(s cli.Streams, o *cli.Output) error {
 	}
 	t.Add("node", r.Node)
 	t.Add("packets", number(r.Packets))
+	if r.udpResult != nil {
+		r.addRows(&t, number, amount)
+	}
 	t.Add("lines", number(r.Lines))
 	each("bad ", r.Bad)
 	each("ignored ", r.Ignored)
@@ -92,10 +97,15 @@ func (r *result) write(s cli.Streams, o *cli.Output) error {
 
 // verdict writes what became of everything, and sorts out by the error of the
 // client's Close how it ended.
-func (a *options) verdict(s cli.Streams, k *sink, st client.Stats, err error) error {
+func (a *options) verdict(s cli.Streams, k *sink, sockets []*socket, st client.Stats, err error) error {
 	unsent := (*client.UnsentError)(nil)
 	errors.As(err, &unsent)
 	r := newResult(a.node, k, st, unsent)
+	for _, socket := range sockets {
+		if socket.drops != nil {
+			r.udpResult = socket.drops.result()
+		}
+	}
 	if werr := r.write(s, &a.Output); werr != nil {
 		return errors.Join(werr, err)
 	}

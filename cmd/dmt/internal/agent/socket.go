@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"syscall"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
@@ -17,13 +18,12 @@ const (
 	// longer on a Unix socket is cut, and its last line refused.
 	maxPacket = 64 << 10
 
-	// socketBuffer is what the kernel is asked to hold while we do not read; it
-	// may give less. More survives longer pauses, at 2 bytes for each.
-	socketBuffer = 4 << 20
-
 	// drainFor is how long a socket is still read when the agent stops: what
 	// has arrived by then is in the kernel and takes milliseconds to read.
 	drainFor = 100 * time.Millisecond
+
+	// minDatagramCost is less than any datagram takes of the receive buffer, with its bookkeeping.
+	minDatagramCost = 128
 )
 
 // socket is where lines of StatsD arrive.
@@ -31,7 +31,14 @@ type socket struct {
 	source string // for the log
 	place  string // address or path
 	path   string // to be removed, if any
-	conn   net.Conn
+	conn   datagramConn
+	drops  *dropMonitor // nil for a Unix socket, where the sender blocks or gets an error instead
+}
+
+type datagramConn interface {
+	net.Conn
+	syscall.Conn
+	SetReadBuffer(bytes int) error
 }
 
 // listenUDP opens a UDP socket. Whoever reaches it may add values, so one that
@@ -61,7 +68,6 @@ func listenUDP(ctx context.Context, address string, insecure bool) (*socket, err
 	if !ok {
 		panic("dmt: a UDP socket that is none")
 	}
-	_ = udp.SetReadBuffer(socketBuffer) // the kernel's own size does, too
 	return &socket{source: "udp", place: udp.LocalAddr().String(), conn: udp}, nil
 }
 
@@ -83,7 +89,6 @@ func listenUnix(path string) (*socket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--statsd-socket: %w", err)
 	}
-	_ = conn.SetReadBuffer(socketBuffer) // see listenUDP
 	// Programs of other users send here too: that takes the right to write.
 	if err := os.Chmod(path, 0o722); err != nil {
 		return nil, errors.Join(fmt.Errorf("--statsd-socket: %w", err), conn.Close())
@@ -102,11 +107,35 @@ func (s *socket) read(k *sink) error {
 		}
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded):
-			return nil
+			return s.drain(k, buffer)
 		case err != nil:
 			return fmt.Errorf("read %s: %w", s.place, err)
 		}
 	}
+}
+
+// drain reads what is still queued at a UDP socket after drainFor, which would be lost
+// without being counted as dropped. It reads at most one full buffer, since senders may go on.
+func (s *socket) drain(k *sink, buffer []byte) error {
+	if s.drops == nil {
+		return nil
+	}
+	return control(s.conn, func(fd uintptr) error {
+		for left := 2 * s.drops.granted; left > 0; { // Linux holds twice the granted size
+			n, ok, err := readQueued(fd, buffer)
+			if err != nil {
+				return fmt.Errorf("read %s: %w", s.place, err)
+			}
+			if !ok {
+				break
+			}
+			if n > 0 {
+				k.packet(s.source, string(buffer[:n]), false)
+			}
+			left -= int64(max(n, minDatagramCost))
+		}
+		return nil
+	})
 }
 
 // stop makes read return once it has read what had arrived.
@@ -115,6 +144,9 @@ func (s *socket) stop() error { return s.conn.SetReadDeadline(time.Now().Add(dra
 func closeSockets(sockets []*socket) error {
 	var err error
 	for _, s := range sockets {
+		if s.drops != nil {
+			s.drops.check() // the counter ends with the socket
+		}
 		err = errors.Join(err, s.conn.Close())
 		if s.path != "" {
 			err = errors.Join(err, os.Remove(s.path))

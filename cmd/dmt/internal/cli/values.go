@@ -85,6 +85,12 @@ func Renamed(cmd *cobra.Command, old, name string) {
 // oldNames is the annotation of a flag with the names that it had.
 const oldNames = "old names"
 
+// SizeVar adds a flag with a number of bytes, such as 500MiB or 2GB.
+func SizeVar(f *pflag.FlagSet, p *int64, name string, value int64, usage string) {
+	*p = value
+	f.Var(&flagValue[int64]{p, parseSize, exactSize, "size"}, name, usage)
+}
+
 // AutoSizeVar adds a flag with a number of bytes, such as 500MiB or 2GB. In *p, 0 selects
 // a computed default and a negative value turns the feature off. On the command line
 // these are "auto" and 0.

@@ -1,0 +1,13 @@
+//go:build unix && !linux
+
+package agent
+
+import (
+	"os"
+	"syscall"
+)
+
+func receiveBuffer(fd uintptr) (int64, error) {
+	n, err := syscall.GetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF)
+	return int64(n), os.NewSyscallError("getsockopt", err)
+}

@@ -1,0 +1,92 @@
+package agent
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"math"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+)
+
+// floodedSocket returns a socket with a small buffer that was sent so many datagrams while
+// nobody read it.
+func floodedSocket(t *testing.T, datagrams int, log *strings.Builder) *socket {
+	t.Helper()
+	a := &options{statsd: "127.0.0.1:0", bufferBytes: minBufferBytes}
+	sockets, err := a.listen(t.Context(), slog.New(slog.NewTextHandler(log, nil)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn, err := net.Dial("udp", sockets[0].place)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range datagrams {
+		if _, err := conn.Write([]byte("a:1|ms")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := conn.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return sockets[0]
+}
+
+func TestSocket_CountsEveryDatagramAsReadOrDropped(t *testing.T) {
+	const sent = 2000
+	var log strings.Builder
+	s := floodedSocket(t, sent, &log)
+	k, _ := testSink(t, 1)
+	// The agent was held up until after its time to drain, and no datagram follows the drops.
+	if err := s.conn.SetReadDeadline(time.Now().Add(-time.Second)); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.read(k); err != nil {
+		t.Fatal(err)
+	}
+	if err := closeSockets([]*socket{s}); err != nil {
+		t.Fatal(err)
+	}
+	dropped := sent - k.packets
+	got, err := json.Marshal(result{udpResult: s.drops.result()})
+	want := fmt.Sprintf(`"kernel_dropped":"%d","receive_buffer":"65536"`, dropped)
+	if err != nil || k.packets == 0 || dropped == 0 || !strings.Contains(string(got), want) {
+		t.Errorf("%d of %d read, summary = %s, %v, want %s", k.packets, sent, got, err, want)
+	}
+	for _, want := range []string{"level=WARN", fmt.Sprint("total=", dropped), "--statsd-buffer 262144", "net.core.rmem_max=262144"} {
+		if strings.Count(log.String(), want) != 1 {
+			t.Errorf("log = %s, want %s once", &log, want)
+		}
+	}
+}
+
+func TestDropMonitor_SurvivesTheWrapOfTheCounter(t *testing.T) {
+	s := floodedSocket(t, 0, new(strings.Builder))
+	s.drops.counter, s.drops.dropped = math.MaxUint32-1, math.MaxUint32-1
+	s.drops.check()
+	if err := closeSockets([]*socket{s}); err != nil || s.drops.dropped != 1<<32 {
+		t.Errorf("dropped = %d, %v, want 2^32", s.drops.dropped, err)
+	}
+}
+
+func TestDropMonitor_AdvisesTheLimitThatBinds(t *testing.T) {
+	m := &dropMonitor{requested: 4 << 20, granted: 212992}
+	if got := m.advice(); !strings.HasSuffix(got, "sysctl -w net.core.rmem_max=4194304") || strings.Contains(got, bufferFlag) {
+		t.Errorf("advice = %q, want only the sysctl", got)
+	}
+}
+
+func TestResult_SaysWhenDropsCannotBeCounted(t *testing.T) {
+	r := result{udpResult: (&dropMonitor{err: net.ErrClosed}).result()}
+	for output, want := range map[*cli.Output]string{{Format: "table"}: "cannot be counted", {Format: "json"}: `"kernel_dropped":null`} {
+		var out strings.Builder
+		if err := r.write(cli.Streams{Out: &out}, output); err != nil || !strings.Contains(out.String(), want) {
+			t.Errorf("summary = %s, %v, want %s", &out, err, want)
+		}
+	}
+}

@@ -1,0 +1,11 @@
+package agent
+
+import (
+	"os"
+	"syscall"
+)
+
+func receiveBuffer(fd uintptr) (int64, error) {
+	n, err := syscall.GetsockoptInt(syscall.Handle(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF)
+	return int64(n), os.NewSyscallError("getsockopt", err)
+}
