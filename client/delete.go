@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -13,8 +14,11 @@ import (
 // Deletion says what was counted by mistake.
 type Deletion struct {
 	Metric string
-	// Nodes are globs, a union. None means every node.
+	// Nodes are names or globs, a union. None means every node.
 	Nodes []string
+	// NodeSyntax says which of them are names. Use window.LiteralNodes for names that
+	// come from data.
+	NodeSyntax window.NodeSyntax
 	// Span is the time the values were measured in. The zero Span is all time; of
 	// every node, it is the whole metric, which goes as if it had never been.
 	Span window.Span
@@ -40,6 +44,9 @@ type Deleted struct {
 	// the member which knew it was started again before it could answer. Values, Rows,
 	// Nodes and Lost may then be too small.
 	Uncounted bool
+	// Matches has an entry for each of the request's nodes that was read as a pattern, or
+	// that matches no node of the metric.
+	Matches []window.NodeMatch
 }
 
 // LostResolution is a span and the finest buckets that are left of it.
@@ -59,13 +66,14 @@ func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	if err != nil {
 		return nil, refusal(err, ReasonBadMetric)
 	}
-	nodes, err := window.CompileNodes(d.Nodes)
+	all, err := d.NodeSyntax.Check(d.Nodes)
 	if err != nil {
 		return nil, refusal(err, "")
 	}
-	request := &dmtv1.DeleteRequest{Metric: string(metric), Nodes: d.Nodes, Align: d.align()}
+	request := &dmtv1.DeleteRequest{Metric: string(metric), Align: d.align()}
+	request.Nodes, request.NodeSyntax = api.NodesToProto(d.NodeSyntax, d.Nodes)
 	request.Last, request.From, request.To = d.times()
-	request.WholeMetric = d.Span.IsAll() && nodes.All()
+	request.WholeMetric = d.Span.IsAll() && all
 	r, err := call(ctx, c, (*member).Delete, request)
 	if err != nil {
 		return nil, err
@@ -109,12 +117,14 @@ type taken interface {
 	GetLost() []*dmtv1.LostResolution
 	GetAppliedIndex() uint64
 	GetUncounted() bool
+	GetMatches() *dmtv1.NodeMatches
 }
 
 func deletedFrom(r taken) *Deleted {
 	done := &Deleted{
 		From: openTime(r.GetFrom()), To: openTime(r.GetTo()),
 		Values: r.GetValues(), Rows: r.GetRows(), Nodes: int(r.GetNodes()), AppliedIndex: r.GetAppliedIndex(), Uncounted: r.GetUncounted(),
+		Matches: api.NodeMatchesFromProto(r.GetMatches()),
 	}
 	for _, l := range r.GetLost() {
 		done.Lost = append(done.Lost, LostResolution{l.GetFrom().AsTime(), l.GetTo().AsTime(), l.GetWidth()})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -29,7 +30,7 @@ type Quarantined struct {
 // QuarantineInfo is an order that was given.
 type QuarantineInfo struct {
 	Metric   window.Metric
-	Nodes    []string  // globs; none is every node
+	Nodes    []string  // globs, as for window.PatternNodes; none is every node
 	From, To time.Time // a zero time is an open end
 	// Release says that this is a release, which excepts a part of a quarantine that
 	// was given before it.
@@ -59,7 +60,8 @@ func (c *Client) quarantine(ctx context.Context, q Quarantine, release bool) (*Q
 	if err != nil {
 		return nil, refusal(err, ReasonBadMetric)
 	}
-	request := &dmtv1.QuarantineRequest{Metric: string(metric), Nodes: q.Nodes, Align: q.align(), Release: release, Reason: q.Reason, By: q.By}
+	request := &dmtv1.QuarantineRequest{Metric: string(metric), Align: q.align(), Release: release, Reason: q.Reason, By: q.By}
+	request.Nodes, request.NodeSyntax = api.NodesToProto(q.NodeSyntax, q.Nodes)
 	request.Last, request.From, request.To = q.times()
 	r, err := call(ctx, c, (*member).Quarantine, request)
 	if err != nil {

@@ -25,8 +25,8 @@ type StoredSketch struct {
 
 // Sketches loops over what the cluster has stored, in parts, sorted by metric, time and
 // node: to take it elsewhere, or to work on the bins. Load.AddSketch counts it again. Of
-// a question, Metric, Span, Nodes, Exclude, Offset, Align, Read and MaxStaleness count. All
-// sketches are of one state, and are never held whole.
+// a question, Metric, Span, Nodes, Exclude, NodeSyntax, Offset, Align, Read and MaxStaleness
+// count. All sketches are of one state, and are never held whole.
 //
 // An error is the last element, and then sketches are missing. Errors are those of
 // QueryStream; who takes fewer than 1,000 sketches a second for long is cut off.
@@ -45,8 +45,8 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 			return
 		}
 		defer r.close()
-		n := 0
-		for part := r.first; part.GetAppliedIndex() == 0; {
+		n, part := 0, r.first
+		for part.GetAppliedIndex() == 0 {
 			sketches, err := sketchesFromProto(part.GetSketches())
 			if err != nil {
 				yield(nil, fmt.Errorf("answer of the cluster: %w", err))
@@ -62,6 +62,7 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 				return
 			}
 		}
+		api.KeepAnswer(ctx, part)
 		if n == 0 {
 			yield(nil, ErrNoData)
 		}

@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
@@ -14,8 +15,9 @@ import (
 // be counted no more.
 type Delete struct {
 	Metric window.Metric
-	// Nodes are patterns as in window.CompileNodes. None means every node.
-	Nodes []string
+	// Nodes are names or patterns, as NodeSyntax says. None means every node.
+	Nodes      []string
+	NodeSyntax window.NodeSyntax
 	// Span is resolved or not. All time of every node is the whole metric.
 	Span window.Span
 	// Align says what happens when the span cuts buckets of the finest tier that
@@ -35,6 +37,8 @@ type Deleted struct {
 	Uncounted bool
 	// Known says that a quarantine, or a release, was in force already.
 	Known bool
+	// Matches has an entry for each of Nodes that was read as a pattern or matches no node.
+	Matches []window.NodeMatch
 }
 
 // countWithin is how long the answer to a delete waits for the flush that counts
@@ -56,14 +60,33 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 	if deletion.Span, err = d.Span.At(n.o.Now()); err != nil {
 		return Deleted{}, err
 	}
+	matches, err := n.resolveNodes(ctx, deletion, d.NodeSyntax)
+	if err != nil {
+		return Deleted{}, err
+	}
 	if err := deletion.Check(); err != nil {
 		return Deleted{}, err
 	}
 	order := takeOut{
-		kind: codec.KindDelete, done: "deleted", align: d.Align, whole: deletion.Whole(), what: deleteOrder(deletion),
+		kind: codec.KindDelete, done: "deleted", align: d.Align, whole: deletion.Whole(), what: deleteOrder(deletion), matches: matches,
 		encode: func(clockMs int64) []byte { return codec.EncodeDelete(clockMs, deletion) },
 	}
 	return n.takeOut(ctx, deletion, order)
+}
+
+// resolveNodes replaces the names in d.Nodes with patterns, which is all that the log holds.
+func (n *Node) resolveNodes(ctx context.Context, d *storage.Deletion, syntax window.NodeSyntax) ([]window.NodeMatch, error) {
+	if syntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
+		// A new leader may not have applied the entry that first named the node, and
+		// would read the name as a pattern.
+		if !n.IsLeader() {
+			return nil, n.notLeader()
+		}
+		if err := n.gate(ctx, window.Linearizable, 0); err != nil {
+			return nil, err
+		}
+	}
+	return n.db.ResolveDeletion(ctx, d, syntax)
 }
 
 // takeOut is an entry that takes values out of a metric.
@@ -75,6 +98,8 @@ type takeOut struct {
 	older  bool   // values from before single nodes are kept may stay
 	what   string // for doneBefore
 	encode func(clockMs int64) []byte
+
+	matches []window.NodeMatch // for the result
 }
 
 // takeOut commits an entry with a deletion, whose span it aligns.
@@ -105,7 +130,7 @@ func (n *Node) takeOut(ctx context.Context, deletion *storage.Deletion, o takeOu
 		case res.Refused:
 			return Deleted{}, o.notAligned(asked, res.Aligned)
 		}
-		done := Deleted{Span: res.Aligned, Index: out.Index, Known: res.Known}
+		done := Deleted{Span: res.Aligned, Index: out.Index, Known: res.Known, Matches: o.matches}
 		removals := []*storage.Removal{res}
 		earlier, forgotten := n.doneBefore(ctx, o.what, out.Index)
 		for _, before := range earlier {

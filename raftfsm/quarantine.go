@@ -35,6 +35,10 @@ func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
 	if order.Span, err = q.Span.At(n.o.Now()); err != nil {
 		return Deleted{}, err
 	}
+	matches, err := n.resolveNodes(ctx, &order.Deletion, q.NodeSyntax)
+	if err != nil {
+		return Deleted{}, err
+	}
 	if err := order.Check(); err != nil {
 		return Deleted{}, err
 	}
@@ -43,7 +47,7 @@ func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
 		done = "released"
 	}
 	return n.takeOut(ctx, &order.Deletion, takeOut{
-		kind: codec.KindQuarantine, done: done, align: q.Align, older: q.Release, what: quarantineOrder(order),
+		kind: codec.KindQuarantine, done: done, align: q.Align, older: q.Release, what: quarantineOrder(order), matches: matches,
 		encode: func(clockMs int64) []byte { return codec.EncodeQuarantine(clockMs, order) },
 	})
 }

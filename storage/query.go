@@ -41,6 +41,7 @@ func (db *DB) answer(ctx context.Context, s *search) (window.Answer, error) {
 // begin takes the view for the query, which the caller closes.
 func (s *search) begin(ctx context.Context, db *DB) error {
 	var err error
+	s.query = db.resolveNodes(ctx, s.query)
 	if s.matcher, err = s.query.NodeMatcher(); err != nil {
 		return err
 	}

@@ -43,6 +43,9 @@ type Answer struct {
 	// Units lists, sorted, the units of the metrics that were merged in one group
 	// although their units differ. It is nil unless a group mixes at least two.
 	Units []string
+	// Unmatched lists the texts in Nodes and Exclude of the query that match no node of the
+	// metric. A cluster sets it; storage.DB.Query does not.
+	Unmatched []NodeMatch
 }
 
 // Result is the answer for one node, or for all of those asked for, over one

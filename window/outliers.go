@@ -83,6 +83,8 @@ type Outliers struct {
 	// Resolutions is as in a Result, for the values of all nodes. The medians of the ranked
 	// nodes count as intervals of the answer.
 	Resolutions []sketch.Resolution
+	// Unmatched is as in an Answer. It is also set where there is no data.
+	Unmatched []NodeMatch
 }
 
 // Outlier is a node, and what the median of all is without it.

@@ -88,11 +88,13 @@ type Query struct {
 	Span Span
 	// Quantiles are each in [0, 1]. None means the median.
 	Quantiles []float64
-	// Nodes are patterns as in CompileNodes. None means every node.
+	// Nodes are names, or patterns as in CompileNodes. None means every node.
 	Nodes []string
-	// Exclude are patterns of nodes that are left out of those: what is answered
+	// Exclude are names or patterns of nodes that are left out of those: what is answered
 	// equals, bit for bit, what would be without them.
 	Exclude []string
+	// NodeSyntax says which of Nodes and Exclude are names, and which are patterns.
+	NodeSyntax NodeSyntax
 	// ByNode asks for one result per node instead of one for all together.
 	ByNode bool
 	// Vote says who has a vote: every value, or every node, so that none is heard more
@@ -150,7 +152,7 @@ type Query struct {
 
 // Check returns the query with its span resolved at now, its metric canonical
 // and its defaults filled in, or an *InputError that names metric, from, to,
-// last, quantiles, nodes, exclude, vote, max_share, group_by, tz, step, range, offset,
+// last, quantiles, nodes, exclude, node_syntax, vote, max_share, group_by, tz, step, range, offset,
 // align, read, max_staleness, method, between, stats, edges, bins, bin_scale or closed.
 // base is the finest width that is stored. The slices of q are not written to.
 //
@@ -172,7 +174,7 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 	if q.Quantiles, err = checkQuantiles(q.Quantiles); err != nil {
 		return Query{}, err
 	}
-	if _, err = q.NodeMatcher(); err != nil {
+	if err = q.checkNodes(); err != nil {
 		return Query{}, err
 	}
 	if err = q.checkVote(); err != nil {
@@ -194,6 +196,14 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 		return Query{}, err
 	}
 	return q, nil
+}
+
+func (q Query) checkNodes() error {
+	if _, err := q.NodeSyntax.check("nodes", q.Nodes); err != nil {
+		return err
+	}
+	_, err := q.NodeSyntax.check("exclude", q.Exclude)
+	return err
 }
 
 func checkQuantiles(qs []float64) ([]float64, error) {

@@ -4,13 +4,14 @@ import (
 	"time"
 )
 
-// NodeMatcher returns who the query is about: Nodes without Exclude.
+// NodeMatcher returns who the query is about: Nodes without Exclude. It does not know which
+// nodes exist, so under AutoNodes it reads patterns: see NodeSyntax.Patterns.
 func (q Query) NodeMatcher() (NodeMatcher, error) {
-	m, err := compileNodes("nodes", q.Nodes)
+	m, err := compileNodes("nodes", q.NodeSyntax.Patterns(q.Nodes, nil))
 	if err != nil || len(q.Exclude) == 0 {
 		return m, err
 	}
-	except, err := compileNodes("exclude", q.Exclude)
+	except, err := compileNodes("exclude", q.NodeSyntax.Patterns(q.Exclude, nil))
 	m.except = &except
 	return m, err
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -38,6 +39,10 @@ of every metric that it selects. Values that arrive later are counted.
 A window must begin and end with a bucket, or is refused with the nearest one that can
 be deleted; --align outward takes that one at once, and so does --last.
 
+--node takes a name or a glob. An existing name without * and ? selects only that node.
+Each glob is reported with the nodes that it matches. Scripts that pass names say
+--node-syntax literal.
+
 On a terminal it asks first; scripts say --yes. docs/deleting.md describes what a
 delete does to answers for all nodes together, and how far back single nodes can go.`,
 		Example: `  dmt delete latency_us --node web-7 --last 1h
@@ -51,7 +56,7 @@ delete does to answers for all nodes together, and how far back single nodes can
 		},
 	}
 	r := &a.request
-	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes)
+	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	ask.AlignFlag(cmd, &r.Align, "", "strict", "outward")
 	cmd.Flags().BoolVar(&a.yes, "yes", false, "do not ask")
 	a.Asker.Flags(cmd)
@@ -68,7 +73,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if !one { // what else is asked for is the same for each of them
 		r.Metric = sel.Name()
 	}
-	if nodes, err := window.CompileNodes(r.GetNodes()); err == nil && nodes.All() { // else see below
+	if selectsAllNodes(r) {
 		r.Nodes = nil
 	}
 	r.WholeMetric = len(r.GetNodes()) == 0 && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
@@ -86,7 +91,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 			return err
 		}
 	}
-	deletion := client.Deletion{Metric: string(d.Metric), Nodes: d.Nodes, Span: d.Span, Outward: d.Align == window.Outward}
+	deletion := deletionOf(d)
 	if !one {
 		return a.deleteAll(ctx, s, sel, deletion)
 	}
@@ -101,6 +106,21 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 		}
 		return showTaken(s, &a.Output, "deleted", deletion.Metric, done, *answer)
 	})
+}
+
+// selectsAllNodes reports whether a request has a pattern that matches every node. It is false
+// for an invalid request, which api.DeletionFromProto refuses.
+func selectsAllNodes(r *dmtv1.DeleteRequest) bool {
+	syntax, err := window.ParseNodeSyntax(r.GetNodeSyntax())
+	if err != nil || len(r.GetNodes()) == 0 {
+		return false
+	}
+	all, err := syntax.Check(r.GetNodes())
+	return err == nil && all
+}
+
+func deletionOf(d api.Deletion) client.Deletion {
+	return client.Deletion{Metric: string(d.Metric), Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Outward: d.Align == window.Outward}
 }
 
 // deletesAtOnce is how many metrics are deleted at a time: the flushes that carry
@@ -152,8 +172,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 				}
 				mu.Lock()
 				deleted++
-				sum.From, sum.To, sum.Nodes, sum.AppliedIndex = done.From, done.To, max(sum.Nodes, done.Nodes), max(sum.AppliedIndex, done.AppliedIndex)
-				sum.Values, sum.Rows, sum.Aside, sum.Uncounted = sum.Values+done.Values, sum.Rows+done.Rows, sum.Aside+done.Aside, sum.Uncounted || done.Uncounted
+				addDeleted(&sum, done, deleted == 1)
 				mu.Unlock()
 			}
 		})
@@ -168,16 +187,45 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	workers.Wait()
 	cli.Say(s.Err, "deleted from %d of %d metrics that %s selects", deleted, len(infos), sel)
 	if ctx.Err() != nil {
+		ask.NoteMatches(s.Err, "--node", sum.Matches)
 		return a.Where(context.Cause(ctx))
 	}
 	m := &dmtv1.DeleteResponse{
 		From: optionalTime(sum.From), To: optionalTime(sum.To), Values: sum.Values, Rows: sum.Rows, Nodes: int32(sum.Nodes),
-		AppliedIndex: sum.AppliedIndex, Uncounted: sum.Uncounted,
+		AppliedIndex: sum.AppliedIndex, Uncounted: sum.Uncounted, Matches: api.NodeMatchesToProto(sum.Matches),
 	}
 	if sum.Aside > 0 {
 		m.Aside = proto.Uint64(sum.Aside)
 	}
 	return showTaken(s, &a.Output, "deleted", sel.String(), &sum, m)
+}
+
+// addDeleted adds the result for one metric to sum, which is empty if first is set.
+func addDeleted(sum, done *client.Deleted, first bool) {
+	sum.From, sum.To, sum.Nodes, sum.AppliedIndex = done.From, done.To, max(sum.Nodes, done.Nodes), max(sum.AppliedIndex, done.AppliedIndex)
+	sum.Values, sum.Rows, sum.Aside, sum.Uncounted = sum.Values+done.Values, sum.Rows+done.Rows, sum.Aside+done.Aside, sum.Uncounted || done.Uncounted
+	if first {
+		sum.Matches = done.Matches
+		return
+	}
+	sum.Matches = mergeMatches(sum.Matches, done.Matches)
+}
+
+// mergeMatches merges the matches of two metrics. A name stays only if it matches in neither.
+// The count of a pattern is a lower bound if a list of names was cut off.
+func mergeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
+	for _, m := range a {
+		i := slices.IndexFunc(b, func(o window.NodeMatch) bool { return o.Text == m.Text })
+		if i < 0 && !m.Pattern {
+			continue
+		}
+		if i >= 0 {
+			names := slices.Compact(slices.Sorted(slices.Values(slices.Concat(m.Names, b[i].Names))))
+			m.Count, m.Names = max(m.Count, b[i].Count, len(names)), names[:min(len(names), window.MaxMatchedNames)]
+		}
+		merged = append(merged, m)
+	}
+	return merged
 }
 
 // deletionTexts returns a text for each listed metric whose deletion stays within sel.
@@ -202,6 +250,7 @@ func deletionTexts(ctx context.Context, c *client.Client, sel window.Selector, i
 
 // showTaken shows what was taken out of a metric, or put back.
 func showTaken(s cli.Streams, o *cli.Output, what, metric string, done *client.Deleted, m proto.Message) error {
+	ask.NoteMatches(s.Err, "--node", done.Matches)
 	if done.Uncounted {
 		cli.Say(s.Err, "%s; how much it was is not known", what)
 	}

@@ -60,12 +60,12 @@ docs/asking.md describes the JSON.`,
 		},
 	}
 	r, f := &a.current, cmd.Flags()
-	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes)
+	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	f.StringVar(&a.offset, "base-offset", "", "the base is the window of this `duration` before")
 	cli.Renamed(cmd, "offset", "base-offset")
 	f.StringVar(&a.base.From, "base-from", "", "begin of the window of the base, a `time`")
 	f.StringVar(&a.base.To, "base-to", "", "end of the window of the base, a `time`, itself excluded")
-	f.StringArrayVar(&a.base.Nodes, "base-node", nil, "the base is of nodes that match this `glob`; may be repeated")
+	f.StringArrayVar(&a.base.Nodes, "base-node", nil, "the base is of the node of this name, or of nodes that match this `glob`; may be repeated")
 	a.quantile = 0.5
 	cli.QuantileVar(f, &a.quantile, "quantile", "q", "`quantile` that is compared, from 0 to 1, or like p99 or 99%")
 	cli.Renamed(cmd, "quantiles", "quantile")
@@ -87,7 +87,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 			return err1
 		}
 		if d.base.answer, err2 = c.Query(ctx, base); err2 != nil && !errors.Is(err2, client.ErrNoData) {
-			return fmt.Errorf("base: %w", err2)
+			return baseError(err2)
 		}
 		if err := d.compare(); err != nil {
 			return err
@@ -95,6 +95,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		if err := a.show(s, &d); err != nil {
 			return err
 		}
+		d.warnUnmatched(s.Err)
 		ask.WarnUnits(s.Err, d.current.answer)
 		if !slices.Equal(d.base.answer.Units, d.current.answer.Units) {
 			ask.WarnUnits(s.Err, d.base.answer)
@@ -108,6 +109,25 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		}
 		return nil
 	})
+}
+
+// baseError marks an error as that of the base. Only the cluster can refuse a malformed
+// pattern, because it may be a name.
+func baseError(err error) error {
+	refused, ok := errors.AsType[*client.RefusedError](err)
+	if !ok || refused.Reason != window.ReasonBadGlob {
+		return fmt.Errorf("base: %w", err)
+	}
+	refused.Field, refused.Message = "base_"+refused.Field, strings.TrimPrefix(refused.Message, refused.Field+": ")
+	return refused
+}
+
+// warnUnmatched reports the names and patterns of both sides that match no node.
+func (c *comparison) warnUnmatched(to io.Writer) {
+	ask.WarnUnmatched(to, c.current.answer.Unmatched)
+	if !slices.Equal(c.base.nodes, c.current.nodes) || c.base.answer.Metric != c.current.answer.Metric {
+		ask.NoteMatches(to, "--base-node", c.base.answer.Unmatched)
+	}
 }
 
 // queries reads both sides, refusing what no cluster would answer. Both have
@@ -125,7 +145,7 @@ func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error
 	case len(a.base.Nodes) == 0:
 		a.base.Nodes = a.current.Nodes
 	}
-	a.base.Vote, a.base.MaxShare = a.current.Vote, a.current.MaxShare
+	a.base.Vote, a.base.MaxShare, a.base.NodeSyntax = a.current.Vote, a.current.MaxShare, a.current.NodeSyntax
 	if base, err = a.side(&a.base, now); err != nil {
 		var in *window.InputError
 		if errors.As(err, &in) {

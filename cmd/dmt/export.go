@@ -49,7 +49,7 @@ docs/load.md describes a line.`,
 		},
 	}
 	r := &a.question
-	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes)
+	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	ask.OffsetFlags(cmd, &r.Exclude, &r.Offset)
 	ask.AlignFlag(cmd, &r.Align, "outward", "strict")
 	ask.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
@@ -65,11 +65,15 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
 		return err
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, last := api.WithAnswer(ctx)
 		var err error
 		if a.save == "" || a.save == "-" {
 			err = exportTo(ctx, s, s.Out, c, q)
 		} else {
 			err = writeWhole(a.save, func(f *os.File) error { return exportTo(ctx, s, f, c, q) })
+		}
+		if end, ok := (*last).(*dmtv1.SketchesResponse); ok {
+			ask.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))
 		}
 		if errors.Is(err, client.ErrNoData) {
 			return ask.NoData(window.Answer{Metric: q.Metric, Asked: q.Span})

@@ -74,6 +74,7 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 			}
 		}
 		a.NoteZone(s.Err, answer)
+		ask.WarnUnmatched(s.Err, answer.Unmatched)
 		ask.WarnUnits(s.Err, answer)
 		ask.ExplainCounts(s.Err, &a.Output, answer)
 		if err != nil {

@@ -106,6 +106,7 @@ func runHistogram(ctx context.Context, s cli.Streams, a *binsArgs) error {
 		if serr := a.show(s, answer); serr != nil {
 			return serr
 		}
+		ask.WarnUnmatched(s.Err, answer.Unmatched)
 		ask.WarnUnits(s.Err, answer)
 		ask.ExplainCounts(s.Err, &a.Output, answer)
 		if err != nil {

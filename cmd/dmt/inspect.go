@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -28,6 +29,7 @@ type inspectArgs struct {
 	cli.Output
 	file, metric string
 	nodes        []string
+	nodeSyntax   string
 	bins         bool
 }
 
@@ -60,7 +62,7 @@ entries, which only its log has, are not shown then.
 		},
 	}
 	a.Output.Flags(cmd)
-	cmd.Flags().StringArrayVar(&a.nodes, "node", nil, "only sketches of nodes that match this `glob`; may be repeated")
+	ask.NodeFlags(cmd, &a.nodes, &a.nodeSyntax)
 	cmd.Flags().BoolVar(&a.bins, "bins", false, "every bin of the sketches")
 	return cmd
 }
@@ -156,10 +158,19 @@ func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *stora
 	if err != nil {
 		return err
 	}
-	nodes, err := window.CompileNodes(a.nodes)
+	syntax, err := window.ParseNodeSyntax(a.nodeSyntax)
 	if err != nil {
 		return err
 	}
+	nodes, err := window.CompileNodes(db.NodePatterns(ctx, syntax, a.nodes))
+	if err != nil {
+		return err
+	}
+	unmatched, err := db.UnmatchedNodes(ctx, window.Query{Metric: metric, Nodes: a.nodes, NodeSyntax: syntax})
+	if err != nil {
+		return err
+	}
+	ask.WarnUnmatched(s.Err, unmatched)
 	buffered := bufio.NewWriter(s.Out)
 	w := cli.PartWriter{Output: &a.Output, To: buffered, Name: "sketches"}
 	some := false

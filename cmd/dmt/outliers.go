@@ -53,7 +53,7 @@ next suspect.`,
 		},
 	}
 	r, f := &a.question, cmd.Flags()
-	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes)
+	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	ask.OffsetFlags(cmd, &r.Exclude, &r.Offset)
 	ask.AlignFlag(cmd, &r.Align, "outward", "strict")
 	ask.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
@@ -77,6 +77,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 		if werr := a.Write(s.Out, outliersTable(&a.Output, o), api.OutliersAnswerToProto(o)); werr != nil {
 			return werr
 		}
+		ask.WarnUnmatched(s.Err, o.Unmatched)
 		var widths display.Widths
 		widths.Add(o.Resolutions)
 		ask.Explain(s.Err, &a.Output, &widths)

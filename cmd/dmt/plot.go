@@ -66,6 +66,7 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, step, err := a.Query(ctx, c, q)
+		ask.WarnUnmatched(s.Err, answer.Unmatched)
 		if err != nil {
 			return err
 		}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"os/user"
+	"slices"
 	"strings"
 	"time"
 
@@ -39,6 +40,10 @@ those that arrive later. Answers are then as if they had never been sent, until
 released. Windows are those of "dmt delete". Without METRIC it lists what is in force,
 with --ended also what was lately.
 
+--node takes a name or a glob. An existing name without * and ? selects only that node.
+Each glob is reported with the nodes that it matches. Scripts that pass names say
+--node-syntax literal.
+
 On a terminal it asks first; scripts say --yes. docs/deleting.md has the details.`,
 		Example: `  dmt quarantine latency_us --node web-7 --reason dead-fan
   dmt quarantine latency_us --node 'canary-*' --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --yes
@@ -59,7 +64,7 @@ On a terminal it asks first; scripts say --yes. docs/deleting.md has the details
 
 func (a *quarantineArgs) flags(cmd *cobra.Command) {
 	r, f := &a.request, cmd.Flags()
-	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes)
+	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	ask.AlignFlag(cmd, &r.Align, "", "strict", "outward")
 	f.StringVar(&r.Reason, "reason", "", "`why`, for the list")
 	f.StringVar(&r.By, "by", "", "`who` asks, for the list; by default the user who runs this")
@@ -90,7 +95,7 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 		r.By = cmp.Or(r.By, u.Username)
 	}
 	q := client.Quarantine{
-		Deletion: client.Deletion{Metric: string(d.Metric), Nodes: d.Nodes, Span: d.Span, Outward: d.Align == window.Outward},
+		Deletion: deletionOf(d),
 		Reason:   r.GetReason(), By: r.GetBy(),
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
@@ -102,6 +107,9 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 		switch {
 		case done.Unchanged && r.GetRelease():
 			cli.Say(s.Err, "nothing of it was quarantined")
+			if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
+				cli.Say(s.Err, `"dmt quarantine" lists patterns; to release one as it is listed, add --node-syntax pattern`)
+			}
 		case done.Unchanged:
 			cli.Say(s.Err, "it was quarantined already")
 		}

@@ -182,5 +182,8 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	if err != nil {
 		return backupError(a.file, err)
 	}
+	if answer.Unmatched, err = db.UnmatchedNodes(ctx, q); err != nil {
+		return err
+	}
 	return a.show(s, answer)
 }

@@ -16,7 +16,9 @@ func newReleaseCmd(s cli.Streams) *cobra.Command {
 that arrive from here on. --node and the window say which; with neither it is all of
 them. The quarantine stays in force for the rest.
 
-Windows are those of "dmt delete". Releasing what is not quarantined changes nothing.
+Nodes and windows are those of "dmt delete". "dmt quarantine" lists nodes as patterns;
+--node-syntax pattern reads --node that way.
+Releasing what is not quarantined changes nothing.
 On a terminal it asks first; scripts say --yes. docs/deleting.md has the details.`,
 		Example: `  dmt release latency_us --node web-7
   dmt release latency_us --yes`,

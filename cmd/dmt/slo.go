@@ -95,6 +95,7 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 		if serr := a.show(s, q.Counts[0], objective, v, answer); serr != nil {
 			return serr
 		}
+		ask.WarnUnmatched(s.Err, answer.Unmatched)
 		ask.WarnUnits(s.Err, answer)
 		ask.ExplainCounts(s.Err, &a.Output, answer)
 		if err != nil {

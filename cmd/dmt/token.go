@@ -76,7 +76,7 @@ one of role write to nodes.`,
 	f := cmd.Flags()
 	cli.ChoiceVar(cmd, &a.token.Role, "role", "what it is for", "", client.RoleRead, client.RoleWrite, client.RoleAdmin, client.RoleMetrics)
 	f.StringArrayVar(&a.token.Metrics, "metric", nil, "only metrics that match this `glob`; may be repeated")
-	f.StringArrayVar(&a.token.Nodes, "node", nil, "only nodes that match this `glob`; may be repeated")
+	f.StringArrayVar(&a.token.Nodes, "node", nil, "only nodes that match this `glob`, in which [ and \\ of a name need a \\ before them; may be repeated")
 	f.StringVar(&a.expires, "expires", "", "`time` at which it ends, or how long it lasts, like 90d (default: never)")
 	a.Connection.Flags(cmd)
 	a.secretOutput.flags(cmd)

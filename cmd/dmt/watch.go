@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -73,7 +74,8 @@ func (a *watchArgs) first(ctx context.Context, s cli.Streams, c *client.Client, 
 	if err := a.Reach(ctx, c); err != nil {
 		return err
 	}
-	_, err := c.Query(ctx, q)
+	answer, err := c.Query(ctx, q)
+	ask.WarnUnmatched(s.Err, answer.Unmatched)
 	if errors.Is(err, client.ErrNoData) || errors.Is(err, client.ErrUnknownMetric) {
 		cli.Say(s.Err, "no data of %s yet, waiting for it", q.Metric)
 		return nil

@@ -116,6 +116,8 @@ func (v *watchView) draw(u client.Update) error {
 	if v.output.NoteZone(&b, u.Answer); u.UTCUntil != 0 {
 		rows -= 2 // that line is longer than most terminals are wide
 	}
+	ask.WarnUnmatched(&b, u.Unmatched)
+	rows -= len(u.Unmatched)
 	if ask.WarnUnits(&b, u.Answer); len(u.Units) > 1 {
 		rows -= 2 // this line wraps too
 	}

@@ -22,6 +22,7 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		BucketsMerged: int32(min(a.BucketsMerged, math.MaxInt32)),
 		Results:       resultsToProto(a.Results),
 		Units:         unitsToProto(a.Units),
+		Unmatched:     NodeMatchesToProto(a.Unmatched),
 	}
 	if a.Method != window.Linear {
 		r.Method = proto.String(a.Method.String())
@@ -114,6 +115,7 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 		BucketsMerged: int(r.GetBucketsMerged()),
 		Quarantines:   int(r.GetQuarantines()),
 		Units:         unitsFromProto(r.GetUnits()),
+		Unmatched:     NodeMatchesFromProto(r.GetUnmatched()),
 		Zone:          r.GetTz(),
 		UTCUntil:      r.GetUtcDaysUntil().GetSeconds(),
 	}

@@ -10,15 +10,16 @@ import (
 
 // Deletion is what a DeleteRequest asks for.
 type Deletion struct {
-	Metric window.Metric
-	Nodes  []string
+	Metric     window.Metric
+	Nodes      []string
+	NodeSyntax window.NodeSyntax
 	// Span is relative or not; the zero Span is all time.
 	Span  window.Span
 	Align window.Align
 }
 
-// DeletionFromProto reads a DeleteRequest. The metric is canonical, the patterns
-// compile. With last the span is widened to whole buckets, else it is refused when
+// DeletionFromProto reads a DeleteRequest. The metric is canonical, the nodes
+// pass NodeSyntax.Check. With last the span is widened to whole buckets, else it is refused when
 // it cuts some, unless align says what to do. Errors are *window.InputErrors.
 func DeletionFromProto(r *dmtv1.DeleteRequest, now time.Time) (Deletion, error) {
 	d, all, err := selectionFromProto(r, now)
@@ -40,6 +41,7 @@ func DeletionFromProto(r *dmtv1.DeleteRequest, now time.Time) (Deletion, error) 
 type selection interface {
 	GetMetric() string
 	GetNodes() []string
+	GetNodeSyntax() string
 	GetLast() string
 	GetFrom() string
 	GetTo() string
@@ -52,8 +54,10 @@ func selectionFromProto(r selection, now time.Time) (d Deletion, all bool, err e
 	if d.Metric, err = window.ParseMetric(r.GetMetric()); err != nil {
 		return Deletion{}, false, err
 	}
-	nodes, err := window.CompileNodes(d.Nodes)
-	if err != nil {
+	if d.NodeSyntax, err = window.ParseNodeSyntax(r.GetNodeSyntax()); err != nil {
+		return Deletion{}, false, err
+	}
+	if all, err = d.NodeSyntax.Check(d.Nodes); err != nil {
 		return Deletion{}, false, err
 	}
 	if d.Span, err = spanFromText(r.GetLast(), r.GetFrom(), r.GetTo(), now, time.UTC); err != nil {
@@ -72,7 +76,7 @@ func selectionFromProto(r selection, now time.Time) (d Deletion, all bool, err e
 		return Deletion{}, false, &window.InputError{Field: "last", Reason: window.ReasonConflict, Message: "the present lies inside a bucket: align strict needs from and to"}
 	}
 	d.Span, err = openEnds(d.Span, r, now)
-	return d, nodes.All(), err
+	return d, all, err
 }
 
 // openEnds makes a span without to reach to the end of all time: what was counted

@@ -19,6 +19,7 @@ func OutliersFromProto(r *dmtv1.OutliersRequest, now time.Time) (window.Outliers
 	q, err := QueryFromProto(&dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(),
 		Read: r.GetRead(), Align: r.GetAlign(), MaxStaleness: r.GetMaxStaleness(), Exclude: r.GetExclude(), Offset: r.GetOffset(),
+		NodeSyntax: r.NodeSyntax,
 	}, now)
 	if err != nil {
 		return window.OutliersQuery{}, err
@@ -45,7 +46,7 @@ func OutliersToProto(o window.OutliersQuery) *dmtv1.OutliersRequest {
 	r := &dmtv1.OutliersRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(),
 		Read: q.GetRead(), Align: q.GetAlign(), MaxStaleness: q.GetMaxStaleness(), MinCount: o.MinCount,
-		Exclude: q.GetExclude(), Offset: q.GetOffset(),
+		Exclude: q.GetExclude(), Offset: q.GetOffset(), NodeSyntax: q.NodeSyntax,
 	}
 	if o.Top != 0 {
 		top := int32(max(math.MinInt32, min(o.Top, math.MaxInt32)))
@@ -61,6 +62,7 @@ func OutliersAnswerToProto(o window.Outliers) *dmtv1.OutliersResponse {
 		BucketsMerged: int32(min(o.BucketsMerged, math.MaxInt32)),
 		Nodes:         int32(min(o.Nodes, math.MaxInt32)), Ranked: int32(min(o.Ranked, math.MaxInt32)), Count: o.Count,
 		Outliers: make([]*dmtv1.Outlier, len(o.List)), Resolutions: resolutionsToProto(o.Resolutions),
+		Unmatched: NodeMatchesToProto(o.Unmatched),
 	}
 	coarse := o.Resolutions != nil
 	r.From, r.To = SpanToProto(o.Span)
@@ -109,7 +111,7 @@ func intervalToProto(i window.Interval, coarse bool) *dmtv1.Interval {
 func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error) {
 	o := window.Outliers{
 		Metric: window.Metric(r.GetMetric()), AppliedIndex: r.GetAppliedIndex(), BucketsMerged: int(r.GetBucketsMerged()),
-		Nodes: int(r.GetNodes()), Ranked: int(r.GetRanked()), Count: r.GetCount(),
+		Nodes: int(r.GetNodes()), Ranked: int(r.GetRanked()), Count: r.GetCount(), Unmatched: NodeMatchesFromProto(r.GetUnmatched()),
 	}
 	var errs [7]error
 	o.Read, errs[0] = window.ParseRead(r.GetRead())

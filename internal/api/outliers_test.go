@@ -77,8 +77,8 @@ func TestOutliersFromProto_Refuses(t *testing.T) {
 	f("top", top(window.MaxOutliers+1))
 	f("metric", &dmtv1.OutliersRequest{})
 	f("last", &dmtv1.OutliersRequest{Metric: "m", Last: "1h", From: "2d"})
-	f("nodes[0]", &dmtv1.OutliersRequest{Metric: "m", Nodes: []string{"["}})
-	f("exclude[0]", &dmtv1.OutliersRequest{Metric: "m", Exclude: []string{"["}})
+	f("nodes[0]", &dmtv1.OutliersRequest{Metric: "m", Nodes: []string{"[*"}})
+	f("exclude[0]", &dmtv1.OutliersRequest{Metric: "m", Exclude: []string{"[*"}})
 	f("offset", &dmtv1.OutliersRequest{Metric: "m", Offset: "1d"}) // of all time
 	q, err := OutliersFromProto(&dmtv1.OutliersRequest{Metric: "m", Last: "1h"}, now)
 	if err != nil || q.Top != window.DefaultOutliers || q.Span != window.Last(time.Hour) {

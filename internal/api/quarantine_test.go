@@ -40,7 +40,7 @@ func TestQuarantineFromProto(t *testing.T) {
 	f(&dmtv1.QuarantineRequest{Metric: "m", To: "1h"}, window.Span{From: window.MinTime, To: now.Unix() - 3600}, "")
 	f(&dmtv1.QuarantineRequest{}, window.Span{}, "metric")
 	f(&dmtv1.QuarantineRequest{Metric: "!m"}, window.Span{}, "metric")
-	f(&dmtv1.QuarantineRequest{Metric: "m", Nodes: []string{"["}}, window.Span{}, "nodes[0]")
+	f(&dmtv1.QuarantineRequest{Metric: "m", Nodes: []string{"[*"}}, window.Span{}, "nodes[0]")
 	f(&dmtv1.QuarantineRequest{Metric: "m", Last: "1h", Align: "strict"}, window.Span{}, "last")
 }
 

@@ -49,7 +49,7 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 
 		Quarantined: r.GetQuarantined(),
 	}
-	var errs [8]error
+	var errs [9]error
 	q.Span, errs[0] = spanFromText(r.GetLast(), r.GetFrom(), r.GetTo(), now, l)
 	q.ByNode, errs[1] = byFromText(r.GetBy())
 	q.Step, errs[2] = positive("step", r.GetStep())
@@ -58,6 +58,7 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	q.Align, errs[5] = window.ParseAlign(r.GetAlign())
 	q.Read, q.MaxStaleness, errs[6] = ReadFromProto(r.GetRead(), r.GetMaxStaleness())
 	q.Vote, q.MaxShare, errs[7] = voteFromText(r.GetVote(), r.GetMaxShare())
+	q.NodeSyntax, errs[8] = window.ParseNodeSyntax(r.GetNodeSyntax())
 	if err := cmp.Or(cmp.Or(errs[:]...), shapeFromProto(r, &q)); err != nil {
 		return window.Query{}, err
 	}
@@ -151,14 +152,14 @@ func QueryToProto(q window.Query) *dmtv1.QueryRequest {
 	r := &dmtv1.QueryRequest{
 		Metric:    string(q.Metric),
 		Quantiles: q.Quantiles,
-		Nodes:     q.Nodes,
-		Exclude:   q.Exclude,
 		GroupBy:   q.GroupBy,
 		Read:      q.Read.String(),
 		Align:     q.Align.String(),
 
 		Quarantined: q.Quarantined,
 	}
+	r.Nodes, r.NodeSyntax = NodesToProto(q.NodeSyntax, q.Nodes)
+	r.Exclude, _ = NodesToProto(q.NodeSyntax, q.Exclude)
 	if last, ok := q.Span.Relative(); ok {
 		r.Last = window.FormatDuration(last)
 	} else if !q.Span.IsAll() {

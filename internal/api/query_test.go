@@ -9,6 +9,8 @@ import (
 
 	"pgregory.net/rapid"
 
+	"google.golang.org/protobuf/proto"
+
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -57,14 +59,17 @@ func TestQueryFromProto_NamesTheField(t *testing.T) {
 	f("from", ReasonRange, &dmtv1.QueryRequest{From: "1795435201000"})
 	f("quantiles[1]", ReasonRange, &dmtv1.QueryRequest{Quantiles: []float64{0, 2}})
 	f("quantiles[0]", ReasonNotFinite, &dmtv1.QueryRequest{Quantiles: []float64{math.NaN()}})
-	f("nodes[1]", window.ReasonBadGlob, &dmtv1.QueryRequest{Nodes: []string{"a", "["}})
+	f("nodes[1]", window.ReasonBadGlob, &dmtv1.QueryRequest{Nodes: []string{"a", "[*"}})
 	f("by", window.ReasonUnknown, &dmtv1.QueryRequest{By: "metric"})
 	f("step", ReasonBadTime, &dmtv1.QueryRequest{Step: "1"})
 	f("step", ReasonRange, &dmtv1.QueryRequest{Step: "0s"})
 	f("step", ReasonRange, &dmtv1.QueryRequest{Step: "1500ms"})
 	f("step", ReasonTooMany, &dmtv1.QueryRequest{Last: "30d", Step: "1s"})
 	f("metric", window.ReasonBadPattern, &dmtv1.QueryRequest{Metric: `m{a=~"("}`})
-	f("exclude[1]", window.ReasonBadGlob, &dmtv1.QueryRequest{Exclude: []string{"a", "["}})
+	f("nodes[1]", window.ReasonBadGlob, &dmtv1.QueryRequest{Nodes: []string{"a", "["}, NodeSyntax: proto.String("pattern")})
+	f("node_syntax", window.ReasonUnknown, &dmtv1.QueryRequest{NodeSyntax: proto.String("regexp")})
+	f("exclude[1]", window.ReasonBadGlob, &dmtv1.QueryRequest{Exclude: []string{"a", "["}, NodeSyntax: proto.String("pattern")})
+	f("exclude[1]", window.ReasonBadGlob, &dmtv1.QueryRequest{Exclude: []string{"a", "[*"}})
 	f("group_by[0]", ReasonBadMetric, &dmtv1.QueryRequest{GroupBy: []string{"a b"}})
 	f("group_by[1]", window.ReasonConflict, &dmtv1.QueryRequest{GroupBy: []string{"a", "a"}})
 	f("range", window.ReasonConflict, &dmtv1.QueryRequest{Range: "1h"})

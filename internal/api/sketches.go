@@ -15,6 +15,7 @@ func SketchesFromProto(r *dmtv1.SketchesRequest, now time.Time) (window.Query, e
 	return QueryFromProto(&dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(),
 		Read: r.GetRead(), Align: r.GetAlign(), MaxStaleness: r.GetMaxStaleness(), Exclude: r.GetExclude(), Offset: r.GetOffset(),
+		NodeSyntax: r.NodeSyntax,
 	}, now)
 }
 
@@ -25,6 +26,6 @@ func SketchesToProto(query window.Query) *dmtv1.SketchesRequest {
 	return &dmtv1.SketchesRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(),
 		Read: q.GetRead(), Align: q.GetAlign(), MaxStaleness: q.GetMaxStaleness(), Exclude: q.GetExclude(), Offset: q.GetOffset(),
-		MaxEncoding: LayeredEncoding,
+		NodeSyntax: q.NodeSyntax, MaxEncoding: LayeredEncoding,
 	}
 }

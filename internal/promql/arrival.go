@@ -77,7 +77,7 @@ func (v *evaluation) bucketsWithValues(s *selection, span window.Span) (map[stri
 		return nil, err
 	}
 	base, q := int64(v.Tiers.Base()), sendersQuery(s)
-	q.Query.Nodes, q.Query.ByNode = nodePatterns(ids), true
+	q.Query.Nodes, q.Query.NodeSyntax, q.Query.ByNode = ids, window.LiteralNodes, true
 	for t := span.From; t < span.To; t += base {
 		q.Windows = append(q.Windows, window.Span{From: t, To: t + base})
 	}

@@ -174,24 +174,13 @@ func (s *selection) query(q window.Query) storage.WindowsQuery {
 	for _, m := range s.nodes { // nodes that are named are looked up instead of searched
 		ids := exactValues(m)
 		if len(ids) > 0 && len(ids) <= window.MaxGlobs && !slices.ContainsFunc(ids, isNoNodeID) {
-			q.Nodes = nodePatterns(ids)
+			q.Nodes, q.NodeSyntax = ids, window.LiteralNodes
 		}
 	}
 	return storage.WindowsQuery{Name: s.name, Labels: s.conditions, Node: matchAll(s.nodes), Query: q}
 }
 
 func isNoNodeID(id string) bool { return window.CheckNode(id) != nil }
-
-var globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`)
-
-// nodePatterns returns patterns for window.Query.Nodes that match exactly the ids.
-func nodePatterns(ids []string) []string {
-	patterns := make([]string, len(ids))
-	for i, id := range ids {
-		patterns[i] = globEscaper.Replace(id)
-	}
-	return patterns
-}
 
 // matchAll returns the conjunction of matchers, or nil if there are none.
 func matchAll(matchers []*labels.Matcher) func(string) bool {

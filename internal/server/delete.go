@@ -11,11 +11,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Delete takes values out of a metric, for good. Repeated on the way to the
 // leader, it takes what was counted until the last try, and tells of all of them.
 func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRequest]) (*connect.Response[dmtv1.DeleteResponse], error) {
+	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.DeleteRequest) (*dmtv1.DeleteResponse, error) {
 		d, err := api.DeletionFromProto(r, s.node.Now())
 		if err != nil {
@@ -24,7 +26,7 @@ func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRe
 		if err := s.ingester.CheckMetric(d.Metric); err != nil {
 			return nil, err
 		}
-		done, err := s.node.Delete(ctx, raftfsm.Delete{Metric: d.Metric, Nodes: d.Nodes, Span: d.Span, Align: d.Align})
+		done, err := s.node.Delete(ctx, raftfsm.Delete{Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Align: d.Align})
 		if err != nil {
 			return nil, err
 		}
@@ -32,11 +34,21 @@ func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRe
 	}, dmtv1connect.TrackerClient.Delete)
 }
 
+// escapeLiteralNodes turns the literal names of a request into patterns before it is forwarded.
+// The leader may be an older release, which ignores node_syntax.
+func escapeLiteralNodes(nodes []string, syntax *string) ([]string, *string) {
+	if syntax == nil || *syntax != window.LiteralNodes.String() {
+		return nodes, syntax
+	}
+	return api.NodesToProto(window.LiteralNodes, nodes)
+}
+
 func deletedToProto(d raftfsm.Deleted) *dmtv1.DeleteResponse {
 	res := &dmtv1.DeleteResponse{Values: d.Values, Rows: d.Rows, Nodes: int32(d.Nodes), AppliedIndex: d.Index, Uncounted: d.Uncounted}
 	if d.Aside > 0 {
 		res.Aside = proto.Uint64(d.Aside)
 	}
+	res.Matches = api.NodeMatchesToProto(d.Matches)
 	res.From, res.To = api.OpenSpanToProto(d.Span)
 	for _, l := range d.Lost {
 		lost := &dmtv1.LostResolution{Width: l.Width.String()}

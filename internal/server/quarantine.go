@@ -18,6 +18,7 @@ import (
 // Quarantine sets values aside, or lets them count again. Repeated on the way to the
 // leader, it tells of the try that did it.
 func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.QuarantineRequest]) (*connect.Response[dmtv1.QuarantineResponse], error) {
+	req.Msg.Nodes, req.Msg.NodeSyntax = escapeLiteralNodes(req.Msg.GetNodes(), req.Msg.NodeSyntax)
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.QuarantineRequest) (*dmtv1.QuarantineResponse, error) {
 		d, err := api.QuarantineFromProto(r, s.node.Now())
 		if err != nil {
@@ -27,7 +28,7 @@ func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.Quar
 			return nil, err
 		}
 		done, err := s.node.Quarantine(ctx, raftfsm.Quarantine{
-			Delete:  raftfsm.Delete{Metric: d.Metric, Nodes: d.Nodes, Span: d.Span, Align: d.Align},
+			Delete:  raftfsm.Delete{Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Align: d.Align},
 			Release: r.GetRelease(), Reason: r.GetReason(), By: r.GetBy(),
 		})
 		if err != nil {
@@ -36,7 +37,7 @@ func (s *Server) Quarantine(ctx context.Context, req *connect.Request[dmtv1.Quar
 		m := deletedToProto(done)
 		return &dmtv1.QuarantineResponse{
 			From: m.From, To: m.To, Values: m.Values, Rows: m.Rows, Nodes: m.Nodes, Lost: m.Lost,
-			AppliedIndex: m.AppliedIndex, Uncounted: m.Uncounted, Unchanged: done.Known,
+			AppliedIndex: m.AppliedIndex, Uncounted: m.Uncounted, Unchanged: done.Known, Matches: m.Matches,
 		}, nil
 	}, dmtv1connect.TrackerClient.Quarantine)
 }

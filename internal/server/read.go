@@ -99,7 +99,11 @@ func (s *Server) Sketches(ctx context.Context, req *connect.Request[dmtv1.Sketch
 	if err != nil {
 		return s.streamError(ctx, err)
 	}
-	return sendWithin(ctx, stream, &dmtv1.SketchesResponse{AppliedIndex: index})
+	unmatched, err := s.reader.Unmatched(ctx, q, false)
+	if err != nil {
+		return s.streamError(ctx, err)
+	}
+	return sendWithin(ctx, stream, &dmtv1.SketchesResponse{AppliedIndex: index, Unmatched: api.NodeMatchesToProto(unmatched)})
 }
 
 func sketchesToProto(rows []storage.Row) []*dmtv1.BucketSketch {

@@ -103,18 +103,34 @@ func runStream[P any](
 func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (window.Answer, error) {
 	began := time.Now()
 	res, err := runQuery(ctx, r, q, now, r.node.Query)
-	if err == nil {
-		r.observe(q.Read, res.BucketsMerged, time.Since(began))
+	if err != nil {
+		return res, err
 	}
+	res.Unmatched, err = r.Unmatched(ctx, q, len(res.Results) > 0)
+	r.observe(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err
+}
+
+// Unmatched returns the names and patterns of q that match no node in the local state: see
+// storage.DB.UnmatchedNodes. hasData says that q is known to have results.
+func (r *Reader) Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error) {
+	if hasData && len(q.Nodes) == 1 {
+		q.Nodes = nil // it has matched, so the usual query needs no second search
+	}
+	return r.node.Store().UnmatchedNodes(ctx, q)
 }
 
 // QueryStream is Query, but passes each part of the result to send as soon as
 // it is computed, together with the validated query.
 func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time, send func(window.Query, window.Answer) error) error {
 	began, merged := time.Now(), 0
-	err := runStream(ctx, r, q, now, r.node.QueryStream, func(q window.Query, part window.Answer) error {
+	err := runStream(ctx, r, q, now, r.node.QueryStream, func(q window.Query, part window.Answer) (err error) {
 		merged = part.BucketsMerged
+		if len(part.Results) == 0 { // the first part
+			if part.Unmatched, err = r.Unmatched(ctx, q, false); err != nil {
+				return err
+			}
+		}
 		return send(q, part)
 	})
 	if err == nil {
@@ -173,9 +189,11 @@ func (r *Reader) outliers(ctx context.Context, q window.OutliersQuery, now time.
 		q.Top = max(q.Top, minTop)
 		return r.node.Outliers(ctx, q)
 	})
-	if err == nil {
-		r.observe(q.Read, res.BucketsMerged, time.Since(began))
+	if err != nil {
+		return res, err
 	}
+	res.Unmatched, err = r.Unmatched(ctx, q.Query, res.Nodes > 0)
+	r.observe(q.Read, res.BucketsMerged, time.Since(began))
 	return res, err
 }
 

@@ -34,10 +34,11 @@ type metricView struct {
 	Filters           []filterView
 	find              formField // label whose menu is searched, and the text
 
-	Behind  string     // notice that the data may be stale
-	Units   *pageLink  // set if the values have different units: lists them, and groups by unit
-	Problem string     // error shown instead of the data
-	Found   *foundView // set if only the window is empty
+	Behind    string             // notice that the data may be stale
+	Units     *pageLink          // set if the values have different units: lists them, and groups by unit
+	Unmatched []window.NodeMatch // names and patterns that match no node
+	Problem   string             // error shown instead of the data
+	Found     *foundView         // set if only the window is empty
 
 	Count, NodeCount, From, To, Min, Max string
 	Bounds                               bool      // Min and Max are words, since they are not both exact
@@ -156,6 +157,9 @@ func (ui *UI) fillMetric(ctx context.Context, v *metricView, form url.Values, co
 	}
 	if !span.IsAll() {
 		v.Moves = moveLinks(form, span, marked, now.Unix())
+	}
+	if v.Unmatched, err = ui.Reader.Unmatched(ctx, parsed, false); err != nil {
+		return err
 	}
 	v.Filters = ui.filters(ctx, form, span, v.find)
 	g, err := ui.queryGraphs(ctx, form, true)

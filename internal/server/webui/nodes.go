@@ -105,7 +105,7 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 	v.Columns = sortTable(o.List, nodeColumns, form.Get("sort"), func(by string) string { return metricLink(form, "sort", by) })
 	for _, n := range o.List[:len(o.List)-v.Left] {
 		line := nodeLine{
-			pageLink: pageLink{Text: n.Node, Link: metricLink(form, "node", globEscaper.Replace(n.Node))},
+			pageLink: pageLink{Text: n.Node, Link: metricLink(form, "node", nodeParameter(n.Node))},
 			Count:    strconv.FormatUint(n.Count, 10), Share: strconv.FormatFloat(100*n.Share, 'f', 2, 64) + " %",
 			Median: display.Value(n.Median), Within: display.Range(n.Median),
 			Shift: "-", ShiftWithin: "-", Distance: strconv.FormatFloat(n.Distance, 'f', 1, 64),
@@ -119,5 +119,11 @@ func newNodesView(o window.Outliers, form url.Values) *nodesView {
 	return v
 }
 
-// globEscaper escapes a node name so that it matches only itself.
-var globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`)
+// nodeParameter returns the text that selects only an existing node. That is its name, unless
+// the name has a wildcard. Escaping the others would be wrong: the result may name another node.
+func nodeParameter(id string) string {
+	if window.AmbiguousNode(id) {
+		return id
+	}
+	return window.EscapeNode(id)
+}

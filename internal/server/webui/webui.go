@@ -64,6 +64,7 @@ type Reader interface {
 	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
 	Query(context.Context, window.Query, time.Time) (window.Answer, error)
 	RankNodes(context.Context, window.OutliersQuery, time.Time) (window.Outliers, error)
+	Unmatched(ctx context.Context, q window.Query, hasData bool) ([]window.NodeMatch, error)
 	SearchMetrics(ctx context.Context, match func(window.Metric) bool, limit int) ([]storage.MetricInfo, map[string]int, error)
 	Metrics(context.Context, query.Freshness, *window.Selector) ([]storage.MetricInfo, uint64, error)
 	LabelNames(context.Context, storage.Filter) ([]string, error)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -61,6 +62,27 @@ func TestUI_RendersAndEscapes(t *testing.T) {
 		f("/metric?metric=<blink>", 400, "metric: ")
 		f("/plot.svg?metric=lat{*}", 200, "<svg")
 		f("/login?to=<blink>", 200, `name="token"`)
+	})
+}
+
+func TestMetricPage_SelectsNodesByName(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serve(t)
+		// The second name is the first one, escaped.
+		names := []string{"worker[1]", `worker\[1]`, "worker1", "worker*", "a[1"}
+		for _, name := range names {
+			nodetest.Add(t, node, "lat", name, 5)
+		}
+		for _, name := range names {
+			target := "/metric?metric=lat&node=" + url.QueryEscape(nodeParameter(name))
+			if status, body := get(target); status != 200 || !strings.Contains(body, " of 1 node ") || !strings.Contains(body, ">"+name+"</a>") {
+				t.Errorf("GET %s = %d %s, want only the node %s", target, status, body, name)
+			}
+		}
+		const want = "No node of this metric matches the pattern <code>db-*</code>"
+		if _, body := get("/metric?metric=lat&node=db-*"); !strings.Contains(body, want) {
+			t.Errorf("page for an unmatched pattern = %s, want %s", body, want)
+		}
 	})
 }
 

@@ -23,6 +23,7 @@ func Note(to io.Writer, o *cli.Output, answer window.Answer) {
 			cli.Say(to, "%s", note)
 		}
 	}
+	WarnUnmatched(to, answer.Unmatched)
 	WarnUnits(to, answer)
 }
 

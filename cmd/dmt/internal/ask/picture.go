@@ -93,9 +93,9 @@ func (p *Picture) Query(ctx context.Context, c *client.Client, q window.Query) (
 	if q.Span.IsAll() || q.Span.From == window.MinTime {
 		covered, err := coveredSpan(ctx, c, q)
 		if err != nil {
-			return window.Answer{}, 0, err
+			return window.Answer{Unmatched: covered.Unmatched}, 0, err
 		}
-		q.Span = covered
+		q.Span = covered.Span
 	}
 	auto := q.Step == 0
 	if auto {
@@ -115,23 +115,22 @@ func (p *Picture) Query(ctx context.Context, c *client.Client, q window.Query) (
 	return answer, window.Width(q.Step / time.Second), err
 }
 
-// coveredSpan returns the part of an endless span in which there is data.
-func coveredSpan(ctx context.Context, c *client.Client, q window.Query) (window.Span, error) {
+// coveredSpan returns an answer whose Span is the part of an endless span in which there is data.
+func coveredSpan(ctx context.Context, c *client.Client, q window.Query) (window.Answer, error) {
 	asked := q.Span
 	q.Span, q.Step, q.Quantiles = window.All(), 0, nil
 	answer, err := c.Query(ctx, q)
 	if errors.Is(err, client.ErrNoData) {
-		return window.Span{}, NoData(answer)
+		return answer, NoData(answer)
 	}
 	if err != nil || asked.IsAll() {
-		return answer.Span, err
+		return answer, err
 	}
-	covered := answer.Span.Intersect(asked)
-	if covered.Empty() {
+	if answer.Span = answer.Span.Intersect(asked); answer.Span.Empty() {
 		answer.Asked = asked
-		return covered, NoData(answer)
+		return answer, NoData(answer)
 	}
-	return covered, nil
+	return answer, nil
 }
 
 // points is how many steps a picture has room for.

@@ -7,18 +7,19 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// WindowFlags declares --last, --from, --to and --node.
-func WindowFlags(cmd *cobra.Command, last, from, to *string, nodes *[]string) {
+// WindowFlags declares --last, --from, --to, --node and --node-syntax.
+func WindowFlags(cmd *cobra.Command, last, from, to *string, nodes *[]string, nodeSyntax **string) {
 	f := cmd.Flags()
 	f.StringVar(last, "last", "", "the window of this `duration` that ends now")
 	f.StringVar(from, "from", "", "begin of the window, a `time`")
 	f.StringVar(to, "to", "", "end of the window, a `time`, itself excluded")
-	f.StringArrayVar(nodes, "node", nil, "only nodes that match this `glob`; may be repeated")
+	*nodeSyntax = new(string)
+	NodeFlags(cmd, nodes, *nodeSyntax)
 }
 
 // QueryFlags are the window of a question, and how fresh its answer is.
 func QueryFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
-	WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes)
+	WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	FreshFlags(cmd, &r.Read, &r.MaxStaleness)
 }
 
@@ -40,7 +41,7 @@ func AlignFlag(cmd *cobra.Command, align *string, words ...string) {
 
 // OffsetFlags declares --exclude and --offset.
 func OffsetFlags(cmd *cobra.Command, exclude *[]string, offset *string) {
-	cmd.Flags().StringArrayVar(exclude, "exclude", nil, "leave out nodes that match this `glob`; may be repeated")
+	cmd.Flags().StringArrayVar(exclude, "exclude", nil, "leave out the node of this name, or nodes that match this `glob`; may be repeated")
 	cmd.Flags().StringVar(offset, "offset", "", "move the window this `duration` into the past")
 }
 

@@ -1432,7 +1432,7 @@ type QueryRequest struct {
 	To   string `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
 	// Each in [0, 1]; none means the median.
 	Quantiles []float64 `protobuf:"fixed64,5,rep,packed,name=quantiles,proto3" json:"quantiles,omitempty"`
-	// Globs, a union; none means every node.
+	// Names or globs (see node_syntax), a union; none means every node.
 	Nodes []string `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// "node" for one result per node.
 	By string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
@@ -1444,7 +1444,7 @@ type QueryRequest struct {
 	Align string `protobuf:"bytes,10,opt,name=align,proto3" json:"align,omitempty"`
 	// With read "stale": the oldest state accepted, a duration. Empty: any.
 	MaxStaleness string `protobuf:"bytes,11,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
-	// Globs of nodes that are left out.
+	// Names or globs of nodes that are left out.
 	Exclude []string `protobuf:"bytes,12,rep,name=exclude,proto3" json:"exclude,omitempty"`
 	// A duration: the result of a step is over the window of this length that ends
 	// where the step does. Needs step.
@@ -1490,7 +1490,11 @@ type QueryRequest struct {
 	// The offsets of that zone, in pairs: a time in unix seconds, and how many seconds
 	// clocks are ahead of UTC from then on. With offsets, tz is only a name: a member does
 	// not look it up.
-	TzOffsets     []int64 `protobuf:"zigzag64,37,rep,packed,name=tz_offsets,json=tzOffsets,proto3" json:"tz_offsets,omitempty"`
+	TzOffsets []int64 `protobuf:"zigzag64,37,rep,packed,name=tz_offsets,json=tzOffsets,proto3" json:"tz_offsets,omitempty"`
+	// How nodes and exclude are read. "auto" (default): a text without * and ? is a name if
+	// the cluster has ever had a node of that name, and any other text is a glob. "literal":
+	// all are names. "pattern": all are globs.
+	NodeSyntax    *string `protobuf:"bytes,38,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1728,6 +1732,13 @@ func (x *QueryRequest) GetTzOffsets() []int64 {
 	return nil
 }
 
+func (x *QueryRequest) GetNodeSyntax() string {
+	if x != nil && x.NodeSyntax != nil {
+		return *x.NodeSyntax
+	}
+	return ""
+}
+
 type QueryResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
@@ -1761,7 +1772,9 @@ type QueryResponse struct {
 	UtcDaysUntil *timestamppb.Timestamp `protobuf:"bytes,46,opt,name=utc_days_until,json=utcDaysUntil,proto3" json:"utc_days_until,omitempty"`
 	// The units, sorted, of metrics that were merged in one group although their units
 	// differ. Absent unless a group mixes at least two.
-	Units         *structpb.ListValue `protobuf:"bytes,50,opt,name=units,proto3" json:"units,omitempty"` // of strings
+	Units *structpb.ListValue `protobuf:"bytes,50,opt,name=units,proto3" json:"units,omitempty"` // of strings
+	// The entries of nodes and exclude that match no node of the metric. Absent for none.
+	Unmatched     *NodeMatches `protobuf:"bytes,51,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1915,6 +1928,137 @@ func (x *QueryResponse) GetUnits() *structpb.ListValue {
 	return nil
 }
 
+func (x *QueryResponse) GetUnmatched() *NodeMatches {
+	if x != nil {
+		return x.Unmatched
+	}
+	return nil
+}
+
+type NodeMatches struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	List          []*NodeMatch           `protobuf:"bytes,1,rep,name=list,proto3" json:"list,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeMatches) Reset() {
+	*x = NodeMatches{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeMatches) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeMatches) ProtoMessage() {}
+
+func (x *NodeMatches) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeMatches.ProtoReflect.Descriptor instead.
+func (*NodeMatches) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *NodeMatches) GetList() []*NodeMatch {
+	if x != nil {
+		return x.List
+	}
+	return nil
+}
+
+// The nodes of a metric that one name or glob matches, with values at any time.
+type NodeMatch struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Text  string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
+	// The text was read as a glob, and not as a name.
+	Pattern bool `protobuf:"varint,2,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	// The text is from exclude.
+	Exclude bool `protobuf:"varint,3,opt,name=exclude,proto3" json:"exclude,omitempty"`
+	// The number of matching nodes, and the first ten in sorted order.
+	Count         int32    `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
+	Names         []string `protobuf:"bytes,5,rep,name=names,proto3" json:"names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeMatch) Reset() {
+	*x = NodeMatch{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeMatch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeMatch) ProtoMessage() {}
+
+func (x *NodeMatch) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeMatch.ProtoReflect.Descriptor instead.
+func (*NodeMatch) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *NodeMatch) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *NodeMatch) GetPattern() bool {
+	if x != nil {
+		return x.Pattern
+	}
+	return false
+}
+
+func (x *NodeMatch) GetExclude() bool {
+	if x != nil {
+		return x.Exclude
+	}
+	return false
+}
+
+func (x *NodeMatch) GetCount() int32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *NodeMatch) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
 // QueryStreamResponse is a part of an answer. The first message has the head, the
 // last the end, those between results. What ends without the end was cut short.
 type QueryStreamResponse struct {
@@ -1930,7 +2074,7 @@ type QueryStreamResponse struct {
 
 func (x *QueryStreamResponse) Reset() {
 	*x = QueryStreamResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1942,7 +2086,7 @@ func (x *QueryStreamResponse) String() string {
 func (*QueryStreamResponse) ProtoMessage() {}
 
 func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1955,7 +2099,7 @@ func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamResponse.ProtoReflect.Descriptor instead.
 func (*QueryStreamResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *QueryStreamResponse) GetHead() *QueryResponse {
@@ -1989,7 +2133,7 @@ type QueryStreamEnd struct {
 
 func (x *QueryStreamEnd) Reset() {
 	*x = QueryStreamEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2001,7 +2145,7 @@ func (x *QueryStreamEnd) String() string {
 func (*QueryStreamEnd) ProtoMessage() {}
 
 func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2014,7 +2158,7 @@ func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamEnd.ProtoReflect.Descriptor instead.
 func (*QueryStreamEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *QueryStreamEnd) GetResults() uint64 {
@@ -2055,7 +2199,7 @@ type Completeness struct {
 
 func (x *Completeness) Reset() {
 	*x = Completeness{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2067,7 +2211,7 @@ func (x *Completeness) String() string {
 func (*Completeness) ProtoMessage() {}
 
 func (x *Completeness) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2080,7 +2224,7 @@ func (x *Completeness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completeness.ProtoReflect.Descriptor instead.
 func (*Completeness) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Completeness) GetExpectedFrom() *timestamppb.Timestamp {
@@ -2171,7 +2315,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2327,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2340,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MissingNode) GetNode() string {
@@ -2244,7 +2388,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2256,7 +2400,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2269,7 +2413,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Result) GetNode() string {
@@ -2374,7 +2518,7 @@ type Extremes struct {
 
 func (x *Extremes) Reset() {
 	*x = Extremes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2386,7 +2530,7 @@ func (x *Extremes) String() string {
 func (*Extremes) ProtoMessage() {}
 
 func (x *Extremes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2399,7 +2543,7 @@ func (x *Extremes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
 func (*Extremes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Extremes) GetMin() *QuantileEstimate {
@@ -2427,7 +2571,7 @@ type Resolutions struct {
 
 func (x *Resolutions) Reset() {
 	*x = Resolutions{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2439,7 +2583,7 @@ func (x *Resolutions) String() string {
 func (*Resolutions) ProtoMessage() {}
 
 func (x *Resolutions) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2452,7 +2596,7 @@ func (x *Resolutions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
 func (*Resolutions) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Resolutions) GetParts() []*Resolution {
@@ -2477,7 +2621,7 @@ type Resolution struct {
 
 func (x *Resolution) Reset() {
 	*x = Resolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2489,7 +2633,7 @@ func (x *Resolution) String() string {
 func (*Resolution) ProtoMessage() {}
 
 func (x *Resolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2502,7 +2646,7 @@ func (x *Resolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
 func (*Resolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Resolution) GetExplicit() bool {
@@ -2551,7 +2695,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2563,7 +2707,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2576,7 +2720,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Votes) GetNode() string {
@@ -2627,7 +2771,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2639,7 +2783,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2652,7 +2796,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -2696,7 +2840,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2708,7 +2852,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2721,7 +2865,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -2803,7 +2947,7 @@ type StatEstimate struct {
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2815,7 +2959,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2828,7 +2972,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -2907,7 +3051,7 @@ type Histogram struct {
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2919,7 +3063,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2932,7 +3076,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -2975,7 +3119,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2987,7 +3131,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3000,7 +3144,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -3050,7 +3194,7 @@ type QuantileEstimate struct {
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3062,7 +3206,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3075,7 +3219,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -3157,7 +3301,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3169,7 +3313,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3182,7 +3326,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -3220,7 +3364,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +3376,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +3389,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -3275,7 +3419,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3431,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3444,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -3335,7 +3479,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3491,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3504,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -3392,7 +3536,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3404,7 +3548,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3417,7 +3561,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -3474,7 +3618,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3486,7 +3630,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3499,7 +3643,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -3534,7 +3678,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3546,7 +3690,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3559,7 +3703,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -3590,7 +3734,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3602,7 +3746,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3615,7 +3759,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -3669,14 +3813,16 @@ type SketchesRequest struct {
 	// The newest encoding of sketches that the caller reads; 0 means 1. For a caller of
 	// encoding 1, newer sketches are converted, with wider intervals. Where that is
 	// impossible the stream ends with the reason "client_too_old".
-	MaxEncoding   uint32 `protobuf:"varint,11,opt,name=max_encoding,json=maxEncoding,proto3" json:"max_encoding,omitempty"`
+	MaxEncoding uint32 `protobuf:"varint,11,opt,name=max_encoding,json=maxEncoding,proto3" json:"max_encoding,omitempty"`
+	// As in QueryRequest.
+	NodeSyntax    *string `protobuf:"bytes,12,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3688,7 +3834,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3701,7 +3847,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -3781,19 +3927,28 @@ func (x *SketchesRequest) GetMaxEncoding() uint32 {
 	return 0
 }
 
+func (x *SketchesRequest) GetNodeSyntax() string {
+	if x != nil && x.NodeSyntax != nil {
+		return *x.NodeSyntax
+	}
+	return ""
+}
+
 type SketchesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sorted by metric, start and node, over all messages. A message may have none.
 	Sketches []*BucketSketch `protobuf:"bytes,1,rep,name=sketches,proto3" json:"sketches,omitempty"`
 	// Of the log entry up to which they have everything. 0 in all messages but the last.
-	AppliedIndex  uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	AppliedIndex uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	// As in QueryResponse. Only the last message has it.
+	Unmatched     *NodeMatches `protobuf:"bytes,3,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3805,7 +3960,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3818,7 +3973,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -3833,6 +3988,13 @@ func (x *SketchesResponse) GetAppliedIndex() uint64 {
 		return x.AppliedIndex
 	}
 	return 0
+}
+
+func (x *SketchesResponse) GetUnmatched() *NodeMatches {
+	if x != nil {
+		return x.Unmatched
+	}
+	return nil
 }
 
 type BucketSketch struct {
@@ -3850,7 +4012,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3862,7 +4024,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3875,7 +4037,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -3919,7 +4081,7 @@ func (x *BucketSketch) GetSketch() []byte {
 type DeleteRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
-	// Globs, a union; none means every node.
+	// Names or globs (see node_syntax), a union; none means every node.
 	Nodes []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// As in QueryRequest.
 	Last string `protobuf:"bytes,3,opt,name=last,proto3" json:"last,omitempty"`
@@ -3929,14 +4091,16 @@ type DeleteRequest struct {
 	// nodes there: "strict" (default, but for last) refuses it, "outward" widens it.
 	Align string `protobuf:"bytes,6,opt,name=align,proto3" json:"align,omitempty"`
 	// Nodes and times are left out on purpose.
-	WholeMetric   bool `protobuf:"varint,7,opt,name=whole_metric,json=wholeMetric,proto3" json:"whole_metric,omitempty"`
+	WholeMetric bool `protobuf:"varint,7,opt,name=whole_metric,json=wholeMetric,proto3" json:"whole_metric,omitempty"`
+	// As in QueryRequest.
+	NodeSyntax    *string `protobuf:"bytes,8,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +4112,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +4125,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -4013,6 +4177,13 @@ func (x *DeleteRequest) GetWholeMetric() bool {
 	return false
 }
 
+func (x *DeleteRequest) GetNodeSyntax() string {
+	if x != nil && x.NodeSyntax != nil {
+		return *x.NodeSyntax
+	}
+	return ""
+}
+
 type DeleteResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The span that was deleted, absent for all time.
@@ -4032,14 +4203,16 @@ type DeleteResponse struct {
 	// The delete is done, but it was not counted in time what it took away.
 	Uncounted bool `protobuf:"varint,8,opt,name=uncounted,proto3" json:"uncounted,omitempty"`
 	// Values that were quarantined and are deleted too. Absent for none.
-	Aside         *uint64 `protobuf:"varint,9,opt,name=aside,proto3,oneof" json:"aside,omitempty"`
+	Aside *uint64 `protobuf:"varint,9,opt,name=aside,proto3,oneof" json:"aside,omitempty"`
+	// The entries of nodes that were read as globs or match no node. Absent for none.
+	Matches       *NodeMatches `protobuf:"bytes,10,opt,name=matches,proto3" json:"matches,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4051,7 +4224,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4064,7 +4237,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -4130,6 +4303,13 @@ func (x *DeleteResponse) GetAside() uint64 {
 	return 0
 }
 
+func (x *DeleteResponse) GetMatches() *NodeMatches {
+	if x != nil {
+		return x.Matches
+	}
+	return nil
+}
+
 type LostResolution struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	From  *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
@@ -4142,7 +4322,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4154,7 +4334,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4167,7 +4347,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -4204,15 +4384,17 @@ type QuarantineRequest struct {
 	// Ends quarantines instead, as far as they are about the same.
 	Release bool `protobuf:"varint,7,opt,name=release,proto3" json:"release,omitempty"`
 	// For the list: why, and who asks, as far as they say.
-	Reason        string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
-	By            string `protobuf:"bytes,9,opt,name=by,proto3" json:"by,omitempty"`
+	Reason string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
+	By     string `protobuf:"bytes,9,opt,name=by,proto3" json:"by,omitempty"`
+	// As in QueryRequest.
+	NodeSyntax    *string `protobuf:"bytes,10,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4224,7 +4406,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4237,7 +4419,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -4303,6 +4485,13 @@ func (x *QuarantineRequest) GetBy() string {
 	return ""
 }
 
+func (x *QuarantineRequest) GetNodeSyntax() string {
+	if x != nil && x.NodeSyntax != nil {
+		return *x.NodeSyntax
+	}
+	return ""
+}
+
 type QuarantineResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in DeleteResponse: of the values that are aside now, or count again.
@@ -4315,14 +4504,16 @@ type QuarantineResponse struct {
 	AppliedIndex uint64                 `protobuf:"varint,7,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	Uncounted    bool                   `protobuf:"varint,8,opt,name=uncounted,proto3" json:"uncounted,omitempty"`
 	// It was in force already, or there was nothing to release.
-	Unchanged     bool `protobuf:"varint,9,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	Unchanged bool `protobuf:"varint,9,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	// As in DeleteResponse.
+	Matches       *NodeMatches `protobuf:"bytes,10,opt,name=matches,proto3" json:"matches,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4334,7 +4525,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4347,7 +4538,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -4413,6 +4604,13 @@ func (x *QuarantineResponse) GetUnchanged() bool {
 	return false
 }
 
+func (x *QuarantineResponse) GetMatches() *NodeMatches {
+	if x != nil {
+		return x.Matches
+	}
+	return nil
+}
+
 type QuarantinesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in QueryRequest.
@@ -4424,7 +4622,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4436,7 +4634,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4449,7 +4647,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -4478,7 +4676,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4490,7 +4688,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4503,7 +4701,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -4543,7 +4741,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4555,7 +4753,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4568,7 +4766,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -4648,7 +4846,7 @@ type OutliersRequest struct {
 	Last   string                 `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
 	From   string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	To     string                 `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
-	// Globs: the nodes that are all; none means every node.
+	// Names or globs: the nodes that are all; none means every node.
 	Nodes        []string `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Read         string   `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
 	Align        string   `protobuf:"bytes,7,opt,name=align,proto3" json:"align,omitempty"`
@@ -4658,15 +4856,17 @@ type OutliersRequest struct {
 	// Nodes with fewer values are not ranked, but are part of all.
 	MinCount uint64 `protobuf:"varint,10,opt,name=min_count,json=minCount,proto3" json:"min_count,omitempty"`
 	// As in QueryRequest. Nodes that are left out are no part of all.
-	Exclude       []string `protobuf:"bytes,11,rep,name=exclude,proto3" json:"exclude,omitempty"`
-	Offset        string   `protobuf:"bytes,12,opt,name=offset,proto3" json:"offset,omitempty"`
+	Exclude []string `protobuf:"bytes,11,rep,name=exclude,proto3" json:"exclude,omitempty"`
+	Offset  string   `protobuf:"bytes,12,opt,name=offset,proto3" json:"offset,omitempty"`
+	// As in QueryRequest.
+	NodeSyntax    *string `protobuf:"bytes,13,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4678,7 +4878,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4691,7 +4891,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -4778,6 +4978,13 @@ func (x *OutliersRequest) GetOffset() string {
 	return ""
 }
 
+func (x *OutliersRequest) GetNodeSyntax() string {
+	if x != nil && x.NodeSyntax != nil {
+		return *x.NodeSyntax
+	}
+	return ""
+}
+
 type OutliersResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in QueryResponse.
@@ -4804,14 +5011,16 @@ type OutliersResponse struct {
 	// enough values.
 	Outliers []*Outlier `protobuf:"bytes,15,rep,name=outliers,proto3" json:"outliers,omitempty"`
 	// As in Result, for the values of all nodes.
-	Resolutions   *Resolutions `protobuf:"bytes,16,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
+	Resolutions *Resolutions `protobuf:"bytes,16,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
+	// As in QueryResponse.
+	Unmatched     *NodeMatches `protobuf:"bytes,17,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4823,7 +5032,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4836,7 +5045,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -4951,6 +5160,13 @@ func (x *OutliersResponse) GetResolutions() *Resolutions {
 	return nil
 }
 
+func (x *OutliersResponse) GetUnmatched() *NodeMatches {
+	if x != nil {
+		return x.Unmatched
+	}
+	return nil
+}
+
 type Outlier struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -4972,7 +5188,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4984,7 +5200,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4997,7 +5213,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Outlier) GetNode() string {
@@ -5066,7 +5282,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5078,7 +5294,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5091,7 +5307,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -5137,7 +5353,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5149,7 +5365,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5162,7 +5378,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 type StatusResponse struct {
@@ -5225,7 +5441,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5237,7 +5453,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5250,7 +5466,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -5455,7 +5671,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5467,7 +5683,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5480,7 +5696,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LogHold) GetMember() string {
@@ -5515,7 +5731,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5527,7 +5743,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5540,7 +5756,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -5569,7 +5785,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5581,7 +5797,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5594,7 +5810,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -5624,7 +5840,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5636,7 +5852,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5649,7 +5865,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Limit) GetName() string {
@@ -5685,7 +5901,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5697,7 +5913,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5710,7 +5926,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Tier) GetWidth() string {
@@ -5755,7 +5971,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5767,7 +5983,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5780,7 +5996,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Member) GetId() string {
@@ -5875,7 +6091,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5887,7 +6103,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5900,7 +6116,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -5972,7 +6188,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5984,7 +6200,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5997,7 +6213,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -6037,7 +6253,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6049,7 +6265,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6062,7 +6278,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -6080,7 +6296,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6092,7 +6308,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6105,7 +6321,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 type TransferRequest struct {
@@ -6118,7 +6334,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6130,7 +6346,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6143,7 +6359,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -6162,7 +6378,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6174,7 +6390,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6187,7 +6403,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -6205,7 +6421,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6217,7 +6433,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6230,7 +6446,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 type TokensResponse struct {
@@ -6243,7 +6459,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6255,7 +6471,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6268,7 +6484,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -6300,7 +6516,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6312,7 +6528,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6325,7 +6541,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Token) GetName() string {
@@ -6393,7 +6609,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6405,7 +6621,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6418,7 +6634,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -6460,7 +6676,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6472,7 +6688,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6485,7 +6701,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -6510,7 +6726,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6522,7 +6738,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6535,7 +6751,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 type PeerExportRequest struct {
@@ -6555,7 +6771,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6567,7 +6783,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6580,7 +6796,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -6631,7 +6847,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6643,7 +6859,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6656,7 +6872,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -6687,7 +6903,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6699,7 +6915,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6712,7 +6928,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -6753,7 +6969,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6765,7 +6981,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6778,7 +6994,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -6803,7 +7019,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6815,7 +7031,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6828,7 +7044,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 type RetentionRequest struct {
@@ -6841,7 +7057,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6853,7 +7069,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6866,7 +7082,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -6886,7 +7102,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6898,7 +7114,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6911,7 +7127,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -6931,7 +7147,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6943,7 +7159,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6956,7 +7172,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -6987,7 +7203,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6999,7 +7215,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7012,7 +7228,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -7086,7 +7302,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7098,7 +7314,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7111,7 +7327,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 type ClockResponse struct {
@@ -7132,7 +7348,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7144,7 +7360,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7157,7 +7373,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -7203,7 +7419,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7215,7 +7431,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7228,7 +7444,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 type SetClockRequest struct {
@@ -7241,7 +7457,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7253,7 +7469,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7266,7 +7482,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -7284,7 +7500,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7296,7 +7512,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7309,7 +7525,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 type VerifyResponse struct {
@@ -7324,7 +7540,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7336,7 +7552,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7349,7 +7565,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -7375,7 +7591,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7387,7 +7603,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7400,7 +7616,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -7425,7 +7641,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7437,7 +7653,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7450,7 +7666,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -7510,7 +7726,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7522,7 +7738,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7535,7 +7751,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -7641,7 +7857,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7653,7 +7869,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7666,7 +7882,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -7701,7 +7917,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7713,7 +7929,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7726,7 +7942,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -7756,7 +7972,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7768,7 +7984,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7781,7 +7997,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -7843,7 +8059,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7855,7 +8071,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7868,7 +8084,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -7891,7 +8107,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7903,7 +8119,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7916,7 +8132,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -7957,7 +8173,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7969,7 +8185,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7982,7 +8198,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BackupHead) GetId() string {
@@ -8030,7 +8246,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8042,7 +8258,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8055,7 +8271,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -8087,7 +8303,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8099,7 +8315,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8112,7 +8328,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -8216,7 +8432,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8228,7 +8444,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8241,7 +8457,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -8357,7 +8573,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8369,7 +8585,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8382,7 +8598,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -8430,7 +8646,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8442,7 +8658,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8455,7 +8671,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -8499,7 +8715,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8511,7 +8727,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8524,7 +8740,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -8646,7 +8862,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8658,7 +8874,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8671,7 +8887,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -8785,7 +9001,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8797,7 +9013,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8810,7 +9026,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -8849,7 +9065,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8861,7 +9077,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8874,7 +9090,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -8936,7 +9152,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8948,7 +9164,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8961,7 +9177,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -9071,7 +9287,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9083,7 +9299,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9096,7 +9312,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -9120,7 +9336,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9132,7 +9348,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9145,7 +9361,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -9202,7 +9418,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9214,7 +9430,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9227,7 +9443,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -9369,7 +9585,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06number\x18\v \x01(\x04R\x06number\"G\n" +
 	"\x11AddValuesResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1c\n" +
-	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xd0\x05\n" +
+	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\x86\x06\n" +
 	"\fQueryRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -9401,8 +9617,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vquarantined\x18# \x01(\bR\vquarantined\x12\x0e\n" +
 	"\x02tz\x18$ \x01(\tR\x02tz\x12\x1d\n" +
 	"\n" +
-	"tz_offsets\x18% \x03(\x12R\ttzOffsetsB\t\n" +
-	"\a_closed\"\xfa\x05\n" +
+	"tz_offsets\x18% \x03(\x12R\ttzOffsets\x12$\n" +
+	"\vnode_syntax\x18& \x01(\tH\x01R\n" +
+	"nodeSyntax\x88\x01\x01B\t\n" +
+	"\a_closedB\x0e\n" +
+	"\f_node_syntax\"\xad\x06\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -9421,13 +9640,22 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tmax_share\x18) \x01(\tH\x03R\bmaxShare\x88\x01\x01\x12\x13\n" +
 	"\x02tz\x18- \x01(\tH\x04R\x02tz\x88\x01\x01\x12@\n" +
 	"\x0eutc_days_until\x18. \x01(\v2\x1a.google.protobuf.TimestampR\futcDaysUntil\x120\n" +
-	"\x05units\x182 \x01(\v2\x1a.google.protobuf.ListValueR\x05unitsB\t\n" +
+	"\x05units\x182 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x121\n" +
+	"\tunmatched\x183 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatchedB\t\n" +
 	"\a_methodB\x0e\n" +
 	"\f_quarantinesB\a\n" +
 	"\x05_voteB\f\n" +
 	"\n" +
 	"_max_shareB\x05\n" +
-	"\x03_tz\"\x94\x01\n" +
+	"\x03_tz\"4\n" +
+	"\vNodeMatches\x12%\n" +
+	"\x04list\x18\x01 \x03(\v2\x11.dmt.v1.NodeMatchR\x04list\"\x7f\n" +
+	"\tNodeMatch\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\x12\x18\n" +
+	"\apattern\x18\x02 \x01(\bR\apattern\x12\x18\n" +
+	"\aexclude\x18\x03 \x01(\bR\aexclude\x12\x14\n" +
+	"\x05count\x18\x04 \x01(\x05R\x05count\x12\x14\n" +
+	"\x05names\x18\x05 \x03(\tR\x05names\"\x94\x01\n" +
 	"\x13QueryStreamResponse\x12)\n" +
 	"\x04head\x18\x01 \x01(\v2\x15.dmt.v1.QueryResponseR\x04head\x12(\n" +
 	"\aresults\x18\x02 \x03(\v2\x0e.dmt.v1.ResultR\aresults\x12(\n" +
@@ -9579,7 +9807,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x120\n" +
 	"\x05first\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05first\x12.\n" +
 	"\x04last\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x18\n" +
-	"\abuckets\x18\x05 \x01(\x04R\abuckets\"\x9b\x02\n" +
+	"\abuckets\x18\x05 \x01(\x04R\abuckets\"\xd1\x02\n" +
 	"\x0fSketchesRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -9592,16 +9820,20 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\aexclude\x18\t \x03(\tR\aexclude\x12\x16\n" +
 	"\x06offset\x18\n" +
 	" \x01(\tR\x06offset\x12!\n" +
-	"\fmax_encoding\x18\v \x01(\rR\vmaxEncoding\"i\n" +
+	"\fmax_encoding\x18\v \x01(\rR\vmaxEncoding\x12$\n" +
+	"\vnode_syntax\x18\f \x01(\tH\x00R\n" +
+	"nodeSyntax\x88\x01\x01B\x0e\n" +
+	"\f_node_syntax\"\x9c\x01\n" +
 	"\x10SketchesResponse\x120\n" +
 	"\bsketches\x18\x01 \x03(\v2\x14.dmt.v1.BucketSketchR\bsketches\x12#\n" +
-	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\"\x81\x01\n" +
+	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x121\n" +
+	"\tunmatched\x18\x03 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\"\x81\x01\n" +
 	"\fBucketSketch\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x12R\x05start\x12\x17\n" +
 	"\awidth_s\x18\x04 \x01(\rR\x06widthS\x12\x16\n" +
-	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\xae\x01\n" +
+	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\xe4\x01\n" +
 	"\rDeleteRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x12\n" +
@@ -9609,7 +9841,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04from\x18\x04 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x05 \x01(\tR\x02to\x12\x14\n" +
 	"\x05align\x18\x06 \x01(\tR\x05align\x12!\n" +
-	"\fwhole_metric\x18\a \x01(\bR\vwholeMetric\"\xc2\x02\n" +
+	"\fwhole_metric\x18\a \x01(\bR\vwholeMetric\x12$\n" +
+	"\vnode_syntax\x18\b \x01(\tH\x00R\n" +
+	"nodeSyntax\x88\x01\x01B\x0e\n" +
+	"\f_node_syntax\"\xf1\x02\n" +
 	"\x0eDeleteResponse\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x16\n" +
@@ -9619,12 +9854,14 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04lost\x18\x06 \x03(\v2\x16.dmt.v1.LostResolutionR\x04lost\x12#\n" +
 	"\rapplied_index\x18\a \x01(\x04R\fappliedIndex\x12\x1c\n" +
 	"\tuncounted\x18\b \x01(\bR\tuncounted\x12\x19\n" +
-	"\x05aside\x18\t \x01(\x04H\x00R\x05aside\x88\x01\x01B\b\n" +
+	"\x05aside\x18\t \x01(\x04H\x00R\x05aside\x88\x01\x01\x12-\n" +
+	"\amatches\x18\n" +
+	" \x01(\v2\x13.dmt.v1.NodeMatchesR\amatchesB\b\n" +
 	"\x06_aside\"\x82\x01\n" +
 	"\x0eLostResolution\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x14\n" +
-	"\x05width\x18\x03 \x01(\tR\x05width\"\xd1\x01\n" +
+	"\x05width\x18\x03 \x01(\tR\x05width\"\x87\x02\n" +
 	"\x11QuarantineRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x12\n" +
@@ -9634,7 +9871,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05align\x18\x06 \x01(\tR\x05align\x12\x18\n" +
 	"\arelease\x18\a \x01(\bR\arelease\x12\x16\n" +
 	"\x06reason\x18\b \x01(\tR\x06reason\x12\x0e\n" +
-	"\x02by\x18\t \x01(\tR\x02by\"\xbf\x02\n" +
+	"\x02by\x18\t \x01(\tR\x02by\x12$\n" +
+	"\vnode_syntax\x18\n" +
+	" \x01(\tH\x00R\n" +
+	"nodeSyntax\x88\x01\x01B\x0e\n" +
+	"\f_node_syntax\"\xee\x02\n" +
 	"\x12QuarantineResponse\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x16\n" +
@@ -9644,7 +9885,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04lost\x18\x06 \x03(\v2\x16.dmt.v1.LostResolutionR\x04lost\x12#\n" +
 	"\rapplied_index\x18\a \x01(\x04R\fappliedIndex\x12\x1c\n" +
 	"\tuncounted\x18\b \x01(\bR\tuncounted\x12\x1c\n" +
-	"\tunchanged\x18\t \x01(\bR\tunchanged\"M\n" +
+	"\tunchanged\x18\t \x01(\bR\tunchanged\x12-\n" +
+	"\amatches\x18\n" +
+	" \x01(\v2\x13.dmt.v1.NodeMatchesR\amatches\"M\n" +
 	"\x12QuarantinesRequest\x12\x12\n" +
 	"\x04read\x18\x01 \x01(\tR\x04read\x12#\n" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\"t\n" +
@@ -9662,7 +9905,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
 	"\x05index\x18\t \x01(\x04R\x05index\x120\n" +
 	"\x05ended\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\"\xb4\x02\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\"\xea\x02\n" +
 	"\x0fOutliersRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -9676,8 +9919,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tmin_count\x18\n" +
 	" \x01(\x04R\bminCount\x12\x18\n" +
 	"\aexclude\x18\v \x03(\tR\aexclude\x12\x16\n" +
-	"\x06offset\x18\f \x01(\tR\x06offsetB\x06\n" +
-	"\x04_top\"\x89\x05\n" +
+	"\x06offset\x18\f \x01(\tR\x06offset\x12$\n" +
+	"\vnode_syntax\x18\r \x01(\tH\x01R\n" +
+	"nodeSyntax\x88\x01\x01B\x06\n" +
+	"\x04_topB\x0e\n" +
+	"\f_node_syntax\"\xbc\x05\n" +
 	"\x10OutliersResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -9697,7 +9943,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"nodeMedian\x12\"\n" +
 	"\x03mad\x18\x0e \x01(\v2\x10.dmt.v1.IntervalR\x03mad\x12+\n" +
 	"\boutliers\x18\x0f \x03(\v2\x0f.dmt.v1.OutlierR\boutliers\x125\n" +
-	"\vresolutions\x18\x10 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\"\x83\x02\n" +
+	"\vresolutions\x18\x10 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\x121\n" +
+	"\tunmatched\x18\x11 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\"\x83\x02\n" +
 	"\aOutlier\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
@@ -10114,7 +10361,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 119)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 121)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -10139,113 +10386,115 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*AddValuesResponse)(nil),       // 20: dmt.v1.AddValuesResponse
 	(*QueryRequest)(nil),            // 21: dmt.v1.QueryRequest
 	(*QueryResponse)(nil),           // 22: dmt.v1.QueryResponse
-	(*QueryStreamResponse)(nil),     // 23: dmt.v1.QueryStreamResponse
-	(*QueryStreamEnd)(nil),          // 24: dmt.v1.QueryStreamEnd
-	(*Completeness)(nil),            // 25: dmt.v1.Completeness
-	(*MissingNode)(nil),             // 26: dmt.v1.MissingNode
-	(*Result)(nil),                  // 27: dmt.v1.Result
-	(*Extremes)(nil),                // 28: dmt.v1.Extremes
-	(*Resolutions)(nil),             // 29: dmt.v1.Resolutions
-	(*Resolution)(nil),              // 30: dmt.v1.Resolution
-	(*Votes)(nil),                   // 31: dmt.v1.Votes
-	(*Shape)(nil),                   // 32: dmt.v1.Shape
-	(*RangeCount)(nil),              // 33: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 34: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 35: dmt.v1.Histogram
-	(*BinCount)(nil),                // 36: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 37: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 38: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 39: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 40: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 41: dmt.v1.MetricsResponse
-	(*MetricInfo)(nil),              // 42: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 43: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 44: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 45: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 46: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 47: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 48: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 49: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 50: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 51: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 52: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 53: dmt.v1.QuarantineResponse
-	(*QuarantinesRequest)(nil),      // 54: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 55: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 56: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 57: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 58: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 59: dmt.v1.Outlier
-	(*Interval)(nil),                // 60: dmt.v1.Interval
-	(*StatusRequest)(nil),           // 61: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 62: dmt.v1.StatusResponse
-	(*LogHold)(nil),                 // 63: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 64: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 65: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 66: dmt.v1.Limit
-	(*Tier)(nil),                    // 67: dmt.v1.Tier
-	(*Member)(nil),                  // 68: dmt.v1.Member
-	(*JoinRequest)(nil),             // 69: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 70: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 71: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 72: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 73: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 74: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 75: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 76: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 77: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 78: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 79: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 80: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 81: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 82: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 83: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 84: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 85: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 86: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 87: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 88: dmt.v1.RetentionResponse
-	(*KeptTier)(nil),                // 89: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 90: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 91: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 92: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 93: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 94: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 95: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 96: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 97: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 98: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 99: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 100: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 101: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 102: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 103: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 104: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 105: dmt.v1.BackupEnd
-	(*StoredFile)(nil),              // 106: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 107: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 108: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 109: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 110: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 111: dmt.v1.HelloResponse
-	(*EntryMark)(nil),               // 112: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 113: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 114: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 115: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 116: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 117: dmt.v1.ErrorDetail
-	nil,                             // 118: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 119: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 120: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 121: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 122: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 123: google.protobuf.Struct
+	(*NodeMatches)(nil),             // 23: dmt.v1.NodeMatches
+	(*NodeMatch)(nil),               // 24: dmt.v1.NodeMatch
+	(*QueryStreamResponse)(nil),     // 25: dmt.v1.QueryStreamResponse
+	(*QueryStreamEnd)(nil),          // 26: dmt.v1.QueryStreamEnd
+	(*Completeness)(nil),            // 27: dmt.v1.Completeness
+	(*MissingNode)(nil),             // 28: dmt.v1.MissingNode
+	(*Result)(nil),                  // 29: dmt.v1.Result
+	(*Extremes)(nil),                // 30: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 31: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 32: dmt.v1.Resolution
+	(*Votes)(nil),                   // 33: dmt.v1.Votes
+	(*Shape)(nil),                   // 34: dmt.v1.Shape
+	(*RangeCount)(nil),              // 35: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 36: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 37: dmt.v1.Histogram
+	(*BinCount)(nil),                // 38: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 39: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 40: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 41: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 42: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 43: dmt.v1.MetricsResponse
+	(*MetricInfo)(nil),              // 44: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 45: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 46: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 47: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 48: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 49: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 50: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 51: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 52: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 53: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 54: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 55: dmt.v1.QuarantineResponse
+	(*QuarantinesRequest)(nil),      // 56: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 57: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 58: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 59: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 60: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 61: dmt.v1.Outlier
+	(*Interval)(nil),                // 62: dmt.v1.Interval
+	(*StatusRequest)(nil),           // 63: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 64: dmt.v1.StatusResponse
+	(*LogHold)(nil),                 // 65: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 66: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 67: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 68: dmt.v1.Limit
+	(*Tier)(nil),                    // 69: dmt.v1.Tier
+	(*Member)(nil),                  // 70: dmt.v1.Member
+	(*JoinRequest)(nil),             // 71: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 72: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 73: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 74: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 75: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 76: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 77: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 78: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 79: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 80: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 81: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 82: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 83: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 84: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 85: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 86: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 87: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 88: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 89: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 90: dmt.v1.RetentionResponse
+	(*KeptTier)(nil),                // 91: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 92: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 93: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 94: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 95: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 96: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 97: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 98: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 99: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 100: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 101: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 102: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 103: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 104: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 105: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 106: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 107: dmt.v1.BackupEnd
+	(*StoredFile)(nil),              // 108: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 109: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 110: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 111: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 112: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 113: dmt.v1.HelloResponse
+	(*EntryMark)(nil),               // 114: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 115: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 116: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 117: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 118: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 119: dmt.v1.ErrorDetail
+	nil,                             // 120: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 121: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 122: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 123: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 124: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 125: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	117, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	119, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -10258,219 +10507,225 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	120, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	120, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	120, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	120, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	27,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
-	25,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	120, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	121, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
-	22,  // 24: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	27,  // 25: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	24,  // 26: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	120, // 27: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	120, // 28: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	26,  // 29: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	122, // 30: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	122, // 31: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	122, // 32: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	120, // 33: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	120, // 34: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	120, // 35: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	122, // 36: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	122, // 37: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	37,  // 38: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	123, // 39: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	32,  // 40: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	31,  // 41: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	28,  // 42: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	29,  // 43: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	37,  // 44: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	37,  // 45: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	30,  // 46: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	37,  // 47: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	33,  // 48: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	34,  // 49: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	35,  // 50: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	122, // 51: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	122, // 52: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	122, // 53: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	122, // 54: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	122, // 55: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	36,  // 56: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	36,  // 57: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	122, // 58: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	122, // 59: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	122, // 60: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	122, // 61: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	21,  // 62: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	22,  // 63: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	42,  // 64: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	120, // 65: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	120, // 66: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	45,  // 67: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	120, // 68: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	120, // 69: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	48,  // 70: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	120, // 71: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	120, // 72: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	51,  // 73: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	120, // 74: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	120, // 75: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	120, // 76: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	120, // 77: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	51,  // 78: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	56,  // 79: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	120, // 80: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	120, // 81: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	120, // 82: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	120, // 83: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	120, // 84: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	120, // 85: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	120, // 86: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	120, // 87: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	37,  // 88: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 89: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	60,  // 90: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	59,  // 91: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	29,  // 92: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	37,  // 93: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	37,  // 94: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	60,  // 95: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	122, // 96: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	122, // 97: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	122, // 98: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	122, // 99: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	120, // 100: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	67,  // 101: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	68,  // 102: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	65,  // 103: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	66,  // 104: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	64,  // 105: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	120, // 106: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	63,  // 107: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	118, // 108: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	68,  // 109: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	77,  // 110: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	120, // 111: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	120, // 112: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	120, // 113: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	77,  // 114: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	83,  // 115: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	89,  // 116: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	120, // 117: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	120, // 118: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	120, // 119: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	120, // 120: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	120, // 121: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	120, // 122: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	120, // 123: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	68,  // 124: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	98,  // 125: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	99,  // 126: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	104, // 127: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	105, // 128: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	120, // 129: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	120, // 130: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	67,  // 131: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	42,  // 132: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	120, // 133: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	120, // 134: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	122, // 135: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	122, // 136: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	108, // 137: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	28,  // 138: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	29,  // 139: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	122, // 140: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	122, // 141: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	112, // 142: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	112, // 143: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	119, // 144: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	112, // 145: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	64,  // 146: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	112, // 147: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	1,   // 148: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 149: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 150: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 151: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	38,  // 152: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	40,  // 153: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	43,  // 154: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	43,  // 155: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	46,  // 156: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	49,  // 157: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	52,  // 158: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	54,  // 159: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	12,  // 160: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 161: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	57,  // 162: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	61,  // 163: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	69,  // 164: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	71,  // 165: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	73,  // 166: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	86,  // 167: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	87,  // 168: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	90,  // 169: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	92,  // 170: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	93,  // 171: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	75,  // 172: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	78,  // 173: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	79,  // 174: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	94,  // 175: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	96,  // 176: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	100, // 177: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	102, // 178: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	110, // 179: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	113, // 180: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	115, // 181: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 182: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	109, // 183: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	81,  // 184: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	84,  // 185: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	9,   // 186: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 187: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 188: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	23,  // 189: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	39,  // 190: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	41,  // 191: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	44,  // 192: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	44,  // 193: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	47,  // 194: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	50,  // 195: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	53,  // 196: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	55,  // 197: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	13,  // 198: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 199: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	58,  // 200: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	62,  // 201: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	70,  // 202: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	72,  // 203: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	74,  // 204: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	88,  // 205: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	88,  // 206: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	91,  // 207: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	91,  // 208: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	91,  // 209: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	76,  // 210: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	77,  // 211: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	80,  // 212: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	95,  // 213: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	97,  // 214: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	101, // 215: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	103, // 216: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	111, // 217: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	114, // 218: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	116, // 219: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 220: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	98,  // 221: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	82,  // 222: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	85,  // 223: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	186, // [186:224] is the sub-list for method output_type
-	148, // [148:186] is the sub-list for method input_type
-	148, // [148:148] is the sub-list for extension type_name
-	148, // [148:148] is the sub-list for extension extendee
-	0,   // [0:148] is the sub-list for field type_name
+	122, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	122, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	122, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	122, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	29,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	27,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
+	122, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	123, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	24,  // 25: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	22,  // 26: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	29,  // 27: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	26,  // 28: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	122, // 29: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	122, // 30: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	28,  // 31: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	124, // 32: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	124, // 33: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	124, // 34: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	122, // 35: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	122, // 36: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	122, // 37: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	124, // 38: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	124, // 39: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	39,  // 40: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	125, // 41: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	34,  // 42: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	33,  // 43: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	30,  // 44: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	31,  // 45: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	39,  // 46: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	39,  // 47: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	32,  // 48: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	39,  // 49: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	35,  // 50: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	36,  // 51: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	37,  // 52: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	124, // 53: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	124, // 54: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	124, // 55: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	124, // 56: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	124, // 57: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	38,  // 58: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	38,  // 59: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	124, // 60: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	124, // 61: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	124, // 62: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	124, // 63: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	21,  // 64: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	22,  // 65: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	44,  // 66: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	122, // 67: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	122, // 68: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	47,  // 69: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	122, // 70: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	122, // 71: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	50,  // 72: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	23,  // 73: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	122, // 74: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	122, // 75: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	53,  // 76: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 77: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	122, // 78: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	122, // 79: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	122, // 80: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	122, // 81: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	53,  // 82: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 83: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	58,  // 84: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	122, // 85: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	122, // 86: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	122, // 87: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	122, // 88: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	122, // 89: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	122, // 90: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	122, // 91: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	122, // 92: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	39,  // 93: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	62,  // 94: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	62,  // 95: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	61,  // 96: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	31,  // 97: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	23,  // 98: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	39,  // 99: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	39,  // 100: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	62,  // 101: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	124, // 102: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	124, // 103: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	124, // 104: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	124, // 105: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	122, // 106: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	69,  // 107: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	70,  // 108: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	67,  // 109: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	68,  // 110: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	66,  // 111: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	122, // 112: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	65,  // 113: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	120, // 114: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	70,  // 115: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	79,  // 116: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	122, // 117: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	122, // 118: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	122, // 119: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	79,  // 120: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	85,  // 121: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	91,  // 122: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	122, // 123: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	122, // 124: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	122, // 125: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	122, // 126: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	122, // 127: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	122, // 128: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	122, // 129: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	70,  // 130: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	100, // 131: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	101, // 132: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	106, // 133: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	107, // 134: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	122, // 135: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	122, // 136: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	69,  // 137: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	44,  // 138: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	122, // 139: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	122, // 140: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	124, // 141: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	124, // 142: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	110, // 143: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	30,  // 144: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	31,  // 145: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	124, // 146: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	124, // 147: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	114, // 148: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	114, // 149: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	121, // 150: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	114, // 151: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	66,  // 152: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	114, // 153: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	1,   // 154: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 155: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 156: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 157: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	40,  // 158: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	42,  // 159: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	45,  // 160: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	45,  // 161: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	48,  // 162: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	51,  // 163: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	54,  // 164: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	56,  // 165: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	12,  // 166: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 167: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	59,  // 168: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	63,  // 169: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	71,  // 170: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	73,  // 171: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	75,  // 172: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	88,  // 173: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	89,  // 174: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	92,  // 175: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	94,  // 176: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	95,  // 177: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	77,  // 178: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	80,  // 179: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	81,  // 180: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	96,  // 181: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	98,  // 182: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	102, // 183: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	104, // 184: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	112, // 185: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	115, // 186: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	117, // 187: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 188: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	111, // 189: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	83,  // 190: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	86,  // 191: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	9,   // 192: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 193: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 194: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	25,  // 195: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	41,  // 196: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	43,  // 197: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	46,  // 198: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	46,  // 199: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	49,  // 200: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	52,  // 201: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	55,  // 202: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	57,  // 203: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	13,  // 204: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 205: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	60,  // 206: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	64,  // 207: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	72,  // 208: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	74,  // 209: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	76,  // 210: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	90,  // 211: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	90,  // 212: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	93,  // 213: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	93,  // 214: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	93,  // 215: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	78,  // 216: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	79,  // 217: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	82,  // 218: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	97,  // 219: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	99,  // 220: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	103, // 221: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	105, // 222: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	113, // 223: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	116, // 224: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	118, // 225: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 226: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	100, // 227: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	84,  // 228: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	87,  // 229: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	192, // [192:230] is the sub-list for method output_type
+	154, // [154:192] is the sub-list for method input_type
+	154, // [154:154] is the sub-list for extension type_name
+	154, // [154:154] is the sub-list for extension extendee
+	0,   // [0:154] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -10480,24 +10735,27 @@ func file_dmt_v1_tracker_proto_init() {
 	}
 	file_dmt_v1_tracker_proto_msgTypes[20].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[21].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[24].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[29].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[33].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[34].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[26].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[31].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[35].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[36].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[59].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[38].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[47].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[50].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[51].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[53].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[58].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[107].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[112].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[109].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[114].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   119,
+			NumMessages:   121,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

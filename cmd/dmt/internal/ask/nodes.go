@@ -1,0 +1,45 @@
+package ask
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// NodeFlags declares --node and --node-syntax.
+func NodeFlags(cmd *cobra.Command, nodes *[]string, syntax *string) {
+	cmd.Flags().StringArrayVar(nodes, "node", nil, "only the node of this name, or nodes that match this `glob`; may be repeated")
+	cli.ChoiceVar(cmd, syntax, "node-syntax", "read nodes as names or globs; auto prefers an existing name without * and ?",
+		window.AutoNodes.String(), window.LiteralNodes.String(), window.PatternNodes.String())
+}
+
+// NoteMatches writes one line for each match: the nodes of a pattern, or a warning that
+// there are none. flag is the flag that gave the texts which are not excluded.
+func NoteMatches(to io.Writer, flag string, matches []window.NodeMatch) {
+	for _, m := range matches {
+		given := shell.Join(flag, m.Text)
+		if m.Exclude {
+			given = shell.Join("--exclude", m.Text)
+		}
+		switch {
+		case m.Count == 0 && m.Pattern:
+			cli.Say(to, "warning: %s was read as a pattern and matches no node of this metric", given)
+		case m.Count == 0:
+			cli.Say(to, "warning: %s matches no node of this metric", given)
+		default:
+			names := shell.Join(m.Names...)
+			if rest := m.Count - len(m.Names); rest > 0 {
+				names += fmt.Sprintf(" and %d more", rest)
+			}
+			cli.Say(to, "%s was read as a pattern and matches %s: %s", given, cli.Count(uint64(m.Count), "node"), names)
+		}
+	}
+}
+
+// WarnUnmatched writes one line for each --node and --exclude of a query that matches no node.
+func WarnUnmatched(to io.Writer, unmatched []window.NodeMatch) { NoteMatches(to, "--node", unmatched) }

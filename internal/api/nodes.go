@@ -1,0 +1,45 @@
+package api
+
+import (
+	"math"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// NodesToProto writes the fields nodes and node_syntax of a request. Literal names become
+// escaped patterns, so that a member which ignores node_syntax selects the same nodes.
+func NodesToProto(syntax window.NodeSyntax, texts []string) (nodes []string, nodeSyntax *string) {
+	if syntax == window.AutoNodes {
+		return texts, nil
+	}
+	name := syntax.String()
+	if syntax == window.LiteralNodes {
+		name = window.PatternNodes.String()
+	}
+	return syntax.Patterns(texts, nil), &name
+}
+
+// NodeMatchesToProto returns nil for no matches. Unlike a repeated field, that is absent in JSON.
+func NodeMatchesToProto(matches []window.NodeMatch) *dmtv1.NodeMatches {
+	if len(matches) == 0 {
+		return nil
+	}
+	list := new(dmtv1.NodeMatches)
+	for _, m := range matches {
+		list.List = append(list.List, &dmtv1.NodeMatch{
+			Text: m.Text, Pattern: m.Pattern, Exclude: m.Exclude, Count: int32(min(m.Count, math.MaxInt32)), Names: m.Names,
+		})
+	}
+	return list
+}
+
+// NodeMatchesFromProto reads what NodeMatchesToProto writes.
+func NodeMatchesFromProto(list *dmtv1.NodeMatches) (matches []window.NodeMatch) {
+	for _, m := range list.GetList() {
+		matches = append(matches, window.NodeMatch{
+			Text: m.GetText(), Pattern: m.GetPattern(), Exclude: m.GetExclude(), Count: int(m.GetCount()), Names: m.GetNames(),
+		})
+	}
+	return matches
+}

@@ -1,0 +1,200 @@
+package storage
+
+import (
+	"context"
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// This file decides whether a text that selects nodes is a name or a pattern (see
+// window.NodeSyntax), and reports which nodes it matches.
+//
+// A node exists if the catalogue has its id. The catalogue is a function of the log and never
+// drops an id, so all members agree, and a text that was once a name stays one. A delete that
+// is retried or repeated after the node's values are gone cannot turn into a pattern.
+//
+// Log entries hold only patterns. Apply never calls this code.
+
+// NodePatterns returns the patterns for window.CompileNodes that texts stand for.
+func (db *DB) NodePatterns(ctx context.Context, syntax window.NodeSyntax, texts []string) []string {
+	return syntax.Patterns(texts, func(id string) bool { return db.nodeExists(visibilityOf(ctx), id) })
+}
+
+// nodeExists reports whether a node exists. For a caller with a limited scope it must have
+// had values in that scope, or results would reveal the nodes of other metrics.
+func (db *DB) nodeExists(visible visibility, id string) bool {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	n, ok := db.names.nodeNumber(id)
+	if !ok || visible.match == nil {
+		return ok
+	}
+	for _, f := range db.names.families {
+		if f.nodes.has(n) && slices.ContainsFunc(f.metrics, func(m *metric) bool {
+			return visible.includes(m) && (visible.byName || m.seen.has(n))
+		}) {
+			return true
+		}
+	}
+	return false
+}
+
+// resolveNodes returns q with only patterns in Nodes and Exclude.
+func (db *DB) resolveNodes(ctx context.Context, q window.Query) window.Query {
+	q.Nodes, q.Exclude = db.NodePatterns(ctx, q.NodeSyntax, q.Nodes), db.NodePatterns(ctx, q.NodeSyntax, q.Exclude)
+	q.NodeSyntax = window.PatternNodes
+	return q
+}
+
+// UnmatchedNodes returns the texts in q.Nodes and q.Exclude that match no node of any metric
+// with the name that q selects. It reads only the catalogue. A node whose values were all
+// deleted still matches until the file is opened again.
+func (db *DB) UnmatchedNodes(ctx context.Context, q window.Query) ([]window.NodeMatch, error) {
+	if len(q.Nodes)+len(q.Exclude) == 0 {
+		return nil, nil
+	}
+	sel, err := window.ParseSelector(string(q.Metric))
+	if err != nil {
+		return nil, err
+	}
+	known, resolved := db.nodesOfName(visibilityOf(ctx), sel.Name()), db.resolveNodes(ctx, q)
+	texts := slices.Concat(q.Nodes, q.Exclude)
+	var unmatched []window.NodeMatch
+	for i, pattern := range slices.Concat(resolved.Nodes, resolved.Exclude) {
+		m, err := known.match(q.NodeSyntax, texts[i], pattern, true)
+		if err != nil {
+			return nil, err
+		}
+		if m.Exclude = i >= len(q.Nodes); m.Count == 0 {
+			unmatched = append(unmatched, m)
+		}
+	}
+	return unmatched, nil
+}
+
+// ResolveDeletion replaces the texts in d.Nodes with the patterns that they stand for. It
+// returns a match for each text that is read as a pattern or matches no node of the metric,
+// quarantined values included. Errors are *window.InputErrors.
+func (db *DB) ResolveDeletion(ctx context.Context, d *Deletion, syntax window.NodeSyntax) ([]window.NodeMatch, error) {
+	texts := d.Nodes
+	if _, err := syntax.Check(texts); err != nil || len(texts) == 0 {
+		return nil, err
+	}
+	d.Nodes = db.NodePatterns(ctx, syntax, texts)
+	if err := d.Check(); err != nil {
+		return nil, err
+	}
+	known := db.nodesOfMetric(d.Metric)
+	var matches []window.NodeMatch
+	for i, pattern := range d.Nodes {
+		m, err := known.match(syntax, texts[i], pattern, false)
+		if err != nil {
+			return nil, err
+		}
+		if m.Pattern || m.Count == 0 {
+			matches = append(matches, m)
+		}
+	}
+	return matches, nil
+}
+
+// knownNodes is a copy of the nodes of some metrics. It is read without DB.mu.
+type knownNodes struct {
+	db    *DB
+	names *catalogue
+	ids   nodeIDs
+	sets  []runSet // they may overlap
+}
+
+func (k *knownNodes) add(s *runSet) {
+	k.sets = append(k.sets, runSet{slices.Clone(s.chunks)})
+}
+
+// nodesOfName returns the nodes of the visible metrics of a name, and of their shadows.
+func (db *DB) nodesOfName(visible visibility, name string) *knownNodes {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	k := &knownNodes{db: db, names: db.names, ids: db.names.nodes}
+	for _, mark := range []string{"", rows.ShadowMark} {
+		switch f := db.names.families[mark+name]; {
+		case f == nil:
+		case !visible.byName:
+			for _, m := range f.metrics {
+				if visible.includes(m) {
+					k.add(&m.seen)
+				}
+			}
+		case visible.includes(f.metrics[0]):
+			k.add(&f.nodes)
+		}
+	}
+	return k
+}
+
+// nodesOfMetric returns the nodes of the metrics that a delete or quarantine applies to.
+func (db *DB) nodesOfMetric(text string) *knownNodes {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	k := &knownNodes{db: db, names: db.names, ids: db.names.nodes}
+	for _, m := range slices.Concat(db.affected("", text), db.affected(rows.ShadowMark, text)) {
+		k.add(&m.seen)
+	}
+	return k
+}
+
+// has reports whether a node is one of them.
+func (k *knownNodes) has(id string) bool {
+	k.db.mu.RLock()
+	n, ok := k.names.nodeNumber(id)
+	k.db.mu.RUnlock()
+	return ok && slices.ContainsFunc(k.sets, func(s runSet) bool { return s.has(n) })
+}
+
+// numbers yields the nodes of each set, newest first.
+func (k *knownNodes) numbers(yield func(uint32) bool) {
+	for i := range k.sets {
+		for r := range k.sets[i].runs() {
+			for n := int64(r.last); n >= int64(r.first); n-- {
+				if !yield(uint32(n)) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// match returns the nodes that match the pattern to which a text was resolved. With
+// firstOnly it stops at the first one.
+func (k *knownNodes) match(syntax window.NodeSyntax, text, pattern string, firstOnly bool) (window.NodeMatch, error) {
+	matcher, err := window.CompileNodes([]string{pattern})
+	if err != nil {
+		return window.NodeMatch{}, err
+	}
+	m := window.NodeMatch{Text: text, Pattern: true}
+	if ids, exact := matcher.Exact(); exact {
+		// Clients send literal names as escaped patterns.
+		if ids[0] == text || syntax == window.PatternNodes {
+			m.Text, m.Pattern = ids[0], false
+		}
+		if k.has(ids[0]) {
+			m.Count, m.Names = 1, ids
+		}
+		return m, nil
+	}
+	var counted rows.NodeSet
+	for n := range k.numbers {
+		id := k.ids.id(n)
+		if !matcher.Match(id) || !counted.Add(n) {
+			continue
+		}
+		m.Count++
+		at, _ := slices.BinarySearch(m.Names, id)
+		m.Names = slices.Insert(m.Names, at, id)[:min(m.Count, window.MaxMatchedNames)]
+		if firstOnly {
+			break
+		}
+	}
+	return m, nil
+}
