@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
 // behindAfter is how long ago an entry was committed that every voter should have
@@ -78,9 +80,9 @@ func (n *Node) checkVoters(s *Status) (alarms []Alarm, tolerated int) {
 			raise("disk_full", n.members.shortOf(server.ID)+": "+makeRoom)
 		case !voter:
 		case h.stranger && h.missed <= missedMost:
-			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one that has its vote: start it on that one, or if that is lost, run \"dmt remove %s\", and it joins again", id))
+			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one that has its vote: start it on that one, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))
 		case h.unreachable(), s.LeaderID == "" && !answers && h.missed > 0:
-			raise("unreachable", fmt.Sprintf("does not answer: start it, or look at the network; if it is lost for good, run \"dmt remove %s\"", id))
+			raise("unreachable", fmt.Sprintf("does not answer: start it, or look at the network; if it is lost for good, run \"dmt remove %s\"", shell.Quote(id)))
 		case answers && h.AppliedIndex < due:
 			raise("behind", fmt.Sprintf("has not applied %d log entries that were committed %v ago: it catches up, or its disk or its network is too slow", due-h.AppliedIndex, behindAfter))
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -35,7 +36,7 @@ func (n *Node) withCure(err error) error {
 	case errors.Is(err, raftlog.ErrDamagedJournal), errors.Is(err, ErrIncomplete), errors.As(err, new(*storage.DamagedError)), errors.Is(err, fileops.ErrPages):
 		return fmt.Errorf("%w; this member cannot go on with it: \"dmt remove %s\", delete its directory, and start it again with --join, "+
 			"to get everything from the others; without others, \"dmt restore %s --dir NEW\" begins a cluster with what its state file holds",
-			err, cmp.Or(n.ident.ID, n.o.ID, "ID"), filepath.Join(n.dir, "state.db"))
+			err, shell.Quote(cmp.Or(n.ident.ID, n.o.ID, "ID")), shell.Quote(filepath.Join(n.dir, "state.db")))
 	}
 	return err
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
 // Nobody tells a member that the cluster goes on without it. It finds out by itself,
@@ -86,7 +88,7 @@ func (n *Node) expelled(addrs []string, silent bool) error {
 		case leader.History < ours:
 		case leader.Differs || n.differs(serverID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
 			return fmt.Errorf("%w: %s leads without what %s holds; \"dmt salvage %s\" gives it back, then delete that directory and start the member again "+
-				"with --join, to get everything from the others", ErrForgotten, leader.ID, n.ident.ID, n.o.Dir)
+				"with --join, to get everything from the others", ErrForgotten, leader.ID, n.ident.ID, shell.Quote(n.o.Dir))
 		case silent && index.Term >= n.raft.CurrentTerm() && n.isFormerMember():
 			return ErrRemoved
 		case silent && n.isMember():

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
 const (
@@ -108,7 +109,7 @@ func loadMember(dir, id string) (memberFile, error) {
 		return memberFile{}, incompletef("%s is damaged: bad id or uuid", path)
 	}
 	if id != "" && id != m.ID {
-		return memberFile{}, fmt.Errorf("raftfsm: id %q: the directory %s belongs to member %q; use that id or, if the directory was just restored, restore again with --id %[1]s", id, dir, m.ID)
+		return memberFile{}, fmt.Errorf("raftfsm: id %q: the directory %s belongs to member %q; use that id or, if the directory was just restored, restore again with --id %s", id, dir, m.ID, shell.Quote(id))
 	}
 	return m, nil
 }

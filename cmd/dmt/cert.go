@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/certs"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
 type certArgs struct {
@@ -69,7 +70,7 @@ func (a *certArgs) authority(s cli.Streams) error {
 	if err := certs.MakeAuthority(a.dir, "dmt "+time.Now().UTC().Format("2006-01-02")); err != nil {
 		return cli.Failure{Err: err}
 	}
-	_, err := fmt.Fprintf(s.Out, "%s\n\nnext, for each member: dmt cert member --dir %s HOST\n", a.file("ca", ".crt"), a.dir)
+	_, err := fmt.Fprintf(s.Out, "%s\n\nnext, for each member: dmt cert member --dir %s HOST\n", a.file("ca", ".crt"), shell.Quote(a.dir))
 	return err
 }
 
@@ -84,7 +85,7 @@ func (a *certArgs) member(s cli.Streams, hosts []string) error {
 		return err
 	}
 	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext, there, with these and ca.crt: dmt serve --addr %s --cert %s --key %s --ca ca.crt\n",
-		a.file(name, ".crt"), a.file(name, ".key"), net.JoinHostPort(hosts[0], "7171"), name+".crt", name+".key")
+		a.file(name, ".crt"), a.file(name, ".key"), shell.Quote(net.JoinHostPort(hosts[0], "7171")), shell.Quote(name+".crt"), shell.Quote(name+".key"))
 	return err
 }
 
@@ -92,8 +93,9 @@ func (a *certArgs) client(s cli.Streams, name string) error {
 	if err := a.make(func(lasts time.Duration) error { return certs.MakeClient(a.dir, name, lasts) }); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext: export DMT_CERT=%[1]s DMT_KEY=%[2]s DMT_CA=%[3]s\n",
-		a.file(name, ".crt"), a.file(name, ".key"), a.file("ca", ".crt"))
+	cert, key := a.file(name, ".crt"), a.file(name, ".key")
+	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext: export DMT_CERT=%s DMT_KEY=%s DMT_CA=%s\n",
+		cert, key, shell.Quote(cert), shell.Quote(key), shell.Quote(a.file("ca", ".crt")))
 	return err
 }
 

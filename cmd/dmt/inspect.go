@@ -20,6 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -187,7 +188,7 @@ func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *stora
 	if err := errors.Join(w.Flush(), buffered.Flush()); err != nil || some {
 		return err
 	}
-	return cli.NoDataError(fmt.Sprintf("no sketch of %s; \"dmt inspect %s\" lists the metrics", metric, a.file))
+	return cli.NoDataError(fmt.Sprintf("no sketch of %s; \"dmt inspect %s\" lists the metrics", metric, shell.Quote(a.file)))
 }
 
 // sketch writes one stored sketch, or its bins.

@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -151,7 +152,7 @@ func openBackup(path string) (*storage.DB, storage.Cluster, error) {
 func backupError(path string, err error) error {
 	switch {
 	case errors.Is(err, window.ErrUnknownMetric):
-		return cli.NoDataError(fmt.Sprintf("%v; \"dmt inspect %s\" lists what there is", err, path))
+		return cli.NoDataError(fmt.Sprintf("%v; \"dmt inspect %s\" lists what there is", err, shell.Quote(path)))
 	case errors.Is(err, storage.ErrReadOnly):
 		return cli.Failuref("%s was copied from a member in the middle of a delete: start that member until it is done, or restore the file", path)
 	}

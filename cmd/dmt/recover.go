@@ -13,6 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -157,13 +158,13 @@ func recoveryTable(r *raftfsm.Recovery, dryRun bool) cli.Table {
 // nextSteps says what to do with the members.
 func nextSteps(dir string, r *raftfsm.Recovery) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "\nnext:\n  1. start %s as before, with --dir %s\n", r.ID, dir)
+	fmt.Fprintf(&b, "\nnext:\n  1. start %s as before, with --dir %s\n", r.ID, shell.Quote(dir))
 	step := 2
 	for _, m := range r.Others {
-		fmt.Fprintf(&b, "  %d. delete the directory of %s; start it with an empty one: dmt serve --id %s --join %s\n", step, m.ID, m.ID, r.Address)
+		fmt.Fprintf(&b, "  %d. delete the directory of %s; start it with an empty one: dmt serve --id %s --join %s\n", step, m.ID, shell.Quote(m.ID), shell.Quote(r.Address))
 		step++
 	}
-	fmt.Fprintf(&b, "  %d. dmt verify --addr %s\n", step, r.Address)
+	fmt.Fprintf(&b, "  %d. dmt verify --addr %s\n", step, shell.Quote(r.Address))
 	return b.String()
 }
 
@@ -193,7 +194,7 @@ func refuseQuorum(ctx context.Context, s cli.Streams, others *cli.Connection, r 
 	}
 	if len(up) > 0 && len(up) >= voters/2+1 {
 		return cli.Failuref("%d of %d voters run (%s), which is a quorum: nothing is lost, and they go on without this one. "+
-			"\"dmt remove %s\" takes it out; --force recovers it all the same, as a cluster of its own", len(up), voters, strings.Join(up, ", "), r.ID)
+			"\"dmt remove %s\" takes it out; --force recovers it all the same, as a cluster of its own", len(up), voters, strings.Join(up, ", "), shell.Quote(r.ID))
 	}
 	return nil
 }

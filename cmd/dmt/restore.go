@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
@@ -93,6 +94,6 @@ next:
   1. dmt serve --dir %s --addr HOST:PORT
   2. for each other member, with an empty directory: dmt serve --dir NEW --join HOST:PORT
   3. dmt verify --addr HOST:PORT
-`, a.dir)))
+`, shell.Quote(a.dir))))
 	return err
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -273,9 +274,12 @@ func salvageSeriesOf(list []raftfsm.SalvageValues) (values uint64, series []salv
 // commandOf writes a command of the log as it would be given again.
 func commandOf(e *storage.Entry) string {
 	choice := func(verb string, d *storage.Deletion) string {
-		words := []string{"dmt", verb, quoted(d.Metric)}
+		words := []string{"dmt", verb, d.Metric}
 		for _, n := range d.Nodes {
-			words = append(words, "--node", quoted(n))
+			words = append(words, "--node", n)
+		}
+		if slices.ContainsFunc(d.Nodes, window.AmbiguousNode) { // the log holds patterns
+			words = append(words, "--node-syntax", window.PatternNodes.String())
 		}
 		if d.Span.From > window.MinTime {
 			words = append(words, "--from", window.FormatTime(d.Span.From))
@@ -283,7 +287,7 @@ func commandOf(e *storage.Entry) string {
 		if d.Span.To < window.MaxTime {
 			words = append(words, "--to", window.FormatTime(d.Span.To))
 		}
-		return strings.Join(words, " ")
+		return shell.Join(words...)
 	}
 	switch e.Kind {
 	case storage.KindDelete:
@@ -292,7 +296,7 @@ func commandOf(e *storage.Entry) string {
 		if e.Quarantine.Release {
 			return choice("release", &e.Quarantine.Deletion)
 		}
-		return choice("quarantine", &e.Quarantine.Deletion) + " --reason " + quoted(e.Quarantine.Reason)
+		return choice("quarantine", &e.Quarantine.Deletion) + " --reason " + shell.Quote(e.Quarantine.Reason)
 	case storage.KindRetention:
 		return "dmt retention set, to " + strings.Join(strings.Split(strings.TrimSpace(e.Tiers.String()), "\n"), ", ")
 	case storage.KindSetClock:
@@ -300,9 +304,6 @@ func commandOf(e *storage.Entry) string {
 	}
 	return "dmt clock accept"
 }
-
-// quoted writes a word for a shell.
-func quoted(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
 // showMissing lists what the cluster lacks.
 func (a *salvageArgs) showMissing(s cli.Streams, r *salvageResult) error {
@@ -322,11 +323,11 @@ func (a *salvageArgs) showMissing(s cli.Streams, r *salvageResult) error {
 	}
 	if r.Merged > 0 {
 		cli.Say(s.Err, "it lacks %s more, merged into the database in that directory, which cannot be handed in; to ask about them: dmt query METRIC --file %s",
-			cli.Count(r.Merged, "batch"), stateFile(a.dir))
+			cli.Count(r.Merged, "batch"), shell.Quote(stateFile(a.dir)))
 	}
 	if r.Streams > 0 {
 		cli.Say(s.Err, "the database in that directory may have older values of %s of OpenTelemetry or Prometheus which it lacks and which cannot be handed in; to ask about them: dmt query METRIC --file %s",
-			cli.Count(r.Streams, "stream"), stateFile(a.dir))
+			cli.Count(r.Streams, "stream"), shell.Quote(stateFile(a.dir)))
 	}
 	if len(r.Commands) > 0 {
 		cli.Say(s.Err, "it may not know these commands, which salvage does not repeat:\n  %s", strings.Join(r.Commands, "\n  "))
@@ -348,7 +349,7 @@ func (a *salvageArgs) showHandedIn(s cli.Streams, r *salvageResult) error {
 	}
 	cli.Say(s.Err, "handed in and counted: %s with %s", cli.Count(h.Batches, "batch"), cli.Count(h.Values, "value"))
 	if refused := h.Refused.Total(); refused > 0 {
-		cli.Say(s.Err, "refused and kept in %s: %s; to ask about them: dmt query METRIC --file %[1]s", h.File, cli.Count(refused, "value"))
+		cli.Say(s.Err, "refused and kept in %s: %s; to ask about them: dmt query METRIC --file %s", h.File, cli.Count(refused, "value"), shell.Quote(h.File))
 	}
 	return nil
 }

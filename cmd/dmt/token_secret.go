@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
 // secretOutput is where the secret of a token goes, which is shown once.
@@ -78,7 +79,7 @@ func (o *secretOutput) show(s cli.Streams, name, secret string) error {
 
 func (o *secretOutput) sayNext(s cli.Streams) {
 	if o.save != "" {
-		cli.Say(s.Err, "next, for those who use it: export DMT_TOKEN_FILE=%s", o.save)
+		cli.Say(s.Err, "next, for those who use it: export DMT_TOKEN_FILE=%s", shell.Quote(o.save))
 		return
 	}
 	cli.Say(s.Err, "this is not shown again; next, with it in a file that only its user may read: export DMT_TOKEN_FILE=FILE")

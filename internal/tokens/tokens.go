@@ -19,6 +19,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
 // prefix lets people and scanners of source code tell what a secret is for.
@@ -54,7 +55,7 @@ func WorldReadable(path string) bool {
 func CheckMode(path string) error {
 	info, err := os.Stat(path)
 	if err == nil && info.Mode()&fs.ModeCharDevice == 0 && info.Mode().Perm()&0o002 != 0 {
-		return fmt.Errorf("%s is writable by all users (mode %v): chmod 600 %s", path, info.Mode().Perm(), path)
+		return fmt.Errorf("%s is writable by all users (mode %v): chmod 600 %s", path, info.Mode().Perm(), shell.Quote(path))
 	}
 	return err
 }

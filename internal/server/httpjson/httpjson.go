@@ -25,6 +25,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server/refusal"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
 var (
@@ -71,7 +72,7 @@ func checkCall(r *http.Request) (err *connect.Error, status int) {
 		return nil, 0 // a Connect GET request
 	case r.Method != http.MethodPost:
 		return api.Error(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
-			"method: %.20s; send a POST with the request as JSON: curl -H 'Content-Type: application/json' -d '{}' http://%s%s", r.Method, r.Host, r.URL.Path), http.StatusMethodNotAllowed
+			"method: %.20s; send a POST with the request as JSON: curl -H 'Content-Type: application/json' -d '{}' %s", r.Method, shell.Quote("http://"+r.Host+r.URL.Path)), http.StatusMethodNotAllowed
 	case kind == "application/json":
 		r.Header.Set("Content-Type", kind) // drop any charset: JSON is always UTF-8
 	case kind != "application/proto" || method.IsStreamingServer():

@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -412,7 +413,7 @@ func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 		if limit := l.limits[k]; n >= limit-limit/5*(5-alarmFifths) {
 			text := fmt.Sprintf("%d %s of at most %d: new ones are refused at the limit; see --max-%s of dmt serve", n, kindNames[k], limit, kindNames[k])
 			if name, labelSets := s.MostLabelled(); kind(k) == metricKind && labelSets > 1 {
-				text += fmt.Sprintf("; %d of them are %s with one or other label, which \"dmt delete '%s{*}'\" takes out", labelSets, name, name)
+				text += fmt.Sprintf("; %d of them are %s with one or other label, which \"dmt delete %s\" takes out", labelSets, name, shell.Quote(name+"{*}"))
 			}
 			list = append(list, raftfsm.Alarm{Name: "limit", Text: text})
 		}
