@@ -3,6 +3,7 @@ package storage
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -183,10 +184,11 @@ func (k *knownNodes) match(syntax window.NodeSyntax, text, pattern string, first
 		}
 		return m, nil
 	}
+	prefix := pattern[:strings.IndexAny(pattern, `*?[\`)] // rules out most ids faster than Match
 	var counted rows.NodeSet
 	for n := range k.numbers {
 		id := k.ids.id(n)
-		if !matcher.Match(id) || !counted.Add(n) {
+		if !strings.HasPrefix(id, prefix) || !matcher.Match(id) || !counted.Add(n) {
 			continue
 		}
 		m.Count++
