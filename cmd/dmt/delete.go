@@ -73,10 +73,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if !one { // what else is asked for is the same for each of them
 		r.Metric = sel.Name()
 	}
-	if selectsAllNodes(r) {
-		r.Nodes = nil
-	}
-	r.WholeMetric = len(r.GetNodes()) == 0 && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
+	r.WholeMetric = simplifyNodes(r) && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
 	d, err := api.DeletionFromProto(r, time.Now())
 	if err != nil {
 		return err
@@ -108,15 +105,20 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	})
 }
 
-// selectsAllNodes reports whether a request has a pattern that matches every node. It is false
-// for an invalid request, which api.DeletionFromProto refuses.
-func selectsAllNodes(r *dmtv1.DeleteRequest) bool {
+// simplifyNodes reports whether a request selects every node, and then removes its patterns.
+// It keeps them if one is malformed: the cluster must refuse that unless it is a name.
+func simplifyNodes(r *dmtv1.DeleteRequest) (all bool) {
 	syntax, err := window.ParseNodeSyntax(r.GetNodeSyntax())
-	if err != nil || len(r.GetNodes()) == 0 {
+	if err != nil {
+		return false // api.DeletionFromProto refuses it
+	}
+	if all, err = syntax.Check(r.GetNodes()); err != nil || !all {
 		return false
 	}
-	all, err := syntax.Check(r.GetNodes())
-	return err == nil && all
+	if _, err := window.CompileNodes(r.GetNodes()); err == nil {
+		r.Nodes = nil
+	}
+	return true
 }
 
 func deletionOf(d api.Deletion) client.Deletion {
