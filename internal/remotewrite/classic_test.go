@@ -122,6 +122,38 @@ func BenchmarkClassic(b *testing.B) {
 	b.ReportMetric(float64(b.Elapsed())/float64(8000*b.N), "ns/sample")
 }
 
+// BenchmarkCollisions decodes 5,000 label sets on all cores. With "mapped", some sender has
+// had a name that needs mapping, so that the names of all series are watched.
+func BenchmarkCollisions(b *testing.B) {
+	const labelSets = 5000
+	var request []byte
+	h := observedClassic(b, 1, 3)
+	for set := range labelSets {
+		name := fmt.Sprintf("http_%d_seconds", set/100)
+		request = append(request, writetest.Request(writetest.Classic(name, noon, h,
+			"code", "200", "handler", fmt.Sprint("/api/v1/", set), "instance", "10.0.0.1:8080", "job", "shop", "method", "GET")...)...)
+	}
+	for _, state := range []string{"off", "unmapped", "mapped"} {
+		b.Run(state, func(b *testing.B) {
+			var o Options
+			if state != "off" {
+				o.Collisions = intake.NewCollisions(intake.MemberCollisionLimit, slog.New(slog.DiscardHandler))
+			}
+			if state == "mapped" {
+				o.Collisions.ObserveMetric("a_b", "a.b")
+			}
+			b.RunParallel(func(pb *testing.PB) {
+				for pb.Next() {
+					if _, err := DecodeV1(request, o); err != nil {
+						b.Error(err)
+					}
+				}
+			})
+			b.ReportMetric(float64(b.Elapsed())/float64(labelSets*b.N), "ns/set")
+		})
+	}
+}
+
 func TestDecode_EscapesNamesAndWarnsOfCollisions(t *testing.T) {
 	var log strings.Builder
 	o := Options{Collisions: intake.NewCollisions(100, slog.New(slog.NewTextHandler(&log, nil)))}
@@ -130,6 +162,10 @@ func TestDecode_EscapesNamesAndWarnsOfCollisions(t *testing.T) {
 	}
 	if want := "metric=a_b first=a.b second=a_b\n"; !strings.HasSuffix(log.String(), want) || strings.Count(log.String(), "\n") != 1 {
 		t.Errorf("log = %s, want one line with %s", &log, want)
+	}
+	decodeV2(t, o, named("c_bucket", 1, "le", "1", "instance", "n", "k.1", "x"), named("c_bucket", 1, "le", "1", "instance", "n", "k_1", "y"))
+	if want := "metric=c label=k_1 first=k.1 second=k_1\n"; !strings.HasSuffix(log.String(), want) {
+		t.Errorf("log = %s, want a last line with %s", &log, want)
 	}
 	r := decodeV2(t, o, named("支付_bucket", 1, "le", "1", "instance", "n", "区", "x"))
 	if got, want := r.Classic.Samples[0].Series.Metric, `U___652f__4ed8_{U___533a_="x"}`; string(got) != want {

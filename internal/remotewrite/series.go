@@ -53,6 +53,7 @@ type seriesReader struct {
 	labels                        intake.Labels
 	roles                         []labelRole // of the last series' labels, sorted
 	mapsLabel                     bool        // one of roles has another name in the metric
+	observed                      string      // metric name that was last observed with roles
 
 	targetHash, processHash, replicaHash, nameHash intake.Hasher
 
@@ -93,11 +94,13 @@ func (r *seriesReader) read(labels []label, o *Options) (s assembly.Series, why 
 }
 
 // observeNames passes the names of a series to c, which may be nil. Most senders have only
-// names that need no mapping, and cause no lookups.
+// names that need no mapping, and cause no lookups. Nor does a series with the same names
+// as the one before.
 func (r *seriesReader) observeNames(c *intake.Collisions, m window.Metric, name string) {
-	if c == nil || !c.Active() && !r.mapsLabel && m.Name() == name {
+	if c == nil || name == r.observed || !c.Active() && !r.mapsLabel && m.Name() == name {
 		return
 	}
+	r.observed = name
 	c.ObserveMetric(m.Name(), name)
 	for i := range r.roles {
 		c.ObserveLabel(m, r.roles[i].name)
@@ -132,7 +135,7 @@ func (r *seriesReader) sortLabels(labels []label, o *Options) {
 		return
 	}
 	slices.SortStableFunc(labels, func(a, b label) int { return strings.Compare(a.name, b.name) })
-	r.roles, r.mapsLabel = r.roles[:0], false
+	r.roles, r.mapsLabel, r.observed = r.roles[:0], false, ""
 	for _, l := range labels {
 		role := roleOf(l.name, o)
 		r.roles, r.mapsLabel = append(r.roles, role), r.mapsLabel || role.metricName != l.name
