@@ -84,6 +84,10 @@ func (n *Notes) Warn(format string, args ...any) {
 
 // WarnUnknown warns of a metric that dmt does not have, and cannot take from an upstream.
 func (n *Notes) WarnUnknown(name string) {
+	if escaped, ok := escapeSeriesName(name); ok {
+		n.Warn("there is no metric %.200s: dmt escapes names that are not ASCII, so write %.1000s", name, escaped)
+		return
+	}
 	n.Warn("there is no metric %.200s: dmt stores only histograms, and other metrics need --prometheus-upstream and a token without limits", name)
 }
 

@@ -84,6 +84,7 @@ func (v *evaluation) selectionOf(of *parser.VectorSelector, length time.Duration
 	}
 	s.labelNames = slices.Compact(slices.Sorted(slices.Values(s.labelNames)))
 	v.hasOwnNode = v.hasOwnNode || s.has(NodeLabel)
+	v.warnEscapedLabels(s)
 	for _, m := range of.LabelMatchers {
 		if err := v.addMatcher(s, m); err != nil {
 			return nil, err
