@@ -60,7 +60,8 @@ type LostResolution struct {
 // it. Recorders do not count it again. What is not there is no error. A call whose
 // answer is lost is repeated: it then deletes what was counted until the last try,
 // and tells of all of them. A *RefusedError with reason "not_aligned" names in
-// its Limit the span that can be deleted.
+// its Limit the span that can be deleted. One with reason "member_too_old" says that the
+// members cannot tell a name such as worker[1] from a pattern: set NodeSyntax.
 func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	metric, err := window.ParseMetric(d.Metric)
 	if err != nil {
@@ -69,6 +70,10 @@ func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	all, err := d.NodeSyntax.Check(d.Nodes)
 	if err != nil {
 		return nil, refusal(err, "")
+	}
+	report, err := c.resolveNodes(ctx, &d)
+	if err != nil {
+		return nil, err
 	}
 	request := &dmtv1.DeleteRequest{Metric: string(metric), Align: d.align()}
 	request.Nodes, request.NodeSyntax = api.NodesToProto(d.NodeSyntax, d.Nodes)
@@ -80,6 +85,7 @@ func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	}
 	done := deletedFrom(r)
 	done.Aside = r.GetAside()
+	report(done)
 	return done, nil
 }
 

@@ -47,6 +47,7 @@ type fake struct {
 	applied   int           // batches
 	empties   int
 	wrong     []string // rules that were broken
+	deleted   []string // nodes of all deletes
 	forgetful bool     // it has lost batches, which is not the client's fault
 
 	// admit may refuse a batch as a whole, before anything is counted.

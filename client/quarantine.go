@@ -60,6 +60,10 @@ func (c *Client) quarantine(ctx context.Context, q Quarantine, release bool) (*Q
 	if err != nil {
 		return nil, refusal(err, ReasonBadMetric)
 	}
+	report, err := c.resolveNodes(ctx, &q.Deletion)
+	if err != nil {
+		return nil, err
+	}
 	request := &dmtv1.QuarantineRequest{Metric: string(metric), Align: q.align(), Release: release, Reason: q.Reason, By: q.By}
 	request.Nodes, request.NodeSyntax = api.NodesToProto(q.NodeSyntax, q.Nodes)
 	request.Last, request.From, request.To = q.times()
@@ -67,7 +71,9 @@ func (c *Client) quarantine(ctx context.Context, q Quarantine, release bool) (*Q
 	if err != nil {
 		return nil, err
 	}
-	return &Quarantined{*deletedFrom(r), r.GetUnchanged()}, nil
+	done := &Quarantined{*deletedFrom(r), r.GetUnchanged()}
+	report(&done.Deleted)
+	return done, nil
 }
 
 // Quarantines lists what is in force, and the last orders that are not any more, in

@@ -89,6 +89,15 @@ func (n *Node) resolveNodes(ctx context.Context, d *storage.Deletion, syntax win
 	return n.db.ResolveDeletion(ctx, d, syntax)
 }
 
+// MatchNodes returns, for each text, the nodes that it would select in a delete or quarantine
+// of the metrics of sel. Any member answers, after a linearizable read.
+func (n *Node) MatchNodes(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts []string) ([]window.NodeMatch, error) {
+	if err := n.gate(ctx, window.Linearizable, 0); err != nil {
+		return nil, err
+	}
+	return n.db.MatchNodes(ctx, sel, syntax, texts)
+}
+
 // takeOut is an entry that takes values out of a metric.
 type takeOut struct {
 	kind   byte

@@ -87,18 +87,24 @@ func (db *DB) ResolveDeletion(ctx context.Context, d *Deletion, syntax window.No
 	if err := d.Check(); err != nil {
 		return nil, err
 	}
-	known := db.nodesOfMetric(d.Metric)
-	var matches []window.NodeMatch
-	for i, pattern := range d.Nodes {
-		m, err := known.match(syntax, texts[i], pattern, false)
-		if err != nil {
-			return nil, err
-		}
-		if m.Pattern || m.Count == 0 {
-			matches = append(matches, m)
-		}
+	matches, err := db.nodesOfSelector(selectorOf(window.Metric(d.Metric))).matchAll(syntax, texts, d.Nodes)
+	if matches = slices.DeleteFunc(matches, window.NodeMatch.IsFoundName); len(matches) == 0 {
+		return nil, err
 	}
 	return matches, nil
+}
+
+// MatchNodes returns, for each text, the nodes that it would select in a delete or quarantine
+// of the metrics of sel. It reads only the catalogue. Errors are *window.InputErrors.
+func (db *DB) MatchNodes(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts []string) ([]window.NodeMatch, error) {
+	if _, err := syntax.Check(texts); err != nil {
+		return nil, err
+	}
+	patterns := db.NodePatterns(ctx, syntax, texts)
+	if _, err := window.CompileNodes(patterns); err != nil {
+		return nil, err
+	}
+	return db.nodesOfSelector(sel).matchAll(syntax, texts, patterns)
 }
 
 // knownNodes is a copy of the nodes of some metrics. It is read without DB.mu.
@@ -134,13 +140,24 @@ func (db *DB) nodesOfName(visible visibility, name string) *knownNodes {
 	return k
 }
 
-// nodesOfMetric returns the nodes of the metrics that a delete or quarantine applies to.
-func (db *DB) nodesOfMetric(text string) *knownNodes {
+// nodesOfSelector returns the nodes of the metrics that a delete or quarantine applies to,
+// and of their shadows.
+func (db *DB) nodesOfSelector(sel window.Selector) *knownNodes {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	k := &knownNodes{db: db, names: db.names, ids: db.names.nodes}
-	for _, m := range slices.Concat(db.affected("", text), db.affected(rows.ShadowMark, text)) {
-		k.add(&m.seen)
+	for _, mark := range []string{"", rows.ShadowMark} {
+		if text, closed := sel.Metric(); closed {
+			for _, m := range db.affected(mark, string(text)) {
+				k.add(&m.seen)
+			}
+			continue
+		}
+		for _, m := range db.names.named(mark + sel.Name()) {
+			if sel.Match(window.Metric(strings.TrimPrefix(m.name, mark))) {
+				k.add(&m.seen)
+			}
+		}
 	}
 	return k
 }
@@ -166,6 +183,18 @@ func (k *knownNodes) numbers(yield func(uint32) bool) {
 	}
 }
 
+// matchAll returns a match for each text and the pattern to which it was resolved.
+func (k *knownNodes) matchAll(syntax window.NodeSyntax, texts, patterns []string) ([]window.NodeMatch, error) {
+	matches := make([]window.NodeMatch, len(texts))
+	for i, text := range texts {
+		var err error
+		if matches[i], err = k.match(syntax, text, patterns[i], false); err != nil {
+			return nil, err
+		}
+	}
+	return matches, nil
+}
+
 // match returns the nodes that match the pattern to which a text was resolved. With
 // firstOnly it stops at the first one.
 func (k *knownNodes) match(syntax window.NodeSyntax, text, pattern string, firstOnly bool) (window.NodeMatch, error) {
@@ -174,6 +203,7 @@ func (k *knownNodes) match(syntax window.NodeSyntax, text, pattern string, first
 		return window.NodeMatch{}, err
 	}
 	m := window.NodeMatch{Text: text, Pattern: true}
+	m.AlsoName = syntax == window.AutoNodes && strings.ContainsAny(text, "*?") && k.has(text)
 	if ids, exact := matcher.Exact(); exact {
 		// Clients send literal names as escaped patterns.
 		if ids[0] == text || syntax == window.PatternNodes {

@@ -87,4 +87,10 @@ type NodeMatch struct {
 	// Count is the number of matching nodes, and Names are the first of them in sorted order.
 	Count int
 	Names []string
+	// AlsoName says that AutoNodes read Text as a pattern because of its * or ?, although
+	// the metric has a node of that name.
+	AlsoName bool
 }
+
+// IsFoundName reports whether Text was read as a name, and the metric has that node.
+func (m NodeMatch) IsFoundName() bool { return !m.Pattern && m.Count > 0 }

@@ -156,6 +156,9 @@ type Query struct {
 // align, read, max_staleness, method, between, stats, edges, bins, bin_scale or closed.
 // base is the finest width that is stored. The slices of q are not written to.
 //
+// Under AutoNodes a malformed pattern such as a[1 passes, because it may be a name. The
+// cluster refuses it if there is no such node. Use PatternNodes to have it refused here.
+//
 // MaxPoints is checked only for spans with two ends: how many steps all time
 // has depends on the data.
 func (q Query) Check(now time.Time, base Width) (Query, error) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -23,7 +22,7 @@ import (
 type deleteArgs struct {
 	cli.Asker
 	request dmtv1.DeleteRequest
-	yes     bool
+	confirmation
 }
 
 func newDeleteCmd(s cli.Streams) *cobra.Command {
@@ -40,8 +39,8 @@ A window must begin and end with a bucket, or is refused with the nearest one th
 be deleted; --align outward takes that one at once, and so does --last.
 
 --node takes a name or a glob. An existing name without * and ? selects only that node.
-Each glob is reported with the nodes that it matches. Scripts that pass names say
---node-syntax literal.
+The nodes that a glob matches are shown before the prompt; --dry-run only shows them.
+Scripts that pass names should add --node-syntax literal.
 
 On a terminal it asks first; scripts say --yes. docs/deleting.md describes what a
 delete does to answers for all nodes together, and how far back single nodes can go.`,
@@ -58,7 +57,7 @@ delete does to answers for all nodes together, and how far back single nodes can
 	r := &a.request
 	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	ask.AlignFlag(cmd, &r.Align, "", "strict", "outward")
-	cmd.Flags().BoolVar(&a.yes, "yes", false, "do not ask")
+	a.confirmation.flags(cmd)
 	a.Asker.Flags(cmd)
 	return cmd
 }
@@ -78,15 +77,13 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if err != nil {
 		return err
 	}
-	if !a.yes {
-		if !s.InTerminal || !s.ErrTerminal {
-			return cli.Usagef("nobody to ask: say --yes to delete")
-		}
-		asked := d
-		asked.Metric = window.Metric(sel.String())
-		if err := cli.Confirm(s, question(asked)); err != nil {
-			return err
-		}
+	if !a.canAsk(s) {
+		return cli.Usagef("nobody to ask: say --yes to delete")
+	}
+	asked := d
+	asked.Metric = window.Metric(sel.String())
+	if proceed, err := a.confirm(ctx, s, &a.Asker, asked, question(asked)); !proceed {
+		return err
 	}
 	deletion := deletionOf(d)
 	if !one {
@@ -143,11 +140,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	}
 	short, cancel := context.WithTimeout(ctx, a.Timeout)
 	defer cancel()
-	infos, err := c.MetricsOf(short, sel.String(), window.Linearizable)
-	if err != nil {
-		return a.Where(err)
-	}
-	texts, err := deletionTexts(short, c, sel, infos)
+	texts, err := deletionTexts(short, c, sel, d)
 	if err != nil {
 		return a.Where(err)
 	}
@@ -160,7 +153,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 		workers sync.WaitGroup
 	)
 	next := make(chan window.Metric)
-	for range min(deletesAtOnce, len(infos)) {
+	for range min(deletesAtOnce, len(texts)) {
 		workers.Go(func() {
 			for m := range next {
 				one := d
@@ -187,7 +180,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	}
 	close(next)
 	workers.Wait()
-	cli.Say(s.Err, "deleted from %d of %d metrics that %s selects", deleted, len(infos), sel)
+	cli.Say(s.Err, "deleted from %d of %d metrics that %s selects", deleted, len(texts), sel)
 	if ctx.Err() != nil {
 		ask.NoteMatches(s.Err, "--node", sum.Matches)
 		return a.Where(context.Cause(ctx))
@@ -223,6 +216,7 @@ func mergeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 		}
 		if i >= 0 {
 			names := slices.Compact(slices.Sorted(slices.Values(slices.Concat(m.Names, b[i].Names))))
+			m.AlsoName = m.AlsoName || b[i].AlsoName
 			m.Count, m.Names = max(m.Count, b[i].Count, len(names)), names[:min(len(names), window.MaxMatchedNames)]
 		}
 		merged = append(merged, m)
@@ -230,9 +224,19 @@ func mergeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 	return merged
 }
 
-// deletionTexts returns a text for each listed metric whose deletion stays within sel.
+// deletionTexts returns a text for each metric of sel, whose deletion stays within sel.
 // From cluster format 2 on, a delete also covers metrics with further resource labels.
-func deletionTexts(ctx context.Context, c *client.Client, sel window.Selector, infos []client.MetricInfo) ([]window.Metric, error) {
+func deletionTexts(ctx context.Context, c *client.Client, sel window.Selector, d client.Deletion) ([]window.Metric, error) {
+	if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
+		// Refuse a malformed pattern once, even if sel selects no metric.
+		if _, err := c.MatchNodes(ctx, d); err != nil {
+			return nil, err
+		}
+	}
+	infos, err := c.MetricsOf(ctx, sel.String(), window.Linearizable)
+	if err != nil {
+		return nil, err
+	}
 	status, err := c.Status(ctx)
 	if err != nil {
 		return nil, err
@@ -269,14 +273,5 @@ func question(d api.Deletion) string {
 	if d.Span.IsAll() && len(d.Nodes) == 0 {
 		return "Delete the whole metric " + cli.Printable(string(d.Metric)) + "?"
 	}
-	return about("Delete", d)
-}
-
-// about asks whether to do something to some values of a metric.
-func about(verb string, d api.Deletion) string {
-	nodes := "every node"
-	if len(d.Nodes) > 0 {
-		nodes = cli.Printable(strings.Join(d.Nodes, ", "))
-	}
-	return fmt.Sprintf("%s %s of %s, %s?", verb, cli.Printable(string(d.Metric)), nodes, d.Span)
+	return "Delete " + describeSelection(d) + "?"
 }

@@ -29,6 +29,8 @@ func TestDelete_AsksBeforeItDeletes(t *testing.T) {
 	ask("", cli.ExitFailure, "nothing was changed", "m")
 	ask("no\n", cli.ExitFailure, "Delete the whole metric m? [y/N]", "m")
 	ask("\n", cli.ExitFailure, "Delete m of a, b*, ", "m", "--node", "a", "--node", "b*")
+	ask("\n", cli.ExitFailure, "matches 1 node: a\nDelete m of [a-c], ", "m", "--node", "[a-c]")
+	ask("\n", cli.ExitFailure, "matches no node of this metric\nDelete m{*} of b*, ", "m{*}", "--node", "b*")
 	if code, out := run(cli.Streams{}, "query", "m", "-o", "csv"); code != cli.ExitOK || !strings.Contains(out, ",1,1,5,5,0.5,5,") {
 		t.Errorf("after no: %d, %s", code, out)
 	}

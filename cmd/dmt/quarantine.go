@@ -24,7 +24,7 @@ type quarantineArgs struct {
 	cli.Asker
 	request dmtv1.QuarantineRequest
 	ended   bool
-	yes     bool
+	confirmation
 }
 
 func newQuarantineCmd(s cli.Streams) *cobra.Command {
@@ -41,8 +41,8 @@ released. Windows are those of "dmt delete". Without METRIC it lists what is in 
 with --ended also what was lately.
 
 --node takes a name or a glob. An existing name without * and ? selects only that node.
-Each glob is reported with the nodes that it matches. Scripts that pass names say
---node-syntax literal.
+The nodes that a glob matches are shown before the prompt; --dry-run only shows them.
+Scripts that pass names should add --node-syntax literal.
 
 On a terminal it asks first; scripts say --yes. docs/deleting.md has the details.`,
 		Example: `  dmt quarantine latency_us --node web-7 --reason dead-fan
@@ -68,7 +68,7 @@ func (a *quarantineArgs) flags(cmd *cobra.Command) {
 	ask.AlignFlag(cmd, &r.Align, "", "strict", "outward")
 	f.StringVar(&r.Reason, "reason", "", "`why`, for the list")
 	f.StringVar(&r.By, "by", "", "`who` asks, for the list; by default the user who runs this")
-	f.BoolVar(&a.yes, "yes", false, "do not ask")
+	a.confirmation.flags(cmd)
 	a.Asker.Flags(cmd)
 }
 
@@ -83,13 +83,11 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 	if r.GetRelease() {
 		verb, do = "Release", (*client.Client).Release
 	}
-	if !a.yes {
-		if !s.InTerminal || !s.ErrTerminal {
-			return cli.Usagef("nobody to ask: say --yes to do it")
-		}
-		if err := cli.Confirm(s, about(verb, d)); err != nil {
-			return err
-		}
+	if !a.canAsk(s) {
+		return cli.Usagef("nobody to ask: say --yes to do it")
+	}
+	if proceed, err := a.confirm(ctx, s, &a.Asker, d, verb+" "+describeSelection(d)+"?"); !proceed {
+		return err
 	}
 	if u, err := user.Current(); err == nil { // else nobody knows who it is
 		r.By = cmp.Or(r.By, u.Username)
@@ -120,7 +118,7 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 // runQuarantines lists.
 func runQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) error {
 	r := &a.request
-	if len(r.GetNodes()) > 0 || r.GetLast()+r.GetFrom()+r.GetTo()+r.GetReason() != "" {
+	if len(r.GetNodes()) > 0 || r.GetLast()+r.GetFrom()+r.GetTo()+r.GetReason() != "" || a.dryRun {
 		return cli.Usagef("METRIC is missing: of which metric should it be?")
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {

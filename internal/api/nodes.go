@@ -27,9 +27,11 @@ func NodeMatchesToProto(matches []window.NodeMatch) *dmtv1.NodeMatches {
 	}
 	list := new(dmtv1.NodeMatches)
 	for _, m := range matches {
-		list.List = append(list.List, &dmtv1.NodeMatch{
-			Text: m.Text, Pattern: m.Pattern, Exclude: m.Exclude, Count: int32(min(m.Count, math.MaxInt32)), Names: m.Names,
-		})
+		one := &dmtv1.NodeMatch{Text: m.Text, Pattern: m.Pattern, Exclude: m.Exclude, Count: int32(min(m.Count, math.MaxInt32)), Names: m.Names}
+		if m.AlsoName {
+			one.AlsoName = new(true)
+		}
+		list.List = append(list.List, one)
 	}
 	return list
 }
@@ -39,6 +41,7 @@ func NodeMatchesFromProto(list *dmtv1.NodeMatches) (matches []window.NodeMatch) 
 	for _, m := range list.GetList() {
 		matches = append(matches, window.NodeMatch{
 			Text: m.GetText(), Pattern: m.GetPattern(), Exclude: m.GetExclude(), Count: int(m.GetCount()), Names: m.GetNames(),
+			AlsoName: m.GetAlsoName(),
 		})
 	}
 	return matches

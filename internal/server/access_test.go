@@ -221,6 +221,8 @@ func TestToken_Limited(t *testing.T) {
 		f(admin, "AddValues", `{"metric":"salary","node":"secret-host","values":[1]}`, "200 ")
 		f(admin, "Quarantine", `{"metric":"salary","node":["secret-host"],"reason":"hush"}`, " ")
 		f(reader, "Query", `{"metric":"latency{*}","last":"1h"}`, `"count":"1"`)
+		f(reader, "MatchNodes", `{"metric":"salary"}`, `"reason":"role"`)
+		f(admin, "MatchNodes", `{"metric":"salary"}`, `"names":["secret-host"]`)
 		for _, ask := range [][2]string{
 			{"Metrics", `{}`}, {"Query", `{"metric":"salary"}`}, {"Query", `{"metric":"salary{*}"}`}, {"Nodes", `{"metric":"salary"}`},
 			{"Quarantines", `{}`}, {"Status", `{}`}, {"Outliers", `{"metric":"salary"}`}, {"Sketches", `{"metric":"salary"}`}, {"Sketches", `{"metric":"salary{*}"}`},

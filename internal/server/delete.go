@@ -34,6 +34,27 @@ func (s *Server) Delete(ctx context.Context, req *connect.Request[dmtv1.DeleteRe
 	}, dmtv1connect.TrackerClient.Delete)
 }
 
+// MatchNodes says which nodes a Delete or Quarantine would select.
+func (s *Server) MatchNodes(ctx context.Context, req *connect.Request[dmtv1.MatchNodesRequest]) (*connect.Response[dmtv1.MatchNodesResponse], error) {
+	sel, err := window.ParseSelector(req.Msg.GetMetric())
+	if err != nil {
+		return nil, s.errs.Map(err)
+	}
+	syntax, err := window.ParseNodeSyntax(req.Msg.GetNodeSyntax())
+	if err != nil {
+		return nil, s.errs.Map(err)
+	}
+	texts := req.Msg.GetNodes()
+	if len(texts) == 0 {
+		texts, syntax = []string{window.AllNodes}, window.PatternNodes
+	}
+	matches, err := s.reader.MatchNodes(ctx, sel, syntax, texts)
+	if err != nil {
+		return nil, s.errs.Map(err)
+	}
+	return connect.NewResponse(&dmtv1.MatchNodesResponse{Matches: api.NodeMatchesToProto(matches)}), nil
+}
+
 // escapeLiteralNodes turns the literal names of a request into patterns before it is forwarded.
 // The leader may be an older release, which ignores node_syntax.
 func escapeLiteralNodes(nodes []string, syntax *string) ([]string, *string) {

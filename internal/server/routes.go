@@ -83,6 +83,7 @@ func (s *Server) trackerRoutes(options connect.HandlerOption) []route.Route {
 		atLeader(dmtv1connect.TrackerSetTokenProcedure, route.Admin, route.Unary),
 		atLeader(dmtv1connect.TrackerRevokeTokenProcedure, route.Admin, route.Unary),
 		atLeader(dmtv1connect.TrackerVerifyProcedure, route.Admin, route.Unary),
+		rpc(dmtv1connect.TrackerMatchNodesProcedure, route.Admin, route.Unary),
 		rpc(dmtv1connect.TrackerVerificationProcedure, route.Admin, route.Unary),
 		rpc(dmtv1connect.TrackerCompactProcedure, route.Admin, route.Unary),
 		rpc(dmtv1connect.TrackerBackupProcedure, route.Admin, route.ServerStream),

@@ -113,6 +113,14 @@ func (r *Reader) Quarantines(ctx context.Context, f Freshness) (rules []storage.
 	return rules, index, err
 }
 
+// MatchNodes returns the nodes that each text would select in a delete or quarantine. It
+// ignores the caller's scope, so it is only for admins. The read is linearizable.
+func (r *Reader) MatchNodes(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts []string) ([]window.NodeMatch, error) {
+	return runRead(ctx, r, func(ctx context.Context) ([]window.NodeMatch, error) {
+		return r.node.MatchNodes(ctx, sel, syntax, texts)
+	})
+}
+
 // Producers returns the deduplication state of the known producers among ids. The read is linearizable.
 func (r *Reader) Producers(ctx context.Context, ids []storage.ProducerID) (map[storage.ProducerID]storage.ProducerState, uint64, error) {
 	list := func(ctx context.Context, level window.Read) (map[storage.ProducerID]storage.ProducerState, uint64, error) {

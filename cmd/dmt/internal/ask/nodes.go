@@ -32,13 +32,21 @@ func NoteMatches(to io.Writer, flag string, matches []window.NodeMatch) {
 		case m.Count == 0:
 			cli.Say(to, "warning: %s matches no node of this metric", given)
 		default:
-			names := shell.Join(m.Names...)
-			if rest := m.Count - len(m.Names); rest > 0 {
-				names += fmt.Sprintf(" and %d more", rest)
-			}
-			cli.Say(to, "%s was read as a pattern and matches %s: %s", given, cli.Count(uint64(m.Count), "node"), names)
+			cli.Say(to, "%s was read as a pattern and matches %s: %s", given, cli.Count(uint64(m.Count), "node"), MatchedNames(m))
+		}
+		if m.AlsoName {
+			cli.Say(to, "warning: a node is named %s; to select only that node, add --node-syntax literal", shell.Quote(m.Text))
 		}
 	}
+}
+
+// MatchedNames returns the names of a match, and how many are left out.
+func MatchedNames(m window.NodeMatch) string {
+	names := shell.Join(m.Names...)
+	if rest := m.Count - len(m.Names); rest > 0 {
+		names += fmt.Sprintf(" and %d more", rest)
+	}
+	return names
 }
 
 // WarnUnmatched writes one line for each --node and --exclude of a query that matches no node.

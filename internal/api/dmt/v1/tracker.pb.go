@@ -1988,8 +1988,11 @@ type NodeMatch struct {
 	// The text is from exclude.
 	Exclude bool `protobuf:"varint,3,opt,name=exclude,proto3" json:"exclude,omitempty"`
 	// The number of matching nodes, and the first ten in sorted order.
-	Count         int32    `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
-	Names         []string `protobuf:"bytes,5,rep,name=names,proto3" json:"names,omitempty"`
+	Count int32    `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
+	Names []string `protobuf:"bytes,5,rep,name=names,proto3" json:"names,omitempty"`
+	// The text was read as a glob because of its * or ?, but is also the name of a node of
+	// the metric. node_syntax "literal" selects only that node. Absent for false.
+	AlsoName      *bool `protobuf:"varint,6,opt,name=also_name,json=alsoName,proto3,oneof" json:"also_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2059,6 +2062,120 @@ func (x *NodeMatch) GetNames() []string {
 	return nil
 }
 
+func (x *NodeMatch) GetAlsoName() bool {
+	if x != nil && x.AlsoName != nil {
+		return *x.AlsoName
+	}
+	return false
+}
+
+type MatchNodesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A metric, or a selector of several.
+	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
+	// As in DeleteRequest. None is the same as the glob *.
+	Nodes         []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	NodeSyntax    *string  `protobuf:"bytes,3,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MatchNodesRequest) Reset() {
+	*x = MatchNodesRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MatchNodesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MatchNodesRequest) ProtoMessage() {}
+
+func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MatchNodesRequest.ProtoReflect.Descriptor instead.
+func (*MatchNodesRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *MatchNodesRequest) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *MatchNodesRequest) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *MatchNodesRequest) GetNodeSyntax() string {
+	if x != nil && x.NodeSyntax != nil {
+		return *x.NodeSyntax
+	}
+	return ""
+}
+
+type MatchNodesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One for each entry of nodes, in their order.
+	Matches       *NodeMatches `protobuf:"bytes,1,opt,name=matches,proto3" json:"matches,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MatchNodesResponse) Reset() {
+	*x = MatchNodesResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MatchNodesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MatchNodesResponse) ProtoMessage() {}
+
+func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MatchNodesResponse.ProtoReflect.Descriptor instead.
+func (*MatchNodesResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *MatchNodesResponse) GetMatches() *NodeMatches {
+	if x != nil {
+		return x.Matches
+	}
+	return nil
+}
+
 // QueryStreamResponse is a part of an answer. The first message has the head, the
 // last the end, those between results. What ends without the end was cut short.
 type QueryStreamResponse struct {
@@ -2074,7 +2191,7 @@ type QueryStreamResponse struct {
 
 func (x *QueryStreamResponse) Reset() {
 	*x = QueryStreamResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2086,7 +2203,7 @@ func (x *QueryStreamResponse) String() string {
 func (*QueryStreamResponse) ProtoMessage() {}
 
 func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2099,7 +2216,7 @@ func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamResponse.ProtoReflect.Descriptor instead.
 func (*QueryStreamResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *QueryStreamResponse) GetHead() *QueryResponse {
@@ -2133,7 +2250,7 @@ type QueryStreamEnd struct {
 
 func (x *QueryStreamEnd) Reset() {
 	*x = QueryStreamEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2145,7 +2262,7 @@ func (x *QueryStreamEnd) String() string {
 func (*QueryStreamEnd) ProtoMessage() {}
 
 func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2158,7 +2275,7 @@ func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamEnd.ProtoReflect.Descriptor instead.
 func (*QueryStreamEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *QueryStreamEnd) GetResults() uint64 {
@@ -2199,7 +2316,7 @@ type Completeness struct {
 
 func (x *Completeness) Reset() {
 	*x = Completeness{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2211,7 +2328,7 @@ func (x *Completeness) String() string {
 func (*Completeness) ProtoMessage() {}
 
 func (x *Completeness) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2224,7 +2341,7 @@ func (x *Completeness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completeness.ProtoReflect.Descriptor instead.
 func (*Completeness) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Completeness) GetExpectedFrom() *timestamppb.Timestamp {
@@ -2315,7 +2432,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2327,7 +2444,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2340,7 +2457,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MissingNode) GetNode() string {
@@ -2388,7 +2505,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2400,7 +2517,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2413,7 +2530,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Result) GetNode() string {
@@ -2518,7 +2635,7 @@ type Extremes struct {
 
 func (x *Extremes) Reset() {
 	*x = Extremes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2530,7 +2647,7 @@ func (x *Extremes) String() string {
 func (*Extremes) ProtoMessage() {}
 
 func (x *Extremes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2543,7 +2660,7 @@ func (x *Extremes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
 func (*Extremes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Extremes) GetMin() *QuantileEstimate {
@@ -2571,7 +2688,7 @@ type Resolutions struct {
 
 func (x *Resolutions) Reset() {
 	*x = Resolutions{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2583,7 +2700,7 @@ func (x *Resolutions) String() string {
 func (*Resolutions) ProtoMessage() {}
 
 func (x *Resolutions) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2596,7 +2713,7 @@ func (x *Resolutions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
 func (*Resolutions) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Resolutions) GetParts() []*Resolution {
@@ -2621,7 +2738,7 @@ type Resolution struct {
 
 func (x *Resolution) Reset() {
 	*x = Resolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2633,7 +2750,7 @@ func (x *Resolution) String() string {
 func (*Resolution) ProtoMessage() {}
 
 func (x *Resolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2646,7 +2763,7 @@ func (x *Resolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
 func (*Resolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Resolution) GetExplicit() bool {
@@ -2695,7 +2812,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2707,7 +2824,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2720,7 +2837,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Votes) GetNode() string {
@@ -2771,7 +2888,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2783,7 +2900,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2796,7 +2913,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -2840,7 +2957,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2852,7 +2969,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2865,7 +2982,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -2947,7 +3064,7 @@ type StatEstimate struct {
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2959,7 +3076,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2972,7 +3089,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -3051,7 +3168,7 @@ type Histogram struct {
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3063,7 +3180,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3076,7 +3193,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -3119,7 +3236,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3131,7 +3248,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3144,7 +3261,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -3194,7 +3311,7 @@ type QuantileEstimate struct {
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3206,7 +3323,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3219,7 +3336,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -3301,7 +3418,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3313,7 +3430,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3326,7 +3443,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -3364,7 +3481,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3376,7 +3493,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3389,7 +3506,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -3419,7 +3536,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3431,7 +3548,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3444,7 +3561,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -3479,7 +3596,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3491,7 +3608,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3504,7 +3621,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -3536,7 +3653,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3548,7 +3665,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3561,7 +3678,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -3618,7 +3735,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3630,7 +3747,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3643,7 +3760,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -3678,7 +3795,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3690,7 +3807,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3703,7 +3820,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -3734,7 +3851,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3746,7 +3863,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3759,7 +3876,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -3822,7 +3939,7 @@ type SketchesRequest struct {
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3834,7 +3951,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3847,7 +3964,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -3948,7 +4065,7 @@ type SketchesResponse struct {
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3960,7 +4077,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3973,7 +4090,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -4012,7 +4129,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4024,7 +4141,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4037,7 +4154,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -4100,7 +4217,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4112,7 +4229,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4125,7 +4242,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -4212,7 +4329,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4224,7 +4341,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4237,7 +4354,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -4322,7 +4439,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4334,7 +4451,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4347,7 +4464,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -4394,7 +4511,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4406,7 +4523,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4419,7 +4536,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -4513,7 +4630,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4525,7 +4642,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4538,7 +4655,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -4622,7 +4739,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4634,7 +4751,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4647,7 +4764,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -4676,7 +4793,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4688,7 +4805,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4701,7 +4818,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -4741,7 +4858,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4753,7 +4870,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4766,7 +4883,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -4866,7 +4983,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4878,7 +4995,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4891,7 +5008,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -5020,7 +5137,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5032,7 +5149,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5045,7 +5162,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -5188,7 +5305,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5200,7 +5317,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5213,7 +5330,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Outlier) GetNode() string {
@@ -5282,7 +5399,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5294,7 +5411,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5307,7 +5424,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -5353,7 +5470,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5365,7 +5482,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5378,7 +5495,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 type StatusResponse struct {
@@ -5441,7 +5558,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5453,7 +5570,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5466,7 +5583,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -5671,7 +5788,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5683,7 +5800,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5696,7 +5813,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *LogHold) GetMember() string {
@@ -5731,7 +5848,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5743,7 +5860,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5756,7 +5873,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -5785,7 +5902,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5797,7 +5914,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5810,7 +5927,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -5840,7 +5957,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5852,7 +5969,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5865,7 +5982,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Limit) GetName() string {
@@ -5901,7 +6018,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5913,7 +6030,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5926,7 +6043,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Tier) GetWidth() string {
@@ -5971,7 +6088,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5983,7 +6100,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5996,7 +6113,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Member) GetId() string {
@@ -6091,7 +6208,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6103,7 +6220,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6116,7 +6233,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -6188,7 +6305,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6200,7 +6317,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6213,7 +6330,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -6253,7 +6370,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6265,7 +6382,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6278,7 +6395,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -6296,7 +6413,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6308,7 +6425,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6321,7 +6438,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 type TransferRequest struct {
@@ -6334,7 +6451,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6346,7 +6463,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6359,7 +6476,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -6378,7 +6495,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6390,7 +6507,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6403,7 +6520,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -6421,7 +6538,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6433,7 +6550,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6446,7 +6563,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 type TokensResponse struct {
@@ -6459,7 +6576,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6471,7 +6588,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6484,7 +6601,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -6516,7 +6633,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6528,7 +6645,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6541,7 +6658,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Token) GetName() string {
@@ -6609,7 +6726,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6621,7 +6738,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6634,7 +6751,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -6676,7 +6793,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6688,7 +6805,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6701,7 +6818,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -6726,7 +6843,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6738,7 +6855,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6751,7 +6868,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 type PeerExportRequest struct {
@@ -6771,7 +6888,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6783,7 +6900,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6796,7 +6913,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -6847,7 +6964,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6859,7 +6976,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6872,7 +6989,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -6903,7 +7020,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6915,7 +7032,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6928,7 +7045,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -6969,7 +7086,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6981,7 +7098,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6994,7 +7111,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -7019,7 +7136,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7031,7 +7148,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7044,7 +7161,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 type RetentionRequest struct {
@@ -7057,7 +7174,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7069,7 +7186,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7082,7 +7199,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -7102,7 +7219,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7114,7 +7231,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7127,7 +7244,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -7147,7 +7264,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7159,7 +7276,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7172,7 +7289,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -7203,7 +7320,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7215,7 +7332,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7228,7 +7345,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -7302,7 +7419,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7314,7 +7431,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7327,7 +7444,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 type ClockResponse struct {
@@ -7348,7 +7465,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7360,7 +7477,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7373,7 +7490,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -7419,7 +7536,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7431,7 +7548,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7444,7 +7561,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 type SetClockRequest struct {
@@ -7457,7 +7574,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7469,7 +7586,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7482,7 +7599,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -7500,7 +7617,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7512,7 +7629,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7525,7 +7642,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 type VerifyResponse struct {
@@ -7540,7 +7657,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7552,7 +7669,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7565,7 +7682,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -7591,7 +7708,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7603,7 +7720,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7616,7 +7733,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -7641,7 +7758,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7653,7 +7770,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7666,7 +7783,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -7726,7 +7843,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7738,7 +7855,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7751,7 +7868,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -7857,7 +7974,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7869,7 +7986,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7882,7 +7999,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -7917,7 +8034,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7929,7 +8046,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7942,7 +8059,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -7972,7 +8089,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7984,7 +8101,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7997,7 +8114,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -8059,7 +8176,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8071,7 +8188,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8084,7 +8201,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -8107,7 +8224,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8119,7 +8236,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8132,7 +8249,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -8173,7 +8290,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8185,7 +8302,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8198,7 +8315,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *BackupHead) GetId() string {
@@ -8246,7 +8363,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8258,7 +8375,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8271,7 +8388,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -8303,7 +8420,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8315,7 +8432,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8328,7 +8445,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -8432,7 +8549,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8444,7 +8561,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8457,7 +8574,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -8573,7 +8690,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8585,7 +8702,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8598,7 +8715,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -8646,7 +8763,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8658,7 +8775,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8671,7 +8788,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -8715,7 +8832,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8727,7 +8844,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8740,7 +8857,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -8862,7 +8979,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8874,7 +8991,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8887,7 +9004,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -9001,7 +9118,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9013,7 +9130,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9026,7 +9143,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -9065,7 +9182,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9077,7 +9194,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9090,7 +9207,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -9152,7 +9269,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9164,7 +9281,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9177,7 +9294,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -9287,7 +9404,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9299,7 +9416,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9312,7 +9429,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -9336,7 +9453,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9348,7 +9465,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9361,7 +9478,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -9418,7 +9535,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9430,7 +9547,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9443,7 +9560,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -9649,13 +9766,24 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"_max_shareB\x05\n" +
 	"\x03_tz\"4\n" +
 	"\vNodeMatches\x12%\n" +
-	"\x04list\x18\x01 \x03(\v2\x11.dmt.v1.NodeMatchR\x04list\"\x7f\n" +
+	"\x04list\x18\x01 \x03(\v2\x11.dmt.v1.NodeMatchR\x04list\"\xaf\x01\n" +
 	"\tNodeMatch\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x18\n" +
 	"\apattern\x18\x02 \x01(\bR\apattern\x12\x18\n" +
 	"\aexclude\x18\x03 \x01(\bR\aexclude\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\x05R\x05count\x12\x14\n" +
-	"\x05names\x18\x05 \x03(\tR\x05names\"\x94\x01\n" +
+	"\x05names\x18\x05 \x03(\tR\x05names\x12 \n" +
+	"\talso_name\x18\x06 \x01(\bH\x00R\balsoName\x88\x01\x01B\f\n" +
+	"\n" +
+	"_also_name\"w\n" +
+	"\x11MatchNodesRequest\x12\x16\n" +
+	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
+	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12$\n" +
+	"\vnode_syntax\x18\x03 \x01(\tH\x00R\n" +
+	"nodeSyntax\x88\x01\x01B\x0e\n" +
+	"\f_node_syntax\"C\n" +
+	"\x12MatchNodesResponse\x12-\n" +
+	"\amatches\x18\x01 \x01(\v2\x13.dmt.v1.NodeMatchesR\amatches\"\x94\x01\n" +
 	"\x13QueryStreamResponse\x12)\n" +
 	"\x04head\x18\x01 \x01(\v2\x15.dmt.v1.QueryResponseR\x04head\x12(\n" +
 	"\aresults\x18\x02 \x03(\v2\x0e.dmt.v1.ResultR\aresults\x12(\n" +
@@ -10304,7 +10432,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05field\x18\x02 \x01(\tR\x05field\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\tR\x05limit\x12\x16\n" +
 	"\x06leader\x18\x04 \x01(\tR\x06leader\x12$\n" +
-	"\x0eretry_after_ms\x18\x05 \x01(\x03R\fretryAfterMs2\xd8\x0f\n" +
+	"\x0eretry_after_ms\x18\x05 \x01(\x03R\fretryAfterMs2\xa2\x10\n" +
 	"\aTracker\x127\n" +
 	"\x06Ingest\x12\x15.dmt.v1.IngestRequest\x1a\x16.dmt.v1.IngestResponse\x12@\n" +
 	"\tAddValues\x12\x18.dmt.v1.AddValuesRequest\x1a\x19.dmt.v1.AddValuesResponse\x129\n" +
@@ -10317,7 +10445,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bSketches\x12\x17.dmt.v1.SketchesRequest\x1a\x18.dmt.v1.SketchesResponse\"\x03\x90\x02\x010\x01\x127\n" +
 	"\x06Delete\x12\x15.dmt.v1.DeleteRequest\x1a\x16.dmt.v1.DeleteResponse\x12C\n" +
 	"\n" +
-	"Quarantine\x12\x19.dmt.v1.QuarantineRequest\x1a\x1a.dmt.v1.QuarantineResponse\x12K\n" +
+	"Quarantine\x12\x19.dmt.v1.QuarantineRequest\x1a\x1a.dmt.v1.QuarantineResponse\x12H\n" +
+	"\n" +
+	"MatchNodes\x12\x19.dmt.v1.MatchNodesRequest\x1a\x1a.dmt.v1.MatchNodesResponse\"\x03\x90\x02\x01\x12K\n" +
 	"\vQuarantines\x12\x1a.dmt.v1.QuarantinesRequest\x1a\x1b.dmt.v1.QuarantinesResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aSettled\x12\x16.dmt.v1.SettledRequest\x1a\x17.dmt.v1.SettledResponse\"\x03\x90\x02\x01\x12L\n" +
 	"\rHandInStreams\x12\x1c.dmt.v1.HandInStreamsRequest\x1a\x1d.dmt.v1.HandInStreamsResponse\x12B\n" +
@@ -10361,7 +10491,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 121)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 123)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -10388,113 +10518,115 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*QueryResponse)(nil),           // 22: dmt.v1.QueryResponse
 	(*NodeMatches)(nil),             // 23: dmt.v1.NodeMatches
 	(*NodeMatch)(nil),               // 24: dmt.v1.NodeMatch
-	(*QueryStreamResponse)(nil),     // 25: dmt.v1.QueryStreamResponse
-	(*QueryStreamEnd)(nil),          // 26: dmt.v1.QueryStreamEnd
-	(*Completeness)(nil),            // 27: dmt.v1.Completeness
-	(*MissingNode)(nil),             // 28: dmt.v1.MissingNode
-	(*Result)(nil),                  // 29: dmt.v1.Result
-	(*Extremes)(nil),                // 30: dmt.v1.Extremes
-	(*Resolutions)(nil),             // 31: dmt.v1.Resolutions
-	(*Resolution)(nil),              // 32: dmt.v1.Resolution
-	(*Votes)(nil),                   // 33: dmt.v1.Votes
-	(*Shape)(nil),                   // 34: dmt.v1.Shape
-	(*RangeCount)(nil),              // 35: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 36: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 37: dmt.v1.Histogram
-	(*BinCount)(nil),                // 38: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 39: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 40: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 41: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 42: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 43: dmt.v1.MetricsResponse
-	(*MetricInfo)(nil),              // 44: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 45: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 46: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 47: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 48: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 49: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 50: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 51: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 52: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 53: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 54: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 55: dmt.v1.QuarantineResponse
-	(*QuarantinesRequest)(nil),      // 56: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 57: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 58: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 59: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 60: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 61: dmt.v1.Outlier
-	(*Interval)(nil),                // 62: dmt.v1.Interval
-	(*StatusRequest)(nil),           // 63: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 64: dmt.v1.StatusResponse
-	(*LogHold)(nil),                 // 65: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 66: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 67: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 68: dmt.v1.Limit
-	(*Tier)(nil),                    // 69: dmt.v1.Tier
-	(*Member)(nil),                  // 70: dmt.v1.Member
-	(*JoinRequest)(nil),             // 71: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 72: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 73: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 74: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 75: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 76: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 77: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 78: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 79: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 80: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 81: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 82: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 83: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 84: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 85: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 86: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 87: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 88: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 89: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 90: dmt.v1.RetentionResponse
-	(*KeptTier)(nil),                // 91: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 92: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 93: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 94: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 95: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 96: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 97: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 98: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 99: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 100: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 101: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 102: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 103: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 104: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 105: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 106: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 107: dmt.v1.BackupEnd
-	(*StoredFile)(nil),              // 108: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 109: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 110: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 111: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 112: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 113: dmt.v1.HelloResponse
-	(*EntryMark)(nil),               // 114: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 115: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 116: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 117: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 118: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 119: dmt.v1.ErrorDetail
-	nil,                             // 120: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 121: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	(*timestamppb.Timestamp)(nil),   // 122: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 123: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 124: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 125: google.protobuf.Struct
+	(*MatchNodesRequest)(nil),       // 25: dmt.v1.MatchNodesRequest
+	(*MatchNodesResponse)(nil),      // 26: dmt.v1.MatchNodesResponse
+	(*QueryStreamResponse)(nil),     // 27: dmt.v1.QueryStreamResponse
+	(*QueryStreamEnd)(nil),          // 28: dmt.v1.QueryStreamEnd
+	(*Completeness)(nil),            // 29: dmt.v1.Completeness
+	(*MissingNode)(nil),             // 30: dmt.v1.MissingNode
+	(*Result)(nil),                  // 31: dmt.v1.Result
+	(*Extremes)(nil),                // 32: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 33: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 34: dmt.v1.Resolution
+	(*Votes)(nil),                   // 35: dmt.v1.Votes
+	(*Shape)(nil),                   // 36: dmt.v1.Shape
+	(*RangeCount)(nil),              // 37: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 38: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 39: dmt.v1.Histogram
+	(*BinCount)(nil),                // 40: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 41: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 42: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 43: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 44: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 45: dmt.v1.MetricsResponse
+	(*MetricInfo)(nil),              // 46: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 47: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 48: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 49: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 50: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 51: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 52: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 53: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 54: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 55: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 56: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 57: dmt.v1.QuarantineResponse
+	(*QuarantinesRequest)(nil),      // 58: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 59: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 60: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 61: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 62: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 63: dmt.v1.Outlier
+	(*Interval)(nil),                // 64: dmt.v1.Interval
+	(*StatusRequest)(nil),           // 65: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 66: dmt.v1.StatusResponse
+	(*LogHold)(nil),                 // 67: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 68: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 69: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 70: dmt.v1.Limit
+	(*Tier)(nil),                    // 71: dmt.v1.Tier
+	(*Member)(nil),                  // 72: dmt.v1.Member
+	(*JoinRequest)(nil),             // 73: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 74: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 75: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 76: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 77: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 78: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 79: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 80: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 81: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 82: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 83: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 84: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 85: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 86: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 87: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 88: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 89: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 90: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 91: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 92: dmt.v1.RetentionResponse
+	(*KeptTier)(nil),                // 93: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 94: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 95: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 96: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 97: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 98: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 99: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 100: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 101: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 102: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 103: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 104: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 105: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 106: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 107: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 108: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 109: dmt.v1.BackupEnd
+	(*StoredFile)(nil),              // 110: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 111: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 112: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 113: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 114: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 115: dmt.v1.HelloResponse
+	(*EntryMark)(nil),               // 116: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 117: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 118: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 119: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 120: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 121: dmt.v1.ErrorDetail
+	nil,                             // 122: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 123: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	(*timestamppb.Timestamp)(nil),   // 124: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 125: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 126: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 127: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	5,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
 	1,   // 1: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	4,   // 2: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	119, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	121, // 3: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	9,   // 4: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	8,   // 5: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	7,   // 6: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -10507,225 +10639,228 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	8,   // 13: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
 	18,  // 14: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	11,  // 15: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	122, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	122, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	122, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	122, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	29,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
-	27,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	122, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	123, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	124, // 16: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	124, // 17: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	124, // 18: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	124, // 19: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	31,  // 20: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	29,  // 21: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
+	124, // 22: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	125, // 23: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	23,  // 24: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
 	24,  // 25: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	22,  // 26: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	29,  // 27: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	26,  // 28: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	122, // 29: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	122, // 30: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	28,  // 31: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	124, // 32: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	124, // 33: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	124, // 34: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	122, // 35: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	122, // 36: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	122, // 37: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	124, // 38: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	124, // 39: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	39,  // 40: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	125, // 41: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	34,  // 42: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	33,  // 43: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	30,  // 44: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	31,  // 45: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	39,  // 46: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	39,  // 47: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	32,  // 48: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	39,  // 49: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	35,  // 50: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	36,  // 51: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	37,  // 52: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	124, // 53: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	124, // 54: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	124, // 55: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	124, // 56: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	124, // 57: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	38,  // 58: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	38,  // 59: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	124, // 60: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	124, // 61: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	124, // 62: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	124, // 63: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	21,  // 64: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	22,  // 65: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	44,  // 66: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	122, // 67: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	122, // 68: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	47,  // 69: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	122, // 70: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	122, // 71: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	50,  // 72: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	23,  // 73: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	122, // 74: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	122, // 75: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	53,  // 76: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 77: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	122, // 78: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	122, // 79: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	122, // 80: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	122, // 81: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	53,  // 82: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	23,  // 83: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	58,  // 84: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	122, // 85: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	122, // 86: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	122, // 87: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	122, // 88: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	122, // 89: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	122, // 90: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	122, // 91: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	122, // 92: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	39,  // 93: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	62,  // 94: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	62,  // 95: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	61,  // 96: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	31,  // 97: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	23,  // 98: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	39,  // 99: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	39,  // 100: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	62,  // 101: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	124, // 102: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	124, // 103: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	124, // 104: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	124, // 105: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	122, // 106: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	69,  // 107: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	70,  // 108: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	67,  // 109: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	68,  // 110: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	66,  // 111: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	122, // 112: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	65,  // 113: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	120, // 114: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	70,  // 115: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	79,  // 116: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	122, // 117: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	122, // 118: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	122, // 119: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	79,  // 120: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	85,  // 121: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	91,  // 122: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	122, // 123: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	122, // 124: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	122, // 125: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	122, // 126: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	122, // 127: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	122, // 128: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	122, // 129: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	70,  // 130: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	100, // 131: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	101, // 132: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	106, // 133: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	107, // 134: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	122, // 135: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	122, // 136: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	69,  // 137: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	44,  // 138: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	122, // 139: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	122, // 140: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	124, // 141: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	124, // 142: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	110, // 143: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	30,  // 144: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	31,  // 145: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	124, // 146: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	124, // 147: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	114, // 148: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	114, // 149: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	121, // 150: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	114, // 151: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	66,  // 152: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	114, // 153: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	1,   // 154: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	19,  // 155: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	21,  // 156: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	21,  // 157: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	40,  // 158: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	42,  // 159: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	45,  // 160: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	45,  // 161: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	48,  // 162: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	51,  // 163: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	54,  // 164: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	56,  // 165: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	12,  // 166: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	15,  // 167: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	59,  // 168: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	63,  // 169: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	71,  // 170: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	73,  // 171: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	75,  // 172: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	88,  // 173: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	89,  // 174: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	92,  // 175: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	94,  // 176: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	95,  // 177: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	77,  // 178: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	80,  // 179: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	81,  // 180: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	96,  // 181: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	98,  // 182: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	102, // 183: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	104, // 184: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	112, // 185: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	115, // 186: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	117, // 187: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	2,   // 188: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	111, // 189: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	83,  // 190: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	86,  // 191: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	9,   // 192: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	20,  // 193: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	22,  // 194: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	25,  // 195: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	41,  // 196: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	43,  // 197: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	46,  // 198: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	46,  // 199: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	49,  // 200: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	52,  // 201: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	55,  // 202: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	57,  // 203: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	13,  // 204: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	17,  // 205: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	60,  // 206: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	64,  // 207: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	72,  // 208: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	74,  // 209: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	76,  // 210: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	90,  // 211: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	90,  // 212: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	93,  // 213: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	93,  // 214: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	93,  // 215: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	78,  // 216: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	79,  // 217: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	82,  // 218: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	97,  // 219: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	99,  // 220: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	103, // 221: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	105, // 222: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	113, // 223: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	116, // 224: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	118, // 225: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	3,   // 226: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	100, // 227: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	84,  // 228: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	87,  // 229: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	192, // [192:230] is the sub-list for method output_type
-	154, // [154:192] is the sub-list for method input_type
-	154, // [154:154] is the sub-list for extension type_name
-	154, // [154:154] is the sub-list for extension extendee
-	0,   // [0:154] is the sub-list for field type_name
+	23,  // 26: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	22,  // 27: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	31,  // 28: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	28,  // 29: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	124, // 30: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	124, // 31: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	30,  // 32: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	126, // 33: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	126, // 34: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	126, // 35: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	124, // 36: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	124, // 37: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	124, // 38: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	126, // 39: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	126, // 40: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	41,  // 41: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	127, // 42: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	36,  // 43: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	35,  // 44: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	32,  // 45: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	33,  // 46: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 47: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	41,  // 48: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	34,  // 49: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	41,  // 50: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	37,  // 51: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	38,  // 52: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	39,  // 53: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	126, // 54: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	126, // 55: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	126, // 56: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	126, // 57: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	126, // 58: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	40,  // 59: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	40,  // 60: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	126, // 61: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	126, // 62: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	126, // 63: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	126, // 64: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	21,  // 65: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	22,  // 66: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	46,  // 67: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	124, // 68: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	124, // 69: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	49,  // 70: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	124, // 71: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	124, // 72: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	52,  // 73: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	23,  // 74: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	124, // 75: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	124, // 76: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 77: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 78: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	124, // 79: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	124, // 80: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	124, // 81: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	124, // 82: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	55,  // 83: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	23,  // 84: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	60,  // 85: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	124, // 86: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	124, // 87: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	124, // 88: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	124, // 89: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	124, // 90: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	124, // 91: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	124, // 92: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	124, // 93: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 94: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	64,  // 95: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	64,  // 96: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	63,  // 97: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	33,  // 98: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	23,  // 99: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	41,  // 100: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	41,  // 101: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	64,  // 102: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	126, // 103: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	126, // 104: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	126, // 105: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	126, // 106: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	124, // 107: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	71,  // 108: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	72,  // 109: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	69,  // 110: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	70,  // 111: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	68,  // 112: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	124, // 113: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	67,  // 114: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	122, // 115: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	72,  // 116: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	81,  // 117: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	124, // 118: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	124, // 119: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	124, // 120: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	81,  // 121: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	87,  // 122: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	93,  // 123: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	124, // 124: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	124, // 125: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	124, // 126: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	124, // 127: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	124, // 128: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	124, // 129: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	124, // 130: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	72,  // 131: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	102, // 132: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	103, // 133: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	108, // 134: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	109, // 135: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	124, // 136: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	124, // 137: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	71,  // 138: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	46,  // 139: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	124, // 140: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	124, // 141: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	126, // 142: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	126, // 143: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	112, // 144: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	32,  // 145: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	33,  // 146: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	126, // 147: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	126, // 148: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	116, // 149: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	116, // 150: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	123, // 151: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	116, // 152: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	68,  // 153: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	116, // 154: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	1,   // 155: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	19,  // 156: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	21,  // 157: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	21,  // 158: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	42,  // 159: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	44,  // 160: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	47,  // 161: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	47,  // 162: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	50,  // 163: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	53,  // 164: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	56,  // 165: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	25,  // 166: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	58,  // 167: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	12,  // 168: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	15,  // 169: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	61,  // 170: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	65,  // 171: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	73,  // 172: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	75,  // 173: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	77,  // 174: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	90,  // 175: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	91,  // 176: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	94,  // 177: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	96,  // 178: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	97,  // 179: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	79,  // 180: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	82,  // 181: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	83,  // 182: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	98,  // 183: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	100, // 184: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	104, // 185: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	106, // 186: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	114, // 187: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	117, // 188: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	119, // 189: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	2,   // 190: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	113, // 191: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	85,  // 192: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	88,  // 193: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	9,   // 194: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	20,  // 195: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	22,  // 196: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	27,  // 197: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	43,  // 198: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	45,  // 199: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	48,  // 200: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	48,  // 201: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	51,  // 202: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	54,  // 203: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	57,  // 204: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	26,  // 205: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	59,  // 206: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	13,  // 207: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	17,  // 208: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	62,  // 209: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	66,  // 210: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	74,  // 211: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	76,  // 212: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	78,  // 213: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	92,  // 214: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	92,  // 215: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	95,  // 216: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	95,  // 217: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	95,  // 218: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	80,  // 219: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	81,  // 220: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	84,  // 221: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	99,  // 222: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	101, // 223: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	105, // 224: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	107, // 225: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	115, // 226: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	118, // 227: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	120, // 228: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	3,   // 229: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	102, // 230: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	86,  // 231: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	89,  // 232: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	194, // [194:233] is the sub-list for method output_type
+	155, // [155:194] is the sub-list for method input_type
+	155, // [155:155] is the sub-list for extension type_name
+	155, // [155:155] is the sub-list for extension extendee
+	0,   // [0:155] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -10735,27 +10870,29 @@ func file_dmt_v1_tracker_proto_init() {
 	}
 	file_dmt_v1_tracker_proto_msgTypes[20].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[21].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[26].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[31].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[35].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[36].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[23].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[24].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[28].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[33].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[37].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[38].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[47].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[50].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[51].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[40].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[52].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[53].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[58].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[55].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[60].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[109].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[114].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[65].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[111].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[116].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   121,
+			NumMessages:   123,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -65,6 +65,8 @@ const (
 	TrackerDeleteProcedure = "/dmt.v1.Tracker/Delete"
 	// TrackerQuarantineProcedure is the fully-qualified name of the Tracker's Quarantine RPC.
 	TrackerQuarantineProcedure = "/dmt.v1.Tracker/Quarantine"
+	// TrackerMatchNodesProcedure is the fully-qualified name of the Tracker's MatchNodes RPC.
+	TrackerMatchNodesProcedure = "/dmt.v1.Tracker/MatchNodes"
 	// TrackerQuarantinesProcedure is the fully-qualified name of the Tracker's Quarantines RPC.
 	TrackerQuarantinesProcedure = "/dmt.v1.Tracker/Quarantines"
 	// TrackerSettledProcedure is the fully-qualified name of the Tracker's Settled RPC.
@@ -152,6 +154,9 @@ type TrackerClient interface {
 	// Quarantine sets aside what is counted for some nodes of a metric in a span, so
 	// far and from here on, or lets it count again.
 	Quarantine(context.Context, *connect.Request[v1.QuarantineRequest]) (*connect.Response[v1.QuarantineResponse], error)
+	// MatchNodes says which nodes a Delete or Quarantine would select, and changes nothing.
+	// It is not an option of those calls, because an older member would ignore the option.
+	MatchNodes(context.Context, *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error)
 	// Quarantines lists what is in force, and what was lately.
 	Quarantines(context.Context, *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error)
 	// Settled says which batches of some producers the cluster has counted.
@@ -280,6 +285,13 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 			httpClient,
 			baseURL+TrackerQuarantineProcedure,
 			connect.WithSchema(trackerMethods.ByName("Quarantine")),
+			connect.WithClientOptions(opts...),
+		),
+		matchNodes: connect.NewClient[v1.MatchNodesRequest, v1.MatchNodesResponse](
+			httpClient,
+			baseURL+TrackerMatchNodesProcedure,
+			connect.WithSchema(trackerMethods.ByName("MatchNodes")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
 		quarantines: connect.NewClient[v1.QuarantinesRequest, v1.QuarantinesResponse](
@@ -427,6 +439,7 @@ type trackerClient struct {
 	sketches      *connect.Client[v1.SketchesRequest, v1.SketchesResponse]
 	delete        *connect.Client[v1.DeleteRequest, v1.DeleteResponse]
 	quarantine    *connect.Client[v1.QuarantineRequest, v1.QuarantineResponse]
+	matchNodes    *connect.Client[v1.MatchNodesRequest, v1.MatchNodesResponse]
 	quarantines   *connect.Client[v1.QuarantinesRequest, v1.QuarantinesResponse]
 	settled       *connect.Client[v1.SettledRequest, v1.SettledResponse]
 	handInStreams *connect.Client[v1.HandInStreamsRequest, v1.HandInStreamsResponse]
@@ -502,6 +515,11 @@ func (c *trackerClient) Delete(ctx context.Context, req *connect.Request[v1.Dele
 // Quarantine calls dmt.v1.Tracker.Quarantine.
 func (c *trackerClient) Quarantine(ctx context.Context, req *connect.Request[v1.QuarantineRequest]) (*connect.Response[v1.QuarantineResponse], error) {
 	return c.quarantine.CallUnary(ctx, req)
+}
+
+// MatchNodes calls dmt.v1.Tracker.MatchNodes.
+func (c *trackerClient) MatchNodes(ctx context.Context, req *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error) {
+	return c.matchNodes.CallUnary(ctx, req)
 }
 
 // Quarantines calls dmt.v1.Tracker.Quarantines.
@@ -635,6 +653,9 @@ type TrackerHandler interface {
 	// Quarantine sets aside what is counted for some nodes of a metric in a span, so
 	// far and from here on, or lets it count again.
 	Quarantine(context.Context, *connect.Request[v1.QuarantineRequest]) (*connect.Response[v1.QuarantineResponse], error)
+	// MatchNodes says which nodes a Delete or Quarantine would select, and changes nothing.
+	// It is not an option of those calls, because an older member would ignore the option.
+	MatchNodes(context.Context, *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error)
 	// Quarantines lists what is in force, and what was lately.
 	Quarantines(context.Context, *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error)
 	// Settled says which batches of some producers the cluster has counted.
@@ -759,6 +780,13 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 		TrackerQuarantineProcedure,
 		svc.Quarantine,
 		connect.WithSchema(trackerMethods.ByName("Quarantine")),
+		connect.WithHandlerOptions(opts...),
+	)
+	trackerMatchNodesHandler := connect.NewUnaryHandler(
+		TrackerMatchNodesProcedure,
+		svc.MatchNodes,
+		connect.WithSchema(trackerMethods.ByName("MatchNodes")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
 	trackerQuarantinesHandler := connect.NewUnaryHandler(
@@ -914,6 +942,8 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 			trackerDeleteHandler.ServeHTTP(w, r)
 		case TrackerQuarantineProcedure:
 			trackerQuarantineHandler.ServeHTTP(w, r)
+		case TrackerMatchNodesProcedure:
+			trackerMatchNodesHandler.ServeHTTP(w, r)
 		case TrackerQuarantinesProcedure:
 			trackerQuarantinesHandler.ServeHTTP(w, r)
 		case TrackerSettledProcedure:
@@ -1005,6 +1035,10 @@ func (UnimplementedTrackerHandler) Delete(context.Context, *connect.Request[v1.D
 
 func (UnimplementedTrackerHandler) Quarantine(context.Context, *connect.Request[v1.QuarantineRequest]) (*connect.Response[v1.QuarantineResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Quarantine is not implemented"))
+}
+
+func (UnimplementedTrackerHandler) MatchNodes(context.Context, *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.MatchNodes is not implemented"))
 }
 
 func (UnimplementedTrackerHandler) Quarantines(context.Context, *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error) {

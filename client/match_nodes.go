@@ -1,0 +1,89 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// MatchNodes returns, for each of d.Nodes, how Delete, Quarantine and Release would read it
+// and which nodes it matches. Without d.Nodes it returns one match, for the pattern *.
+// d.Metric may be a selector, and d.Span is ignored. It changes nothing, and needs the role
+// admin. If no member that the client knows has this call, the error is a *RefusedError with
+// the reason "member_too_old".
+func (c *Client) MatchNodes(ctx context.Context, d Deletion) ([]window.NodeMatch, error) {
+	if _, err := window.ParseSelector(d.Metric); err != nil {
+		return nil, refusal(err, ReasonBadMetric)
+	}
+	if _, err := d.NodeSyntax.Check(d.Nodes); err != nil {
+		return nil, refusal(err, "")
+	}
+	request := &dmtv1.MatchNodesRequest{Metric: d.Metric}
+	request.Nodes, request.NodeSyntax = api.NodesToProto(d.NodeSyntax, d.Nodes)
+	r, err := ask(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.MatchNodesResponse], error) {
+		res, err := m.MatchNodes(ctx, connect.NewRequest(request))
+		if connect.CodeOf(err) == connect.CodeUnimplemented {
+			err = cannotMatchError(d)
+		}
+		return res, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	matches := api.NodeMatchesFromProto(r.GetMatches())
+	if want := max(1, len(d.Nodes)); len(matches) != want {
+		return nil, fmt.Errorf("answer of the cluster: %d matches instead of %d", len(matches), want)
+	}
+	return matches, nil
+}
+
+// cannotMatchError is the error for a member without MatchNodes.
+func cannotMatchError(d Deletion) error {
+	if i := d.firstAmbiguous(); i >= 0 {
+		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "node_syntax"},
+			"node_syntax: set it to literal or pattern: the member is too old to tell whether %s is a name or a pattern", d.Nodes[i])
+	}
+	return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld},
+		"the member is too old to list the matching nodes: upgrade it")
+}
+
+// firstAmbiguous returns the index of the first of d.Nodes whose reading depends on which
+// nodes exist, or -1.
+func (d *Deletion) firstAmbiguous() int {
+	if d.NodeSyntax != window.AutoNodes {
+		return -1
+	}
+	return slices.IndexFunc(d.Nodes, window.AmbiguousNode)
+}
+
+// resolveNodes replaces ambiguous d.Nodes with patterns. A leader of an older release reads
+// every text as a pattern, and would delete worker1 instead of worker[1].
+//
+// The returned function puts the matches of the original texts into a result. The leader
+// cannot report them, because it sees only the patterns.
+func (c *Client) resolveNodes(ctx context.Context, d *Deletion) (report func(*Deleted), err error) {
+	if d.firstAmbiguous() < 0 {
+		return func(*Deleted) {}, nil
+	}
+	matches, err := c.MatchNodes(ctx, *d)
+	if err != nil {
+		return nil, err
+	}
+	var reported []window.NodeMatch
+	d.Nodes, d.NodeSyntax = slices.Clone(d.Nodes), window.PatternNodes
+	for i, m := range matches {
+		if !m.Pattern {
+			d.Nodes[i] = window.EscapeNode(m.Text)
+		}
+		if !m.IsFoundName() {
+			reported = append(reported, m)
+		}
+	}
+	return func(done *Deleted) { done.Matches = reported }, nil
+}

@@ -1,0 +1,51 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Delete keeps the nodes of the request. Like an older leader, the fake has no MatchNodes.
+func (f *fake) Delete(_ context.Context, r *connect.Request[dmtv1.DeleteRequest]) (*connect.Response[dmtv1.DeleteResponse], error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.deleted = append(f.deleted, r.Msg.GetNodes()...)
+	return connect.NewResponse(&dmtv1.DeleteResponse{}), nil
+}
+
+func TestDelete_RefusesAmbiguousNameWithOldMembers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, cluster, _ := newTest(t, Options{})
+		defer closeNow(t, c)
+		ambiguous := Deletion{Metric: "m", Nodes: []string{"a", "worker[1]"}}
+		_, deleteErr := c.Delete(t.Context(), ambiguous)
+		_, quarantineErr := c.Quarantine(t.Context(), Quarantine{Deletion: ambiguous})
+		for _, err := range []error{deleteErr, quarantineErr} {
+			if e, ok := errors.AsType[*RefusedError](err); !ok || e.Reason != api.ReasonMemberTooOld || e.Field != "node_syntax" {
+				t.Errorf("error = %v, want member_too_old for node_syntax", err)
+			}
+		}
+		for _, d := range []Deletion{
+			{Metric: "m", Nodes: []string{"worker[1]"}, NodeSyntax: window.LiteralNodes},
+			{Metric: "m", Nodes: []string{"worker[2]"}, NodeSyntax: window.PatternNodes},
+			{Metric: "m", Nodes: []string{"web-[12]*"}},
+		} {
+			if _, err := c.Delete(t.Context(), d); err != nil {
+				t.Errorf("Delete(%+v) = %v, want no error", d, err)
+			}
+		}
+		if want := []string{`worker\[1]`, "worker[2]", "web-[12]*"}; !slices.Equal(cluster.deleted, want) {
+			t.Errorf("the cluster deleted %q, want %q", cluster.deleted, want)
+		}
+	})
+}

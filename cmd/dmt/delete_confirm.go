@@ -1,0 +1,94 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// confirmation is the step before a delete, quarantine or release: the prompt, or the dry run.
+type confirmation struct {
+	yes    bool
+	dryRun bool
+}
+
+func (c *confirmation) flags(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&c.yes, "yes", false, "do not ask")
+	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "show which nodes are selected, and change nothing")
+}
+
+// confirm reports whether to go on with d, whose metric may be a selector. Unless --yes is
+// given, it shows the nodes that patterns match and then asks the question.
+func (c *confirmation) confirm(ctx context.Context, s cli.Streams, a *cli.Asker, d api.Deletion, question string) (bool, error) {
+	switch {
+	case c.dryRun:
+		return false, showDryRun(ctx, s, a, d)
+	case c.yes:
+		return true, nil
+	case len(d.Nodes) > 0:
+		matches, err := matchNodes(ctx, a, d)
+		refused, ok := errors.AsType[*client.RefusedError](err)
+		if ok && refused.Reason == api.ReasonMemberTooOld && refused.Field == "" { // no text is ambiguous
+			cli.Say(s.Err, "warning: %s", refused.Message)
+		} else if err != nil {
+			return false, err
+		}
+		ask.NoteMatches(s.Err, "--node", slices.DeleteFunc(matches, window.NodeMatch.IsFoundName))
+	}
+	err := cli.Confirm(s, question)
+	return err == nil, err
+}
+
+// canAsk reports whether confirm has a terminal, or needs none.
+func (c *confirmation) canAsk(s cli.Streams) bool {
+	return c.yes || c.dryRun || s.InTerminal && s.ErrTerminal
+}
+
+func matchNodes(ctx context.Context, a *cli.Asker, d api.Deletion) (matches []window.NodeMatch, err error) {
+	err = a.Ask(ctx, func(ctx context.Context, c *client.Client) (err error) {
+		matches, err = c.MatchNodes(ctx, deletionOf(d))
+		return err
+	})
+	return matches, err
+}
+
+// showDryRun writes one row for each --node.
+func showDryRun(ctx context.Context, s cli.Streams, a *cli.Asker, d api.Deletion) error {
+	matches, err := matchNodes(ctx, a, d)
+	if err != nil {
+		return err
+	}
+	t := cli.Table{Header: []string{"node", "read_as", "matches", "names"}}
+	for _, m := range matches {
+		reading := "name"
+		if m.Pattern {
+			reading = "pattern"
+		}
+		t.Add(m.Text, reading, fmt.Sprint(m.Count), ask.MatchedNames(m))
+		if m.AlsoName {
+			ask.NoteMatches(s.Err, "--node", []window.NodeMatch{m})
+		}
+	}
+	cli.Say(s.Err, "dry run for %s: nothing was changed", describeSelection(d))
+	return a.Write(s.Out, t, &dmtv1.MatchNodesResponse{Matches: api.NodeMatchesToProto(matches)})
+}
+
+// describeSelection names the metric, the nodes and the span of d.
+func describeSelection(d api.Deletion) string {
+	nodes := "every node"
+	if len(d.Nodes) > 0 {
+		nodes = cli.Printable(strings.Join(d.Nodes, ", "))
+	}
+	return fmt.Sprintf("%s of %s, %s", cli.Printable(string(d.Metric)), nodes, d.Span)
+}
