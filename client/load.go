@@ -303,6 +303,33 @@ func (l *Load) send(ctx context.Context, entries []loadEntry, positions [][]uint
 		b.message.Entries[i] = &dmtv1.Entry{Metric: e.Metric, Node: e.Node, Start: e.Start, Sketch: e.Sketch, WidthS: uint32(e.Width)}
 		b.values[i] = e.values.Count()
 	}
+	return l.start(ctx, b)
+}
+
+// Mark makes the cluster remember other ids for a week from now, without any values:
+// Client.Settled then lists them as producers. A caller can record facts about its loads
+// that way, such as that one is complete. Mark first waits for the batches in flight. An id
+// must not be that of a Load with values.
+func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
+	if err := l.await(0); err != nil || len(ids) == 0 {
+		return err
+	}
+	known, err := l.client.Settled(ctx, ids)
+	if err != nil {
+		return err
+	}
+	for _, id := range ids {
+		// Only a new sequence number renews a producer.
+		message := &dmtv1.Batch{Producer: id[:], Seq: known.Producers[id].Low + 1, SeenMs: l.seenMs, ClusterId: l.cluster}
+		if l.err = l.start(ctx, &loadBatch{message: message, done: make(chan struct{})}); l.err != nil {
+			break
+		}
+	}
+	return l.await(0)
+}
+
+// start delivers a batch in the background.
+func (l *Load) start(ctx context.Context, b *loadBatch) error {
 	l.client.mu.Lock()
 	defer l.client.mu.Unlock()
 	if l.client.closed {
@@ -372,7 +399,9 @@ func (l *Load) await(most int) error {
 			l.err = cmp.Or(l.err, b.err)
 			continue
 		}
-		l.account(b)
+		if len(b.values) > 0 { // a mark is not in the statistics
+			l.account(b)
+		}
 	}
 	return l.err
 }
