@@ -139,16 +139,17 @@ func TestMetric_EscapesNamesThatAreNotASCII(t *testing.T) {
 		}
 	}
 	f("1a.b-c:d e", "2k.x:y", `_1a_b_c:d_e{_2k_x_y="v"}`)
-	f("shop.支付", "k", `U__shop_2e__652f__4ed8_{k="v"}`)
-	f("shop.登录", "k", `U__shop_2e__767b__5f55_{k="v"}`)
-	f("1_é:2", "1_é:2", `U___31____e9_:2{U___31____e9__3a_2="v"}`)
+	f("shop.支付", "k", `shop__u652f__u4ed8_{k="v"}`)
+	f("shop.登录", "k", `shop__u767b__u5f55_{k="v"}`)
+	f("1_é:2", "1_é:2", `_1__ue9_:2{_1__ue9__2="v"}`)
 	f("é\xff", "k", "")
 	f("é\x01", "k", "")
 	f("m", "é\xff", "")
 	f(strings.Repeat("支", window.MaxMetricBytes/6+1), "k", "")
 }
 
-func TestMetric_NamesThatAreNotASCIINeverMerge(t *testing.T) {
+// Two names become one only by the rules for ASCII, or if one spells out _uHEX_. Both give a warning.
+func TestMetric_NamesThatDifferBeyondASCIINeverMerge(t *testing.T) {
 	seen := make(map[window.Metric]string)
 	var extend func(name string)
 	extend = func(name string) {
@@ -159,13 +160,13 @@ func TestMetric_NamesThatAreNotASCIINeverMerge(t *testing.T) {
 			}
 			seen[m] = name
 		}
-		if len([]rune(name)) < 6 {
-			for _, r := range "_.e9éໞ" {
+		if len([]rune(name)) < 7 {
+			for _, r := range "_e9éໞ" {
 				extend(name + string(r))
 			}
 		}
 	}
-	extend("")
+	extend("m")
 }
 
 func TestRepairLabelValue_KeepsValuesApart(t *testing.T) {

@@ -97,9 +97,10 @@ func LabelName(name string) (string, bool) {
 	return string(label), ok
 }
 
-// Metric returns the metric for a name and labels of another system, or a *Refusal. In an
-// ASCII name, each character that is no letter, digit, _ or : becomes _, so that page.load is
-// page_load. Other names are escaped without loss, see appendEscapedName. Several
+// Metric returns the metric for a name and labels of another system, or a *Refusal. In
+// names, ASCII punctuation other than : becomes _, so that page.load is page_load. A character
+// beyond ASCII becomes its code point, so that größe is gr_uf6__udf_e. The ASCII part of a
+// name thus stays as it is, and patterns such as shop_* in tokens match. Several
 // values of a label are sorted and joined: a,b. Metric may reorder the labels. Its result
 // shares no memory with its arguments.
 func Metric(name string, labels Labels) (window.Metric, error) {
@@ -127,7 +128,6 @@ func appendName(b []byte, name string, colon bool) ([]byte, bool) {
 	if len(name) == 0 {
 		return b, false
 	}
-	start := len(b)
 	if '0' <= name[0] && name[0] <= '9' {
 		b = append(b, '_')
 	}
@@ -135,34 +135,12 @@ func appendName(b []byte, name string, colon bool) ([]byte, bool) {
 		switch {
 		case isNameRune(r, colon):
 			b = append(b, byte(r))
-		case r >= utf8.RuneSelf:
-			return appendEscapedName(b[:start], name, colon)
 		case !isPrintable(r, name[i:]):
 			return b, false
+		case r >= utf8.RuneSelf:
+			b = append(strconv.AppendInt(append(b, '_', 'u'), int64(r), 16), '_')
 		default:
 			b = append(b, '_')
-		}
-	}
-	return b, true
-}
-
-// appendEscapedName is appendName for a name that is not ASCII. It uses the "values"
-// escaping of Prometheus, which is reversible: the prefix U__, then __ for each _, and
-// _HEX_ for the code point of each character that is not allowed in its place.
-//
-//	größe.max    U__gr_f6__df_e_2e_max
-func appendEscapedName(b []byte, name string, colon bool) ([]byte, bool) {
-	b = append(b, "U__"...)
-	for i, r := range name {
-		switch {
-		case r == '_':
-			b = append(b, "__"...)
-		case isNameRune(r, colon) && (i > 0 || !unicode.IsDigit(r)):
-			b = append(b, byte(r))
-		case !isPrintable(r, name[i:]):
-			return b, false
-		default:
-			b = append(strconv.AppendInt(append(b, '_'), int64(r), 16), '_')
 		}
 	}
 	return b, true

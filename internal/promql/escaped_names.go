@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/prometheus/common/model"
+	"github.com/distributed-median-tracker/dmt/internal/intake"
 )
 
 // Ingest escapes the names of metrics and labels that are not ASCII. An expression with the
@@ -17,7 +17,8 @@ func escapeName(name string) (string, bool) {
 	if !strings.ContainsFunc(name, func(r rune) bool { return r > unicode.MaxASCII }) {
 		return name, false
 	}
-	return model.EscapeName(name, model.ValueEncodingEscaping), true
+	metric, err := intake.Metric(name, nil)
+	return metric.Name(), err == nil
 }
 
 // escapeSeriesName is escapeName for a metric name. A suffix such as _bucket is not escaped,
@@ -36,7 +37,7 @@ func (v *evaluation) warnEscapedLabels(s *selection) {
 		names = append(names, m.Name)
 	}
 	for _, name := range names {
-		if escaped, ok := escapeName(name); ok && s.has(escaped) {
+		if escaped, ok := escapeName(strings.ReplaceAll(name, ":", "_")); ok && s.has(escaped) {
 			v.Warn("dmt escapes names that are not ASCII: write %.1000s for the label %.200s", escaped, name)
 		}
 	}

@@ -42,15 +42,15 @@ func storeOf(t *testing.T, metrics ...string) *store {
 }
 
 func TestEval_WarnsOfUnescapedNames(t *testing.T) {
-	s := storeOf(t, `U__gr_f6__df_e_2e_ms{U___533a_="x"}`)
+	s := storeOf(t, `gr_uf6__udf_e_ms{_u533a_="x"}`)
 	f := func(expression, warning, want string) {
 		t.Helper()
 		s.wantNoted(expression, instant(600), want, warning)
 	}
-	f(`increase({"größe.ms_count"}[1m])`, "write U__gr_f6__df_e_2e_ms_count", "")
-	f(`increase(U__gr_f6__df_e_2e_ms_count{"区"="x"}[1m])`, "write U___533a_ for the label 区", "")
-	f(`sum by ("区") (increase(U__gr_f6__df_e_2e_ms_count[1m]))`, "write U___533a_ for the label 区", "{} 1")
-	f(`sum by (U___533a_) (increase(U__gr_f6__df_e_2e_ms_count{U___533a_="x"}[1m]))`, "", `{U___533a_="x"} 1`)
+	f(`increase({"größe.ms_count"}[1m])`, "write gr_uf6__udf_e_ms_count", "")
+	f(`increase(gr_uf6__udf_e_ms_count{"区"="x"}[1m])`, "write _u533a_ for the label 区", "")
+	f(`sum by ("区") (increase(gr_uf6__udf_e_ms_count[1m]))`, "write _u533a_ for the label 区", "{} 1")
+	f(`sum by (_u533a_) (increase(gr_uf6__udf_e_ms_count{_u533a_="x"}[1m]))`, "", `{_u533a_="x"} 1`)
 }
 
 func TestEval_Units(t *testing.T) {

@@ -168,7 +168,7 @@ func TestDecode_EscapesNamesAndWarnsOfCollisions(t *testing.T) {
 		t.Errorf("log = %s, want a last line with %s", &log, want)
 	}
 	r := decodeV2(t, o, named("支付_bucket", 1, "le", "1", "instance", "n", "区", "x"))
-	if got, want := r.Classic.Samples[0].Series.Metric, `U___652f__4ed8_{U___533a_="x"}`; string(got) != want {
+	if got, want := r.Classic.Samples[0].Series.Metric, `_u652f__u4ed8_{_u533a_="x"}`; string(got) != want {
 		t.Errorf("metric = %s, want %s", got, want)
 	}
 }

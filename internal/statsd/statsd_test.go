@@ -99,7 +99,7 @@ func TestParse_Conforms(t *testing.T) {
 	// Names and tags become those of this system.
 	f("web-1.page load/ms:1|ms", "web_1_page_load_ms timer 1")
 	f("2xx:1|ms", "_2xx timer 1")
-	f("größe:1|ms", "U__gr_f6__df_e timer 1")
+	f("größe:1|ms", "gr_uf6__udf_e timer 1")
 	f("a:1|ms|#b,c:", `a{b="true",c=""} timer 1`)
 	f("a:1|ms|#z:1,a:2", `a{a="2",z="1"} timer 1`)
 	f("a:1|ms|#url:http://x:80/y", `a{url="http://x:80/y"} timer 1`)

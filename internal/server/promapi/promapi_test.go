@@ -22,7 +22,7 @@ func TestRoutes_RespondInTheFormatOfPrometheus(t *testing.T) {
 		node, forwarder := nodetest.Open(t)
 		nodetest.Add(t, node, `lat{route="/a"}`, "web-1", 5)
 		nodetest.Add(t, node, `lat{route="/b"}`, "web-2", 5)
-		nodetest.Add(t, node, `escaped{U___533a_="x"}`, "web-2", 5)
+		nodetest.Add(t, node, `escaped{_u533a_="x"}`, "web-2", 5)
 		m := metrics.New()
 		mux := route.NewMux(Routes(query.NewReader(node, forwarder, m.ObserveQuery), nil, nodetest.Errors, m), http.NotFound)
 		f := func(target string, wantStatus int, want string) {

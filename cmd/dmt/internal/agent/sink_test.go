@@ -83,7 +83,7 @@ func TestSink_WarnsOnceOfNamesThatCollide(t *testing.T) {
 	f("metric=a_b first=a.b second=a-b", "a.b:1|ms", "a-b:1|ms", "a_b:1|ms")
 	f("metric=a_b first=a_b second=a.b", "a_b 1", "a.b:1|ms")
 	f("first=1a second=_1a", "1a:1|ms", "_1a:1|ms")
-	f("first=é second=U___e9_", "é:1|ms", "U___e9_:1|ms")
+	f("first=é second=_ue9_", "é:1|ms", "_ue9_:1|ms")
 	f(`second="m{k-1=`, "m:1|ms|#k.1:v", "m:1|ms|#k-1:v")
 	f(`second="m{k=\"a,b\"}"`, "m:1|ms|#k:a,k:b", "m;k=a,b:1|ms")
 	f("", "shop.支付:1|ms", "shop.登录:1|ms", "m:1|ms|#区:a", "m:1|ms|#市:a")
