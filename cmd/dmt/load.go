@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -22,6 +23,7 @@ type loadArgs struct {
 	cli.Asker
 	form  datafile.Options
 	zone  string
+	at    string
 	files []string
 	again bool
 
@@ -34,18 +36,21 @@ func newLoadCmd(s cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "load FILE...",
 		Short: "Load measurements from files",
-		Long: `Load reads CSV in any usual dialect or JSON lines, plain or compressed, and "-" for
-stdin. What "dmt export" wrote is counted as it was, without --metric. How a file is read is told from its content, and said before anything is counted.
-Where the content has two readings, the error names the flag that decides.
+		Long: `Load reads CSV in any usual dialect, JSON lines and access logs, plain or compressed,
+and "-" for stdin. The output of "dmt export" is loaded without --metric. The form of a file
+is detected from its content and printed before anything is counted. If the content has
+two readings, the error names the flag that decides.
 
-Rows that cannot be read are left out and kept in FILE.rejected.csv; the exit code is
-then 1, or 5 if the cluster refused rows. A file is counted once, however often it is
-loaded within a week, and an interrupted load goes on. --again counts it once more.
+Invalid rows are left out and kept in FILE.rejected.csv; the exit code is then 1, or 5 if
+the cluster rejected rows. Within a week, a file is counted once: an interrupted load
+continues, and of a file that has grown only the new rows are counted. --again counts all
+rows once more.
 
-docs/load.md has every form of a file, and how to correct rows.`,
+docs/load.md has every form of a file, and a command for k6, JMeter, nginx, psql and others.`,
 		Example: `  dmt load rtt.csv.gz --metric rtt_ms
   dmt load rtt.csv --metric rtt_ms --check
-  dmt load a.csv b.csv --metric latency_us --time-column when --node-column host --value-column us`,
+  dmt load a.csv b.csv --metric latency_us --time-column when --node-column host --value-column us
+  dmt load k6.csv --metric http_ms --node gen-1 --where metric_name=http_req_duration --label-column status`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return errors.New("FILE is missing")
@@ -55,18 +60,30 @@ docs/load.md has every form of a file, and how to correct rows.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.files = args
 			a.noMetric = cli.Required(cmd, "metric")
+			if !cmd.Flags().Changed("tz") && a.zone == "local" {
+				a.zone = ""
+			}
 			return runLoad(cmd.Context(), s, a)
 		},
 	}
+	a.declareFlags(cmd)
+	return cmd
+}
+
+func (a *loadArgs) declareFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&a.form.Metric, "metric", "", "`name` of what was measured")
-	f.StringVar(&a.form.TimeColumn, "time-column", "", "`column` that has the time, by name or number, or date,clock (default timestamp, or a usual name)")
-	f.StringVar(&a.form.NodeColumn, "node-column", "", "`column` that has the node (default node, or a usual name)")
+	f.StringVar(&a.form.TimeColumn, "time-column", "", "`column` that has the time, by name or number, or date,clock,zone (default timestamp, or a usual name)")
+	f.StringVar(&a.form.NodeColumn, "node-column", "", "`column` that has the node, or none to use --node (default node, or a usual name)")
 	f.StringVar(&a.form.ValueColumn, "value-column", "", "`column` that has the value (default value, or a usual name)")
 	f.StringVar(&a.form.Node, "node", "", "`node` of files that have no column for it")
+	f.StringArrayVar(&a.form.LabelColumns, "label-column", nil, "`column` whose cells become a label, or label=column; may be repeated")
+	f.StringVar(&a.form.Unit, "unit", "", "`unit` of the numbers, such as ns, ms, s or min, or none to ignore a unit in the header")
+	f.StringVar(&a.at, "at", "", "`time` of all rows of a file without times, or from which relative times count")
 	f.BoolVar(&a.form.Wide, "wide", false, "each column beside the time is a node")
-	f.StringArrayVar(&a.form.Where, "where", nil, "only rows with `column=value`; may be repeated")
+	f.StringArrayVar(&a.form.Where, "where", nil, "only rows with `column=value`, or column!=value; two values for one column mean either")
 	f.StringVar(&a.form.Delimiter, "delimiter", "", "what separates `fields`: comma, semicolon, tab, pipe, space or a character")
+	f.StringVar(&a.form.Quotes, "quotes", "", "`meaning` of double quotes: csv if they enclose cells, none if they are text")
 	f.StringVar(&a.form.Decimal, "decimal", "", "what stands before `decimals`: point or comma")
 	f.StringVar(&a.form.TimeFormat, "time-format", "", "what times are, if the content leaves it open: a `form` of "+datafile.TimeFormats)
 	f.StringVar(&a.zone, "tz", "local", "`zone` of times that name none: local, UTC, Europe/Berlin, +01:00")
@@ -75,7 +92,6 @@ docs/load.md has every form of a file, and how to correct rows.`,
 	f.BoolVar(&a.again, "again", false, "count what was loaded before once more")
 	a.Asker.Flags(cmd)
 	f.Lookup("timeout").Usage = loadTimeoutUsage
-	return cmd
 }
 
 func runLoad(ctx context.Context, s cli.Streams, a *loadArgs) error {
@@ -86,7 +102,7 @@ func runLoad(ctx context.Context, s cli.Streams, a *loadArgs) error {
 			return err
 		}
 	}
-	if err := a.checkForm(); err != nil {
+	if err := a.checkForm(s, time.Now()); err != nil {
 		return cli.UsageError{Err: err}
 	}
 	l := &loader{args: a, streams: s, metric: string(metric), counted: client.LoadStats{Refused: map[string]uint64{}}}
@@ -115,9 +131,25 @@ func runLoad(ctx context.Context, s cli.Streams, a *loadArgs) error {
 	return errors.Join(l.summary(), a.Where(err), l.verdict())
 }
 
-func (a *loadArgs) checkForm() (err error) {
-	if a.form.Location, err = cli.ParseLocation(a.zone); err != nil {
+func (a *loadArgs) checkForm(s cli.Streams, now time.Time) error {
+	zone, err := cli.ParseLocation(a.zone)
+	if err != nil {
 		return err
+	}
+	if a.zone != "" {
+		a.form.Location = zone
+	}
+	if a.at != "" {
+		if a.form.At, _, err = window.ReadTime(a.at, now, zone); err != nil {
+			return window.InField(err, "--at")
+		}
+		if later, _, err := window.ReadTime(a.at, now.Add(48*time.Hour), zone); err != nil || !later.Equal(a.form.At) {
+			cli.Say(s.Err, "--at %s changes with the clock: to repeat or continue this load without counting rows twice, say --at %s",
+				shell.Quote(a.at), window.FormatTime(a.form.At.Unix()))
+		}
+	}
+	if a.again && a.dryRun {
+		cli.Say(s.Err, "warning: --again has no effect with --check")
 	}
 	return a.form.Check()
 }
@@ -141,13 +173,15 @@ type loadFile struct {
 	*datafile.File
 	name string
 
-	lines       int // with rows, or broken
-	broken      int
-	content     [16]byte // stands for the metric and all rows
-	first, last int64
-	tooOld      int // rows older than the cluster keeps
-	rejects     *rejects
-	rejectsErr  error // why there is no such file
+	rows, broken int
+	content      [16]byte   // stands for the metric and all rows
+	blocks       [][16]byte // the same for the first blockRows rows, twice as many, and so on
+	allButLast   [16]byte   // the same without the last row, if that has no line end
+	probe        overlapProbe
+	first, last  int64
+	tooOld       int // rows older than the cluster keeps
+	rejects      *rejects
+	rejectsErr   error // why there is no such file
 }
 
 // openFiles finds out how each file is written, before anything is sent.
@@ -208,17 +242,20 @@ func (l *loader) all(ctx context.Context) error {
 	}
 	bar := cli.NewBar(l.streams, "loading", total)
 	defer bar.Finish()
-	ids := make(map[[16]byte]bool)
+	loaded := make(map[[16]byte]string) // the names of the files, by the id of their load
 	for _, f := range l.files {
 		id := f.content
-		for ids[id] { // named twice in one command, a file counts twice
+		if twin, ok := loaded[id]; ok && f.rows > 0 {
+			cli.Say(bar.Above(), "warning: %s has the same rows as %s; named twice in one command, they are counted twice", f.name, twin)
+		}
+		for loaded[id] != "" {
 			id = again(id)
 		}
-		ids[id] = true
+		loaded[id] = f.name
 		if l.args.again {
 			_, _ = rand.Read(id[:]) // never fails
 		}
-		if err := l.file(ctx, f, id, bar); err != nil {
+		if err := l.file(ctx, f, id, tiers, bar); err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}
 	}
@@ -245,85 +282,4 @@ func (l *loader) tiers(ctx context.Context) (window.Tiers, error) {
 
 func (l *loader) say(format string, args ...any) {
 	cli.Say(l.streams.Err, format, args...)
-}
-
-// file counts the rows of a file that scan has read.
-func (l *loader) file(ctx context.Context, f *loadFile, id [16]byte, bar *cli.Bar) (err error) {
-	rows, err := f.Rows(bar)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, rows.Close()) }()
-	load, err := l.begin(ctx, id, reportLoadWait(bar.Above(), f.name))
-	if err != nil {
-		return err
-	}
-	err = l.send(ctx, f, rows, load)
-	st := load.Stats()
-	l.add(st)
-	say := func(format string, args ...any) { cli.Say(bar.Above(), format, args...) }
-	switch {
-	case err != nil && l.args.again:
-		say("%s: not all of it is counted. What is counted counts once more when the command is repeated, as --again asks.", f.name)
-	case err != nil:
-		say("%s: not all of it is counted. The same command goes on where the cluster has it, within a week.", f.name)
-	case st.Known > 0 && st.Batches == 0:
-		say("%s: all of it was loaded before, and nothing is counted again; --again does that. The cluster remembers a load for a week.", f.name)
-	case st.Known > 0:
-		say("%s: %d values were loaded before, and are not counted again", f.name, st.Known)
-	}
-	return err
-}
-
-func (l *loader) begin(ctx context.Context, id [16]byte, onWait func(client.LoadWait)) (*client.Load, error) {
-	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
-	defer cancel()
-	return l.client.Load(ctx, id, client.LoadOptions{Timeout: l.args.Timeout, OnWait: onWait})
-}
-
-// errChanged ends a load whose id stands for other rows. What a load of the file as
-// it is now would count again is not known.
-var errChanged = errors.New("the file was changed while it was loaded")
-
-func (l *loader) send(ctx context.Context, f *loadFile, rows *datafile.Reader, load *client.Load) error {
-	sum := newContentSum(l.metric)
-	for range f.lines { // what was appended since is not announced
-		r, err := rows.Read()
-		refused := (*datafile.RefusedRow)(nil)
-		switch {
-		case errors.As(err, &refused):
-			continue
-		case errors.Is(err, io.EOF):
-			return errChanged
-		case err != nil:
-			return err
-		}
-		sum.add(r)
-		at := time.Unix(r.Unix, 0)
-		if s := r.Stored; s != nil {
-			err = load.AddSketch(ctx, s.Metric, r.Node, at, time.Duration(s.Width)*time.Second, s.Sketch)
-		} else if n, whole := r.Value.Int64(); whole {
-			err = load.AddInt(ctx, l.metric, r.Node, at, n)
-		} else {
-			err = load.Add(ctx, l.metric, r.Node, at, r.Value.Float64())
-		}
-		if err != nil {
-			return err
-		}
-	}
-	if sum.id() != f.content {
-		return errChanged
-	}
-	return load.Finish(ctx)
-}
-
-// add adds up what became of the values of all files.
-func (l *loader) add(st client.LoadStats) {
-	l.counted.Counted += st.Counted
-	l.counted.Known += st.Known
-	l.counted.Sketches += st.Sketches
-	l.counted.Batches += st.Batches
-	for reason, n := range st.Refused {
-		l.counted.Refused[reason] += n
-	}
 }

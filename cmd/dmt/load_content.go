@@ -14,7 +14,8 @@ import (
 // week: with another layout, a load that is repeated over the upgrade counts twice.
 //
 //	node, a 0 byte, time (i64 LE), 1 and the value as i64 LE, or 0 and its float64 bits,
-//	or 2, width (i64 LE), metric, a 0 byte and the encoded sketch
+//	or 2, width (i64 LE), metric, a 0 byte and the encoded sketch;
+//	with label columns, then 3, the metric and a 0 byte
 type contentSum struct {
 	hash hash.Hash
 	row  []byte
@@ -37,6 +38,9 @@ func (s *contentSum) add(r datafile.Row) {
 		s.row = binary.LittleEndian.AppendUint64(append(s.row, 1), uint64(n))
 	} else {
 		s.row = binary.LittleEndian.AppendUint64(append(s.row, 0), math.Float64bits(r.Value.Float64()))
+	}
+	if r.Metric != "" {
+		s.row = append(append(append(s.row, 3), r.Metric...), 0)
 	}
 	s.hash.Write(s.row)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
 // rejects is the file with the rows that were left out of another one, each above a
@@ -38,6 +39,9 @@ func newRejects(f *loadFile) (*rejects, error) {
 var flat = strings.NewReplacer(`"`, "'", ",", " ", ";", " ", "\t", " ", "|", " ", "\n", " ", "\r", " ")
 
 func (r *rejects) add(row *datafile.RefusedRow) {
+	if row.Header != "" {
+		_, _ = fmt.Fprintln(r.out, row.Header)
+	}
 	_, _ = fmt.Fprintf(r.out, "%s\n# %s\n", row.Text, flat.Replace(row.Error()))
 }
 
@@ -74,6 +78,20 @@ func (l *loader) rejected(f *loadFile, whole bool) {
 	case err != nil:
 		l.say("the rows that are left out are not kept: %v", err)
 	default:
-		l.say("the rows that are left out are in %s: correct them there and load that file. %s with corrections would be another file, all of whose rows are counted.", f.rejects.name, f.name)
+		l.say("the rows that are left out are in %s: correct them there and run dmt load %s against the same cluster. Do not correct %s: that would be another file, all of whose rows are counted.",
+			f.rejects.name, l.rejectedArgs(f), f.name)
 	}
+}
+
+// rejectedArgs returns the arguments that load the rejected rows of f. The notes in their
+// file replace the flags that say how to read it.
+func (l *loader) rejectedArgs(f *loadFile) string {
+	args := []string{f.rejects.name}
+	if strings.HasPrefix(args[0], "-") {
+		args[0] = "./" + args[0]
+	}
+	if l.metric != "" {
+		args = append(args, "--metric", l.metric)
+	}
+	return shell.Join(args...)
 }

@@ -19,7 +19,7 @@ func (l *loader) announceAll(ctx context.Context, tiers window.Tiers) error {
 		}
 	}
 	for _, f := range l.files {
-		l.rows += uint64(f.lines)
+		l.rows += uint64(f.rows + f.broken)
 		l.broken += uint64(f.broken)
 	}
 	return nil
@@ -33,10 +33,15 @@ func (l *loader) announce(ctx context.Context, f *loadFile, tiers window.Tiers) 
 	if tiers != nil {
 		oldest = tiers.MaxPast(now)
 	}
-	form, err := l.scan(ctx, f, oldest)
+	form, warnings, err := l.scan(ctx, f, oldest)
 	if err != nil {
 		return err
 	}
+	defer func() {
+		for _, text := range warnings {
+			l.say("warning: %s: %s", f.name, text)
+		}
+	}()
 	if f.first > f.last {
 		l.say("%s: %s; no rows", f.name, form)
 		return nil
@@ -52,11 +57,11 @@ func (l *loader) announce(ctx context.Context, f *loadFile, tiers window.Tiers) 
 }
 
 // scan reads a file once, names its broken rows, and returns how it is understood.
-func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form string, err error) {
+func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form string, warnings []string, err error) {
 	bar := cli.NewBar(l.streams, "checking", f.Size())
 	rows, err := f.Rows(bar)
 	if err != nil {
-		return "", err
+		return "", nil, err
 	}
 	defer func() {
 		err = errors.Join(err, rows.Close())
@@ -65,7 +70,7 @@ func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form stri
 	defer bar.Finish()
 	f.first, f.last = window.MaxTime, window.MinTime
 	sum := newContentSum(l.metric)
-	for ; ctx.Err() == nil; f.lines++ {
+	for ctx.Err() == nil {
 		r, err := rows.Read()
 		refused := (*datafile.RefusedRow)(nil)
 		switch {
@@ -74,17 +79,25 @@ func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form stri
 			continue
 		case errors.Is(err, io.EOF):
 			f.content = sum.id()
-			return rows.Form(), nil
+			return rows.Form(), rows.Warnings(), nil
 		case err != nil:
-			return "", err
+			return "", nil, err
 		}
+		if f.rows > 0 && f.rows%blockRows == 0 {
+			f.blocks = append(f.blocks, sum.id())
+		}
+		if f.rows > 0 && rows.Unterminated() {
+			f.allButLast = sum.id()
+		}
+		f.rows++
 		sum.add(r)
+		f.probe.add(r)
 		f.first, f.last = min(f.first, r.Unix), max(f.last, r.Unix)
 		if r.Unix < oldest {
 			f.tooOld++
 		}
 	}
-	return "", ctx.Err()
+	return "", nil, ctx.Err()
 }
 
 // landing says which tiers values from first to last end up in: the finest that

@@ -223,6 +223,7 @@ func TestExamples_Work(t *testing.T) {
 	write("rtt.csv", "timestamp,node,value\n1795428060,web-1,3\n")
 	write("rtt.csv.gz", "timestamp,node,value\n1795428000,web-1,2\n")
 	write("a.csv", "when,host,us\n1795428000,web-1,2\n")
+	write("k6.csv", "metric_name,timestamp,metric_value,status\nhttp_req_duration,1795428000,12.5,200\n")
 	write("b.csv", "when,host,us\n1795428000,web-2,3\n")
 	env := append(os.Environ(), "TZ=UTC", "DMT_ADDR="+addrs, "DMT_NODES=50")
 	run := func(line string) {

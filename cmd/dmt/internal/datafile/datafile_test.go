@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -12,12 +14,15 @@ import (
 	"github.com/klauspost/compress/gzip"
 )
 
+func TestMain(m *testing.M) {
+	local := *time.UTC // not time.UTC itself, which the reader tells from time.Local
+	time.Local = &local
+	m.Run()
+}
+
 // readAll returns each row as "unix node value" and each refused one as "refused
-// LINE", as the whole of a stream gives them.
+// LINE", as the whole of a stream gives them. The form ends with the warnings.
 func readAll(in io.Reader, o Options) (rows []string, form string, err error) {
-	if o.Location == nil {
-		o.Location = time.UTC
-	}
 	f, err := Open("-", in, o)
 	if err != nil {
 		return nil, "", err
@@ -33,13 +38,13 @@ func readAll(in io.Reader, o Options) (rows []string, form string, err error) {
 		refused := (*RefusedRow)(nil)
 		switch {
 		case errors.Is(err, io.EOF):
-			return rows, r.Form(), nil
+			return rows, strings.Join(append([]string{r.Form()}, r.Warnings()...), "\nwarning: "), nil
 		case errors.As(err, &refused):
 			rows = append(rows, fmt.Sprintf("refused %d", refused.Line))
 		case err != nil:
 			return rows, r.Form(), err
 		default:
-			rows = append(rows, fmt.Sprintf("%d %s %v", row.Unix, row.Node, row.Value))
+			rows = append(rows, strings.TrimSpace(fmt.Sprintf("%d %s %v %s", row.Unix, row.Node, row.Value, row.Metric)))
 		}
 	}
 }
@@ -53,6 +58,28 @@ func check(t *testing.T, text string, o Options, want ...string) {
 	got, _, err := readAll(strings.NewReader(text), o)
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("%.200q gives\n%q, %v; want\n%q", text, got, err, want)
+	}
+}
+
+// refuse expects that reading ends with a short error that has the advice.
+func refuse(t *testing.T, text string, o Options, advice string) {
+	t.Helper()
+	rows, form, err := readAll(strings.NewReader(text), o)
+	if err == nil || !strings.Contains(err.Error(), advice) || len(err.Error()) > maxMessage {
+		t.Errorf("%.200q gives %q (%s), %.3000v; want a short error with %q", text, rows, form, err, advice)
+	}
+}
+
+// maxMessage is the length in bytes that an error about an ASCII file stays below.
+const maxMessage = 2000
+
+// warn expects that a file is read with a warning that has the text, or without any for "".
+func warn(t *testing.T, text string, o Options, want string) {
+	t.Helper()
+	_, form, err := readAll(strings.NewReader(text), o)
+	_, warnings, _ := strings.Cut(form, "\nwarning: ")
+	if err != nil || !strings.Contains(warnings, want) || want == "" && warnings != "" {
+		t.Errorf("%.200q gives the warnings %q, %v; want %q", text, warnings, err, want)
 	}
 }
 
@@ -133,9 +160,9 @@ func TestOpen_TwoReadingsAreRefused(t *testing.T) {
 	}
 	const header = "time;node;value\n"
 	f(header+"03/04/2026;a;1\n", "--time-format")
-	f("Datum;Uhrzeit;Host;Wert\n23.11.2026;10:00;a;1\n", "--time-column 'Datum,Uhrzeit'")
-	f("2026-11-23,10:00,a,1\n", "--time-column '1,2'")
-	f("date,begin,node,value\n2026-11-23,10:00,a,1\n", "--time-column 'date,begin'")
+	f("Datum;Uhrzeit;Host;Wert\n23.11.2026;10:00;a;1\n", "--time-column Datum,Uhrzeit ")
+	f("2026-11-23,10:00,a,1\n", "--time-column 1,2 ")
+	f("date,begin,node,value\n2026-11-23,10:00,a,1\n", "--time-column date,begin ")
 	f(header+"46349.5;a;1\n46350;a;1\n", "--time-format")
 	f(header+"20261123;a;1\n", "--time-format")
 	f(header+"20261123100000;a;1\n", "--time-format")
@@ -230,11 +257,11 @@ func TestRead_ColumnsByNumberWithoutAHeader(t *testing.T) {
 func TestRead_SeveralMeasurementsAreRefused(t *testing.T) {
 	const text = ",result,table,_time,_value,_field,host\n,,0,2026-11-23T10:00:00Z,12.5,user,web-1\n\n,result,table,_time,_value,_field,host\n,,1,2026-11-23T10:00:00Z,7,system,web-1\n"
 	rows, _, err := readAll(strings.NewReader(text), Options{})
-	if two := (*AmbiguousError)(nil); !errors.As(err, &two) || two.Line != 5 || !strings.Contains(err.Error(), "--where '_field=system'") {
+	if two := (*AmbiguousError)(nil); !errors.As(err, &two) || two.Line != 5 || !strings.Contains(err.Error(), "--where _field=system") {
 		t.Errorf("two fields give %q, %v", rows, err)
 	}
 	check(t, text, Options{Where: []string{"_field=system"}}, "1795428000 web-1 7")
-	check(t, "timestamp,node,value,metric\n1795428000,a,1,x\n1795428000,a,2,y\n", Options{}, "1795428000 a 1", "1795428000 a 2")
+	refuse(t, "timestamp,node,value,metric\n1795428000,a,1,x\n1795428000,a,2,y\n", Options{}, "--where metric=y")
 }
 
 func TestRead_Nodes(t *testing.T) {
@@ -282,7 +309,7 @@ func TestRefusedRow_HasTheTextOfTheRow(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if got := f.Top(); got != "#unit=none\ntime,node,value\n" {
+	if got := f.Top(); got != "#unit=none\n#read=delimiter=44&node-column=node&time-column=time&value-column=value\ntime,node,value\n" {
 		t.Errorf("Top() = %q", got)
 	}
 	for range 2 { // as often as asked for
@@ -322,5 +349,23 @@ func TestRead_CutFile(t *testing.T) {
 	rows, _, err := readAll(strings.NewReader(b.String()), Options{})
 	if !errors.Is(err, io.ErrUnexpectedEOF) || !slices.Equal(rows, []string{"1795428000 a 1"}) {
 		t.Errorf("a cut file gives %q, %v", rows, err)
+	}
+}
+
+// The writer of a log may complete its last line between two readings.
+func TestRows_IgnoreBytesAppendedAfterOpen(t *testing.T) {
+	name, text := filepath.Join(t.TempDir(), "log"), "time,node,value\n1795428000,a,1"
+	if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f := must(Open(name, nil, Options{}))
+	defer f.Close()
+	if err := os.WriteFile(name, []byte(text+"23\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r := must(f.Rows(io.Discard))
+	defer r.Close()
+	if row, err := r.Read(); err != nil || row.Value.Float64() != 1 || !r.Unterminated() {
+		t.Errorf("Read() = %+v, %v; want the value 1 without a line end", row, err)
 	}
 }

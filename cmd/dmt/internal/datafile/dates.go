@@ -19,7 +19,7 @@ type date struct {
 
 	zoned  bool
 	offset int    // seconds east of Greenwich
-	zone   string // a name like CET, which only some zones have
+	zone   string // an abbreviation such as CET, or a name such as Europe/Berlin
 }
 
 // year returns the part that can be nothing else.
@@ -121,6 +121,9 @@ var sameZone = regexp.MustCompile(`^ *(\[[^\]]+\]|\([^)]+\)|[A-Z]{3,5})$`)
 
 // parseDate takes a date apart that people or programs write.
 func parseDate(s string) (date, error) {
+	if len(s) > 2 && s[0] == '[' && s[len(s)-1] == ']' {
+		s = s[1 : len(s)-1]
+	}
 	d, err := parseParts(s)
 	for _, r := range rewritten {
 		if err != nil && r.form.MatchString(s) {
@@ -173,7 +176,7 @@ func parseParts(s string) (d date, err error) {
 		return d, err
 	}
 	if p.s != "" && !(d.zoned && sameZone.MatchString(p.s)) {
-		return d, fmt.Errorf("%q behind the time", p.s)
+		return d, fmt.Errorf("%.40q after the time", p.s)
 	}
 	return d, nil
 }
@@ -270,7 +273,9 @@ func (p *scanner) clock(d *date) error {
 func (p *scanner) zone(d *date) error {
 	if word := p.word(); word != "" {
 		if u := strings.ToUpper(word); u != "Z" && u != "UTC" && u != "GMT" {
-			d.zone = word
+			if d.zone = word; strings.HasPrefix(p.s, "/") {
+				d.zone, p.s = word+p.s, ""
+			}
 			return nil
 		}
 		d.zoned = true

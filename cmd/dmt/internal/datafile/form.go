@@ -2,34 +2,64 @@ package datafile
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 	"unicode/utf8"
-
-	"golang.org/x/text/encoding/charmap"
 )
 
-// form is how a file is written.
-type form struct {
-	delimiter    byte // 0: JSON lines
-	guessedComma bool // the delimiter is a comma, and no flag said so
+// layout describes the rows below one header.
+type layout struct {
 	columns
-	names      []string // of the columns, nil without a header
+	unit       int      // the column with the unit of each value, or -1
+	names      []string // nil without a header
 	fields     int
 	headerText string
-	unitBelow  string // the name of the value, in a row of units
-	first      int    // the line where the data begins
-	sketches   bool   // "dmt export" wrote it
+	unitsRow   []string // the row of units below the header, or nil
 
-	oneNode string // of all rows, if no column has it
-	series  []series
-	times   timeReader
-	numbers numberReader
+	conversions []conversion // for each column, from its unit to the target unit
+	hasUnit     bool         // the header or --unit states the unit of the values
+	awaitsUnits bool         // conversions is unset until the row of units is read
+}
+
+// form says how a file is read.
+type form struct {
+	dialect
+	layout
+	options Options
+	notes   *notes // of a file of rejected rows, or nil
+
+	first     int             // the line where the data begins
+	misplaced []int           // lines above first that look like data
+	nested    map[string]bool // for each key of JSON lines, whether it is nested
+	sketches  bool            // "dmt export" wrote it
+
+	times       timeReader
+	numbers     numberReader
+	strictUnits bool // the column of units has known ones, so an unknown one rejects its row
+
+	warnings []string
+}
+
+func (d *detector) newForm(dia dialect) form {
+	return form{dialect: dia, layout: layout{columns: noColumns, unit: -1}, options: d.Options, notes: d.notes}
+}
+
+// bindRows returns the state that one reading keeps across rows.
+func (f *form) bindRows() (*selection, *labeller, error) {
+	l, err := newLabeller(f)
+	if err != nil {
+		return nil, nil, err
+	}
+	s, err := newSelection(f, l.columns)
+	return s, l, err
+}
+
+func (f *form) warnf(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); len(f.warnings) < maxListed && !slices.Contains(f.warnings, text) {
+		f.warnings = append(slices.Clip(f.warnings), text)
+	}
 }
 
 var delimiters = map[string]byte{"comma": ',', "semicolon": ';', "tab": '\t', "pipe": '|', "space": ' '}
@@ -57,208 +87,116 @@ func delimiterName(d byte) string {
 	return fmt.Sprintf("%q", d)
 }
 
-// learn finds out from the sample what its times and numbers mean, and in which
-// encoding its nodes are.
-func (o *Options) learn(f *form, rows []record) error {
-	loc := o.Location
-	if loc == nil {
-		loc = time.Local
-	}
-	if loc == time.Local && (f.saysUTC(f.time) || f.saysUTC(f.clock)) {
-		loc = time.UTC
-	}
-	f.times = timeReader{format: o.TimeFormat, loc: loc}
-	f.numbers = numberReader{decimal: o.Decimal, commas: f.delimiter == ',' || f.delimiter == 0, named: f.namedUnit()}
-	f.unit = slices.IndexFunc(f.names, func(name string) bool { return strings.TrimSuffix(plainName(name), "s") == "unit" })
-	seen, inUnit, numbers := map[string]int{}, map[string]int{}, 0
-	var data []record
-	var foreign record
-	look := func(line int, node string) {
-		switch {
-		case !utf8.ValidString(node):
-			if seen["damaged"]++; foreign.text == "" {
-				foreign = record{line: line, text: node}
-			}
-		case !isASCII(node):
-			seen["utf-8"]++
-		}
-	}
-	for _, r := range rows {
-		if r.line < f.first || !fit(&r.cells, f.fields) {
-			continue
-		}
-		data = append(data, r)
-		if d, err := parseDate(f.timeText(r.cells)); err == nil && d.month < 0 && d.part[0] != d.part[1] {
-			seen[d.order()]++
-		}
-		for i := range r.cells {
-			text := f.numberText(r.cells, i)
-			if (i == f.value || f.nodes != nil && f.nodes[i] != "") && !isGap(text) {
-				unit := unitOf(text)
-				inUnit[unit]++
-				numbers++
-				seen[decimalOf(strings.TrimSpace(strings.TrimSuffix(text, unit)))]++
-			}
-		}
-		if f.node >= 0 {
-			look(r.line, r.cells[f.node])
-		}
-	}
-	for _, node := range f.nodes {
-		look(0, node)
-	}
-	if seen["damaged"] > 0 && seen["utf-8"] == 0 {
-		western, _ := charmap.Windows1252.NewDecoder().String(foreign.text)  // every byte has a reading
-		cyrillic, _ := charmap.Windows1251.NewDecoder().String(foreign.text) // the same
-		return &AmbiguousError{foreign.line, fmt.Sprintf("node %.40q is not UTF-8; it is %s in windows-1252 and %s in windows-1251: say --encoding", foreign.text, western, cyrillic)}
-	}
-	// The majority decides, so that a single odd row does not.
-	if f.times.format == "" && seen["dmy"] != seen["mdy"] {
-		f.times.format = more(seen, "dmy", "mdy")
-	}
-	if 2*inUnit[""] < numbers {
-		delete(inUnit, "")
-		f.numbers.unit = slices.MaxFunc(slices.Sorted(maps.Keys(inUnit)), func(a, b string) int { return inUnit[a] - inUnit[b] })
-	}
-	if f.numbers.decimal == "" && seen["point"]+seen["comma"] > 0 {
-		f.numbers.decimal = more(seen, "comma", "point")
-	}
-	return f.findTime(data)
-}
-
-// saysUTC tells whether the name of a column is like "Time (UTC)".
-func (f *form) saysUTC(i int) bool {
-	if i < 0 || f.names == nil {
-		return false
-	}
-	_, zone := nameWords(f.names[i])
-	return strings.EqualFold(zone, "utc") || strings.EqualFold(zone, "gmt")
-}
-
-// namedUnit returns the unit in the row below the header, or else in the name of the
-// value, or "".
-func (f *form) namedUnit() string {
-	if f.value < 0 || f.names == nil {
-		return ""
-	}
-	_, above := nameWords(f.names[f.value])
-	_, below := nameWords(f.unitBelow)
-	return cmp.Or(below, above)
-}
-
-// findTime returns nil once one time has a single reading, and else why none has.
-func (f *form) findTime(data []record) (first error) {
-	for _, r := range data {
-		_, err := f.times.read(f.timeText(r.cells))
-		if err == nil {
-			f.times.sure = true
-			return nil
-		}
-		if two := (*AmbiguousError)(nil); errors.As(err, &two) && first == nil {
-			two.Line = r.line
-			first = two
-		}
-	}
-	return first
-}
-
-func more(seen map[string]int, a, b string) string {
-	if seen[a] > seen[b] {
-		return a
-	}
-	return b
-}
-
-func isASCII(s string) bool {
-	for i := range len(s) {
-		if s[i] >= utf8.RuneSelf {
-			return false
-		}
-	}
-	return true
-}
-
-// timeText returns the time of a row, from one column or two.
-func (f *form) timeText(cells []string) string {
-	if f.clock >= 0 {
-		return plainCell(cells[f.time]) + " " + plainCell(cells[f.clock])
-	}
-	return plainCell(cells[f.time])
-}
-
-// numberText returns the number in a column, with the unit that another one has.
-func (f *form) numberText(cells []string, i int) string {
+// numberText returns the number in a column, with the unit that the column of units has for it.
+func (l *layout) numberText(cells []string, i int) string {
 	text := plainCell(cells[i])
-	if i == f.value && f.unit >= 0 && text != "" && isDigit(text[len(text)-1]) {
-		if unit := plainCell(cells[f.unit]); isUnit(unit) {
+	if i == l.value && l.unit >= 0 && text != "" && isDigit(text[len(text)-1]) {
+		if unit := plainCell(cells[l.unit]); isUnit(unit) {
 			return text + " " + unit
 		}
 	}
 	return text
 }
 
-// String says how the file is read, for a person to check.
-func (f *form) String() string {
-	if f.sketches {
-		return "sketches, as dmt export writes them"
+// quoteName returns the name of column i in quotes, or its number.
+func (l *layout) quoteName(i int) string {
+	if l.names == nil || l.names[i] == strconv.Itoa(i+1) {
+		return strconv.Itoa(i + 1)
 	}
+	return strconv.Quote(clip(strings.TrimSpace(l.names[i]), 80))
+}
+
+// describe names column i in a message.
+func (l *layout) describe(i int) string { return "the column " + l.quoteName(i) }
+
+// Form says in one line how the file is read. It is complete once all rows were read.
+func (r *Reader) Form() string {
+	f := r.form
+	f.layout = r.first.layout
 	var b strings.Builder
-	if f.delimiter == 0 {
-		b.WriteString("JSON lines")
-	} else {
-		b.WriteString(delimiterName(f.delimiter) + "-separated")
+	switch {
+	case f.sketches:
+		return "sketches, as dmt export writes them"
+	case f.logColumns != nil:
+		b.WriteString("access log; ")
+	case f.delimiter == 0:
+		b.WriteString("JSON lines; ")
+	default:
+		b.WriteString(delimiterName(f.delimiter) + "-separated; ")
 	}
-	name := func(i int) string {
-		if f.names == nil {
-			return fmt.Sprint(i + 1)
+	b.WriteString(f.describeTime() + ", " + f.describeValues())
+	for _, c := range r.selection.conditions {
+		if c.wanted != nil {
+			fmt.Fprintf(&b, " where %q is %s", c.ref, strings.Join(c.wanted, " or "))
 		}
-		return strconv.Quote(strings.TrimSpace(f.names[i]))
-	}
-	fmt.Fprintf(&b, "; time %s", name(f.time))
-	if f.clock >= 0 {
-		b.WriteString(" and " + name(f.clock))
-	}
-	for i, format := range f.times.seen {
-		b.WriteString([]string{" (", " and "}[min(i, 1)] + timeFormats[format])
-	}
-	if f.times.unzoned {
-		fmt.Fprintf(&b, ", %s time", strings.Replace(f.times.loc.String(), "Local", "local", 1))
-	}
-	if f.times.seen != nil {
-		b.WriteString(")")
-	}
-	if f.nodes != nil {
-		nodes := slices.DeleteFunc(slices.Clone(f.nodes), func(n string) bool { return n == "" })
-		fmt.Fprintf(&b, ", %d nodes with a column each: %s", len(nodes), strings.Join(nodes[:min(len(nodes), 3)], ", "))
-		if len(nodes) > 3 {
-			b.WriteString(", ...")
-		}
-		for i, node := range f.nodes {
-			if node == "" && i != f.time && i != f.clock && f.names[i] != "" {
-				b.WriteString(", without " + name(i))
-			}
-		}
-	} else {
-		if f.node >= 0 {
-			fmt.Fprintf(&b, ", node %s", name(f.node))
-		} else {
-			fmt.Fprintf(&b, ", node %s for all rows", f.oneNode)
-		}
-		fmt.Fprintf(&b, ", value %s", name(f.value))
-	}
-	for _, s := range f.series {
-		if s.want != "" {
-			fmt.Fprintf(&b, " where %s is %s", name(s.column), s.want)
+		if c.excluded != nil {
+			fmt.Fprintf(&b, " where %q is not %s", c.ref, strings.Join(c.excluded, " or "))
 		}
 	}
-	if f.numbers.unit != "" {
-		b.WriteString(" in " + f.numbers.unit)
+	for _, g := range r.selection.guards {
+		if seen := r.selection.measured[g.key]; g.strict && !g.hasURLs && len(seen) == 1 {
+			fmt.Fprintf(&b, " where %q is %s", clip(g.name, 80), clip(seen[0], 80))
+		}
 	}
-	if exponent, _ := power(cmp.Or(f.numbers.unit, f.numbers.named), f.numbers.target); exponent != 0 {
+	if unit := cmp.Or(f.numbers.unit, strings.TrimSuffix(f.options.Unit, noUnit)); unit != "" {
+		b.WriteString(" in " + unit)
+	}
+	if c, _ := convert(f.numbers.unit, f.numbers.target); c != (conversion{}) || slices.ContainsFunc(f.conversions, func(c conversion) bool { return c != conversion{} }) {
 		b.WriteString(" counted in " + f.numbers.target)
 	}
 	if f.numbers.decimal == "comma" {
 		b.WriteString(" with decimal commas")
 	}
+	for i, c := range r.labeller.columns {
+		b.WriteString([]string{", labels ", " and "}[min(i, 1)] + c.label)
+	}
 	return b.String()
+}
+
+func (f *form) describeTime() string {
+	if f.time < 0 {
+		return "time of --at for all rows"
+	}
+	text := "time " + f.quoteName(f.time)
+	for _, i := range f.timeRest {
+		text += " and " + f.quoteName(i)
+	}
+	if unit := f.times.offsetUnit.symbol; unit != "" {
+		return text + " (" + unit + " after --at)"
+	}
+	if f.times.seen == nil {
+		return text
+	}
+	for i, format := range f.times.seen {
+		text += []string{" (", " and "}[min(i, 1)] + timeFormats[format]
+	}
+	if f.times.unzoned {
+		text += ", " + strings.Replace(f.times.loc.String(), "Local", "local", 1) + " time"
+	}
+	return text + ")"
+}
+
+func (f *form) describeValues() string {
+	switch {
+	case f.node >= 0:
+		return fmt.Sprintf("node %s, value %s", f.quoteName(f.node), f.quoteName(f.value))
+	case f.nodes == nil:
+		return fmt.Sprintf("node %s for all rows, value %s", f.options.Node, f.quoteName(f.value))
+	}
+	var nodes, without []string
+	for i, node := range f.nodes {
+		if node != "" {
+			nodes = append(nodes, clip(node, 80))
+		} else if !f.isTime(i) && f.names[i] != "" {
+			without = append(without, f.names[i])
+		}
+	}
+	text := fmt.Sprintf("%d nodes with a column each: %s", len(nodes), strings.Join(nodes[:min(len(nodes), 3)], ", "))
+	if len(nodes) > 3 {
+		text += ", ..."
+	}
+	if without != nil {
+		text += ", without " + list(without)
+	}
+	return text
 }

@@ -133,13 +133,31 @@ func FuzzRead(f *testing.F) {
 	for _, s := range []string{
 		"timestamp,node,value\n5,a,1\n", "time;node;value\n1795428000;\"a;1\n2026-11-23T10:00:00Z;b;-0,5\n", "time,a,b\n1795428000,1,2\n",
 		"{\"time\":1795428000,\"node\":\"a\",\"value\":1}\n", "\xff\xfet\x00,\x00", "date|time|node|value\n23.11.2026|10:00|a|1 000\n",
+		"time,web-1 (ms),web-2\n,,s\n1795428000,1,1m30s\nTime (UTC+1),web-3\n,h\n2026-11-23 10:00,00:01:30\n",
+		"#unit=ms\n#read=delimiter=44&fields=3&node-column=2&time-column=1&value-column=3\n1795428000,a,1\n",
+		"time\thost\tvalue\tunit\tmetric\n1795428000\ta\t1\tms\t\"x\n1795428000\ta\t1\ts\ty\"\nvalue\ttime\thost\n1\t1795428000\ta\n",
 	} {
 		f.Add([]byte(s), "")
 	}
-	f.Add([]byte("1795428000,1\n"), "a")
-	f.Fuzz(func(t *testing.T, content []byte, node string) {
+	for _, s := range []string{
+		"1795428000,1\n", "#Fields: date time time-taken\n2026-11-23 10:00:00 1\n", `{"data":{"time":1795428000,"value":1}}`,
+		`::1 - - [23/Nov/2026:10:00:00 +0000] "GET / HTTP/1.1" 200 5 "-" "a" rt=0.1`,
+	} {
+		f.Add([]byte(s), "a")
+	}
+	f.Add([]byte("Time (ms),value,code\n5,1,200\n"), "a|at|code")
+	f.Fuzz(func(t *testing.T, content []byte, flags string) {
+		// The flags are a node, and optionally --at and a column to filter and label by.
+		parts := strings.Split(flags+"||", "|")
+		o := Options{Node: parts[0], Metric: "m_ms"}
+		if parts[1] != "" {
+			o.At = time.Unix(1795428000, 0)
+		}
+		if parts[2] != "" {
+			o.LabelColumns, o.Where = []string{"l=" + parts[2]}, []string{parts[2] + "!=x"}
+		}
 		read := func() []string {
-			file, err := Open("-", bytes.NewReader(content), Options{Node: node, Location: time.UTC})
+			file, err := Open("-", bytes.NewReader(content), o)
 			if err != nil {
 				return nil
 			}
@@ -157,7 +175,7 @@ func FuzzRead(f *testing.F) {
 					continue
 				}
 				if err != nil {
-					return append(rows, err.Error())
+					return append(append(rows, err.Error(), r.Form(), file.Top()), r.Warnings()...)
 				}
 				if window.CheckNode(row.Node) != nil || row.Unix < window.MinTime || row.Unix >= window.MaxTime || row.Line < 1 {
 					t.Fatalf("%q gives the row %+v", content, row)

@@ -15,10 +15,8 @@ type numberReader struct {
 	decimal string // point or comma; empty until a value has told
 	commas  bool   // commas stand between fields, so that a bare point is one
 
-	unit     string // behind most numbers, or empty
-	named    string // that of the column, or empty
-	target   string // in which values are counted, or empty
-	exponent int    // of ten, by which numbers without a unit are multiplied for it
+	unit   string // after most numbers, or empty
+	target string // the unit in which values are counted, or empty
 }
 
 // number returns the value of a text without a unit.
@@ -50,7 +48,7 @@ func (r *numberReader) number(s string) (sketch.Number, error) {
 		plain = plainNumber(s, '.', ',')
 	default:
 		if plain = plainNumber(s, '.', ','); plain != "" && plain != plainNumber(s, ',', '.') {
-			return sketch.Number{}, ambiguousf("value %s could be %s or %s: say --decimal point or comma", s, plain, plainNumber(s, ',', '.'))
+			return sketch.Number{}, ambiguousf("value %.40s could be %.40s or %.40s: say --decimal point or comma", s, plain, plainNumber(s, ',', '.'))
 		}
 	}
 	if plain == "" {
@@ -103,6 +101,9 @@ var typed = strings.NewReplacer("\u2212", "-", "\u00a0", " ", "\u202f", " ", "\u
 // without the spaces around it and the NULs that fill up columns of a fixed width.
 func plainCell(s string) string {
 	if isASCII(s) {
+		if s == "" || s[0] > ' ' && s[len(s)-1] > ' ' { // Trim is slow to find that out
+			return s
+		}
 		return strings.Trim(s, " \t\r\n\x00")
 	}
 	return strings.TrimSpace(width.Narrow.String(typed.Replace(s)))

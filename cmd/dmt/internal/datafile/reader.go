@@ -10,144 +10,273 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/tidwall/gjson"
 	"golang.org/x/text/unicode/norm"
 
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Reader reads the rows of a file, from the first to the last.
 type Reader struct {
-	form    form
-	text    *text
-	records *records
-	rows    []Row // of the current line, in files with a column per node
+	form      form // with the layout of the latest header
+	first     firstHeader
+	text      *text
+	records   *records
+	keys      *keyReader // of JSON lines
+	selection *selection
+	labeller  *labeller
+	rows      []Row // of the current line, in files with a column per node
+
+	headerErr     error  // why the rows below the latest header are rejected, or nil
+	afterHeader   bool   // the previous line was a header
+	refusedHeader string // the header of the last refused row
+	unknownUnits  []string
+	unterminated  bool
 }
 
 // Rows returns the rows of the file from its start. Every byte read from the file
-// is told to progress.
-func (f *File) Rows(progress io.Writer) (*Reader, error) {
-	t, err := f.open(progress)
-	if err != nil {
+// is written to progress.
+func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
+	r := &Reader{form: f.form, first: newFirstHeader(f.form.layout), refusedHeader: f.form.headerText}
+	r.form.times.seen = slices.Clone(f.form.times.seen)
+	if r.selection, r.labeller, err = r.form.bindRows(); err != nil {
 		return nil, err
 	}
-	r := &Reader{form: f.form, text: t, records: newRecords(t, f.form.delimiter)}
-	r.form.times.seen, r.form.series = slices.Clone(f.form.times.seen), slices.Clone(f.form.series)
+	if r.form.delimiter == 0 {
+		r.keys = newKeyReader(r.form.names, r.usedColumns())
+	}
+	if r.text, err = f.open(progress); err != nil {
+		return nil, err
+	}
+	r.records = newRecords(r.text, f.form.dialect)
+	r.records.fields = f.form.fields
 	return r, nil
+}
+
+func (r *Reader) usedColumns() []int {
+	f := &r.form
+	used := append([]int{f.time, f.node, f.value, f.unit}, f.timeRest...)
+	for _, c := range r.selection.conditions {
+		used = append(used, c.column)
+	}
+	for _, g := range r.selection.guards {
+		used = append(used, g.column)
+	}
+	for _, c := range r.labeller.columns {
+		used = append(used, c.column)
+	}
+	return slices.DeleteFunc(used, func(i int) bool { return i < 0 })
 }
 
 // Close ends the reading.
 func (r *Reader) Close() error { return r.text.Close() }
 
-// Form says in one line how the file is read. All of it is known once a row was
-// read.
-func (r *Reader) Form() string { return r.form.String() }
+// Unterminated reports whether the last row that Read returned had no line end. A program
+// may have been in the middle of writing it.
+func (r *Reader) Unterminated() bool { return r.unterminated }
 
-// Read returns the next row, and io.EOF after the last one. The error is a
-// *RefusedRow for a row without a measurement, behind which reading goes on, and an
-// *AmbiguousError where the rows so far do not tell what this one means.
+// Read returns the next row, and io.EOF after the last one. The error is a *RefusedRow for a
+// row without a measurement, after which reading continues, and an *AmbiguousError where the
+// rows so far do not tell what this one means.
 func (r *Reader) Read() (Row, error) {
-	for {
-		if len(r.rows) > 0 {
-			row := r.rows[0]
-			r.rows = r.rows[1:]
-			return row, nil
+	row, err := r.read()
+	if err == nil {
+		r.unterminated = r.records.unterminated
+		return row, nil
+	}
+	if refused, ok := errors.AsType[*RefusedRow](err); ok && r.refusedHeader != r.form.headerText && r.headerErr == nil {
+		refused.Header, r.refusedHeader = r.form.headerText, r.form.headerText
+	}
+	if mixed, ok := errors.AsType[*mixedError](err); ok {
+		line := r.records.line
+		for range kindRows { // to list more than two of the measurements
+			if _, err := r.read(); err != nil && !isRefused(err) && !errors.As(err, new(*mixedError)) {
+				break
+			}
 		}
+		return Row{}, &AmbiguousError{line, r.selection.explain(mixed)}
+	}
+	return Row{}, err
+}
+
+func (r *Reader) read() (Row, error) {
+	for len(r.rows) == 0 {
 		err := r.records.next()
-		if err != nil && !isRefused(err) {
+		if err != nil && !isRefused(err) && !isAmbiguous(err) {
 			if !errors.Is(err, io.EOF) {
 				err = fmt.Errorf("line %d: %w", r.records.newlines+1, err)
 			}
 			return Row{}, err
 		}
-		if r.records.line < r.form.first || err == nil && isRuler(r.records.text) {
+		if r.records.line < r.form.first && !isAmbiguous(err) {
+			if slices.Contains(r.form.misplaced, r.records.line) {
+				return Row{}, r.records.refuse(errors.New("looks like data, but stands above the header or the first valid row"))
+			}
 			continue
 		}
 		if err != nil {
 			return Row{}, err
 		}
-		row, err := r.row()
-		switch {
-		case err != nil:
-			if err = r.refuse(err); err != nil {
-				return Row{}, err
+		if isRuler(r.records.text) {
+			continue
+		}
+		if r.afterHeader && !r.isComment() {
+			if r.afterHeader = false; r.followUnitsRow() {
+				continue
 			}
-		case r.form.nodes == nil:
+			if r.form.awaitsUnits {
+				if err := r.form.bindStated(&r.first); err != nil {
+					r.headerErr = fmt.Errorf("below another header: %s", err.Error())
+				}
+			}
+		}
+		row, err := r.row()
+		if err == nil && r.form.nodes == nil {
 			return row, nil
 		}
+		if err != nil && !errors.Is(err, errFiltered) {
+			if err = r.classify(err); err != nil {
+				return Row{}, err
+			}
+		}
 	}
+	row := r.rows[0]
+	r.rows = r.rows[1:]
+	return row, nil
 }
 
-func isRefused(err error) bool {
-	refused := (*RefusedRow)(nil)
-	return errors.As(err, &refused)
-}
+// footer matches the line with which psql and other database clients count the rows above it.
+var footer = regexp.MustCompile(`^\s*\(\d+ \pL+( \pL+)?\)[\s,;|]*$`)
 
-// refuse returns the error for a line without a measurement, or nil if there was
-// none to expect in it.
-func (r *Reader) refuse(err error) error {
-	if two := (*AmbiguousError)(nil); errors.As(err, &two) {
-		two.Line = r.records.line
-		return two
+// classify returns the error for a line without a measurement, or nil if none was expected in it.
+func (r *Reader) classify(err error) error {
+	if errors.As(err, new(*mixedError)) {
+		return err
 	}
-	if errors.Is(err, errOther) || r.isComment() || r.newHeader() {
+	if errors.Is(err, errTooManyLabelSets) {
+		return fmt.Errorf("line %d: %w", r.records.line, err)
+	}
+	if headerErr := r.followHeader(); headerErr == nil {
+		return nil
+	} else if !errors.Is(headerErr, errNotHeader) {
+		return r.records.refuse(headerErr)
+	}
+	if errors.Is(err, errFilteredInvalid) || r.isComment() || footer.MatchString(r.records.text) || r.keys != nil && isDeclaration(r.records.text) {
 		return nil
 	}
-	return &RefusedRow{r.records.line, r.records.text, err}
-}
-
-// isComment tells whether the current line begins with "#", and not with the row of
-// them that spreadsheets save for a time that was wider than its column.
-func (r *Reader) isComment() bool {
-	text, cells := r.records.text, r.records.cells
-	return text[0] == '#' && (len(cells) < 2 || strings.HasPrefix(text, "# ") || strings.Trim(cells[0], "#") != "")
-}
-
-// row reads the current line, into rows if each node has a column.
-func (r *Reader) row() (row Row, err error) {
-	f, cells := &r.form, r.records.cells
-	if f.sketches {
-		return r.stored()
+	if two, ok := errors.AsType[*AmbiguousError](err); ok {
+		return &AmbiguousError{r.records.line, two.Text}
 	}
-	if f.delimiter == 0 {
-		if err := r.records.object(f.names); err != nil {
-			return row, err
-		}
-		if cells = r.records.cells; f.node >= 0 && strings.HasPrefix(cells[f.node], "{") && json.Valid([]byte(cells[f.node])) {
-			return row, fmt.Errorf("node %.40q is an object: write its name in a key of its own, as jq -c '.node = .host.name' does", cells[f.node])
-		}
+	return r.records.refuse(err)
+}
+
+func (r *Reader) isComment() bool {
+	return isComment(record{text: r.records.text, cells: r.records.cells})
+}
+
+// cells returns as many cells of the current line as the header has.
+func (r *Reader) cells() ([]string, error) {
+	f, cells := &r.form, r.records.cells
+	if r.keys != nil {
+		return r.keys.read(r.records.text)
 	}
 	if !fit(&cells, f.fields) {
-		return row, fmt.Errorf("%d fields, the header has %d", len(cells), f.fields)
+		found := len(cells)
+		if found < f.fields && r.records.splitLiterally() {
+			cells = r.records.cells
+		}
+		if !fit(&cells, f.fields) {
+			return nil, fmt.Errorf("%d fields, the header has %d", found, f.fields)
+		}
 	}
 	if n := len(r.records.cells); n > f.fields {
 		if number := f.splitNumber(cells); number != "" {
-			return row, fmt.Errorf("%d fields, the header has %d: if %.40q is one number, put it in quotes; if it is two, say --delimiter comma", n, f.fields, number)
+			return nil, fmt.Errorf("%d fields, the header has %d: if %.40q is one number, put it in quotes; if it is two, say --delimiter comma", n, f.fields, number)
 		}
 	}
-	row.Line = r.records.line
-	if row.Unix, err = f.times.read(f.timeText(cells)); err != nil {
+	return cells, nil
+}
+
+// errFilteredInvalid is errFiltered for a line that may also be a header.
+var errFilteredInvalid = errors.New("invalid, and left out by --where")
+
+// row reads the current line, into r.rows if each node has a column.
+func (r *Reader) row() (row Row, err error) {
+	f := &r.form
+	switch {
+	case f.sketches:
+		return r.stored()
+	case r.headerErr != nil:
+		return row, r.headerErr
+	case f.awaitsUnits, (f.time < 0 || f.logColumns != nil) && r.isComment():
+		return row, errors.New("a comment")
+	}
+	cells, err := r.cells()
+	if err != nil {
 		return row, err
 	}
-	if err := f.oneSeries(cells); err != nil {
+	row.Line, row.Unix = r.records.line, f.options.At.Unix()
+	if f.time >= 0 {
+		row.Unix, err = f.times.read(f.timeText(cells))
+	} else if f.value >= 0 && r.keys == nil && kindOf(cells[f.value]) == aText {
+		err = fmt.Errorf("value %.40q is not a finite decimal number", cells[f.value])
+	}
+	if err != nil {
+		if !r.selection.wouldMatch(cells) {
+			err = errFilteredInvalid
+		}
+		return row, err
+	}
+	if !r.selection.matches(cells) {
+		return row, errFiltered
+	}
+	if err := r.selection.checkMeasurement(cells); err != nil {
+		return row, err
+	}
+	if row.Metric, err = r.labeller.metricOf(cells); err != nil {
 		return row, err
 	}
 	if f.nodes != nil {
 		return row, r.wide(row, cells)
 	}
-	if row.Node = f.oneNode; f.node >= 0 {
-		row.Node = cells[f.node]
-	}
-	if row.Node, err = cleanNode(row.Node); err != nil {
+	if row.Node, err = r.node(cells); err != nil {
 		return row, err
 	}
-	row.Value, err = f.numbers.read(f.numberText(cells, f.value))
+	if f.unit >= 0 {
+		if unit := plainCell(cells[f.unit]); !isGap(unit) && !isUnit(unit) {
+			if err := r.noteUnknownUnit(unit); err != nil {
+				return row, err
+			}
+		}
+	}
+	row.Value, err = f.numbers.read(f.numberText(cells, f.value), f.conversions[f.value])
 	return row, err
+}
+
+func (r *Reader) node(cells []string) (string, error) {
+	f := &r.form
+	if f.node < 0 {
+		return cleanNode(f.options.Node)
+	}
+	cell := cells[f.node]
+	if r.keys != nil && strings.HasPrefix(cell, "{") && json.Valid([]byte(cell)) {
+		key := "KEY"
+		if gjson.Get(cell, "name").Exists() {
+			key = "name"
+		}
+		return "", fmt.Errorf("node %.40q is an object: name one of its keys, as with --node-column %s", cell, shell.Quote(columnRef(f.names, f.node)+"."+key))
+	}
+	if r.records.literal && strings.HasPrefix(strings.TrimSpace(cell), `"`) {
+		return "", fmt.Errorf("node %.40q has a stray quote", cell)
+	}
+	return cleanNode(cell)
 }
 
 // splitNumber returns two cells that may be one number with a comma, in a row that had too
 // many. The empty cell at its end would then be the last column, and the value be misread.
 func (f *form) splitNumber(cells []string) string {
-	if !f.guessedComma {
+	if f.delimiter != ',' || f.options.Delimiter != "" {
 		return ""
 	}
 	for i := 0; i+1 < len(cells) && (f.nodes != nil || i <= max(f.value, f.node)); i++ {
@@ -165,27 +294,6 @@ func (f *form) splitNumber(cells []string) string {
 // commaNumber is how a number begins that has a comma before its decimals or between thousands.
 var commaNumber = regexp.MustCompile(`^\s*[-+−]?(\d+|\d{1,3}(\.\d{3})+),\d`)
 
-// errOther says that a row is left out as --where asks.
-var errOther = errors.New("of another series")
-
-// oneSeries refuses rows of more than one measurement.
-func (f *form) oneSeries(cells []string) error {
-	for i := range f.series {
-		s := &f.series[i]
-		switch cell := strings.TrimSpace(cells[s.column]); {
-		case cell == s.want:
-		case s.chosen:
-			return errOther
-		case s.want == "":
-			s.want = cell
-		default:
-			name := strings.TrimSpace(f.names[s.column])
-			return ambiguousf("the column %q has %q and %q, which would be mixed: choose one with --where '%s=%s'", name, s.want, cell, name, cell)
-		}
-	}
-	return nil
-}
-
 // wide makes a row of each cell that has a value. A cell that cannot be read
 // refuses the line, so that the corrected line can be loaded for itself.
 func (r *Reader) wide(row Row, cells []string) (err error) {
@@ -196,58 +304,34 @@ func (r *Reader) wide(row Row, cells []string) (err error) {
 			continue
 		}
 		if row.Node, err = cleanNode(node); err == nil {
-			row.Value, err = r.form.numbers.read(cell)
+			row.Value, err = r.form.numbers.read(cell, r.form.conversions[i])
 		}
 		if err != nil {
 			r.rows = r.rows[:0]
-			return fmt.Errorf("column %q: %w", node, err)
+			return fmt.Errorf("column %.80q: %w", node, err)
 		}
 		r.rows = append(r.rows, row)
 	}
 	return nil
 }
 
-// newHeader tells whether the current line is a header, as in files that were put
-// one behind the other, and reads on by it.
-func (r *Reader) newHeader() bool {
-	f := &r.form
-	if f.names == nil || f.delimiter == 0 {
-		return false
+// cleanText returns a name as the cluster should know it: without spaces around it, and
+// with accents as most systems write them.
+func cleanText(s string) (string, error) {
+	s = PlainText(strings.TrimSpace(strings.TrimRight(s, "\x00 ")))
+	if isASCII(s) {
+		return s, nil
 	}
-	names := r.records.cells
-	find := func(i int) int {
-		if i < 0 {
-			return -1
-		}
-		return slices.Index(names, f.names[i])
+	if strings.ContainsRune(s, utf8.RuneError) {
+		return s, fmt.Errorf("%.40q is not UTF-8, or damaged: see --encoding", s)
 	}
-	if f.nodes != nil {
-		return slices.Equal(names, f.names)
-	}
-	c := columns{time: find(f.time), clock: find(f.clock), node: find(f.node), value: find(f.value), unit: find(f.unit)}
-	if c.time < 0 || c.value < 0 || (c.node < 0) != (f.node < 0) || (c.clock < 0) != (f.clock < 0) {
-		return false
-	}
-	var all []series
-	for _, s := range f.series {
-		if s.column = find(s.column); s.column < 0 {
-			return false
-		}
-		all = append(all, s)
-	}
-	f.columns, f.series, f.names, f.fields = c, all, slices.Clone(names), len(names)
-	return true
+	return norm.NFC.String(s), nil
 }
 
-// cleanNode returns the id of a node as the cluster should know it: without spaces
-// around it, and with accents as most systems write them.
 func cleanNode(s string) (string, error) {
-	s = PlainText(strings.TrimSpace(strings.TrimRight(s, "\x00 ")))
-	if !isASCII(s) {
-		if strings.ContainsRune(s, utf8.RuneError) {
-			return s, fmt.Errorf("node %.40q is not UTF-8, or damaged: see --encoding", s)
-		}
-		s = norm.NFC.String(s)
+	s, err := cleanText(s)
+	if err != nil {
+		return s, fmt.Errorf("node %w", err)
 	}
 	return s, window.CheckNode(s)
 }

@@ -2,12 +2,11 @@ package datafile
 
 import (
 	"bytes"
-	"encoding/json"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"strings"
-	"unicode/utf8"
 )
 
 const (
@@ -22,12 +21,20 @@ const (
 	readSize = 64 << 10
 )
 
+// dialect says how a line is split into cells.
+type dialect struct {
+	delimiter  byte     // 0: JSON lines
+	quotes     string   // as in Options
+	logColumns []string // set for an access log
+}
+
 // records cuts text into rows. A row ends with its line (LF, CRLF or CR), or
 // with the line in which its last quote is closed. If that never happens it
 // ends with its line too: so a stray quote costs one row, not the rest.
 type records struct {
-	in        io.Reader
-	delimiter byte // 0: JSON lines
+	in io.Reader
+	dialect
+	fields int // of the header; 0 if that is not known yet
 
 	buf        []byte
 	start, end int // of what is not yet taken
@@ -38,10 +45,14 @@ type records struct {
 	line  int    // the line in which the last row begins, from 1
 	text  string // the last row
 	cells []string
+
+	literal      bool // quotes in the last row were read as text
+	unterminated bool // the last row has no line end
+	strayQuote   int  // the first line with a quote that would have swallowed rows, or 0
 }
 
-func newRecords(in io.Reader, delimiter byte) *records {
-	return &records{in: in, delimiter: delimiter, buf: make([]byte, 2*readSize)}
+func newRecords(in io.Reader, d dialect) *records {
+	return &records{in: in, dialect: d, buf: make([]byte, 2*readSize)}
 }
 
 // fill reads more, and tells whether there was more.
@@ -100,14 +111,15 @@ func (r *records) lineEnd(i int) (end, width int) {
 func (r *records) take(n, width int) {
 	r.afterCR = width == 1 && r.buf[r.start+n] == '\r'
 	r.start += n + width
+	r.unterminated = width == 0
 	if width > 0 {
 		r.newlines++
 	}
 }
 
 // next reads the next row into line, text and cells. The error is a *RefusedRow
-// for a row that cannot be taken apart, io.EOF at the end, and any other where
-// the file cannot be read on.
+// for a row that cannot be split, an *AmbiguousError for quotes with two readings,
+// io.EOF at the end, and any other where the rest of the file cannot be read.
 func (r *records) next() error {
 	if r.start == r.end && !r.fill() {
 		return r.err
@@ -125,32 +137,116 @@ func (r *records) next() error {
 	if r.err != nil && !errors.Is(r.err, io.EOF) && width == 0 {
 		return r.err // the rest of the row is missing
 	}
-	first, firstWidth := end, width
-	for range maxOpen {
-		r.text = string(r.buf[r.start : r.start+end])
-		err := r.split()
-		if !errors.Is(err, errOpenQuote) {
-			if err != nil && end > first {
-				break
+	line := string(r.buf[r.start : r.start+end])
+	r.text, r.literal = line, false
+	err := r.split()
+	if errors.Is(err, errOpenQuote) {
+		if last, lastWidth := r.extend(end); last >= 0 {
+			if r.quotes == quotesCSV || !r.swallowsRow(line, r.text[end:]) {
+				r.newlines += countLines(r.text[end:])
+				r.take(last, lastWidth)
+				return nil
 			}
-			r.newlines += countLines(r.text[first:])
-			r.take(end, width)
-			return r.refuse(err)
+			r.strayQuote = cmp.Or(r.strayQuote, r.line)
+			err = &AmbiguousError{r.line, `a quote (") opens a cell that would hold the rows below it: say --quotes none if quotes are text, or --quotes csv if it is one cell`}
 		}
+		r.text = line
+	}
+	r.take(end, width)
+	if err == nil || r.splitLiterally() {
+		return nil
+	}
+	if isAmbiguous(err) {
+		return err
+	}
+	return r.refuse(err)
+}
+
+// extend splits a row whose first line ends at end with an open quote. It returns the end
+// of its last line, or -1 if there is no valid row. It may stop early at a swallowed row.
+func (r *records) extend(end int) (last, width int) {
+	first := string(r.buf[r.start : r.start+end])
+	for range maxOpen {
+		previous := end
 		if end, width = r.closingLine(end); end < 0 {
 			break
 		}
+		// Only the added lines are split, as the rest of a quoted cell. Splitting the whole row
+		// each time would be slow where every line closes a quote and opens another.
+		added := string(r.buf[r.start+previous : r.start+end])
+		r.text = string(r.delimiter) + `"` + added
+		err := r.split()
+		if errors.Is(err, errOpenQuote) && !(r.mayLackQuoting() && r.swallowsRow(first, added)) {
+			continue
+		}
+		if errors.Is(err, errQuote) {
+			break
+		}
+		r.text = string(r.buf[r.start : r.start+end])
+		if splitErr := r.split(); splitErr == nil || err != nil {
+			return end, width
+		}
+		break
 	}
-	r.text = string(r.buf[r.start : r.start+first])
-	r.take(first, firstWidth)
-	return r.refuse(errOpenQuote)
+	return -1, 0
+}
+
+// swallowsRow reports whether a line inside a quoted cell looks like a row: it has as many
+// cells as the header, and a time. If the first line has no time, both have a number in one column.
+func (r *records) swallowsRow(first, rest string) bool {
+	shape := r.looseCells(first)
+	for line := range strings.FieldsFuncSeq(rest, func(c rune) bool { return c == '\n' || c == '\r' }) {
+		cells := r.looseCells(line)
+		if len(cells) != cmp.Or(r.fields, len(shape)) || len(cells) < 2 {
+			continue
+		}
+		if hasTime(shape) {
+			if hasTime(cells) {
+				return true
+			}
+			continue
+		}
+		for i, cell := range cells[:min(len(cells), len(shape))] {
+			if kindOf(cell).isNumber() && kindOf(shape[i]).isNumber() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// looseCells splits a line, and reads quotes that do not enclose a cell as text.
+func (r *records) looseCells(line string) (cells []string) {
+	for {
+		cell, after, err := r.quoted(line)
+		if err != nil {
+			cell, _, _ = strings.Cut(line, string(r.delimiter))
+			after = line[len(cell):]
+		}
+		if cells = append(cells, cell); after == "" {
+			return cells
+		}
+		line = after[1:]
+	}
+}
+
+// mayLackQuoting reports whether quotes may be text. Databases write tab- and pipe-separated
+// text without quoting.
+func (d *dialect) mayLackQuoting() bool {
+	return d.quotes != quotesCSV && (d.delimiter == '\t' || d.delimiter == '|')
+}
+
+// splitLiterally splits the row again with its quotes as text, if the dialect allows that.
+func (r *records) splitLiterally() bool {
+	if !r.mayLackQuoting() || strings.ContainsAny(r.text, "\r\n") {
+		return false
+	}
+	r.literal = true
+	return r.split() == nil
 }
 
 func (r *records) refuse(err error) error {
-	if err == nil {
-		return nil
-	}
-	return &RefusedRow{r.line, r.text, err}
+	return &RefusedRow{Line: r.line, Text: r.text, Err: err}
 }
 
 // skipLong drops a line that is too long.
@@ -209,11 +305,15 @@ func (r *records) split() error {
 		return nil
 	}
 	rest := strings.TrimPrefix(r.text, "\ufeff") // where marked files were put one behind the other
+	if r.logColumns != nil {
+		r.cells = splitLogLine(r.cells, rest, r.logColumns)
+		return nil
+	}
 	if r.delimiter == ' ' {
 		r.cells = append(r.cells, strings.Fields(rest)...)
 		return nil
 	}
-	if strings.IndexByte(rest, '"') < 0 {
+	if r.literal || r.quotes == quotesNone || strings.IndexByte(rest, '"') < 0 {
 		for {
 			i := strings.IndexByte(rest, r.delimiter)
 			if i < 0 {
@@ -282,29 +382,4 @@ func (r *records) quoted(s string) (cell, behind string, err error) {
 		cell = strings.ReplaceAll(cell, `""`, `"`)
 	}
 	return cell, behind, nil
-}
-
-// object reads a row of JSON lines into the cells, in the order of the names.
-func (r *records) object(names []string) error {
-	if !utf8.ValidString(r.text) {
-		return errors.New("not UTF-8, as JSON is: see --encoding")
-	}
-	var fields map[string]json.RawMessage
-	if err := json.Unmarshal([]byte(r.text), &fields); err != nil {
-		return fmt.Errorf("not a JSON object: %w", err)
-	}
-	r.cells = r.cells[:0]
-	for _, name := range names {
-		raw := fields[name]
-		cell := string(raw)
-		if len(raw) > 0 && raw[0] == '"' {
-			if err := json.Unmarshal(raw, &cell); err != nil {
-				return fmt.Errorf("%q: %w", name, err)
-			}
-		} else if cell == "null" {
-			cell = ""
-		}
-		r.cells = append(r.cells, cell)
-	}
-	return nil
 }

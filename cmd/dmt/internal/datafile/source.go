@@ -7,11 +7,14 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
+
+	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
 // sampleSize is how much of a file decides how it is written. A larger sample
@@ -38,7 +41,7 @@ func newSource(name string, stream io.Reader, encoding string) (source, error) {
 	if info.IsDir() {
 		return s, errors.New("a directory")
 	}
-	if s.size = info.Size(); info.Mode().IsRegular() {
+	if s.size = info.Size(); info.Mode().IsRegular() && s.size > 0 { // the files of /proc have no size
 		return s, nil
 	}
 	return s, s.keep(stream)
@@ -77,7 +80,8 @@ func (s *source) Size() int64 { return s.size }
 // text is content in UTF-8, decompressed.
 type text struct {
 	io.Reader
-	close []func() error
+	close   []func() error
+	recoded bool // --encoding was applied; a byte order mark overrides it
 }
 
 func (t *text) Close() error {
@@ -100,9 +104,10 @@ func (s *source) open(progress io.Writer) (_ *text, err error) {
 		if err != nil {
 			return nil, err
 		}
-		raw, t.close = f, append(t.close, f.Close)
+		// Every reading sees the same bytes, even of a log that is being written.
+		raw, t.close = io.NewSectionReader(f, 0, s.size), append(t.close, f.Close)
 	}
-	if err := t.decode(io.TeeReader(raw, progress), s.encoding); err != nil {
+	if err := t.decode(io.TeeReader(raw, progress), s.name, s.encoding); err != nil {
 		return nil, errors.Join(err, t.Close())
 	}
 	return t, nil
@@ -112,16 +117,24 @@ func (s *source) open(progress io.Writer) (_ *text, err error) {
 var foreign = []struct{ magic, hint string }{
 	{"PK\x03\x04", "a workbook or a zip archive: save the sheet as CSV, or unpack the archive"},
 	{"\xd0\xcf\x11\xe0", "a workbook: save the sheet as CSV"},
-	{"BZh", "compressed with bzip2: bzip2 -dc FILE | dmt load -"},
-	{"\xfd7zXZ", "compressed with xz: xz -dc FILE | dmt load -"},
+	{"BZh", "compressed with bzip2: run bzip2 -dc FILE | dmt load - with the same flags"},
+	{"\xfd7zXZ", "compressed with xz: run xz -dc FILE | dmt load - with the same flags"},
 	{"<?xml", "an XML file: export CSV; JMeter does with jmeter.save.saveservice.output_format=csv"},
 	{"PAR1", "a Parquet file: export it as CSV"},
 	{"SQLite format 3", "a SQLite database: export the table as CSV"},
 }
 
+// withFile puts the name of the file into a command that the user is advised to run.
+func withFile(advice, name string) string {
+	if name == "-" {
+		return advice
+	}
+	return strings.Replace(advice, "FILE", shell.Quote(name), 1)
+}
+
 // decode decompresses and converts to UTF-8. Content tells what it is, whatever
 // the name of the file.
-func (t *text) decode(in io.Reader, encoding string) error {
+func (t *text) decode(in io.Reader, name, encoding string) error {
 	b := bufio.NewReaderSize(in, readSize)
 	magic, err := b.Peek(4)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -148,7 +161,7 @@ func (t *text) decode(in io.Reader, encoding string) error {
 	}
 	for _, f := range foreign {
 		if bytes.HasPrefix(start, []byte(f.magic)) {
-			return errors.New(f.hint)
+			return errors.New(withFile(f.hint, name))
 		}
 	}
 	t.Reader = b
@@ -168,7 +181,7 @@ func (t *text) decode(in io.Reader, encoding string) error {
 		if err != nil {
 			return err
 		}
-		t.Reader = transform.NewReader(b, e.NewDecoder())
+		t.Reader, t.recoded = transform.NewReader(b, e.NewDecoder()), true
 	}
 	return nil
 }

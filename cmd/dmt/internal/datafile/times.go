@@ -31,8 +31,16 @@ type timeReader struct {
 	loc    *time.Location
 	sure   bool // other rows have times with one reading
 
-	seen    []string // the formats of the times that were read
-	unzoned bool     // a time without zone was read
+	unknownZone error          // set if the header states a zone that loc may not be
+	cellZone    *time.Location // the last zone that a cell named
+
+	start      time.Time // of --at
+	offsetUnit unit      // set if times are offsets from start
+	statedUnit unit      // in the name of the column
+
+	seen        []string // the formats of the times that were read
+	unzoned     bool     // a time without zone was read
+	abbreviated bool     // a time with a zone such as CET was read
 }
 
 // read returns the Unix time of a text.
@@ -48,11 +56,17 @@ func (r *timeReader) read(s string) (int64, error) {
 }
 
 func (r *timeReader) parse(s string) (int64, error) {
+	if r.offsetUnit.dimension == duration {
+		return r.offset(s)
+	}
 	n, ok := parseDecimal(s)
 	if !ok {
 		d, err := parseDate(s)
 		if err != nil && kindOf(s) == aNumber {
 			return 0, fmt.Errorf("time %.40q was rounded, perhaps by a spreadsheet: show the column as whole numbers there, and save it again", s)
+		}
+		if _, relative := parseInterval(s); relative && !r.sure {
+			return 0, ambiguousf("time %.40q has no date: state the time that it counts from with --at TIME", s)
 		}
 		if err != nil {
 			return 0, fmt.Errorf("time %.40q: %w", s, err)
@@ -64,6 +78,9 @@ func (r *timeReader) parse(s string) (int64, error) {
 	case "excel":
 		r.unzoned = true
 		r.note(format)
+		if r.unknownZone != nil {
+			return 0, r.unknownZone
+		}
 		return r.days(s)
 	case "ymd", "dmy", "mdy":
 		d, ok := compactDate(s, format)
@@ -76,6 +93,9 @@ func (r *timeReader) parse(s string) (int64, error) {
 			return 0, err
 		}
 		format = unixUnit(n.whole)
+		if u := r.statedUnit; u.dimension == duration && u.symbol != format && n.seconds(perSecond[format]) < minUnixGuess && !r.sure {
+			return 0, ambiguousf("time %.40s is in %s, and too small for Unix time: state the time that it counts from with --at TIME", s, u.symbol)
+		}
 	}
 	r.note(format)
 	return n.seconds(perSecond[format]), nil
@@ -101,20 +121,44 @@ func unixUnit(n int64) string {
 	return "ns"
 }
 
+// minUnixGuess is the year 1985. Smaller numbers are not taken for Unix time on their own.
+const minUnixGuess = 5e8
+
+// offset returns the time of a cell that counts from the time of --at.
+func (r *timeReader) offset(s string) (int64, error) {
+	u := r.offsetUnit
+	n, err := strconv.ParseFloat(strings.Replace(s, ",", ".", 1), 64)
+	seconds := n * float64(u.factor) / math.Pow10(-u.exponent)
+	if err != nil {
+		var ok bool
+		if seconds, ok = parseInterval(s); !ok {
+			return 0, fmt.Errorf("time %.40q is not an offset from --at, as the others are", s)
+		}
+	}
+	if !(math.Abs(seconds) < maxOffset) {
+		return 0, fmt.Errorf("time %.40q is more than three years from --at", s)
+	}
+	return r.start.Unix() + int64(math.Floor(seconds)), nil
+}
+
+// maxOffset is the number of seconds from which a time is no offset from --at.
+const maxOffset = 1e8
+
 // maxDays is the last day of a spreadsheet, 9999-12-31.
 const maxDays = 2_958_465
 
 // maybeDate refuses numbers that could also be a date.
 func (r *timeReader) maybeDate(s string, n decimal) error {
 	if 0 <= n.whole && n.whole <= maxDays && r.sure {
-		return fmt.Errorf("time %s is too small, it could be a day of a spreadsheet: see --time-format", s)
+		return fmt.Errorf("time %.40s is too small, it could be a day of a spreadsheet: see --time-format", s)
 	}
 	if 0 <= n.whole && n.whole <= maxDays {
 		days, err := r.days(s)
 		if err != nil {
 			return err
 		}
-		return ambiguousf("time %s could be a day of a spreadsheet (%s) or unix seconds (%s): say --time-format excel or s",
+		return ambiguousf("time %.40s could be an offset from the start of a run (say --at TIME --time-format s, ms, us or ns), "+
+			"a day of a spreadsheet (%s: --time-format excel) or unix seconds (%s: --time-format s)",
 			s, time.Unix(days, 0).In(r.loc).Format("2006-01-02 15:04"), time.Unix(n.whole, 0).UTC().Format("2006-01-02 15:04 UTC"))
 	}
 	if !isCompact(s) {
@@ -208,9 +252,9 @@ func (r *timeReader) unix(d *date, s string) (int64, error) {
 	case len(r.format) == 3:
 		order = r.format
 	case order == "" && d.width[2] != 4:
-		return 0, ambiguousf("time %q has a year of two digits: say --time-format ymd, dmy or mdy", s)
+		return 0, ambiguousf("time %.40q has a year of two digits: say --time-format ymd, dmy or mdy", s)
 	case order == "":
-		return 0, ambiguousf("time %q could be %s or %s: say --time-format dmy or mdy", s, d.show("dmy"), d.show("mdy"))
+		return 0, ambiguousf("time %.40q could be %s or %s: say --time-format dmy or mdy", s, d.show("dmy"), d.show("mdy"))
 	}
 	t, err := d.in(order)
 	if err != nil {
@@ -223,26 +267,40 @@ func (r *timeReader) unix(d *date, s string) (int64, error) {
 	}
 	r.note(order)
 	r.unzoned = r.unzoned || !d.zoned && d.zone == ""
+	r.abbreviated = r.abbreviated || d.zone != "" && !strings.Contains(d.zone, "/")
 	return t.Unix() - int64(d.offset), nil
 }
 
 // local returns when the clocks of the zone show what t has in UTC. The name of a
 // zone like CET or CEST has to be the one that they have then.
 func (r *timeReader) local(wall time.Time, zone string) (time.Time, error) {
-	t := time.Date(wall.Year(), wall.Month(), wall.Day(), wall.Hour(), wall.Minute(), wall.Second(), 0, r.loc)
+	loc := r.loc
+	if strings.Contains(zone, "/") {
+		if r.cellZone == nil || r.cellZone.String() != zone {
+			named, err := loadZone(zone)
+			if err != nil {
+				return wall, err
+			}
+			r.cellZone = named
+		}
+		loc, zone = r.cellZone, ""
+	} else if zone == "" && r.unknownZone != nil {
+		return wall, r.unknownZone
+	}
+	t := time.Date(wall.Year(), wall.Month(), wall.Day(), wall.Hour(), wall.Minute(), wall.Second(), 0, loc)
 	if zone != "" {
 		for _, t := range []time.Time{t, t.Add(time.Hour), t.Add(-time.Hour)} {
 			if name, _ := t.Zone(); name == zone && t.Hour() == wall.Hour() {
 				return t, nil
 			}
 		}
-		return t, fmt.Errorf("time %s has the zone %s, which is not that of %s: see --tz", wall.Format(time.DateTime), zone, r.loc)
+		return t, fmt.Errorf("time %s has the zone %.40s, which is not that of %s: see --tz", wall.Format(time.DateTime), zone, r.loc)
 	}
 	const near = 24 * time.Hour
 	if from, to := t.ZoneBounds(); (from.IsZero() || t.Sub(from) > near) && (to.IsZero() || to.Sub(t) > near) {
 		return t, nil
 	}
 	// ReadTime knows the hours that clocks skip or show twice.
-	t, _, err := window.ReadTime(wall.Format(time.DateTime), time.Time{}, r.loc)
+	t, _, err := window.ReadTime(wall.Format(time.DateTime), time.Time{}, loc)
 	return t, err
 }

@@ -49,14 +49,44 @@ func TestRead_OneRowTellsTheOrderOfDates(t *testing.T) {
 	check(t, "time;node;value\n1795428000;a;1.234\n1795428000;a;1.234,5\n", Options{}, "1795428000 a 1234", "1795428000 a 1234.5")
 }
 
-func TestRead_ColumnThatSaysUTC(t *testing.T) {
+// inBerlin sets the local zone for one test.
+func inBerlin(t *testing.T) {
+	t.Helper()
 	berlin, err := time.LoadLocation("Europe/Berlin")
 	if err != nil {
 		t.Skip(err)
 	}
 	here := time.Local
-	defer func() { time.Local = here }()
+	t.Cleanup(func() { time.Local = here })
 	time.Local = berlin
+}
+
+func TestRead_StatedZonesAreAppliedOrRefused(t *testing.T) {
+	inBerlin(t)
+	for header, clock := range map[string]string{
+		"Time (UTC+2)": "12:00", "time [-05:00]": "05:00", "Time (Asia/Tokyo)": "19:00", "utcTime": "10:00", "UTC time": "10:00", "Zeit (GMT-1)": "09:00",
+		"Time (CET)": "11:00", "Time (local)": "11:00", "Time (+02)": "12:00", "Time UTC\u22125": "05:00", "Est. Time": "11:00", "Date (Event Time)": "11:00",
+		"(PDH-CSV 4.0) (Pacific Standard Time)(480)": "02:00",
+	} {
+		check(t, header+",value\n2026-11-23 "+clock+",1\n", Options{Node: "a"}, "1795428000 a 1")
+	}
+	check(t, "time,node,value\nUTC+2,,\n2026-11-23 12:00,a,1\n2026-11-23 19:00 Asia/Tokyo,a,2\n", Options{}, "1795428000 a 1", "1795428000 a 2")
+	for _, header := range []string{"Time (CST)", "time_pst", "Time (UTC+5.5)", "Time (Pacific Time)"} {
+		refuse(t, header+",node,value\n2026-11-23 10:00,a,1\n", Options{}, "--tz")
+		check(t, header+",node,value\n2026-11-23 10:00,a,1\n", Options{Location: time.UTC}, "1795428000 a 1")
+		check(t, header+",node,value\n2026-11-23 10:00Z,a,1\n", Options{}, "1795428000 a 1")
+	}
+
+	const zones = "time,node,value,timezone\n2026-11-23 11:00,a,1,Europe/Berlin\n2026-11-23 19:00,a,2,Asia/Tokyo\n"
+	refuse(t, zones, Options{}, "--time-column time,timezone")
+	check(t, zones, Options{TimeColumn: "time,timezone"}, "1795428000 a 1", "1795428000 a 2")
+	refuse(t, "2026-11-23 12:00:00 +0200 1\n", Options{Node: "a", TimeColumn: "1,2", ValueColumn: "4"}, "--time-column 1,2,3")
+	refuse(t, "2026-11-23 11:00:00 PM 1\n", Options{Node: "a", TimeColumn: "1,2"}, "--time-column 1,2,3")
+	check(t, "2026-11-23 12:00:00 +0200 1\n", Options{Node: "a", TimeColumn: "1,2,3"}, "1795428000 a 1")
+}
+
+func TestRead_ColumnThatSaysUTC(t *testing.T) {
+	inBerlin(t)
 	f := func(header, clock string, loc *time.Location) {
 		t.Helper()
 		check(t, header+",node,value\n2026-11-23,"+clock+",a,1\n", Options{Location: loc}, "1795428000 a 1")

@@ -1,50 +1,81 @@
 package datafile
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
+	"math/big"
 	"strconv"
 	"strings"
-	"unicode"
 
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// units may stand behind a value or the name of a column: 12 ms, latency_ms, "Size (MB)".
-// Those of time have the power of ten that makes them seconds. No other is converted: a
-// megabyte is 1000 kilobytes for some, and 1024 for others.
-var units = map[string]int{
-	"s": 0, "sec": 0, "secs": 0, "second": 0, "seconds": 0,
-	"ms": -3, "msec": -3, "millis": -3, "milliseconds": -3,
-	"us": -6, "µs": -6, "μs": -6, "usec": -6, "micros": -6, "microseconds": -6,
-	"ns": -9, "nsec": -9, "nanos": -9, "nanoseconds": -9,
-
-	"%": fixed, "utc": fixed, "gmt": fixed,
-	"bytes": size, "kb": size, "mb": size, "gb": size, "tb": size, "kib": size, "mib": size, "gib": size, "tib": size,
-}
+// dimension is the kind of quantity that a unit measures. Only durations are converted: a
+// megabyte is 1000 kilobytes for some and 1024 for others.
+type dimension int
 
 const (
-	fixed = 1 + iota
+	noDimension dimension = iota // not a unit
+	duration
 	size
+	looseDuration // time without a fixed length in seconds, such as months and ticks
+	otherDimension
 )
 
-func isUnit(s string) bool {
-	_, ok := units[strings.ToLower(s)]
-	return ok
+// unit is a unit of measurement. A duration is factor × 10^exponent seconds.
+type unit struct {
+	symbol    string // the same for all spellings
+	dimension dimension
+	factor    int64
+	exponent  int
 }
 
-// power returns the power of ten that makes a number in one unit the same in another. What
-// has no unit is in the other one already.
-func power(from, to string) (exponent int, ok bool) {
-	if from == "" || strings.EqualFold(from, to) {
-		return 0, true
+// units has the known spellings in lower case.
+var units = func() map[string]unit {
+	all := make(map[string]unit)
+	add := func(spellings string, u unit) {
+		u.symbol, _, _ = strings.Cut(spellings, " ")
+		for s := range strings.FieldsSeq(spellings) {
+			all[s] = u
+		}
 	}
-	a, b := units[strings.ToLower(from)], units[strings.ToLower(to)]
-	return a - b, isUnit(to) && a < fixed && b < fixed
+	add("ns nsec nsecs nanos nanosecond nanoseconds", unit{"", duration, 1, -9})
+	add("us µs μs usec usecs µsec μsec micros microsecond microseconds", unit{"", duration, 1, -6})
+	add("ms msec msecs millis millisec millisecs millisecond milliseconds millisekunden", unit{"", duration, 1, -3})
+	add("s sec secs second seconds sek sekunden", unit{"", duration, 1, 0})
+	add("min mins minute minutes minuten", unit{"", duration, 60, 0})
+	add("h hr hrs hour hours stunden", unit{"", duration, 3600, 0})
+	add("d day days tage", unit{"", duration, 86400, 0})
+	add("weeks week", unit{"", duration, 7 * 86400, 0})
+	for _, s := range []string{"bytes byte", "bits", "kb kilobytes kbytes", "mb megabytes mbytes", "gb gigabytes", "tb terabytes", "kib", "mib", "gib", "tib"} {
+		add(s, unit{dimension: size})
+	}
+	for _, s := range []string{"months month mon mons", "years year", "fortnights", "ticks", "jiffies", "cycles"} {
+		add(s, unit{dimension: looseDuration})
+	}
+	for _, s := range []string{"% percent", "°c celsius", "°f fahrenheit"} {
+		add(s, unit{dimension: otherDimension})
+	}
+	return all
+}()
+
+func lookupUnit(s string) unit {
+	if s == "H" || s == "D" { // 3D is no duration
+		return unit{}
+	}
+	return units[strings.ToLower(s)]
 }
 
-// unitOf returns the unit that stands behind a number, as in "12 ms", or "".
+func isUnit(s string) bool { return lookupUnit(s).dimension != noDimension }
+
+// isBasicUnit reports whether s is a size, a percentage, or a duration of at most a second.
+// Other units are also common in columns that are no measurement, such as "age" or "window".
+func isBasicUnit(s string) bool {
+	u := lookupUnit(s)
+	return u.factor == 1 || u.dimension == size || s == "%"
+}
+
+// unitOf returns the known unit after a number, as in "12 ms", or "".
 func unitOf(s string) string {
 	if s == "" || isDigit(s[len(s)-1]) {
 		return ""
@@ -56,76 +87,94 @@ func unitOf(s string) string {
 	return ""
 }
 
-// nameWords takes the name of a column or a metric apart.
-func nameWords(name string) (words []string, unit string) {
-	words = strings.FieldsFunc(name, func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
-	if last := len(words) - 1; last >= 0 && isUnit(words[last]) {
-		unit = words[last]
-	}
-	return words, unit
+// conversion turns a number in one unit into the same quantity in another: it multiplies by
+// from/to × 10^exponent. The zero value changes nothing.
+type conversion struct {
+	from, to int64
+	exponent int
 }
 
-// settle decides in which unit values are counted: in that of the metric if they can be
-// converted to it, else in that of their column, else in that of most of them.
-func (r *numberReader) settle(metric string) error {
-	if strings.EqualFold(r.unit, r.named) {
-		r.unit = "" // the column says it for those without, too
+// convert returns the conversion between two units, and false if there is none. A number
+// without a unit needs no conversion.
+func convert(from, to string) (conversion, bool) {
+	a, b := lookupUnit(from), lookupUnit(to)
+	switch {
+	case from == "" || a == b:
+		return conversion{}, true
+	case a.dimension != duration || b.dimension != duration:
+		return conversion{}, false
 	}
-	metric, _, _ = strings.Cut(metric, "{")
-	_, unit := nameWords(metric)
-	r.target = cmp.Or(r.named, r.unit)
-	if _, ok := power(r.target, unit); ok {
-		r.target = unit
-	} else if units[strings.ToLower(r.target)] == size && units[strings.ToLower(unit)] == size {
-		return fmt.Errorf("values are in %s, and the metric %s is not: convert them, or name them otherwise with --metric", r.target, metric)
+	return conversion{a.factor, b.factor, a.exponent - b.exponent}, true
+}
+
+// apply converts in decimal arithmetic, because a float64 product would make 0.07 s into
+// 70.00000000000001 ms.
+func (c conversion) apply(v sketch.Number) (sketch.Number, error) {
+	if c == (conversion{}) {
+		return v, nil
 	}
-	r.exponent, _ = power(r.named, r.target) // they can be converted, as found above
+	text := strconv.FormatFloat(v.Float64(), 'f', -1, 64) + "e" + strconv.Itoa(c.exponent)
+	if c.from == c.to {
+		return sketch.ParseNumber(text)
+	}
+	exact, _ := new(big.Rat).SetString(text) // a decimal number, as just formatted
+	f, _ := exact.Mul(exact, big.NewRat(c.from, c.to)).Float64()
+	return sketch.Float(f)
+}
+
+// chooseTarget decides in which unit values are counted: in that of the metric if they can
+// be converted to it, else in that of their column, else in that of most cells.
+func (r *numberReader) chooseTarget(column, metric string) error {
+	if lookupUnit(r.unit) == lookupUnit(column) {
+		r.unit = "" // the column states it for bare numbers, too
+	}
+	r.target = cmp.Or(column, r.unit)
+	wanted := unitInName(metric).known
+	have, want := lookupUnit(r.target).dimension, lookupUnit(wanted).dimension
+	if _, ok := convert(r.target, wanted); ok {
+		r.target = wanted
+	} else if have == size && want == size || have.isTime() && want.isTime() {
+		return fmt.Errorf("values are in %s, which cannot be converted to the %s of the metric %s: convert them, or choose a --metric that ends in _%s",
+			r.target, wanted, metric, strings.ToLower(r.target))
+	}
 	return nil
 }
 
-// read returns the value of a text, in the unit that was settled.
-func (r *numberReader) read(s string) (sketch.Number, error) {
-	exponent := r.exponent
-	if unit := unitOf(s); unit != "" {
-		var ok bool
-		if exponent, ok = power(unit, r.target); !ok && r.target == "" {
-			return sketch.Number{}, fmt.Errorf("value %.40q has a unit, and others have none: convert it to theirs", s)
-		} else if !ok {
-			return sketch.Number{}, fmt.Errorf("value %.40q is not in %s: convert it", s, r.target)
-		}
-		s = strings.TrimSpace(strings.TrimSuffix(s, unit))
-	} else if r.unit != "" {
-		return sketch.Number{}, fmt.Errorf("value %.40q has no unit, and others are in %s: add it", s, r.unit)
-	}
-	v, err := r.number(s)
-	if err != nil || exponent == 0 {
+func (d dimension) isTime() bool { return d == duration || d == looseDuration }
+
+// read returns the value of a cell in the target unit.
+func (r *numberReader) read(s string, column conversion) (sketch.Number, error) {
+	v, unit, err := r.quantity(s)
+	switch {
+	case err != nil:
 		return v, err
+	case unit == "" && r.unit != "":
+		return v, fmt.Errorf("value %.40q has no unit, and others are in %s: add it", s, r.unit)
+	case unit == "":
+		return column.apply(v)
+	case r.target == "":
+		return v, fmt.Errorf("value %.40q has a unit, and others have none: convert it to theirs, or state theirs with --unit", s)
 	}
-	// A product would be a hair beside the decimal that is meant.
-	return sketch.ParseNumber(strconv.FormatFloat(v.Float64(), 'f', -1, 64) + "e" + strconv.Itoa(exponent))
+	c, ok := convert(unit, r.target)
+	if !ok {
+		return v, fmt.Errorf("value %.40q is not in %s: convert it", s, r.target)
+	}
+	return c.apply(v)
 }
 
-// A file of refused rows begins with the unit of the file that they are from, as in
-// "#unit=ms". Rows that were refused for another unit would otherwise agree on that one,
-// and be counted as they are.
-const (
-	unitNote = "#unit="
-	noUnit   = "none"
-)
-
-// cutUnitNote returns the unit that the first line of a sample notes, if it does, and the
-// sample with an empty line instead. A spreadsheet may have put delimiters behind the unit.
-func cutUnitNote(sample []byte) (unit string, noted bool, rest []byte) {
-	if !bytes.HasPrefix(sample, []byte(unitNote)) {
-		return "", false, sample
+// quantity returns the number in a cell and its unit, which is "" for a bare number.
+func (r *numberReader) quantity(s string) (v sketch.Number, unit string, err error) {
+	unit = unitOf(s)
+	number := s
+	if unit != "" {
+		number = strings.TrimSpace(strings.TrimSuffix(s, unit))
 	}
-	end := bytes.IndexAny(sample, "\r\n")
-	if end < 0 {
-		end = len(sample)
+	if v, err = r.number(number); err == nil || kindOf(number).isNumber() {
+		return v, unit, err
 	}
-	unit = strings.TrimRight(string(sample[len(unitNote):end]), ",;|\t ")
-	if unit == noUnit {
-		unit = ""
+	if seconds, ok := parseInterval(s); ok {
+		v, err = sketch.Float(seconds)
+		return v, "s", err
 	}
-	return unit, true, sample[end:]
+	return v, unit, err
 }

@@ -71,3 +71,72 @@ func TestRead_RefusedRowsKeepTheUnitOfTheirFile(t *testing.T) {
 	// A spreadsheet has saved it.
 	check(t, "#unit=ms,,\r\ntime,node,value\r\n1795428000,a,1200\r\n1795428000,a,1200 ms\r\n", Options{}, "refused 3", "1795428000 a 1200")
 }
+
+func TestUnitInName(t *testing.T) {
+	for name, want := range map[string]statedUnit{
+		"latency_ms": {known: "ms"}, "durationMs": {known: "Ms"}, "Latency / s": {known: "s"}, "Duration (min)": {known: "min"}, "wait [h]": {known: "h"},
+		"Latency (avg, ms)": {known: "ms"}, "Latency (ms) p99": {known: "ms"}, "latency_ms_p99": {known: "ms"}, "Time (ms/op)": {known: "ms"},
+		"time in min": {known: "min"}, "age_days": {known: "days"}, "time_per_request_ms": {known: "ms"}, "size_kB": {known: "kB"}, "Dauer (Sek.)": {known: "Sek"},
+
+		"rtt_min": {ambiguous: "min"}, "wait_h": {ambiguous: "h"}, "Delay (10 ms)": {ambiguous: "10 ms"}, "Time (1/100 s)": {ambiguous: "1/100 s"},
+		"Wind (m/s)": {unknown: "m/s"}, "Rate (MB/s)": {unknown: "MB/s"}, "Latency (client)": {unknown: "client"},
+		"Latency (last hour)": {unknown: "last hour"}, "cpu_ns_default": {unknown: "ns"}, "ms_sql": {unknown: "ms"}, "RTT (min)": {ambiguous: "min"},
+		"Seconds_Behind_Master": {known: "Seconds"}, "usec_per_call": {known: "usec"}, "ns/op": {known: "ns"}, "wait_us_avg": {known: "us"},
+
+		"latency_business_hours": {}, "latency_last_hour": {}, "requests_per_second": {}, "Pages/sec": {}, "Latency (p99)": {}, "cpu_us_east": {}, "sales_7_days": {}, "items": {},
+	} {
+		if got := unitInName(name); got != want {
+			t.Errorf("unitInName(%q) = %+v, want %+v", name, got, want)
+		}
+	}
+}
+
+func TestParseInterval(t *testing.T) {
+	for text, want := range map[string]float64{
+		"00:00:00.25": 0.25, "26:00:00": 93600, "-00:00:01": -1, "1 day 02:00:00": 93600, "-1 days +02:00:00": -79200, "1 day, 0:00:01.5": 86401.5,
+		"1.02:00:00": 93600, "1m30s": 90, "-1h0m0.5s": -3600.5, "1 h 30 min": 5400, "PT1M30.5S": 90.5, "P1D": 86400, "1s500ms": 1.5,
+	} {
+		if got, ok := parseInterval(text); !ok || got != want {
+			t.Errorf("parseInterval(%q) = %v, %v; want %v", text, got, ok, want)
+		}
+	}
+	for _, text := range []string{"", "12", "250m", "01:30", "1 mon 2 days", "P", "PT", "P1M", "00:61:00", "1m-30s", "1 day later", "10.0.0.1:80"} {
+		if got, ok := parseInterval(text); ok {
+			t.Errorf("parseInterval(%q) = %v, want no interval", text, got)
+		}
+	}
+}
+
+func TestRead_StatedUnitsAreAppliedOrRefused(t *testing.T) {
+	seconds := Options{Metric: "m_seconds"}
+	check(t, table("time,host,value,unit", "a,2,min", "a,1,h", "a,30,s", "a,1,moons"), seconds, at("a 120", "a 3600", "a 30", "refused 5")...)
+	check(t, table("time,host,latency,latency_unit", "a,2,min"), seconds, at("a 120")...)
+	check(t, "1795428000 a 250 ms\n1795428000 a 2 s\n", Options{Metric: "m_seconds", NodeColumn: "2"}, at("a 0.25", "a 2")...)
+	check(t, table("time,host,Duration (min)", "a,0.07"), seconds, at("a 4.2")...)
+	check(t, table("Zeit,Rechner,Dauer (min)", "a,2"), seconds, at("a 120")...)
+	check(t, table("time,host,duration", "a,90 s", "a,00:03:00", "a,1 day"), Options{Metric: "m_minutes"}, at("a 1.5", "a 3", "a 1440")...)
+	check(t, table("time,host,Wind (m/s)", "a,5.5"), Options{Metric: "wind_ms"}, at("a 5.5")...)
+	check(t, table("time,host,latency_ms", "a,5"), Options{Metric: "requests_per_second"}, at("a 5")...)
+
+	check(t, table("time,web-1 (ms),web-2 （s）", "250,2"), seconds, at("web-1 0.25", "web-2 2")...)
+	check(t, "time,web-1,web-2\n,ms,s\n1795428000,10,0.5\n", Options{}, at("web-1 10", "web-2 500")...)
+	check(t, table("time,web-1,web-2", "12 s,1.5 mins", "12 s,1.5 moons"), seconds, at("web-1 12", "web-2 90", "refused 3")...)
+	check(t, table("time,web-us,web (us),web-eu", "1,2,3"), Options{Metric: "m_ms", Wide: true}, at("web-us 1", "web (us) 2", "web-eu 3")...)
+	refuse(t, table("time,web-1 (ms),web-2", "1,2"), seconds, "--unit")
+	refuse(t, table("time,web-1 (ms),web-2 (MB)", "1,2"), seconds, "separately")
+
+	doubtful := table("time,host,wait_min", "a,2")
+	refuse(t, doubtful, seconds, "--unit min, or --unit none")
+	check(t, doubtful, Options{Metric: "m_seconds", Unit: "min"}, at("a 120")...)
+	check(t, doubtful, Options{Metric: "m_seconds", Unit: "none"}, at("a 2")...)
+	check(t, doubtful, Options{Metric: "m"}, at("a 2")...)
+	check(t, table("time,host,rtt_min,rtt_max", "a,2,3"), Options{Metric: "rtt_ms", ValueColumn: "rtt_min"}, at("a 2")...)
+	refuse(t, table("time,host,Age (months)", "a,2"), seconds, "cannot be converted")
+
+	warn(t, table("time,host,RTT (min)", "a,2"), Options{Metric: "rtt_ms"}, "taken for the minimum")
+	refuse(t, table("time,host,Latency (day)", "a,2"), seconds, "--unit none")
+	warn(t, table("time,host,Latency (blinks)", "a,2"), seconds, `"blinks"`)
+	warn(t, table("time,host,value,unit", "a,2,m/s", "a,2,knots"), Options{}, `"m/s", "knots"`)
+	warn(t, table("time,host,latency_ms", "a,2"), Options{Metric: "m_seconds", Unit: "us"}, "overrides the ms")
+	warn(t, table("time,host,latency_s", "a,2"), Options{Metric: "wait_min"}, "not taken for a unit")
+}

@@ -1,0 +1,261 @@
+package datafile
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// cutFieldsLine returns the names in the "#Fields:" line of a W3C log or the "#fields" line
+// of Zeek.
+func cutFieldsLine(text string) (names []string, ok bool) {
+	const prefix = "#fields"
+	if len(text) <= len(prefix) || !strings.EqualFold(text[:len(prefix)], prefix) || !strings.Contains(":\t", text[len(prefix):][:1]) ||
+		strings.ContainsAny(text, ",;|") {
+		return nil, false
+	}
+	return strings.Fields(text[len(prefix)+1:]), true
+}
+
+// headerNames returns the cells of a row as names of columns.
+func headerNames(r record) []string {
+	if names, ok := cutFieldsLine(r.text); ok {
+		return names
+	}
+	names := slices.Clone(r.cells)
+	if strings.HasPrefix(r.text, "#") && len(names) > 0 {
+		names[0] = strings.TrimLeft(names[0], "# ") // sadf writes its header as a comment
+	}
+	return names
+}
+
+// sheetError matches the cells that a spreadsheet saves for an error, or for a time that was
+// wider than its column.
+var sheetError = regexp.MustCompile(`^(#{3,}|#[\p{Lu}¡¿/0_ ]+[!?]|#N/?[AVDB])$`)
+
+// isComment reports whether an invalid row is a comment.
+func isComment(r record) bool {
+	if !strings.HasPrefix(r.text, "#") {
+		return false
+	}
+	if len(r.cells) == 0 || strings.HasPrefix(r.text, "# ") {
+		return true
+	}
+	first := strings.TrimSpace(r.cells[0])
+	return !sheetError.MatchString(first) || len(r.cells) < 2 && strings.Trim(first, "#") == ""
+}
+
+// isCommentRow reports whether a row of the sample is a comment and cannot be data.
+func isCommentRow(r record) bool {
+	return isComment(r) && (strings.HasPrefix(r.text, "# ") || !hasTime(r.cells))
+}
+
+func isQuantity(cell string) bool {
+	k := kindOf(cell)
+	return k.isNumber() || k == aQuantity
+}
+
+// findLayout sets the names, the number of fields, the first line of data and the columns
+// that names identify. It returns the rows above the header and those below it.
+func (d *detector) findLayout(f *form, rows []record) (above, data []record, err error) {
+	switch {
+	case f.logColumns != nil:
+		d.isLog, f.names, f.fields = true, f.logColumns, len(f.logColumns)
+		if d.TimeColumn == "" {
+			d.TimeColumn = logTime
+		}
+		f.columns, err = d.named(f.names)
+		if zone := slices.Index(f.names, logZone); err == nil && zone == f.time+1 && len(f.timeRest) == 0 {
+			f.timeRest = []int{zone}
+		}
+		return nil, rows, err
+	case d.notes != nil && d.notes.fields > 0:
+		f.fields = d.notes.fields
+		if !slices.ContainsFunc(rows, func(r record) bool { return len(r.cells) > 1 || f.fields == 1 }) {
+			return nil, nil, errors.New("no row has the delimiter")
+		}
+		f.columns, err = d.named(make([]string, f.fields))
+		return nil, rows, err
+	}
+	header, err := d.findHeader(f, rows[:min(len(rows), headerWithin)])
+	first := d.firstDataRow(rows)
+	// A short row that lacks the columns of the flags is a title.
+	if header >= 0 && (err == nil || first < 0 || len(headerNames(rows[header])) >= len(rows[first].cells)) {
+		f.setHeader(rows[header])
+		return rows[:header], rows[header+1:], err
+	}
+	if first >= 0 {
+		// Between spaces, a title may have as many words as the rows have cells.
+		if header = headerAbove(rows, first); header >= 0 && (f.delimiter != ' ' || d.namesColumns() || strings.ContainsAny(rows[header].text, "([_")) {
+			d.foreignHeader = true
+			f.setHeader(rows[header])
+			f.columns, err = d.named(f.names)
+			return rows[:header], rows[header+1:], err
+		}
+		f.fields, f.first = len(rows[first].cells), rows[first].line
+		f.columns, err = d.named(make([]string, f.fields))
+		return rows[:first], rows[first:], err
+	}
+	if len(rows) == 0 {
+		return nil, nil, noTimeColumn(nil)
+	}
+	if d.timeless {
+		return nil, nil, fmt.Errorf("no numbers below %s", list(rows[0].cells))
+	}
+	if _, err := d.named(rows[0].cells); err != nil && d.namesColumns() {
+		return nil, nil, err
+	}
+	return nil, nil, noTimeColumn(rows[0].cells)
+}
+
+func (f *form) setHeader(r record) {
+	f.names, f.headerText = headerNames(r), r.text
+	f.fields, f.first = len(f.names), r.line+1
+}
+
+// isData reports whether a row has a time. If --time-column is a number, any number in that
+// column is one. Such a row must have the usual number of fields, so that a title is not data.
+func (d *detector) isData(cells []string, usualFields int) bool {
+	if d.timeless {
+		return len(cells) >= usualFields && slices.ContainsFunc(cells, isQuantity)
+	}
+	if d.TimeColumn != "" && len(cells) >= usualFields {
+		if i, _, err := findTime(make([]string, len(cells)), nil, d.TimeColumn); err == nil && isQuantity(cells[i]) {
+			return true
+		}
+	}
+	return hasTime(cells)
+}
+
+func (d *detector) firstDataRow(rows []record) int {
+	usual := fieldsOf(rows)
+	return slices.IndexFunc(rows, func(r record) bool { return d.isData(r.cells, usual) && !isCommentRow(r) })
+}
+
+// findHeader returns the row that names the columns: the first that names all of them, or
+// else the first that names the time or the node and stands above data. It returns -1 if
+// there is none.
+func (d *detector) findHeader(f *form, rows []record) (best int, err error) {
+	best, usual := -1, fieldsOf(rows)
+	for i, r := range rows {
+		names := headerNames(r)
+		c, namedErr := d.named(names)
+		_, declared := cutFieldsLine(r.text)
+		isData := d.isData(names, usual) && (c.time < 0 || !kindOf(names[c.time]).isText() || isDigits(d.TimeColumn) && strings.ContainsAny(names[c.time], "0123456789"))
+		complete := namedErr == nil && (c.time >= 0 || d.timeless) && (c.value >= 0 && (c.node >= 0 || d.Node != "") || d.notes != nil && d.Wide)
+		switch {
+		case declared && (d.notes != nil || startsWithData(rows[i+1:], len(names))):
+			f.columns = c
+			return i, namedErr
+		case isData && complete && best < 0:
+			return -1, nil // columns are named by number
+		case isData && i > 0 && isMeasurement(r) && isMeasurement(rows[i-1]) && len(r.cells) == len(rows[i-1].cells) && d.canRead(best, err, rows, i):
+			return best, nil // any further header is a later one
+		case isData || declared:
+			continue
+		case complete && (!isDigits(d.ValueColumn) || !isQuantity(names[c.value]) || slices.Contains(timeNames, plainName(names[max(c.time, 0)]))):
+			f.columns = c
+			return i, nil
+		case complete || hasTime(names):
+			continue
+		}
+		last := i+1 == len(rows)
+		if c.time < 0 && namedErr == nil && !last && !d.timeless && (names[0] == "" || len(names) > 2) && isSeries(rows[i+1].cells, len(names)) {
+			c.time = 0 // whatever it is called; pandas has no name for its index
+		}
+		aboveData := last || len(rows[i+1].cells) >= len(names)
+		told := c.time >= 0 || namedErr != nil && !slices.ContainsFunc(names, isQuantity) || c.node >= 0 && slices.ContainsFunc(rows[i+1:min(i+3, len(rows))], func(r record) bool { return d.isData(r.cells, usual) })
+		if aboveData && len(names) > 1 && told && (best < 0 || err != nil && len(names) > len(rows[best].cells)) {
+			best, f.columns, err = i, c, namedErr
+		}
+	}
+	return best, err
+}
+
+// startsWithData reports whether the first row that is no comment has a time and so many fields.
+func startsWithData(rows []record, fields int) bool {
+	i := slices.IndexFunc(rows, func(r record) bool { return !isComment(r) })
+	return i >= 0 && len(rows[i].cells) == fields && hasTime(rows[i].cells)
+}
+
+// isMeasurement reports whether a row has a time and a number.
+func isMeasurement(r record) bool {
+	at := slices.IndexFunc(r.cells, func(cell string) bool { return kindOf(cell).isTime() })
+	return at >= 0 && !isCommentRow(r) && (slices.ContainsFunc(r.cells[:at], isQuantity) || slices.ContainsFunc(r.cells[at+1:], isQuantity))
+}
+
+// canRead reports whether row i can be read by the best header so far, or without any.
+func (d *detector) canRead(best int, bestErr error, rows []record, i int) bool {
+	if best >= 0 {
+		return bestErr == nil && len(headerNames(rows[best])) == len(rows[i].cells)
+	}
+	_, err := d.named(make([]string, len(rows[i].cells)))
+	return err == nil && len(rows[i].cells) >= fieldsOf(rows)
+}
+
+// headerAbove returns the row of names directly above the first row of data, or above a row
+// of units there. It returns -1 if there is none.
+func headerAbove(rows []record, first int) int {
+	fields := len(rows[first].cells)
+	for i := first - 1; i >= max(first-2, 0); i-- {
+		names := rows[i].cells
+		if len(names) != fields || slices.ContainsFunc(names, isQuantity) || strings.HasPrefix(rows[i].text, "# ") {
+			break
+		}
+		named := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+			return strings.TrimSpace(name) == "" || isUnit(strings.Trim(name, " ()[]")) && i == first-1 && first > 1
+		})
+		if len(named) == fields || len(named) > 1 && len(named) == fields-1 {
+			return i
+		}
+	}
+	return -1
+}
+
+// aboveLaterHeader cuts rows at the first header that differs from names, because the rows
+// below it say nothing about these columns.
+func aboveLaterHeader(rows []record, names []string) []record {
+	for i, r := range rows[:min(len(rows), kindRows)] {
+		if i > 0 && !hasTime(r.cells) && !slices.ContainsFunc(r.cells, isQuantity) && !slices.Equal(r.cells, names) &&
+			slices.ContainsFunc(r.cells, func(name string) bool { return slices.Contains(timeNames, plainName(name)) }) {
+			return rows[:i]
+		}
+	}
+	return rows
+}
+
+// isSeries reports whether a row has a time and then only numbers or gaps.
+func isSeries(cells []string, fields int) bool {
+	return fit(&cells, fields) && hasTime(cells[:1]) && !slices.ContainsFunc(cells[1:], func(c string) bool { return kindOf(c) > aStamp })
+}
+
+// isUnitsRow reports whether the row below the header has neither a time nor a value.
+func (l *layout) isUnitsRow(cells []string) bool {
+	if l.time < 0 {
+		return slices.ContainsFunc(l.valueColumns(), func(i int) bool { return isUnit(strings.Trim(cells[i], " ()[]")) })
+	}
+	if slices.ContainsFunc(cells, func(cell string) bool { return l.sameName(l.time, cell) }) &&
+		slices.ContainsFunc(cells, func(cell string) bool { return !l.sameName(l.time, cell) && unitBelow(cell).unknown != "" }) {
+		return false // another header
+	}
+	if l.node >= 0 && plainCell(cells[l.node]) != "" && len(plainCell(cells[l.value])) > 1 && isGap(plainCell(cells[l.value])) {
+		return false // a row whose value is n/a
+	}
+	if strings.ContainsAny(cells[l.time], "0123456789") && !isZone(strings.Trim(cells[l.time], " ()[]")) {
+		return false
+	}
+	return !slices.ContainsFunc(l.valueColumns(), func(i int) bool { return strings.ContainsAny(cells[i], "0123456789") })
+}
+
+func (l *layout) setUnitsRow(text string, cells []string) {
+	l.headerText, l.unitsRow = l.headerText+"\n"+text, slices.Clone(cells)
+}
+
+// looksLikeData reports whether a row above the data has a value, and is therefore no title.
+// Above a header it must have a time too.
+func (l *layout) looksLikeData(cells []string) bool {
+	return slices.ContainsFunc(l.valueColumns(), func(i int) bool { return isQuantity(cells[i]) }) &&
+		(l.names == nil || l.time >= 0 && kindOf(cells[l.time]).isTime())
+}

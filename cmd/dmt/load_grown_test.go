@@ -1,0 +1,169 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/csv"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+)
+
+// growingLog loads the beginnings of one log.
+type growingLog struct {
+	t                   *testing.T
+	addrs, name, metric string
+}
+
+func newGrowingLog(t *testing.T, addrs, metric string) *growingLog {
+	return &growingLog{t, addrs, filepath.Join(t.TempDir(), "log.csv"), metric}
+}
+
+// logRows returns the rows from first to before end. Row i has the value 1000+i.
+func logRows(first, end int) string {
+	var text strings.Builder
+	for i := first; i < end; i++ {
+		fmt.Fprintf(&text, "%d,web-%d,%d\n", 1795428000+i, i%3, 1000+i)
+	}
+	return text.String()
+}
+
+func (g *growingLog) write(rows string) {
+	if err := os.WriteFile(g.name, []byte("time,node,value\n"+rows), 0o600); err != nil {
+		g.t.Fatal(err)
+	}
+}
+
+func (g *growingLog) dmt(args ...string) (stdout, stderr string) {
+	g.t.Helper()
+	var out, notes bytes.Buffer
+	if code := run(g.t.Context(), append(args, "--addr", g.addrs, "-o", "csv"), cli.Streams{Out: &out, Err: &notes}); code != cli.ExitOK {
+		g.t.Fatalf("dmt %q exits with %d: %s", args, code, &notes)
+	}
+	return out.String(), notes.String()
+}
+
+// load expects the count after a load of the rows, and a text in its messages.
+func (g *growingLog) load(rows string, count int, said string, flags ...string) {
+	g.t.Helper()
+	g.write(rows)
+	_, notes := g.dmt(append([]string{"load", g.name, "--metric", g.metric}, flags...)...)
+	if !strings.Contains(notes, said) || strings.Contains(notes, "warning") != strings.HasPrefix(said, "warning") {
+		g.t.Errorf("%s: the load says %q, want %q", g.metric, notes, said)
+	}
+	out, _ := g.dmt("query", g.metric)
+	if table, err := csv.NewReader(strings.NewReader(out)).ReadAll(); err != nil || table[1][4] != strconv.Itoa(count) {
+		g.t.Errorf("%s: after %d lines the cluster has %s, want %d values", g.metric, strings.Count(rows, "\n"), out, count)
+	}
+}
+
+func TestLoad_GrownFileCountsOnlyNewRows(t *testing.T) {
+	t.Parallel()
+	addrs := bulkCluster(t)
+
+	g := newGrowingLog(t, addrs, "grown")
+	g.load(logRows(0, 1), 1, "")
+	previous := 1
+	for _, rows := range []int{2, 100, blockRows - 1, blockRows, blockRows + 1, 3 * blockRows, 3*blockRows + 1, 25_500} {
+		g.load(logRows(0, rows), rows, fmt.Sprintf("%d values were loaded before, and are not counted again; the new rows begin in line %d.", previous, previous+2))
+		g.load(logRows(0, rows), rows, "all of it was loaded before")
+		previous = rows
+	}
+	g.load(logRows(0, 100), previous, "all of it was loaded before") // an older copy
+	g.load(logRows(0, 100), previous+100, "", "--again")
+
+	g = newGrowingLog(t, addrs, "large_first")
+	g.load(logRows(0, 2*blockRows), 2*blockRows, "")
+	g.load(logRows(0, 5*blockRows), 5*blockRows, "the file has grown")
+
+	for _, rows := range []int{10, blockRows, blockRows + 1} {
+		g = newGrowingLog(t, addrs, fmt.Sprint("half_written_", rows))
+		whole := logRows(0, rows)
+		g.load(whole[:len(whole)-len("00\n")], rows, "")
+		g.load(logRows(0, rows+5), rows+5, fmt.Sprintf("warning: %s: line %d had no line end", g.name, rows+1))
+		g.load(logRows(0, rows+9), rows+9, "the file has grown")
+	}
+
+	g = newGrowingLog(t, addrs, "no_line_end")
+	g.load(strings.TrimSuffix(logRows(0, 10), "\n"), 10, "")
+	g.load(logRows(0, 15), 15, "the file has grown")
+
+	g = newGrowingLog(t, addrs, "again_first")
+	g.load(logRows(0, 2*blockRows), 2*blockRows, "", "--again")
+	g.load(logRows(0, 3*blockRows), 3*blockRows, "the file has grown")
+
+	g = newGrowingLog(t, addrs, "deleted")
+	g.load(logRows(0, 10), 10, "")
+	g.dmt("delete", g.metric, "--node", "*", "--yes")
+	g.load(logRows(0, 20), 20, "")
+	g.load(logRows(0, 30), 30, "the file has grown")
+
+	g = newGrowingLog(t, addrs, "quarantined")
+	g.load(logRows(0, 10), 10, "")
+	g.dmt("quarantine", g.metric, "--node", "*", "--reason", "test", "--yes")
+	g.write(logRows(0, 20))
+	g.dmt("load", g.name, "--metric", g.metric)
+	g.dmt("release", g.metric, "--node", "*", "--yes")
+	g.load(logRows(0, 20), 20, "all of it was loaded before")
+}
+
+func TestLoad_WarnsOfOtherOverlaps(t *testing.T) {
+	t.Parallel()
+	addrs := bulkCluster(t)
+	warning := func(g *growingLog) string { return "warning: " + g.name + ": the cluster already has " }
+
+	g := newGrowingLog(t, addrs, "windows")
+	g.load(logRows(0, 105), 105, "")
+	g.load(logRows(105, 200), 200, "") // the next file shares a bucket, but no rows
+	g.load(logRows(200, 202), 202, "")
+	g.load(logRows(150, 300), 352, warning(g))
+
+	g = newGrowingLog(t, addrs, "corrected")
+	g.load(logRows(0, 5), 5, "")
+	g.load(logRows(0, 2)+logRows(3, 5), 9, warning(g))
+
+	g = newGrowingLog(t, addrs, "concatenated")
+	g.load(logRows(0, 100), 100, "")
+	g.load(logRows(100, 200), 200, "")
+	g.load(logRows(0, 200), 300, warning(g))
+
+	g = newGrowingLog(t, addrs, "named_twice")
+	g.load(logRows(0, 5), 10, "warning: "+g.name+" has the same rows as ", g.name)
+}
+
+// The log grows after every load, and most loads are killed with SIGKILL at a random moment.
+func TestLoad_GrownAndKilledCountsOnce(t *testing.T) {
+	t.Parallel()
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	random := rand.New(rand.NewPCG(seed, 0))
+	addrs := bulkCluster(t)
+	g, whole := newGrowingLog(t, addrs, "killed"), newGrowingLog(t, addrs, "whole")
+	const rounds, step = 5, 21_500 // more than a batch holds
+
+	start := time.Now()
+	whole.load(logRows(0, rounds*step), rounds*step, "")
+	took := time.Since(start)
+	for round := 1; round < rounds; round++ {
+		rows := logRows(0, round*step)
+		g.write(rows[:len(rows)-random.IntN(2)]) // with or without the last line end
+		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(random.Int64N(int64(took))))
+		err := exec.CommandContext(ctx, "dmt", "load", g.name, "--metric", g.metric, "--addr", addrs).Run()
+		cancel()
+		t.Logf("round %d: %v", round, err)
+	}
+	g.write(logRows(0, rounds*step))
+	g.dmt("load", g.name, "--metric", g.metric)
+	want, _ := g.dmt("query", whole.metric, "--by", "node", "--step", "1h")
+	if got, _ := g.dmt("query", g.metric, "--by", "node", "--step", "1h"); got != want {
+		t.Errorf("the cluster has\n%.1000s\nwant\n%.1000s", got, want)
+	}
+}

@@ -1,0 +1,95 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// overlapProbe describes the first metric and node among some rows. If the cluster already
+// has values of those for the same time, the rows may repeat an earlier load that their
+// content does not identify: a corrected file, or an export of an overlapping window.
+type overlapProbe struct {
+	line         int // of the first row; 0 if there is none
+	metric, node string
+	first, last  int64
+	value        sketch.Number // of the first row
+	continues    bool          // the rows follow others of the same file
+}
+
+func (p *overlapProbe) add(r datafile.Row) {
+	if r.Stored != nil {
+		r.Metric, r.Value = r.Stored.Metric, r.Stored.Sketch.Min()
+	}
+	if p.line == 0 {
+		*p = overlapProbe{line: r.Line, metric: r.Metric, node: r.Node, first: r.Unix, last: r.Unix, value: r.Value}
+	} else if r.Node == p.node && r.Metric == p.metric {
+		p.first, p.last = min(p.first, r.Unix), max(p.last, r.Unix)
+	}
+}
+
+// findOverlap returns a warning if the cluster has values that the probed rows may repeat.
+// It is only a warning, because two processes of one node also overlap.
+func (l *loader) findOverlap(ctx context.Context, f *loadFile, p overlapProbe, tiers window.Tiers) string {
+	now := time.Now().Unix()
+	p.first = max(p.first, tiers.MaxPast(now))
+	tier, kept := tiers.Landing(p.first, now)
+	if p.line == 0 || !kept || p.last < p.first || f.HasRejectedRows() {
+		return ""
+	}
+	// The files before and after this one share its first and last bucket.
+	span := window.Span{From: tier.Width.Floor(p.first) + int64(tier.Width), To: tier.Width.Floor(p.last)}
+	short := span.From >= span.To
+	if short && p.continues {
+		return ""
+	} else if short {
+		span = window.Span{From: p.first, To: p.last + 1}
+	}
+	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
+	defer cancel()
+	metric := window.Metric(cmp.Or(p.metric, l.metric))
+	answer, err := l.client.Query(ctx, window.Query{Metric: metric, Span: span, Nodes: []string{p.node}, NodeSyntax: window.LiteralNodes})
+	switch {
+	case errors.Is(err, client.ErrNoData), errors.Is(err, client.ErrUnknownMetric):
+		return ""
+	case cli.Denied(err), errors.Is(err, context.Canceled): // a token may be allowed only to write
+		return ""
+	case err != nil:
+		return fmt.Sprintf("could not check whether the cluster has values for the same time: %v", err)
+	}
+	r := answer.Results[0]
+	if short && (p.value.Cmp(r.Min) < 0 || p.value.Cmp(r.Max) > 0) {
+		return ""
+	}
+	return fmt.Sprintf("the cluster already has %s of %s and the node %s from %s to %s. If they came from rows that this file repeats, those are now counted twice; see docs/load.md",
+		cli.Count(r.Count, "value"), metric, p.node, l.args.Time(answer.Span.From), l.args.Time(answer.Span.To))
+}
+
+// wasDeleted reports whether the cluster certainly has no value of the metric for the time of
+// a file. Loading all of its rows again then counts nothing twice.
+func (l *loader) wasDeleted(ctx context.Context, f *loadFile) bool {
+	if f.HasSketches() {
+		return false
+	}
+	metric := window.Metric(l.metric)
+	if f.probe.metric != "" {
+		metric = window.Metric(metric.Name() + "{*}")
+	}
+	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
+	defer cancel()
+	_, err := l.client.Query(ctx, window.Query{Metric: metric, Span: window.Span{From: f.first, To: f.last + 1}})
+	if !errors.Is(err, client.ErrUnknownMetric) && !errors.Is(err, client.ErrNoData) {
+		return false
+	}
+	quarantines, err := l.client.Quarantines(ctx, window.Linearizable) // a query does not see their values
+	return err == nil && !slices.ContainsFunc(quarantines, func(q client.QuarantineInfo) bool { return q.Metric.Name() == metric.Name() })
+}
