@@ -72,9 +72,8 @@ func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form stri
 	sum := newContentSum(l.metric)
 	for ctx.Err() == nil {
 		r, err := rows.Read()
-		refused := (*datafile.RefusedRow)(nil)
-		switch {
-		case errors.As(err, &refused):
+		switch refused, isRefused := errors.AsType[*datafile.RefusedRow](err); {
+		case isRefused:
 			l.reject(bar.Above(), f, refused)
 			continue
 		case errors.Is(err, io.EOF):

@@ -134,44 +134,86 @@ func (d *detector) firstDataRow(rows []record) int {
 	return slices.IndexFunc(rows, func(r record) bool { return d.isData(r.cells, usual) && !isCommentRow(r) })
 }
 
-// findHeader returns the row that names the columns: the first that names all of them, or
-// else the first that names the time or the node and stands above data. It returns -1 if
-// there is none.
+// findHeader returns the row that names the columns: a "#Fields:" line, the first row that
+// names all of them, or else the first that names the time or the node and stands above data.
+// It returns -1 if there is none. The error is that of the flags for the returned row.
 func (d *detector) findHeader(f *form, rows []record) (best int, err error) {
 	best, usual := -1, fieldsOf(rows)
 	for i, r := range rows {
 		names := headerNames(r)
 		c, namedErr := d.named(names)
-		_, declared := cutFieldsLine(r.text)
-		isData := d.isData(names, usual) && (c.time < 0 || !kindOf(names[c.time]).isText() || isDigits(d.TimeColumn) && strings.ContainsAny(names[c.time], "0123456789"))
-		complete := namedErr == nil && (c.time >= 0 || d.timeless) && (c.value >= 0 && (c.node >= 0 || d.Node != "") || d.notes != nil && d.Wide)
-		switch {
-		case declared && (d.notes != nil || startsWithData(rows[i+1:], len(names))):
+		complete := namedErr == nil && d.isComplete(c)
+		if _, declared := cutFieldsLine(r.text); declared {
+			if d.notes == nil && !startsWithData(rows[i+1:], len(names)) {
+				continue // an ordinary comment
+			}
 			f.columns = c
 			return i, namedErr
-		case isData && complete && best < 0:
-			return -1, nil // columns are named by number
-		case isData && i > 0 && isMeasurement(r) && isMeasurement(rows[i-1]) && len(r.cells) == len(rows[i-1].cells) && d.canRead(best, err, rows, i):
-			return best, nil // any further header is a later one
-		case isData || declared:
+		}
+		if d.isData(names, usual) && !d.namesTime(c, names) {
+			if complete && best < 0 {
+				return -1, nil // columns are named by number
+			}
+			if i > 0 && areMeasurements(rows[i-1], r) && d.canRead(best, err, rows, i) {
+				return best, nil // any further header is a later one
+			}
 			continue
-		case complete && (!isDigits(d.ValueColumn) || !isQuantity(names[c.value]) || slices.Contains(timeNames, plainName(names[max(c.time, 0)]))):
+		}
+		if complete && !d.hasNumberedValue(c, names) {
 			f.columns = c
 			return i, nil
-		case complete || hasTime(names):
+		}
+		if complete || hasTime(names) || len(names) < 2 {
 			continue
 		}
-		last := i+1 == len(rows)
-		if c.time < 0 && namedErr == nil && !last && !d.timeless && (names[0] == "" || len(names) > 2) && isSeries(rows[i+1].cells, len(names)) {
-			c.time = 0 // whatever it is called; pandas has no name for its index
-		}
-		aboveData := last || len(rows[i+1].cells) >= len(names)
-		told := c.time >= 0 || namedErr != nil && !slices.ContainsFunc(names, isQuantity) || c.node >= 0 && slices.ContainsFunc(rows[i+1:min(i+3, len(rows))], func(r record) bool { return d.isData(r.cells, usual) })
-		if aboveData && len(names) > 1 && told && (best < 0 || err != nil && len(names) > len(rows[best].cells)) {
+		c, ok := d.partialHeader(c, namedErr, names, rows[i+1:], usual)
+		if ok && (best < 0 || err != nil && len(names) > len(rows[best].cells)) {
 			best, f.columns, err = i, c, namedErr
 		}
 	}
 	return best, err
+}
+
+// isComplete reports whether no column is left to be found by content.
+func (d *detector) isComplete(c columns) bool {
+	if c.time < 0 && !d.timeless {
+		return false
+	}
+	return c.value >= 0 && (c.node >= 0 || d.Node != "") || d.notes != nil && d.Wide
+}
+
+// namesTime reports whether a row has a name in the column of the time, and not a time.
+func (d *detector) namesTime(c columns, cells []string) bool {
+	if c.time < 0 || !kindOf(cells[c.time]).isText() {
+		return false
+	}
+	return !isDigits(d.TimeColumn) || !strings.ContainsAny(cells[c.time], "0123456789")
+}
+
+// hasNumberedValue reports whether a row is data with an invalid time: --value-column is a
+// number, and the row has a value there.
+func (d *detector) hasNumberedValue(c columns, cells []string) bool {
+	return isDigits(d.ValueColumn) && c.value >= 0 && isQuantity(cells[c.value]) && !slices.Contains(timeNames, plainName(cells[max(c.time, 0)]))
+}
+
+// partialHeader reports whether a row that names only some columns may be the header of the
+// rows below it. One that fails the flags may be, so that its error is reported.
+func (d *detector) partialHeader(c columns, namedErr error, names []string, below []record, usualFields int) (columns, bool) {
+	if len(below) > 0 && len(below[0].cells) < len(names) {
+		return c, false
+	}
+	if namedErr != nil {
+		return c, c.time >= 0 || !slices.ContainsFunc(names, isQuantity)
+	}
+	if c.time < 0 && len(below) > 0 && !d.timeless && (names[0] == "" || len(names) > 2) && isSeries(below[0].cells, len(names)) {
+		c.time = 0 // whatever it is called; pandas has no name for its index
+	}
+	isData := func(r record) bool { return d.isData(r.cells, usualFields) }
+	return c, c.time >= 0 || c.node >= 0 && slices.ContainsFunc(below[:min(len(below), 2)], isData)
+}
+
+func areMeasurements(a, b record) bool {
+	return len(a.cells) == len(b.cells) && isMeasurement(a) && isMeasurement(b)
 }
 
 // startsWithData reports whether the first row that is no comment has a time and so many fields.

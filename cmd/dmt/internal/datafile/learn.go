@@ -21,10 +21,11 @@ func (f *form) learn(rows []record) error {
 	if err != nil {
 		return err
 	}
-	var data, chosen []record
+	var chosen []record
+	data := make([]record, 0, len(rows))
 	for _, r := range rows {
 		if r.line >= f.first && fit(&r.cells, f.fields) && (f.delimiter == 0 || !isCommentRow(r)) {
-			if data = append(data, r); selected.matches(r.cells) {
+			if data = append(data, r); selected.conditions != nil && selected.wouldMatch(r.cells) {
 				chosen = append(chosen, r)
 			}
 		}
@@ -97,8 +98,10 @@ func (f *form) learnUnits(data []record) error {
 				continue
 			}
 			unit := unitOf(text)
-			if _, isInterval := parseInterval(text); isInterval && !kindOf(strings.TrimSuffix(text, unit)).isNumber() {
-				unit = "s"
+			if number := strings.TrimSuffix(text, unit); strings.Trim(number, "0123456789.,+- ") != "" {
+				if _, isInterval := parseInterval(text); isInterval {
+					unit = "s"
+				}
 			}
 			inUnit[unit]++
 			numbers++
