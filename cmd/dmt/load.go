@@ -73,7 +73,7 @@ docs/load.md has every form of a file, and a command for k6, JMeter, nginx, psql
 func (a *loadArgs) declareFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&a.form.Metric, "metric", "", "`name` of what was measured")
-	f.StringVar(&a.form.TimeColumn, "time-column", "", "`column` that has the time, by name or number, or date,clock,zone (default timestamp, or a usual name)")
+	f.StringVar(&a.form.TimeColumn, "time-column", "", "`column` that has the time, by name or number, or date,clock,zone, or none to use --at (default timestamp, or a usual name)")
 	f.StringVar(&a.form.NodeColumn, "node-column", "", "`column` that has the node, or none to use --node (default node, or a usual name)")
 	f.StringVar(&a.form.ValueColumn, "value-column", "", "`column` that has the value (default value, or a usual name)")
 	f.StringVar(&a.form.Node, "node", "", "`node` of files that have no column for it")

@@ -21,12 +21,17 @@ var (
 
 func isUsualName(name string) bool {
 	plain := plainName(name)
-	return slices.Contains(timeNames, plain) || slices.Contains(nodeNames, plain) || slices.Contains(valueNames, plain) ||
-		measurementRank(name) != notMeasurement || strings.HasPrefix(plain, "unit")
+	return slices.Contains(timeNames, plain) || slices.Contains(nodeNames, plain) || slices.Contains(valueNames, plain)
 }
 
-// noNodeColumn is the value of --node-column that leaves the node to --node.
-const noNodeColumn = "none"
+// qualifiesValue reports whether a column may give the unit or the measurement of each value.
+func qualifiesValue(name string) bool {
+	return measurementRank(name) != notMeasurement || strings.TrimSuffix(plainName(name), "s") == "unit"
+}
+
+// noColumn is the value of --node-column and --time-column that leaves the node to --node, and
+// the time to --at.
+const noColumn = "none"
 
 // columns are positions in a row; -1 where there is no such column.
 type columns struct {
@@ -70,7 +75,7 @@ func (d *detector) named(header []string) (c columns, err error) {
 	// Nested keys, and a value called "time" in a file without times, are not found by a usual name.
 	usual := slices.Clone(header)
 	for i, name := range header {
-		if d.nested[name] || !d.At.IsZero() && strings.EqualFold(name, d.ValueColumn) {
+		if d.nested[name] || !d.At.IsZero() && (strings.EqualFold(name, d.ValueColumn) || d.ValueColumn == strconv.Itoa(i+1)) {
 			usual[i] = ""
 		}
 	}
@@ -91,7 +96,7 @@ func (d *detector) named(header []string) (c columns, err error) {
 	if d.Wide {
 		return c, nil
 	}
-	if d.NodeColumn != noNodeColumn || slices.Contains(header, noNodeColumn) {
+	if d.NodeColumn != noColumn || slices.Contains(header, noColumn) {
 		if c.node, err = find(d.NodeColumn, "--node-column", nodeNames); err != nil {
 			return c, err
 		}
@@ -108,6 +113,11 @@ func (d *detector) named(header []string) (c columns, err error) {
 func findTime(header, usual []string, asked string) (first int, rest []int, err error) {
 	if asked == "" {
 		if first, err = findUsual(usual, "--time-column", timeNames); err == nil {
+			if first >= 0 && plainName(usual[first]) == "date" {
+				if clock := slices.IndexFunc(usual, func(name string) bool { return stemName(name) == "time" && zoneInName(name) != "" }); clock >= 0 {
+					return first, []int{clock}, nil // "Time (CET)"
+				}
+			}
 			return first, nil, nil
 		}
 		// "Date" and "Time" together are one time.

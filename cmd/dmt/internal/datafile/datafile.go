@@ -29,7 +29,7 @@ import (
 type Options struct {
 	// TimeColumn, NodeColumn and ValueColumn are names in the header, or numbers
 	// from 1. Empty means the usual names, see columns.go. TimeColumn may list several
-	// columns with commas. A NodeColumn of "none" leaves the node to Node.
+	// columns with commas. "none" leaves the node to Node, and the time to At.
 	TimeColumn, NodeColumn, ValueColumn string
 
 	// LabelColumns have the form [LABEL=]COLUMN. Their cells become labels of Metric.
@@ -214,7 +214,7 @@ func (o *Options) describesRows() bool {
 // flaggedColumns returns the columns that any flag names.
 func (o *Options) flaggedColumns() []string {
 	names := append(strings.Split(o.TimeColumn, ","), o.ValueColumn)
-	if o.NodeColumn != noNodeColumn {
+	if o.NodeColumn != noColumn {
 		names = append(names, o.NodeColumn)
 	}
 	for _, where := range o.Where {

@@ -47,7 +47,11 @@ func detect(o Options, name string, sample []byte, whole bool) (form, error) {
 	if err != nil {
 		return form{}, err
 	}
-	d := detector{Options: o, fileName: name, notes: n}
+	timeless := o.TimeColumn == noColumn && !o.At.IsZero()
+	if timeless {
+		o.TimeColumn = ""
+	}
+	d := detector{Options: o, fileName: name, notes: n, timeless: timeless}
 	if n != nil && n.flags != nil {
 		d.timeless = n.timeless && o.TimeColumn == ""
 		if d.Options, err = n.apply(o, true); err != nil {
@@ -224,7 +228,7 @@ func (d detector) detectTable(rows []record, dia dialect) (f form, fields int, e
 	}
 	var full []record
 	for _, r := range data {
-		if fit(&r.cells, f.fields) && !isCommentRow(r) {
+		if f.fitRow(&r.cells) && !isCommentRow(r) {
 			full = append(full, r)
 		}
 	}

@@ -87,6 +87,18 @@ func delimiterName(d byte) string {
 	return fmt.Sprintf("%q", d)
 }
 
+// fitRow is fit for a row of this form. Below a header with spaces, it first joins the date and
+// the clock of the time, which the header counts as one field.
+func (f *form) fitRow(cells *[]string) bool {
+	if extra := len(*cells) - f.fields; extra > 0 && f.delimiter == ' ' && f.headerText != "" && f.time >= 0 && len(f.timeRest) == 0 {
+		text := strings.Join((*cells)[f.time:f.time+extra+1], " ")
+		if _, err := parseDate(text); err == nil {
+			*cells = slices.Concat((*cells)[:f.time], []string{text}, (*cells)[f.time+extra+1:])
+		}
+	}
+	return fit(cells, f.fields)
+}
+
 // numberText returns the number in a column, with the unit that the column of units has for it.
 func (l *layout) numberText(cells []string, i int) string {
 	text := plainCell(cells[i])

@@ -28,6 +28,7 @@ func TestRead_FieldsHeaders(t *testing.T) {
 		"2026-11-23 10:00:00 Mozilla/5.0+(KHTML,+like+Gecko) 200 12\n"+
 		"#Date: 2026-11-23 09:30:00\n#Fields: time-taken date time\n7 2026-11-23 10:00:00\n"+
 		"#Fields: date time sc-status\n2026-11-23 10:00:00 200\n", Options{Node: "a"}, at("a 12", "a 7", "refused 8", "refused 9")...)
+	warn(t, "#Date: 2026-11-23 10:00:00\n#Fields: date time time-taken\n2026-11-23 10:00:00 15\n", Options{Node: "a"}, "")
 	check(t, "#Version: 1.0\n#Fields: date time x-edge-location time-taken\n2026-11-23\t10:00:00\tFRA2\t0.125\n", Options{NodeColumn: "x-edge-location"}, at("FRA2 0.125")...)
 	check(t, "#separator \\x09\n#set_separator\t,\n#open\t2026-11-23-10-00-00\n#fields\tts\tid.orig_h\tduration\n#types\ttime\taddr\tinterval\n"+
 		"1795428000.250000\t192.0.2.1\t0.125\n1795428000.500000\t192.0.2.1\t-\n#close\t2026-11-23-11-00-00\n",
@@ -65,6 +66,12 @@ func TestRead_RelativeTimes(t *testing.T) {
 	refuse(t, "100,5\n200,6\n", o, "--value-column")
 	refuse(t, "url,start,end,value\n/a,1795428000,1795428001,1\n", o, "--time-column")
 	refuse(t, "day,time,value\n2026-11-23,10:00:00,1\n", o, "--time-column day,time")
+	const halves = "time,ampm,value\n10:00:00,AM,1\n01:00:00,PM,2\n"
+	refuse(t, halves, o, "--time-column time,ampm")
+	check(t, halves, Options{Node: "a", At: start, TimeColumn: "time,ampm"}, "1795464000 a 1", "1795474800 a 2")
+	refuse(t, "host,latency,bytes\na,12,1073741824\n", Options{At: start}, "--time-column none")
+	check(t, "host,latency,bytes\na,12,1073741824\n", Options{At: start, TimeColumn: "none"}, at("a 12")...)
+	check(t, "host,time_ms\na,1200\n", Options{At: start, ValueColumn: "2"}, at("a 1200")...)
 	refuse(t, "time_ms,value\n86400000,3\n", Options{Node: "a"}, "--at TIME")
 	refuse(t, "time,value\n00:01:30,3\n", Options{Node: "a"}, "--at TIME")
 	refuse(t, "response-time,offset\n0.25,0.1\n", Options{Node: "a"}, "--at TIME")
@@ -81,6 +88,8 @@ func TestRead_StrayQuotes(t *testing.T) {
 	commas := table("time,host,value,search", `a,1,"cheap tv`, "a,2,lamp", `a,3,tv 55"`)
 	refuse(t, commas, Options{}, "--quotes none")
 	refuse(t, table("time,host,value,note", `a,1,"x, y`, "a,2,y", `a,3,z"`), Options{}, "--quotes none")
+	refuse(t, table("time,host,value,note", `a,1,"x`, "a,2,y,w", `a,3,z,"`), Options{}, "--quotes none")
+	check(t, `1795428000 "GET / HTTP/1.1" "a b c" 1`+"\n"+`1795428000 "-" "d" 2`, Options{Node: "a", Quotes: "csv"}, at("a 1", "a 2")...)
 	check(t, commas, Options{Quotes: "none"}, at("a 1", "a 2", "a 3")...)
 	check(t, commas, Options{Quotes: "csv"}, at("a 1")...)
 	check(t, table("time,host,value,log", "a,1,\"failed:\n2026-11-23 10:00:00,123 ERROR x\na, b, c, d\""), Options{}, at("a 1")...)
@@ -110,6 +119,8 @@ func TestRead_LaterHeaders(t *testing.T) {
 	f(long, "time,host,latency_ms\nyesterday,a,n/a\n", ms, "a 1", "refused 4")
 	warn(t, table("time,host,cpu,mem", "a,1,2")+long, Options{ValueColumn: "latency_ms"}, "line 2 has a time and a number")
 
+	warn(t, table("time,host,status,value", "a,200,1")+table("time,host,code,value", "b,200,2"), Options{Where: []string{"status=200"}}, `no column "status"`)
+
 	units := "time,host,latency\n,,ms\n1795428000,a,1\n"
 	f(units, "time,host,latency\n,,s\n1795428000,b,2\n", ms, "a 1", "b 2000")
 	f(units, "host,time,latency\n,,s\nb,1795428000,2\n", ms, "a 1", "b 2000")
@@ -135,5 +146,6 @@ func TestRead_NoRowVanishesAboveTheData(t *testing.T) {
 	check(t, "sep=,\n1795428000,200,2\n", Options{Node: "a", ValueColumn: "3"}, at("a 2")...)
 	check(t, "Latency report today\n1795428000 a 2\n", Options{}, at("a 2")...)
 	check(t, "#Fields: see the wiki\n"+table("time,node,value", "a,2"), Options{}, at("a 2")...)
+	check(t, "ts   host  latency\n---- ---- ----\n2026-11-23 10:00:00.000 a 2\n\n(1 rows affected)\n1 row in set (0.00 sec)\n", Options{}, at("a 2")...)
 	check(t, "Exported by,admin,2026\n"+table("time,node,value", "a,2")+"(1 row)\n", Options{}, at("a 2")...)
 }

@@ -113,6 +113,8 @@ func (g *guesser) guessTime() error {
 			return noTimeColumn(g.firstCells())
 		case len(times) > 1:
 			return ambiguousf("the columns %s could all be the time: choose one with --time-column", g.list(times))
+		case !g.At.IsZero() && g.kinds[times[0]] == aStamp:
+			return ambiguousf("%s could be Unix times or other large numbers: leave out --at if they are times, or say --time-column none", g.list(times))
 		case g.tooManyKeys:
 			return fmt.Errorf("more than %d different keys: name the time with --time-column", maxKeys)
 		}
@@ -170,7 +172,7 @@ func (g *guesser) namedValues(nested bool) []int {
 
 func (g *guesser) guessValue() error {
 	if g.value >= 0 {
-		return nil
+		return g.checkUsualName()
 	}
 	if g.tooManyKeys {
 		return fmt.Errorf("more than %d different keys: name the value with --value-column", maxKeys)
@@ -198,6 +200,19 @@ func (g *guesser) guessValue() error {
 	return ambiguousf("the value could be in %s: choose the column with --value-column", g.list(append(numbers, g.rivals()...)))
 }
 
+// checkUsualName returns an error if the value was found by a name such as "elapsed", although
+// the metric is no duration and has the name of another column.
+func (g *guesser) checkUsualName() error {
+	if g.ValueColumn != "" || plainName(g.name(g.value)) == valueNames[0] || lookupUnit(unitInName(g.metricName()).known).dimension == duration ||
+		slices.ContainsFunc(splitWords(g.metricName()), func(word string) bool { return isValueName(word) || isDurationWord(word) }) {
+		return nil
+	}
+	if others := g.unused(false, func(i int) bool { return g.isNumber(i) && g.matchesMetric(i) && !g.isIdentifier(i) }); len(others) > 0 {
+		return ambiguousf("the value could be in %s: choose the column with --value-column", g.list(append(others, g.value)))
+	}
+	return nil
+}
+
 // checkGuess returns an error if the only column of numbers is unlikely to be the measurement.
 func (g *guesser) checkGuess() error {
 	have := lookupUnit(unitInName(g.name(g.value)).known).dimension
@@ -210,7 +225,7 @@ func (g *guesser) checkGuess() error {
 		doubt = "looks like another time"
 	case have == size && want == duration, have == duration && want == size:
 		doubt = "does not have the unit of the metric"
-	case have != noDimension, isValueName(g.name(g.value)):
+	case have != noDimension, isValueName(g.name(g.value)) && (len(g.name(g.value)) > 1 || want != duration): // "v" is also a version
 		return nil
 	case g.isIdentifier(g.value):
 		doubt = "looks like an ID or a code"
@@ -255,7 +270,7 @@ func (g *guesser) matchesMetric(i int) bool {
 
 var (
 	// identifierWords end the names of columns whose integers are not measured.
-	identifierWords = strings.Fields("id pid ppid tid uid gid status code errno port seq severity version")
+	identifierWords = strings.Fields("id pid spid ppid tid uid gid status code errno port seq severity version")
 	// identifierName matches further names in the form of plainName. The empty name is an index.
 	identifierName = regexp.MustCompile(`^((log)?level|lvl|priority|(status|exit|return|response|error)code|rc|sequence|index|idx|no|nr|(line|row|seq)(no|num|number)?|` +
 		`thread|worker|table|shard|partition|year|month|attempt|iteration|vu|(user|thread|request|process|trace|session|job|query|conn)id|unnamed\d+|)$`)

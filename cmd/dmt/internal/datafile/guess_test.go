@@ -29,6 +29,9 @@ func TestOpen_WeakEvidenceForTheValue(t *testing.T) {
 	f("time,host,celsius,uptime", "a,12,3 days", "m")
 	f("time,host,uv_index", "a,12", "m")
 	f("time,host,took,rt", "a,12,", "m")
+	refuse(t, table("time,host,elapsed,cpu", "a,0,12"), Options{Metric: "cpu"}, `"cpu", "elapsed"`)
+	refuse(t, `{"time":1795428000,"host":"a","v":0,"res":{"ms":12}}`, Options{Metric: "m_ms"}, "--value-column res.ms")
+	f("time,host,latency,requests", "a,12,5", "requests_latency")
 	f("time,host,v", "a,12", "m")
 	f("time,host,took,request_time", "a,12,2026-11-23 10:00", "m")
 	refuse(t, table("time,host,rt,bytes", "a,1,2"), Options{Metric: "bytes"}, "--value-column")
@@ -51,13 +54,13 @@ func TestOpen_WeakEvidenceForTheValue(t *testing.T) {
 func TestOpen_ColumnsThatAreNodes(t *testing.T) {
 	for _, names := range []string{
 		"web-1,db-1", "web1,db2", "alpha1,alpha2", "fra01,ams01", "Server 1,Server 2", "api-7d9f8-x2k,api-7d9f8-q9z", "a.example.org,b.example.org",
-		"10.0.0.1,10.0.0.2:9100", "[2001:db8::7]:9100,web:9100", "web1.eu,web2.eu", "example.com,example.de", "pg1,redis1", "k8s-master,k8s-worker",
+		"10.0.0.1,10.0.0.2:9100", "[2001:db8::7]:9100,web:9100", "web1.eu,web2.eu", "example.com,example.de", "pg1,redis1", "example.io,https://example.org/", "k8s-master,k8s-worker",
 	} {
 		a, b, _ := strings.Cut(names, ",")
 		check(t, table("time,"+names, "1,2"), Options{}, at(a+" 1", b+" 2")...)
 	}
 	for _, names := range []string{
-		"pm2.5,co2", "pm10,pm25", "no2,so2", "recv eth0,trans eth0", "eth0,eth1", "load1,load5", "queue.depth,heap.size", "tcp4,udp6", "web-1,co2", "db.queries,db.locks", "net.in,net.up",
+		"pm2.5,co2", "pm10,pm25", "no2,so2", "recv eth0,trans eth0", "eth0,eth1", "load1,load5", "queue.depth,heap.size", "tcp4,udp6", "web-1,co2", "db.queries,db.locks", "net.in,net.up", "ldavg-1,ldavg-5", "field1,field2", "tp50,tp99",
 		`"cpu{host=""a""}","mem{host=""b""}"`, `\\a\Memory\Free,\\b\Disk\Free`,
 	} {
 		refuse(t, table("time,"+names, "1,2"), Options{}, "--wide")

@@ -225,7 +225,14 @@ func startsWithData(rows []record, fields int) bool {
 // isMeasurement reports whether a row has a time and a number.
 func isMeasurement(r record) bool {
 	at := slices.IndexFunc(r.cells, func(cell string) bool { return kindOf(cell).isTime() })
-	return at >= 0 && !isCommentRow(r) && (slices.ContainsFunc(r.cells[:at], isQuantity) || slices.ContainsFunc(r.cells[at+1:], isQuantity))
+	if at < 0 || isComment(r) {
+		return false
+	}
+	after := r.cells[at+1:]
+	if len(after) > 0 && kindOf(r.cells[at]+" "+after[0]) == aDate {
+		after = after[1:] // the clock
+	}
+	return slices.ContainsFunc(r.cells[:at], isQuantity) || slices.ContainsFunc(after, isQuantity)
 }
 
 // canRead reports whether row i can be read by the best header so far, or without any.

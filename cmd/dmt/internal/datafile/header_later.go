@@ -120,6 +120,11 @@ func (r *Reader) adopt(next form) {
 	r.form, r.headerErr, r.records.fields = next, nil, next.fields
 	r.labeller.rebind(next.names)
 	r.selection.rebind(&r.form, r.labeller.columns)
+	for _, c := range r.selection.conditions {
+		if c.column < 0 && c.wanted != nil {
+			r.form.warnf("--where leaves out the rows below a later header, which has no column %q", c.ref)
+		}
+	}
 }
 
 // sameName reports whether name is that of column i, apart from spelling and unit.
@@ -172,7 +177,7 @@ func (f *form) bindLike(first *firstHeader) (err error) {
 }
 
 func (f *form) bindLongLike(first *firstHeader) error {
-	if f.node = first.findLike(first.node, f.names); f.node < 0 && f.options.NodeColumn != noNodeColumn {
+	if f.node = first.findLike(first.node, f.names); f.node < 0 && f.options.NodeColumn != noColumn {
 		f.node, _ = findUsual(f.names, "", nodeNames) // two are as bad as none
 	}
 	if f.node < 0 && f.options.Node == "" {

@@ -121,7 +121,8 @@ func firstObject(sample []byte) (first int) {
 	return 0
 }
 
-// collectKeys returns the sorted keys of the first rows, and those that flags name in any row.
+// collectKeys returns the sorted keys of the first rows. Of any row, it adds those that flags
+// name, and those that give the unit or the measurement.
 func (d *detector) collectKeys(rows []record) []string {
 	flagged := map[string]bool{}
 	for _, name := range d.flaggedColumns() {
@@ -133,9 +134,6 @@ func (d *detector) collectKeys(rows []record) []string {
 		if err != nil {
 			continue // reading rejects it
 		}
-		if i >= kindRows && len(flagged) == 0 {
-			break
-		}
 		walkObject(object, "", func(path string, nested bool, _ gjson.Result) bool {
 			wasNested, known := d.nested[path]
 			switch {
@@ -143,7 +141,7 @@ func (d *detector) collectKeys(rows []record) []string {
 				d.nested[path] = wasNested && nested
 			case len(d.nested) >= 3*maxKeys:
 				d.tooManyKeys = true
-			case flagged[strings.ToLower(path)]:
+			case flagged[strings.ToLower(path)], !nested && qualifiesValue(path):
 				d.nested[path] = nested
 			case i >= kindRows:
 			case len(d.nested) < maxKeys, !nested && isUsualName(path):

@@ -24,7 +24,7 @@ func (f *form) learn(rows []record) error {
 	var chosen []record
 	data := make([]record, 0, len(rows))
 	for _, r := range rows {
-		if r.line >= f.first && fit(&r.cells, f.fields) && (f.delimiter == 0 || !isCommentRow(r)) {
+		if r.line >= f.first && f.fitRow(&r.cells) && (f.delimiter == 0 || !isCommentRow(r)) {
 			if data = append(data, r); selected.conditions != nil && selected.wouldMatch(r.cells) {
 				chosen = append(chosen, r)
 			}
@@ -108,7 +108,8 @@ func (f *form) learnUnits(data []record) error {
 		}
 		f.strictUnits = f.strictUnits || f.unit >= 0 && len(plainCell(r.cells[f.unit])) > 1 && isUnit(plainCell(r.cells[f.unit]))
 	}
-	if 2*inUnit[""] < numbers {
+	bare := inUnit[""]
+	if 2*bare < numbers {
 		delete(inUnit, "")
 		f.numbers.unit = slices.MaxFunc(slices.Sorted(maps.Keys(inUnit)), func(a, b string) int { return inUnit[a] - inUnit[b] })
 	}
@@ -116,6 +117,9 @@ func (f *form) learnUnits(data []record) error {
 		f.numbers.unit = f.notes.unit
 	}
 	if isUnit(f.options.Unit) {
+		if bare == 0 && numbers > 0 && f.notes == nil {
+			f.warnf("--unit has no effect: each value has its own unit")
+		}
 		f.numbers.unit = "" // the flag states it for bare numbers
 	}
 	stated, err := f.valueUnit()
@@ -129,12 +133,23 @@ func (f *form) learnUnits(data []record) error {
 	if err := f.numbers.chooseTarget(stated, f.options.metricName()); err != nil {
 		return err
 	}
-	inMetric := unitInName(f.options.metricName())
-	if doubtful := inMetric.ambiguous + inMetric.unknown; doubtful != "" && lookupUnit(source).dimension == duration && lookupUnit(source) != lookupUnit(doubtful) {
-		f.warnf("%q in the name of the metric is not taken for a unit, so values are counted in %s; end the name in a unit such as _ms or _minutes", doubtful, source)
-	}
+	f.warnOfTarget(source, stated == "" && len(inUnit) > 1)
 	f.hasUnit = stated != ""
 	return f.bindUnits(f.hasUnit && lookupUnit(stated).dimension == duration)
+}
+
+// warnOfTarget warns if the name of the metric leaves the unit of its values in doubt.
+func (f *form) warnOfTarget(source string, cellsDiffer bool) {
+	inMetric := unitInName(f.options.metricName())
+	have, want := lookupUnit(source), lookupUnit(inMetric.known)
+	switch doubtful := inMetric.ambiguous + inMetric.unknown; {
+	case doubtful != "" && have.dimension == duration && have != lookupUnit(doubtful):
+		f.warnf("%q in the name of the metric is not taken for a unit, so values are counted in %s; end the name in a unit such as _ms or _minutes", doubtful, source)
+	case have.dimension == size && want.dimension == duration, have.dimension == duration && want.dimension == size:
+		f.warnf("the values are in %s, but the name of the metric states %s; see --value-column", source, inMetric.known)
+	case cellsDiffer && have.dimension == duration && want.dimension == noDimension:
+		f.warnf("values are counted in %s, as most are written. Another file may differ: end the name of the metric in a unit such as _ms", source)
+	}
 }
 
 // statedZone returns the time zone that the header states, or "".
@@ -200,7 +215,11 @@ func (f *form) learnOffsets(data []record) error {
 		f.times.offsetUnit = lookupUnit(f.notes.offsetUnit)
 		return nil
 	}
-	first := slices.IndexFunc(data, func(r record) bool { return kindOf(f.timeText(r.cells)) != aText && !isGap(f.timeText(r.cells)) })
+	first := slices.IndexFunc(data, func(r record) bool {
+		_, isClock := parseElapsed(f.timeText(r.cells))
+		k := kindOf(f.timeText(r.cells))
+		return isClock || k != aText && k != nothing
+	})
 	if first >= 0 && len(f.timeRest) == 0 && strings.Contains(data[first].cells[f.time], ":") {
 		for i, cell := range data[first].cells {
 			if _, err := parseDate(plainCell(cell) + " " + f.timeText(data[first].cells)); err == nil && i != f.time && kindOf(cell) == aDate {
@@ -214,7 +233,7 @@ func (f *form) learnOffsets(data []record) error {
 	text := f.timeText(data[first].cells)
 	trial := f.times
 	trial.offsetUnit = cmp.Or(lookupUnit(f.options.TimeFormat), f.times.statedUnit)
-	if _, isInterval := parseInterval(text); isInterval && trial.offsetUnit.dimension != duration {
+	if _, isInterval := parseElapsed(text); isInterval && trial.offsetUnit.dimension != duration {
 		trial.offsetUnit = units["s"]
 	}
 	if trial.offsetUnit.dimension != duration {
@@ -275,6 +294,11 @@ func (f *form) checkTimeSuffix(data []record) error {
 
 // changedBy reports whether a date without a zone means another time with the suffix.
 func (r *timeReader) changedBy(text, suffix string) bool {
+	if r.offsetUnit.dimension == duration {
+		alone, _ := parseElapsed(text) // 0 if it is none, which reading rejects
+		joined, ok := parseElapsed(text + " " + suffix)
+		return ok && joined != alone
+	}
 	d, err := parseDate(text)
 	if _, joinErr := parseDate(text + " " + suffix); err != nil || joinErr != nil || d.zoned || d.zone != "" {
 		return false

@@ -146,8 +146,8 @@ func (r *Reader) read() (Row, error) {
 	return row, nil
 }
 
-// footer matches the line with which psql and other database clients count the rows above it.
-var footer = regexp.MustCompile(`^\s*\(\d+ \pL+( \pL+)?\)[\s,;|]*$`)
+// footer matches the lines that psql and other database clients print below a table.
+var footer = regexp.MustCompile(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows? in set.*|Time: [\d.,]+ ms.*)[\s,;|]*$`)
 
 // classify returns the error for a line without a measurement, or nil if none was expected in it.
 func (r *Reader) classify(err error) error {
@@ -181,8 +181,11 @@ func (r *Reader) cells() ([]string, error) {
 	if r.keys != nil {
 		return r.keys.read(r.records.text)
 	}
-	if !fit(&cells, f.fields) {
+	if !f.fitRow(&cells) {
 		found := len(cells)
+		if f.delimiter == ' ' && f.logColumns == nil && f.quotes == "" && strings.Contains(r.records.text, `"`) {
+			return nil, fmt.Errorf("%d fields, the header has %d: say --quotes csv if text in quotes is one field", found, f.fields)
+		}
 		if found < f.fields && r.records.splitLiterally() {
 			cells = r.records.cells
 		}
@@ -251,6 +254,9 @@ func (r *Reader) row() (row Row, err error) {
 		}
 	}
 	row.Value, err = f.numbers.read(f.numberText(cells, f.value), f.conversions[f.value])
+	if cell := strings.TrimSpace(cells[f.value]); err != nil && isGap(cell) {
+		err = fmt.Errorf("%w; --where %s leaves such rows out", err, shell.Quote(columnRef(f.names, f.value)+"!="+cell))
+	}
 	return row, err
 }
 

@@ -191,25 +191,23 @@ func (r *records) extend(end int) (last, width int) {
 	return -1, 0
 }
 
-// swallowsRow reports whether a line inside a quoted cell looks like a row: it has as many
-// cells as the header, and a time. If the first line has no time, both have a number in one column.
+// swallowsRow reports whether a line inside a quoted cell looks like a row. It must have a time
+// if the first line has one. It must also have as many cells as the header, or more and a number
+// where the first line has one; without a time it needs both.
 func (r *records) swallowsRow(first, rest string) bool {
 	shape := r.looseCells(first)
 	for line := range strings.FieldsFuncSeq(rest, func(c rune) bool { return c == '\n' || c == '\r' }) {
 		cells := r.looseCells(line)
-		if len(cells) != cmp.Or(r.fields, len(shape)) || len(cells) < 2 {
+		fields := cmp.Or(r.fields, len(shape))
+		if len(cells) < max(fields, 2) {
 			continue
 		}
-		if hasTime(shape) {
-			if hasTime(cells) {
-				return true
-			}
-			continue
-		}
+		sameNumber := false
 		for i, cell := range cells[:min(len(cells), len(shape))] {
-			if kindOf(cell).isNumber() && kindOf(shape[i]).isNumber() {
-				return true
-			}
+			sameNumber = sameNumber || kindOf(cell) == aNumber && kindOf(shape[i]) == aNumber
+		}
+		if hasTime(shape) && hasTime(cells) && (len(cells) == fields || sameNumber) || !hasTime(shape) && len(cells) == fields && sameNumber {
+			return true
 		}
 	}
 	return false
@@ -305,7 +303,7 @@ func (r *records) split() error {
 		return nil
 	}
 	rest := strings.TrimPrefix(r.text, "\ufeff") // where marked files were put one behind the other
-	if r.logColumns != nil {
+	if r.logColumns != nil || r.delimiter == ' ' && r.quotes == quotesCSV {
 		r.cells = splitLogLine(r.cells, rest, r.logColumns)
 		return nil
 	}

@@ -89,7 +89,7 @@ func (f *form) encodeNotes() string {
 	}
 	if f.nodes == nil {
 		set("value-column", columnRef(f.names, f.value))
-		set("node-column", noNodeColumn)
+		set("node-column", noColumn)
 	}
 	if f.node >= 0 {
 		set("node-column", columnRef(f.names, f.node))

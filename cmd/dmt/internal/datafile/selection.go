@@ -100,7 +100,7 @@ const (
 
 func measurementRank(name string) rank {
 	switch plainName(name) {
-	case "metric", "metricname", "field", "measurement":
+	case "metric", "metrics", "metricname", "field", "measurement":
 		return certainly
 	case "name":
 		if strings.TrimSpace(name) == "__name__" {
@@ -109,14 +109,14 @@ func measurementRank(name string) rank {
 		return justName
 	case "variable", "parameter", "measure", "measurename", "measurementname", "fieldname", "counter", "countername", "indicator", "statistic":
 		return likely
-	case "type", "kind", "key", "item", "sensor", "metrictype", "metricid", "sensortype", "sensorname", "itemname", "tagname":
+	case "type", "kind", "key", "item", "sensor", "metrictype", "metricid", "sensortype", "sensorname", "itemname", "tagname", "entityid", "counterpath":
 		return possibly
 	}
 	return notMeasurement
 }
 
 // genericValue matches the name of a column of values that does not say what they measure.
-var genericValue = regexp.MustCompile(`(?i)\b(value|val|reading|wert|messwert)\b`)
+var genericValue = regexp.MustCompile(`(?i)\b(value|val|state|reading|wert|messwert)\b`)
 
 func (s *selection) bindGuards(f *form, labels []labelColumn) {
 	s.guards = nil

@@ -65,7 +65,7 @@ func (r *timeReader) parse(s string) (int64, error) {
 		if err != nil && kindOf(s) == aNumber {
 			return 0, fmt.Errorf("time %.40q was rounded, perhaps by a spreadsheet: show the column as whole numbers there, and save it again", s)
 		}
-		if _, relative := parseInterval(s); relative && !r.sure {
+		if _, relative := parseElapsed(s); relative && !r.sure {
 			return 0, ambiguousf("time %.40q has no date: state the time that it counts from with --at TIME", s)
 		}
 		if err != nil {
@@ -131,7 +131,7 @@ func (r *timeReader) offset(s string) (int64, error) {
 	seconds := n * float64(u.factor) / math.Pow10(-u.exponent)
 	if err != nil {
 		var ok bool
-		if seconds, ok = parseInterval(s); !ok {
+		if seconds, ok = parseElapsed(s); !ok {
 			return 0, fmt.Errorf("time %.40q is not an offset from --at, as the others are", s)
 		}
 	}
@@ -139,6 +139,19 @@ func (r *timeReader) offset(s string) (int64, error) {
 		return 0, fmt.Errorf("time %.40q is more than three years from --at", s)
 	}
 	return r.start.Unix() + int64(math.Floor(seconds)), nil
+}
+
+// parseElapsed returns the seconds in an interval, or since midnight for a clock with AM or PM.
+func parseElapsed(s string) (seconds float64, ok bool) {
+	if seconds, ok = parseInterval(s); ok || !strings.HasSuffix(strings.ToUpper(s), "M") {
+		return seconds, ok
+	}
+	var d date
+	p := scanner{s}
+	if err := p.clock(&d); err != nil || p.s != "" {
+		return 0, false
+	}
+	return float64(3600*d.hour + 60*d.minute + d.second), true
 }
 
 // maxOffset is the number of seconds from which a time is no offset from --at.

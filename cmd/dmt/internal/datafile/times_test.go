@@ -65,7 +65,7 @@ func TestRead_StatedZonesAreAppliedOrRefused(t *testing.T) {
 	inBerlin(t)
 	for header, clock := range map[string]string{
 		"Time (UTC+2)": "12:00", "time [-05:00]": "05:00", "Time (Asia/Tokyo)": "19:00", "utcTime": "10:00", "UTC time": "10:00", "Zeit (GMT-1)": "09:00",
-		"Time (CET)": "11:00", "Time (local)": "11:00", "Time (+02)": "12:00", "Time UTC\u22125": "05:00", "Est. Time": "11:00", "Date (Event Time)": "11:00",
+		"Time (CET)": "11:00", "Time (local)": "11:00", "Time (+02)": "12:00", "Time UTC\u22125": "05:00", "Est. Time": "11:00", "UTCTime": "10:00", "Date (Event Time)": "11:00",
 		"(PDH-CSV 4.0) (Pacific Standard Time)(480)": "02:00",
 	} {
 		check(t, header+",value\n2026-11-23 "+clock+",1\n", Options{Node: "a"}, "1795428000 a 1")
@@ -93,6 +93,7 @@ func TestRead_ColumnThatSaysUTC(t *testing.T) {
 	}
 	f("date,time", "11:00", time.Local)
 	f("date,time_utc", "10:00", time.Local)
+	f("Date,Time (UTC+2)", "12:00", time.Local)
 	f("Date (GMT),time", "10:00", time.Local)
 	f("date,time_utc", "11:00", time.FixedZone("", 3600)) // as asked for
 }

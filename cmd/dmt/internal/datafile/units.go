@@ -19,7 +19,8 @@ const (
 	duration
 	size
 	looseDuration // time without a fixed length in seconds, such as months and ticks
-	otherDimension
+	temperature
+	percentage
 )
 
 // unit is a unit of measurement. A duration is factor × 10^exponent seconds.
@@ -39,9 +40,9 @@ var units = func() map[string]unit {
 			all[s] = u
 		}
 	}
-	add("ns nsec nsecs nanos nanosecond nanoseconds", unit{"", duration, 1, -9})
-	add("us µs μs usec usecs µsec μsec micros microsecond microseconds", unit{"", duration, 1, -6})
-	add("ms msec msecs millis millisec millisecs millisecond milliseconds millisekunden", unit{"", duration, 1, -3})
+	add("ns nsec nsecs nano nanos nanosecond nanoseconds", unit{"", duration, 1, -9})
+	add("us µs μs usec usecs µsec μsec micro micros microsecond microseconds", unit{"", duration, 1, -6})
+	add("ms msec msecs milli millis millisec millisecs millisecond milliseconds millisekunden", unit{"", duration, 1, -3})
 	add("s sec secs second seconds sek sekunden", unit{"", duration, 1, 0})
 	add("min mins minute minutes minuten", unit{"", duration, 60, 0})
 	add("h hr hrs hour hours stunden", unit{"", duration, 3600, 0})
@@ -53,9 +54,10 @@ var units = func() map[string]unit {
 	for _, s := range []string{"months month mon mons", "years year", "fortnights", "ticks", "jiffies", "cycles"} {
 		add(s, unit{dimension: looseDuration})
 	}
-	for _, s := range []string{"% percent", "°c celsius", "°f fahrenheit"} {
-		add(s, unit{dimension: otherDimension})
+	for _, s := range []string{"°c celsius", "°f fahrenheit", "kelvin"} {
+		add(s, unit{dimension: temperature})
 	}
+	add("% percent", unit{dimension: percentage})
 	return all
 }()
 
@@ -133,9 +135,9 @@ func (r *numberReader) chooseTarget(column, metric string) error {
 	have, want := lookupUnit(r.target).dimension, lookupUnit(wanted).dimension
 	if _, ok := convert(r.target, wanted); ok {
 		r.target = wanted
-	} else if have == size && want == size || have.isTime() && want.isTime() {
+	} else if have == want && have != noDimension || have.isTime() && want.isTime() {
 		return fmt.Errorf("values are in %s, which cannot be converted to the %s of the metric %s: convert them, or choose a --metric that ends in _%s",
-			r.target, wanted, metric, strings.ToLower(r.target))
+			r.target, wanted, metric, strings.ToLower(strings.TrimPrefix(r.target, "°")))
 	}
 	return nil
 }

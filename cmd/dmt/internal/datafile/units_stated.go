@@ -43,9 +43,11 @@ var (
 	// longDuration matches the names of quantities that are measured in minutes.
 	longDuration = regexp.MustCompile(`(?i)^\W*(time|t|zeit)\W*$|duration|dauer|elapsed|runtime|uptime|downtime|\bage\b|wait`)
 	// shortDuration matches the names of those that are not.
-	shortDuration = regexp.MustCompile(`(?i)latency|rtt|ping|jitter`)
+	shortDuration = regexp.MustCompile(`(?i)latency|rtt|ping|jitter|^\s*min\s*$`)
+	// gluedUnit matches durationms and RTTMs. Other words do not split, as those of "CPUs" must not.
+	gluedUnit = regexp.MustCompile(`(?i)(duration|latency|time|elapsed|rtt|delay|p\d\d+)(ms|us|ns|secs?|seconds|millis)$`)
 	// periodWords make the next word a period instead of a unit, as in latency_business_hours.
-	periodWords = strings.Fields("all last past by business office working work peak off after")
+	periodWords = strings.Fields("all last past by business office working work peak off after two three four seven thirty")
 )
 
 func unitInBrackets(text string) statedUnit {
@@ -53,7 +55,7 @@ func unitInBrackets(text string) statedUnit {
 		if above = strings.TrimSpace(above); isUnit(above) && len(above) > 1 && !isUnit(strings.TrimSpace(below)) {
 			return statedUnit{known: above} // ms/op
 		}
-		return statedUnit{unknown: text}
+		return statedUnit{}
 	}
 	words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,;.:_", r) })
 	words = slices.DeleteFunc(words, func(word string) bool { return word == "in" || statistics.MatchString(word) })
@@ -74,7 +76,7 @@ func unitInBrackets(text string) statedUnit {
 }
 
 func unitInWords(name string) (found statedUnit) {
-	words := splitWords(strings.ReplaceAll(name, "/", " slash "))
+	words := splitWords(strings.ReplaceAll(gluedUnit.ReplaceAllString(name, "$1 $2"), "/", " slash "))
 	for n := len(words); n > 1 && (statistics.MatchString(words[n-1]) || words[n-1] == "min" && isBasicUnit(words[n-2])); n-- {
 		words = words[:n-1] // latency_ms_p99
 	}
@@ -91,7 +93,7 @@ func unitInWords(name string) (found statedUnit) {
 		case u.dimension == noDimension:
 		case before == "per", before == "slash" && u.exponent == 0 && !isDurationWord(word(i-2)):
 			return statedUnit{} // Pages/sec, but not "Latency / s"
-		case after == "" && (isBasicUnit(unit) || u.dimension == otherDimension):
+		case after == "" && (isBasicUnit(unit) || u.dimension >= temperature):
 			return statedUnit{known: unit}
 		case !u.dimension.isTime() || isDigits(before) || slices.Contains(periodWords, before):
 		case after == "" && (spelledOut || before == "in"), i == 0 && spelledOut, (after == "per" || after == "slash") && len(unit) > 1:
@@ -222,9 +224,9 @@ func (l *layout) findUnitColumn(rows []record) int {
 		}
 		known := 0
 		for _, r := range rows[:min(len(rows), kindRows)] {
-			if cell := plainCell(r.cells[next]); isUnit(cell) && cell != "d" && cell != "h" {
+			if cell := plainCell(r.cells[next]); isUnit(cell) && !slices.Contains([]string{"d", "h", "us", "US"}, cell) {
 				known++
-			} else if cell != "" {
+			} else if cell != "" && !isUnit(cell) {
 				known--
 			}
 		}

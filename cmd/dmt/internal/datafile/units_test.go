@@ -79,7 +79,7 @@ func TestUnitInName(t *testing.T) {
 		"time in min": {known: "min"}, "age_days": {known: "days"}, "time_per_request_ms": {known: "ms"}, "size_kB": {known: "kB"}, "Dauer (Sek.)": {known: "Sek"},
 
 		"rtt_min": {ambiguous: "min"}, "wait_h": {ambiguous: "h"}, "Delay (10 ms)": {ambiguous: "10 ms"}, "Time (1/100 s)": {ambiguous: "1/100 s"},
-		"Wind (m/s)": {unknown: "m/s"}, "Rate (MB/s)": {unknown: "MB/s"}, "Latency (client)": {unknown: "client"},
+		"Wind (m/s)": {}, "Rate (MB/s)": {}, "CPUs": {}, "RTTMs": {known: "Ms"}, "durationNano": {known: "Nano"}, "Latency (client)": {unknown: "client"},
 		"Latency (last hour)": {unknown: "last hour"}, "cpu_ns_default": {unknown: "ns"}, "ms_sql": {unknown: "ms"}, "RTT (min)": {ambiguous: "min"},
 		"Seconds_Behind_Master": {known: "Seconds"}, "usec_per_call": {known: "usec"}, "ns/op": {known: "ns"}, "wait_us_avg": {known: "us"},
 
@@ -133,6 +133,13 @@ func TestRead_StatedUnitsAreAppliedOrRefused(t *testing.T) {
 	check(t, table("time,host,rtt_min,rtt_max", "a,2,3"), Options{Metric: "rtt_ms", ValueColumn: "rtt_min"}, at("a 2")...)
 	refuse(t, table("time,host,Age (months)", "a,2"), seconds, "cannot be converted")
 
+	refuse(t, table("time,host,Temp (°F)", "a,68"), Options{Metric: "temp_celsius"}, "cannot be converted")
+	check(t, "1795428000,a,12,us\n", Options{Metric: "m_ms", NodeColumn: "2"}, at("a 12")...)
+	warn(t, table("time,host,value", "a,900 ms", "a,1.1 s", "a,1.2 s"), Options{Metric: "m"}, "counted in s")
+	warn(t, table("time,host,size_kb", "a,9"), Options{Metric: "m_ms", ValueColumn: "3"}, "the values are in kb")
+	warn(t, table("time,host,value", "a,9 ms"), Options{Metric: "m_ms", Unit: "s"}, "--unit has no effect")
+	check(t, strings.Repeat(`{"time":1795428000,"host":"a","value":1}`+"\n", kindRows)+`{"time":1795428000,"host":"a","value":2,"unit":"s"}`,
+		Options{Metric: "m_ms", Where: []string{"value=2"}}, at("a 2000")...)
 	warn(t, table("time,host,RTT (min)", "a,2"), Options{Metric: "rtt_ms"}, "taken for the minimum")
 	refuse(t, table("time,host,Latency (day)", "a,2"), seconds, "--unit none")
 	warn(t, table("time,host,Latency (blinks)", "a,2"), seconds, `"blinks"`)

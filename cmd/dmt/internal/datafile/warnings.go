@@ -29,8 +29,8 @@ func (r *Reader) Warnings() []string {
 	if f.options.Encoding != "" && !r.text.recoded && !strings.HasPrefix(strings.ToLower(f.options.Encoding), "utf") {
 		f.warnf("--encoding has no effect: the file declares its encoding")
 	}
-	if f.options.Quotes != "" && (f.delimiter == 0 || f.delimiter == ' ') {
-		f.warnf("--quotes has no effect on JSON lines, access logs and space-separated files")
+	if f.options.Quotes != "" && (f.delimiter == 0 || f.logColumns != nil) {
+		f.warnf("--quotes has no effect on JSON lines and access logs")
 	}
 	f.warnOfTimeFlags()
 	if !f.sketches {

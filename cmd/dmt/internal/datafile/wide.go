@@ -55,20 +55,23 @@ func looksLikeNodes(names []string) bool {
 
 var (
 	// measureWord matches names that have the word of a measurement.
-	measureWord = regexp.MustCompile(`(?i)^(.*[^a-z])?(p\d\d+|pm\d+|\d\d+(th|%)|min|max|avg|average|mean|median|sum|total|count|rate|cpu|load|mem|memory|disk|usage|used|free|idle|user|system|core|temp|http|read|write|rx|tx|eth|requests?|errors?|bytes|packets|latency|duration|temperature|status|code|size|id|port|pid)([^a-z].*)?$`)
+	measureWord = regexp.MustCompile(`(?i)^(.*[^a-z])?(t?p\d\d+|pm\d+|pct|ldavg|field|col|column|\d\d+(th|%)|min|max|avg|average|mean|median|sum|total|count|rate|cpu|load|mem|memory|disk|usage|used|free|idle|user|system|core|temp|http|read|write|rx|tx|eth|requests?|errors?|bytes|packets|latency|duration|temperature|status|code|size|id|port|pid)([^a-z].*)?$`)
 	// numberedHost matches web-1, "Server 2", api-7d9f8-x2k, eu-west-1a, fra01, redis1 and web:9100.
 	numberedHost = regexp.MustCompile(`(?i)^[\pL\x{FFFD}][\pL\x{FFFD}\d_-]*(-\pL*\d[\pL\d-]*|[ _]\d+|0\d+|:\d+)$|^\pL{4,}\d+$`)
 	// roleHost matches names that consist of the usual words for hosts: db1, k8s-master, db.prod.
 	roleHost = regexp.MustCompile(`(?i)^((web|www|db|pg|zk|app|api|node|host|srv|server|k8s|master|worker|primary|replica|cache|proxy|lb|gw|ns|mx|vm|pc|prod|staging|dev|test)(\d+\pL?)?[._-]?)+$`)
 	// domainName matches names below a usual top-level domain or that of a country.
-	domainName = regexp.MustCompile(`(?i)^([\pL\d-]+\.)+(com|org|net|edu|gov|dev|cloud|local|localdomain|internal|lan|corp|home|example|test|[a-z]{2})$`)
-	notCountry = regexp.MustCompile(`(?i)^[^.]+\.(in|up|ok|ms|ns|us|kb|mb|gb|io)$`)
+	domainName = regexp.MustCompile(`(?i)^([\pL\d-]+\.)+(com|org|net|edu|gov|dev|app|cloud|local|localdomain|internal|lan|corp|home|example|test|[a-z]{2})$`)
+	notCountry = regexp.MustCompile(`(?i)^[^.]+\.(in|up|ok|ms|ns|us|kb|mb|gb)$`)
 	hostPort   = regexp.MustCompile(`^(.*[.\]].*):\d+$`)
 )
 
-// isHostName reports whether a name is an address, a domain name or a numbered host. Letters
+// isHostName reports whether a name is an address, a URL, a domain name or a numbered host. Letters
 // and a number, such as co2, are a host only if other columns have the same letters.
 func isHostName(name string, stems map[string]int) bool {
+	if strings.Contains(name, "://") {
+		return true
+	}
 	host := hostPort.ReplaceAllString(name, "$1")
 	if _, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil {
 		return true

@@ -18,7 +18,7 @@ var (
 	zoneBias = regexp.MustCompile(`^\(PDH-.*\((-?\d{1,3})\)$`)
 
 	zoneAbbreviations = strings.Fields(`utc gmt zulu cet cest mez mesz eet eest bst msk ist sgt hkt jst kst aest aedt awst nzst nzdt
-		est edt cst cdt mst mdt pst pdt akst akdt hst brt sast acst wib wat`)
+		est edt cst cdt mst mdt pst pdt akst akdt hst brt sast acst acdt wib wat wet ast adt ict pkt pht nst`)
 )
 
 // zoneInName returns the time zone in the name of a column, as in time_utc, "Time (UTC+2)",
@@ -33,6 +33,9 @@ func zoneInName(name string) string {
 		if zone := form.FindString(name); zone != "" {
 			return zone
 		}
+	}
+	if plain := plainName(name); plain != "utc" && (strings.HasPrefix(plain, "utc") || strings.HasSuffix(plain, "utc")) && len(splitWords(name)) == 1 {
+		return "UTC" // UTCTime
 	}
 	for i, word := range splitWords(name) {
 		// At the start, "Est. Time" and est_time are estimates.
