@@ -82,7 +82,11 @@ func (w *loadWatchdog) startBatch(ctx context.Context) (_ context.Context, done 
 	defer w.mu.Unlock()
 	if w.inFlight++; w.inFlight == 1 {
 		w.progressAt, w.extension = time.Now(), 0
-		w.timer = time.AfterFunc(w.timeout, w.expire)
+		wait := w.timeout
+		if w.abortErr != nil { // a batch failed before this one had begun
+			wait = loadDrainTime
+		}
+		w.timer = time.AfterFunc(wait, w.expire)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(w.ctx, cancel)

@@ -150,6 +150,23 @@ func TestLoad_RefusalEndsWaitingBatches(t *testing.T) {
 	})
 }
 
+func TestLoadWatchdog_EndsABatchThatBeginsAfterAFailure(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w, failure := newLoadWatchdog(time.Hour), errors.New("refused")
+		_, done := w.startBatch(t.Context())
+		w.abort(failure)
+		done()
+		began := time.Now()
+		ctx, done := w.startBatch(t.Context())
+		defer done()
+		<-ctx.Done()
+		if took, err := time.Since(began), context.Cause(w.ctx); took != loadDrainTime || !errors.Is(err, failure) {
+			t.Errorf("the batch ends after %v with %v, want %v and %v", took, err, loadDrainTime, failure)
+		}
+	})
+}
+
 func TestLoad_CancelEndsTheWait(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
