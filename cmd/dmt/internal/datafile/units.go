@@ -6,6 +6,7 @@ import (
 	"math/big"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -77,13 +78,13 @@ func isBasicUnit(s string) bool {
 	return u.factor == 1 || u.dimension == size || s == "%"
 }
 
-// unitOf returns the known unit after a number, as in "12 ms", or "".
+// unitOf returns the known unit after a number, as in "12 ms", or "". It is a suffix of s.
 func unitOf(s string) string {
 	if s == "" || isDigit(s[len(s)-1]) {
 		return ""
 	}
 	digits := strings.LastIndexAny(s, "0123456789") + 1
-	if unit := strings.TrimSpace(s[digits:]); digits > 0 && isUnit(unit) {
+	if unit := strings.TrimLeftFunc(s[digits:], unicode.IsSpace); digits > 0 && isUnit(unit) {
 		return unit
 	}
 	return ""

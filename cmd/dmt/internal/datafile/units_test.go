@@ -125,6 +125,8 @@ func TestRead_StatedUnitsAreAppliedOrRefused(t *testing.T) {
 	refuse(t, table("time,web-1 (ms),web-2", "1,2"), seconds, "--unit")
 	refuse(t, table("time,web-1 (ms),web-2 (MB)", "1,2"), seconds, "separately")
 
+	check(t, table("time,host,value", "a,1", "a,70s\f"), seconds, at("a 1", "refused 3")...)
+
 	doubtful := table("time,host,wait_min", "a,2")
 	refuse(t, doubtful, seconds, "--unit min, or --unit none")
 	check(t, doubtful, Options{Metric: "m_seconds", Unit: "min"}, at("a 120")...)
