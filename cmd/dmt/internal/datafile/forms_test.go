@@ -190,3 +190,39 @@ func FuzzRead(f *testing.F) {
 		}
 	})
 }
+
+// Any mix of meaningful cells and flags gives rows or a short error, and so do the rows that
+// it rejects. Random bytes rarely get past the header.
+func TestRead_AnyMixOfCellsAndFlags(t *testing.T) {
+	names := []string{"time", "date", "Time (CET)", "Time (min)", "host", "value", "latency_ms", "wait_min", "unit", "metric", "name", "tz", "web-1 (s)", "web-2", "pid", "", "#Fields:"}
+	cells := []string{"1795428000", "2026-11-23", "10:00:00", "[2026-11-23 10:00:00]", "PM", "UTC", "5", "1,5", "2 s", "ms", "a", "b", "n/a", "", `"x`, `y"`, "#N/A", `"GET / HTTP/1.1"`}
+	refs := rapid.SampledFrom([]string{"", "", "", "", "1", "2", "3", "1,2", "none", "time", "value"})
+	rapid.Check(t, func(t *rapid.T) {
+		delimiter, width := rapid.SampledFrom([]string{",", "\t", " "}).Draw(t, "delimiter"), rapid.IntRange(1, 5).Draw(t, "width")
+		header := rapid.SliceOfN(rapid.SampledFrom(names), width, width+1)
+		row := rapid.SliceOfN(rapid.SampledFrom(cells), width, width+1)
+		valid := rapid.Just([]string{"1795428000", "a", "5", "7", "ms"}[:width])
+		text := ""
+		for _, line := range rapid.SliceOfN(rapid.OneOf(rapid.Just([]string{"time", "host", "value", "x", "unit"}[:width]), valid, valid, header, row), 1, 7).Draw(t, "lines") {
+			text += strings.Join(line, delimiter) + "\n"
+		}
+		o := Options{Metric: "m_ms", TimeColumn: refs.Draw(t, "time"), NodeColumn: refs.Draw(t, "node"), ValueColumn: refs.Draw(t, "value")}
+		flags := rapid.IntRange(0, 15).Draw(t, "flags")
+		if o.Wide = flags&3 == 3; flags&1 != 0 {
+			o.Node = "n"
+		}
+		if flags&4 != 0 {
+			o.At = time.Unix(1795428000, 0)
+		}
+		if ref := refs.Draw(t, "label"); ref != "" && flags&8 != 0 {
+			o.LabelColumns, o.Where = []string{"l=" + ref}, []string{ref + "!=b"}
+		}
+		_, _, err := readAll(strings.NewReader(text), o)
+		if err == nil {
+			_, _, err = readAll(strings.NewReader(rejectedFile(t, text, o)), o)
+		}
+		if err != nil && len(err.Error()) > maxMessage {
+			t.Fatalf("%q gives the long error %v", text, err)
+		}
+	})
+}

@@ -7,10 +7,12 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"pgregory.net/rapid"
 )
 
 // rejectedFile returns the file in which a load keeps the rows that it refuses.
-func rejectedFile(t *testing.T, text string, o Options) string {
+func rejectedFile(t rapid.TB, text string, o Options) string {
 	t.Helper()
 	f, err := Open("-", strings.NewReader(text), o)
 	if err != nil {
