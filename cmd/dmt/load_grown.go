@@ -67,7 +67,7 @@ type loadPart struct {
 	marksBefore, marksAfter [][16]byte
 }
 
-// earlierLoad is what the cluster remembers about the first rows of a file.
+// earlierLoad is a load of the first rows of a file that the cluster remembers.
 type earlierLoad struct {
 	end, line int
 	content   [16]byte // H(end)

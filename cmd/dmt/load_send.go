@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// errChanged ends a load whose id stands for other rows. What a load of the file as
-// it is now would count again is not known.
+// errChanged ends a load whose id stands for other rows. A load of the changed file may
+// count some of them again.
 var errChanged = errors.New("the file was changed while it was loaded")
 
 // rowStream yields the valid rows of a file and keeps their content sum.

@@ -142,7 +142,7 @@ func TestRead_NoRowVanishesAboveTheData(t *testing.T) {
 	check(t, "time,web-1,web-2\n,1,2\n1795428000,3,4\n", Options{}, at("refused 2", "web-1 3", "web-2 4")...)
 	check(t, `:"a","value":1}`+"\n"+` {"time":1795428000,"host":"a","value":2}`+"\n"+`{"time":1795428000,"host":"a","value":3}`, Options{}, at("refused 1", "a 2", "a 3")...)
 	check(t, "#N/A,a,1\n1795428000,a,2\n#DIV/0!,a,1\n#1795428000,a,1\n1795428000,a,3\n", Options{}, at("refused 1", "a 2", "refused 3", "a 3")...)
-	check(t, "value\n1\n#WERT!\n#TODO\n", Options{Node: "a", At: time.Unix(1795428000, 0)}, at("a 1", "refused 3")...)
+	check(t, "value\n1\n#WERT!\n#NOTE\n", Options{Node: "a", At: time.Unix(1795428000, 0)}, at("a 1", "refused 3")...)
 	check(t, "sep=,\n1795428000,200,2\n", Options{Node: "a", ValueColumn: "3"}, at("a 2")...)
 	check(t, "Latency report today\n1795428000 a 2\n", Options{}, at("a 2")...)
 	check(t, "#Fields: see the wiki\n"+table("time,node,value", "a,2"), Options{}, at("a 2")...)

@@ -115,7 +115,7 @@ func measurementRank(name string) rank {
 	return notMeasurement
 }
 
-// genericValue matches the name of a column of values that does not say what they measure.
+// genericValue matches the name of a column of values that names no measurement.
 var genericValue = regexp.MustCompile(`(?i)\b(value|val|state|reading|wert|messwert)\b`)
 
 func (s *selection) bindGuards(f *form, labels []labelColumn) {
