@@ -109,7 +109,7 @@ func measurementRank(name string) rank {
 		return justName
 	case "variable", "parameter", "measure", "measurename", "measurementname", "fieldname", "counter", "countername", "indicator", "statistic":
 		return likely
-	case "type", "kind", "key", "item", "sensor", "metrictype", "metricid", "sensortype", "sensorname", "itemname", "tagname", "entityid", "counterpath":
+	case "type", "kind", "key", "item", "sensor", "metrictype", "metricid", "sensortype", "sensorname", "itemname", "tagname", "entityid":
 		return possibly
 	}
 	return notMeasurement
