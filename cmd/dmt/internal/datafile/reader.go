@@ -26,7 +26,8 @@ type Reader struct {
 	keys      *keyReader // of JSON lines
 	selection *selection
 	labeller  *labeller
-	rows      []Row // of the current line, in files with a column per node
+	nodes     map[string]string // valid nodes, by the text of their cell
+	rows      []Row             // of the current line, in files with a column per node
 
 	headerErr     error  // why the rows below the latest header are rejected, or nil
 	afterHeader   bool   // the previous line was a header
@@ -38,7 +39,7 @@ type Reader struct {
 // Rows returns the rows of the file from its start. Every byte read from the file
 // is written to progress.
 func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
-	r := &Reader{form: f.form, first: newFirstHeader(f.form.layout), refusedHeader: f.form.headerText}
+	r := &Reader{form: f.form, first: newFirstHeader(f.form.layout), refusedHeader: f.form.headerText, nodes: map[string]string{}}
 	r.form.times.seen = slices.Clone(f.form.times.seen)
 	if r.selection, r.labeller, err = r.form.bindRows(); err != nil {
 		return nil, err
@@ -263,7 +264,7 @@ func (r *Reader) row() (row Row, err error) {
 func (r *Reader) node(cells []string) (string, error) {
 	f := &r.form
 	if f.node < 0 {
-		return cleanNode(f.options.Node)
+		return r.cleanNode(f.options.Node)
 	}
 	cell := cells[f.node]
 	if r.keys != nil && strings.HasPrefix(cell, "{") && json.Valid([]byte(cell)) {
@@ -276,7 +277,23 @@ func (r *Reader) node(cells []string) (string, error) {
 	if r.records.literal && strings.HasPrefix(strings.TrimSpace(cell), `"`) {
 		return "", fmt.Errorf("node %.40q has a stray quote", cell)
 	}
-	return cleanNode(cell)
+	return r.cleanNode(cell)
+}
+
+// maxCachedNodes bounds the memory of Reader.nodes.
+const maxCachedNodes = 10_000
+
+// cleanNode is the function of that name with a cache. Nodes repeat, and checking them for
+// each row takes a tenth of a load.
+func (r *Reader) cleanNode(cell string) (string, error) {
+	if node, ok := r.nodes[cell]; ok {
+		return node, nil
+	}
+	node, err := cleanNode(cell)
+	if err == nil && len(r.nodes) < maxCachedNodes && len(cell) <= window.MaxNodeBytes {
+		r.nodes[strings.Clone(cell)] = strings.Clone(node) // both may be parts of a long line
+	}
+	return node, err
 }
 
 // splitNumber returns two cells that may be one number with a comma, in a row that had too
@@ -309,7 +326,7 @@ func (r *Reader) wide(row Row, cells []string) (err error) {
 		if node == "" || isGap(cell) {
 			continue
 		}
-		if row.Node, err = cleanNode(node); err == nil {
+		if row.Node, err = r.cleanNode(node); err == nil {
 			row.Value, err = r.form.numbers.read(cell, r.form.conversions[i])
 		}
 		if err != nil {
