@@ -24,7 +24,7 @@ var nodeSyntaxNames = [...]string{"auto", "literal", "pattern"}
 // String returns "auto", "literal" or "pattern".
 func (s NodeSyntax) String() string { return name(nodeSyntaxNames[:], int(s)) }
 
-// ParseNodeSyntax reads what String writes; the empty text is AutoNodes.
+// ParseNodeSyntax is the inverse of String; the empty text is AutoNodes.
 func ParseNodeSyntax(s string) (NodeSyntax, error) {
 	i, err := parseName("node_syntax", s, nodeSyntaxNames[:])
 	return NodeSyntax(i), err

@@ -90,8 +90,8 @@ type Query struct {
 	Quantiles []float64
 	// Nodes are names, or patterns as in CompileNodes. None means every node.
 	Nodes []string
-	// Exclude are names or patterns of nodes that are left out of those: what is answered
-	// equals, bit for bit, what would be without them.
+	// Exclude are names or patterns of nodes that are left out of those. The result is
+	// the same, bit for bit, as if they had sent no values.
 	Exclude []string
 	// NodeSyntax says which of Nodes and Exclude are names, and which are patterns.
 	NodeSyntax NodeSyntax

@@ -36,7 +36,7 @@ func NodeMatchesToProto(matches []window.NodeMatch) *dmtv1.NodeMatches {
 	return list
 }
 
-// NodeMatchesFromProto reads what NodeMatchesToProto writes.
+// NodeMatchesFromProto is the inverse of NodeMatchesToProto.
 func NodeMatchesFromProto(list *dmtv1.NodeMatches) (matches []window.NodeMatch) {
 	for _, m := range list.GetList() {
 		matches = append(matches, window.NodeMatch{

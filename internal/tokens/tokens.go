@@ -51,7 +51,7 @@ func WorldReadable(path string) bool {
 }
 
 // CheckMode rejects a file with a secret if all users may write it. Devices such as
-// /dev/null are exempt, because nobody should be advised to change their mode.
+// /dev/null are exempt, because their mode must not be changed.
 func CheckMode(path string) error {
 	info, err := os.Stat(path)
 	if err == nil && info.Mode()&fs.ModeCharDevice == 0 && info.Mode().Perm()&0o002 != 0 {

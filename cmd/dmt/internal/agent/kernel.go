@@ -42,7 +42,7 @@ type dropMonitor struct {
 	err     error // why drops cannot be counted
 }
 
-// newDropMonitor sets the receive buffer of conn, and logs what the kernel granted.
+// newDropMonitor sets the receive buffer of conn, and logs the granted size.
 func newDropMonitor(conn datagramConn, bufferBytes int64, log *slog.Logger) (*dropMonitor, error) {
 	m := &dropMonitor{conn: conn, log: log, requested: bufferBytes}
 	setBuffer(conn, bufferBytes, log)

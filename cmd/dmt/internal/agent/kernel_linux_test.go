@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-// floodedSocket returns a socket with a small buffer that was sent so many datagrams while
-// nobody read it.
+// floodedSocket returns a socket with a small buffer that was sent so many datagrams without
+// being read.
 func floodedSocket(t *testing.T, datagrams int, log *strings.Builder) *socket {
 	t.Helper()
 	a := &options{statsd: "127.0.0.1:0", bufferBytes: minBufferBytes}

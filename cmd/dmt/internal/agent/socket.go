@@ -114,7 +114,7 @@ func (s *socket) read(k *sink) error {
 	}
 }
 
-// drain reads what is still queued at a UDP socket after drainFor, which would be lost
+// drain reads the datagrams still queued at a UDP socket after drainFor, which would be lost
 // without being counted as dropped. It reads at most one full buffer, since senders may go on.
 func (s *socket) drain(k *sink, buffer []byte) error {
 	if s.drops == nil {

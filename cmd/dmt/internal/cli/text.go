@@ -38,7 +38,7 @@ func ReadText(path string) (string, error) {
 
 const (
 	// maxErrorLineBytes is the longest line of an error that is printed whole. A longer
-	// one quotes input that nobody meant to give. A smaller limit could cut a command
+	// one quotes the content of a wrong file. A smaller limit could cut a command
 	// that the error suggests.
 	maxErrorLineBytes = 2000
 

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/distributed-median-tracker/dmt/internal/intake"
 )
 
 // layout describes the rows below one header.
@@ -115,7 +117,7 @@ func (l *layout) quoteName(i int) string {
 	if l.names == nil || l.names[i] == strconv.Itoa(i+1) {
 		return strconv.Itoa(i + 1)
 	}
-	return strconv.Quote(clip(strings.TrimSpace(l.names[i]), 80))
+	return strconv.Quote(intake.Shorten(strings.TrimSpace(l.names[i]), 80))
 }
 
 // describe names column i in a message.
@@ -147,7 +149,7 @@ func (r *Reader) Form() string {
 	}
 	for _, g := range r.selection.guards {
 		if seen := r.selection.measured[g.key]; g.strict && !g.hasURLs && len(seen) == 1 {
-			fmt.Fprintf(&b, " where %q is %s", clip(g.name, 80), clip(seen[0], 80))
+			fmt.Fprintf(&b, " where %q is %s", intake.Shorten(g.name, 80), intake.Shorten(seen[0], 80))
 		}
 	}
 	if unit := cmp.Or(f.numbers.unit, strings.TrimSuffix(f.options.Unit, noUnit)); unit != "" {
@@ -198,7 +200,7 @@ func (f *form) describeValues() string {
 	var nodes, without []string
 	for i, node := range f.nodes {
 		if node != "" {
-			nodes = append(nodes, clip(node, 80))
+			nodes = append(nodes, intake.Shorten(node, 80))
 		} else if !f.isTime(i) && f.names[i] != "" {
 			without = append(without, f.names[i])
 		}

@@ -191,8 +191,12 @@ func (f *form) learnTimes(data []record) error {
 	if f.time < 0 {
 		return nil
 	}
-	if err := f.learnOffsets(data); err != nil {
-		return err
+	if f.notes != nil && f.notes.flags != nil {
+		f.times.offsetUnit = lookupUnit(f.notes.offsetUnit)
+	} else if first := f.firstTimed(data); first != nil {
+		if err := cmp.Or(f.checkDateColumn(first), f.learnOffsets(first)); err != nil {
+			return err
+		}
 	}
 	seen := map[string]int{}
 	for _, r := range data {
@@ -209,28 +213,36 @@ func (f *form) learnTimes(data []record) error {
 	return f.checkTimeSuffix(data[:min(len(data), kindRows)])
 }
 
-// learnOffsets decides whether times count from --at: they do if the first one is small.
-func (f *form) learnOffsets(data []record) error {
-	if f.notes != nil && f.notes.flags != nil {
-		f.times.offsetUnit = lookupUnit(f.notes.offsetUnit)
-		return nil
-	}
-	first := slices.IndexFunc(data, func(r record) bool {
-		_, isClock := parseElapsed(f.timeText(r.cells))
-		k := kindOf(f.timeText(r.cells))
-		return isClock || k != aText && k != nothing
-	})
-	if first >= 0 && len(f.timeRest) == 0 && strings.Contains(data[first].cells[f.time], ":") {
-		for i, cell := range data[first].cells {
-			if _, err := parseDate(plainCell(cell) + " " + f.timeText(data[first].cells)); err == nil && i != f.time && kindOf(cell) == aDate {
-				return ambiguousf("%s has only the time of day: say --time-column %s", f.describe(f.time), shell.Quote(columnRefs(f.names, i, f.time)))
-			}
+// firstTimed returns the first row whose time is a number, a date or a clock, or nil.
+func (f *form) firstTimed(data []record) *record {
+	for i, r := range data {
+		text := f.timeText(r.cells)
+		if _, isClock := parseElapsed(text); isClock || !slices.Contains([]kind{aText, nothing}, kindOf(text)) {
+			return &data[i]
 		}
 	}
-	if f.options.At.IsZero() || first < 0 || f.options.TimeFormat != "" && perSecond[f.options.TimeFormat] == 0 {
+	return nil
+}
+
+// checkDateColumn returns an error if the time of a row is a clock, and another column has its date.
+func (f *form) checkDateColumn(r *record) error {
+	if len(f.timeRest) > 0 || !strings.Contains(r.cells[f.time], ":") {
 		return nil
 	}
-	text := f.timeText(data[first].cells)
+	for i, cell := range r.cells {
+		if _, err := parseDate(plainCell(cell) + " " + f.timeText(r.cells)); err == nil && i != f.time && kindOf(cell) == aDate {
+			return ambiguousf("%s has only the time of day: say --time-column %s", f.describe(f.time), shell.Quote(columnRefs(f.names, i, f.time)))
+		}
+	}
+	return nil
+}
+
+// learnOffsets decides whether times count from --at: they do if the first one is small.
+func (f *form) learnOffsets(first *record) error {
+	if f.options.At.IsZero() || f.options.TimeFormat != "" && perSecond[f.options.TimeFormat] == 0 {
+		return nil
+	}
+	text := f.timeText(first.cells)
 	trial := f.times
 	trial.offsetUnit = cmp.Or(lookupUnit(f.options.TimeFormat), f.times.statedUnit)
 	if _, isInterval := parseElapsed(text); isInterval && trial.offsetUnit.dimension != duration {
@@ -238,7 +250,7 @@ func (f *form) learnOffsets(data []record) error {
 	}
 	if trial.offsetUnit.dimension != duration {
 		if kindOf(text) == aNumber {
-			return &AmbiguousError{data[first].line, fmt.Sprintf("time %.40s counts from --at in an unknown unit: say --time-format s, ms, us or ns", text)}
+			return &AmbiguousError{first.line, fmt.Sprintf("time %.40s counts from --at in an unknown unit: say --time-format s, ms, us or ns", text)}
 		}
 		return nil
 	}

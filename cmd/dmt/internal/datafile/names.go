@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+
+	"github.com/distributed-median-tracker/dmt/internal/intake"
 )
 
 // splitWords splits a name at punctuation and where lower case turns to upper case.
@@ -64,15 +66,5 @@ func listWith[T string | int](items []T, format func(T) string) string {
 }
 
 func quoteShort(text string) string {
-	return strconv.Quote(clip(strings.TrimSpace(text), maxListedText))
-}
-
-// clip shortens s to at most limit characters and an ellipsis.
-func clip(s string, limit int) string {
-	for i := range s {
-		if limit--; limit < 0 {
-			return s[:i] + "…"
-		}
-	}
-	return s
+	return strconv.Quote(intake.Shorten(strings.TrimSpace(text), maxListedText))
 }

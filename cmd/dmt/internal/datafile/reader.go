@@ -33,7 +33,6 @@ type Reader struct {
 	afterHeader   bool   // the previous line was a header
 	refusedHeader string // the header of the last refused row
 	unknownUnits  []string
-	unterminated  bool
 }
 
 // Rows returns the rows of the file from its start. Every byte read from the file
@@ -73,17 +72,16 @@ func (r *Reader) usedColumns() []int {
 // Close ends the reading.
 func (r *Reader) Close() error { return r.text.Close() }
 
-// Unterminated reports whether the last row that Read returned had no line end. A program
+// Unterminated reports whether the row that Read has just returned had no line end. A program
 // may have been in the middle of writing it.
-func (r *Reader) Unterminated() bool { return r.unterminated }
+func (r *Reader) Unterminated() bool { return r.records.unterminated }
 
 // Read returns the next row, and io.EOF after the last one. The error is a *RefusedRow for a
-// row without a measurement, after which reading continues, and an *AmbiguousError where the
-// rows so far do not tell what this one means.
+// row without a measurement, after which reading continues, and an *AmbiguousError for a
+// row with two readings.
 func (r *Reader) Read() (Row, error) {
 	row, err := r.read()
 	if err == nil {
-		r.unterminated = r.records.unterminated
 		return row, nil
 	}
 	if refused, ok := errors.AsType[*RefusedRow](err); ok && r.refusedHeader != r.form.headerText && r.headerErr == nil {

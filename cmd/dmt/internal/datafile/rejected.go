@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
 // A file of rejected rows begins with two notes that say how its source was read:
@@ -182,8 +184,8 @@ func (n *notes) apply(o Options, sameDelimiter bool) (_ Options, err error) {
 		o.LabelColumns = v["label-column"]
 	}
 	if zone := v.Get("tz"); zone != "" && o.Location == nil {
-		if o.Location, err = time.LoadLocation(zone); err != nil {
-			o.Location, err = loadZone(zone)
+		if o.Location = time.Local; zone != time.Local.String() {
+			o.Location, err = api.LoadZone(zone)
 		}
 	}
 	if v.Has("at") && err == nil {

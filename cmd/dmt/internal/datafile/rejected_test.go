@@ -37,7 +37,7 @@ func rejectedFile(t rapid.TB, text string, o Options) string {
 	}
 }
 
-// A corrected row means in the file of rejected rows what it would have meant in its source,
+// A corrected row has the same meaning in the file of rejected rows as in its source,
 // with the flags of the source or without them.
 func TestRead_RejectedRowsAreReadLikeTheirSource(t *testing.T) {
 	f := func(o Options, good, bad, correction string) {
