@@ -82,6 +82,7 @@ func TestSink_WarnsOnceOfNamesThatCollide(t *testing.T) {
 	}
 	f("metric=a_b first=a.b second=a-b", "a.b:1|ms", "a-b:1|ms", "a_b:1|ms")
 	f("metric=a_b first=a_b second=a.b", "a_b 1", "a.b:1|ms")
+	f("first=é.a second=é-a", "é.a:1|ms", "é-a:1|ms")
 	f("first=1a second=_1a", "1a:1|ms", "_1a:1|ms")
 	f("first=é second=_ue9_", "é:1|ms", "_ue9_:1|ms")
 	f(`second="m{k-1=`, "m:1|ms|#k.1:v", "m:1|ms|#k-1:v")

@@ -81,6 +81,8 @@ func TestWarnings_FlagsWithoutEffect(t *testing.T) {
 	warn(t, strings.Replace(dated, "time", "time_utc", 1), Options{Location: time.FixedZone("+01:00", 3600)}, "--tz +01:00 overrides the zone utc")
 	warn(t, dated, Options{TimeFormat: "ms"}, "--time-format ms has no effect")
 	warn(t, unix, Options{TimeFormat: "s"}, "")
+	warn(t, unix, Options{Decimal: "comma"}, "--decimal has no effect")
+	warn(t, table("time,host,value", "a,1", "a,1.234"), Options{Decimal: "comma"}, "")
 	warn(t, unix, Options{At: time.Unix(5, 0)}, "--at has no effect")
 	warn(t, unix, Options{Metric: "m", Unit: "ms"}, "--unit ms converts nothing")
 	warn(t, "\ufeff"+unix, Options{Encoding: "windows-1252"}, "--encoding has no effect")

@@ -14,6 +14,7 @@ import (
 type numberReader struct {
 	decimal string // point or comma; empty until a value has told
 	commas  bool   // commas stand between fields, so that a bare point is one
+	sawMark bool   // a number had a point or a comma
 
 	unit   string // after most numbers, or empty
 	target string // the unit in which values are counted, or empty
@@ -22,6 +23,7 @@ type numberReader struct {
 // number returns the value of a text without a unit.
 func (r *numberReader) number(s string) (sketch.Number, error) {
 	point := strings.IndexByte(s, '.')
+	r.sawMark = r.sawMark || point >= 0 || strings.IndexByte(s, ',') >= 0
 	if point >= 0 && (r.decimal == "point" || r.commas && r.decimal == "") && isDigits(strings.TrimPrefix(s[:point], "-")) && isDigits(s[point+1:]) {
 		if v, err := strconv.ParseFloat(s, 64); err == nil {
 			return sketch.Float(v) // what ParseNumber does after a try as an integer

@@ -35,6 +35,9 @@ func (r *Reader) Warnings() []string {
 	f.warnOfTimeFlags()
 	if !f.sketches {
 		f.warnOfColumnFlags()
+		if f.options.Decimal != "" && !f.numbers.sawMark {
+			f.warnf("--decimal has no effect: no value has a point or a comma")
+		}
 		for _, c := range r.labeller.columns {
 			if !c.filled && len(r.labeller.metrics) > 0 {
 				f.warnf("--label-column has no effect for %s: the column %q is empty", c.label, c.ref)
