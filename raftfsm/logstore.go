@@ -40,6 +40,8 @@ type logStore struct {
 
 	swaps atomic.Uint64 // of the state for a snapshot, begun and ended; odd while one is under way
 
+	deleteMu sync.Mutex // serialises deleteRange; taken before mu
+
 	mu    sync.Mutex // guards the four below
 	first uint64     // index of sizes[0]
 	sizes []int64    // bytes per entry; the log has no gaps within
@@ -162,9 +164,6 @@ func (l *logStore) DeleteRange(lo, hi uint64) error {
 		hi = min(hi, keep-1)
 	}
 	for lo <= hi {
-		if entries, _ := l.size(); entries == 0 {
-			break // a snapshot was installed meanwhile
-		}
 		end := min(hi, l.stepEnd(lo))
 		if err := l.deleteRange(lo, end); err != nil {
 			return err
@@ -203,7 +202,14 @@ func (l *logStore) stepEnd(lo uint64) uint64 {
 	return math.MaxUint64
 }
 
+// deleteRange checks and deletes one range. Truncation and the install of a snapshot call it
+// concurrently, and mayCut would take a log that the other has just emptied for divergence.
 func (l *logStore) deleteRange(lo, hi uint64) error {
+	l.deleteMu.Lock()
+	defer l.deleteMu.Unlock()
+	if entries, _ := l.size(); entries == 0 {
+		return nil
+	}
 	if l.member != nil {
 		if err := l.member.mayCut(lo, hi); err != nil {
 			return err

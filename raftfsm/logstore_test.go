@@ -273,3 +273,26 @@ func TestLogStore_AFailedBootstrapReturns(t *testing.T) {
 		}
 	})
 }
+
+// A truncation that an install has overtaken finds the log empty. That is no divergence.
+func TestLogStore_TruncationOfAnEmptiedLog(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		c.equal(map[string]uint64{"n": 1})
+		follower := c.followers()[0]
+		n := follower.running()
+		c.partition(follower)
+		first, last, err := logBounds(n.logs)
+		if err := errors.Join(err, n.db.Flush(t.Context()), n.logs.deleteRange(first, last)); err != nil {
+			t.Fatal(err)
+		}
+		n.logs.AdvanceCommitted(last) // as it stands until the deletion has returned
+		if err := n.logs.deleteRange(first, last-1); err != nil {
+			t.Errorf("deleteRange(%d, %d) of an empty log = %v, want nil", first, last-1, err)
+		}
+		if got := n.differences.all(n.servers()); len(got) > 0 {
+			t.Errorf("divergence reports = %q, want none", got)
+		}
+		follower.kill() // Raft does not know that its log is gone
+	})
+}
