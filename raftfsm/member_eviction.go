@@ -87,8 +87,9 @@ func (n *Node) expelled(addrs []string, silent bool) error {
 			return &HistoryError{Ours: leader.History, Theirs: ours}
 		case leader.History < ours:
 		case leader.Differs || n.differs(serverID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
-			return fmt.Errorf("%w: %s leads without what %s holds; \"dmt salvage %s\" gives it back, then delete that directory and start the member again "+
-				"with --join, to get everything from the others", ErrForgotten, leader.ID, n.ident.ID, shell.Quote(n.o.Dir))
+			return fmt.Errorf("%w: the leader %s (commit index %d) lacks entries that %s has applied (index %d); "+
+				"run \"dmt salvage %s\" to recover them, then delete that directory and restart the member with --join",
+				ErrForgotten, leader.ID, index.Index, n.ident.ID, applied, shell.Quote(n.o.Dir))
 		case silent && index.Term >= n.raft.CurrentTerm() && n.isFormerMember():
 			return ErrRemoved
 		case silent && n.isMember():

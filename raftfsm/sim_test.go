@@ -214,7 +214,7 @@ func (s *sim) start(m *simMember) {
 		OnFatal: func(err error) {
 			m.stopped.Store(simStopped{err})
 			if !s.returning.Load() {
-				s.fail("member %s stops: %w", m.id, err)
+				s.fail("member %s stops: %w\ndivergence reports: %q", m.id, err, s.divergenceReports())
 			}
 		},
 		TrailingLogs: s.plan.trailing, SnapshotEntries: s.plan.snapshots, SnapshotInterval: 500 * time.Millisecond,
@@ -235,6 +235,16 @@ func (s *sim) start(m *simMember) {
 	m.mu.Lock()
 	m.node = n
 	m.mu.Unlock()
+}
+
+// divergenceReports returns the evidence of every member that has seen logs diverge.
+func (s *sim) divergenceReports() (reports []string) {
+	for _, m := range s.members {
+		if n := m.running(); n != nil {
+			reports = append(reports, n.differences.all(n.servers())...)
+		}
+	}
+	return reports
 }
 
 func (s *sim) end(m *simMember, how func(*Node) error) {
