@@ -58,6 +58,7 @@ type Node struct {
 	trans  silentTransport
 	quiet  *quietTransport
 	inbox  *inbox
+	terms  termStore
 	stream *transport.Layer // nil under Options.Transport
 	raft   *raft.Raft
 	clock  *quorumClock
@@ -253,7 +254,8 @@ func (n *Node) openRaft() error {
 	if err := n.replay(machine); err != nil {
 		return errors.Join(err, closeTransport(n.trans))
 	}
-	n.raft, err = raft.NewRaft(config, machine, n.logs, singleVoteStore{n.logs}, n.snaps, n.quiet)
+	n.terms.StableStore = singleVoteStore{n.logs}
+	n.raft, err = raft.NewRaft(config, machine, n.logs, &n.terms, n.snaps, n.quiet)
 	if err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), closeTransport(n.trans))
 	}

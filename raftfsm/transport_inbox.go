@@ -2,6 +2,7 @@ package raftfsm
 
 import (
 	"context"
+	"errors"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -30,6 +31,7 @@ import (
 type inbox struct {
 	node   *Node
 	out    chan raft.RPC
+	beats  chan raft.RPC // heartbeats that may not take the fast path
 	wake   chan struct{} // one token when the notice may be deliverable
 	cancel context.CancelFunc
 	calls  tracker
@@ -38,8 +40,14 @@ type inbox struct {
 	notice ReadIndex  // the latest that is not delivered yet; zero for none
 }
 
+// maxQueuedHeartbeats bounds the heartbeats that wait for Raft's main loop. A leader has at
+// most two in flight, so more arrive only while the loop is blocked and they time out.
+const maxQueuedHeartbeats = 16
+
+var errHeartbeatQueueFull = errors.New("raftfsm: heartbeat dropped: the Raft main loop is blocked")
+
 func newInbox(n *Node) *inbox {
-	return &inbox{node: n, out: make(chan raft.RPC), wake: make(chan struct{}, 1), cancel: func() {}}
+	return &inbox{node: n, out: make(chan raft.RPC), beats: make(chan raft.RPC, maxQueuedHeartbeats), wake: make(chan struct{}, 1), cancel: func() {}}
 }
 
 // start forwards requests until close. Raft needs them after Node.ctx has ended, too.
@@ -51,6 +59,8 @@ func (b *inbox) start(requests <-chan raft.RPC) {
 			select {
 			case rpc := <-requests:
 				b.admit(ctx, rpc)
+			case rpc := <-b.beats:
+				b.deliver(ctx, rpc)
 			case <-b.wake:
 				if req := b.takeNotice(); req != nil {
 					b.deliver(ctx, raft.RPC{Command: req, RespChan: make(chan raft.RPCResponse, 1)})
@@ -67,14 +77,35 @@ func (b *inbox) close() {
 	b.calls.close()
 }
 
+// queueHeartbeat passes a heartbeat to Raft's main loop, or fails it. It does not block.
+func (b *inbox) queueHeartbeat(rpc raft.RPC) {
+	select {
+	case b.beats <- rpc:
+	default:
+		rpc.Respond(new(raft.AppendEntriesResponse), errHeartbeatQueueFull)
+	}
+}
+
+// limitCommit returns a copy of req that commits nothing past its last entry, as the Raft
+// paper requires. hashicorp/raft commits up to the end of the follower's log, which may
+// hold a conflicting suffix that req has not reached.
+func limitCommit(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
+	limited := *req
+	limited.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+uint64(len(req.Entries)))
+	return &limited
+}
+
 // admit delivers a request, but delays new entries while the state machine has more than
 // Options.maxBacklog bytes to apply. Raft itself would queue 128 requests in memory, 256 MiB for
 // a member that catches up from a long log. Other requests overtake a delayed one.
 func (b *inbox) admit(ctx context.Context, rpc raft.RPC) {
 	n := b.node
 	var index uint64
-	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && len(req.Entries) > 0 {
-		index = n.logs.backlogStart(n.logs.Committed(), n.raft.CommitIndex(), n.o.maxBacklog)
+	if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
+		rpc.Command = limitCommit(req)
+		if len(req.Entries) > 0 {
+			index = n.logs.backlogStart(n.logs.Committed(), n.raft.CommitIndex(), n.o.maxBacklog)
+		}
 	}
 	if index == 0 {
 		b.deliver(ctx, rpc)

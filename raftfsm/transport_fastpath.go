@@ -1,0 +1,65 @@
+package raftfsm
+
+import (
+	"bytes"
+	"sync"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+)
+
+// hashicorp/raft handles heartbeats on the transport's goroutine, so that a follower can
+// answer them while its main loop waits for the disk. That handler may also change the term
+// and the role, without synchronising with the main loop. A deposed leader can then append
+// an entry under its successor's term, and concurrent heartbeats can set the term back.
+// Either lets the logs diverge (hashicorp/raft#695).
+//
+// So only the main loop may raise the term. A heartbeat takes the fast path if it reaches a
+// follower in its current term. All others are queued like any other request.
+
+// termStore is Raft's stable store. It keeps the term from rising while a heartbeat is on
+// the fast path: the handler could otherwise write the previous term back.
+type termStore struct {
+	raft.StableStore
+
+	mu      sync.Mutex    // held to raise highest, and while a heartbeat is on the fast path
+	highest atomic.Uint64 // the highest term that Raft has begun to store
+}
+
+// SetUint64 implements raft.StableStore. Raft calls it before it adopts a term.
+func (s *termStore) SetUint64(key []byte, value uint64) error {
+	// The fast path stores the unchanged term when it ends a pre-vote, with mu held.
+	if bytes.Equal(key, currentTerm) && value > s.highest.Load() {
+		s.mu.Lock()
+		s.highest.Store(value)
+		s.mu.Unlock()
+	}
+	return s.StableStore.SetUint64(key, value)
+}
+
+// whileTerm calls f, unless Raft has begun to move past term. The term does not rise
+// before f returns. whileTerm reports whether it called f.
+func (s *termStore) whileTerm(term uint64, f func()) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.highest.Load() != term {
+		return false
+	}
+	f()
+	return true
+}
+
+// SetHeartbeatHandler implements raft.Transport.
+func (t *quietTransport) SetHeartbeatHandler(fastPath func(raft.RPC)) {
+	t.Transport.SetHeartbeatHandler(func(rpc raft.RPC) { t.node.routeHeartbeat(rpc, fastPath) })
+}
+
+// routeHeartbeat passes a heartbeat to fastPath if that is safe, or else to Raft's main loop.
+func (n *Node) routeHeartbeat(rpc raft.RPC, fastPath func(raft.RPC)) {
+	req, ok := rpc.Command.(*raft.AppendEntriesRequest)
+	if ok && n.up.Load() && n.raft.CurrentTerm() == req.Term && n.raft.State() == raft.Follower &&
+		n.terms.whileTerm(req.Term, func() { fastPath(rpc) }) {
+		return
+	}
+	n.inbox.queueHeartbeat(rpc)
+}

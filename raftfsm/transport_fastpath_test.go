@@ -1,0 +1,107 @@
+package raftfsm
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// sendHeartbeat sends a heartbeat of the given term through the real transport.
+func sendHeartbeat(t *testing.T, from, to *Node, term uint64) {
+	t.Helper()
+	req := &raft.AppendEntriesRequest{
+		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(from.server), Addr: []byte(from.Address())},
+		Term:      term,
+	}
+	var resp raft.AppendEntriesResponse
+	if err := from.trans.AppendEntries(to.server, raft.ServerAddress(to.Address()), req, &resp); err != nil || !resp.Success {
+		t.Fatalf("heartbeat of term %d = %v, success %v; want it accepted", term, err, resp.Success)
+	}
+}
+
+// A leader that learns of its successor from a heartbeat must not append under the new term.
+func TestHeartbeat_DeposedLeaderAppendsNothing(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		time.Sleep(time.Second)
+		leader, successor := c.leader().running(), c.followers()[0].running()
+		last, term := leader.raft.LastIndex(), leader.raft.CurrentTerm()
+
+		sendHeartbeat(t, successor, leader, term+1)
+		if err := leader.raft.Apply(nil, 0).Error(); !errors.Is(err, raft.ErrNotLeader) {
+			t.Errorf("Apply after the heartbeat = %v, want ErrNotLeader", err)
+		}
+		var entry raft.Log
+		if err := leader.logs.GetLog(last+1, &entry); err == nil {
+			t.Errorf("the leader of term %d appended entry %d under term %d", term, entry.Index, entry.Term)
+		}
+	})
+}
+
+func TestHeartbeat_AnsweredWhileTheDiskIsStalled(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var disk stuckDisk
+		c := startCluster(t, 3, func(o *Options) {
+			id := o.ID
+			o.writing = func() { disk.writing(id) }
+		})
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		leader, follower := c.leader().running(), c.followers()[0]
+		defer disk.stick(follower.id)()
+		c.ingest(testBatch(t, 1, 2, "n", 1))
+		time.Sleep(100 * time.Millisecond)
+		if follower.running().logs.appending.Load() == 0 {
+			t.Fatal("the follower is not blocked in an append")
+		}
+		sendHeartbeat(t, leader, follower.running(), leader.raft.CurrentTerm())
+	})
+}
+
+func TestTermStore_FastPathOnlyInTheHighestTerm(t *testing.T) {
+	s := termStore{StableStore: raft.NewInmemStore()}
+	if err := errors.Join(s.SetUint64(currentTerm, 5), s.SetUint64([]byte("LastVoteTerm"), 6)); err != nil {
+		t.Fatal(err)
+	}
+	for term, want := range map[uint64]bool{4: false, 5: true, 6: false} {
+		called := false
+		// Raft's handler may store the unchanged term, which must not deadlock.
+		got := s.whileTerm(term, func() { called = s.SetUint64(currentTerm, term) == nil })
+		if got != want || called != want {
+			t.Errorf("whileTerm(%d) = %v, called %v; want %v", term, got, called, want)
+		}
+	}
+}
+
+// A follower has two uncommitted entries. A request that matches only the first must not
+// commit the second, however far the leader has committed.
+func TestInbox_CommitStopsAtTheEndOfTheRequest(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		time.Sleep(time.Second)
+		leader, follower := c.leader().running(), c.followers()[0]
+		n := follower.running()
+		c.partition(follower)
+		synctest.Wait()
+
+		last, term := n.raft.LastIndex(), n.raft.CurrentTerm()
+		first := raft.Log{Index: last + 1, Term: term, Type: raft.LogNoop}
+		second := raft.Log{Index: last + 2, Term: term, Type: raft.LogNoop}
+		send := func(commit uint64, entries ...*raft.Log) {
+			n.inbox.admit(t.Context(), raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.AppendEntriesRequest{
+				RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.server), Addr: []byte(leader.Address())},
+				Term:      term, PrevLogEntry: last, PrevLogTerm: term, Entries: entries, LeaderCommitIndex: commit,
+			}})
+			synctest.Wait()
+		}
+		send(last, &first, &second)
+		send(last+9, &first)
+		if got := n.raft.CommitIndex(); got != first.Index {
+			t.Errorf("commit index = %d, want %d", got, first.Index)
+		}
+		follower.kill() // its log is not the cluster's
+	})
+}
