@@ -165,9 +165,6 @@ func (n *notes) decode(query string) (err error) {
 // delimiter, it may have rewritten numbers and dates too.
 func (n *notes) apply(o Options, sameDelimiter bool) (_ Options, err error) {
 	v := n.flags
-	if v == nil {
-		return o, nil
-	}
 	for key, option := range map[string]*string{"time-column": &o.TimeColumn, "quotes": &o.Quotes, "unit": &o.Unit, "node": &o.Node} {
 		*option = cmp.Or(*option, v.Get(key))
 	}
