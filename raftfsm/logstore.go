@@ -261,9 +261,8 @@ func storedUint64(log raftlog.Reader, key []byte) (uint64, error) {
 	return value, err
 }
 
-// halt is failed where Raft would panic at the error, with a stack trace in the place of
-// a reason: before the process has ended by itself, or when a heartbeat brings a new term
-// after Shutdown, which does not wait for those. It ends the goroutine instead.
+// halt is failed for errors at which Raft would panic and print a stack trace instead of
+// the reason. It ends the calling goroutine, and the process then stops by itself.
 func (l *logStore) halt(doing string, err error) error {
 	err = l.failed(doing, err)
 	if l.raftRuns.Load() {

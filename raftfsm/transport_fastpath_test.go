@@ -3,7 +3,6 @@ package raftfsm
 import (
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -76,32 +75,27 @@ func TestTermStore_FastPathOnlyInTheHighestTerm(t *testing.T) {
 	}
 }
 
-// A follower has two uncommitted entries. A request that matches only the first must not
-// commit the second, however far the leader has committed.
-func TestInbox_CommitStopsAtTheEndOfTheRequest(t *testing.T) {
-	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
-		c.ingest(testBatch(t, 1, 1, "n", 1))
-		time.Sleep(time.Second)
-		leader, follower := c.leader().running(), c.followers()[0]
-		n := follower.running()
-		c.partition(follower)
-		synctest.Wait()
-
-		last, term := n.raft.LastIndex(), n.raft.CurrentTerm()
-		first := raft.Log{Index: last + 1, Term: term, Type: raft.LogNoop}
-		second := raft.Log{Index: last + 2, Term: term, Type: raft.LogNoop}
-		send := func(commit uint64, entries ...*raft.Log) {
-			n.inbox.admit(t.Context(), raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.AppendEntriesRequest{
-				RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.server), Addr: []byte(leader.Address())},
-				Term:      term, PrevLogEntry: last, PrevLogTerm: term, Entries: entries, LeaderCommitIndex: commit,
-			}})
-			synctest.Wait()
+// Raft's handler may write the term that it has read, so no later one may be stored meanwhile.
+func TestTermStore_TermWaitsForTheFastPath(t *testing.T) {
+	s := termStore{StableStore: raft.NewInmemStore()}
+	if err := s.SetUint64(currentTerm, 5); err != nil {
+		t.Fatal(err)
+	}
+	raised := make(chan error, 1)
+	ran := s.whileTerm(5, func() {
+		go func() { raised <- s.SetUint64(currentTerm, 6) }()
+		time.Sleep(20 * time.Millisecond) // real time: waiting for a mutex stops a fake clock
+		if err := s.SetUint64(currentTerm, 5); err != nil {
+			t.Error(err)
 		}
-		send(last, &first, &second)
-		send(last+9, &first)
-		if got := n.raft.CommitIndex(); got != first.Index {
-			t.Errorf("commit index = %d, want %d", got, first.Index)
-		}
-		follower.kill() // its log is not the cluster's
 	})
+	if !ran {
+		t.Fatal("whileTerm(5) = false, want true")
+	}
+	if err := <-raised; err != nil {
+		t.Fatal(err)
+	}
+	if got, err := s.GetUint64(currentTerm); got != 6 || err != nil {
+		t.Errorf("stored term = %d, %v; want 6", got, err)
+	}
 }

@@ -8,29 +8,56 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// isolateFollowerWithTwoEntries partitions a follower and gives it two uncommitted entries.
+// It returns the first of them.
+func isolateFollowerWithTwoEntries(t *testing.T, c *testCluster) (leader, follower *Node, first raft.Log) {
+	t.Helper()
+	c.ingest(testBatch(t, 1, 1, "n", 1))
+	time.Sleep(time.Second)
+	member := c.followers()[0]
+	leader, follower = c.leader().running(), member.running()
+	c.partition(member)
+	t.Cleanup(member.kill) // its log is not the cluster's
+	synctest.Wait()
+
+	if err := follower.logs.GetLog(follower.raft.LastIndex(), &first); err != nil {
+		t.Fatal(err)
+	}
+	first.Index++
+	second := first
+	second.Index++
+	appendFrom(t, leader, follower, first.Index-1, &first, &second)
+	return leader, follower, first
+}
+
+// appendFrom passes the follower a request of the leader, and waits until it is handled.
+func appendFrom(t *testing.T, leader, follower *Node, commit uint64, entries ...*raft.Log) {
+	term := entries[0].Term
+	follower.inbox.admit(t.Context(), raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.AppendEntriesRequest{
+		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.server), Addr: []byte(leader.Address())},
+		Term:      term, PrevLogEntry: entries[0].Index - 1, PrevLogTerm: term, Entries: entries, LeaderCommitIndex: commit,
+	}})
+	synctest.Wait()
+}
+
+// A request that matches only the first of two entries must not commit the second, however
+// far the leader has committed.
+func TestInbox_CommitStopsAtTheEndOfTheRequest(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		leader, n, first := isolateFollowerWithTwoEntries(t, c)
+		appendFrom(t, leader, n, first.Index+9, &first)
+		if got := n.raft.CommitIndex(); got != first.Index {
+			t.Errorf("commit index = %d, want %d", got, first.Index)
+		}
+	})
+}
+
 // A follower holds two entries that it does not know to be committed. A notice commits the
 // first only if it names exactly that entry and comes from the current leader.
 func TestInbox_NoticeCommitsOnlyTheNamedEntry(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
-		c.ingest(testBatch(t, 1, 1, "n", 1))
-		time.Sleep(time.Second)
-		leader, follower := c.leader().running(), c.followers()[0]
-		n := follower.running()
-		c.partition(follower)
-		synctest.Wait()
-
-		last, term := n.raft.LastIndex(), n.raft.CurrentTerm()
-		var first raft.Log
-		if err := n.logs.GetLog(last, &first); err != nil {
-			t.Fatal(err)
-		}
-		second := first
-		first.Index, second.Index = last+1, last+2
-		n.inbox.deliver(t.Context(), raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.AppendEntriesRequest{
-			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.server), Addr: []byte(leader.Address())},
-			Term:      term, PrevLogEntry: last, PrevLogTerm: term, Entries: []*raft.Log{&first, &second},
-		}})
-		synctest.Wait()
+		leader, n, first := isolateFollowerWithTwoEntries(t, c)
+		last, term := first.Index-1, first.Term
 
 		for _, tc := range []struct {
 			name   string
@@ -54,6 +81,5 @@ func TestInbox_NoticeCommitsOnlyTheNamedEntry(t *testing.T) {
 				t.Errorf("%s: applied entry %d in term %d, want %d in term %d", tc.name, applied, n.raft.CurrentTerm(), tc.want, term)
 			}
 		}
-		follower.kill() // its log is not the cluster's
 	})
 }
