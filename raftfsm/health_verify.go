@@ -102,13 +102,10 @@ var ErrUnknownVerification = errors.New("raftfsm: no member knows this verificat
 // verifications is the latest one here, and what its members found.
 type verifications struct {
 	asking chan struct{} // holds a token while a call starts one
+	faults verifyFaults
 
-	mu      sync.Mutex // guards what follows, and the found of latest
-	latest  *verification
-	settled VerificationID // of which alarms are, with nothing left to ask
-	alarms  []string
-	judged  VerificationID  // of which found is
-	found   map[string]bool // alarms, also of members that do not answer any more
+	mu     sync.Mutex // guards latest and its field found
+	latest *verification
 }
 
 // verification is one, on this member.

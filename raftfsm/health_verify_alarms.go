@@ -1,64 +1,10 @@
 package raftfsm
 
 import (
+	"maps"
 	"slices"
-
-	"github.com/hashicorp/raft"
+	"sync"
 )
-
-// watchVerifications raises, while this member leads, an alarm for what a
-// verification found, whoever asked for it and whether or not they waited. It
-// stands until the next verification.
-func (n *Node) watchVerifications() {
-	id, _, ok := n.verify.last()
-	if !ok || n.raft.State() != raft.Leader || n.verify.isSettled(id) {
-		return
-	}
-	v, err := n.Verification(n.ctx, id)
-	if err != nil {
-		return // asked again
-	}
-	if changed, alarms := n.verify.settle(&v); changed && len(alarms) > 0 {
-		n.log.Error("verification found members that are not right", "verification", id.String(), "index", v.Index, "alarms", alarms, "members", v.Members)
-	}
-}
-
-func (t *verifications) isSettled(id VerificationID) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.settled == id
-}
-
-// settle adds to the alarms of a verification, and keeps those of the one before it while
-// members are at work. It is not settled while a member may still answer.
-func (t *verifications) settle(v *Verification) (changed bool, alarms []string) {
-	open := v.Verdict == VerdictRunning
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.judged != v.ID {
-		t.judged, t.found = v.ID, make(map[string]bool)
-	}
-	if open {
-		alarms = slices.Clone(t.alarms)
-	}
-	for _, m := range v.Members {
-		open = open || m.Phase == PhaseSilent
-		t.found[alarmDiffer] = t.found[alarmDiffer] || m.Differs
-		t.found[alarmDamaged] = t.found[alarmDamaged] || len(m.Damaged) > 0
-	}
-	for _, alarm := range []string{alarmDamaged, alarmDiffer} {
-		if t.found[alarm] && !slices.Contains(alarms, alarm) {
-			alarms = append(alarms, alarm)
-		}
-	}
-	slices.Sort(alarms)
-	changed = !slices.Equal(t.alarms, alarms)
-	t.alarms = alarms
-	if !open {
-		t.settled = v.ID
-	}
-	return changed, alarms
-}
 
 // Alarms that a verification raises.
 const (
@@ -66,15 +12,91 @@ const (
 	alarmDamaged = "damaged_records"
 )
 
-// raised are the alarms of the latest verification: on the leader of all members,
-// on others what they found themselves.
-func (t *verifications) raised(leads bool) []string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if leads {
-		return t.alarms
+// verifyFaults records the faults that verifications have found in each member.
+//
+// A fault is cleared only by a verification that checks the member again, or that no
+// longer lists it. A member that is merely unreachable keeps its faults.
+type verifyFaults struct {
+	mu       sync.Mutex
+	byMember map[string]memberFaults // by member ID
+	final    VerificationID          // the verification whose result can no longer change
+}
+
+type memberFaults struct{ damaged, differs bool }
+
+// watchVerifications polls the latest verification until its result is final, so that
+// alarms are raised even if no client waits for it. Followers poll too: the faulty member
+// may be gone by the time one of them becomes the leader.
+func (n *Node) watchVerifications() {
+	id, _, ok := n.verify.last()
+	if !ok || n.verify.faults.isFinal(id) {
+		return
 	}
-	if t.latest != nil && len(t.latest.found.Damaged) > 0 {
+	v, err := n.Verification(n.ctx, id)
+	if err != nil {
+		return // the next poll retries
+	}
+	before := n.verify.faults.alarms()
+	n.verify.faults.record(&v)
+	if alarms := n.verify.faults.alarms(); len(alarms) > 0 && !slices.Equal(alarms, before) {
+		n.log.Error("verification found faulty members",
+			"verification", id.String(), "index", v.Index, "alarms", alarms, "members", v.Members)
+	}
+}
+
+func (f *verifyFaults) isFinal(id VerificationID) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.final == id
+}
+
+// record updates the faults from one poll of a verification.
+func (f *verifyFaults) record(v *Verification) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	running := v.Verdict == VerdictRunning
+	final := !running
+	next := make(map[string]memberFaults, len(v.Members))
+	for _, m := range v.Members {
+		faults := f.byMember[m.ID]
+		// While members are still hashing, a difference may not show yet.
+		if m.Phase == PhaseDone && !running {
+			faults = memberFaults{}
+		}
+		faults.damaged = faults.damaged || len(m.Damaged) > 0
+		faults.differs = faults.differs || m.Differs
+		next[m.ID] = faults
+		final = final && m.Phase != PhaseSilent
+	}
+	f.byMember = next
+	if final {
+		f.final = v.ID
+	}
+}
+
+// alarms returns the sorted names of the alarms for the recorded faults.
+func (f *verifyFaults) alarms() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	raised := make(map[string]bool)
+	for _, faults := range f.byMember {
+		if faults.damaged {
+			raised[alarmDamaged] = true
+		}
+		if faults.differs {
+			raised[alarmDiffer] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(raised))
+}
+
+// raised returns the verification alarms that this member reports. The leader reports
+// the faults of all members, a follower only its own damage.
+func (t *verifications) raised(leads bool) []string {
+	if leads {
+		return t.faults.alarms()
+	}
+	if _, found, ok := t.last(); ok && len(found.Damaged) > 0 {
 		return []string{alarmDamaged}
 	}
 	return nil

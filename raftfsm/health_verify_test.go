@@ -151,7 +151,7 @@ func TestVerify_NamesWhoDoesNotAnswer(t *testing.T) {
 }
 
 // flipRows flips a bit in the first block of each table, in the file of a stopped member.
-func flipRows(t *testing.T, m *testMember, tables ...string) {
+func flipRows(t testing.TB, m *testMember, tables ...string) {
 	t.Helper()
 	b, err := bbolt.Open(filepath.Join(m.dir, "group-0", "state.db"), 0o600, &bbolt.Options{Timeout: time.Second})
 	if err != nil {
@@ -178,20 +178,7 @@ func flipRows(t *testing.T, m *testMember, tables ...string) {
 func TestVerify_DamageIsNamedAndRaisesAnAlarm(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, nil)
-		for seq := range uint64(10) {
-			c.ingest(testBatch(t, 1, seq+1, fmt.Sprint("node-", seq), 5))
-		}
-		bad := c.followers()[0]
-		eventually(t, 10*time.Second, func() string {
-			if got := content(t, bad.running().Store()); got["node-9"] != 5 {
-				return fmt.Sprintf("%s holds %v", bad.id, got)
-			}
-			return ""
-		})
-		bad.stop()
-		flipRows(t, bad, "nodes/10s", "catalogue/series")
-		bad.start()
-		c.ready()
+		bad := c.damageFollower()
 		v := c.verified()
 		if v.Verdict != VerdictDamaged {
 			t.Errorf("verdict %s, want damaged", v.Verdict)
@@ -294,23 +281,6 @@ func TestVerification_Judge(t *testing.T) {
 	f(VerdictIncomplete, "", done("a"), MemberVerification{Phase: PhaseDone, Index: 9, Hash: "b"})
 	f(VerdictIncomplete, "", done("a"), MemberVerification{Phase: PhaseFailed, Index: 7})
 	f(VerdictDamaged, "", done("a"), MemberVerification{Phase: PhaseDone, Index: 7, Damaged: make([]Damage, 1)}, MemberVerification{Phase: PhaseSilent})
-}
-
-// What was found of a member stands when it is gone, until the next verification.
-func TestVerifications_AlarmsStand(t *testing.T) {
-	var all verifications
-	damaged := MemberVerification{ID: "c", Phase: PhaseDone, Damaged: make([]Damage, 1)}
-	f := func(id byte, verdict Verdict, m MemberVerification, want ...string) {
-		t.Helper()
-		all.settle(&Verification{ID: VerificationID{id}, Verdict: verdict, Members: []MemberVerification{m}})
-		if got := all.raised(true); !slices.Equal(got, want) {
-			t.Errorf("verification %d, %s: alarms %v, want %v", id, verdict, got, want)
-		}
-	}
-	f(1, VerdictRunning, damaged, alarmDamaged)
-	f(1, VerdictIncomplete, MemberVerification{ID: "c", Phase: PhaseSilent}, alarmDamaged)
-	f(2, VerdictRunning, MemberVerification{ID: "c", Phase: PhaseHashing}, alarmDamaged)
-	f(2, VerdictVerified, MemberVerification{ID: "c", Phase: PhaseDone})
 }
 
 // Two who ask at once get one verification; members that stop meanwhile end it.

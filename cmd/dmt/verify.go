@@ -32,9 +32,9 @@ holds, and then checks every checksum in its database file. Questions and writes
 go on meanwhile. Verify waits for all of them and compares.
 
 Members that hold something else than most, and damaged records, are named: exit
-code 1, and an alarm in "dmt status" until a later verify finds nothing. If a
-member does not answer for 5 seconds, or comes no further for 30, the others are
-compared and it is named as not verified: exit code 4.
+code 1, and an alarm in "dmt status" until a later verify finds them intact or
+removed. If a member does not answer for 5 seconds, or comes no further for 30,
+the others are compared and it is named as not verified: exit code 4.
 
 What to do with a member that differs or is damaged, as long as most are right:
 "dmt remove ID", stop it, delete its directory, and start it again with --join.
