@@ -45,8 +45,8 @@ func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
 			n := settledBeyond(own, p)
 			n -= min(n, logged[id])
 			s.Merged += n
-			for number := own.Low; n > 0 && number > p.Low+storage.WindowSize && own.Low-number < clientsAhead; number-- {
-				if _, ok := s.logged[batchName{id, number}]; !ok {
+			for _, number := range possiblyResent(own) {
+				if _, ok := s.logged[batchName{id, number}]; n > 0 && !ok && number > p.Low+storage.WindowSize {
 					second = append(second, batchName{id, number})
 				}
 			}
@@ -153,6 +153,16 @@ func settledBeyond(own, p storage.ProducerState) (n uint64) {
 		}
 	}
 	return n
+}
+
+// possiblyResent returns the settled numbers whose acknowledgement the producer may have
+// missed: the last clientsAhead up to p.Low, and all above it.
+func possiblyResent(p storage.ProducerState) []uint64 {
+	numbers := slices.Clone(p.Ahead)
+	for back := range min(p.Low, clientsAhead) {
+		numbers = append(numbers, p.Low-back)
+	}
+	return numbers
 }
 
 // dropSecond leaves out those batches that are counted under their second names. They

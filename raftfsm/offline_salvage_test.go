@@ -34,6 +34,13 @@ func TestSalvage_CountsEveryBatchOnce(t *testing.T) {
 	}
 }
 
+// With this seed, the stopped member has settled a number above a gap, its log entry is
+// truncated, and the client has resent the batch under its second name.
+func TestSalvage_ResentBatchAboveAGapIsNotReportedLost(t *testing.T) {
+	t.Parallel()
+	newSalvageWorld(t, 5124040615157344441).run(t)
+}
+
 // Requests with an id take the next free number. A cluster that has forgotten some gives
 // their numbers to others, which are no reason to take the first ones for counted.
 func TestSalvage_RequestsWhoseNumbersOthersHave(t *testing.T) {
