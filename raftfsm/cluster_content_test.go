@@ -123,6 +123,9 @@ func (c *testCluster) differs(want map[string]uint64) string {
 		if n == nil {
 			continue
 		}
+		if _, ok := n.Store().Cluster(); !ok {
+			return fmt.Sprintf("member %s has not received the cluster's state yet", m.id)
+		}
 		if got := content(c.t, n.Store()); !maps.Equal(got, full) {
 			return fmt.Sprintf("member %s holds %v, want %v", m.id, got, full)
 		}
