@@ -122,8 +122,7 @@ func TestSpool_RealProcessKilledAgainAndAgain(t *testing.T) {
 	// Not parallel: a forked child can hold the file locks of tests in fake time.
 	// No step relies on a stable leader, so elections may be fast.
 	cluster := clustertest.Start(t, 3, clustertest.Options{Raft: raftfsm.Options{TimeoutScale: raftfsm.DefaultTimeoutScale}})
-	seed := uint64(time.Now().UnixNano())
-	t.Log("seed", seed)
+	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	dir := t.TempDir()
 	doubtful := make(map[int]bool) // rounds that a kill interrupted

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -55,7 +56,7 @@ func TestLoad_CountsOnceHoweverOftenItBreaksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
 		c := cluster.Client()
-		seed := rand.Uint64()
+		seed := testenv.Seed(t)
 		rng := rand.New(rand.NewPCG(seed, 1))
 		for try := range 6 {
 			if try == 3 {

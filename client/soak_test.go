@@ -159,8 +159,8 @@ func TestSoak_EveryBucketOnEveryMember(t *testing.T) {
 			t.Skip("too slow under the race detector")
 		}
 		all, cut := soakTime(t)
-		seed := rand.Uint64()
-		t.Logf("seed %d, %v", seed, all)
+		seed := testenv.Seed(t)
+		t.Logf("soak for %v", all)
 		rng := rand.New(rand.NewPCG(seed, 1))
 		f := &fleet{cluster: startCluster(t, 3), dir: t.TempDir(), stop: make(chan struct{}),
 			want: make(map[cell]*sketch.Sketch), faults: make(map[string]int)}

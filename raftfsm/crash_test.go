@@ -47,8 +47,7 @@ func crashRound(c *testCluster, l *load, rnd *rand.Rand) {
 // under its name, so that it is counted once too.
 func TestCrash_AllMembersUnderLoad(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		seed := rand.Uint64()
-		t.Logf("seed %d", seed)
+		seed := testenv.Seed(t)
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		c := startCluster(t, 3, func(o *Options) {
 			o.TrailingLogs = 1

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -174,7 +174,7 @@ func (w *streamWorld) salvage(c SalvageCluster) (*Salvage, HandedIn) {
 // lost, and again. In the end there is every value that any process has recorded, once.
 func TestSalvage_CountsStreamsOnce(t *testing.T) {
 	t.Parallel()
-	first := rand.Uint64()
+	first := testenv.Seed(t)
 	handedIn := uint64(0)
 	for seed := first; seed < first+4; seed++ {
 		w := newStreamWorld(t, seed, 6)

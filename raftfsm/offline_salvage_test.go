@@ -3,12 +3,12 @@ package raftfsm
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -24,7 +24,7 @@ const salvageSeeds = 10
 // and the salvage says how many they are.
 func TestSalvage_CountsEveryBatchOnce(t *testing.T) {
 	t.Parallel()
-	first := rand.Uint64()
+	first := testenv.Seed(t)
 	for seed := first; seed < first+salvageSeeds; seed++ {
 		w := newSalvageWorld(t, seed)
 		w.run(t)

@@ -4,12 +4,14 @@ import (
 	"math/rand/v2"
 	"reflect"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
 // TestBooks_SayWhatApplyDoes follows random batches, repeated, mixed up, too far ahead
 // and of producers that were forgotten, beside a database.
 func TestBooks_SayWhatApplyDoes(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testenv.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	db := newDB(t)
 	clock := int64(100 * 24 * 3600_000)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -18,8 +19,7 @@ func TestCoarse_AnswersHoldWhatWasMeasuredInTheirSpan(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	db := mustOpen(t, path, manual(t))
 	mustApply(t, db, initEntry())
-	seed := rand.Uint64()
-	t.Log("seed", seed)
+	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	const start, days = 20_000 * 86400, 3
 	var measured []int64 // when

@@ -3,6 +3,8 @@ package storage
 import (
 	"math/rand/v2"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
 // settleAll applies batches to a table as an entry does, and returns the last outcome.
@@ -21,7 +23,7 @@ func (t producers) settleAll(batches []Batch, clockMs int64) (last Status) {
 // applied late and in any order. All of them are in one ring, which is filled and emptied
 // many times over.
 func TestPlaceRequest_CountsOnceWhateverIsLate(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testenv.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	const (
 		requests = 12_000

@@ -17,6 +17,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -135,8 +136,9 @@ func TestDamage_FlippedBitNeverChangesAnAnswer(t *testing.T) {
 	}
 	ended := 0
 	const children = 8
-	for i := range children {
-		seed := rand.Uint64()&^3 | uint64(i%4) // which chooses the fixture
+	first := testenv.Seed(t)
+	for i := range uint64(children) {
+		seed := first + i // its two lowest bits choose the fixture
 		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=5m")
 		child.Env = append(os.Environ(), fmt.Sprintf("DMT_FLIP_SEED=%d", seed))
 		out, err := child.CombinedOutput()

@@ -38,8 +38,7 @@ var durabilityAcks = int64(testenv.Rounds(75, 150))
 func TestServe_KilledUnderLoadCountsEverythingOnce(t *testing.T) {
 	t.Parallel()
 	rounds := testenv.Rounds(3, 12)
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testenv.Seed(t)
 	members := newProcesses(t, 3)
 	for _, m := range members {
 		// Every round needs an election, and any further one is harmless.

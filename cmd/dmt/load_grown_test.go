@@ -17,6 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -145,8 +146,7 @@ func TestLoad_WarnsOfOtherOverlaps(t *testing.T) {
 // The log grows after every load, and most loads are killed with SIGKILL at a random moment.
 func TestLoad_GrownAndKilledCountsOnce(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testenv.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	addrs := bulkCluster(t)
 	g, whole := newGrowingLog(t, addrs, "killed"), newGrowingLog(t, addrs, "whole")

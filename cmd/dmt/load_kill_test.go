@@ -6,6 +6,8 @@ import (
 	"os/exec"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
 // TestLoad_KilledCountsOnce kills "dmt load" with SIGKILL at random moments and
@@ -13,8 +15,7 @@ import (
 // end is, node by node, what a load without any trouble gives.
 func TestLoad_KilledCountsOnce(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testenv.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	members := newProcesses(t, 3)
 	addrs := ""

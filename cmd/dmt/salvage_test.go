@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"os/exec"
@@ -16,6 +15,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
 // TestSalvage_ExactCountsAfterARollback sets one of three real processes back to an old
@@ -25,8 +25,7 @@ import (
 // killed itself and run again, ends it; and every value is there once.
 func TestSalvage_ExactCountsAfterARollback(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testenv.Seed(t)
 	members := newProcesses(t, 3)
 	for _, m := range members {
 		m.args = slices.DeleteFunc(m.args, func(arg string) bool { // logs that reach back

@@ -3,11 +3,13 @@ package intake
 import (
 	"math/rand/v2"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
 func TestCarry_WeighsWhatWasSampled(t *testing.T) {
 	const least = 1e-6
-	seed := rand.Uint64()
+	seed := testenv.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for range 200 {
 		rate := least + (1-least)*random.Float64()

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -15,7 +16,7 @@ import (
 var shortTiers = window.Tiers{{Width: 10, KeepNode: 600, KeepFleet: 600}, {Width: 60, KeepNode: 1800, KeepFleet: 3600}, {Width: 600, KeepNode: 7200, KeepFleet: 10800}}
 
 func TestEval_BoundsHoldForWidenedAndExpiredWindows(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testenv.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	s := newStore(t, shortTiers)
 	var all []measured

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -43,7 +44,7 @@ func exactQuantile(values []float64, q float64) float64 {
 }
 
 func TestEval_EqualsSortedValues(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testenv.Seed(t)
 	s := newStore(t, window.ForeverTiers())
 	all := addRandom(s, rand.New(rand.NewPCG(seed, 0)))
 	f := func(expression string, q float64, length int64, at Instants, labels, route, node string) {

@@ -23,8 +23,7 @@ func TestCrash_AllMembersAtOnceUnderLoad(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const writers = 4
 		rounds := testenv.Rounds(3, 10)
-		seed := rand.Uint64()
-		t.Logf("seed %d", seed)
+		seed := testenv.Seed(t)
 		cluster := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{
 			SnapshotEntries: 20, TrailingLogs: 5, HoldLog: -1, SnapshotInterval: 100 * time.Millisecond,
 			Storage: storage.Options{HeadLimit: 16 << 10, FlushEvery: 50 * time.Millisecond},

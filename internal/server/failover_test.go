@@ -62,8 +62,7 @@ func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const writers, kills = 8, 3
 		batches := testenv.Rounds(60, 150)
-		seed := rand.Uint64()
-		t.Logf("seed %d", seed)
+		seed := testenv.Seed(t)
 		cluster := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{
 			SnapshotEntries: 50, TrailingLogs: 20, HoldLog: -1, Storage: storage.Options{HeadLimit: 64 << 10, FlushEvery: 200 * time.Millisecond},
 		}})

@@ -18,6 +18,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
 // grafana asks as the data source does: form is "query=..&time=..", path what follows /api/v1/.
@@ -148,7 +149,7 @@ func TestPrometheus_EqualsSortedValues(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
-		seed := rand.Uint64()
+		seed := testenv.Seed(t)
 		random := rand.New(rand.NewPCG(seed, 0))
 		raw := make([][]float64, 30)
 		for i := range raw {
