@@ -56,12 +56,19 @@ func (f *verifyFaults) record(v *Verification) {
 	defer f.mu.Unlock()
 	running := v.Verdict == VerdictRunning
 	final := !running
+	hashes := 0
+	for _, m := range v.Members {
+		if m.Phase == PhaseDone && m.Hash != "" {
+			hashes++
+		}
+	}
+	compared := hashes > 1 || len(v.Members) == 1
 	next := make(map[string]memberFaults, len(v.Members))
 	for _, m := range v.Members {
 		faults := f.byMember[m.ID]
 		// While members are still hashing, a difference may not show yet.
 		if m.Phase == PhaseDone && !running {
-			faults = memberFaults{}
+			faults = memberFaults{differs: faults.differs && !compared}
 		}
 		faults.damaged = faults.damaged || len(m.Damaged) > 0
 		faults.differs = faults.differs || m.Differs

@@ -87,3 +87,21 @@ func TestVerifyFaults_ClearedOnlyByCheckOrRemoval(t *testing.T) {
 		f(7, VerdictVerified, MemberVerification{ID: "replacement", Phase: PhaseDone}, true)
 	}
 }
+
+func TestVerifyFaults_DifferenceClearedOnlyByComparison(t *testing.T) {
+	var faults verifyFaults
+	f := func(a, b, c MemberVerification, want ...string) {
+		t.Helper()
+		a.ID, b.ID, c.ID = "a", "b", "c"
+		v := Verification{Members: []MemberVerification{a, b, c}}
+		v.judge()
+		if faults.record(&v); !slices.Equal(faults.alarms(), want) {
+			t.Errorf("after %+v: alarms %v, want %v", v.Members, faults.alarms(), want)
+		}
+	}
+	done := func(hash string) MemberVerification { return MemberVerification{Phase: PhaseDone, Hash: hash} }
+	silent, skipped := MemberVerification{Phase: PhaseSilent}, MemberVerification{Phase: PhaseSkipped}
+	f(done("x"), done("x"), done("y"), alarmDiffer)
+	f(silent, skipped, done("y"), alarmDiffer)
+	f(silent, done("x"), done("x"))
+}
