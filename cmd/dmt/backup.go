@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -53,7 +53,7 @@ minute ends a backup: it keeps the member from using space again.`,
 	}
 	a.Asker.Flags(cmd)
 	a.Slow(cmd)
-	ask.ReadFlag(cmd, &a.read)
+	querycmd.ReadFlag(cmd, &a.read)
 	cmd.Flags().BoolVar(&a.force, "force", false, "replace a FILE that is there")
 	return cmd
 }

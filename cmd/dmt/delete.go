@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -55,8 +55,8 @@ delete does to answers for all nodes together, and how far back single nodes can
 		},
 	}
 	r := &a.request
-	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
-	ask.AlignFlag(cmd, &r.Align, "", "strict", "outward")
+	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	querycmd.AlignFlag(cmd, &r.Align, "", "strict", "outward")
 	a.confirmation.flags(cmd)
 	a.Asker.Flags(cmd)
 	return cmd
@@ -182,7 +182,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	workers.Wait()
 	cli.Say(s.Err, "deleted from %d of %d metrics that %s selects", deleted, len(texts), sel)
 	if ctx.Err() != nil {
-		ask.NoteMatches(s.Err, "--node", sum.Matches)
+		querycmd.NoteMatches(s.Err, "--node", sum.Matches)
 		return a.Where(context.Cause(ctx))
 	}
 	m := &dmtv1.DeleteResponse{
@@ -256,7 +256,7 @@ func deletionTexts(ctx context.Context, c *client.Client, sel window.Selector, d
 
 // showTaken shows what was taken out of a metric, or put back.
 func showTaken(s cli.Streams, o *cli.Output, what, metric string, done *client.Deleted, m proto.Message) error {
-	ask.NoteMatches(s.Err, "--node", done.Matches)
+	querycmd.NoteMatches(s.Err, "--node", done.Matches)
 	if done.Uncounted {
 		cli.Say(s.Err, "%s; how much it was is not known", what)
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -44,7 +44,7 @@ func (c *confirmation) confirm(ctx context.Context, s cli.Streams, a *cli.Asker,
 		} else if err != nil {
 			return false, err
 		}
-		ask.NoteMatches(s.Err, "--node", slices.DeleteFunc(matches, window.NodeMatch.IsFoundName))
+		querycmd.NoteMatches(s.Err, "--node", slices.DeleteFunc(matches, window.NodeMatch.IsFoundName))
 	}
 	err := cli.Confirm(s, question)
 	return err == nil, err
@@ -75,9 +75,9 @@ func showDryRun(ctx context.Context, s cli.Streams, a *cli.Asker, d api.Deletion
 		if m.Pattern {
 			reading = "pattern"
 		}
-		t.Add(m.Text, reading, fmt.Sprint(m.Count), ask.MatchedNames(m))
+		t.Add(m.Text, reading, fmt.Sprint(m.Count), querycmd.MatchedNames(m))
 		if m.AlsoName {
-			ask.NoteMatches(s.Err, "--node", []window.NodeMatch{m})
+			querycmd.NoteMatches(s.Err, "--node", []window.NodeMatch{m})
 		}
 	}
 	cli.Say(s.Err, "dry run for %s: nothing was changed", describeSelection(d))

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -43,7 +43,7 @@ The difference is current minus base, the ratio current divided by base, each wi
 interval that is certain to hold it. The verdict is "up" or "down" where that is
 certain, else "undecided". If either side has no data the exit code is 3.
 
-docs/asking.md describes the JSON.`,
+docs/querying.md describes the JSON.`,
 		Example: `  dmt diff latency_us --last 1h --base-offset 1d
   dmt diff latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --base-from 2026-11-22T10:00Z --base-to 2026-11-22T11:00Z
   dmt diff latency_us --node web-1 --base-node web-2 -q 0.99
@@ -60,7 +60,7 @@ docs/asking.md describes the JSON.`,
 		},
 	}
 	r, f := &a.current, cmd.Flags()
-	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	f.StringVar(&a.offset, "base-offset", "", "the base is the window of this `duration` before")
 	cli.Renamed(cmd, "offset", "base-offset")
 	f.StringVar(&a.base.From, "base-from", "", "begin of the window of the base, a `time`")
@@ -69,8 +69,8 @@ docs/asking.md describes the JSON.`,
 	a.quantile = 0.5
 	cli.QuantileVar(f, &a.quantile, "quantile", "q", "`quantile` that is compared, from 0 to 1, or like p99 or 99%")
 	cli.Renamed(cmd, "quantiles", "quantile")
-	ask.VoteFlags(cmd, r)
-	ask.FreshFlags(cmd, &a.read, &a.maxAge)
+	querycmd.VoteFlags(cmd, r)
+	querycmd.FreshFlags(cmd, &a.read, &a.maxAge)
 	a.Asker.Flags(cmd)
 	return cmd
 }
@@ -96,16 +96,16 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 			return err
 		}
 		d.warnUnmatched(s.Err)
-		ask.WarnUnits(s.Err, d.current.answer)
+		querycmd.WarnUnits(s.Err, d.current.answer)
 		if !slices.Equal(d.base.answer.Units, d.current.answer.Units) {
-			ask.WarnUnits(s.Err, d.base.answer)
+			querycmd.WarnUnits(s.Err, d.base.answer)
 		}
-		ask.ExplainQuantiles(s.Err, &a.Output, d.current.answer, d.base.answer)
+		querycmd.ExplainQuantiles(s.Err, &a.Output, d.current.answer, d.base.answer)
 		switch {
 		case err1 != nil:
-			return ask.NoData(d.current.answer)
+			return querycmd.NoData(d.current.answer)
 		case err2 != nil:
-			return fmt.Errorf("base: %w", ask.NoData(d.base.answer))
+			return fmt.Errorf("base: %w", querycmd.NoData(d.base.answer))
 		}
 		return nil
 	})
@@ -124,9 +124,9 @@ func baseError(err error) error {
 
 // warnUnmatched reports the names and patterns of both sides that match no node.
 func (c *comparison) warnUnmatched(to io.Writer) {
-	ask.WarnUnmatched(to, c.current.answer.Unmatched)
+	querycmd.WarnUnmatched(to, c.current.answer.Unmatched)
 	if !slices.Equal(c.base.nodes, c.current.nodes) || c.base.answer.Metric != c.current.answer.Metric {
-		ask.NoteMatches(to, "--base-node", c.base.answer.Unmatched)
+		querycmd.NoteMatches(to, "--base-node", c.base.answer.Unmatched)
 	}
 }
 
@@ -274,7 +274,7 @@ func diffTable(o *cli.Output, c *comparison) cli.Table {
 		e := window.QuantileEstimate{Q: c.q}
 		e.Estimate, _ = s.estimate(c.q) // compare has seen to it
 		t.Add(append(append([]string{s.name, string(s.answer.Metric), o.Time(r.Span.From), o.Time(r.Span.To), s.globs(), strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10),
-			strconv.FormatFloat(c.q, 'g', -1, 64)}, o.Estimate(e.Estimate)...), ask.Bound(o, e))...)
+			strconv.FormatFloat(c.q, 'g', -1, 64)}, o.Estimate(e.Estimate)...), querycmd.Bound(o, e))...)
 	}
 	for _, d := range []struct {
 		name string

@@ -6,8 +6,8 @@ import (
 	"math"
 	"math/big"
 
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/display"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -114,7 +114,7 @@ func (i *interval) valueText(o *cli.Output) string {
 func (i *interval) bound(o *cli.Output) string {
 	switch {
 	case i.open():
-		return ask.OpenBound
+		return querycmd.OpenBound
 	case o.Format == "csv":
 		return ""
 	case i.exact():

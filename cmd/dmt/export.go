@@ -10,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -49,10 +49,10 @@ docs/load.md describes a line.`,
 		},
 	}
 	r := &a.question
-	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
-	ask.OffsetFlags(cmd, &r.Exclude, &r.Offset)
-	ask.AlignFlag(cmd, &r.Align, "outward", "strict")
-	ask.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
+	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	querycmd.OffsetFlags(cmd, &r.Exclude, &r.Offset)
+	querycmd.AlignFlag(cmd, &r.Align, "outward", "strict")
+	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
 	cmd.Flags().StringVar(&a.save, "save", "", "write to this `file` instead of stdout")
 	a.Connection.Flags(cmd)
 	a.Slow(cmd)
@@ -73,10 +73,10 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
 			err = writeWhole(a.save, func(f *os.File) error { return exportTo(ctx, s, f, c, q) })
 		}
 		if end, ok := (*last).(*dmtv1.SketchesResponse); ok {
-			ask.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))
+			querycmd.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))
 		}
 		if errors.Is(err, client.ErrNoData) {
-			return ask.NoData(window.Answer{Metric: q.Metric, Asked: q.Span})
+			return querycmd.NoData(window.Answer{Metric: q.Metric, Asked: q.Span})
 		}
 		return err
 	})

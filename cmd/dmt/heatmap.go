@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -46,12 +46,12 @@ round step for which there is room. Without data in the window the exit code is 
 	}
 	a.flags(cmd)
 	a.ZoneFlag(cmd)
-	cmd.Flags().StringVar(&a.step, "step", ask.AutoStep, "one histogram per step of this `duration`, or auto")
+	cmd.Flags().StringVar(&a.step, "step", querycmd.AutoStep, "one histogram per step of this `duration`, or auto")
 	return cmd
 }
 
 func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
-	if a.step != ask.AutoStep {
+	if a.step != querycmd.AutoStep {
 		a.question.Step = a.step
 	}
 	now := time.Now()
@@ -74,11 +74,11 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 			}
 		}
 		a.NoteZone(s.Err, answer)
-		ask.WarnUnmatched(s.Err, answer.Unmatched)
-		ask.WarnUnits(s.Err, answer)
-		ask.ExplainCounts(s.Err, &a.Output, answer)
+		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
+		querycmd.WarnUnits(s.Err, answer)
+		querycmd.ExplainCounts(s.Err, &a.Output, answer)
 		if err != nil {
-			return ask.NoData(answer)
+			return querycmd.NoData(answer)
 		}
 		if a.Format != "table" {
 			return nil

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
@@ -22,14 +22,14 @@ import (
 // binsArgs are the flags that histogram and heatmap share.
 type binsArgs struct {
 	cli.Asker
-	ask.Picture
+	querycmd.Picture
 	question dmtv1.QueryRequest
 	bins     int
 }
 
 func (a *binsArgs) flags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	ask.QueryFlags(cmd, &a.question)
+	querycmd.QueryFlags(cmd, &a.question)
 	f.IntVar(&a.bins, "bins", 20, "round edges that make at most this `number` of bins")
 	f.StringSliceVar(&a.question.Edges, "edges", nil, "`edges` of the bins instead, ascending")
 	a.question.Closed = new(string)
@@ -71,7 +71,7 @@ all values. Without data in the window the exit code is 3.
 If most values came in classic histograms, a bin holds a < value <= b as their buckets
 do, and --bins prefers their edges, at which counts are exact. --closed overrides this.
 
-docs/asking.md describes the counts in JSON and CSV.`,
+docs/querying.md describes the counts in JSON and CSV.`,
 		Example: `  dmt histogram latency_us --last 1h
   dmt histogram latency_us --edges 0,100,500,1000,5000 --by node
   dmt histogram latency_us --bins 50 --scale log --save latency.svg
@@ -86,7 +86,7 @@ docs/asking.md describes the counts in JSON and CSV.`,
 		},
 	}
 	a.flags(cmd)
-	ask.ByFlag(cmd, &a.question.By, "one histogram")
+	querycmd.ByFlag(cmd, &a.question.By, "one histogram")
 	return cmd
 }
 
@@ -106,11 +106,11 @@ func runHistogram(ctx context.Context, s cli.Streams, a *binsArgs) error {
 		if serr := a.show(s, answer); serr != nil {
 			return serr
 		}
-		ask.WarnUnmatched(s.Err, answer.Unmatched)
-		ask.WarnUnits(s.Err, answer)
-		ask.ExplainCounts(s.Err, &a.Output, answer)
+		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
+		querycmd.WarnUnits(s.Err, answer)
+		querycmd.ExplainCounts(s.Err, &a.Output, answer)
 		if err != nil {
-			return ask.NoData(answer)
+			return querycmd.NoData(answer)
 		}
 		return nil
 	})

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
@@ -63,7 +63,7 @@ entries, which only its log has, are not shown then.
 		},
 	}
 	a.Output.Flags(cmd)
-	ask.NodeFlags(cmd, &a.nodes, &a.nodeSyntax)
+	querycmd.NodeFlags(cmd, &a.nodes, &a.nodeSyntax)
 	cmd.Flags().BoolVar(&a.bins, "bins", false, "every bin of the sketches")
 	return cmd
 }
@@ -171,7 +171,7 @@ func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *stora
 	if err != nil {
 		return err
 	}
-	ask.WarnUnmatched(s.Err, unmatched)
+	querycmd.WarnUnmatched(s.Err, unmatched)
 	buffered := bufio.NewWriter(s.Out)
 	w := cli.PartWriter{Output: &a.Output, To: buffered, Name: "sketches"}
 	some := false

@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -45,7 +45,7 @@ selector includes all values of the resource labels that it does not mention.`,
 			return runMetrics(cmd.Context(), s, a)
 		},
 	}
-	ask.ReadFlag(cmd, &a.read)
+	querycmd.ReadFlag(cmd, &a.read)
 	a.Asker.Flags(cmd)
 	return cmd
 }

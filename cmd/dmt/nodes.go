@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -38,7 +38,7 @@ The list is written while it comes. Where the exit code is not 0, lines may be m
 			return runNodes(cmd.Context(), s, a)
 		},
 	}
-	ask.ReadFlag(cmd, &a.read)
+	querycmd.ReadFlag(cmd, &a.read)
 	a.Asker.Flags(cmd)
 	return cmd
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/display"
@@ -53,10 +53,10 @@ next suspect.`,
 		},
 	}
 	r, f := &a.question, cmd.Flags()
-	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
-	ask.OffsetFlags(cmd, &r.Exclude, &r.Offset)
-	ask.AlignFlag(cmd, &r.Align, "outward", "strict")
-	ask.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
+	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	querycmd.OffsetFlags(cmd, &r.Exclude, &r.Offset)
+	querycmd.AlignFlag(cmd, &r.Align, "outward", "strict")
+	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
 	f.Int32Var(&a.top, "top", window.DefaultOutliers, "how many nodes to list, a `number` from 1 on")
 	f.Uint64Var(&r.MinCount, "min-count", 0, "do not rank nodes with fewer values than this `number`")
 	a.Asker.Flags(cmd)
@@ -77,12 +77,12 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 		if werr := a.Write(s.Out, outliersTable(&a.Output, o), api.OutliersAnswerToProto(o)); werr != nil {
 			return werr
 		}
-		ask.WarnUnmatched(s.Err, o.Unmatched)
+		querycmd.WarnUnmatched(s.Err, o.Unmatched)
 		var widths display.Widths
 		widths.Add(o.Resolutions)
-		ask.Explain(s.Err, &a.Output, &widths)
+		querycmd.Explain(s.Err, &a.Output, &widths)
 		if err != nil {
-			return ask.NoData(window.Answer{Metric: o.Metric, Asked: o.Asked})
+			return querycmd.NoData(window.Answer{Metric: o.Metric, Asked: o.Asked})
 		}
 		return nil
 	})

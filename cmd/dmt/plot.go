@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -18,14 +18,14 @@ import (
 
 type plotArgs struct {
 	cli.Connection
-	ask.Picture
+	querycmd.Picture
 	question dmtv1.QueryRequest
 	step     string
 	shown    cli.Output // of times
 }
 
 func newPlotCmd(s cli.Streams) *cobra.Command {
-	a := &plotArgs{shown: cli.Output{Format: "table"}, Picture: ask.Picture{Rows: true}}
+	a := &plotArgs{shown: cli.Output{Format: "table"}, Picture: querycmd.Picture{Rows: true}}
 	cmd := &cobra.Command{
 		Use:   "plot METRIC",
 		Short: "Draw the median over time, in the terminal or as a picture",
@@ -45,12 +45,12 @@ says otherwise. Without data in the window the exit code is 3.`,
 			return runPlot(cmd.Context(), s, a)
 		},
 	}
-	ask.QueryFlags(cmd, &a.question)
+	querycmd.QueryFlags(cmd, &a.question)
 	f := cmd.Flags()
-	f.StringVar(&a.step, "step", ask.AutoStep, "one point per step of this `duration`, or auto")
+	f.StringVar(&a.step, "step", querycmd.AutoStep, "one point per step of this `duration`, or auto")
 	f.BoolVar(&a.shown.UTC, "utc", false, "times in UTC instead of local time")
 	a.shown.ZoneFlag(cmd)
-	ask.VoteFlags(cmd, &a.question)
+	querycmd.VoteFlags(cmd, &a.question)
 	a.Picture.Flags(cmd)
 	a.Connection.Flags(cmd)
 	return cmd
@@ -66,13 +66,13 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, step, err := a.Query(ctx, c, q)
-		ask.WarnUnmatched(s.Err, answer.Unmatched)
+		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
 		if err != nil {
 			return err
 		}
 		a.shown.NoteZone(s.Err, answer)
-		ask.WarnUnits(s.Err, answer)
-		ask.ExplainQuantiles(s.Err, &a.shown, answer)
+		querycmd.WarnUnits(s.Err, answer)
+		querycmd.ExplainQuantiles(s.Err, &a.shown, answer)
 		series, err := plot.FromAnswer(answer, step)
 		if err != nil {
 			return err
@@ -87,7 +87,7 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 // query reads the question. A step of 0 means auto.
 func (a *plotArgs) query(now time.Time) (window.Query, error) {
 	a.question.Step = a.step
-	if a.step == ask.AutoStep {
+	if a.step == querycmd.AutoStep {
 		a.question.Step = ""
 	}
 	a.question.Quantiles = plot.Quantiles()

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -64,8 +64,8 @@ On a terminal it asks first; scripts say --yes. docs/deleting.md has the details
 
 func (a *quarantineArgs) flags(cmd *cobra.Command) {
 	r, f := &a.request, cmd.Flags()
-	ask.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
-	ask.AlignFlag(cmd, &r.Align, "", "strict", "outward")
+	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
+	querycmd.AlignFlag(cmd, &r.Align, "", "strict", "outward")
 	f.StringVar(&r.Reason, "reason", "", "`why`, for the list")
 	f.StringVar(&r.By, "by", "", "`who` asks, for the list; by default the user who runs this")
 	a.confirmation.flags(cmd)

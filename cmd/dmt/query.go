@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/shell"
@@ -34,7 +34,7 @@ func newQueryCmd(s cli.Streams) *cobra.Command {
 		Short: "Ask for medians and quantiles over a window",
 		Long: `Query answers with a quantile of METRIC, and the interval that is certain to hold it.
 Beyond the last edge of a classic histogram the interval is open: "above 10".
-docs/asking.md describes answers, selectors such as 'name{*}', steps, counts and votes.`,
+docs/querying.md describes answers, selectors such as 'name{*}', steps, counts and votes.`,
 		Example: `  dmt query latency_us --last 1h -q 0.5,0.9,0.99
   dmt query latency_us --node 'web-*' --by node --json`,
 		Args: cli.Exactly("METRIC"),
@@ -51,18 +51,18 @@ docs/asking.md describes answers, selectors such as 'name{*}', steps, counts and
 // flags are those of a question, its cluster and its output.
 func (a *queryArgs) flags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	ask.QueryFlags(cmd, &a.question)
-	ask.OffsetFlags(cmd, &a.question.Exclude, &a.question.Offset)
-	ask.AlignFlag(cmd, &a.question.Align, "outward", "strict")
+	querycmd.QueryFlags(cmd, &a.question)
+	querycmd.OffsetFlags(cmd, &a.question.Exclude, &a.question.Offset)
+	querycmd.AlignFlag(cmd, &a.question.Align, "outward", "strict")
 	f.StringSliceVarP(&a.quantiles, "quantile", "q", []string{"0.5"}, "`quantiles`, each from 0 to 1, or like p99 or 99%")
 	cli.Renamed(cmd, "quantiles", "quantile")
-	ask.ByFlag(cmd, &a.question.By, "one answer")
+	querycmd.ByFlag(cmd, &a.question.By, "one answer")
 	f.StringSliceVar(&a.question.GroupBy, "group-by", nil, "one answer per combination of the values of these `labels`")
 	f.StringVar(&a.question.Step, "step", "", "one answer per step of this `duration`")
 	f.StringVar(&a.question.Range, "range", "", "with --step: answer over the window of this `duration` that ends with the step")
 	f.BoolVar(&a.question.Quarantined, "quarantined", false, `ask about what "dmt quarantine" has set aside, and nothing else`)
-	ask.ShapeFlags(cmd, &a.question)
-	ask.VoteFlags(cmd, &a.question)
+	querycmd.ShapeFlags(cmd, &a.question)
+	querycmd.VoteFlags(cmd, &a.question)
 	a.Asker.Flags(cmd)
 	a.ZoneFlag(cmd)
 }
@@ -89,15 +89,15 @@ func runQuery(ctx context.Context, s cli.Streams, a *queryArgs) error {
 
 // show writes an answer.
 func (a *queryArgs) show(s cli.Streams, answer window.Answer) error {
-	if err := a.Write(s.Out, ask.Table(&a.Output, answer), api.AnswerToProto(answer)); err != nil {
+	if err := a.Write(s.Out, querycmd.Table(&a.Output, answer), api.AnswerToProto(answer)); err != nil {
 		return err
 	}
-	ask.Note(s.Err, &a.Output, answer)
-	var coarse ask.CoarseNotes
+	querycmd.Note(s.Err, &a.Output, answer)
+	var coarse querycmd.CoarseNotes
 	coarse.Add(answer.Results)
 	coarse.Write(s.Err, &a.Output)
 	if len(answer.Results) == 0 {
-		return ask.NoData(answer)
+		return querycmd.NoData(answer)
 	}
 	return nil
 }
@@ -121,15 +121,15 @@ func (a *queryArgs) query(now time.Time) (window.Query, error) {
 func (a *queryArgs) stream(ctx context.Context, s cli.Streams, q window.Query) error {
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		out := cli.NewOutbox(s.Out)
-		w := ask.StreamWriter{PartWriter: cli.PartWriter{Output: &a.Output, To: out}}
+		w := querycmd.StreamWriter{PartWriter: cli.PartWriter{Output: &a.Output, To: out}}
 		head, err := w.WriteAll(c.QueryStream(ctx, q))
 		if werr := out.Close(); werr != nil {
 			return werr
 		}
-		ask.Note(s.Err, &a.Output, head)
+		querycmd.Note(s.Err, &a.Output, head)
 		w.Coarse.Write(s.Err, &a.Output)
 		if errors.Is(err, client.ErrNoData) {
-			return ask.NoData(head)
+			return querycmd.NoData(head)
 		}
 		return err
 	})

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -48,7 +48,7 @@ code is 0 if it is met, 1 if missed, 6 if undecided and 3 without data. With --b
 or --step each result has its verdict; the exit code is 1 if one is missed, else 6 if
 one is undecided. For classic histograms, --at-most with one of their edges is exact.
 
-docs/asking.md describes the JSON.`,
+docs/querying.md describes the JSON.`,
 		Example: `  dmt slo latency_us --at-most 20000 --objective 0.99 --last 1h
   dmt slo latency_us --below 20000 --objective 0.999 --last 30d --step 1d
   dmt slo latency_us --between '[0,20000)' --objective 0.95 --by node --json`,
@@ -63,9 +63,9 @@ docs/asking.md describes the JSON.`,
 	f.StringSliceVar(&a.question.Below, "below", nil, "values < this `number` are good")
 	f.StringArrayVar(&a.question.Between, "between", nil, "values in this `range`, as '[10,20)', are good")
 	f.StringVar(&a.objective, "objective", "", "the `part` of all values that must be good: 0.99 or 99%")
-	ask.QueryFlags(cmd, &a.question)
-	ask.AlignFlag(cmd, &a.question.Align, "outward", "strict")
-	ask.ByFlag(cmd, &a.question.By, "one verdict")
+	querycmd.QueryFlags(cmd, &a.question)
+	querycmd.AlignFlag(cmd, &a.question.Align, "outward", "strict")
+	querycmd.ByFlag(cmd, &a.question.By, "one verdict")
 	f.StringVar(&a.question.Step, "step", "", "one verdict per step of this `duration`")
 	a.Asker.Flags(cmd)
 	return cmd
@@ -95,11 +95,11 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 		if serr := a.show(s, q.Counts[0], objective, v, answer); serr != nil {
 			return serr
 		}
-		ask.WarnUnmatched(s.Err, answer.Unmatched)
-		ask.WarnUnits(s.Err, answer)
-		ask.ExplainCounts(s.Err, &a.Output, answer)
+		querycmd.WarnUnmatched(s.Err, answer.Unmatched)
+		querycmd.WarnUnits(s.Err, answer)
+		querycmd.ExplainCounts(s.Err, &a.Output, answer)
 		if err != nil {
-			return ask.NoData(answer)
+			return querycmd.NoData(answer)
 		}
 		return v.exit(answer)
 	})
@@ -215,7 +215,7 @@ func (a *sloArgs) table(objective sketch.Billionths, v verdicts, answer window.A
 		if a.Format == "csv" {
 			return strconv.FormatUint(count, 10)
 		}
-		return ask.Percent(count, n, mode) + " %"
+		return querycmd.Percent(count, n, mode) + " %"
 	}
 	for i, r := range answer.Results {
 		c := r.Counts[0]
@@ -223,7 +223,7 @@ func (a *sloArgs) table(objective sketch.Billionths, v verdicts, answer window.A
 		if a.Format == "table" {
 			text = sloPercent(objective)
 		}
-		t.Add(a.Time(r.Span.From), a.Time(r.Span.To), r.Node, strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10), ask.RangeName(c.Range),
+		t.Add(a.Time(r.Span.From), a.Time(r.Span.To), r.Node, strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10), querycmd.RangeName(c.Range),
 			number(c.Value, r.Count, big.ToNearestEven), number(c.Lower, r.Count, big.ToZero), number(c.Upper, r.Count, big.AwayFromZero), text, v.each[i])
 	}
 	return t

@@ -7,7 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -42,9 +42,9 @@ func TestPercent_RoundsOutwards(t *testing.T) {
 		exact := new(big.Rat).SetFrac(new(big.Int).SetUint64(count), new(big.Int).SetUint64(n))
 		exact.Mul(exact, big.NewRat(100, 1))
 		read := func(mode big.RoundingMode) *big.Rat {
-			z, ok := new(big.Rat).SetString(ask.Percent(count, n, mode))
+			z, ok := new(big.Rat).SetString(querycmd.Percent(count, n, mode))
 			if !ok {
-				t.Fatalf("%s is no number", ask.Percent(count, n, mode))
+				t.Fatalf("%s is no number", querycmd.Percent(count, n, mode))
 			}
 			return z
 		}
@@ -53,7 +53,7 @@ func TestPercent_RoundsOutwards(t *testing.T) {
 			t.Fatalf("%d of %d is shown as %v, %v, %v", count, n, low, near, high)
 		}
 		if gap, _ := new(big.Rat).Sub(high, low).Float64(); gap > 0.0011 {
-			t.Fatalf("%d of %d is shown as %s to %s", count, n, ask.Percent(count, n, big.ToZero), strconv.FormatFloat(gap, 'g', -1, 64))
+			t.Fatalf("%d of %d is shown as %s to %s", count, n, querycmd.Percent(count, n, big.ToZero), strconv.FormatFloat(gap, 'g', -1, 64))
 		}
 	})
 }

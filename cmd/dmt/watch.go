@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
@@ -28,7 +28,7 @@ func newWatchCmd(s cli.Streams) *cobra.Command {
 		Use:   "watch METRIC",
 		Short: "Follow medians and quantiles live, as buckets change",
 		Long: `Watch shows the answer of a query, and shows it again whenever it has changed, until
-Ctrl-C or --answers. docs/asking.md describes what it shows and the lines for programs.`,
+Ctrl-C or --answers. docs/querying.md describes what it shows and the lines for programs.`,
 		Example: `  dmt watch latency_us --last 1m -q 0.5,0.99 --every 5s`,
 		Args:    cli.Exactly("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -75,7 +75,7 @@ func (a *watchArgs) first(ctx context.Context, s cli.Streams, c *client.Client, 
 		return err
 	}
 	answer, err := c.Query(ctx, q)
-	ask.WarnUnmatched(s.Err, answer.Unmatched)
+	querycmd.WarnUnmatched(s.Err, answer.Unmatched)
 	if errors.Is(err, client.ErrNoData) || errors.Is(err, client.ErrUnknownMetric) {
 		cli.Say(s.Err, "no data of %s yet, waiting for it", q.Metric)
 		return nil

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/term"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/ask"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -48,7 +48,7 @@ func newWatchView(s cli.Streams, a *watchArgs, q window.Query) *watchView {
 				return columns, rows
 			}
 		}
-		return ask.Columns, 24
+		return querycmd.Columns, 24
 	}
 	return v
 }
@@ -75,7 +75,7 @@ func (v *watchView) show(u client.Update) error {
 	}
 	if !slices.Equal(u.Units, v.units) {
 		v.units = u.Units
-		ask.WarnUnits(v.notes, u.Answer)
+		querycmd.WarnUnits(v.notes, u.Answer)
 	}
 	if notes := v.coarseNotes(u); v.coarse != (notes != "") { // their shares change with every answer
 		v.coarse = notes != ""
@@ -85,7 +85,7 @@ func (v *watchView) show(u client.Update) error {
 	}
 	switch {
 	case v.output.Format == "csv":
-		t := ask.Table(v.output, u.Answer)
+		t := querycmd.Table(v.output, u.Answer)
 		if v.shown == 1 {
 			return t.WriteCSV(v.w)
 		}
@@ -95,12 +95,12 @@ func (v *watchView) show(u client.Update) error {
 			return err
 		}
 	}
-	return v.output.Write(v.w, ask.Table(v.output, u.Answer), updateToProto(u))
+	return v.output.Write(v.w, querycmd.Table(v.output, u.Answer), updateToProto(u))
 }
 
 // coarseNotes returns the lines about the coarse values of an answer.
 func (v *watchView) coarseNotes(u client.Update) string {
-	var notes ask.CoarseNotes
+	var notes querycmd.CoarseNotes
 	var b strings.Builder
 	notes.Add(u.Results)
 	notes.Write(&b, v.output)
@@ -116,9 +116,9 @@ func (v *watchView) draw(u client.Update) error {
 	if v.output.NoteZone(&b, u.Answer); u.UTCUntil != 0 {
 		rows -= 2 // that line is longer than most terminals are wide
 	}
-	ask.WarnUnmatched(&b, u.Unmatched)
+	querycmd.WarnUnmatched(&b, u.Unmatched)
 	rows -= len(u.Unmatched)
-	if ask.WarnUnits(&b, u.Answer); len(u.Units) > 1 {
+	if querycmd.WarnUnits(&b, u.Answer); len(u.Units) > 1 {
 		rows -= 2 // this line wraps too
 	}
 	if notes := v.coarseNotes(u); notes != "" {
@@ -149,7 +149,7 @@ func (v *watchView) head(u client.Update) string {
 
 // table shows as many results as there is room for, the newest ones.
 func (v *watchView) table(b *bytes.Buffer, u client.Update, rows int) error {
-	t := ask.Table(v.output, u.Answer)
+	t := querycmd.Table(v.output, u.Answer)
 	if len(u.Results) == 1 && len(u.Results[0].Estimates) > 0 && hasLevel(u.Results[0].Estimates[0].Estimate) {
 		v.history = append(v.history, u.Results[0].Estimates[0].Float64())
 		v.history = v.history[max(0, len(v.history)-maxHistory):]

@@ -1,4 +1,4 @@
-package ask
+package querycmd
 
 import (
 	"bytes"

@@ -1,4 +1,4 @@
-package ask
+package querycmd
 
 import (
 	"github.com/spf13/cobra"

@@ -1,6 +1,6 @@
-// Package ask is what the commands that ask a cluster share: the flags of a question, and
+// Package querycmd is what the commands that ask a cluster share: the flags of a question, and
 // how its answer is written or drawn.
-package ask
+package querycmd
 
 import (
 	"fmt"
