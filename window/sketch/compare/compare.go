@@ -1,6 +1,6 @@
-// Package compare measures package sketch beside github.com/DataDog/sketches-go,
-// in one run. It is a module of its own, so that users of the library do not
-// inherit the dependency. It holds benchmarks only:
+// Package compare benchmarks packages sketch and client against other libraries in the same run:
+// DDSketch, t-digest, KLL, and the histograms of OpenTelemetry and Prometheus. It is a separate
+// module, so that users of dmt do not inherit these dependencies.
 //
 //	cd window/sketch/compare && go test -bench .
 package compare
