@@ -44,7 +44,9 @@ func TestMain(m *testing.M) {
 	if filepath.Base(os.Args[0]) != "dmt" { // the commands inherit it, unless a test overrides it
 		cli.Must(os.Setenv("DMT_TIMEOUT", patience.String()))
 	}
-	testscript.Main(m, map[string]func(){"dmt": main, "dmt-crash": mainWithCrash, "dmt-container": mainInContainer})
+	testscript.Main(m, map[string]func(){
+		"dmt": main, "dmt-crash": mainWithCrash, "dmt-container": mainInContainer, "fake-prometheus": mainFakePrometheus,
+	})
 }
 
 // TestScripts runs the manual: testdata/script/*.txt.

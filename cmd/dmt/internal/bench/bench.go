@@ -82,6 +82,7 @@ are ` + strings.Join(scenarioNames(), ", ") + `, or all.
 Fleet is not part of all. It sends the histograms of a simulated Kubernetes fleet by
 remote write, and runs the queries of a dashboard. With --local it starts one member,
 and with --baseline a second one of another build, which gets the same data and queries.
+--baseline-prometheus compares with a Prometheus server instead.
 
 docs/performance.md describes the scenarios. Those that kill members need --local.`,
 		Example: `  dmt bench all --local

@@ -29,6 +29,8 @@ type cluster struct {
 	members []*process
 	profile string // directory for a CPU profile of each member's whole run; empty for none
 	keep    bool   // close leaves the files
+
+	prometheus bool // the only process is a Prometheus server
 }
 
 // startCluster starts the members and waits until all of them vote.

@@ -53,10 +53,16 @@ func (b *bench) startFleetMembers(ctx context.Context) error {
 		return err
 	}
 	b.local = &cluster{args: b.args, dir: dir, keep: o.keep+o.reuse != ""}
-	if err := b.local.startAlone(ctx, ""); err != nil || o.baseline == "" {
+	if err := b.local.startAlone(ctx, ""); err != nil || o.baseline+o.prometheus == "" {
 		return err
 	}
 	b.baseline = &cluster{args: b.args, dir: filepath.Join(dir, baselineDir), keep: b.local.keep}
+	if o.prometheus != "" {
+		if err := b.baseline.startPrometheus(ctx, o.prometheus); err != nil {
+			return fmt.Errorf("--baseline-prometheus: %w", err)
+		}
+		return nil
+	}
 	if err := b.baseline.startAlone(ctx, o.baseline); err != nil {
 		return fmt.Errorf("--baseline: %w", err)
 	}
@@ -152,7 +158,7 @@ func (b *bench) fleet(ctx context.Context) error {
 	if err := r.reportMemory("peak_resident", "VmHWM", "the most of the whole run, with mapped pages of files"); err != nil {
 		return err
 	}
-	err = errors.Join(r.checkCount(ctx), r.reportSpace())
+	err = errors.Join(r.checkCount(ctx), r.reportSpace(ctx))
 	if len(failed) > 0 {
 		err = errors.Join(err, cli.Failuref("queries failed: %s", strings.Join(failed, ", ")))
 	}
@@ -233,6 +239,9 @@ func (r *fleetRun) checkCount(ctx context.Context) error {
 	r.report("values_sent", float64(r.sent.Values), "values", "in %s points of %s, without the first scrape of each pod", cli.Grouped(r.sent.Points), r.sent.Name)
 	var failure error
 	for i, s := range r.subjects {
+		if s.isPrometheus() {
+			continue // it stores totals, not values
+		}
 		count, err := s.countValues(ctx, r.sent.Name)
 		if err == nil {
 			note := "as sent"
@@ -267,13 +276,22 @@ func (s *subject) countValues(ctx context.Context, name string) (count uint64, e
 }
 
 // reportSpace stops the local members, which flushes them, and measures their files.
-func (r *fleetRun) reportSpace() error {
+func (r *fleetRun) reportSpace(ctx context.Context) error {
 	if r.local == nil {
 		return nil
 	}
 	points := float64(r.sent.Points)
 	var used, pages, directory []reading
 	for _, s := range r.subjects {
+		if s.isPrometheus() {
+			size, err := s.snapshotBytes(ctx)
+			if err != nil {
+				return err
+			}
+			pages = append(pages, reading{value: float64(size) / points, note: "blocks of a snapshot, with their index"})
+			used, directory = append(used, reading{missing: true}), append(directory, reading{missing: true})
+			continue
+		}
 		m := s.cluster.members[0]
 		if err := m.stop(); err != nil {
 			return err

@@ -142,7 +142,11 @@ func (r *fleetRun) measureIngest(ctx context.Context, phase string, send func() 
 	})
 	r.compare(phase+"_written", "B/point", func(i int) reading {
 		written := after.counters[i].writtenBytes - before.counters[i].writtenBytes
-		return reading{value: float64(written) / points, note: fmt.Sprintf("in write calls; %d flushes", after.flushes[i]-before.flushes[i])}
+		note := "in write calls"
+		if !r.subjects[i].isPrometheus() {
+			note += fmt.Sprintf("; %d flushes", after.flushes[i]-before.flushes[i])
+		}
+		return reading{value: float64(written) / points, note: note}
 	})
 	return nil
 }

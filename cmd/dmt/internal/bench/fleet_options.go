@@ -22,6 +22,7 @@ type fleetOptions struct {
 	queries            string
 	repeats            int
 	baseline           string
+	prometheus         string
 	keep, reuse        string
 
 	selected *regexp.Regexp // queries, compiled by checkFleet
@@ -43,9 +44,11 @@ func (o *fleetOptions) declare(cmd *cobra.Command) {
 	f.StringVar(&o.queries, "queries", "", "in fleet: run only the queries whose name matches this `regexp`, or "+noQueries)
 	f.IntVar(&o.repeats, "repeats", 5, "in fleet: `number` of times that a query is repeated, until it has taken 2s in all")
 	f.StringVar(&o.baseline, "baseline", "", "in fleet, with --local: dmt binary `file` to compare with")
+	f.StringVar(&o.prometheus, "baseline-prometheus", "", "in fleet, with --local: Prometheus binary `file` to compare with, version 3.9 or later")
 	f.StringVar(&o.keep, "keep", "", "in fleet, with --local: new `directory` in which the data stay for --reuse")
 	f.StringVar(&o.reuse, "reuse", "", "in fleet, with --local: send nothing, and query the data that --keep left in this `directory`")
 	cli.Must(cmd.MarkFlagFilename("baseline"))
+	cli.Must(cmd.MarkFlagFilename("baseline-prometheus"))
 	cli.Must(cmd.MarkFlagDirname("keep"))
 	cli.Must(cmd.MarkFlagDirname("reuse"))
 }
@@ -54,8 +57,10 @@ func (a *options) checkFleet() error {
 	const day = 24 * time.Hour
 	o := &a.fleet
 	switch {
-	case o.baseline+o.keep+o.reuse != "" && (!a.local || !slices.Contains(a.scenarios, "fleet")):
-		return cli.Usagef("--baseline, --keep, --reuse: are for fleet with --local")
+	case o.baseline+o.prometheus+o.keep+o.reuse != "" && (!a.local || !slices.Contains(a.scenarios, "fleet")):
+		return cli.Usagef("--baseline, --baseline-prometheus, --keep, --reuse: are for fleet with --local")
+	case o.prometheus != "" && o.baseline+o.keep+o.reuse != "":
+		return cli.Usagef("--baseline-prometheus: cannot be combined with --baseline, --keep or --reuse")
 	case o.keep != "" && o.reuse != "":
 		return cli.Usagef("--keep: is not needed with --reuse, which leaves the data in place")
 	case o.series%fleet.SeriesPerPod != 0:

@@ -89,9 +89,9 @@ type flushState struct {
 	pending bool // there are unflushed data
 }
 
-// flushState returns zeros if the subject is not metered.
+// flushState returns zeros unless the subject is a metered dmt member.
 func (s *subject) flushState(ctx context.Context) (flushState, error) {
-	if !s.metered {
+	if !s.metered || s.isPrometheus() {
 		return flushState{}, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.requestTimeout())
@@ -113,7 +113,7 @@ func (r *fleetRun) awaitFlushes(ctx context.Context, wait func() error) error {
 	deadline := time.Now().Add(r.options.settle)
 	applied := map[*subject]uint64{}
 	for _, s := range r.subjects {
-		if s.metered {
+		if s.metered && !s.isPrometheus() {
 			st, err := s.cluster.members[0].status(ctx)
 			if err != nil {
 				return err

@@ -46,7 +46,7 @@ func (c Config) Queries(end, stepSeconds int64) []Query {
 		{"one_pod", graph(p99("", fmt.Sprintf("{instance=%q}", c.Pod(service, 0, end))))},
 		{"filtered", graph(p99("", `{status=~"200|304|404",route!="/api/v1/r9"}`))},
 		{"heat_map", graph(rate("", "", "5m"))},
-		{"request_rate", graph("sum(rate(" + c.Name + "_count[5m]))")},
+		{"request_rate", graph("histogram_count(" + rate("", "", "5m") + ")")},
 		{"list_services", values("service")},
 		{"list_pods", values("instance")},
 	}
