@@ -3,6 +3,7 @@ package compare
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"sync"
 	"testing"
 
@@ -19,7 +20,7 @@ type counter func(b *testing.B) func() func(int64)
 // ours is a client without a cluster: what it has to send it keeps, as in an
 // outage. The clock goroutine runs.
 func ours(b *testing.B) *client.Handle {
-	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{})
+	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		b.Fatal(err)
 	}
