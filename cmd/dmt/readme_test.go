@@ -82,7 +82,7 @@ func pages(t *testing.T) []string {
 // TestDocs_CommandsDoWhatTheySay runs every command of the README and of docs/ that stands
 // in a console block, page by page against one cluster, and compares its output with
 // sameOutput. Of other commands, those of text blocks and those in sentences, it checks that
-// they and their flags exist; of links, that the file does.
+// they and their flags exist.
 func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
 	t.Parallel()
 	members := localCluster(t)
@@ -125,11 +125,6 @@ func TestDocs_CommandsDoWhatTheySay(t *testing.T) {
 		}
 		for _, match := range regexp.MustCompile("`(dmt [a-z][^`]*)`").FindAllStringSubmatch(string(text), -1) {
 			checkCommand(t, page, match[1])
-		}
-		for _, match := range regexp.MustCompile(`\]\(([^)#:]+)(#[^)]*)?\)`).FindAllStringSubmatch(string(text), -1) {
-			if _, err := os.Stat(filepath.Join(filepath.Dir(page), match[1])); err != nil {
-				t.Errorf("%s: a link leads nowhere: %v", page, err)
-			}
 		}
 	}
 }

@@ -87,7 +87,7 @@ Each flag can be set in the environment too, where --max-nodes is DMT_MAX_NODES,
 the file that --config names. The command line wins over the environment, and that over
 the file. --print-config shows what holds.
 
-docs/operating.md describes sizing, members far from each other, upgrades, repairs and
+docs/operating.md describes sizing, members far from each other, repairs and
 alarms; docs/settings.md the settings; docs/limits.md the limits; docs/security.md TLS.`,
 		Example: `  dmt serve
   dmt serve --dir a --addr 127.0.0.1:7171 --bootstrap-expect 3 --join 127.0.0.1:7171,127.0.0.1:7172,127.0.0.1:7173`,

@@ -84,7 +84,7 @@ remote write, and runs the queries of a dashboard. With --local it starts one me
 and with --baseline a second one of another build, which gets the same data and queries.
 --baseline-prometheus compares with a Prometheus server instead.
 
-docs/performance.md describes the scenarios. Those that kill members need --local.`,
+docs/benchmarks.md describes the scenarios. Those that kill members need --local.`,
 		Example: `  dmt bench all --local
   dmt bench ingest --addr 10.0.0.1:7171,10.0.0.2:7171 --clients 16 --batch 1000
   dmt bench fleet --local --series 2000 --baseline ./dmt-old`,
