@@ -23,9 +23,9 @@ linters:
         - fmt.Fprint(*strings.Builder)
         - fmt.Fprintf(*strings.Builder)
         - fmt.Fprintln(*strings.Builder)
-        # They book a loss; the error is for callers that return one.
-        - (*github.com/distributed-median-tracker/dmt/client.Handle).lost
-        - (*github.com/distributed-median-tracker/dmt/client.Handle).lostAs
+        # These record the loss themselves; only callers that return an error use the result.
+        - (*github.com/distributed-median-tracker/dmt/client.Handle).unlockAndReject
+        - (*github.com/distributed-median-tracker/dmt/client.Handle).unlockAndRejectWith
     govet:
       enable:
         - nilness

@@ -7,113 +7,114 @@ import (
 	"time"
 )
 
-// source is what an account ships from: a Recorder or a MedianTracker.
+// source is a supplier of values to send: a Recorder or a MedianTracker.
 type source interface {
-	// drain hands every value counted since the last drain to emit, by bucket.
-	// start is that of the bucket that values were counted into.
+	// drain calls emit for each series and bucket with the values recorded since the last drain.
+	// start is the start of the current bucket.
 	drain(start int64, emit emitFunc)
 
-	// shut makes every later value a loss.
-	shut()
+	// rejectNewValues makes the source reject all further values.
+	rejectNewValues()
 
-	// count adds the values not yet drained to s.Values.
-	count(s *Stats)
+	// addUndrained adds the number of values not yet drained to s.Values.
+	addUndrained(s *Stats)
 }
 
-// account keeps one source's books: what it has counted, what has become of
-// it, and when to ship next. All fields are guarded by Client.mu but the first
-// three, which never change.
+// account is the sending state of one recorder or tracker: its unresolved deltas, its losses and
+// its next flush time. The first three fields are immutable. Client.mu guards the others.
 type account struct {
-	client *Client
-	source source
-	every  time.Duration
+	client     *Client
+	source     source
+	flushEvery time.Duration
 
-	due       time.Time // next shipment
-	held      []*delta  // drained, waiting for due
+	nextFlush time.Time // time of the next periodic flush
+	held      []*delta  // drained deltas that enter the send queue at nextFlush
 	heldBytes int64
-	epochs    []*epoch // unsettled ones, oldest first; the last may be open
-	losses    losses   // all of them
-	fresh     losses   // those that no Flush has returned yet
-	left      bool     // the source is closed: forget it once all is settled
+	groups    []*flushGroup // unresolved groups, oldest first; only the last may be unsealed
+	losses    losses        // all losses so far
+	newLosses losses        // losses that no Flush has returned yet
+	retired   bool          // the source is closed; remove the account once its deltas are resolved
 }
 
-// epoch is what was drained between two flushes. Deltas settle in any order,
-// so a flush waits for the epochs before it, not for the account to be empty,
-// which under steady load it may never be.
-type epoch struct {
-	open   int    // deltas not settled
-	values uint64 // in them
-	sealed bool   // no more will come
-	done   chan struct{}
+// flushGroup counts the deltas that were drained between two flushes. Deltas are resolved in any
+// order, and under steady load an account is never empty. A flush therefore waits only for the
+// groups that existed when it began.
+type flushGroup struct {
+	pending int    // number of unresolved deltas
+	values  uint64 // number of values in the unresolved deltas
+	sealed  bool   // no more deltas will be added
+	done    chan struct{}
 }
 
-func (e *epoch) check() {
-	if e.sealed && e.open == 0 {
+func (e *flushGroup) closeIfDone() {
+	if e.sealed && e.pending == 0 {
 		close(e.done)
 	}
 }
 
-// current returns the epoch that deltas drained now belong to.
-func (a *account) current() *epoch {
-	if n := len(a.epochs); n > 0 && !a.epochs[n-1].sealed {
-		return a.epochs[n-1]
+// currentGroup returns the flush group for newly drained deltas.
+func (a *account) currentGroup() *flushGroup {
+	if n := len(a.groups); n > 0 && !a.groups[n-1].sealed {
+		return a.groups[n-1]
 	}
-	e := &epoch{done: make(chan struct{})}
-	a.epochs = append(a.epochs, e)
+	e := &flushGroup{done: make(chan struct{})}
+	a.groups = append(a.groups, e)
 	return e
 }
 
-// seal ends the current epoch and returns all that are not settled.
-func (a *account) seal() []*epoch {
-	if n := len(a.epochs); n > 0 && !a.epochs[n-1].sealed {
-		a.epochs[n-1].sealed = true
-		a.epochs[n-1].check()
+// sealGroups seals the current flush group and returns all groups that still have unresolved
+// deltas.
+func (a *account) sealGroups() []*flushGroup {
+	if n := len(a.groups); n > 0 && !a.groups[n-1].sealed {
+		a.groups[n-1].sealed = true
+		a.groups[n-1].closeIfDone()
 	}
-	a.epochs = slices.DeleteFunc(a.epochs, func(e *epoch) bool { return e.sealed && e.open == 0 })
-	return slices.Clone(a.epochs)
+	a.groups = slices.DeleteFunc(a.groups, func(e *flushGroup) bool { return e.sealed && e.pending == 0 })
+	return slices.Clone(a.groups)
 }
 
-// lose books a loss in the client's statistics and in the account's. c.mu is
-// held.
-func (c *Client) lose(a *account, e RefusedError, d Dropped) {
+// recordLoss adds a loss to the statistics and to the account, and queues it for OnDrop. The caller
+// holds Client.mu.
+func (c *Client) recordLoss(a *account, e RefusedError, d Dropped) {
 	d.Reason = e.Reason
 	switch e.Reason {
 	case ReasonMemory, ReasonClosed, ReasonAge:
 		c.stats.Dropped += d.Values
 	default:
-		c.stats.refuse(e.Reason, d.Values)
+		c.stats.addRefused(e.Reason, d.Values)
 		c.stats.RefusedSketches += e.Sketches
 	}
 	e.Values = d.Values
 	d.Err = &e
-	c.tellOfDrop(d)
+	c.queueDropReport(d)
 	if a != nil {
 		a.losses.add(e)
-		a.fresh.add(e)
+		a.newLosses.add(e)
 	}
 }
 
-// loseValue books values that never got into a sketch.
-func (a *account) loseValue(e RefusedError, metric, node string, n uint64) {
+// recordRejected records the loss of n values that were rejected before they reached a sketch.
+func (a *account) recordRejected(e RefusedError, metric, node string, n uint64) {
 	c := a.client
 	c.mu.Lock()
-	c.lose(a, e, Dropped{Metric: metric, Node: node, Values: n})
-	first := c.reported && !c.late
-	c.late = c.late || first
+	c.recordLoss(a, e, Dropped{Metric: metric, Node: node, Values: n})
+	first := c.reportsClosed && !c.warnedAfterClose
+	c.warnedAfterClose = c.warnedAfterClose || first
 	c.mu.Unlock()
-	if first { // nothing reports any more
-		c.log.Warn("values are added after Close, and lost", "first_metric", metric, "first_node", node)
+	if first { // Close has stopped the regular reports, so log here
+		c.log.Warn("values added after Close are lost", "first_metric", metric, "first_node", node)
 	}
 }
 
-// err returns everything lost so far, nil when nothing was.
+// err returns all losses so far, or nil.
 func (a *account) err() error {
 	a.client.mu.Lock()
 	defer a.client.mu.Unlock()
 	return a.losses.err()
 }
 
-// losses sums up by reason and field; the texts are those of the first loss.
+// losses holds the sums of lost values by reason and field. Each entry keeps the message of its
+// first loss.
 type losses []RefusedError
 
 func (l *losses) add(e RefusedError) {
@@ -136,11 +137,11 @@ func (l losses) err() error {
 	for i, e := range l {
 		errs[i] = &e
 	}
-	return join(errs...)
+	return joinErrors(errs...)
 }
 
-// join is errors.Join that leaves a lone error as it is.
-func join(errs ...error) error {
+// joinErrors is like errors.Join, but returns a single non-nil error unwrapped.
+func joinErrors(errs ...error) error {
 	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 	if len(errs) == 1 {
 		return errs[0]

@@ -12,124 +12,128 @@ import (
 )
 
 const (
-	// Waits between tries are random, between nothing and a bound that doubles
-	// from backoffFirst to backoffMost: a fleet that lost its cluster at one
-	// moment comes back spread over time.
-	backoffFirst = 100 * time.Millisecond
-	backoffMost  = 10 * time.Second
+	// The delay between attempts is random, from zero to a bound that doubles from backoffMin to
+	// backoffMax. The jitter spreads out the retries of clients that lost the cluster at the same
+	// moment.
+	backoffMin = 100 * time.Millisecond
+	backoffMax = 10 * time.Second
 
-	// backoffDenied bounds the wait of a batch while the cluster does not take the
-	// client's token. Longer costs the cluster less for clients that are forgotten with
-	// an old token; shorter delivers sooner once the token is right.
-	backoffDenied = time.Minute
+	// backoffMaxDenied bounds the back-off of a batch while the cluster rejects the client's token.
+	// A larger value reduces the load from clients with stale tokens; a smaller one delivers sooner
+	// once the token is fixed.
+	backoffMaxDenied = time.Minute
 
-	// backoffAsked bounds the wait of a call that somebody waits for.
-	backoffAsked = time.Second
+	// backoffMaxForeground bounds the back-off of a call whose caller is waiting.
+	backoffMaxForeground = time.Second
 
-	// hurried bounds a wait that Flush, or a success elsewhere, cuts short.
-	hurried = 250 * time.Millisecond
+	// backoffMaxWoken bounds the rest of a back-off that was shortened by Flush or by the success
+	// of another request.
+	backoffMaxWoken = 250 * time.Millisecond
 )
 
-// firstTry is the key of a context for when a call was tried first, which members are
-// told when it is tried again.
-type firstTry struct{}
+// firstAttemptKey is the context key for the start time of a call's first attempt. Retries send the
+// elapsed time to the member in a header.
+type firstAttemptKey struct{}
 
-// errEnded says that the context ended before the fate was known.
-var errEnded = errors.New("gave up")
+// errGaveUp is returned when the context ends before the outcome of a call is known.
+var errGaveUp = errors.New("gave up")
 
-// policy says how a call is repeated. The zero value repeats for ever.
-type policy struct {
-	asked    bool  // somebody waits: short waits, longer tries after a time-out
-	stubborn bool  // a refusal is tried again, too
-	doubt    *bool // set once a try may have worked that was not answered
+// retryPolicy controls how a call is retried. The zero value suits background requests, which are
+// retried until they succeed or are rejected.
+type retryPolicy struct {
+	foreground    bool  // a caller is waiting: back off briefly, and raise the timeout after a timeout
+	retryRejected bool  // retry permanent rejections too
+	maybeApplied  *bool // if not nil, set when a failed attempt may have taken effect
 }
 
-// attempt calls f, at one member after the other, until it is answered, refused
-// for good, or ctx ends. The error then holds errEnded and that of the last try.
-func attempt[R any](ctx context.Context, c *Client, p policy, f func(context.Context, *member) (R, error)) (R, error) {
+// attempt calls f on one member after another until it succeeds, is permanently rejected, or ctx
+// ends. In the last case the error wraps errGaveUp and the error of the last attempt.
+func attempt[R any](ctx context.Context, c *Client, p retryPolicy, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
 	strange, slow, redirects, unheard, denials := 0, 0, 0, 0, 0
 	began := time.Now()
 	var last error
 	for try := 0; ; try++ {
 		if ctx.Err() != nil {
-			return zero, ended(ctx, last)
+			return zero, gaveUpError(ctx, last)
 		}
-		m, home := c.members.pick(), false
-		if !p.asked && try == 0 {
-			m, home = c.members.goHome(m)
+		m, preferred := c.members.pick(), false
+		if !p.foreground && try == 0 {
+			m, preferred = c.members.pickPreferred(m)
 		}
 		timeout := c.options.Timeout
-		if p.asked {
+		if p.foreground {
 			timeout <<= min(slow, 3)
 		}
-		within, cancel := context.WithTimeout(ctx, timeout)
-		if p.asked && try > 0 {
-			within = context.WithValue(within, firstTry{}, began)
+		attemptCtx, cancel := context.WithTimeout(ctx, timeout)
+		if p.foreground && try > 0 {
+			attemptCtx = context.WithValue(attemptCtx, firstAttemptKey{}, began)
 		}
-		res, err := f(within, m)
+		res, err := f(attemptCtx, m)
 		cancel()
-		j := judge(err)
-		if denials > 0 && !p.asked && (err == nil || j.fate == refused) {
-			c.letIn()
+		j := classify(err)
+		if denials > 0 && !p.foreground && (err == nil || j.outcome == outcomeRejected) {
+			c.clearDenial()
 		}
 		if err == nil {
-			c.succeeded()
-			if home {
-				c.members.use(m)
+			c.recordSuccess()
+			if preferred {
+				c.members.switchTo(m)
 			}
 			return res, nil
 		}
 		if ctx.Err() != nil {
-			c.doubt(p, j)
-			return zero, ended(ctx, err)
+			c.markMaybeApplied(p, j)
+			return zero, gaveUpError(ctx, err)
 		}
 		last = err
-		// One member may be of another cluster, of another version, or hold a
-		// damaged record. When all say so, it is the answer.
-		ownFault := j.reason == api.ReasonClusterID || p.asked && ofOneMember(err)
+		// A single member may belong to another cluster, run another version or hold a corrupt
+		// record. Such an error is final only after as many attempts as there are members.
+		ownFault := j.reason == api.ReasonClusterID || p.foreground && isMemberSpecific(err)
 		if ownFault {
 			strange++
 		}
-		if (ownFault && strange >= len(c.members.list) || !ownFault && j.fate == refused) && !p.stubborn {
+		if (ownFault && strange >= len(c.members.list) || !ownFault && j.outcome == outcomeRejected) && !p.retryRejected {
 			return zero, err
 		}
-		c.doubt(p, j)
-		c.failed(err, p)
-		if j.fate == denied {
+		c.markMaybeApplied(p, j)
+		c.recordFailure(err, p)
+		if j.outcome == outcomeDenied {
 			denials++
 			c.reportDenial(err, p, denials)
 		}
 		if connect.CodeOf(err) == connect.CodeDeadlineExceeded {
 			slow++
 		}
-		if j.leader != "" && c.members.follow(m, j.leader) {
+		if j.leader != "" && c.members.followLeader(m, j.leader) {
 			if redirects++; redirects <= 2 {
-				continue // at once: nobody is overloaded or away
+				continue // follow a leader hint without back-off
 			}
 			redirects = 0
 		} else if connect.CodeOf(err) != connect.CodeResourceExhausted || j.reason == api.ReasonTooMany {
-			c.members.failed(m)
-			if notHeard(err) {
+			c.members.markFailed(m)
+			if isConnectError(err) {
 				if unheard++; unheard%len(c.members.list) != 0 {
-					continue // at once: one member is down, not the cluster
+					continue // one member is down, so try the next without back-off
 				}
 			}
 		}
-		c.pause(ctx, p, try, j)
+		c.backOff(ctx, p, try, j)
 	}
 }
 
-// ended is the error of a call whose time is up, with that of the last try, if any.
-func ended(ctx context.Context, last error) error {
+// gaveUpError returns the error for a call whose context has ended. It wraps last, the error of the
+// last attempt, unless that is nil.
+func gaveUpError(ctx context.Context, last error) error {
 	if last == nil {
-		return fmt.Errorf("%w: %w", errEnded, context.Cause(ctx))
+		return fmt.Errorf("%w: %w", errGaveUp, context.Cause(ctx))
 	}
-	return fmt.Errorf("%w: %w; last try: %w", errEnded, context.Cause(ctx), last)
+	return fmt.Errorf("%w: %w; last try: %w", errGaveUp, context.Cause(ctx), last)
 }
 
-// ofOneMember says that another member may well answer better.
-func ofOneMember(err error) bool {
+// isMemberSpecific reports whether err may be specific to one member, so that another member could
+// succeed.
+func isMemberSpecific(err error) bool {
 	switch connect.CodeOf(err) {
 	case connect.CodeUnimplemented, connect.CodeInternal, connect.CodeDataLoss,
 		connect.CodeUnauthenticated, connect.CodePermissionDenied:
@@ -139,39 +143,40 @@ func ofOneMember(err error) bool {
 	return d.GetReason() == api.ReasonMemberTooOld
 }
 
-func (c *Client) doubt(p policy, j judgement) {
-	if p.doubt != nil && j.fate == again {
-		*p.doubt = true
+func (c *Client) markMaybeApplied(p retryPolicy, j retryDecision) {
+	if p.maybeApplied != nil && j.outcome == outcomeRetry {
+		*p.maybeApplied = true
 	}
 }
 
-// pause waits before try+1, at least as long as the cluster asked for.
-func (c *Client) pause(ctx context.Context, p policy, try int, j judgement) {
-	most, least := backoffMost, j.wait
+// backOff sleeps after the failed attempt number try, for at least the delay that the cluster
+// requested.
+func (c *Client) backOff(ctx context.Context, p retryPolicy, try int, j retryDecision) {
+	most, least := backoffMax, j.retryAfter
 	switch {
-	case p.asked:
-		most = backoffAsked
-	case j.fate == denied:
-		most = backoffDenied
+	case p.foreground:
+		most = backoffMaxForeground
+	case j.outcome == outcomeDenied:
+		most = backoffMaxDenied
 	}
-	bound := min(most, backoffFirst<<min(try, 20))
+	bound := min(most, backoffMin<<min(try, 20))
 	timer := time.NewTimer(least + time.Duration(c.random()*float64(bound)))
 	defer timer.Stop()
 
 	c.mu.Lock()
-	hurry := c.hurry
+	wake := c.wakeRetries
 	c.mu.Unlock()
 	if least > 0 {
-		hurry = nil // what the cluster asks for is not cut short
+		wake = nil // never shorten a delay that the cluster requested
 	}
 	select {
 	case <-timer.C:
 		return
 	case <-ctx.Done():
 		return
-	case <-hurry:
+	case <-wake:
 	}
-	short := time.NewTimer(time.Duration(c.random() * float64(hurried)))
+	short := time.NewTimer(time.Duration(c.random() * float64(backoffMaxWoken)))
 	defer short.Stop()
 	select {
 	case <-timer.C:
@@ -180,58 +185,58 @@ func (c *Client) pause(ctx context.Context, p policy, try int, j judgement) {
 	}
 }
 
-// hurryUp cuts the waits between tries short. c.mu is held.
-func (c *Client) hurryUp() {
-	close(c.hurry)
-	c.hurry = make(chan struct{})
+// shortenBackoffs makes all sleeping retries run soon. The caller holds Client.mu.
+func (c *Client) shortenBackoffs() {
+	close(c.wakeRetries)
+	c.wakeRetries = make(chan struct{})
 }
 
-// failed keeps the error of a try for those who ask why nothing moves.
-func (c *Client) failed(err error, p policy) {
+// recordFailure counts a retry, logs the start of an outage, and keeps err for UnsentError.
+func (c *Client) recordFailure(err error, p retryPolicy) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stats.Retries++
 	switch {
-	case judge(err).fate != denied:
-		if c.failure == nil {
-			c.log.Warn("cluster does not answer, trying again", "error", err)
+	case classify(err).outcome != outcomeDenied:
+		if c.lastErr == nil {
+			c.log.Warn("cluster does not respond, retrying", "error", err)
 		}
-		c.failure = err
-	case p.asked: // who asks is told
+		c.lastErr = err
+	case p.foreground: // the caller gets the error itself
 	default:
-		// Questions may be answered meanwhile, so only values tell when this is over.
-		if c.denied == nil {
-			c.log.Warn("cluster does not let this client count, keeping its values and trying again", "error", err)
+		// Queries may still succeed with this token, so only an ingest request clears deniedErr.
+		if c.deniedErr == nil {
+			c.log.Warn("cluster denies this client write access, keeping its values and retrying", "error", err)
 		}
-		c.denied = err
+		c.deniedErr = err
 	}
 }
 
 // reportDenial calls OnDenied for the nth denial of a background request. A single member
 // may not know a new token yet, so each of them gets a try first.
-func (c *Client) reportDenial(err error, p policy, n int) {
-	if !p.asked && n >= len(c.members.list) && c.options.OnDenied != nil {
+func (c *Client) reportDenial(err error, p retryPolicy, n int) {
+	if !p.foreground && n >= len(c.members.list) && c.options.OnDenied != nil {
 		c.options.OnDenied(err)
 	}
 }
 
-// letIn says that the cluster takes values that it did not let this client count before.
-func (c *Client) letIn() {
+// clearDenial records that the cluster accepts the client's token for ingestion again.
+func (c *Client) clearDenial() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.denied != nil {
-		c.denied = nil
-		c.log.Info("cluster lets this client count again")
-		c.hurryUp()
+	if c.deniedErr != nil {
+		c.deniedErr = nil
+		c.log.Info("cluster grants this client write access again")
+		c.shortenBackoffs()
 	}
 }
 
-func (c *Client) succeeded() {
+func (c *Client) recordSuccess() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.failure != nil {
-		c.failure = nil
-		c.log.Info("cluster answers again")
-		c.hurryUp()
+	if c.lastErr != nil {
+		c.lastErr = nil
+		c.log.Info("cluster responds again")
+		c.shortenBackoffs()
 	}
 }

@@ -13,30 +13,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Backup is a database file that a member has sent.
+// Backup describes a backup of a member's state file.
 type Backup struct {
-	ID        string // of the member
+	ID        string // ID of the member that sent the file
 	ClusterID string
-	Index     uint64    // of the last log entry that is in it
-	Clock     time.Time // log clock there
-	Size      int64     // bytes
+	Index     uint64    // index of the last log entry in the backup
+	Clock     time.Time // log clock at Index
+	Size      int64     // file size in bytes
 }
 
-// Backup writes the database file of a member to w: all that was acknowledged
-// before the call, or with window.Stale what that member knows, which works without
-// a quorum too. The member goes on answering and counting meanwhile. "dmt restore"
-// makes a cluster of the file.
+// Backup writes a member's state file to w. The file contains all writes acknowledged before the
+// call. With window.Stale it contains that member's current state instead, which works without a
+// quorum. The member keeps serving queries and writes meanwhile. "dmt restore" creates a cluster
+// from the file.
 //
-// begun, unless it is nil, is told what comes before anything is written. After an
-// error w may have a part of it. ErrUnavailable is for a cluster that does not begin
-// within 30 s, and for a member that was lost on the way, or cut the answer: who takes
-// less than 4 MiB a second makes the file of a busy member grow.
+// If begun is not nil, it is called with the description of the backup before anything is written.
+// After an error, w may hold part of the file. Backup returns ErrUnavailable if the transfer does
+// not start within 30 s, or if the member is lost or aborts it. A member may abort a transfer
+// slower than 4 MiB/s, because that makes its file grow under load.
 func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begun func(Backup)) (Backup, error) {
 	request := &dmtv1.BackupRequest{Read: read.String()}
-	asked, cancel := context.WithTimeout(ctx, patience) // for the head; the file takes what it takes
+	headerCtx, cancel := context.WithTimeout(ctx, callTimeout) // bounds only the wait for the header, not the transfer
 	defer cancel()
-	r, err := persist(asked, c, func(within context.Context, m *member) (*reply[dmtv1.BackupResponse], error) {
-		return openReply(ctx, within, m, (*member).Backup, request)
+	r, err := retryForeground(headerCtx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.BackupResponse], error) {
+		return openStream(ctx, attemptCtx, m, (*member).Backup, request)
 	})
 	if err != nil {
 		return Backup{}, err
@@ -56,17 +56,18 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begu
 		return b, written.err
 	}
 	if err != nil {
-		c.members.failed(r.member)
-		return b, cutShort(ctx, fmt.Sprintf("%d of %d bytes", written.n, b.Size), err)
+		c.members.markFailed(r.member)
+		return b, truncatedError(ctx, fmt.Sprintf("%d of %d bytes", written.n, b.Size), err)
 	}
 	return b, nil
 }
 
-// errChanged is a file that is not what was announced.
-var errChanged = errors.New("its size or its checksum is wrong")
+// errBackupMismatch is returned when the received file does not match its announced size or
+// checksum.
+var errBackupMismatch = errors.New("the backup's size or checksum is wrong")
 
-// receiveFile writes what comes behind the head.
-func receiveFile(r *reply[dmtv1.BackupResponse], w *countingWriter, size int64) error {
+// receiveFile writes the data that follows the header to w, and verifies its size and checksum.
+func receiveFile(r *responseStream[dmtv1.BackupResponse], w *countingWriter, size int64) error {
 	sum := sha256.New()
 	for {
 		m, err := r.next()
@@ -74,7 +75,7 @@ func receiveFile(r *reply[dmtv1.BackupResponse], w *countingWriter, size int64) 
 			return err
 		}
 		if w.n+int64(len(m.GetData())) > size {
-			return errChanged
+			return errBackupMismatch
 		}
 		if _, err := io.MultiWriter(w, sum).Write(m.GetData()); err != nil {
 			return err
@@ -83,13 +84,14 @@ func receiveFile(r *reply[dmtv1.BackupResponse], w *countingWriter, size int64) 
 			continue
 		}
 		if w.n != size || !bytes.Equal(sum.Sum(nil), m.GetEnd().GetSha256()) {
-			return errChanged
+			return errBackupMismatch
 		}
 		return nil
 	}
 }
 
-// countingWriter tells its own errors from others.
+// countingWriter counts the bytes written and keeps the last write error, so that the caller can
+// tell it from a receive error.
 type countingWriter struct {
 	w   io.Writer
 	n   int64

@@ -17,114 +17,113 @@ import (
 )
 
 const (
-	defaultFlushEvery = 10 * time.Second
-	defaultTimeout    = 5 * time.Second
-	defaultInFlight   = 4
-	maxInFlight       = 8
-	defaultPending    = 64 << 20
-	defaultSpoolAge   = 7 * 24 * time.Hour
-	defaultMetrics    = 10_000
+	defaultFlushEvery      = 10 * time.Second
+	defaultTimeout         = 5 * time.Second
+	defaultMaxInFlight     = 4
+	maxInFlight            = 8
+	defaultMaxPendingBytes = 64 << 20
+	defaultSpoolAge        = 7 * 24 * time.Hour
+	defaultMaxMetrics      = 10_000
 
-	// minFlushEvery keeps the clock goroutine from spinning. What is below it is
-	// most often a number without its unit, and refused.
+	// minFlushEvery keeps the ticker goroutine from spinning. A smaller interval is rejected, since
+	// it is usually a number that lacks its unit.
 	minFlushEvery = time.Millisecond
 
-	// closeWithin bounds a Close whose context has no deadline. More lets a slower
-	// cluster take the rest, less ends the process sooner.
-	closeWithin = 30 * time.Second
+	// defaultCloseTimeout bounds a Close whose context has no deadline. A larger value gives a slow
+	// cluster more time, a smaller one lets the process exit sooner.
+	defaultCloseTimeout = 30 * time.Second
 
-	// roomWithin is how long somebody who loads much waits for an acknowledgement
-	// before old values are coarsened. It is longer than an election takes.
-	roomWithin = 10 * time.Second
+	// backpressureTimeout is how long AddIntAt and similar methods wait for an acknowledgement when
+	// the queue is half full. After that they continue, and old values may be coarsened. It is
+	// longer than an election.
+	backpressureTimeout = 10 * time.Second
 
-	// jitterShare is the most by which a shipment is late on purpose, as a
-	// share of its interval. More spreads a fleet better, less answers sooner.
-	jitterShare = 0.1
+	// jitterFraction is the largest random delay of a flush, as a fraction of its interval. A
+	// larger value spreads the load of a fleet better, a smaller one makes values visible sooner.
+	jitterFraction = 0.1
 )
 
-// HTTPClient sends one request: *http.Client does, and so does a test's own.
+// HTTPClient sends HTTP requests. It is implemented by *http.Client.
 type HTTPClient interface {
 	Do(*http.Request) (*http.Response, error)
 }
 
-// Options tune a Client. The zero value is right for production.
+// Options configure a Client. The zero value is suitable for production.
 type Options struct {
-	// FlushEvery is how often a recorder ships what it has counted, unless its
-	// own options say otherwise. 0 means 10 s, the width of a bucket: every
-	// bucket is then shipped once. Shorter shows values sooner and ships a
-	// bucket in several parts; longer ships several buckets at once. New refuses
-	// less than 1 ms.
+	// FlushEvery is how often recorded values are sent, unless RecorderOptions override it. The
+	// default is 10 s, the width of a bucket, so that each bucket is sent once. A shorter interval
+	// makes values visible sooner and sends a bucket in several parts; a longer one sends several
+	// buckets at once. The minimum is 1 ms.
 	FlushEvery time.Duration
 
-	// MaxInFlight is how many batches may be on their way at once. 0 means 4;
-	// the most is 8.
+	// MaxInFlight is the number of batches that may be sent concurrently. The default is 4 and the
+	// maximum is 8.
 	MaxInFlight int
 
-	// Timeout bounds one try of a request. 0 means 5 s.
+	// Timeout bounds one attempt at a request. The default is 5 s.
 	Timeout time.Duration
 
-	// MaxPendingBytes bounds the memory of sketches that are not yet
-	// acknowledged. 0 means 64 MiB. Past it the oldest buckets that were never
-	// sent are merged into ones of a minute, and as that fills of ten minutes,
-	// an hour and a day: no value is lost, but those are then found at the
-	// beginning of their minute or hour. When that is not enough the oldest are
-	// dropped. Stats and the logger tell of both, OnCoarsen of the one and
-	// OnDrop of the other.
+	// MaxPendingBytes bounds the memory of unacknowledged sketches. The default is 64 MiB.
+	//
+	// Past the limit, the oldest unsent buckets are merged into buckets of a minute, then ten
+	// minutes, an hour and a day. This loses no values, but moves them to the start of the wider
+	// bucket, and is reported to OnCoarsen. If that is not enough, the oldest sketches are dropped
+	// and reported to OnDrop. Both steps appear in Stats and in the log.
 	MaxPendingBytes int64
 
-	// MaxMetrics bounds how many metrics, labels included, the recorders of the
-	// client count under in its life. 0 means 10,000, a tenth of what a cluster
-	// takes of all its clients; negative means no bound. The values of further ones
-	// are counted under their name with the one label overflow="true", and the
-	// logger tells of it: most often a label holds a path or an id.
+	// MaxMetrics bounds the number of distinct metrics (name and labels) that the client's
+	// recorders may use in its lifetime. The default is 10,000, a tenth of a cluster's limit for
+	// all clients. A negative value means no limit.
+	//
+	// Values of further metrics are recorded under their name with the single label
+	// overflow="true", and a warning is logged. The usual cause is a label that holds a path or an
+	// ID.
 	MaxMetrics int
 
-	// Spool names a directory for what is not acknowledged yet, so that it
-	// survives the process: see RecorderOptions.Spool. With it here, New fails
-	// where it cannot be opened, and trackers spool without any Recorder.
+	// Spool is a directory that keeps unacknowledged sketches across restarts; see
+	// RecorderOptions.Spool. If it is set here, New fails when the spool cannot be opened, and a
+	// MedianTracker can use the spool without any Recorder.
 	Spool string
 
-	// SpoolBytes bounds the sketches in the spool; the file may be up to twice
-	// as large. What is in the spool is in memory, too, so MaxPendingBytes
-	// bounds it as well: the smaller counts, and is the default.
+	// SpoolBytes bounds the size of the sketches in the spool; the file may be up to twice as
+	// large. Spooled sketches are also held in memory, so the smaller of SpoolBytes and
+	// MaxPendingBytes applies. The default is MaxPendingBytes.
 	SpoolBytes int64
 
-	// SpoolAge is how long a sketch may wait in the spool before it is given up
-	// and reported. 0 gives up only what was sent without an answer, after 7
-	// days: by then the cluster has forgotten whether it had counted the batch.
-	// Negative means for ever.
+	// SpoolAge is how long a sketch may wait in the spool before it is dropped and reported. By
+	// default, only batches that were sent but not acknowledged expire, after 7 days, because the
+	// cluster can no longer deduplicate them. A negative value disables expiry.
 	SpoolAge time.Duration
 
-	// Logger receives what an operator should read, such as what was lost and
-	// why. Nil means slog.Default() as it is when New is called;
-	// slog.New(slog.DiscardHandler) keeps the client silent.
+	// Logger receives messages for operators, such as lost values and the reason. The default is
+	// slog.Default() at the time of New. Use slog.New(slog.DiscardHandler) to disable logging.
 	Logger *slog.Logger
 
-	// TLS makes the client's own connections encrypted ones: addresses without a scheme
-	// are then https. It has the cluster's authority in RootCAs, and a certificate of that
-	// authority unless there is a Token.
+	// TLS enables TLS on the client's connections, and makes https the default scheme of addresses.
+	// It should hold the cluster's CA in RootCAs and, unless Token is set, a client certificate
+	// signed by that CA.
 	TLS *tls.Config
 
-	// Token is the secret by which the cluster knows the client; see CreateToken. Empty
-	// sends none, which is enough for a cluster without tokens.
+	// Token is the secret that authenticates the client; see Client.CreateToken. It may be empty if
+	// the cluster has no tokens.
 	Token string
 
-	// TokenFile names a file with the secret, in place of Token. It is read again when it
-	// changes, within a second, so that a new secret needs no restart; while it cannot be
-	// read, the secret before stays in use. New fails if the file cannot be read or all users
-	// may write it, and logs a warning if all users may read it.
+	// TokenFile is the path of a file that holds the secret, as an alternative to Token. Changes
+	// take effect within a second, without a restart. While the file is unreadable, the previous
+	// secret stays in use. New fails if the file is unreadable or world-writable, and logs a
+	// warning if it is world-readable.
 	TokenFile string
 
-	// HTTPClient carries the requests. Nil means one of the client's own: it
-	// keeps connections alive, and follows no redirects to other hosts.
+	// HTTPClient sends the requests. The default client keeps connections alive and does not follow
+	// redirects.
 	HTTPClient HTTPClient
 
-	// OnDrop is told of every loss, in the background and one at a time: it
-	// should be quick, and may not call Close. Nil means nobody is.
+	// OnDrop, if not nil, is called for every loss of values. Calls are made one at a time from a
+	// background goroutine. It should return quickly and must not call Close.
 	OnDrop func(Dropped)
 
-	// OnCoarsen is told when values lose their place in time for want of
-	// memory, under the rules of OnDrop. Nil means nobody is.
+	// OnCoarsen, if not nil, is called when values are merged into wider buckets to stay within
+	// MaxPendingBytes. The rules of OnDrop apply.
 	OnCoarsen func(Coarsened)
 
 	// OnDenied is called when the cluster keeps rejecting recorded values because the
@@ -134,69 +133,68 @@ type Options struct {
 	OnDenied func(error)
 }
 
-// Client talks to one cluster. It is safe for concurrent use, holds one
-// identity under which every batch is counted exactly once, and must be closed.
+// Client is a client of one cluster. It sends recorded values in the background, exactly once, and
+// runs queries and admin commands. It is safe for concurrent use, and must be closed.
 type Client struct {
 	options   Options
 	log       *slog.Logger
-	members   *members
+	members   *memberList
 	transport *transport
-	random    func() float64 // in [0, 1)
+	random    func() float64 // returns a random number in [0, 1)
 
-	life context.Context // ends the background work
-	end  context.CancelFunc
-	work sync.WaitGroup // every goroutine of the client
-	kick chan struct{}  // wakes the clock goroutine: something new to look at
+	ctx        context.Context // cancelled by Close to stop background work
+	cancel     context.CancelFunc
+	wg         sync.WaitGroup // counts all background goroutines
+	wakeTicker chan struct{}  // signals the ticker goroutine that a source was added
 
-	collect sync.Mutex // held while values are moved from recorders to the queue
-	opening sync.Mutex // held while a spool is opened
+	drainMu     sync.Mutex // held while values move from recorders to the queue
+	spoolOpenMu sync.Mutex // held while the spool is being opened
 
-	inherited account // of what an earlier process left in the spool
+	recovered account // owns the deltas that an earlier process left in the spool
 
-	openNow    atomic.Int64 // same as open, for those without the lock
-	ownBuckets atomic.Int64 // explicit buckets that handles hold open
+	openBucketAtomic atomic.Int64 // copy of openBucket for readers that do not hold mu
+	explicitBuckets  atomic.Int64 // number of explicit-time buckets open in all handles
 
-	naming  sync.Mutex                 // guards metrics
-	metrics map[window.Metric]struct{} // that were ever counted under
+	metricsMu sync.Mutex                 // guards metrics
+	metrics   map[window.Metric]struct{} // all metrics used so far, for Options.MaxMetrics
 
-	mu        sync.Mutex // guards what follows
-	accounts  map[*account]struct{}
-	open      int64   // start of the bucket that recorders count into, unix seconds
-	jitter    float64 // of the shipments of this bucket, in [0, 1)
-	ticking   bool    // the clock goroutine runs
-	closed    bool    // no recorder may be added
-	queue     queue
-	spool     *spooler // nil without one
-	cluster   cluster
-	producer  *producer
-	inFlight  int           // batches
-	learning  bool          // a goroutine asks for the cluster's settings
-	failure   error         // of the last try, nil once one succeeded
-	denied    error         // why the cluster takes no values from this client, nil once it does
-	stuck     bool          // nothing was acknowledged while somebody waited for room
-	moved     chan struct{} // closed when the fate of a batch is known
-	hurry     chan struct{} // closed to cut waits between tries short
-	warned    time.Time     // of clock skew
-	drops     []Dropped     // to be reported
-	widened   []Coarsened   // to be reported, too
-	reporting bool          // a goroutine does
-	reported  bool          // Close has reported the last ones
-	late      bool          // somebody has heard of values that were added after Close
-	stats     Stats
+	mu               sync.Mutex // guards the fields below
+	accounts         map[*account]struct{}
+	openBucket       int64   // start of the current bucket, in Unix seconds
+	jitter           float64 // random factor in [0, 1) that delays this bucket's flushes
+	tickerStarted    bool    // the ticker goroutine has been started
+	closed           bool    // Close was called; new recorders are rejected
+	queue            queue
+	spool            *spooler // nil if no spool is configured
+	cluster          clusterInfo
+	producer         *producer
+	inFlight         int           // number of batches being sent
+	fetchingCluster  bool          // a goroutine is fetching the cluster's settings
+	lastErr          error         // error of the last failed attempt; nil after a success
+	deniedErr        error         // last authorisation error for a batch; nil once a batch gets through
+	stalled          bool          // backpressure timed out; cleared when a batch completes
+	batchDone        chan struct{} // closed and replaced whenever a batch completes
+	wakeRetries      chan struct{} // closed and replaced to shorten all current back-offs
+	skewWarnedAt     time.Time     // time of the last warning about clock skew
+	pendingDrops     []Dropped     // losses waiting for OnDrop and the logger
+	pendingCoarsened []Coarsened   // events waiting for OnCoarsen and the logger
+	reporting        bool          // a goroutine is running deliverReports
+	reportsClosed    bool          // Close has delivered the final reports
+	warnedAfterClose bool          // the warning about values added after Close was logged
+	stats            Stats
 }
 
-// New returns a client of the cluster whose members are at addrs, each
-// host:port or a URL with scheme http or https. The URL of a reverse proxy may
-// have a path.
+// New returns a client of the cluster whose members are at addrs. Each address is host:port or an
+// http or https URL. The URL of a reverse proxy may have a path.
 //
-// One address is enough, since any member passes requests on; with all of them
-// the client survives the loss of any. Clients that are given the same addresses
-// spread over them.
+// One address is enough, since any member forwards requests to the leader. With all addresses, the
+// client can fail over when a member is down. Clients that are given the same addresses spread
+// evenly over them.
 //
-// New does not use the network, so it fails only for an invalid address, for
-// options out of range, and for a spool or a token that cannot be read.
+// New does not use the network. It fails only if an address or option is invalid, or the spool or
+// token file cannot be read.
 func New(addrs []string, o Options) (*Client, error) {
-	if err := o.fill(); err != nil {
+	if err := o.validateAndSetDefaults(); err != nil {
 		return nil, err
 	}
 	token, err := newCredential(&o)
@@ -204,25 +202,25 @@ func New(addrs []string, o Options) (*Client, error) {
 		return nil, err
 	}
 	t := newTransport(&o, token)
-	m, err := newMembers(addrs, t)
+	m, err := newMemberList(addrs, t)
 	if err != nil {
 		return nil, err
 	}
 	c := &Client{
-		options:   o,
-		log:       o.Logger,
-		members:   m,
-		transport: t,
-		random:    rand.Float64,
-		kick:      make(chan struct{}, 1),
-		accounts:  make(map[*account]struct{}),
-		metrics:   make(map[window.Metric]struct{}),
-		producer:  newProducer(),
-		hurry:     make(chan struct{}),
-		moved:     make(chan struct{}),
+		options:     o,
+		log:         o.Logger,
+		members:     m,
+		transport:   t,
+		random:      rand.Float64,
+		wakeTicker:  make(chan struct{}, 1),
+		accounts:    make(map[*account]struct{}),
+		metrics:     make(map[window.Metric]struct{}),
+		producer:    newProducer(),
+		wakeRetries: make(chan struct{}),
+		batchDone:   make(chan struct{}),
 	}
-	c.inherited = account{client: c, source: inherited{}, every: o.FlushEvery}
-	c.life, c.end = context.WithCancel(context.Background())
+	c.recovered = account{client: c, source: recoveredSource{}, flushEvery: o.FlushEvery}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if o.Spool != "" {
 		if err := c.openSpool(o.Spool); err != nil {
 			return nil, err
@@ -231,15 +229,15 @@ func New(addrs []string, o Options) (*Client, error) {
 	return c, nil
 }
 
-func (o *Options) fill() error {
+func (o *Options) validateAndSetDefaults() error {
 	bad := func(field, message string) error {
 		return &window.InputError{Field: field, Reason: "range", Message: message}
 	}
 	switch {
 	case !validFlushEvery(o.FlushEvery):
-		return bad("FlushEvery", badFlushEvery(o.FlushEvery))
+		return bad("FlushEvery", invalidFlushEveryMessage(o.FlushEvery))
 	case o.MaxInFlight < 0 || o.MaxInFlight > maxInFlight:
-		return bad("MaxInFlight", "is not in 0..8")
+		return bad("MaxInFlight", "must be between 0 and 8")
 	case o.Timeout < 0:
 		return bad("Timeout", "is negative")
 	case o.MaxPendingBytes < 0:
@@ -248,10 +246,10 @@ func (o *Options) fill() error {
 		return bad("SpoolBytes", "is negative")
 	}
 	o.FlushEvery = cmp.Or(o.FlushEvery, defaultFlushEvery)
-	o.MaxInFlight = cmp.Or(o.MaxInFlight, defaultInFlight)
+	o.MaxInFlight = cmp.Or(o.MaxInFlight, defaultMaxInFlight)
 	o.Timeout = cmp.Or(o.Timeout, defaultTimeout)
-	o.MaxPendingBytes = cmp.Or(o.MaxPendingBytes, defaultPending)
-	o.MaxMetrics = cmp.Or(o.MaxMetrics, defaultMetrics)
+	o.MaxPendingBytes = cmp.Or(o.MaxPendingBytes, defaultMaxPendingBytes)
+	o.MaxMetrics = cmp.Or(o.MaxMetrics, defaultMaxMetrics)
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
@@ -260,21 +258,21 @@ func (o *Options) fill() error {
 
 func validFlushEvery(d time.Duration) bool { return d == 0 || d >= minFlushEvery }
 
-func badFlushEvery(d time.Duration) string {
+func invalidFlushEveryMessage(d time.Duration) string {
 	return fmt.Sprintf("%v is less than %v; a time.Duration counts nanoseconds", d, minFlushEvery)
 }
 
-// newIdentity returns 128 random bits.
-func newIdentity() (id [16]byte) {
-	// crypto/rand.Read never fails: it ends the process where it cannot work.
+// newRandomID returns 128 random bits.
+func newRandomID() (id [16]byte) {
+	// crypto/rand.Read never returns an error: it crashes the process instead.
 	_, _ = crand.Read(id[:])
 	return id
 }
 
-// Flush returns nil when everything that was added before the call, through
-// any recorder or tracker of the client, is counted by the cluster. An
-// *UnsentError says what is still on its way when ctx ends; a *RefusedError
-// (several are joined) says what was lost since the last Flush.
+// Flush sends the values of all recorders and trackers, and returns nil once the cluster has
+// ingested every value added before the call. If ctx ends first, an *UnsentError describes the
+// pending values. Values lost since the last Flush are reported as one or more joined
+// *RefusedError.
 func (c *Client) Flush(ctx context.Context) error {
 	if c.isClosed() {
 		return ErrClosed
@@ -285,16 +283,15 @@ func (c *Client) Flush(ctx context.Context) error {
 	return c.flush(ctx, accounts)
 }
 
-// Close flushes all recorders and trackers, waits until everything is
-// acknowledged or ctx ends, and then ends the client's background work. Without
-// a deadline it waits for 30 s at most. A context that has ended already leaves
-// no time to send anything: give Close one of its own, not that of the program.
+// Close flushes all recorders and trackers, waits until their values are acknowledged or ctx ends,
+// and stops the client's goroutines. If ctx has no deadline, Close waits at most 30 s. With a
+// cancelled context nothing can be sent, so pass a new context rather than the program's.
 //
-// What could not be sent is in the *UnsentError, and is reported to the logger
-// and OnDrop; losses not reported before are joined to it. A second Close
-// returns ErrClosed.
+// Values that could not be sent are described by an *UnsentError and, unless they are in the spool,
+// reported to the logger and OnDrop. Losses that no Flush has returned are joined to the error. A
+// second Close returns ErrClosed.
 func (c *Client) Close(ctx context.Context) error {
-	ctx, cancel := withDeadline(ctx, closeWithin)
+	ctx, cancel := withDefaultTimeout(ctx, defaultCloseTimeout)
 	defer cancel()
 	c.mu.Lock()
 	if c.closed {
@@ -306,34 +303,34 @@ func (c *Client) Close(ctx context.Context) error {
 	c.mu.Unlock()
 
 	for _, a := range accounts {
-		a.source.shut()
+		a.source.rejectNewValues()
 	}
-	unsent := c.settled(ctx, accounts)
+	unsent := c.sendAndWait(ctx, accounts)
 	lost := c.takeLosses(accounts)
 	for _, a := range accounts {
 		if r, ok := a.source.(*Recorder); ok {
-			lost = join(lost, r.openLocals())
+			lost = joinErrors(lost, r.unclosedLocalsError())
 		}
 	}
 	c.mu.Lock()
-	c.end() // under the lock: no goroutine is started after it
+	c.cancel() // cancel under the lock, so that no goroutine starts afterwards
 	c.mu.Unlock()
-	c.work.Wait()
-	safe, spoolErr := c.closeSpool()
-	values, batches := c.abandon(safe, unsent)
-	c.report()
+	c.wg.Wait()
+	spooled, spoolErr := c.closeSpool()
+	values, batches := c.abandonPending(spooled, unsent)
+	c.deliverReports()
 	c.mu.Lock()
-	c.reported = true
+	c.reportsClosed = true
 	c.mu.Unlock()
 	c.transport.close()
 	if unsent == nil || values == 0 {
-		return join(lost, spoolErr)
+		return joinErrors(lost, spoolErr)
 	}
 	unsent.Values, unsent.Batches = values, batches
-	if safe {
+	if spooled {
 		unsent.Spooled = values
 	}
-	return join(unsent, lost, spoolErr)
+	return joinErrors(unsent, lost, spoolErr)
 }
 
 func (c *Client) isClosed() bool {
@@ -342,27 +339,27 @@ func (c *Client) isClosed() bool {
 	return c.closed
 }
 
-// withDeadline returns ctx, which ends after the time given if it has no deadline.
-func withDeadline(ctx context.Context, within time.Duration) (context.Context, context.CancelFunc) {
+// withDefaultTimeout applies the timeout to ctx unless ctx already has a deadline.
+func withDefaultTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, within)
+	return context.WithTimeout(ctx, timeout)
 }
 
-// Stats returns what the client has done so far.
+// Stats returns a snapshot of the client's counters.
 func (c *Client) Stats() Stats {
-	c.collect.Lock() // or values on their way to the queue would be missing
-	defer c.collect.Unlock()
+	c.drainMu.Lock() // otherwise values between a recorder and the queue would be missed
+	defer c.drainMu.Unlock()
 	c.mu.Lock()
 	accounts := c.listAccounts()
 	s := c.stats.clone()
 	s.PendingBytes = c.queue.bytes
 	c.mu.Unlock()
 	for _, a := range accounts {
-		a.source.count(&s)
+		a.source.addUndrained(&s)
 	}
 	s.RawBytes = 8 * s.Values
-	s.BytesSent, s.Requests = c.transport.sent.Load(), c.transport.requests.Load()
+	s.BytesSent, s.Requests = c.transport.bytesSent.Load(), c.transport.requests.Load()
 	return s
 }

@@ -201,7 +201,7 @@ func BenchmarkCollect(b *testing.B) {
 					}
 				}
 				b.StartTimer()
-				out := newDeltas(&tr.account)
+				out := newDeltaList(&tr.account)
 				tr.drain(0, out.emit)
 				for _, d := range out.list {
 					total += len(d.data)
@@ -247,14 +247,14 @@ func BenchmarkIdleMemory(b *testing.B) {
 				}
 				b.ReportMetric(float64(heap()-before)/nodes, "B/active")
 				drop := func(start int64) {
-					out := newDeltas(&tr.account)
+					out := newDeltaList(&tr.account)
 					tr.drain(start, out.emit)
 				}
 				drop(0)
 				b.ReportMetric(float64(heap()-before)/nodes, "B/drained")
 				drop(10)
 				b.ReportMetric(float64(heap()-before)/nodes, "B/idle")
-				drop(10 + 2*forgetAfter)
+				drop(10 + 2*nodeIdleSeconds)
 				b.ReportMetric(float64(heap()-before)/nodes, "B/forgotten")
 				runtime.KeepAlive(tr)
 			}
@@ -345,7 +345,7 @@ func BenchmarkHandle_AddIntAt(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			rec, _ := quiet(b)
 			rec.client.cluster.precision = 7
-			rec.client.end() // nothing is sent
+			rec.client.cancel() // nothing is sent
 			h := rec.Metric("m")
 			b.ReportAllocs()
 			b.ResetTimer()

@@ -152,15 +152,15 @@ func TestHandle_AddIntAtGoesToItsBucket(t *testing.T) {
 		if err := h.AddAt(old, 0.5); err != nil {
 			t.Error(err)
 		}
-		for i := range 3 * maxOwnBuckets { // more than a handle holds open
+		for i := range 3 * maxExplicitBuckets { // more than a handle holds open
 			h.AddIntAt(old.Add(time.Duration(i+1)*10*time.Second), 4)
 		}
 		flush(t, c)
 		if s := f.rows[row{"m", "n1", -10}]; s == nil || s.Count() != 3 {
 			t.Errorf("bucket before 1970 = %v, want 3 values", s)
 		}
-		if n := f.sum("m"); n != 4+3*maxOwnBuckets {
-			t.Errorf("%d values arrived, want %d", n, 4+3*maxOwnBuckets)
+		if n := f.sum("m"); n != 4+3*maxExplicitBuckets {
+			t.Errorf("%d values arrived, want %d", n, 4+3*maxExplicitBuckets)
 		}
 		h.AddIntAt(time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC), 1)
 		if err := c.Flush(t.Context()); !refusedFor(err, ReasonRange) {

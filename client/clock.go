@@ -7,49 +7,51 @@ import (
 	"time"
 )
 
-// enrol opens the books of a source, or returns false when the client is
-// closed. The first one starts the clock.
-func (c *Client) enrol(a *account) bool {
+// register adds the account of a recorder or tracker, and starts the ticker goroutine on first use.
+// It returns false if the client is closed.
+func (c *Client) register(a *account) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return false
 	}
 	now := time.Now()
-	if !c.ticking {
-		c.ticking = true
-		c.open = bucketOf(now)
-		c.openNow.Store(c.open)
+	if !c.tickerStarted {
+		c.tickerStarted = true
+		c.openBucket = bucketOf(now)
+		c.openBucketAtomic.Store(c.openBucket)
 		c.jitter = c.random()
-		c.work.Go(c.tick)
+		c.wg.Go(c.runTicker)
 	}
-	a.due = c.nextDue(a.every, now)
+	a.nextFlush = c.nextFlushTime(a.flushEvery, now)
 	c.accounts[a] = struct{}{}
 	select {
-	case c.kick <- struct{}{}:
+	case c.wakeTicker <- struct{}{}:
 	default:
 	}
 	return true
 }
 
-// leave forgets a closed source, as soon as all it has counted is settled.
-func (c *Client) leave(a *account) {
+// unregister marks the account of a closed recorder or tracker for removal once all its deltas are
+// resolved.
+func (c *Client) unregister(a *account) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	a.left = true
-	c.sweep()
+	a.retired = true
+	c.removeClosedAccounts()
 }
 
-// sweep drops the books that are closed. c.mu is held.
-func (c *Client) sweep() {
+// removeClosedAccounts removes the accounts that are closed and have no unresolved deltas. The
+// caller holds Client.mu.
+func (c *Client) removeClosedAccounts() {
 	for a := range c.accounts {
-		if a.left && len(a.held) == 0 && len(a.seal()) == 0 {
+		if a.retired && len(a.held) == 0 && len(a.sealGroups()) == 0 {
 			delete(c.accounts, a)
 		}
 	}
 }
 
-// listAccounts is called with c.mu held.
+// listAccounts returns all registered accounts. The caller holds Client.mu.
 func (c *Client) listAccounts() []*account {
 	list := make([]*account, 0, len(c.accounts))
 	for a := range c.accounts {
@@ -58,7 +60,8 @@ func (c *Client) listAccounts() []*account {
 	return list
 }
 
-// bucketOf is window.Width.Floor for a width that the compiler knows.
+// bucketOf returns the start of the bucket that contains t. It equals window.Width.Floor, but is
+// faster because the width is a constant.
 func bucketOf(t time.Time) int64 {
 	s := t.Unix()
 	into := s % bucketSeconds
@@ -68,86 +71,88 @@ func bucketOf(t time.Time) int64 {
 	return s - into
 }
 
-// nextDue is the end of the interval that now lies in, and a little more: a
-// fleet whose clocks agree would otherwise arrive as one. c.mu is held.
-func (c *Client) nextDue(every time.Duration, now time.Time) time.Time {
+// nextFlushTime returns the end of the flush interval that contains now, plus jitter. Without
+// jitter, all clients with synchronised clocks would send at once. The caller holds Client.mu.
+func (c *Client) nextFlushTime(every time.Duration, now time.Time) time.Time {
 	into := time.Duration(now.UnixNano() % int64(every))
 	if into < 0 {
 		into += every
 	}
-	return now.Add(every - into + time.Duration(c.jitter*jitterShare*float64(every)))
+	return now.Add(every - into + time.Duration(c.jitter*jitterFraction*float64(every)))
 }
 
-// tick is the one goroutine that opens buckets and ships them.
-func (c *Client) tick() {
+// runTicker is the goroutine that rotates buckets and starts periodic flushes.
+func (c *Client) runTicker() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		timer.Reset(c.round())
+		timer.Reset(c.tick())
 		select {
-		case <-c.life.Done():
+		case <-c.ctx.Done():
 			return
 		case <-timer.C:
-		case <-c.kick:
+		case <-c.wakeTicker:
 		}
 	}
 }
 
-// round does what is due and returns how long nothing will be.
-func (c *Client) round() time.Duration {
+// tick rotates the bucket if it has ended and flushes the accounts that are due. It returns the
+// time until the next tick.
+func (c *Client) tick() time.Duration {
 	now := time.Now()
 	c.rotate(bucketOf(now))
 
-	c.collect.Lock()
+	c.drainMu.Lock()
 	c.mu.Lock()
-	open := c.open
+	open := c.openBucket
 	var due []*account
 	for a := range c.accounts {
-		if !a.due.After(now) {
+		if !a.nextFlush.After(now) {
 			due = append(due, a)
 		}
 	}
 	c.mu.Unlock()
 	for _, a := range due {
-		if a.every < bucketSeconds*time.Second {
+		if a.flushEvery < bucketSeconds*time.Second {
 			c.drain(a, open)
 		} else if r, ok := a.source.(*Recorder); ok {
-			// What Locals have handed over meanwhile joins its bucket, which
-			// has waited here for its jitter.
-			out := newDeltas(a)
+			// The ended bucket has been held here for the jitter delay. Merge in the values that
+			// Locals have flushed into it since.
+			out := newDeltaList(a)
 			out.late = true
-			r.drainLate(out.emit)
+			r.drainExplicit(out.emit)
 			c.enqueue(out)
 		}
 	}
-	c.collect.Unlock()
+	c.drainMu.Unlock()
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, a := range due {
-		a.release()
-		a.due = c.nextDue(a.every, now)
+		a.releaseHeld()
+		a.nextFlush = c.nextFlushTime(a.flushEvery, now)
 	}
-	c.expire(now)
-	c.pump()
-	c.sweep()
+	c.expireSpooled(now)
+	c.dispatch()
+	c.removeClosedAccounts()
 	next := time.Unix(open+bucketSeconds, 0)
 	for a := range c.accounts {
-		if a.due.Before(next) {
-			next = a.due
+		if a.nextFlush.Before(next) {
+			next = a.nextFlush
 		}
 	}
 	return max(0, next.Sub(now))
 }
 
-// rotate opens the bucket that starts at start, and collects the one before.
+// rotate makes the bucket that begins at start the current one, and drains the previous bucket. It
+// does nothing if the bucket is already current.
 func (c *Client) rotate(start int64) {
-	c.collect.Lock()
-	defer c.collect.Unlock()
+	c.drainMu.Lock()
+	defer c.drainMu.Unlock()
 	c.mu.Lock()
-	old := c.open
-	c.open = start
-	c.openNow.Store(start)
+	old := c.openBucket
+	c.openBucket = start
+	c.openBucketAtomic.Store(start)
 	accounts := c.listAccounts()
 	if old != start {
 		c.jitter = c.random()
@@ -161,45 +166,46 @@ func (c *Client) rotate(start int64) {
 	}
 }
 
-// drain queues what a source has counted into the bucket that starts at start,
-// and into explicit ones. c.collect is held.
+// drain encodes and queues a source's values: its current bucket, which begins at start, and its
+// explicit-time buckets. The caller holds Client.drainMu.
 func (c *Client) drain(a *account, start int64) {
-	out := newDeltas(a)
+	out := newDeltaList(a)
 	a.source.drain(start, out.emit)
 	c.enqueue(out)
 }
 
-// flush ships what the accounts hold, waits until all of it is settled, and
-// reports what was lost since the last flush.
+// flush sends the accounts' values, waits until they are resolved, and returns the losses since the
+// last flush.
 func (c *Client) flush(ctx context.Context, accounts []*account) error {
-	unsent := c.settled(ctx, accounts)
+	unsent := c.sendAndWait(ctx, accounts)
 	lost := c.takeLosses(accounts)
-	if unsent == nil { // a nil *UnsentError is no nil error
+	if unsent == nil { // a nil *UnsentError would be a non-nil error
 		return lost
 	}
-	return join(unsent, lost)
+	return joinErrors(unsent, lost)
 }
 
-// settled ships what the accounts hold and waits until all of it is settled.
-func (c *Client) settled(ctx context.Context, accounts []*account) *UnsentError {
-	c.collect.Lock()
+// sendAndWait sends the accounts' values and waits until they are acknowledged or lost. It returns
+// nil unless ctx ends or the client is closed first.
+func (c *Client) sendAndWait(ctx context.Context, accounts []*account) *UnsentError {
+	c.drainMu.Lock()
 	c.mu.Lock()
-	open := c.open
+	open := c.openBucket
 	c.mu.Unlock()
 	for _, a := range accounts {
 		c.drain(a, open)
 	}
-	c.collect.Unlock()
+	c.drainMu.Unlock()
 
 	c.mu.Lock()
-	var waits []*epoch
+	var waits []*flushGroup
 	for _, a := range accounts {
-		a.release()
-		waits = append(waits, a.seal()...)
+		a.releaseHeld()
+		waits = append(waits, a.sealGroups()...)
 	}
-	c.pump()
+	c.dispatch()
 	if len(waits) > 0 {
-		c.hurryUp()
+		c.shortenBackoffs()
 	}
 	c.mu.Unlock()
 
@@ -207,14 +213,14 @@ func (c *Client) settled(ctx context.Context, accounts []*account) *UnsentError 
 		select {
 		case <-e.done:
 			continue
-		default: // what is done counts, also when ctx has ended
+		default: // check first, so that a finished group wins over an expired ctx
 		}
 		select {
 		case <-e.done:
 		case <-ctx.Done():
-			return c.unsent(accounts, context.Cause(ctx))
-		case <-c.life.Done():
-			return c.unsent(accounts, ErrClosed)
+			return c.unsentError(accounts, context.Cause(ctx))
+		case <-c.ctx.Done():
+			return c.unsentError(accounts, ErrClosed)
 		}
 	}
 	return nil
@@ -226,28 +232,28 @@ func (c *Client) takeLosses(accounts []*account) error {
 	defer c.mu.Unlock()
 	var all losses
 	for _, a := range accounts {
-		for _, e := range a.fresh {
+		for _, e := range a.newLosses {
 			all.add(e)
 		}
-		a.fresh = nil
+		a.newLosses = nil
 	}
-	c.sweep()
+	c.removeClosedAccounts()
 	return all.err()
 }
 
-// unsent sums up what the accounts still wait for.
-func (c *Client) unsent(accounts []*account, cause error) *UnsentError {
+// unsentError returns an error that sums up the accounts' unresolved values.
+func (c *Client) unsentError(accounts []*account, cause error) *UnsentError {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := &UnsentError{Batches: uint64(c.inFlight), Err: cause}
 	for _, a := range accounts {
-		for _, p := range a.epochs {
+		for _, p := range a.groups {
 			e.Values += p.values
 		}
 	}
-	// A denial comes first: c.failure may be about one member that is down.
-	if last := cmp.Or(c.denied, c.failure); last != nil && judge(cause).fate != denied {
-		e.Err = fmt.Errorf("%w; last try: %w", cause, unavailable(last))
+	// Prefer an authorisation error: the other one may concern just one member that is down.
+	if last := cmp.Or(c.deniedErr, c.lastErr); last != nil && classify(cause).outcome != outcomeDenied {
+		e.Err = fmt.Errorf("%w; last try: %w", cause, wrapNoLeader(last))
 	}
 	return e
 }

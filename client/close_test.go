@@ -50,8 +50,8 @@ func TestClose_WithoutDeadlineEnds(t *testing.T) {
 		f := func(name string, end func(context.Context) error) {
 			t.Helper()
 			began := time.Now()
-			if err := end(context.Background()); !errors.As(err, new(*UnsentError)) || time.Since(began) != closeWithin {
-				t.Errorf("%s without a cluster = %v after %v, want an UnsentError after %v", name, err, time.Since(began), closeWithin)
+			if err := end(context.Background()); !errors.As(err, new(*UnsentError)) || time.Since(began) != defaultCloseTimeout {
+				t.Errorf("%s without a cluster = %v after %v, want an UnsentError after %v", name, err, time.Since(began), defaultCloseTimeout)
 			}
 		}
 		f("Recorder.Close", rec.Close)

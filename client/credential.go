@@ -11,27 +11,28 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// tokenEvery is how often Options.TokenFile is read, at most. Less notices a new secret
-// sooner.
-const tokenEvery = time.Second
+// tokenReloadInterval is the minimum time between two reads of Options.TokenFile. A smaller value
+// picks up a new secret sooner.
+const tokenReloadInterval = time.Second
 
-// credential is the secret that goes with every request. One from a file follows the file.
+// credential holds the token secret that is sent with every request, and reloads it if it comes
+// from a file.
 type credential struct {
-	file string // empty: the secret stays
+	file string // path to reload the secret from; empty if the secret is fixed
 	log  *slog.Logger
 
-	mu     sync.Mutex // guards what follows
-	secret string     // empty for none
-	looked time.Time
-	broken bool // the file could not be read last time
+	mu         sync.Mutex // guards the fields below
+	secret     string     // empty if the client has no token
+	readAt     time.Time
+	readFailed bool // the last read of the file failed
 }
 
 func newCredential(o *Options) (*credential, error) {
-	c := &credential{file: o.TokenFile, log: o.Logger, looked: time.Now()}
+	c := &credential{file: o.TokenFile, log: o.Logger, readAt: time.Now()}
 	var err error
 	switch {
 	case o.Token != "" && o.TokenFile != "":
-		return nil, &window.InputError{Field: "TokenFile", Reason: window.ReasonRange, Message: "is given beside Token"}
+		return nil, &window.InputError{Field: "TokenFile", Reason: window.ReasonRange, Message: "cannot be set together with Token"}
 	case o.TokenFile != "":
 		if c.secret, err = tokens.Read(o.TokenFile); err != nil {
 			return nil, fmt.Errorf("TokenFile: %w", err)
@@ -50,20 +51,20 @@ func newCredential(o *Options) (*credential, error) {
 	return c, nil
 }
 
-// now returns the secret to send, empty for none.
-func (c *credential) now() string {
+// currentSecret returns the secret to send, or "" if the client has no token.
+func (c *credential) currentSecret() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.file == "" || time.Since(c.looked) < tokenEvery {
+	if c.file == "" || time.Since(c.readAt) < tokenReloadInterval {
 		return c.secret
 	}
-	c.looked = time.Now()
+	c.readAt = time.Now()
 	secret, err := tokens.Read(c.file)
 	if err == nil {
 		c.secret = secret
-	} else if !c.broken {
-		c.log.Warn("token cannot be read, going on with the one before", "error", err)
+	} else if !c.readFailed {
+		c.log.Warn("token cannot be read, keeping the previous one", "error", err)
 	}
-	c.broken = err != nil
+	c.readFailed = err != nil
 	return c.secret
 }

@@ -11,65 +11,68 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Deletion says what was counted by mistake.
+// Deletion selects values to delete, by metric, nodes and time.
 type Deletion struct {
 	Metric string
-	// Nodes are names or globs, a union. None means every node.
+	// Nodes are node names or glob patterns; a node is selected if any of them matches. An empty
+	// list selects all nodes.
 	Nodes []string
-	// NodeSyntax says which of them are names. Use window.LiteralNodes for names that
-	// come from data.
+	// NodeSyntax determines whether Nodes are read as names or patterns. Use window.LiteralNodes
+	// for names that come from data.
 	NodeSyntax window.NodeSyntax
-	// Span is the time the values were measured in. The zero Span is all time; of
-	// every node, it is the whole metric, which goes as if it had never been.
+	// Span selects values by the time of their measurement. The zero Span means all time. If all
+	// nodes are selected too, the metric itself is removed.
 	Span window.Span
-	// Outward widens a span that cuts buckets of the finest tier that keeps single
-	// nodes there. Without it such a span is refused, unless it ends in the present.
+	// Outward widens Span to whole buckets of the finest tier that still has per-node data for that
+	// time. Without it, an unaligned span is rejected unless it ends at the present.
 	Outward bool
 }
 
-// Deleted says what was deleted.
+// Deleted is the result of Client.Delete.
 type Deleted struct {
-	// From and To are the span; a zero time is an open end.
+	// From and To are the deleted span. A zero time is an open end.
 	From, To time.Time
-	Values   uint64 // that are counted no more
-	Aside    uint64 // that were quarantined, and are deleted too
-	Rows     uint64 // sketches of one node and one bucket that they were in
-	Nodes    int    // that had any
-	// Lost are the spans whose answers for all nodes together come from wider
-	// buckets than before: what was finer could not be told apart by node.
+	Values   uint64 // number of deleted values that were visible to queries
+	Aside    uint64 // number of quarantined values that were also deleted
+	Rows     uint64 // number of deleted sketches, one per node and bucket
+	Nodes    int    // number of nodes whose values were deleted
+	// Lost lists the spans in which results over all nodes now come from wider buckets. Their finer
+	// buckets were removed, because they had no per-node data from which to rebuild them.
 	Lost []LostResolution
 	// AppliedIndex is the log index of the delete.
 	AppliedIndex uint64
-	// Uncounted says that it was not counted in time what the delete took away, or that
-	// the member which knew it was started again before it could answer. Values, Rows,
-	// Nodes and Lost may then be too small.
+	// Uncounted is set if the deleted values could not be counted in time, or the member that
+	// counted them restarted before it responded. Values, Rows, Nodes and Lost may then be too
+	// small.
 	Uncounted bool
 	// Matches has an entry for each of the request's nodes that was read as a pattern, or
 	// that matches no node of the metric.
 	Matches []window.NodeMatch
 }
 
-// LostResolution is a span and the finest buckets that are left of it.
+// LostResolution is a span that has lost its finer buckets. Width is the finest bucket width that
+// remains.
 type LostResolution struct {
 	From, To time.Time
 	Width    string
 }
 
-// Delete takes away what was counted so far for some nodes of a metric in a span,
-// for good; what is answered afterwards is what a cluster answers that never got
-// it. Recorders do not count it again. What is not there is no error. A call whose
-// answer is lost is repeated: it then deletes what was counted until the last try,
-// and tells of all of them. A *RefusedError with reason "not_aligned" names in
-// its Limit the span that can be deleted. One with reason "member_too_old" says that the
-// members cannot tell a name such as worker[1] from a pattern: set NodeSyntax.
+// Delete permanently removes the selected values. Later queries behave as if the cluster had never
+// received them, and recorders do not resend them. It is not an error if no values match. If a
+// response is lost the request is retried: it then deletes the values ingested up to the last
+// attempt, and the result covers all attempts.
+//
+// A *RefusedError with the reason "not_aligned" gives a span that can be deleted in its Limit
+// field. The reason "member_too_old" means that the members cannot tell a name such as worker[1]
+// from a pattern: set NodeSyntax.
 func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	metric, err := window.ParseMetric(d.Metric)
 	if err != nil {
-		return nil, refusal(err, ReasonBadMetric)
+		return nil, newRefusedError(err, ReasonBadMetric)
 	}
 	all, err := d.NodeSyntax.Check(d.Nodes)
 	if err != nil {
-		return nil, refusal(err, "")
+		return nil, newRefusedError(err, "")
 	}
 	report, err := c.resolveNodes(ctx, &d)
 	if err != nil {
@@ -77,13 +80,13 @@ func (c *Client) Delete(ctx context.Context, d Deletion) (*Deleted, error) {
 	}
 	request := &dmtv1.DeleteRequest{Metric: string(metric), Align: d.align()}
 	request.Nodes, request.NodeSyntax = api.NodesToProto(d.NodeSyntax, d.Nodes)
-	request.Last, request.From, request.To = d.times()
+	request.Last, request.From, request.To = d.formatSpan()
 	request.WholeMetric = d.Span.IsAll() && all
 	r, err := call(ctx, c, (*member).Delete, request)
 	if err != nil {
 		return nil, err
 	}
-	done := deletedFrom(r)
+	done := deletedFromProto(r)
 	done.Aside = r.GetAside()
 	report(done)
 	return done, nil
@@ -96,8 +99,8 @@ func (d *Deletion) align() string {
 	return ""
 }
 
-// times writes the span as requests have it.
-func (d *Deletion) times() (last, from, to string) {
+// formatSpan returns the span in the form of the request fields last, from and to.
+func (d *Deletion) formatSpan() (last, from, to string) {
 	if last, ok := d.Span.Relative(); ok {
 		return window.FormatDuration(last), "", ""
 	}
@@ -113,8 +116,8 @@ func (d *Deletion) times() (last, from, to string) {
 	return "", from, to
 }
 
-// taken is what an answer says of values that were taken out of a metric.
-type taken interface {
+// removalResponse has the fields that delete and quarantine responses share.
+type removalResponse interface {
 	GetFrom() *timestamppb.Timestamp
 	GetTo() *timestamppb.Timestamp
 	GetValues() uint64
@@ -126,7 +129,7 @@ type taken interface {
 	GetMatches() *dmtv1.NodeMatches
 }
 
-func deletedFrom(r taken) *Deleted {
+func deletedFromProto(r removalResponse) *Deleted {
 	done := &Deleted{
 		From: openTime(r.GetFrom()), To: openTime(r.GetTo()),
 		Values: r.GetValues(), Rows: r.GetRows(), Nodes: int(r.GetNodes()), AppliedIndex: r.GetAppliedIndex(), Uncounted: r.GetUncounted(),
@@ -138,7 +141,7 @@ func deletedFrom(r taken) *Deleted {
 	return done
 }
 
-// openTime is the zero time for an end that is left out.
+// openTime converts one end of a span. A missing end becomes the zero time.
 func openTime(t *timestamppb.Timestamp) time.Time {
 	if t == nil {
 		return time.Time{}

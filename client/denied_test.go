@@ -75,7 +75,7 @@ func TestClient_KeepsItsValuesWithoutAToken(t *testing.T) {
 			} else {
 				writeToken(t, file, "dmt_2")
 				g.set("dmt_2", "")
-				time.Sleep(2 * backoffDenied)
+				time.Sleep(2 * backoffMaxDenied)
 			}
 			if err := c.Flush(t.Context()); err != nil {
 				t.Errorf("%s: Flush = %v", what, err)
@@ -139,7 +139,7 @@ func TestClient_ReportsADenialOnceEveryMemberHadATry(t *testing.T) {
 		}
 		defer closeNow(t, c)
 		c.Recorder("n", RecorderOptions{}).AddInt("m", 1)
-		if err := c.Flush(ctx); judge(err).fate != denied || c.Stats().Retries != 3 {
+		if err := c.Flush(ctx); classify(err).outcome != outcomeDenied || c.Stats().Retries != 3 {
 			t.Errorf("Flush = %v after %d tries, want a denial after 3", err, c.Stats().Retries)
 		}
 		g.set("dmt_1", "")

@@ -1,17 +1,21 @@
-// Package client is how every process of a fleet takes part: it counts values
-// into sketches in its own memory, ships each sketch once, and asks the cluster
-// for medians and quantiles over any window of time.
+// Package client records values for a dmt cluster and queries it for medians and
+// other quantiles over any window of time.
 //
-// # Measuring
+// Values are summarised in sketches in the memory of the process. Every ten
+// seconds the client closes a time bucket and sends one sketch of a few hundred
+// bytes per series, however many values it holds. A series is one metric on one
+// node. Recording a value takes nanoseconds and does not wait for the network.
+//
+// # Recording values
 //
 //	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-//	defer stop() // without it a signal ends the program before what is deferred
+//	defer stop() // without a signal handler, deferred calls do not run on SIGTERM
 //	c, err := client.New([]string{"a:7171", "b:7171", "c:7171"}, client.Options{})
 //	if err != nil {
 //		log.Fatal(err)
 //	}
 //	defer func() {
-//		// Not the context of the program, which the signal has ended.
+//		// Use a new context: the signal has cancelled the program's.
 //		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 //		defer cancel()
 //		if err := c.Close(ctx); err != nil {
@@ -19,113 +23,170 @@
 //		}
 //	}()
 //	rec := c.Recorder("web-17", client.RecorderOptions{})
-//	latency := rec.Metric("latency_us") // hot loops hold the handle
+//	latency := rec.Metric("latency_us") // keep the handle for hot loops
 //	latency.AddInt(1830)
-//	<-ctx.Done() // a server waits here until its Shutdown has returned
+//	<-ctx.Done() // a server would wait here until its Shutdown has returned
 //
-// A value costs less than ten nanoseconds and never waits for the network. Every ten
-// seconds of wall clock the client closes a bucket of time, and ships what each
-// (metric, node) counted in it as one sketch of a few hundred bytes, however
-// many values that were.
+// Create one [Client] per process, one [Recorder] per node, and one [Handle] per
+// metric. A node is any origin that results should be broken down by: a host, a
+// container or a device. A gateway for thousands of nodes holds a Recorder for
+// each, or one [MedianTracker], which takes the node ID with every value.
 //
-// # Asking
+// Always call [Client.Close], with a context that has its own deadline. Close
+// sends the remaining values and reports any that it could not send in time.
 //
-//	ans, err := c.Query(ctx, window.Query{Metric: "latency_us", Span: window.Last(time.Hour)})
-//	m, ok := ans.Median()
+// # Querying
+//
+//	res, err := c.Query(ctx, window.Query{Metric: "latency_us", Span: window.Last(time.Hour)})
+//	m, ok := res.Median()
 //	fmt.Println(m.Value, m.Lower, m.Upper)
 //
-// The true median of Answer.Span lies between Lower and Upper, always. That span may be
-// wider than the one asked for, as old values are kept in wider buckets; window.Strict
-// refuses instead. The same query can count the
-// values in ranges, ask for sums, means and trimmed means, and for a histogram:
-// Counts, Stats, Edges and Bins of window.Query. QueryStream loops over the answers
-// of thousands of nodes while the cluster works on them. MedianTracker is the short
-// way for one number: AddValue and EstimateMedian.
+// The true median of the values in res.Span always lies between Lower and Upper.
+// That span may be wider than the requested one, because old values are stored in
+// wider buckets. With [window.Strict], such a query is rejected instead.
 //
-// # Measuring a fleet
+// A [window.Query] can also request counts of values in ranges, sums, means,
+// trimmed means and a histogram: see its fields Counts, Stats, Edges and Bins.
 //
-// One Client for a process, made at its start; one Recorder for each node that
-// the process speaks for; one Handle for each thing measured. A node is
-// whatever answers should be told apart by: a host, a container, a device. A
-// gateway holds a Recorder for each of thousands, or a MedianTracker, which finds
-// the node by its name.
+// # Finding your way
 //
-// Which way to count:
+//   - One median, with no setup: [NewMedianTracker], [MedianTracker.AddValue] and
+//     [MedianTracker.EstimateMedian].
+//   - Recording: [Recorder], [Handle], [Local], and [Load] for repeatable imports.
+//   - Querying: [Client.Query], [Client.QueryStream] for thousands of nodes,
+//     [Client.Watch], [Client.Outliers] and [Client.Sketches].
+//   - Listing: [Client.Metrics], [Client.MetricsOf] and [Client.Nodes].
+//   - Correcting data: [Client.Delete], [Client.Quarantine] and [Client.Release].
+//   - Administration: [Client.Status], [Client.Backup], [Client.Verify],
+//     [Client.SetRetention], [Client.CreateToken], [Client.Join] and [Client.Remove].
+//   - Testing against a real cluster: package client/clustertest.
 //
-//	MedianTracker.AddValue  21 ns   by node name, from any goroutine; 65 with 1000 names in turn,
-//	                                whose counts no cache holds, 420 to 570 with 100,000
-//	Handle.AddInt            7 ns   from any goroutine; two share one at 10 ns of wall time, and
-//	                                with one for each take 3.6 ns: it scales with cores
-//	Local.AddInt             4 ns   one for each goroutine, which closes it; holds values back
-//	Handle.AddInts         2.6 ns   a value of a slice
-//	Handle.AddIntAt         20 ns   with its time, where a bucket gets thousands of values; with
-//	                                1000 a bucket 40 to 60, most of which is to encode the buckets
+// [Client.HandIn], [Client.HandInStreams] and [Client.Settled] serve "dmt salvage".
+// Applications rarely need them.
 //
-// Labels tell series of one metric apart. window.NewMetric makes a metric of label
-// values that come from outside, whatever text they are:
+// # Labels
+//
+// Labels distinguish metrics of the same name. Use [window.NewMetric] when label
+// values come from outside the program, since it accepts any text:
 //
 //	m, err := window.NewMetric("latency_us", window.Label{Name: "route", Value: route})
 //	rec.AddInt(string(m), 1830)
 //
-// A question about "latency_us{*}" has all of them, one about "latency_us" only
-// what was counted without labels. Every value of a label makes a series, in the
-// memory of this process and of the cluster: beyond Options.MaxMetrics they share
-// one for each name, labelled overflow="true".
+// A query for "latency_us{*}" covers all label sets. A query for "latency_us"
+// covers only the values that were recorded without labels. Each label set takes
+// memory in this process and in the cluster. Beyond Options.MaxMetrics, new label
+// sets share one metric per name, labelled overflow="true".
 //
-// A Handle counts integers from 1 to 2^40 without a lock once a bucket holds
-// some thousands of them; others, and Add, cost 13 ns. In the same run, on the
-// same two shared cores, sketches-go behind a mutex took 19 to 23 ns, an
-// OpenTelemetry histogram 72 to 79 ns and a prometheus native histogram 51 to 77 ns,
-// where a Handle called through a function took 8.7 (BenchmarkCount in
-// window/sketch/compare). None of ours allocates.
-// AddIntN adds a value many times, for sampled values say; AddIntAt and AddAt go
-// to the bucket of their own time, which is how one loads a file or passes on
-// what devices report late; AddIntNAt and AddNAt do both. AddSketchAt takes a whole
-// sketch.Sketch that was made elsewhere, also of the bins of an OpenTelemetry or
-// Prometheus histogram (sketch.Exponential, sketch.Explicit).
+// # Choosing a method
 //
-// End a process with Close, whose context has a deadline of its own: Close ships
-// what is not counted yet, and returns what could not be sent in time.
-// What may not be lost when the process is killed, or the cluster is away for
-// longer than the process lives, needs a spool:
+//	method                  per value  notes
+//	MedianTracker.AddValue      21 ns  any goroutine; 65 ns when cycling through 1,000
+//	                                   nodes, 420 to 570 ns with 100,000 (cache misses)
+//	Handle.AddInt                7 ns  any goroutine; two goroutines take 10 ns of wall
+//	                                   time on one Handle, 3.6 ns with a Handle each
+//	Local.AddInt                 4 ns  one goroutine, which must close it; buffers values
+//	Handle.AddInts             2.6 ns  takes a slice
+//	Handle.AddIntAt             20 ns  takes a timestamp; 40 to 60 ns with only 1,000
+//	                                   values per bucket, mostly for encoding
+//
+// A Handle records integers from 1 to 2^40 without a lock once the bucket holds a
+// few thousand of them. Other integers, and floats, cost 13 ns. None of these
+// methods allocates in a steady state. For comparison, in one run on two shared
+// cores a Handle called through a function took 8.7 ns, sketches-go behind a mutex
+// 19 to 23 ns, a Prometheus native histogram 51 to 77 ns and an OpenTelemetry
+// histogram 72 to 79 ns (BenchmarkCount in window/sketch/compare).
+//
+// [Handle.AddIntN] and [Handle.AddN] record a value n times, which suits sampled
+// values. [Handle.AddIntAt] and [Handle.AddAt] take a timestamp, for importing a
+// file or forwarding late reports. [Handle.AddIntNAt] and [Handle.AddNAt] do both.
+// [Handle.AddSketchAt] records a whole sketch that was built elsewhere, for example
+// from an OpenTelemetry or Prometheus histogram with [sketch.Exponential] or
+// [sketch.Explicit].
+//
+// # Surviving a crash
+//
+// By default, unsent values are only in memory. To keep them when the process is
+// killed, or exits during an outage of the cluster, give the client a spool:
 //
 //	import _ "github.com/distributed-median-tracker/dmt/client/spool"
 //
 //	rec := c.Recorder("web-17", client.RecorderOptions{Spool: "/var/lib/app/dmt"})
 //
-// Then only the values of the open bucket, ten seconds at most, are lost with a
-// kill -9; Sync brings even those to disk. All that was lost is in Recorder.Err,
-// and is told to Options.OnDrop and to the logger: slog's default, unless
-// Options.Logger is set.
+// A kill -9 then loses only the open bucket, which holds at most ten seconds of
+// values. [Client.Sync] writes those to disk too.
 //
 // # Jobs that may run again
 //
-// A Recorder counts what it is given, also what a job before it has counted. A job
-// that is repeated as a whole, by cron or a queue, counts once with a Load, whose id
-// stands for the values:
+// A Recorder cannot tell that an earlier run has recorded the same values. A job
+// that may be repeated as a whole, by cron or a queue, should use a [Load], whose
+// ID is an idempotency key for its values:
 //
 //	sum := sha256.Sum256(file)
 //	load, err := c.Load(ctx, [16]byte(sum[:16]), client.LoadOptions{})
-//	for _, r := range rows { // the same ones in the same order each time
+//	for _, r := range rows { // the same rows in the same order on every run
 //		err = load.AddInt(ctx, "rtt_us", r.Host, r.Time, r.Value)
 //	}
 //	err = load.Finish(ctx)
 //
-// The cluster knows a load again for a week, and goes on where it broke off. A job
-// that has other values each time takes out what the run before has counted:
+// The cluster remembers a load for a week, and an interrupted load resumes where it
+// stopped. A job whose values differ between runs can instead delete the values of
+// the previous run, and record the new ones after Delete has returned:
 //
 //	_, err := c.Delete(ctx, client.Deletion{Metric: "rows", Nodes: []string{"import-2026-11-23"}})
 //
-// That needs a node, or a span, that only this job counts for. The values follow
-// once Delete has returned.
+// This requires a node or a span that only this job writes to.
 //
-// # Accuracy, bytes and flush interval
+// # Guarantees
 //
-// Accuracy is the cluster's: its precision, fixed when it is created, is that at
-// which sketches are shipped and stored. Bytes on the wire for one node and one
-// bucket of ten seconds with lognormal values (microseconds, sigma 1.5): the body
-// of the request when the node is alone in its process, and its part when a
-// hundred share one. The tests of wire_test.go hold these figures.
+// Values are ingested exactly once. Each batch of sketches carries a producer ID
+// and a sequence number. The client resends the identical batch, to any member,
+// until it is acknowledged, and the cluster deduplicates it. With a spool, this
+// also holds across a crash of the process. [Client.Flush] returns nil once the
+// cluster has ingested every value added before the call.
+//
+// Every loss is reported. Values are lost if the cluster rejects them (too old or
+// too new), if they are invalid (NaN, a bad metric or node ID), or if the memory
+// limit forces them out. [Stats] counts losses by reason, Flush returns each loss
+// once, and [Recorder.Err] returns all losses so far. They also go to
+// Options.OnDrop and to Options.Logger, which is slog's default logger unless set.
+//
+// Authorisation failures lose no values. While the token (Options.Token or
+// Options.TokenFile) is missing, expired, revoked or too limited, the client keeps
+// its values as in an outage, logs one warning, and delivers them once the token
+// is accepted. A batch holds sketches of many metrics, so one metric that the token
+// does not cover delays the others too.
+//
+// Memory is bounded. Unacknowledged sketches take at most Options.MaxPendingBytes.
+// Past that limit the client takes these steps until they fit:
+//
+//  1. It merges sketches of the same series and bucket.
+//  2. It merges the oldest buckets into buckets of a minute, ten minutes, an hour and
+//     a day. This keeps every value but makes its time less precise, and is reported
+//     to Stats.Coarsened, Options.OnCoarsen and the logger. The cluster widens any
+//     query window that would split such a bucket, so results remain certified.
+//  3. It drops the oldest sketches and reports the loss.
+//
+// Three days of outage for one series fit into 40 KiB. While the cluster is
+// available, [Handle.AddIntAt] blocks before the limit is reached, so an import is
+// neither coarsened nor dropped.
+//
+// In addition, the client holds one open bucket per series. It takes 0.3 KB with a
+// few values and 10 to 12 KB with hundreds of values spread over several powers of
+// two. After an idle bucket it shrinks to 0.3 KB again, or 0.9 KB including a
+// Recorder and a Handle. A Handle that receives thousands of integers per bucket
+// takes another 2 KB per power of two, about 20 KB for latencies. A MedianTracker
+// forgets a node after an idle minute. BenchmarkIdleMemory measures these sizes.
+//
+// [Client.Close] waits for all goroutines of the client. Afterwards, calls return
+// [ErrClosed] and new values are rejected.
+//
+// # Accuracy and network traffic
+//
+// The precision of the cluster, which is fixed when the cluster is created,
+// determines the accuracy and the size of sketches. The table shows the bytes sent
+// for one series and one bucket of lognormal values (microseconds, sigma 1.5). The
+// first figure is the request body if the process has one node, the second is the
+// share per node if it has a hundred. The tests in wire_test.go check these figures.
 //
 //	values          10        100        1000       10000       100000
 //	raw             80        800        8000       80000       800000
@@ -136,60 +197,20 @@
 //	bound for 7     10        63         260        603         1019
 //	bound for 8     12        75         359        979         1756
 //
-// The bound is the entropy of the counts when the distribution is known
-// beforehand, without count, minimum, maximum, sum, names and time. Headers of
-// HTTP come on top, 237 bytes for each request, and 200 for its answer. A step of
-// precision halves the interval for about one bit for each value that has a bin
-// of its own.
+// The bound is a theoretical minimum: the entropy of the bin counts for a known
+// distribution, without count, minimum, maximum, sum, names and time. HTTP headers
+// add 237 bytes per request and 200 per response. Each step of precision halves the
+// certified interval, and costs about one bit for each value that is alone in its bin.
 //
-// FlushEvery trades freshness for bytes. At ten seconds, the width of a bucket,
-// each bucket is shipped once. At one second it is shipped in ten parts: with
-// 1000 values in ten seconds at precision 7 that is ten requests of 153 bytes
-// in place of one of 378. At a minute six buckets share a request, which saves the
-// headers and not much else. Nothing of it changes an answer: the sketches of a
-// bucket add up to the same bytes however they were cut.
+// Options.FlushEvery trades freshness for traffic. At the default of ten seconds,
+// each bucket is sent once. At one second it is sent in ten parts: for 1,000 values
+// at precision 7, ten requests of 153 bytes instead of one of 378. At one minute,
+// six buckets share a request, which saves little more than the headers. The
+// interval never changes a result, because the parts of a bucket always merge to
+// the same sketch.
 //
-// # What is promised
+// # TLS
 //
-// Exactly once. A batch of sketches carries the name of its producer and a
-// number. It is sent again, to any member, until it is acknowledged, under the
-// same name and with the same bytes, and counted once however often it arrives;
-// with a spool also after the process was killed. Flush returns nil when
-// everything added before it is counted by the cluster.
-//
-// Nothing is lost in silence. What the cluster refuses (too old, too new), names
-// that are none, NaN, and what memory has no room for is counted by reason in
-// Stats, reported once by Flush, for ever by Err, and one by one to
-// Options.OnDrop and the logger.
-//
-// The same holds for tokens. A cluster that has some knows the client by Options.Token
-// or Options.TokenFile. While that is missing, expired, revoked or too narrow, the client
-// keeps its values as in an outage, tells the logger once, and delivers them when the
-// token is right. One batch has sketches of many metrics, so a token that is not for one
-// of them holds up the others too.
-//
-// Bounded memory. Sketches that are not acknowledged take at most
-// Options.MaxPendingBytes. Past it the sketches of one bucket are merged, then
-// the oldest buckets into ones of a minute, ten minutes, an hour and a day: they
-// keep every value but lose their time within those, which Stats.Coarsened,
-// Options.OnCoarsen and the logger tell. The cluster knows of it, and widens the
-// window of a question that would cut such a bucket: what an answer says of its span
-// stays certain. Only when that is not enough are the oldest dropped and reported.
-// With a cluster that answers neither happens to what is loaded with AddIntAt: it
-// waits for room. An outage of three days of one (metric, node) fits into 40 KiB.
-// Besides that a client holds one open bucket for every (metric, node): 0.3 KB
-// with a few values in it, 10 to 12 KB with hundreds over some octaves, and
-// 0.3 KB again once a bucket passed without any (0.9 KB with a Recorder and
-// Handle of its own for each). A Handle that takes thousands of integers in a
-// bucket has 2 KB more for each octave of them, 20 KB for latencies. A
-// MedianTracker forgets a node that was silent for a minute. BenchmarkIdleMemory
-// measures this.
-//
-// Close waits for everything that the client has started. After it every method
-// returns ErrClosed, and values are refused.
-//
-// # What is left to others
-//
-// TLS is as the address says: with https:// the certificate is verified by the
-// system's roots.
+// An https:// address uses TLS, and the member's certificate is verified against
+// the system's roots. Set Options.TLS for a private CA or a client certificate.
 package client

@@ -14,67 +14,67 @@ import (
 )
 
 var (
-	// ErrNoData is the answer to a question that no stored value is in reach
-	// of. It is window.ErrNoData.
+	// ErrNoData is returned when no stored value matches a query. It equals window.ErrNoData.
 	ErrNoData = window.ErrNoData
 
-	// ErrUnknownMetric says that nothing was ever counted under the metric. It
-	// is window.ErrUnknownMetric.
+	// ErrUnknownMetric is returned when the cluster has no such metric. It equals
+	// window.ErrUnknownMetric.
 	ErrUnknownMetric = window.ErrUnknownMetric
 
-	// ErrNotFinite refuses NaN and the infinities. It is sketch.ErrNotFinite.
+	// ErrNotFinite is returned when a value is NaN or infinite. It equals sketch.ErrNotFinite.
 	ErrNotFinite = sketch.ErrNotFinite
 
-	// ErrUnavailable says that no member could answer in time: none was
-	// reached, there is no leader, or no quorum. What was meant to change
-	// something may have happened or not.
+	// ErrUnavailable is returned when no member completed the request in time: no member was
+	// reachable, or the cluster has no leader or no quorum. A write that fails with it may or may
+	// not have taken effect.
 	ErrUnavailable = errors.New("client: cluster unavailable")
 
-	// ErrClosed says that the client, recorder or tracker is closed.
+	// ErrClosed is returned when the client, recorder or tracker is closed.
 	ErrClosed = errors.New("client: closed")
 
-	// ErrNoSpool says that a client without a spool was asked to Sync.
+	// ErrNoSpool is returned by Sync if the client has no spool.
 	ErrNoSpool = errors.New("client: no spool: set Options.Spool or RecorderOptions.Spool")
 )
 
-// Reasons for a loss that the client itself finds. Those of the cluster are
-// listed with its API: "too_old", "too_new", "corrupt_sketch" and so on.
+// Reasons for lost values that the client detects itself. The cluster's reasons, such as "too_old",
+// "too_new" and "corrupt_sketch", are documented with its API.
 const (
-	ReasonBadMetric = api.ReasonBadMetric // the name is not a metric
-	ReasonBadNode   = api.ReasonBadNode   // the node id is empty, too long or not printable
-	ReasonNotFinite = api.ReasonNotFinite // NaN or an infinity
+	ReasonBadMetric = api.ReasonBadMetric // the metric name or its labels are invalid
+	ReasonBadNode   = api.ReasonBadNode   // the node ID is empty, too long or not printable
+	ReasonNotFinite = api.ReasonNotFinite // the value is NaN or infinite
 	ReasonRange     = api.ReasonRange     // more than sketch.MaxCount values in one bucket, or a time out of range
 	ReasonMemory    = "memory"            // Options.MaxPendingBytes or SpoolBytes was reached
-	ReasonClosed    = "closed"            // added after Close, or not sent before its deadline
-	ReasonAge       = "age"               // in the spool for longer than Options.SpoolAge
-	ReasonRefused   = "refused"           // by the cluster, whose reason was lost with its answer
-	ReasonDamaged   = "damaged_spool"     // a piece of the spool that could not be read; how many values is not known
+	ReasonClosed    = "closed"            // the value was added after Close, or not sent before Close timed out
+	ReasonAge       = "age"               // the value was in the spool for longer than Options.SpoolAge
+	ReasonRefused   = "refused"           // the cluster rejected the value, and the response with the reason was lost
+	ReasonDamaged   = "damaged_spool"     // part of the spool was unreadable; the number of lost values is unknown
 )
 
-// RefusedError says that something will never be accepted as it is, and why.
+// RefusedError reports a permanent rejection of values, a query or a command. Retrying the same
+// input will not succeed.
 type RefusedError struct {
-	Reason  string // one word, for programs
-	Field   string // what is wrong: "node", "metric", "batches[0].entries[3].sketch"
-	Limit   string // what would be accepted, if that can be said
-	Message string // for people
+	Reason  string // machine-readable cause, such as "too_old"
+	Field   string // the invalid field: "node", "metric", "batches[0].entries[3].sketch"
+	Limit   string // the accepted range or limit, if there is one
+	Message string // human-readable explanation
 
-	// Of recorded values: how many sketches, and how many values in them. Both
-	// are 0 for a refused question or command, Values also where only the
-	// cluster knew and has forgotten.
+	// Sketches and Values are the numbers of rejected sketches and of the values in them. Both are
+	// 0 for a query or command. Values is also 0 if the cluster can no longer tell which sketches
+	// of a batch it rejected.
 	Sketches, Values uint64
 }
 
-// Error names the field and the reason.
+// Error returns the number of rejected values, the field, the message and the reason.
 func (e *RefusedError) Error() string {
 	var b strings.Builder
 	b.WriteString("refused")
 	if e.Values > 0 {
-		b.WriteString(" " + number(e.Values, "value"))
+		b.WriteString(" " + pluralise(e.Values, "value"))
 	} else if e.Sketches > 0 {
-		b.WriteString(" " + number(e.Sketches, "sketch"))
+		b.WriteString(" " + pluralise(e.Sketches, "sketch"))
 	}
 	if e.Field != "" && !strings.HasPrefix(e.Message, e.Field+":") {
-		b.WriteString(": " + e.Field) // the cluster's messages name it already
+		b.WriteString(": " + e.Field) // messages from the cluster already begin with the field
 	}
 	if e.Message != "" {
 		b.WriteString(": " + e.Message)
@@ -85,46 +85,45 @@ func (e *RefusedError) Error() string {
 	return b.String()
 }
 
-// UnsentError says what was not acknowledged when the time was up. After Flush
-// it is still on its way; after Close it is in the spool, or gone, or may have
-// been counted without our knowing: as Spooled and Err say.
+// UnsentError describes the values that were still unacknowledged when Flush or Close ran out of
+// time. After Flush, the client keeps sending them. After Client.Close, they remain in the spool if
+// there is one, and are otherwise abandoned. The cluster may have ingested some of them.
 type UnsentError struct {
-	Values  uint64 // values whose fate is open
-	Batches uint64 // batches handed to the network and not acknowledged
-	Spooled uint64 // after Close: of Values, those that the next process finds in the spool
-	Err     error  // why: the end of the context and the last failure
+	Values  uint64 // number of unacknowledged values
+	Batches uint64 // number of batches that were sent but not acknowledged
+	Spooled uint64 // after Close, how many of Values the next process will find in the spool
+	Err     error  // the context's error, and the error of the last attempt
 }
 
-// Error says how much and why.
+// Error returns the number of unacknowledged values and the cause.
 func (e *UnsentError) Error() string {
 	kept := ""
 	if e.Spooled > 0 {
 		kept = fmt.Sprintf(", %d of them kept in the spool", e.Spooled)
 	}
-	return fmt.Sprintf("%s not acknowledged (%s on the way)%s: %v", number(e.Values, "value"), number(e.Batches, "batch"), kept, e.Err)
+	return fmt.Sprintf("%s not acknowledged (%s in flight)%s: %v", pluralise(e.Values, "value"), pluralise(e.Batches, "batch"), kept, e.Err)
 }
 
-// number says how many there are of something.
-func number(n uint64, of string) string {
+// pluralise formats a count with its noun, such as "1 batch" or "2 batches".
+func pluralise(n uint64, noun string) string {
 	switch {
 	case n == 1:
-		return "1 " + of
-	case strings.HasSuffix(of, "h"):
-		of += "e"
+		return "1 " + noun
+	case strings.HasSuffix(noun, "h"):
+		noun += "e"
 	}
-	return fmt.Sprintf("%d %ss", n, of)
+	return fmt.Sprintf("%d %ss", n, noun)
 }
 
 // Unwrap returns the cause.
 func (e *UnsentError) Unwrap() error { return e.Err }
 
-// NotLeaderError is among the causes of an ErrUnavailable or an *UnsentError when
-// the member asked last did not lead, and could not pass the request on to one
-// that did: the cluster elects, or most of its members are away. Clients follow
-// a leader that is named by themselves, so there is nothing to do but to wait.
+// NotLeaderError is wrapped by ErrUnavailable or an *UnsentError when the last member tried was not
+// the leader and could not forward the request. Either an election is in progress or most members
+// are down. The client follows leader hints automatically, so the caller can only wait and retry.
 type NotLeaderError struct {
-	Leader string // address of the leader as that member last knew it; empty for none
-	Err    error  // what the member said
+	Leader string // the leader's address as last known to that member, or empty
+	Err    error  // the error that the member returned
 }
 
 // Error names the leader, if one is known.
@@ -135,76 +134,75 @@ func (e *NotLeaderError) Error() string {
 	return fmt.Sprintf("the leader is %s: %v", e.Leader, e.Err)
 }
 
-// Unwrap returns what the member said.
+// Unwrap returns the member's error.
 func (e *NotLeaderError) Unwrap() error { return e.Err }
 
-// unavailable types the error of the last try, when time was up.
-func unavailable(err error) error {
-	if j := judge(err); j.reason == api.ReasonNoLeader {
+// wrapNoLeader wraps err in a *NotLeaderError if its reason is that there is no leader.
+func wrapNoLeader(err error) error {
+	if j := classify(err); j.reason == api.ReasonNoLeader {
 		return &NotLeaderError{Leader: j.leader, Err: err}
 	}
 	return err
 }
 
-// Dropped describes values that will not be counted.
+// Dropped describes lost values. It is passed to Options.OnDrop.
 type Dropped struct {
-	Reason string    // one word: a Reason constant, or one of the cluster's
-	Metric string    // as far as known
-	Node   string    // as far as known
-	Start  time.Time // of the bucket; zero where the loss has none
-	Values uint64    // how many
-	Err    error     // what the cluster or the client said
+	Reason string    // a Reason constant, or a reason from the cluster
+	Metric string    // empty if the metric is unknown
+	Node   string    // empty if the node is unknown
+	Start  time.Time // start of the values' bucket; zero if unknown
+	Values uint64    // number of lost values
+	Err    error     // the error that caused the loss
 }
 
-// Coarsened describes values that are kept, but will be found at the beginning of
-// a wider bucket than they were counted in: the cluster was away for so long
-// that there was no room for finer ones. Answers about a part of that bucket are
-// widened to all of it.
+// Coarsened describes values that were moved to the start of a wider bucket, because an outage
+// lasted long enough to fill Options.MaxPendingBytes. The values are not lost. A query for part of
+// such a bucket is widened to the whole bucket.
 type Coarsened struct {
-	Width    time.Duration // of the buckets that they were moved to
-	From, To time.Time     // where they were and are: within [From, To)
-	Values   uint64        // how many
+	Width    time.Duration // width of the new buckets
+	From, To time.Time     // the span [From, To) contains the old and the new buckets
+	Values   uint64        // number of moved values
 }
 
-// fate is what an error says about the request that it answers.
-type fate int
+// outcome classifies a failed attempt.
+type outcome int
 
 const (
-	again   fate = iota // another try may go better; this one may have worked
-	refused             // no try of the same will ever go better; it had no effect
-	denied              // it takes another token, or more rights of this one; it had no effect
+	outcomeRetry    outcome = iota // a retry may succeed; the failed attempt may have taken effect
+	outcomeRejected                // the request is permanently rejected and had no effect
+	outcomeDenied                  // the token is missing, invalid or too limited; the request had no effect
 )
 
-// judgement is what to do after a failed try.
-type judgement struct {
-	fate   fate
-	reason string
-	field  string
-	limit  string
-	leader string        // where to go instead
-	wait   time.Duration // at least
+// retryDecision holds the outcome of a failed attempt and the details that the member sent with it.
+type retryDecision struct {
+	outcome    outcome
+	reason     string
+	field      string
+	limit      string
+	leader     string        // leader address to retry at, if the member gave one
+	retryAfter time.Duration // minimum delay before a retry
 }
 
-// judge reads an error of a try. Whatever is no refusal leaves everything open:
-// the answer may have been lost and not the request, also between the member
-// that was asked and the leader.
-func judge(err error) judgement {
-	var j judgement
+// classify derives a retryDecision from the error of an attempt. Unless the error is an explicit
+// rejection, the request may have taken effect: the response may have been lost, also between a
+// follower and the leader.
+func classify(err error) retryDecision {
+	var j retryDecision
 	if d, ok := api.FromError(err); ok {
 		j.reason, j.field, j.limit, j.leader = d.GetReason(), d.GetField(), d.GetLimit(), d.GetLeader()
-		j.wait = min(max(0, time.Duration(d.GetRetryAfterMs())*time.Millisecond), backoffMost)
+		j.retryAfter = min(max(0, time.Duration(d.GetRetryAfterMs())*time.Millisecond), backoffMax)
 	}
 	switch connect.CodeOf(err) {
 	case connect.CodeInvalidArgument, connect.CodeOutOfRange, connect.CodeFailedPrecondition,
 		connect.CodeAlreadyExists, connect.CodeNotFound:
-		j.fate = refused
+		j.outcome = outcomeRejected
 	case connect.CodeUnauthenticated, connect.CodePermissionDenied:
-		j.fate = denied
+		j.outcome = outcomeDenied
 	case connect.CodeResourceExhausted:
-		// Overload passes, a limit stays.
+		// Overload is temporary, but a request that exceeds a size limit always will.
 		switch j.reason {
 		case api.ReasonTooLarge, api.ReasonTooManyEntries, api.ReasonTotalOverflow, api.ReasonRange, api.ReasonTooLong:
-			j.fate = refused
+			j.outcome = outcomeRejected
 		}
 	}
 	return j

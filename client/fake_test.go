@@ -273,7 +273,7 @@ func newTest(t testing.TB, o Options) (*Client, *fake, *wire) {
 func beginWith(c *Client, addrs ...string) {
 	slices.SortStableFunc(c.members.list, func(x, y *member) int {
 		place := func(m *member) int {
-			return slices.IndexFunc(addrs, func(a string) bool { return m.base == "http://"+a })
+			return slices.IndexFunc(addrs, func(a string) bool { return m.baseURL == "http://"+a })
 		}
 		return cmp.Compare(uint(place(x)), uint(place(y)))
 	})

@@ -9,215 +9,212 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// bucketSeconds is the width of the buckets that clients count into, seconds.
-// It is the finest that clusters store; where one stores coarser only, starts
-// are floored again when a batch is made up.
+// bucketSeconds is the width of the client's buckets, and of the finest tier that a cluster can
+// have. If the cluster's finest tier is wider, start times are rounded down again when a batch is
+// built.
 const bucketSeconds = 10
 
-// tallyFrom is how many integers a bucket must hold, added one by one, before
-// they are counted without a lock. From there on that is faster, and a handle
-// takes up to 2 KiB more for each octave of its values; fewer values are not
-// worth the memory.
-const tallyFrom = 4096
+// tallyThreshold is the number of AddInt calls in one bucket after which a handle switches to a
+// lock-free sketch.Tally. A tally is faster but takes up to 2 KiB per power of two, which is not
+// worthwhile for fewer values.
+const tallyThreshold = 4096
 
-// Handle counts the values of one node and metric. It is safe for concurrent
-// use and allocates nothing once it has seen its range of values.
+// Handle records the values of one metric on one node. It is safe for concurrent use, and does not
+// allocate once it has seen the range of its values.
 //
-// Where integers come often, AddInt takes no lock: goroutines that count
-// different values do not wait for each other, and each value is in exactly one
-// bucket whenever that ends.
+// At high rates AddInt is lock-free, so goroutines that record different values do not block each
+// other. Each value lands in exactly one bucket, even if the bucket ends concurrently.
 //
-// A value goes into the bucket of time that the client last opened: once every
-// ten seconds by the wall clock, in the background. Reading the clock for
-// every value would cost several times the adding. AddIntAt and AddAt take the
-// time from the caller.
+// A value goes into the current bucket, which a background goroutine advances every ten seconds.
+// Reading the clock for each value would cost several times as much as recording it. AddIntAt and
+// AddAt take a timestamp from the caller instead.
 type Handle struct {
-	// tally takes what integers it can, nil while there are few. It is changed
-	// under mu, and closed before it is replaced: whoever holds it still comes
-	// to the lock then.
+	// tally records integers without a lock. It is nil while the rate is low. It is replaced under
+	// mu and closed first, so a goroutine that still uses the old tally falls back to the locked
+	// path.
 	tally atomic.Pointer[sketch.Tally]
 
-	mu      sync.Mutex // guards what follows, up to the gap
-	now     sketch.Recorder
-	few     uint64  // integers added to now one by one, as long as there is no tally
-	own     history // explicit buckets
-	spilled bool    // explicit buckets were queued, and nobody has waited for room since
+	mu         sync.Mutex // guards the fields from current to idle
+	current    sketch.Recorder
+	lockedAdds uint64            // AddInt calls in this bucket while tally was nil
+	timed      explicitBucketSet // buckets of values that came with a timestamp
+	spilled    bool              // explicit-time buckets were queued, and backpressure is still to be applied
 
-	shares []*share // of Locals
+	localSinks []*localSink // one entry per Local
 
-	// Set when values are not wanted: the names are no good, or it is closed.
-	refuse *RefusedError
-	idle   bool // nothing came since the last drain
+	// rejectErr is set if the metric or node ID is invalid or the recorder is closed. All values
+	// are then rejected with it.
+	rejectErr *RefusedError
+	idle      bool // the last drain found no values and released the memory
 
 	recorder *Recorder
 	metric   window.Metric
 }
 
-// AddInt counts v.
+// AddInt records v.
 func (h *Handle) AddInt(v int64) {
 	if t := h.tally.Load(); t == nil || !t.Add(v) {
 		h.addLocked(v)
 	}
 }
 
-// addLocked counts v with the lock, and lets the tally take the next one like
-// it.
+// addLocked records v under the lock, and widens the tally's range so that similar values take the
+// lock-free path.
 func (h *Handle) addLocked(v int64) {
 	h.mu.Lock()
-	if h.refuse != nil {
-		h.lost(1)
+	if h.rejectErr != nil {
+		h.unlockAndReject(1)
 		return
 	}
-	h.now.AddInt(v)
+	h.current.AddInt(v)
 	if t := h.tally.Load(); t != nil {
-		t.Widen(v, &h.now)
-	} else if h.few++; h.few >= tallyFrom {
+		t.Widen(v, &h.current)
+	} else if h.lockedAdds++; h.lockedAdds >= tallyThreshold {
 		h.tally.Store(new(sketch.Tally))
 	}
 	h.mu.Unlock()
 }
 
-// endTally moves what the tally has counted to where it is drained. The lock is
-// held.
-func (h *Handle) endTally() *sketch.Tally {
+// closeTally merges the tally into h.current, removes it and returns it. The caller holds h.mu.
+func (h *Handle) closeTally() *sketch.Tally {
 	t := h.tally.Load()
 	if t != nil {
-		t.Close(&h.now)
+		t.Close(&h.current)
 		h.tally.Store(nil)
 	}
-	h.few = 0
+	h.lockedAdds = 0
 	return t
 }
 
-// AddInts counts every value of vs, at less cost than one by one.
+// AddInts records every value in vs. It is faster than calling AddInt for each.
 func (h *Handle) AddInts(vs []int64) {
 	h.mu.Lock()
-	if h.refuse != nil {
-		h.lost(uint64(len(vs)))
+	if h.rejectErr != nil {
+		h.unlockAndReject(uint64(len(vs)))
 		return
 	}
-	h.now.AddInts(vs)
+	h.current.AddInts(vs)
 	h.mu.Unlock()
 }
 
-// AddIntN counts v n times; n = 0 does nothing. A bucket holds at most
-// sketch.MaxCount values: more are refused.
+// AddIntN records v n times, and does nothing if n is 0. The values are rejected if the bucket
+// would exceed sketch.MaxCount values.
 func (h *Handle) AddIntN(v int64, n uint64) {
 	if n == 0 {
 		return
 	}
 	h.mu.Lock()
-	if h.refuse != nil {
-		h.lost(n)
+	if h.rejectErr != nil {
+		h.unlockAndReject(n)
 		return
 	}
-	if tooMany(n, h.now.Count()) {
-		h.lostAs(overfull(n), n)
+	if exceedsMaxCount(n, h.current.Count()) {
+		h.unlockAndRejectWith(maxCountError(n), n)
 		return
 	}
-	h.now.AddIntN(v, n)
+	h.current.AddIntN(v, n)
 	h.mu.Unlock()
 }
 
-// Add counts f. NaN and the infinities are refused with ErrNotFinite.
+// Add records f. It returns ErrNotFinite if f is NaN or infinite.
 func (h *Handle) Add(f float64) error { return h.AddN(f, 1) }
 
-// AddN counts f n times.
+// AddN records f n times.
 func (h *Handle) AddN(f float64, n uint64) error {
 	if n == 0 {
 		return nil
 	}
 	h.mu.Lock()
-	if h.refuse != nil {
-		return h.lost(n)
+	if h.rejectErr != nil {
+		return h.unlockAndReject(n)
 	}
-	if tooMany(n, h.now.Count()) {
-		return h.lostAs(overfull(n), n)
+	if exceedsMaxCount(n, h.current.Count()) {
+		return h.unlockAndRejectWith(maxCountError(n), n)
 	}
-	if err := h.now.AddN(f, n); err != nil {
-		h.lostAs(notFinite(f), n)
+	if err := h.current.AddN(f, n); err != nil {
+		h.unlockAndRejectWith(notFiniteError(f), n)
 		return err
 	}
 	h.mu.Unlock()
 	return nil
 }
 
-// Adds counts every value of fs that is finite, at less cost than one by one.
-// Others are refused, and make it return ErrNotFinite.
+// Adds records every finite value in fs. It is faster than calling Add for each. If any value is
+// NaN or infinite, Adds skips it and returns ErrNotFinite.
 func (h *Handle) Adds(fs []float64) (err error) {
 	for len(fs) > 0 {
-		n := h.adds(fs)
+		n := h.addFinitePrefix(fs)
 		if n == len(fs) {
 			return err
 		}
 		h.mu.Lock()
-		if h.refuse != nil {
-			return h.lost(uint64(len(fs) - n))
+		if h.rejectErr != nil {
+			return h.unlockAndReject(uint64(len(fs) - n))
 		}
-		_ = h.lostAs(notFinite(fs[n]), 1) // booked; the sentinel is returned
+		_ = h.unlockAndRejectWith(notFiniteError(fs[n]), 1) // the loss is recorded; the caller gets ErrNotFinite instead
 		err, fs = ErrNotFinite, fs[n+1:]
 	}
 	return err
 }
 
-// adds counts values up to the first that is refused, and returns how many.
-func (h *Handle) adds(fs []float64) int {
+// addFinitePrefix records the values before the first rejected one, and returns their number.
+func (h *Handle) addFinitePrefix(fs []float64) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.refuse != nil {
+	if h.rejectErr != nil {
 		return 0
 	}
 	for i, f := range fs {
-		if h.now.Add(f) != nil {
+		if h.current.Add(f) != nil {
 			return i
 		}
 	}
 	return len(fs)
 }
 
-// lost books n values as lost for the reason of h.refuse. It takes over the
-// lock, and releases it.
-func (h *Handle) lost(n uint64) error { return h.lostAs(h.refuse, n) }
+// unlockAndReject releases h.mu, which the caller holds, and records n values as lost because of
+// h.rejectErr.
+func (h *Handle) unlockAndReject(n uint64) error { return h.unlockAndRejectWith(h.rejectErr, n) }
 
-func (h *Handle) lostAs(e *RefusedError, n uint64) error {
+func (h *Handle) unlockAndRejectWith(e *RefusedError, n uint64) error {
 	h.mu.Unlock()
-	h.recorder.loseValue(*e, string(h.metric), h.recorder.node, n)
-	return e.returned()
+	h.recorder.recordRejected(*e, string(h.metric), h.recorder.node, n)
+	return e.callerError()
 }
 
-func notFinite(f float64) *RefusedError {
+func notFiniteError(f float64) *RefusedError {
 	return &RefusedError{Reason: ReasonNotFinite, Field: "value", Message: fmt.Sprintf("%v is not a finite number", f)}
 }
 
-// tooMany reports that a sketch of so many values has no room for n more. One
-// by one nobody gets there.
-func tooMany(n, before uint64) bool { return n > sketch.MaxCount || before > sketch.MaxCount-n }
+// exceedsMaxCount reports whether adding n values to a sketch that holds before values would exceed
+// sketch.MaxCount. Single adds skip this check, since they cannot reach the limit in practice.
+func exceedsMaxCount(n, before uint64) bool { return n > sketch.MaxCount || before > sketch.MaxCount-n }
 
-func overfull(n uint64) *RefusedError {
+func maxCountError(n uint64) *RefusedError {
 	return &RefusedError{Reason: ReasonRange, Field: "count",
 		Message: fmt.Sprintf("%d values are too many for one sketch", n), Limit: fmt.Sprint(uint64(sketch.MaxCount))}
 }
 
-// drain hands out what was counted since the last one.
+// drain emits the values recorded since the last drain. start is the start of the current bucket.
 func (h *Handle) drain(start int64, emit emitFunc) {
 	h.mu.Lock()
-	own := h.takeOwn()
+	explicit := h.detachExplicit()
 	var s *sketch.Sketch
-	tally := h.endTally()
-	switch n := h.now.Count(); {
+	tally := h.closeTally()
+	switch n := h.current.Count(); {
 	case n > 0:
-		s, h.idle = h.now.Drain(), false
-		if tally != nil && n >= tallyFrom {
+		s, h.idle = h.current.Drain(), false
+		if tally != nil && n >= tallyThreshold {
 			h.tally.Store(tally.Next())
 		}
 	case !h.idle:
-		// A bucket went by without a value: give the memory back.
-		h.now, h.idle = sketch.Recorder{}, true
+		// No value arrived since the last drain, so release the memory.
+		h.current, h.idle = sketch.Recorder{}, true
 	}
-	s = h.drainShares(s)
+	s = h.drainLocalSinks(s)
 	h.mu.Unlock()
 
-	own.drain(func(at int64, late *sketch.Sketch) {
+	explicit.drain(func(at int64, late *sketch.Sketch) {
 		if at == start && s != nil {
 			s.Merge(late)
 		} else {
@@ -229,43 +226,42 @@ func (h *Handle) drain(start int64, emit emitFunc) {
 	}
 }
 
-// drainLate hands out what was counted into explicit buckets since the last
-// drain.
-func (h *Handle) drainLate(emit emitFunc) {
+// drainExplicit emits and removes the explicit-time buckets.
+func (h *Handle) drainExplicit(emit emitFunc) {
 	h.mu.Lock()
-	own := h.takeOwn()
+	explicit := h.detachExplicit()
 	h.mu.Unlock()
-	own.drain(func(start int64, s *sketch.Sketch) { emit(h.metric, h.recorder.node, start, s) })
+	explicit.drain(func(start int64, s *sketch.Sketch) { emit(h.metric, h.recorder.node, start, s) })
 }
 
-func (h *Handle) shut() {
+func (h *Handle) rejectNewValues() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.refuse == nil {
-		h.refuse = errClosedValues
+	if h.rejectErr == nil {
+		h.rejectErr = errAddedAfterClose
 	}
-	h.endTally()
-	for _, s := range h.shares {
+	h.closeTally()
+	for _, s := range h.localSinks {
 		s.mu.Lock()
-		s.refuse = h.refuse
+		s.rejectErr = h.rejectErr
 		s.mu.Unlock()
 	}
 }
 
-// pending returns how many values were counted since the last drain.
-func (h *Handle) pending() uint64 {
+// undrainedCount returns the number of values recorded since the last drain.
+func (h *Handle) undrainedCount() uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	n := h.now.Count()
+	n := h.current.Count()
 	if t := h.tally.Load(); t != nil {
 		n += t.Count()
 	}
-	for _, s := range h.shares {
+	for _, s := range h.localSinks {
 		s.mu.Lock()
-		n += s.now.Count()
+		n += s.current.Count()
 		s.mu.Unlock()
 	}
-	for _, b := range h.own.buckets {
+	for _, b := range h.timed.buckets {
 		n += b.count()
 	}
 	return n

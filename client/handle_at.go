@@ -8,59 +8,56 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxOwnBuckets bounds the explicit buckets (AddIntAt) that one handle holds
-// open. Past it they are encoded and queued: a larger bound makes fewer and
-// fuller sketches of values that come in no order, and costs memory.
-const maxOwnBuckets = 256
+// maxExplicitBuckets bounds the explicit-time buckets (see AddIntAt) that one handle keeps open. At
+// the limit they are encoded and queued. A larger value yields fewer and fuller sketches from
+// unordered input, and takes more memory.
+const maxExplicitBuckets = 256
 
-// ownBucketBytes is how much of Options.MaxPendingBytes there has to be for each
-// explicit bucket that all handles of a client hold open together. It is what one with
-// hundreds of values takes (BenchmarkIdleMemory), and six times what its sketch does: so
-// all that is open fits beside what awaitRoom leaves.
-const ownBucketBytes = 12 << 10
+// explicitBucketBytes limits the explicit-time buckets of all handles together: one may be open per
+// explicitBucketBytes of Options.MaxPendingBytes. It is the memory of a bucket with hundreds of
+// values (BenchmarkIdleMemory), and six times the size of its encoded sketch. All open buckets
+// therefore fit into the half of the queue that awaitCapacity keeps free.
+const explicitBucketBytes = 12 << 10
 
-// AddIntAt counts v in the bucket that holds t. What is too old or too new for
-// the cluster is refused there, and reported by Flush and Err; the zero
-// time.Time is refused by any.
+// AddIntAt records v in the bucket that contains t. The cluster rejects timestamps that are too old
+// or too new, which Recorder.Flush and Recorder.Err report. The zero time.Time is always rejected.
 //
-// Whoever loads much at once is held back to the pace of the cluster: when half of
-// Options.MaxPendingBytes is taken, AddIntAt may wait until there is room, or
-// nothing was acknowledged for 10 s. The same holds for the other methods that
-// take a time.
+// AddIntAt applies backpressure to bulk imports. While more than half of Options.MaxPendingBytes is
+// in use, it may block until the backlog shrinks, or until no batch has been acknowledged for 10 s.
+// So do the other methods that take a timestamp.
 func (h *Handle) AddIntAt(t time.Time, v int64) {
-	if b, err := h.bucket(t, 1); err == nil {
+	if b, err := h.lockBucket(t, 1); err == nil {
 		b.counts.AddInt(v)
 		h.unlockAndWait()
 	}
 }
 
-// AddIntNAt counts v n times in the bucket that holds t, as for a sampled value
-// that comes late; n = 0 does nothing.
+// AddIntNAt records v n times in the bucket that contains t. It does nothing if n is 0.
 func (h *Handle) AddIntNAt(t time.Time, v int64, n uint64) {
 	if n == 0 {
 		return
 	}
-	if b, err := h.bucket(t, n); err == nil {
+	if b, err := h.lockBucket(t, n); err == nil {
 		b.counts.AddIntN(v, n)
 		h.unlockAndWait()
 	}
 }
 
-// AddAt counts f in the bucket that holds t.
+// AddAt records f in the bucket that contains t.
 func (h *Handle) AddAt(t time.Time, f float64) error { return h.AddNAt(t, f, 1) }
 
-// AddNAt counts f n times in the bucket that holds t; n = 0 does nothing.
+// AddNAt records f n times in the bucket that contains t. It does nothing if n is 0.
 func (h *Handle) AddNAt(t time.Time, f float64, n uint64) error {
 	if n == 0 {
 		return nil
 	}
-	// Refused before a bucket is opened for it.
+	// Validate first, so that no bucket is opened for an invalid value.
 	if _, err := sketch.Float(f); err != nil {
 		h.mu.Lock()
-		_ = h.lostAs(notFinite(f), n) // booked; the sentinel is returned
+		_ = h.unlockAndRejectWith(notFiniteError(f), n) // the loss is recorded; the caller gets ErrNotFinite instead
 		return err
 	}
-	b, err := h.bucket(t, n)
+	b, err := h.lockBucket(t, n)
 	if err != nil {
 		return err
 	}
@@ -69,24 +66,22 @@ func (h *Handle) AddNAt(t time.Time, f float64, n uint64) error {
 	return err
 }
 
-// AddSketchAt counts every value that s holds in the bucket that holds t, as if each had
-// been added with AddAt: for what was sketched elsewhere, such as by a gateway or from
-// the bins of a histogram (sketch.Exponential, sketch.Explicit). AddSketchAt does not
-// change s and does not keep it.
+// AddSketchAt records all values of s in the bucket that contains t, as if each had been added with
+// AddAt. Use it for sketches that were built elsewhere, such as by a gateway or from a histogram
+// (sketch.Exponential, sketch.Explicit). It neither modifies nor retains s.
 //
-// What was measured more coarsely than the cluster stores, as s.Cap tells, is counted as
-// it is. Unless s is layered, other values of this handle in the same bucket get its scale
-// too; see sketch.Sketch.Separate. A layered sketch waits until all members are upgraded.
+// A sketch that is coarser than the cluster's precision (see sketch.Sketch.Cap) is recorded as it
+// is. Unless it is layered, the handle's other values in that bucket are coarsened to its scale;
+// see sketch.Sketch.Separate. A layered sketch is only ingested once all members support it.
 //
-// Where a bucket would hold more than sketch.MaxCount values, s is refused as a whole; so
-// it is where t is the zero time.Time or out of range. The *RefusedError that is returned is
-// in Flush and Err, too.
+// The whole sketch is rejected if the bucket would exceed sketch.MaxCount values, or if t is zero
+// or out of range. Recorder.Flush and Recorder.Err also report the returned *RefusedError.
 func (h *Handle) AddSketchAt(t time.Time, s *sketch.Sketch) error {
 	n := s.Count()
 	if n == 0 {
 		return nil
 	}
-	b, err := h.bucket(t, n)
+	b, err := h.lockBucket(t, n)
 	if err != nil {
 		return err
 	}
@@ -95,69 +90,71 @@ func (h *Handle) AddSketchAt(t time.Time, s *sketch.Sketch) error {
 	return nil
 }
 
-// unlockAndWait releases the lock, and waits for room if explicit buckets were
-// queued.
+// unlockAndWait releases h.mu and, if explicit-time buckets were just queued, waits until the queue
+// has capacity.
 func (h *Handle) unlockAndWait() {
 	spilled := h.spilled
 	h.spilled = false
 	h.mu.Unlock()
 	if spilled {
-		h.recorder.client.awaitRoom()
+		h.recorder.client.awaitCapacity()
 	}
 }
 
-// bucket returns the bucket that holds t, with the lock held. When values are refused
-// it books n of them as lost and returns why, without it.
-func (h *Handle) bucket(t time.Time, n uint64) (*explicitBucket, error) {
+// lockBucket acquires h.mu and returns the bucket that contains t. If n more values cannot be
+// accepted, it records them as lost, releases h.mu and returns the error.
+func (h *Handle) lockBucket(t time.Time, n uint64) (*explicitBucket, error) {
 	start := bucketOf(t)
 	h.mu.Lock()
-	b, before := h.own.find(start), uint64(0)
+	b, before := h.timed.find(start), uint64(0)
 	if b != nil {
 		before = b.count()
 	}
 	switch {
-	case h.refuse != nil:
-		return nil, h.lost(n)
-	case tooMany(n, before):
-		return nil, h.lostAs(overfull(n), n)
+	case h.rejectErr != nil:
+		return nil, h.unlockAndReject(n)
+	case exceedsMaxCount(n, before):
+		return nil, h.unlockAndRejectWith(maxCountError(n), n)
 	case b != nil:
 		return b, nil
 	case t.IsZero():
-		return nil, h.lostAs(&RefusedError{Reason: ReasonRange, Field: "time", Message: "the zero time.Time is when nothing was measured"}, n)
+		return nil, h.unlockAndRejectWith(&RefusedError{Reason: ReasonRange, Field: "time", Message: "the zero time.Time is not a valid timestamp"}, n)
 	case start < window.MinTime || start >= window.MaxTime:
-		return nil, h.lostAs(&RefusedError{Reason: ReasonRange, Field: "time", Message: fmt.Sprintf("%v is out of range", t)}, n)
+		return nil, h.unlockAndRejectWith(&RefusedError{Reason: ReasonRange, Field: "time", Message: fmt.Sprintf("%v is out of range", t)}, n)
 	}
-	return h.explicit(start), nil
+	return h.openExplicitBucket(start), nil
 }
 
-// explicit returns the bucket that begins at start. The lock is held.
-func (h *Handle) explicit(start int64) *explicitBucket {
-	if b := h.own.find(start); b != nil {
+// openExplicitBucket returns the explicit-time bucket that begins at start, creating it if
+// necessary. The caller holds h.mu.
+func (h *Handle) openExplicitBucket(start int64) *explicitBucket {
+	if b := h.timed.find(start); b != nil {
 		return b
 	}
 	c := h.recorder.client
-	full := len(h.own.spare) == 0 && c.ownBuckets.Load()*ownBucketBytes >= c.options.MaxPendingBytes
-	if len(h.own.buckets) >= maxOwnBuckets || len(h.own.buckets) > 0 && full {
+	full := len(h.timed.spare) == 0 && c.explicitBuckets.Load()*explicitBucketBytes >= c.options.MaxPendingBytes
+	if len(h.timed.buckets) >= maxExplicitBuckets || len(h.timed.buckets) > 0 && full {
 		h.spill()
 	}
-	if len(h.own.spare) == 0 {
-		c.ownBuckets.Add(1)
+	if len(h.timed.spare) == 0 {
+		c.explicitBuckets.Add(1)
 	}
-	return h.own.add(start)
+	return h.timed.add(start)
 }
 
-// spill queues the explicit buckets. The lock is held.
+// spill encodes and queues the explicit-time buckets. The caller holds h.mu.
 func (h *Handle) spill() {
-	out := newDeltas(&h.recorder.account)
-	h.own.drain(func(start int64, s *sketch.Sketch) { out.emit(h.metric, h.recorder.node, start, s) })
+	out := newDeltaList(&h.recorder.account)
+	h.timed.drain(func(start int64, s *sketch.Sketch) { out.emit(h.metric, h.recorder.node, start, s) })
 	h.spilled = true
 	h.recorder.client.enqueue(out)
 }
 
-// takeOwn returns the explicit buckets, and begins with none. The lock is held.
-func (h *Handle) takeOwn() history {
-	own := h.own
-	h.own = history{}
-	h.recorder.client.ownBuckets.Add(-int64(len(own.buckets) + len(own.spare)))
-	return own
+// detachExplicit removes the explicit-time buckets from the handle and returns them. The caller
+// holds h.mu.
+func (h *Handle) detachExplicit() explicitBucketSet {
+	explicit := h.timed
+	h.timed = explicitBucketSet{}
+	h.recorder.client.explicitBuckets.Add(-int64(len(explicit.buckets) + len(explicit.spare)))
+	return explicit
 }

@@ -7,52 +7,53 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// history holds the explicit buckets of a Handle by their start. The zero value is empty.
-type history struct {
+// explicitBucketSet holds a Handle's buckets of values that came with a timestamp, keyed by start
+// time. The zero value is empty.
+type explicitBucketSet struct {
 	buckets map[int64]*explicitBucket
-	last    *explicitBucket // that was found: most values are in the bucket of the one before
+	last    *explicitBucket // cache of the last lookup, since consecutive values usually share a bucket
 
-	// spare were drained, and keep the pages that values like the last ones need: to
-	// make those anew takes as long as to add 200 values.
+	// spare holds drained recorders for reuse. They keep their allocated pages, which would take as
+	// long to allocate again as adding 200 values.
 	spare []*sketch.Recorder
 }
 
-// explicitBucket is what values with a time of their own are counted in.
+// explicitBucket holds the values of one bucket that were recorded with an explicit timestamp.
 type explicitBucket struct {
-	start  int64 // unix seconds
+	start  int64 // Unix seconds
 	counts *sketch.Recorder
-	ready  *sketch.Sketch // of AddSketchAt; nil if there was none
+	merged *sketch.Sketch // merge of the sketches from AddSketchAt, or nil
 }
 
 func (b *explicitBucket) count() uint64 {
-	if b.ready != nil {
-		return b.ready.Count() + b.counts.Count()
+	if b.merged != nil {
+		return b.merged.Count() + b.counts.Count()
 	}
 	return b.counts.Count()
 }
 
-// merge counts what a sketch holds.
+// merge adds the values of s to the bucket.
 func (b *explicitBucket) merge(s *sketch.Sketch) {
-	if b.ready == nil {
-		b.ready = new(sketch.Sketch)
+	if b.merged == nil {
+		b.merged = new(sketch.Sketch)
 	}
-	// Merging takes the lower precision of both, which would be another than the
-	// cluster's. The copy shares the bins of s, which are only read.
+	// Merge uses the lower of the two precisions, which could be below the cluster's, so refine a
+	// copy first. The copy shares the bins of s but only reads them.
 	fine := *s
 	fine.Refine(sketch.MaxPrecision)
-	b.ready.Merge(&fine)
+	b.merged.Merge(&fine)
 }
 
-// find returns the bucket that begins at start, nil if there is none.
-func (h *history) find(start int64) *explicitBucket {
+// find returns the bucket that begins at start, or nil.
+func (h *explicitBucketSet) find(start int64) *explicitBucket {
 	if h.last == nil || h.last.start != start {
 		h.last = h.buckets[start]
 	}
 	return h.last
 }
 
-// add opens the bucket that begins at start, which is not there yet.
-func (h *history) add(start int64) *explicitBucket {
+// add creates the bucket that begins at start. It must not exist yet.
+func (h *explicitBucketSet) add(start int64) *explicitBucket {
 	if h.buckets == nil {
 		h.buckets = make(map[int64]*explicitBucket)
 	}
@@ -66,14 +67,13 @@ func (h *history) add(start int64) *explicitBucket {
 	return b
 }
 
-// drain empties every bucket into emit, oldest first. It keeps the memory for the next
-// ones.
-func (h *history) drain(emit func(start int64, s *sketch.Sketch)) {
+// drain emits and removes all buckets, oldest first. Their recorders are kept for reuse.
+func (h *explicitBucketSet) drain(emit func(start int64, s *sketch.Sketch)) {
 	for _, start := range slices.Sorted(maps.Keys(h.buckets)) {
 		b := h.buckets[start]
 		s := b.counts.Drain()
-		if b.ready != nil {
-			s.Merge(b.ready)
+		if b.merged != nil {
+			s.Merge(b.merged)
 		}
 		emit(start, s)
 		h.spare = append(h.spare, b.counts)

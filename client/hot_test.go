@@ -14,7 +14,7 @@ import (
 // hot returns a handle that counts without its lock, whatever lies between 1
 // and 2^30.
 func hot(h *Handle) *Handle {
-	for i := range int64(tallyFrom) {
+	for i := range int64(tallyThreshold) {
 		h.AddInt(i)
 	}
 	h.AddInt(1)
@@ -76,7 +76,7 @@ func TestHandle_HotPathEndsWithItsBucketAndWithClose(t *testing.T) {
 		if n := first.Count(); n != 999 { // the first made the place
 			t.Fatalf("%d values were counted without a lock, want 999", n)
 		}
-		const values = tallyFrom + 2 + 1000
+		const values = tallyThreshold + 2 + 1000
 		if n := c.Stats().Values; n != values {
 			t.Errorf("Stats().Values = %d, want %d", n, values)
 		}
@@ -106,8 +106,8 @@ func TestHandle_HotPathEndsWithItsBucketAndWithClose(t *testing.T) {
 		if n := c.Stats().Dropped; n != 1 {
 			t.Errorf("%d values refused after Close, want 1", n)
 		}
-		if n := f.sum("m"); n != values+tallyFrom+2 {
-			t.Errorf("%d values arrived, want %d", n, values+tallyFrom+2)
+		if n := f.sum("m"); n != values+tallyThreshold+2 {
+			t.Errorf("%d values arrived, want %d", n, values+tallyThreshold+2)
 		}
 	})
 }

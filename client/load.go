@@ -16,48 +16,49 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// loadPart is how many values of a load are sketched together. What a batch holds
-// follows from it, and the cluster knows a batch by its number alone: with another
-// size, a load that is repeated over the upgrade may count values twice or not at all.
-// A sketch counts as loadSketch values there: a part has at most 1,000.
+// A load is sketched in chunks of loadChunkValues values. An added sketch counts as
+// loadSketchWeight values, so a chunk holds at most 1,000 sketches.
+//
+// These constants must not change. They determine the content of each batch, and the cluster
+// identifies a batch only by its sequence number. A load resumed with other constants could
+// duplicate or skip values.
 const (
-	loadPart   = 20_000
-	loadSketch = 20
+	loadChunkValues  = 20_000
+	loadSketchWeight = 20
 )
 
-// LoadOptions say how a Load goes about it. The zero value is right for most.
+// LoadOptions configure a Load. The zero value suits most uses.
 type LoadOptions struct {
 	// Timeout bounds the time in which the cluster acknowledges no batch of the Load.
 	// A single batch may take longer while others get through. If a busy cluster asks
 	// for a retry delay, the longest such delay is added once. 0 is 30 s.
 	Timeout time.Duration
 
-	// OnWait is called from within the methods of the Load, at most once a second,
-	// while they wait for a cluster that rejects batches for now or does not answer.
-	// It may be nil.
+	// OnWait, if not nil, is called at most once a second while a method of the Load waits for a
+	// cluster that is busy or does not respond. It runs on the goroutine of that method.
 	OnWait func(LoadWait)
 
-	// OnRefused is called, from within the methods of the Load, for values that the
-	// cluster refused with one reason, "too_old" or "too_new". They are named by
-	// their position: 0 is the first value that was added. A sketch has one position,
-	// whatever it holds. Nil is not called.
+	// OnRefused, if not nil, is called with the positions of values that the cluster rejected for
+	// one reason, such as "too_old" or "too_new". The first value added has position 0, and a
+	// sketch takes one position. It is called from within the methods of the Load.
 	OnRefused func(reason string, positions []uint64)
 }
 
-// LoadStats say what became of the values of a Load so far.
+// LoadStats counts the outcomes of the values of a Load.
 type LoadStats struct {
-	Counted uint64            // acknowledged to this Load
-	Known   uint64            // not sent, as they were settled when the same was loaded before
-	Refused map[string]uint64 // by the cluster, by reason
+	Counted uint64            // values that this Load sent and the cluster acknowledged
+	Known   uint64            // values skipped because an earlier run had already sent them
+	Refused map[string]uint64 // values that the cluster rejected, by reason
 
-	Sketches, Batches uint64 // that this Load sent and the cluster acknowledged
+	Sketches, Batches uint64 // sketches and batches that this Load sent and the cluster acknowledged
 }
 
-// Load counts values that are all there already, such as those of a file, once,
-// however often they are loaded. Its id stands for the values: a hash of them and of
-// what they are counted for is a good one. A load that was interrupted goes on where
-// the cluster has it when the same values are added again, in the same order, to a
-// Load with the same id; values that are counted are not sent again. The cluster
+// Load is an idempotent, resumable import of a fixed sequence of values, such as the rows of a
+// file. The values are ingested once, however often the import runs.
+//
+// The ID of a load identifies its values; a hash of the values with their metrics and nodes is a
+// good choice. To resume an interrupted load, create a Load with the same ID and add the same
+// values in the same order. Values that the cluster already has are not sent again. The cluster
 // remembers a load for a week after its last batch.
 //
 // A Load is not safe for concurrent use.
@@ -66,22 +67,22 @@ type Load struct {
 	options LoadOptions
 	id      [16]byte
 
-	cluster string
-	scale   int // of the sketches
-	base    window.Width
-	seenMs  int64
-	low     uint64 // all batches up to this number are settled from before
+	clusterID string
+	precision int // the cluster's sketch precision
+	baseWidth window.Width
+	seenMs    int64
+	resumeSeq uint64 // an earlier run resolved all batches up to this sequence number
 
-	added   uint64 // positions of the parts that were cut
-	rows    map[loadRow]uint32
-	entries []loadEntry // of the part, in the order of their first value
-	entryOf []uint32    // of each position of the part
-	size    int         // of the part, see loadPart
+	chunkOffset uint64 // number of positions in the chunks before the current one
+	rows        map[loadRow]uint32
+	entries     []loadEntry // entries of the current chunk, in order of first use
+	entryOf     []uint32    // index into entries for each position of the current chunk
+	chunkSize   int         // size of the current chunk; see loadChunkValues
 
-	seq    uint64
-	flying []*loadBatch // oldest first
-	stats  LoadStats
-	err    error
+	seq      uint64
+	inFlight []*loadBatch // batches being sent, oldest first
+	stats    LoadStats
+	err      error
 
 	watchdog *loadWatchdog
 	reportAt time.Time // earliest time of the next OnWait
@@ -97,18 +98,18 @@ type loadEntry struct {
 	values sketch.Sketch
 }
 
-// loadBatch is on its way until done is closed.
+// loadBatch is a batch of a Load. It is in flight until done is closed.
 type loadBatch struct {
 	message   *dmtv1.Batch
-	positions [][]uint64 // of each entry
-	values    []uint64   // how many each entry has
+	positions [][]uint64 // input positions of the values of each entry
+	values    []uint64   // number of values in each entry
 
 	done   chan struct{}
 	result *dmtv1.BatchResult
 	err    error
 }
 
-// Load begins to load the values that id stands for, or goes on with it.
+// Load starts or resumes the import that id identifies.
 func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, error) {
 	st, err := c.Status(ctx)
 	if err != nil {
@@ -122,17 +123,18 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 		return nil, fmt.Errorf("width of the finest tier: %w", err)
 	}
 	l := &Load{
-		client: c, options: o, id: id, cluster: st.ClusterID, scale: st.Precision,
-		base: window.Width(width / time.Second), seenMs: st.Clock.UnixMilli(),
+		client: c, options: o, id: id, clusterID: st.ClusterID, precision: st.Precision,
+		baseWidth: window.Width(width / time.Second), seenMs: st.Clock.UnixMilli(),
 		rows: make(map[loadRow]uint32), stats: LoadStats{Refused: make(map[string]uint64)},
 	}
-	l.watchdog = newLoadWatchdog(cmp.Or(o.Timeout, patience))
-	l.low, err = l.settled(ctx)
+	l.watchdog = newLoadWatchdog(cmp.Or(o.Timeout, callTimeout))
+	l.resumeSeq, err = l.fetchResolvedSeq(ctx)
 	return l, err
 }
 
-// settled returns the number up to which the cluster has all batches.
-func (l *Load) settled(ctx context.Context) (uint64, error) {
+// fetchResolvedSeq returns the sequence number up to which the cluster has resolved all batches of
+// the load.
+func (l *Load) fetchResolvedSeq(ctx context.Context) (uint64, error) {
 	s, err := l.client.Settled(ctx, [][16]byte{l.id})
 	if err != nil {
 		return 0, err
@@ -140,21 +142,20 @@ func (l *Load) settled(ctx context.Context) (uint64, error) {
 	return s.Producers[l.id].Low, nil
 }
 
-// Resumed reports whether the cluster had any of the load before it began.
-func (l *Load) Resumed() bool { return l.low > 0 }
+// Resumed reports whether an earlier run had already sent part of the load.
+func (l *Load) Resumed() bool { return l.resumeSeq > 0 }
 
-// Stats says what became of the values so far, without those that are still on
-// their way.
+// Stats returns the outcomes so far. It excludes values that are still buffered or in flight.
 func (l *Load) Stats() LoadStats { return l.stats }
 
-// AddInt counts an integer at its time. It now and then waits for the cluster. After
-// an error the Load is of no more use, and the values that were added last are not
-// counted; a new Load with the same id goes on.
+// AddInt adds an integer with its timestamp. It sometimes blocks to wait for the cluster. If
+// sending fails, the Load is unusable and the most recent values may not be ingested; resume with a
+// new Load with the same ID.
 func (l *Load) AddInt(ctx context.Context, metric, node string, at time.Time, v int64) error {
 	return l.add(ctx, metric, node, at, sketch.Int(v))
 }
 
-// Add is AddInt for any finite number.
+// Add is like AddInt for a finite float.
 func (l *Load) Add(ctx context.Context, metric, node string, at time.Time, v float64) error {
 	n, err := sketch.Float(v)
 	if err != nil {
@@ -164,7 +165,7 @@ func (l *Load) Add(ctx context.Context, metric, node string, at time.Time, v flo
 }
 
 func (l *Load) add(ctx context.Context, metric, node string, at time.Time, v sketch.Number) error {
-	i, err := l.entry(loadRow{metric: metric, node: node, start: at.Unix()})
+	i, err := l.entryIndex(loadRow{metric: metric, node: node, start: at.Unix()})
 	if err != nil {
 		return err
 	}
@@ -174,40 +175,41 @@ func (l *Load) add(ctx context.Context, metric, node string, at time.Time, v ske
 	} else if err := s.Add(v.Float64()); err != nil {
 		return err
 	}
-	return l.put(ctx, i, 1)
+	return l.assignPosition(ctx, i, 1)
 }
 
-// AddSketch is AddInt for every value that s holds, as Client.Sketches has it: they were
-// measured within width from a time. It does not change s and does not keep it. A bucket
-// with nothing but s is then stored byte for byte as s is, unless s is more precise than the
+// AddSketch is like AddInt for all values of s, which were measured in [at, at+width). It accepts
+// the sketches that Client.Sketches returns, and neither modifies nor retains s.
+//
+// A bucket that holds only s is stored byte for byte as s, unless s is more precise than the
 // cluster, or is coarser and becomes a layer.
 func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time, width time.Duration, s *sketch.Sketch) error {
 	row := loadRow{metric: metric, node: node, start: at.Unix(), width: int64(width / time.Second)}
-	if row.width <= int64(l.base) {
+	if row.width <= int64(l.baseWidth) {
 		row.width = 0
 	}
-	i, err := l.entry(row)
+	i, err := l.entryIndex(row)
 	if err != nil {
 		return err
 	}
 	e := &l.entries[i]
-	if tooMany(s.Count(), e.values.Count()) {
-		return overfull(s.Count())
+	if exceedsMaxCount(s.Count(), e.values.Count()) {
+		return maxCountError(s.Count())
 	}
-	fine := *s // merging takes the lower precision of both; the bins are only read
+	fine := *s // refine a shallow copy, since Merge uses the lower of the two precisions
 	fine.Refine(sketch.MaxPrecision)
 	e.values.Merge(&fine)
-	return l.put(ctx, i, loadSketch)
+	return l.assignPosition(ctx, i, loadSketchWeight)
 }
 
-// entry returns the position of the entry of a row, whose start may be any time of its
-// bucket.
-func (l *Load) entry(row loadRow) (uint32, error) {
+// entryIndex returns the index in l.entries for row, adding an entry if necessary. row.start may be
+// any time within the bucket.
+func (l *Load) entryIndex(row loadRow) (uint32, error) {
 	if l.err != nil {
 		return 0, l.err
 	}
 	at := row.start
-	row.start = l.base.Floor(at)
+	row.start = l.baseWidth.Floor(at)
 	i, ok := l.rows[row]
 	if ok {
 		return i, nil
@@ -217,7 +219,7 @@ func (l *Load) entry(row loadRow) (uint32, error) {
 		err = window.CheckNode(row.node)
 	}
 	if err != nil {
-		return 0, refusal(err, "")
+		return 0, newRefusedError(err, "")
 	}
 	if at < window.MinTime || at >= window.MaxTime {
 		return 0, &RefusedError{Reason: ReasonRange, Field: "time", Message: fmt.Sprintf("%v is outside the years 1 to 9999", time.Unix(at, 0))}
@@ -228,45 +230,45 @@ func (l *Load) entry(row loadRow) (uint32, error) {
 	return i, nil
 }
 
-// put gives the next position to an entry, and cuts the part where it is full.
-func (l *Load) put(ctx context.Context, entry uint32, size int) error {
+// assignPosition assigns the next input position to an entry, and sends the chunk if it is full.
+func (l *Load) assignPosition(ctx context.Context, entry uint32, size int) error {
 	l.entryOf = append(l.entryOf, entry)
-	if l.size += size; l.size < loadPart {
+	if l.chunkSize += size; l.chunkSize < loadChunkValues {
 		return nil
 	}
-	return l.cut(ctx)
+	return l.sendChunk(ctx)
 }
 
-// Finish counts the values that were added last and waits until the cluster has
-// acknowledged everything. It is for the end of the values only: where they break off
-// early, leave the Load alone.
+// Finish sends the remaining values and waits until the cluster has acknowledged all batches. Call
+// it only after the complete input was added. If the input ends early, abandon the Load instead, so
+// that it can be resumed.
 func (l *Load) Finish(ctx context.Context) error {
 	if l.err != nil {
 		return l.err
 	}
-	if err := l.cut(ctx); err != nil {
+	if err := l.sendChunk(ctx); err != nil {
 		return err
 	}
-	return l.await(0)
+	return l.awaitBatches(0)
 }
 
-// cut sends the part.
-func (l *Load) cut(ctx context.Context) error {
+// sendChunk encodes the current chunk, sends it in one or more batches, and starts a new chunk.
+func (l *Load) sendChunk(ctx context.Context) error {
 	if l.err = context.Cause(ctx); l.err != nil {
-		return l.await(0)
+		return l.awaitBatches(0)
 	}
 	positions := make([][]uint64, len(l.entries))
 	for i, entry := range l.entryOf {
-		positions[entry] = append(positions[entry], l.added+uint64(i))
+		positions[entry] = append(positions[entry], l.chunkOffset+uint64(i))
 	}
 	first, bytes := 0, 0
 	for i := range l.entries {
 		e := &l.entries[i]
-		e.values.Coarsen(l.scale)
-		e.Sketch, _ = e.values.AppendBinary(nil) // the error is always nil
+		e.values.Coarsen(l.precision)
+		e.Sketch, _ = e.values.AppendBinary(nil) // AppendBinary never fails
 		size := len(e.Sketch) + len(e.Metric) + len(e.Node) + 16
-		if i > first && (bytes+size > batchBytes || i-first == batchEntries) {
-			if err := l.send(ctx, l.entries[first:i], positions[first:i]); err != nil {
+		if i > first && (bytes+size > maxBatchBytes || i-first == maxBatchEntries) {
+			if err := l.sendEntries(ctx, l.entries[first:i], positions[first:i]); err != nil {
 				return err
 			}
 			first, bytes = i, 0
@@ -274,44 +276,44 @@ func (l *Load) cut(ctx context.Context) error {
 		bytes += size
 	}
 	if first < len(l.entries) {
-		if err := l.send(ctx, l.entries[first:], positions[first:]); err != nil {
+		if err := l.sendEntries(ctx, l.entries[first:], positions[first:]); err != nil {
 			return err
 		}
 	}
-	l.added += uint64(len(l.entryOf))
+	l.chunkOffset += uint64(len(l.entryOf))
 	clear(l.rows)
-	l.entries, l.entryOf, l.size = nil, l.entryOf[:0], 0
+	l.entries, l.entryOf, l.chunkSize = nil, l.entryOf[:0], 0
 	return nil
 }
 
-func (l *Load) send(ctx context.Context, entries []loadEntry, positions [][]uint64) error {
+func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [][]uint64) error {
 	l.seq++
-	if l.seq <= l.low {
+	if l.seq <= l.resumeSeq {
 		for i := range entries {
 			l.stats.Known += entries[i].values.Count()
 		}
 		return nil
 	}
-	if err := l.await(sendAhead - 1); err != nil {
+	if err := l.awaitBatches(seqWindow - 1); err != nil {
 		return err
 	}
 	b := &loadBatch{positions: positions, values: make([]uint64, len(entries)), done: make(chan struct{}), message: &dmtv1.Batch{
-		Producer: l.id[:], Seq: l.seq, SeenMs: l.seenMs, ClusterId: l.cluster, Entries: make([]*dmtv1.Entry, len(entries)),
+		Producer: l.id[:], Seq: l.seq, SeenMs: l.seenMs, ClusterId: l.clusterID, Entries: make([]*dmtv1.Entry, len(entries)),
 	}}
 	for i := range entries {
 		e := &entries[i]
 		b.message.Entries[i] = &dmtv1.Entry{Metric: e.Metric, Node: e.Node, Start: e.Start, Sketch: e.Sketch, WidthS: uint32(e.Width)}
 		b.values[i] = e.values.Count()
 	}
-	return l.start(ctx, b)
+	return l.startBatch(ctx, b)
 }
 
-// Mark makes the cluster remember other ids for a week from now, without any values:
-// Client.Settled then lists them as producers. A caller can record facts about its loads
-// that way, such as that one is complete. Mark first waits for the batches in flight. An id
-// must not be that of a Load with values.
+// Mark registers further IDs with the cluster for a week from now, without any values.
+// Client.Settled then lists them as producers. Callers can use such markers to record facts about a
+// load, such as its completion. Mark first waits for the batches in flight. An ID must not belong
+// to a Load with values.
 func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
-	if err := l.await(0); err != nil || len(ids) == 0 {
+	if err := l.awaitBatches(0); err != nil || len(ids) == 0 {
 		return err
 	}
 	known, err := l.client.Settled(ctx, ids)
@@ -320,34 +322,35 @@ func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
 	}
 	for _, id := range ids {
 		// Only a new sequence number renews a producer.
-		message := &dmtv1.Batch{Producer: id[:], Seq: known.Producers[id].Low + 1, SeenMs: l.seenMs, ClusterId: l.cluster}
-		if l.err = l.start(ctx, &loadBatch{message: message, done: make(chan struct{})}); l.err != nil {
+		message := &dmtv1.Batch{Producer: id[:], Seq: known.Producers[id].Low + 1, SeenMs: l.seenMs, ClusterId: l.clusterID}
+		if l.err = l.startBatch(ctx, &loadBatch{message: message, done: make(chan struct{})}); l.err != nil {
 			break
 		}
 	}
-	return l.await(0)
+	return l.awaitBatches(0)
 }
 
-// start delivers a batch in the background.
-func (l *Load) start(ctx context.Context, b *loadBatch) error {
+// startBatch sends a batch on a new goroutine.
+func (l *Load) startBatch(ctx context.Context, b *loadBatch) error {
 	l.client.mu.Lock()
 	defer l.client.mu.Unlock()
 	if l.client.closed {
 		return ErrClosed
 	}
-	l.flying = append(l.flying, b)
-	l.client.work.Go(func() {
+	l.inFlight = append(l.inFlight, b)
+	l.client.wg.Go(func() {
 		defer close(b.done)
 		b.result, b.err = l.deliver(ctx, b)
 	})
 	return nil
 }
 
-// deliver returns the result of a batch. If it fails, the other batches end too.
+// deliver sends a batch and returns its result. If it fails, the other batches in flight are
+// aborted.
 func (l *Load) deliver(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, error) {
 	watched, done := l.watchdog.startBatch(ctx)
 	defer done()
-	stop := context.AfterFunc(l.client.life, func() { l.watchdog.abort(ErrClosed) })
+	stop := context.AfterFunc(l.client.ctx, func() { l.watchdog.abort(ErrClosed) })
 	defer stop()
 	result, err := l.ingest(watched, b.message)
 	if err != nil {
@@ -365,10 +368,10 @@ func (l *Load) deliver(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, e
 	return result, nil
 }
 
-// ingest sends a batch until it is acknowledged or refused, or ctx ends.
+// ingest sends a batch until it is acknowledged or rejected, or ctx ends.
 func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
-	try := ingestOne(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}})
-	res, err := attempt(ctx, l.client, policy{asked: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
+	try := ingestAttempt(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}})
+	res, err := attempt(ctx, l.client, retryPolicy{foreground: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
 		res, err := try(ctx, m)
 		if err != nil {
 			l.watchdog.recordFailedTry(err)
@@ -378,35 +381,35 @@ func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchRe
 	if err == nil {
 		return res.Msg.GetResults()[0], nil
 	}
-	err = typed(err)
-	if late := (*RefusedError)(nil); errors.As(err, &late) && late.Reason == api.ReasonTooOldToDeduplicate {
-		// Somebody who loads the same may be further.
-		if low, asked := l.settled(ctx); asked == nil && message.GetSeq() <= low {
+	err = toPublicError(err)
+	if rejection := (*RefusedError)(nil); errors.As(err, &rejection) && rejection.Reason == api.ReasonTooOldToDeduplicate {
+		// A concurrent run of the same load may already have sent this batch.
+		if low, fetchErr := l.fetchResolvedSeq(ctx); fetchErr == nil && message.GetSeq() <= low {
 			return &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE}, nil
 		}
 	}
 	return nil, err
 }
 
-// await waits until at most so many batches are on their way, and for all of them
-// after an error.
-func (l *Load) await(most int) error {
-	for len(l.flying) > most || l.err != nil && len(l.flying) > 0 {
-		b := l.flying[0]
+// awaitBatches waits until at most limit batches are in flight. After an error it waits for all of
+// them.
+func (l *Load) awaitBatches(limit int) error {
+	for len(l.inFlight) > limit || l.err != nil && len(l.inFlight) > 0 {
+		b := l.inFlight[0]
 		l.waitFor(b)
-		l.flying = l.flying[1:]
+		l.inFlight = l.inFlight[1:]
 		if b.err != nil {
 			l.err = cmp.Or(l.err, b.err)
 			continue
 		}
-		if len(b.values) > 0 { // a mark is not in the statistics
-			l.account(b)
+		if len(b.values) > 0 { // batches from Mark are not counted
+			l.recordResult(b)
 		}
 	}
 	return l.err
 }
 
-func (l *Load) account(b *loadBatch) {
+func (l *Load) recordResult(b *loadBatch) {
 	refused := make(map[string][]uint64)
 	for _, r := range b.result.GetRefused() {
 		if i := int(r.GetEntry()); i < len(b.positions) {

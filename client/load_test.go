@@ -14,11 +14,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// loadValues is how many values loadSome may add, and loadPart how many of them are
+// loadValues is how many values loadSome may add, and loadChunkValues how many of them are
 // sent together.
 const (
-	loadValues = 5 * loadPart
-	loadPart   = 20_000
+	loadValues      = 5 * loadChunkValues
+	loadChunkValues = 20_000
 )
 
 // loadSome adds the first values of a list that the seed decides to a load, and returns
@@ -44,7 +44,7 @@ func loadSome(ctx context.Context, c *client.Client, id byte, seed uint64, value
 			return l.Stats(), err
 		}
 	}
-	if values%loadPart != 0 {
+	if values%loadChunkValues != 0 {
 		breakOff()
 	}
 	err = l.Finish(ctx)
@@ -62,17 +62,17 @@ func TestLoad_CountsOnceHoweverOftenItBreaksOff(t *testing.T) {
 			if try == 3 {
 				cluster.Kill(cluster.Leader())
 			}
-			values := rng.IntN(loadValues/loadPart)*loadPart + 1 + rng.IntN(loadPart-1)
+			values := rng.IntN(loadValues/loadChunkValues)*loadChunkValues + 1 + rng.IntN(loadChunkValues-1)
 			if st, err := loadSome(t.Context(), c, 1, seed, values); err == nil {
 				t.Fatalf("seed %d: broken off after %d values: %+v without an error", seed, values, st)
 			}
 		}
-		if st, err := loadSome(t.Context(), c, 1, seed, 2*loadPart); err != nil {
+		if st, err := loadSome(t.Context(), c, 1, seed, 2*loadChunkValues); err != nil {
 			t.Fatalf("seed %d: two parts: %+v, %v", seed, st, err)
 		}
 		last, err := loadSome(t.Context(), c, 1, seed, loadValues)
-		if err != nil || last.Counted+last.Known != loadValues || last.Known < 2*loadPart {
-			t.Fatalf("seed %d: %+v, %v, want %d values in all, at least %d of them known", seed, last, err, loadValues, 2*loadPart)
+		if err != nil || last.Counted+last.Known != loadValues || last.Known < 2*loadChunkValues {
+			t.Fatalf("seed %d: %+v, %v, want %d values in all, at least %d of them known", seed, last, err, loadValues, 2*loadChunkValues)
 		}
 		again, err := loadSome(t.Context(), c, 1, seed, loadValues)
 		if err != nil || again.Known != loadValues || again.Batches != 0 {

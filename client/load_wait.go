@@ -12,21 +12,20 @@ import (
 )
 
 const (
-	// loadReportEvery is the least time between two calls of LoadOptions.OnWait.
+	// loadReportEvery is the minimum time between two calls of LoadOptions.OnWait.
 	loadReportEvery = time.Second
 
-	// loadMaxRetryDelay bounds the retry delay that extends the timeout of a load.
-	// Members ask for at most half of it. A larger value lets a faulty server hold a
-	// load for longer.
+	// loadMaxRetryDelay bounds the retry delay that extends the timeout of a load. Members request
+	// at most half of it. A larger value lets a faulty server stall a load for longer.
 	loadMaxRetryDelay = time.Minute
 
-	// loadDrainTime is how long the batches in flight may still take after one has
-	// failed, or the client was closed. A longer time delays the error. With a shorter
-	// one, LoadStats miss more batches that the cluster has counted.
+	// loadDrainTime is how long the batches in flight may continue after one has failed or the
+	// client was closed. A larger value delays the error. With a smaller one, LoadStats misses more
+	// batches that the cluster has ingested.
 	loadDrainTime = time.Second
 )
 
-// LoadWait describes a Load that waits for the cluster.
+// LoadWait describes a Load that is waiting for the cluster. It is passed to LoadOptions.OnWait.
 type LoadWait struct {
 	// Acknowledged is the number of values in the batches that the cluster has
 	// acknowledged to this Load. Unlike Stats, it includes batches that overtook others.
@@ -36,10 +35,10 @@ type LoadWait struct {
 	// send after a pause.
 	Stalled time.Duration
 
-	// Err is the error of the last failed try. It is nil if the cluster is only slow.
+	// Err is the error of the last failed attempt. It is nil if the cluster is only slow.
 	Err error
 
-	// Busy reports that Err asks for a retry because of overload or a limit.
+	// Busy reports whether Err is a temporary rejection because of overload or a limit.
 	Busy bool
 }
 
@@ -60,11 +59,11 @@ type loadWatchdog struct {
 	mu           sync.Mutex
 	timer        *time.Timer // runs while inFlight > 0
 	inFlight     int
-	acknowledged uint64        // values
+	acknowledged uint64        // number of acknowledged values
 	progressAt   time.Time     // last acknowledgement, or start after a pause
-	extension    time.Duration // of the timeout
+	extension    time.Duration // retry delay that is added to the timeout
 	retryAt      time.Time     // end of the last retry delay
-	lastErr      error         // of the last failed try
+	lastErr      error         // error of the last failed attempt
 	lastErrAt    time.Time
 	abortErr     error // set once; the timer then runs out after loadDrainTime
 }
@@ -75,8 +74,8 @@ func newLoadWatchdog(timeout time.Duration) *loadWatchdog {
 	return w
 }
 
-// startBatch returns the context for the tries of a batch. The caller calls done when
-// the batch has ended.
+// startBatch returns the context for all attempts at a batch. The caller calls done when the batch
+// has ended.
 func (w *loadWatchdog) startBatch(ctx context.Context) (_ context.Context, done func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -111,7 +110,8 @@ func (w *loadWatchdog) recordAck(values uint64) {
 	w.resetTimer()
 }
 
-// recordFailedTry keeps the error of a try, and allows for the delay that it requests.
+// recordFailedTry stores the error of an attempt, and extends the deadline by the retry delay that
+// it requests.
 func (w *loadWatchdog) recordFailedTry(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -121,7 +121,7 @@ func (w *loadWatchdog) recordFailedTry(err error) {
 		return
 	}
 	delay := time.Duration(min(detail.GetRetryAfterMs(), loadMaxRetryDelay.Milliseconds())) * time.Millisecond
-	delay += backoffAsked // the jitter that pause adds
+	delay += backoffMaxForeground // allow for the jitter that backOff adds
 	if at := w.lastErrAt.Add(delay); at.After(w.retryAt) {
 		w.retryAt = at
 	}
@@ -129,9 +129,9 @@ func (w *loadWatchdog) recordFailedTry(err error) {
 	w.resetTimer()
 }
 
-// isBusy reports whether err rejects a request for now, because of overload or a limit.
+// isBusy reports whether err is a temporary rejection because of overload or a limit.
 func isBusy(err error) bool {
-	return connect.CodeOf(err) == connect.CodeResourceExhausted && judge(err).fate == again
+	return connect.CodeOf(err) == connect.CodeResourceExhausted && classify(err).outcome == outcomeRetry
 }
 
 // resetTimer moves the timer to the current deadline. mu is held.
@@ -159,14 +159,14 @@ func (w *loadWatchdog) expire() {
 		return
 	}
 	stalled := time.Since(w.progressAt).Round(time.Millisecond)
-	err := fmt.Errorf("%w: no batch was acknowledged for %v: %w", errEnded, stalled, context.DeadlineExceeded)
+	err := fmt.Errorf("%w: no batch was acknowledged for %v: %w", errGaveUp, stalled, context.DeadlineExceeded)
 	if last := w.errSince(w.progressAt); last != nil {
 		err = fmt.Errorf("%w; last try: %w", err, last)
 	}
-	w.fail(typed(err))
+	w.fail(toPublicError(err))
 }
 
-// errSince returns the error of the last failed try, or nil if that was before t. mu is held.
+// errSince returns the error of the last failed attempt, or nil if that was before t. mu is held.
 func (w *loadWatchdog) errSince(t time.Time) error {
 	if w.lastErrAt.Before(t) {
 		return nil
@@ -174,9 +174,9 @@ func (w *loadWatchdog) errSince(t time.Time) error {
 	return w.lastErr
 }
 
-// status describes the wait. held is false if the load has advanced without a failed
-// try during the last loadReportEvery.
-func (w *loadWatchdog) status() (wait LoadWait, held bool) {
+// status describes the current wait. delayed is false if the load has advanced without a failed
+// attempt during the last loadReportEvery.
+func (w *loadWatchdog) status() (wait LoadWait, delayed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := time.Now()
@@ -197,7 +197,7 @@ func (l *Load) waitFor(b *loadBatch) {
 		case <-time.After(time.Until(l.reportAt)):
 		}
 		l.reportAt = time.Now().Add(loadReportEvery)
-		if wait, held := l.watchdog.status(); held && l.err == nil {
+		if wait, delayed := l.watchdog.status(); delayed && l.err == nil {
 			l.options.OnWait(wait)
 		}
 	}

@@ -48,7 +48,7 @@ func startLoad(t *testing.T, o LoadOptions, admit func(*dmtv1.Batch) error) (*Lo
 
 func addBatches(ctx context.Context, l *Load, batches int) error {
 	now := time.Now()
-	for range batches * loadPart {
+	for range batches * loadChunkValues {
 		if err := l.AddInt(ctx, "m", "n", now, 1); err != nil {
 			return err
 		}
@@ -65,8 +65,8 @@ func loadBatches(ctx context.Context, l *Load, batches int) error {
 
 func TestLoad_WaitsWhileBatchesGetThrough(t *testing.T) {
 	t.Parallel()
-	const batches, timeout = sendAhead + 4, 2 * time.Second
-	for _, interval := range []time.Duration{timeout / 2, 4 * timeout, 3 * backoffMost} {
+	const batches, timeout = seqWindow + 4, 2 * time.Second
+	for _, interval := range []time.Duration{timeout / 2, 4 * timeout, 3 * backoffMax} {
 		synctest.Test(t, func(t *testing.T) {
 			var waits []LoadWait
 			began := time.Now()
@@ -74,14 +74,14 @@ func TestLoad_WaitsWhileBatchesGetThrough(t *testing.T) {
 			if err := loadBatches(t.Context(), l, batches); err != nil {
 				t.Fatalf("one batch every %v: %v", interval, err)
 			}
-			if got := f.sum("m"); got != batches*loadPart || l.Stats().Counted != got {
-				t.Errorf("one batch every %v: %d stored, stats %+v, want %d", interval, got, l.Stats(), batches*loadPart)
+			if got := f.sum("m"); got != batches*loadChunkValues || l.Stats().Counted != got {
+				t.Errorf("one batch every %v: %d stored, stats %+v, want %d", interval, got, l.Stats(), batches*loadChunkValues)
 			}
 			seconds := int(time.Since(began) / time.Second)
 			if len(waits) < seconds-1 || len(waits) > seconds+1 {
 				t.Fatalf("one batch every %v: %d calls of OnWait in %d s, want one a second", interval, len(waits), seconds)
 			}
-			if last := waits[len(waits)-1]; !last.Busy || last.Err == nil || last.Acknowledged < (batches-2)*loadPart {
+			if last := waits[len(waits)-1]; !last.Busy || last.Err == nil || last.Acknowledged < (batches-2)*loadChunkValues {
 				t.Errorf("one batch every %v: last wait = %+v, want busy and nearly done", interval, last)
 			}
 		})
@@ -97,8 +97,8 @@ func TestLoad_FailsWithoutProgress(t *testing.T) {
 	}{
 		{connect.NewError(connect.CodeUnavailable, errors.New("gone")), timeout},
 		{api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: 5000}, "electing"), timeout},
-		{overloaded(5 * time.Second), timeout + 5*time.Second + backoffAsked},
-		{overloaded(time.Hour), timeout + loadMaxRetryDelay + backoffAsked},
+		{overloaded(5 * time.Second), timeout + 5*time.Second + backoffMaxForeground},
+		{overloaded(time.Hour), timeout + loadMaxRetryDelay + backoffMaxForeground},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			l, _ := startLoad(t, LoadOptions{Timeout: timeout}, func(b *dmtv1.Batch) error {
@@ -108,11 +108,11 @@ func TestLoad_FailsWithoutProgress(t *testing.T) {
 				return tc.err
 			})
 			began := time.Now()
-			err := loadBatches(t.Context(), l, sendAhead+4)
+			err := loadBatches(t.Context(), l, seqWindow+4)
 			if !errors.Is(err, ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), tc.err.Error()) {
 				t.Errorf("load = %v, want ErrUnavailable with a deadline and %v", err, tc.err)
 			}
-			if took := time.Since(began); took != tc.want || l.Stats().Counted != 2*loadPart {
+			if took := time.Since(began); took != tc.want || l.Stats().Counted != 2*loadChunkValues {
 				t.Errorf("%v: failed after %v with %+v, want %v and two batches counted", tc.err, took, l.Stats(), tc.want)
 			}
 		})
@@ -140,7 +140,7 @@ func TestLoad_RefusalEndsWaitingBatches(t *testing.T) {
 			if b.GetSeq() == 3 {
 				return api.Error(connect.CodeInvalidArgument, api.ErrorDetail{Reason: api.ReasonRange}, "never")
 			}
-			return overloaded(backoffMost)
+			return overloaded(backoffMax)
 		})
 		began := time.Now()
 		err := loadBatches(t.Context(), l, 4)

@@ -7,143 +7,138 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// localValues is how many values a Local holds back at most. More would spread
-// the cost of handing them over further, which is 0.1 ns a value already, and
-// cost 8 bytes each.
-const localValues = 128
+// localBufferLen is the number of values that a Local buffers. A larger buffer costs 8 bytes per
+// value and gains little, since flushing already costs only 0.1 ns per value.
+const localBufferLen = 128
 
-// Local counts for a Handle on behalf of one goroutine, without a lock and
-// without an atomic operation but one load: a third of what Handle.AddInt
-// costs, at any number of goroutines. It is NOT safe for concurrent use: each
-// goroutine takes its own from Handle.Local, and closes it.
+// Local is a buffer in front of a Handle for use by one goroutine. It needs no lock and only one
+// atomic load per value, so it is faster than Handle.AddInt at any number of goroutines. It is NOT
+// safe for concurrent use: each goroutine gets its own from Handle.Local, and must close it.
 //
-// A Local holds up to 128 values back. It hands them over when it is full, with
-// the first value that is added after the bucket ended, and with Flush or
-// Close. So whoever adds much is never behind, and whoever pauses in the middle
-// calls Flush first: what is held back is in no shipment, no Flush or Close of
-// the Recorder waits for it, and it is lost with the process. It is counted in
-// its own bucket of time, however late it is handed over.
+// A Local buffers up to 128 values. It passes them to the Handle when the buffer is full, when the
+// first value of a new bucket is added, and on Flush or Close. A goroutine that is about to pause
+// should call Flush: buffered values are not sent, Recorder.Flush and Recorder.Close do not wait
+// for them, and they are lost if the process exits. They are always recorded in their original
+// bucket, however late they are flushed.
 type Local struct {
-	open   *atomic.Int64 // start of the bucket that the client has open
-	bucket int64         // the one that the values held back belong to
-	n      int
-	values [localValues]int64
-	share  *share
-	closed bool
+	openBucket *atomic.Int64 // start of the client's current bucket
+	bucket     int64         // start of the bucket that the buffered values belong to
+	n          int
+	values     [localBufferLen]int64
+	sink       *localSink
+	closed     bool
 
-	_ [64]byte // keeps the next one's owner off the cache line
+	_ [64]byte // padding against false sharing between Locals
 }
 
-// share is what one Local has handed over: a part of what its Handle counts,
-// under a lock of its own, so that Locals do not wait for each other.
-type share struct {
+// localSink holds the values that one Local has flushed until its Handle is drained. It has its own
+// lock, so that Locals do not contend with each other.
+type localSink struct {
 	handle *Handle
 
-	mu     sync.Mutex // guards what follows; taken after Handle.mu
-	now    sketch.Recorder
-	idle   bool
-	refuse *RefusedError
-	closed bool // the Local is: nothing more will come
+	mu        sync.Mutex // guards the fields below; acquired after Handle.mu
+	current   sketch.Recorder
+	idle      bool
+	rejectErr *RefusedError
+	closed    bool // the Local is closed, so no more values will arrive
 }
 
-// Local returns a Local for the calling goroutine, which has to close it: until
-// then it takes the memory of a Handle.
+// Local returns a new Local for the calling goroutine. The goroutine must close it; until then it
+// takes as much memory as a Handle.
 func (h *Handle) Local() *Local {
-	h.recorder.locals.Add(1)
-	open := &h.recorder.client.openNow
-	s := &share{handle: h}
+	h.recorder.localCount.Add(1)
+	open := &h.recorder.client.openBucketAtomic
+	s := &localSink{handle: h}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s.refuse = h.refuse
-	h.shares = append(h.shares, s)
-	return &Local{open: open, bucket: open.Load(), share: s}
+	s.rejectErr = h.rejectErr
+	h.localSinks = append(h.localSinks, s)
+	return &Local{openBucket: open, bucket: open.Load(), sink: s}
 }
 
-// AddInt counts v.
+// AddInt records v.
 func (l *Local) AddInt(v int64) {
 	n := l.n
-	if uint(n) < localValues && l.bucket == l.open.Load() {
+	if uint(n) < localBufferLen && l.bucket == l.openBucket.Load() {
 		l.values[n] = v
 		l.n = n + 1
 		return
 	}
-	l.next(v)
+	l.flushAndAdd(v)
 }
 
-// next hands over what is held back, and begins with v.
-func (l *Local) next(v int64) {
+// flushAndAdd is the slow path of AddInt. It flushes the buffer and then buffers v.
+func (l *Local) flushAndAdd(v int64) {
 	l.Flush()
 	if l.closed {
-		h := l.share.handle
+		h := l.sink.handle
 		h.mu.Lock()
-		_ = h.lostAs(errClosedValues, 1) // booked; AddInt returns no error
+		_ = h.unlockAndRejectWith(errAddedAfterClose, 1) // the loss is recorded, and AddInt cannot return an error
 		return
 	}
 	l.values[0], l.n = v, 1
 }
 
-// AddInts counts every value of vs, at once.
+// AddInts flushes the buffer and records every value in vs directly in the Handle.
 func (l *Local) AddInts(vs []int64) {
 	l.Flush()
-	l.share.handle.AddInts(vs)
+	l.sink.handle.AddInts(vs)
 }
 
-// Flush hands over what is held back to the Handle: from then on it is like
-// values added there.
+// Flush passes the buffered values to the Handle, which sends them with its other values.
 func (l *Local) Flush() {
 	if l.closed {
 		return
 	}
 	if l.n > 0 {
-		l.share.take(l.bucket, l.values[:l.n])
+		l.sink.addValues(l.bucket, l.values[:l.n])
 		l.n = 0
 	}
-	l.bucket = l.open.Load()
+	l.bucket = l.openBucket.Load()
 }
 
-// Close flushes and ends the Local: values added later are refused. A second
-// Close does nothing.
+// Close flushes and closes the Local. Values added later are rejected. A second Close does nothing.
 func (l *Local) Close() {
 	if l.closed {
 		return
 	}
 	l.Flush()
-	l.closed, l.n = true, localValues // so that AddInt looks
-	l.share.mu.Lock()
-	l.share.closed = true
-	l.share.mu.Unlock()
-	l.share.handle.recorder.locals.Add(-1)
+	l.closed, l.n = true, localBufferLen // a full buffer forces AddInt onto its slow path
+	l.sink.mu.Lock()
+	l.sink.closed = true
+	l.sink.mu.Unlock()
+	l.sink.handle.recorder.localCount.Add(-1)
 }
 
-// take counts values that belong to a bucket: the open one, or one that ended
-// before its owner came by.
-func (s *share) take(bucket int64, vs []int64) {
+// addValues records vs in the given bucket, which is either the current bucket or one that ended
+// before the Local was flushed.
+func (s *localSink) addValues(bucket int64, vs []int64) {
 	h := s.handle
 	s.mu.Lock()
-	if s.refuse == nil && bucket == h.recorder.client.openNow.Load() {
-		s.now.AddInts(vs)
+	if s.rejectErr == nil && bucket == h.recorder.client.openBucketAtomic.Load() {
+		s.current.AddInts(vs)
 		s.mu.Unlock()
 		return
 	}
 	s.mu.Unlock()
 	h.mu.Lock()
-	if h.refuse != nil {
-		_ = h.lost(uint64(len(vs))) // booked; AddInt returns no error
+	if h.rejectErr != nil {
+		_ = h.unlockAndReject(uint64(len(vs))) // the loss is recorded, and AddInt cannot return an error
 		return
 	}
-	h.explicit(bucket).counts.AddInts(vs)
+	h.openExplicitBucket(bucket).counts.AddInts(vs)
 	h.mu.Unlock()
 }
 
-// drainShares adds what Locals have handed over to s, which is nil if there is
-// nothing else, and forgets those that are closed. The lock is held.
-func (h *Handle) drainShares(s *sketch.Sketch) *sketch.Sketch {
-	kept := h.shares[:0]
-	for _, x := range h.shares {
+// drainLocalSinks merges the values flushed by Locals into s, which may be nil, and returns the
+// result. It removes the sinks of closed Locals. The caller holds h.mu.
+func (h *Handle) drainLocalSinks(s *sketch.Sketch) *sketch.Sketch {
+	kept := h.localSinks[:0]
+	for _, x := range h.localSinks {
 		x.mu.Lock()
 		switch {
-		case x.now.Count() > 0:
-			part := x.now.Drain()
+		case x.current.Count() > 0:
+			part := x.current.Drain()
 			x.idle = false
 			if s == nil {
 				s = part
@@ -151,14 +146,14 @@ func (h *Handle) drainShares(s *sketch.Sketch) *sketch.Sketch {
 				s.Merge(part)
 			}
 		case !x.idle:
-			x.now, x.idle = sketch.Recorder{}, true
+			x.current, x.idle = sketch.Recorder{}, true
 		}
 		if !x.closed {
 			kept = append(kept, x)
 		}
 		x.mu.Unlock()
 	}
-	clear(h.shares[len(kept):])
-	h.shares = kept
+	clear(h.localSinks[len(kept):])
+	h.localSinks = kept
 	return s
 }

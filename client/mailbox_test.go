@@ -15,12 +15,12 @@ import (
 // that is behind an older state. Neither is an update.
 func TestWatch_HandsOnWhatIsNew(t *testing.T) {
 	var got []Update
-	w := watch{request: &dmtv1.WatchRequest{}, put: func(u Update) { got = append(got, u) }}
+	w := watch{request: &dmtv1.WatchRequest{}, publish: func(u Update) { got = append(got, u) }}
 	f := func(index, count uint64, gap bool, want ...Update) {
 		t.Helper()
 		got = nil
 		answer := api.AnswerToProto(window.Answer{Metric: "m", AppliedIndex: index, Results: []window.Result{{Count: count}}})
-		if err := w.take(&dmtv1.WatchResponse{Answer: answer, Gap: gap}); err != nil {
+		if err := w.handleResponse(&dmtv1.WatchResponse{Answer: answer, Gap: gap}); err != nil {
 			t.Fatal(err)
 		}
 		if len(got) != len(want) || len(want) > 0 && (got[0].AppliedIndex != index || got[0].Count() != count || got[0].Gap != want[0].Gap) {
@@ -32,7 +32,7 @@ func TestWatch_HandsOnWhatIsNew(t *testing.T) {
 	f(6, 2, true)
 	f(9, 2, false, Update{Gap: true}) // behind the one that was left out
 	f(9, 3, false, Update{})
-	if err := w.take(&dmtv1.WatchResponse{}); err != nil || w.request.GetAfterIndex() != 9 {
+	if err := w.handleResponse(&dmtv1.WatchResponse{}); err != nil || w.request.GetAfterIndex() != 9 {
 		t.Errorf("a sign of life: %v, resumes after %d", err, w.request.GetAfterIndex())
 	}
 }
@@ -54,7 +54,7 @@ func TestMailbox_HoldsTheLatest(t *testing.T) {
 		f := func(pause time.Duration, index uint64, gap bool) {
 			t.Helper()
 			time.Sleep(pause)
-			u, err := box.take()
+			u, err := box.receive()
 			if err != nil || u.AppliedIndex != index || u.Gap != gap {
 				t.Errorf("index %d, gap %v, %v; want index %d, gap %v", u.AppliedIndex, u.Gap, err, index, gap)
 			}
@@ -64,7 +64,7 @@ func TestMailbox_HoldsTheLatest(t *testing.T) {
 		f(2500*time.Millisecond, 4, true)
 		f(0, 5, false)
 		f(time.Minute, 10, true)
-		if u, err := box.take(); err != end {
+		if u, err := box.receive(); err != end {
 			t.Errorf("took %v, %v after the last update, want the end", u, err)
 		}
 	})

@@ -12,21 +12,23 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// MatchNodes returns, for each of d.Nodes, how Delete, Quarantine and Release would read it
-// and which nodes it matches. Without d.Nodes it returns one match, for the pattern *.
-// d.Metric may be a selector, and d.Span is ignored. It changes nothing, and needs the role
-// admin. If no member that the client knows has this call, the error is a *RefusedError with
-// the reason "member_too_old".
+// MatchNodes previews a deletion. For each entry of d.Nodes it returns whether Delete, Quarantine
+// and Release would treat it as a name or a pattern, and which nodes it matches. If d.Nodes is
+// empty, it returns one match, for the pattern *. d.Metric may be a selector, and d.Span is
+// ignored.
+//
+// It changes nothing, and requires the admin role. If no configured member supports the call, the
+// error is a *RefusedError with the reason "member_too_old".
 func (c *Client) MatchNodes(ctx context.Context, d Deletion) ([]window.NodeMatch, error) {
 	if _, err := window.ParseSelector(d.Metric); err != nil {
-		return nil, refusal(err, ReasonBadMetric)
+		return nil, newRefusedError(err, ReasonBadMetric)
 	}
 	if _, err := d.NodeSyntax.Check(d.Nodes); err != nil {
-		return nil, refusal(err, "")
+		return nil, newRefusedError(err, "")
 	}
 	request := &dmtv1.MatchNodesRequest{Metric: d.Metric}
 	request.Nodes, request.NodeSyntax = api.NodesToProto(d.NodeSyntax, d.Nodes)
-	r, err := ask(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.MatchNodesResponse], error) {
+	r, err := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.MatchNodesResponse], error) {
 		res, err := m.MatchNodes(ctx, connect.NewRequest(request))
 		if connect.CodeOf(err) == connect.CodeUnimplemented {
 			err = cannotMatchError(d)
@@ -38,12 +40,12 @@ func (c *Client) MatchNodes(ctx context.Context, d Deletion) ([]window.NodeMatch
 	}
 	matches := api.NodeMatchesFromProto(r.GetMatches())
 	if want := max(1, len(d.Nodes)); len(matches) != want {
-		return nil, fmt.Errorf("answer of the cluster: %d matches instead of %d", len(matches), want)
+		return nil, fmt.Errorf("decode response: got %d node matches, want %d", len(matches), want)
 	}
 	return matches, nil
 }
 
-// cannotMatchError is the error for a member without MatchNodes.
+// cannotMatchError returns the error for a member that does not support MatchNodes.
 func cannotMatchError(d Deletion) error {
 	if i := d.firstAmbiguous(); i >= 0 {
 		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "node_syntax"},
@@ -53,8 +55,8 @@ func cannotMatchError(d Deletion) error {
 		"the member is too old to list the matching nodes: upgrade it")
 }
 
-// firstAmbiguous returns the index of the first of d.Nodes whose reading depends on which
-// nodes exist, or -1.
+// firstAmbiguous returns the index of the first entry of d.Nodes that could be either a name or a
+// pattern, or -1.
 func (d *Deletion) firstAmbiguous() int {
 	if d.NodeSyntax != window.AutoNodes {
 		return -1

@@ -20,47 +20,47 @@ import (
 )
 
 const (
-	// maxStrangers bounds the leaders' addresses that members told us of and that
-	// New was not given.
-	maxStrangers = 16
+	// maxDiscovered bounds the cache of leader addresses that came from leader hints and were not
+	// passed to New.
+	maxDiscovered = 16
 
-	// homeEvery is how long a client stays away from its home after that has failed.
-	// Longer leaves a fleet in one place after members were restarted one by one;
-	// shorter tries a member that is down more often.
-	homeEvery = 5 * time.Minute
+	// preferredRetryInterval is how long a client avoids its preferred endpoint after leaving it. A
+	// larger value leaves clients concentrated on one member after a rolling restart; a smaller one
+	// probes a dead member more often.
+	preferredRetryInterval = 5 * time.Minute
 )
 
-// member is one address with its stub.
+// member is the base URL of a member and the RPC client for it.
 type member struct {
-	base string
+	baseURL string
 	dmtv1connect.TrackerClient
 }
 
-// members knows where to send: to the leader where a member named it, else to
-// the last address that answered, else to the next one. Any member passes a
-// request on, so the leader is a short cut and not a need.
+// memberList chooses the member for each request: the leader if a member has named it, otherwise
+// the current address until it fails, and then the next one. Any member forwards requests, so using
+// the leader is only an optimisation.
 //
-// Each client has the addresses in a random order, so that a fleet with one list
-// of them spreads over all members, and the clients of a member that fails over
-// all others. The first of that order is the client's home, to which it returns.
-type members struct {
+// Each client shuffles its addresses. Clients with the same list therefore spread over all members,
+// also when one member fails. The first address after shuffling is the client's preferred endpoint,
+// to which it periodically returns.
+type memberList struct {
 	scheme string
 	dial   func(base string) *member
-	first  *member // as New was given them
+	first  *member // the first address passed to New, before shuffling
 	list   []*member
 
-	mu        sync.Mutex // guards what follows
-	at        int        // the member in use
-	leader    *member    // in place of it; nil if not known
-	homeward  time.Time  // when the home is tried again, if it is not in use
-	strangers map[string]*member
+	mu               sync.Mutex // guards the fields below
+	current          int        // index in list of the member in use
+	leader           *member    // leader from a hint, used instead of list[current]; may be nil
+	preferredRetryAt time.Time  // earliest time to try the preferred endpoint again
+	discovered       map[string]*member
 }
 
-func newMembers(addrs []string, t *transport) (*members, error) {
+func newMemberList(addrs []string, t *transport) (*memberList, error) {
 	if len(addrs) == 0 {
 		return nil, &window.InputError{Field: "address", Reason: window.ReasonEmpty, Message: "no address given"}
 	}
-	m := &members{dial: t.dial, strangers: make(map[string]*member)}
+	m := &memberList{dial: t.dial, discovered: make(map[string]*member)}
 	for _, a := range addrs {
 		base, err := baseURL(t.scheme, a)
 		if err != nil {
@@ -69,13 +69,13 @@ func newMembers(addrs []string, t *transport) (*members, error) {
 		m.list = append(m.list, t.dial(base))
 	}
 	m.first = m.list[0]
-	m.scheme, _, _ = strings.Cut(m.first.base, "://")
+	m.scheme, _, _ = strings.Cut(m.first.baseURL, "://")
 	rand.Shuffle(len(m.list), func(i, j int) { m.list[i], m.list[j] = m.list[j], m.list[i] })
 	return m, nil
 }
 
-// baseURL checks an address: host:port, or a URL. The URL of a reverse proxy may have
-// a path, and may omit the port of HTTPS.
+// baseURL validates an address, host:port or a URL, and returns it as a base URL. The URL of a
+// reverse proxy may have a path, and may omit the HTTPS port.
 func baseURL(scheme, addr string) (string, error) {
 	bad := func(message string) (string, error) {
 		return "", &window.InputError{Field: "address", Reason: "bad_address",
@@ -94,7 +94,7 @@ func baseURL(scheme, addr string) (string, error) {
 	}
 	path := strings.TrimRight(u.EscapedPath(), "/")
 	if u.User != nil || u.RawQuery != "" || u.Fragment != "" || path != "" && !isURL {
-		return bad("has more than a host and a port")
+		return bad("must consist of only a host and a port")
 	}
 	host, port := u.Hostname(), u.Port()
 	if host == "" {
@@ -109,101 +109,101 @@ func baseURL(scheme, addr string) (string, error) {
 	return u.Scheme + "://" + net.JoinHostPort(host, port) + path, nil
 }
 
-// pick returns whom to ask next.
-func (m *members) pick() *member {
+// pick returns the member for the next attempt.
+func (m *memberList) pick() *member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.leader != nil {
 		return m.leader
 	}
-	return m.list[m.at]
+	return m.list[m.current]
 }
 
-// goHome returns the client's home if that is due to be tried again, else the member
-// in use. It is for requests that nobody waits for.
-func (m *members) goHome(inUse *member) (who *member, home bool) {
+// pickPreferred returns the preferred endpoint and true if it is due for another try, and otherwise
+// inUse and false. Only background requests use it, since the endpoint may still be down.
+func (m *memberList) pickPreferred(inUse *member) (target *member, preferred bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
-	if m.at == 0 && m.leader == nil || now.Before(m.homeward) {
+	if m.current == 0 && m.leader == nil || now.Before(m.preferredRetryAt) {
 		return inUse, false
 	}
-	m.homeward = now.Add(homeEvery)
+	m.preferredRetryAt = now.Add(preferredRetryInterval)
 	return m.list[0], true
 }
 
-// failed says that a member did not answer, or could not.
-func (m *members) failed(who *member) {
+// markFailed moves on to the next member if the given one, whose request failed, is still in use.
+func (m *memberList) markFailed(target *member) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if who != m.leader && (m.leader != nil || who != m.list[m.at]) {
-		return // another request has moved on already
+	if target != m.leader && (m.leader != nil || target != m.list[m.current]) {
+		return // a concurrent request has already moved on
 	}
-	m.leave()
-	// Not back to the member that named this leader: it would again.
+	m.notePreferredLeft()
+	// Also skip the member that named this leader, since it would name it again.
 	m.leader = nil
-	m.at = (m.at + 1) % len(m.list)
+	m.current = (m.current + 1) % len(m.list)
 }
 
-// leave says that another member than the one in use comes next. The lock is held.
-func (m *members) leave() {
-	if m.at == 0 && m.leader == nil {
-		m.homeward = time.Now().Add(homeEvery)
+// notePreferredLeft schedules the return to the preferred endpoint, if that is the member about to
+// be left. The caller holds m.mu.
+func (m *memberList) notePreferredLeft() {
+	if m.current == 0 && m.leader == nil {
+		m.preferredRetryAt = time.Now().Add(preferredRetryInterval)
 	}
 }
 
-// use makes a member of the list the next one to be asked.
-func (m *members) use(who *member) {
+// switchTo directs further requests to target, if it is one of the configured members.
+func (m *memberList) switchTo(target *member) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if i := slices.Index(m.list, who); i >= 0 && who != m.leader {
-		m.at, m.leader = i, nil
+	if i := slices.Index(m.list, target); i >= 0 && target != m.leader {
+		m.current, m.leader = i, nil
 	}
 }
 
-// follow takes a leader's address from a member. It returns false where that
-// leads nowhere: the address cannot be one, or is that of the member itself.
-func (m *members) follow(from *member, address string) bool {
+// followLeader directs further requests to the leader address that the member from has named. It
+// returns false if the address is invalid or is from's own.
+func (m *memberList) followLeader(from *member, address string) bool {
 	base, err := baseURL(m.scheme, address)
-	if err != nil || base == from.base {
+	if err != nil || base == from.baseURL {
 		return false
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.leave()
+	m.notePreferredLeft()
 	for _, e := range m.list {
-		if e.base == base {
+		if e.baseURL == base {
 			m.leader = e
 			return true
 		}
 	}
-	e := m.strangers[base]
+	e := m.discovered[base]
 	if e == nil {
-		if len(m.strangers) >= maxStrangers {
-			clear(m.strangers)
+		if len(m.discovered) >= maxDiscovered {
+			clear(m.discovered)
 		}
 		e = m.dial(base)
-		m.strangers[base] = e
+		m.discovered[base] = e
 	}
 	m.leader = e
 	return true
 }
 
-// transport carries requests, with the client's token, and counts the bytes of those that
-// hold sketches.
+// transport sends HTTP requests with the client's token, and counts ingest requests and their
+// bytes.
 type transport struct {
-	scheme   string // of addresses that name none
-	token    *credential
-	inner    HTTPClient
-	own      *http.Transport // nil when the inner client was given
-	sent     atomic.Uint64
-	requests atomic.Uint64
+	scheme    string // default scheme for addresses without one
+	token     *credential
+	inner     HTTPClient
+	owned     *http.Transport // nil if Options.HTTPClient is set
+	bytesSent atomic.Uint64
+	requests  atomic.Uint64
 }
 
-// newTransport makes an HTTP client unless one is given. It speaks HTTP/1.1:
-// a connection whose other end has gone silent dies with the first request
-// that times out on it, and the next try gets a new one. An HTTP/2 connection
-// would be kept, and every try be sent into the void.
+// newTransport returns a transport that uses Options.HTTPClient, or else a new HTTP/1.1 client.
+// With HTTP/1.1, a timeout closes an unresponsive connection and the retry opens a new one. An
+// HTTP/2 connection would stay open, and every retry would time out on it too.
 func newTransport(o *Options, token *credential) *transport {
 	scheme := "http"
 	if o.TLS != nil {
@@ -212,7 +212,7 @@ func newTransport(o *Options, token *credential) *transport {
 	if o.HTTPClient != nil {
 		return &transport{inner: o.HTTPClient, scheme: scheme, token: token}
 	}
-	own := &http.Transport{
+	explicit := &http.Transport{
 		Proxy:                 http.ProxyFromEnvironment,
 		DialContext:           (&net.Dialer{Timeout: 3 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
 		MaxIdleConnsPerHost:   o.MaxInFlight + 2,
@@ -221,9 +221,9 @@ func newTransport(o *Options, token *credential) *transport {
 		TLSHandshakeTimeout:   5 * time.Second,
 		ExpectContinueTimeout: time.Second,
 	}
-	return &transport{scheme: scheme, token: token, own: own, inner: &http.Client{
-		Transport: own,
-		// A member never redirects; what does is something else.
+	return &transport{scheme: scheme, token: token, owned: explicit, inner: &http.Client{
+		Transport: explicit,
+		// Members never redirect, so a redirect must come from some other server.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 }
@@ -232,27 +232,27 @@ func (t *transport) Do(r *http.Request) (*http.Response, error) {
 	if strings.HasSuffix(r.URL.Path, dmtv1connect.TrackerIngestProcedure) {
 		t.requests.Add(1)
 		if r.ContentLength > 0 {
-			t.sent.Add(uint64(r.ContentLength))
+			t.bytesSent.Add(uint64(r.ContentLength))
 		}
 	}
-	if began, ok := r.Context().Value(firstTry{}).(time.Time); ok {
+	if began, ok := r.Context().Value(firstAttemptKey{}).(time.Time); ok {
 		api.SetRepeated(r.Header, time.Since(began))
 	}
-	if secret := t.token.now(); secret != "" {
+	if secret := t.token.currentSecret(); secret != "" {
 		r.Header.Set("Authorization", "Bearer "+secret)
 	}
 	return t.inner.Do(r)
 }
 
 func (t *transport) dial(base string) *member {
-	return &member{base: base, TrackerClient: dmtv1connect.NewTrackerClient(t, base,
+	return &member{baseURL: base, TrackerClient: dmtv1connect.NewTrackerClient(t, base,
 		connect.WithSendGzip(),
-		connect.WithCompressMinBytes(compressFrom),
+		connect.WithCompressMinBytes(compressMinBytes),
 		connect.WithReadMaxBytes(api.MaxResponseBytes))}
 }
 
 func (t *transport) close() {
-	if t.own != nil {
-		t.own.CloseIdleConnections()
+	if t.owned != nil {
+		t.owned.CloseIdleConnections()
 	}
 }

@@ -20,14 +20,14 @@ func TestMembers_SpreadAFleet(t *testing.T) {
 	addrs := []string{"a:1", "b:1", "c:1", "d:1"}
 	first, second := make(map[string]int), make(map[string]int)
 	for range clients {
-		m, err := newMembers(addrs, newTransport(&Options{MaxInFlight: 1}, &credential{}))
+		m, err := newMemberList(addrs, newTransport(&Options{MaxInFlight: 1}, &credential{}))
 		if err != nil {
 			t.Fatal(err)
 		}
-		home := m.pick()
-		first[home.base]++
-		m.failed(home)
-		second[home.base+" "+m.pick().base]++
+		preferred := m.pick()
+		first[preferred.baseURL]++
+		m.markFailed(preferred)
+		second[preferred.baseURL+" "+m.pick().baseURL]++
 	}
 	// Ten standard deviations are 240 and 150.
 	for where, n := range first {
@@ -49,7 +49,7 @@ func TestMembers_SpreadAFleet(t *testing.T) {
 // that it was sent to: else a fleet would gather in one place.
 func TestMembers_ReturnHome(t *testing.T) {
 	t.Parallel()
-	for _, why := range []string{"restart", "leader"} {
+	for _, cause := range []string{"restart", "leader"} {
 		synctest.Test(t, func(t *testing.T) {
 			c, f, w := newTest(t, Options{})
 			ship := func(want string) {
@@ -58,11 +58,11 @@ func TestMembers_ReturnHome(t *testing.T) {
 				c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
 				flush(t, c)
 				if w.called(want, "Ingest") != before+1 {
-					t.Errorf("%s: a batch did not go to %s", why, want)
+					t.Errorf("%s: a batch did not go to %s", cause, want)
 				}
 			}
 			ship("a:1")
-			if why == "leader" {
+			if cause == "leader" {
 				w.serve("a:1", follower{f, "c:1"})
 				ship("c:1")
 			} else {
@@ -76,12 +76,12 @@ func TestMembers_ReturnHome(t *testing.T) {
 			}
 			w.serve("a:1", f)
 			w.make(nil)
-			time.Sleep(homeEvery - time.Second)
+			time.Sleep(preferredRetryInterval - time.Second)
 			if _, err := c.Query(t.Context(), window.Query{Metric: "m"}); err != nil {
 				t.Error(err)
 			}
 			if n := w.called("a:1", "Query"); n != 0 {
-				t.Errorf("%s: %d questions went back to a:1 before a batch had", why, n)
+				t.Errorf("%s: %d questions went back to a:1 before a batch had", cause, n)
 			}
 			time.Sleep(time.Second)
 			ship("a:1")
@@ -105,7 +105,7 @@ func TestStatus_AsksTheFirstAddress(t *testing.T) {
 		if n, all := w.called("a:1", "Status"), w.called("", "Status"); n != 2 || all != 2 {
 			t.Errorf("%d of %d calls went to the first address, want 2 of 2", n, all)
 		}
-		if in := c.members.pick().base; in != "http://c:1" {
+		if in := c.members.pick().baseURL; in != "http://c:1" {
 			t.Errorf("the client is at %s after Status, want c:1", in)
 		}
 	})

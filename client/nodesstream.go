@@ -11,24 +11,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// NodesStream lists who measured a metric as Nodes does, in parts, for metrics of very
-// many nodes: the list is never held whole. All parts are of one state.
+// NodesStream is like Nodes, but yields the list in parts, so that a very long list is never held
+// in memory as a whole. All parts come from one snapshot.
 //
-// An error is the last element, and then the list is not whole. Before the first part they
-// are those of Nodes, after it also ErrUnavailable for a member that was lost.
+// An error ends the sequence and means that the list is incomplete. Before the first part, the
+// errors are those of Nodes. After it, the loss of the member yields ErrUnavailable.
 func (c *Client) NodesStream(ctx context.Context, metric string, read window.Read) iter.Seq2[[]NodeInfo, error] {
 	return func(yield func([]NodeInfo, error) bool) {
 		name, err := window.ParseMetric(metric)
 		if err != nil {
-			yield(nil, refusal(err, ReasonBadMetric))
+			yield(nil, newRefusedError(err, ReasonBadMetric))
 			return
 		}
 		request := &dmtv1.NodesRequest{Metric: string(name), Read: read.String()}
-		r, err := persist(ctx, c, func(within context.Context, m *member) (*reply[dmtv1.NodesResponse], error) {
-			return openReply(ctx, within, m, (*member).NodesStream, request)
+		r, err := retryForeground(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.NodesResponse], error) {
+			return openStream(ctx, attemptCtx, m, (*member).NodesStream, request)
 		})
 		if refused := (*RefusedError)(nil); errors.As(err, &refused) && refused.Reason == connect.CodeUnimplemented.String() {
-			yield(c.Nodes(ctx, metric, read)) // a member from before there was the stream
+			yield(c.Nodes(ctx, metric, read)) // fall back for members that predate NodesStream
 			return
 		}
 		if err != nil {
@@ -44,8 +44,8 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 				return
 			}
 			if part, err = r.next(); err != nil {
-				c.members.failed(r.member)
-				yield(nil, cutShort(ctx, number(uint64(nodes), "node"), err))
+				c.members.markFailed(r.member)
+				yield(nil, truncatedError(ctx, pluralise(uint64(nodes), "node"), err))
 				return
 			}
 		}

@@ -9,57 +9,57 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// Verdicts of a Verification.
+// Values of Verification.Verdict.
 const (
 	VerdictRunning    = "running"
-	VerdictVerified   = "verified"   // all members hold the same, and no record is damaged
-	VerdictIncomplete = "incomplete" // a member gave no result
-	VerdictDamaged    = "damaged"    // a member holds damaged records
-	VerdictDiffer     = "differ"     // members hold different content
+	VerdictVerified   = "verified"   // all members have the same content, and no record is corrupt
+	VerdictIncomplete = "incomplete" // a member returned no result
+	VerdictDamaged    = "damaged"    // a member has corrupt records
+	VerdictDiffer     = "differ"     // members have different content
 )
 
-// Verification is what members found when they compared what they hold.
+// Verification is the progress and result of a consistency check across members; see Client.Verify.
 type Verification struct {
 	ID      string
-	Index   uint64 // the log entry at which they compare
-	Verdict string // one of the Verdict words
+	Index   uint64 // log index at which the members' states are compared
+	Verdict string // one of the Verdict constants
 	Members []MemberVerification
 }
 
-// MemberVerification is what one member found, so far.
+// MemberVerification is the progress and result of a verification on one member.
 type MemberVerification struct {
 	ID, Address string
 
-	// Phase is "waiting", "hashing", "checking", "done", "failed", "skipped" (past
-	// the entry without a result: it was started again, or got a snapshot) or
-	// "silent".
+	// Phase is "waiting", "hashing", "checking", "done", "failed", "skipped" or "silent". A member
+	// is "skipped" if it passed the log index without a result, because it restarted or installed a
+	// snapshot, and "silent" if it did not respond.
 	Phase   string
 	Index   uint64
-	Hash    string // of the content, in hex; empty while there is none
-	Differs bool   // the hash is not that of most members
+	Hash    string // hash of the member's content in hex; empty until computed
+	Differs bool   // Hash differs from the hash of most members
 
-	Rows, Records uint64          // hashed and checked
-	Damaged       []DamagedRecord // the first ones
-	DamagedCount  uint64          // all of them
+	Rows, Records uint64          // number of rows hashed and of records checked
+	Damaged       []DamagedRecord // the first corrupt records found
+	DamagedCount  uint64          // total number of corrupt records
 	Took          time.Duration
-	Error         string // why there is no result, or no hash
+	Error         string // reason why the result or the hash is missing
 }
 
-// DamagedRecord is a stored record that is not what was written.
+// DamagedRecord identifies a corrupt record in a member's state file.
 type DamagedRecord struct {
 	Table, Key, Error string
 }
 
-// Verify begins a verification: every member hashes what it holds as of one log
-// entry and checks every stored checksum, while questions and writes go on. It
-// returns its name and that entry. While one is under way it returns that one.
+// Verify starts a consistency check. Every member hashes its state at the same log index and
+// verifies all stored checksums, while it keeps serving queries and writes. Verify returns an ID
+// for Client.Verification, and the log index. If a check is already running, it returns that one.
 func (c *Client) Verify(ctx context.Context) (id string, index uint64, err error) {
 	r, err := call(ctx, c, (*member).Verify, &dmtv1.VerifyRequest{})
 	return r.GetId(), r.GetIndex(), err
 }
 
-// Verification says what the members have found so far. One that was begun is
-// forgotten when the next one begins.
+// Verification returns the progress and result of the check with the given ID. The cluster keeps
+// only the most recent check.
 func (c *Client) Verification(ctx context.Context, id string) (*Verification, error) {
 	r, err := call(ctx, c, (*member).Verification, &dmtv1.VerificationRequest{Id: id})
 	if err != nil {
@@ -80,24 +80,24 @@ func (c *Client) Verification(ctx context.Context, id string) (*Verification, er
 	return v, nil
 }
 
-// Compaction is what compacting did to the database file of a member.
+// Compaction is the result of Client.Compact.
 type Compaction struct {
-	ID            string // of the member
-	Before, After int64  // bytes
+	ID            string // ID of the compacted member
+	Before, After int64  // size of the state file in bytes
 	Took          time.Duration
 }
 
-// Compact rewrites the database file of the member at the first address that New was
-// given without the space that holds nothing, and returns when that is done, or with
-// ErrUnavailable when the member says nothing for 30 s. It goes on answering and counting
-// meanwhile.
+// Compact rewrites a member's state file to release unused space, and returns when that is done. It
+// acts on the member at the first address passed to New, which keeps serving queries and writes
+// meanwhile. It returns ErrUnavailable if the member does not respond for 30 s.
 func (c *Client) Compact(ctx context.Context) (Compaction, error) {
-	at := c.members.first
+	target := c.members.first
 	for run := uint64(0); ; {
-		// It answers every few seconds while it works; ctx is for the work.
-		asked, cancel := context.WithTimeout(ctx, patience)
-		r, err := ask(asked, c, func(ctx context.Context, _ *member) (*connect.Response[dmtv1.CompactResponse], error) {
-			return at.Compact(ctx, connect.NewRequest(&dmtv1.CompactRequest{Run: run}))
+		// The member responds every few seconds while it works. The timeout bounds one poll, and
+		// ctx bounds the whole compaction.
+		pollCtx, cancel := context.WithTimeout(ctx, callTimeout)
+		r, err := invoke(pollCtx, c, func(ctx context.Context, _ *member) (*connect.Response[dmtv1.CompactResponse], error) {
+			return target.Compact(ctx, connect.NewRequest(&dmtv1.CompactRequest{Run: run}))
 		})
 		cancel()
 		if err != nil {

@@ -11,53 +11,51 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// dropTo is how far the queue is emptied once it is over its bound, so that a
-// long outage does not pay for making room with every sketch.
-const dropTo = 15.0 / 16
+// shrinkTarget is the fraction of the memory limit to which an overfull queue is reduced. The slack
+// avoids a pass over the queue for every new sketch during a long outage.
+const shrinkTarget = 15.0 / 16
 
-// coarser is how room is made: buckets that ended so long ago are merged into
-// wider ones, line after line until it suffices. So what is old gets coarse
-// before what is young does; the last lines spare nothing. The widths are those
-// of the standard tiers, and nest.
-var coarser = [...]struct {
-	width window.Width
-	ago   int64 // seconds
+// coarsenSteps lists the steps for shrinking the queue, which are applied in order until it fits.
+// Each step merges buckets of at least the given age into buckets of the given width. Old values
+// therefore lose resolution before recent ones; the last steps apply to all ages. The widths are
+// those of the standard tiers, so they nest.
+var coarsenSteps = [...]struct {
+	width         window.Width
+	minAgeSeconds int64
 }{
 	{60, 600}, {600, 2 * 3600}, {3600, 24 * 3600}, {86400, 7 * 86400},
 	{60, 120}, {600, 3600}, {3600, 6 * 3600}, {86400, 2 * 86400},
 	{60, 0}, {600, 0}, {3600, 0}, {86400, 0},
 }
 
-// limit is how many bytes of unsettled sketches there may be. c.mu is held.
-func (c *Client) limit() int64 {
+// memoryLimit returns the limit in bytes for unresolved deltas. The caller holds Client.mu.
+func (c *Client) memoryLimit() int64 {
 	if c.spool != nil && c.options.SpoolBytes > 0 {
 		return min(c.options.SpoolBytes, c.options.MaxPendingBytes)
 	}
 	return c.options.MaxPendingBytes
 }
 
-// bound keeps what is unsettled under its limit. What waits for its hour is put
-// on its way first; then the sketches of one bucket are merged; then the
-// oldest buckets into ones of a minute, and when that is not enough of ten
-// minutes, an hour, a day; and last the oldest that were never sent are
-// dropped. c.mu is held.
-func (c *Client) bound() {
-	limit := c.limit()
+// enforceMemoryLimit keeps the unresolved deltas within memoryLimit. It moves all held deltas to
+// the queue and merges deltas of the same series and bucket. If that is not enough it applies
+// coarsenSteps, and finally it drops the oldest queued deltas. The caller holds Client.mu.
+func (c *Client) enforceMemoryLimit() {
+	limit := c.memoryLimit()
 	if c.queue.bytes <= limit {
 		return
 	}
 	for a := range c.accounts {
-		a.release()
+		a.releaseHeld()
 	}
 	c.mergeWithin(bucketSeconds, math.MaxInt64, 0)
-	keep := int64(float64(limit) * dropTo)
-	for _, step := range coarser {
+	keep := int64(float64(limit) * shrinkTarget)
+	for _, step := range coarsenSteps {
 		if c.queue.bytes <= limit {
 			return
 		}
-		if w := c.mergeWithin(step.width, c.open-step.ago, keep); w.Values > 0 {
+		if w := c.mergeWithin(step.width, c.openBucket-step.minAgeSeconds, keep); w.Values > 0 {
 			c.stats.Coarsened += w.Values
-			c.tellOfCoarsening(w)
+			c.queueCoarsenReport(w)
 		}
 	}
 	if c.queue.bytes <= limit {
@@ -66,18 +64,18 @@ func (c *Client) bound() {
 	n := 0
 	for ; n < len(c.queue.ready) && c.queue.bytes > keep; n++ {
 		d := c.queue.ready[n]
-		c.settle(d)
-		c.lose(d.account, RefusedError{Reason: ReasonMemory, Sketches: 1,
-			Message: "no room for more unsent sketches", Limit: fmt.Sprint(limit, " bytes")}, d.lost())
+		c.resolveDelta(d)
+		c.recordLoss(d.account, RefusedError{Reason: ReasonMemory, Sketches: 1,
+			Message: "memory limit for unsent sketches reached", Limit: fmt.Sprint(limit, " bytes")}, d.asDropped())
 	}
 	c.queue.ready = append([]*delta(nil), c.queue.ready[n:]...)
 }
 
-// mergeWithin merges the waiting deltas that one source has for a metric and
-// node in the same cell of time of a width, oldest cells first, up to those that
-// begin at a time or as long as more than keep bytes are unsettled. What is merged out of several buckets then
-// begins where the cell does: that is a base bucket, too. It returns which values
-// have changed their bucket. c.mu is held.
+// mergeWithin merges queued deltas of the same source and series that fall into the same cell, an
+// aligned span of the given width. It works from the oldest cell to the cell that begins at until,
+// and stops early once at most keep bytes are unresolved. A delta merged from several buckets
+// starts at the start of its cell, which is also the start of a bucket. The result describes the
+// values that changed bucket. The caller holds Client.mu.
 func (c *Client) mergeWithin(width window.Width, until, keep int64) (moved Coarsened) {
 	type key struct {
 		account *account
@@ -101,7 +99,7 @@ func (c *Client) mergeWithin(width window.Width, until, keep int64) (moved Coars
 		}
 		alone := f.count
 		if !c.mergeInto(f, d) {
-			first[k] = d // full: begin another one
+			first[k] = d // f is full, so merge further deltas into d
 			continue
 		}
 		gone[d] = true
@@ -120,36 +118,37 @@ func (c *Client) mergeWithin(width window.Width, until, keep int64) (moved Coars
 	return moved
 }
 
-// add says that values of a cell were moved to its beginning.
+// add records that values were moved to the start of the wider bucket that begins at cell.
 func (w *Coarsened) add(width window.Width, cell int64, values uint64) {
 	from, to := time.Unix(cell, 0).UTC(), time.Unix(cell+int64(width), 0).UTC()
 	if w.Values == 0 {
 		w.Width, w.From, w.To = time.Duration(width)*time.Second, from, to
 	}
-	w.To = to // cells come oldest first
+	w.To = to // calls are in ascending order of time
 	w.Values += values
 }
 
-// mergeInto adds d to f, if both are whole and the sum is not too much.
+// mergeInto merges d into f and resolves d. It returns false and changes nothing if the result
+// would be too large. The caller holds Client.mu.
 func (c *Client) mergeInto(f, d *delta) bool {
 	if f.count+d.count > sketch.MaxCount {
 		return false
 	}
 	var x, y sketch.Sketch
 	if x.UnmarshalBinary(f.data) != nil || y.UnmarshalBinary(d.data) != nil {
-		return false // cannot be: we encoded both; the cluster will say so
+		return false // unreachable, since the client encoded both; the cluster would reject them
 	}
 	x.Merge(&y)
 	data, _ := x.AppendBinary(nil)
 	if len(data) > sketch.MaxEncodedSize {
-		return false // many layers and ranges: neither the spool nor the cluster would take it
+		return false // too many layers and ranges for the spool or the cluster to accept
 	}
 	c.queue.bytes += int64(len(data)) - int64(len(f.data))
 	f.data, f.count, f.precision = data, f.count+d.count, uint8(x.Precision())
 	f.width = max(f.width, d.width)
-	f.created = max(f.created, d.created) // or a merged one would be the sooner too old
-	f.epoch.values += d.count
-	c.keep(f)
-	c.settle(d)
+	f.created = max(f.created, d.created) // the newer values must not expire early
+	f.group.values += d.count
+	c.spoolDelta(f)
+	c.resolveDelta(d)
 	return true
 }

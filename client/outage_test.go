@@ -309,8 +309,8 @@ func TestClient_LoadIsNotCoarsened(t *testing.T) {
 		w.make(func(string, string) trouble { return lost })
 		began := time.Now()
 		load()
-		if took := time.Since(began); took != roomWithin || c.Stats().Coarsened == 0 {
-			t.Errorf("without a cluster the load took %v and coarsened %d values, want %v and some", took, c.Stats().Coarsened, roomWithin)
+		if took := time.Since(began); took != backpressureTimeout || c.Stats().Coarsened == 0 {
+			t.Errorf("without a cluster the load took %v and coarsened %d values, want %v and some", took, c.Stats().Coarsened, backpressureTimeout)
 		}
 	})
 }

@@ -9,12 +9,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Outliers ranks the nodes that move the median of all the most, with the median
-// that there would be without each. It tries and fails as Query does; no data
-// comes with ErrNoData.
+// Outliers ranks nodes by how much they shift the overall median, and returns the median without
+// each of them. Retries and errors are as for Query, including ErrNoData.
 func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
 	if _, err := q.Check(time.Now(), 1); err != nil {
-		return window.Outliers{}, refusal(err, "")
+		return window.Outliers{}, newRefusedError(err, "")
 	}
 	request := api.OutliersToProto(q)
 	res, err := call(ctx, c, (*member).Outliers, request)
@@ -23,7 +22,7 @@ func (c *Client) Outliers(ctx context.Context, q window.OutliersQuery) (window.O
 	}
 	o, err := api.OutliersAnswerFromProto(res)
 	if err != nil {
-		return window.Outliers{}, fmt.Errorf("answer of the cluster: %w", err)
+		return window.Outliers{}, fmt.Errorf("decode response: %w", err)
 	}
 	if o.Nodes == 0 {
 		return o, ErrNoData

@@ -6,92 +6,95 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// sendAhead is how far numbers may run ahead of the lowest batch that is not
-// settled. The cluster takes 64, but of settled numbers it keeps the outcome of
-// the last 8 only: within that a late retry is told what became of the batch,
-// beyond it no more than that it came too late.
-const sendAhead = 8
+// seqWindow is how far a new sequence number may be above the highest contiguously resolved one.
+// The cluster accepts 64, but remembers the outcome of only the last 8 resolved batches. Within
+// this window a late retry still gets its batch's outcome, rather than a "too old" error.
+const seqWindow = 8
 
-// producer is one life of a client in the books of the cluster: every batch is
-// counted once under its (id, number). A client takes a new life when the
-// cluster cannot know the old one any more.
+// producer is one incarnation of a client. The cluster deduplicates batches by producer ID and
+// sequence number. The client starts a new incarnation when the cluster may no longer remember the
+// old one.
 type producer struct {
-	id      [16]byte
-	next    uint64              // number of the next batch
-	low     uint64              // all numbers up to here are settled
-	settled map[uint64]struct{} // settled ones above low
+	id       [16]byte
+	next     uint64              // sequence number of the next batch
+	low      uint64              // all sequence numbers up to and including low are resolved
+	resolved map[uint64]struct{} // resolved sequence numbers above low
 
-	// silent says that the cluster may have forgotten the producer for its age, and so
-	// what it was acknowledged.
-	silent bool
-	before *lifeBefore // nil: there is nothing to tell of one
+	// mayHaveExpired is set if the producer was idle for so long that the cluster may have
+	// forgotten it, along with its acknowledged batches.
+	mayHaveExpired bool
+	previous       *lostIncarnation // nil unless the cluster lost batches of an earlier incarnation
 }
 
-// lifeBefore is a life that ended because the cluster did not know its numbers any more:
-// it has forgotten batches that it had acknowledged. The cluster is told with every batch
-// of the next life, so that whoever leads it knows.
-type lifeBefore struct {
-	id      [16]byte
-	acked   uint64
-	cluster string
-	ended   time.Time
+// lostIncarnation describes a producer that was replaced because the cluster had lost batches that
+// it had acknowledged. Every batch of the next incarnation carries this information, so that any
+// leader can report the loss.
+type lostIncarnation struct {
+	id        [16]byte
+	acked     uint64
+	clusterID string
+	endedAt   time.Time
 }
 
-// tellBefore is for how long. A cluster that has got the batches back forgets the producer
-// a week after that.
-const tellBefore = 6 * 24 * time.Hour
+// reportLossFor is how long batches carry a lostIncarnation. It must be less than a week, after
+// which a cluster that has recovered the batches forgets their producer.
+const reportLossFor = 6 * 24 * time.Hour
 
 func newProducer() *producer {
-	return &producer{id: newIdentity(), next: 1, settled: make(map[uint64]struct{})}
+	return &producer{id: newRandomID(), next: 1, resolved: make(map[uint64]struct{})}
 }
 
-// acked is up to which number all batches were acknowledged, 0 where that says nothing.
+// acked returns the sequence number up to which all batches were acknowledged, or 0 if the cluster
+// may have expired the producer.
 func (p *producer) acked() uint64 {
-	if p.silent {
+	if p.mayHaveExpired {
 		return 0
 	}
 	return p.low
 }
 
-// reborn returns the next life of a producer whose numbers a cluster refuses.
-func (p *producer) reborn(cluster string, now time.Time) *producer {
+// nextIncarnation returns a producer with a new ID after the cluster has rejected p's sequence
+// numbers. It keeps p's last acknowledged number to report lost writes.
+func (p *producer) nextIncarnation(cluster string, now time.Time) *producer {
 	next := newProducer()
-	next.before = p.before
+	next.previous = p.previous
 	if p.acked() > 0 {
-		next.before = &lifeBefore{p.id, p.low, cluster, now.Round(0)} // the machine may sleep meanwhile
+		// use wall time: the monotonic clock stops during suspend
+		next.previous = &lostIncarnation{p.id, p.low, cluster, now.Round(0)}
 	}
 	return next
 }
 
-// message is what a cluster is told, nil for nothing.
-func (l *lifeBefore) message(cluster string, now time.Time) *dmtv1.Acknowledged {
-	if l == nil || l.cluster != cluster || now.Round(0).Sub(l.ended) > tellBefore {
+// toProto returns the loss report to attach to a batch. It returns nil if l is nil, concerns
+// another cluster or is too old.
+func (l *lostIncarnation) toProto(cluster string, now time.Time) *dmtv1.Acknowledged {
+	if l == nil || l.clusterID != cluster || now.Round(0).Sub(l.endedAt) > reportLossFor {
 		return nil
 	}
 	return &dmtv1.Acknowledged{Producer: l.id[:], UpTo: l.acked}
 }
 
-// room reports whether another batch may be numbered.
-func (p *producer) room() bool { return p.next <= p.low+sendAhead }
+// hasCapacity reports whether the next sequence number is within seqWindow.
+func (p *producer) hasCapacity() bool { return p.next <= p.low+seqWindow }
 
-// idle reports whether every number given is settled.
-func (p *producer) idle() bool { return p.next == p.low+1 }
+// isIdle reports whether all assigned sequence numbers are resolved.
+func (p *producer) isIdle() bool { return p.next == p.low+1 }
 
-func (p *producer) number() uint64 {
+func (p *producer) assignSeq() uint64 {
 	p.next++
 	return p.next - 1
 }
 
-func (p *producer) settle(seq uint64) {
+func (p *producer) resolveSeq(seq uint64) {
 	if seq <= p.low {
 		return
 	}
-	p.settled[seq] = struct{}{}
+	p.resolved[seq] = struct{}{}
 	for {
-		if _, ok := p.settled[p.low+1]; !ok {
+		if _, ok := p.resolved[p.low+1]; !ok {
 			return
 		}
 		p.low++
-		delete(p.settled, p.low)
+		delete(p.resolved, p.low)
 	}
 }

@@ -9,48 +9,45 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Quarantine says which values are not to be trusted, or are after all.
+// Quarantine selects values to exclude from queries, or to release again.
 type Quarantine struct {
-	// Deletion chooses them as for a delete, but those that arrive later too: a span
-	// without end is in force until it is released. The zero Span of every node is all
-	// that is kept of single nodes, and all to come.
+	// Deletion selects the values as for Client.Delete, but also covers values that arrive later. A
+	// span without an end stays in force until it is released. The zero Span with all nodes selects
+	// all retained per-node data and all future values.
 	Deletion
-	// Reason and By, who asks, are shown by the list of quarantines.
+	// Reason and By, the name of the requester, are shown by Client.Quarantines.
 	Reason, By string
 }
 
-// Quarantined says what was set aside, or counts again.
+// Quarantined describes the values that were quarantined or released.
 type Quarantined struct {
 	Deleted
-	// Unchanged says that it was in force already, or that there was nothing to
-	// release.
+	// Unchanged is set if the quarantine was already in force, or there was nothing to release.
 	Unchanged bool
 }
 
-// QuarantineInfo is an order that was given.
+// QuarantineInfo describes a quarantine rule or a release.
 type QuarantineInfo struct {
 	Metric   window.Metric
-	Nodes    []string  // globs, as for window.PatternNodes; none is every node
+	Nodes    []string  // glob patterns, as for window.PatternNodes; empty means all nodes
 	From, To time.Time // a zero time is an open end
-	// Release says that this is a release, which excepts a part of a quarantine that
-	// was given before it.
+	// Release is set if this rule exempts part of an earlier quarantine.
 	Release    bool
 	Reason, By string
 	Since      time.Time
-	Index      uint64    // of its log entry
-	Ended      time.Time // the zero time while it is in force
+	Index      uint64    // log index of the rule
+	Ended      time.Time // zero while the rule is in force
 }
 
-// Quarantine sets values of a metric aside: it is answered as if it had never got
-// them, until they are released, and a query with Quarantined asks about them. The
-// same again changes nothing. Errors are those of Delete.
+// Quarantine excludes the selected values from queries until they are released. A query with the
+// Quarantined field set returns them. Quarantine is idempotent. Its errors are those of Delete.
 func (c *Client) Quarantine(ctx context.Context, q Quarantine) (*Quarantined, error) {
 	return c.quarantine(ctx, q, false)
 }
 
-// Release lets values count again that are quarantined, whichever quarantine they
-// are in. Where the answers for all nodes together had finer buckets than single nodes have by
-// now, those are lost, as Lost says.
+// Release makes the selected values visible again, whichever quarantine covers them. If results
+// over all nodes have finer buckets than the remaining per-node data, those buckets are removed and
+// listed in Lost.
 func (c *Client) Release(ctx context.Context, q Quarantine) (*Quarantined, error) {
 	return c.quarantine(ctx, q, true)
 }
@@ -58,7 +55,7 @@ func (c *Client) Release(ctx context.Context, q Quarantine) (*Quarantined, error
 func (c *Client) quarantine(ctx context.Context, q Quarantine, release bool) (*Quarantined, error) {
 	metric, err := window.ParseMetric(q.Metric)
 	if err != nil {
-		return nil, refusal(err, ReasonBadMetric)
+		return nil, newRefusedError(err, ReasonBadMetric)
 	}
 	report, err := c.resolveNodes(ctx, &q.Deletion)
 	if err != nil {
@@ -66,18 +63,18 @@ func (c *Client) quarantine(ctx context.Context, q Quarantine, release bool) (*Q
 	}
 	request := &dmtv1.QuarantineRequest{Metric: string(metric), Align: q.align(), Release: release, Reason: q.Reason, By: q.By}
 	request.Nodes, request.NodeSyntax = api.NodesToProto(q.NodeSyntax, q.Nodes)
-	request.Last, request.From, request.To = q.times()
+	request.Last, request.From, request.To = q.formatSpan()
 	r, err := call(ctx, c, (*member).Quarantine, request)
 	if err != nil {
 		return nil, err
 	}
-	done := &Quarantined{*deletedFrom(r), r.GetUnchanged()}
+	done := &Quarantined{*deletedFromProto(r), r.GetUnchanged()}
 	report(&done.Deleted)
 	return done, nil
 }
 
-// Quarantines lists what is in force, and the last orders that are not any more, in
-// the order in which they were given.
+// Quarantines lists the quarantine rules in force and the most recently ended ones, in order of
+// creation.
 func (c *Client) Quarantines(ctx context.Context, read window.Read) ([]QuarantineInfo, error) {
 	r, err := call(ctx, c, (*member).Quarantines, &dmtv1.QuarantinesRequest{Read: read.String()})
 	if err != nil {

@@ -14,19 +14,20 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// patience bounds a question or command whose context has no deadline.
-const patience = 30 * time.Second
+// callTimeout bounds a query or command whose context has no deadline, and the wait for each
+// message of a streaming response.
+const callTimeout = 30 * time.Second
 
 // MetricInfo describes one metric of the cluster.
 type MetricInfo struct {
 	Metric      window.Metric
-	Count       uint64    // values
-	Nodes       int       // that have measured it
+	Count       uint64    // number of values
+	Nodes       int       // number of nodes with values
 	First, Last time.Time // start of the first bucket, end of the last
 	Buckets     uint64
 }
 
-// NodeInfo describes what one node has measured of one metric.
+// NodeInfo describes one node's data for a metric.
 type NodeInfo struct {
 	Node        string
 	Count       uint64
@@ -34,18 +35,20 @@ type NodeInfo struct {
 	Buckets     uint64
 }
 
-// Query answers a question: one certified estimate per quantile, count, statistic
-// and bin, for each node and step asked for. It tries members until ctx ends; without a deadline, for
-// 30 s. An answer without results comes with ErrNoData. Other errors are
+// Query runs a query. For each requested node and step, the result holds a certified estimate of
+// every quantile, count, statistic and bin. Query retries across members until ctx ends, or for 30
+// s if ctx has no deadline.
+//
+// If no values match, it returns an Answer without Results, and ErrNoData. Other errors are
 // ErrUnknownMetric, ErrUnavailable and *RefusedError.
 func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	// What is plainly wrong need not travel. The cluster checks again, with
-	// the width of its own buckets.
+	// Reject invalid queries without a round trip. The cluster validates again, using its actual
+	// bucket width.
 	if _, err := q.Check(time.Now(), 1); err != nil {
-		return window.Answer{}, refusal(err, "")
+		return window.Answer{}, newRefusedError(err, "")
 	}
 	request := api.QueryToProto(q)
-	res, err := ask(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.QueryResponse], error) {
+	res, err := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.QueryResponse], error) {
 		res, err := m.Query(ctx, connect.NewRequest(request))
 		if err == nil {
 			err = checkUnderstood(request, res.Msg)
@@ -57,7 +60,7 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 	}
 	ans, err := api.AnswerFromProto(res)
 	if err != nil {
-		return window.Answer{}, fmt.Errorf("answer of the cluster: %w", err)
+		return window.Answer{}, fmt.Errorf("decode response: %w", err)
 	}
 	if len(ans.Results) == 0 {
 		return ans, ErrNoData
@@ -65,40 +68,40 @@ func (c *Client) Query(ctx context.Context, q window.Query) (window.Answer, erro
 	return ans, nil
 }
 
-// checkUnderstood refuses an answer to another question than was asked: a member
-// ignores what it does not know.
+// checkUnderstood returns an error if the response shows that the member ignored part of the query,
+// as older versions do with unknown fields.
 func checkUnderstood(q *dmtv1.QueryRequest, res *dmtv1.QueryResponse) error {
 	if len(q.GetTzOffsets()) > 0 && res.GetTz() == "" {
 		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "tz"},
-			"the member that answered knows only days of UTC: upgrade it, or ask with tz UTC")
+			"the responding member supports only days in UTC: upgrade it, or query with tz UTC")
 	}
-	return checkClosed(q, res.GetResults())
+	return checkBinClosure(q, res.GetResults())
 }
 
-// checkClosed refuses bins that are closed on the left if the right was asked for.
-func checkClosed(q *dmtv1.QueryRequest, results []*dmtv1.Result) error {
+// checkBinClosure returns an error if the query requested right-closed bins but the member returned
+// left-closed ones.
+func checkBinClosure(q *dmtv1.QueryRequest, results []*dmtv1.Result) error {
 	if q.GetClosed() != window.ClosedRight.String() || len(results) == 0 {
 		return nil
 	}
 	if h := results[0].GetShape().GetHistogram(); h != nil && h.GetClosed() == "" {
 		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld, Field: "closed"},
-			"the member that answered knows only bins that are closed on the left: upgrade it")
+			"the responding member supports only bins that are closed on the left: upgrade it")
 	}
 	return nil
 }
 
-// Metrics lists what is measured, sorted by metric.
+// Metrics lists all metrics, in sorted order.
 func (c *Client) Metrics(ctx context.Context, read window.Read) ([]MetricInfo, error) {
 	return c.listMetrics(ctx, &dmtv1.MetricsRequest{Read: read.String()})
 }
 
-// MetricsOf lists those metrics that a selector selects (see window.Selector),
-// sorted by metric; with none of them the list is empty. Errors of the text are
-// refusals of the field "selector".
+// MetricsOf lists the metrics that match a selector (see window.Selector), in sorted order. The
+// list is empty if none match. An invalid selector yields a *RefusedError for the field "selector".
 func (c *Client) MetricsOf(ctx context.Context, selector string, read window.Read) ([]MetricInfo, error) {
 	sel, err := api.SelectorFromProto(selector)
 	if err != nil {
-		return nil, refusal(err, "")
+		return nil, newRefusedError(err, "")
 	}
 	return c.listMetrics(ctx, &dmtv1.MetricsRequest{Read: read.String(), Selector: sel.String()})
 }
@@ -118,11 +121,11 @@ func (c *Client) listMetrics(ctx context.Context, request *dmtv1.MetricsRequest)
 	return infos, nil
 }
 
-// Nodes lists who measured a metric, sorted by node.
+// Nodes lists the nodes that have values for a metric, sorted by node ID.
 func (c *Client) Nodes(ctx context.Context, metric string, read window.Read) ([]NodeInfo, error) {
 	name, err := window.ParseMetric(metric)
 	if err != nil {
-		return nil, refusal(err, ReasonBadMetric)
+		return nil, newRefusedError(err, ReasonBadMetric)
 	}
 	res, err := call(ctx, c, (*member).Nodes, &dmtv1.NodesRequest{Metric: string(name), Read: read.String()})
 	if err != nil {
@@ -131,30 +134,30 @@ func (c *Client) Nodes(ctx context.Context, metric string, read window.Read) ([]
 	return nodesFromProto(res.GetNodes()), nil
 }
 
-// AddValues hands raw numbers to a member, which sketches them: for scripts and
-// for few values. Processes that count hold a Recorder. The values are counted
-// once however often the call had to be repeated; with a requestID also when
-// the caller repeats it. It returns how many values the request counted.
+// AddValues sends raw values to a member, which sketches them, and returns the number of values
+// ingested. It is meant for scripts and small amounts; long-running programs should use a Recorder.
+//
+// The client's own retries never duplicate values. requestID is an optional idempotency key that
+// also makes it safe for the caller to repeat the call.
 func (c *Client) AddValues(ctx context.Context, metric, node string, ints []int64, floats []float64, requestID string) (uint64, error) {
 	if requestID == "" {
-		requestID = fmt.Sprintf("%x", newIdentity())
+		requestID = fmt.Sprintf("%x", newRandomID())
 	}
 	name, err := window.ParseMetric(metric)
 	if err != nil {
-		return 0, refusal(err, ReasonBadMetric)
+		return 0, newRefusedError(err, ReasonBadMetric)
 	}
 	if err := window.CheckNode(node); err != nil {
-		return 0, refusal(err, ReasonBadNode)
+		return 0, newRefusedError(err, ReasonBadNode)
 	}
 	request := &dmtv1.AddValuesRequest{Metric: string(name), Node: node, Values: ints, Floats: floats, RequestId: requestID}
 	res, err := call(ctx, c, (*member).AddValues, request)
 	return res.GetCount(), err
 }
 
-// ask repeats f until it is answered or the caller has waited enough, and types
-// the error. Everything that goes through here may be repeated.
-func ask[R any](ctx context.Context, c *Client, f func(context.Context, *member) (*connect.Response[R], error)) (*R, error) {
-	res, err := persist(ctx, c, f)
+// invoke runs the unary RPC f with retries and returns its response message. f must be idempotent.
+func invoke[R any](ctx context.Context, c *Client, f func(context.Context, *member) (*connect.Response[R], error)) (*R, error) {
+	res, err := retryForeground(ctx, c, f)
 	if err != nil {
 		return nil, err
 	}
@@ -162,37 +165,38 @@ func ask[R any](ctx context.Context, c *Client, f func(context.Context, *member)
 	return res.Msg, nil
 }
 
-// call is ask for a method of the API that is called as it is.
+// call is like invoke for an RPC method that needs no wrapper function.
 func call[Q, R any](ctx context.Context, c *Client, method func(*member, context.Context, *connect.Request[Q]) (*connect.Response[R], error), request *Q) (*R, error) {
-	return ask(ctx, c, func(ctx context.Context, m *member) (*connect.Response[R], error) {
+	return invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[R], error) {
 		return method(m, ctx, connect.NewRequest(request))
 	})
 }
 
-// persist is ask for whatever f returns.
-func persist[R any](ctx context.Context, c *Client, f func(context.Context, *member) (R, error)) (R, error) {
-	var none R
+// retryForeground retries f until it succeeds, is rejected or times out, and converts the error
+// with toPublicError.
+func retryForeground[R any](ctx context.Context, c *Client, f func(context.Context, *member) (R, error)) (R, error) {
+	var zero R
 	if c.isClosed() {
-		return none, ErrClosed
+		return zero, ErrClosed
 	}
-	ctx, cancel := withDeadline(ctx, patience)
+	ctx, cancel := withDefaultTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := attempt(ctx, c, policy{asked: true}, f)
+	res, err := attempt(ctx, c, retryPolicy{foreground: true}, f)
 	if err != nil {
-		return none, typed(err)
+		return zero, toPublicError(err)
 	}
 	return res, nil
 }
 
-// typed turns the error of a call into what callers branch on.
-func typed(err error) error {
-	if errors.Is(err, errEnded) {
+// toPublicError converts the error of an RPC to one of the package's documented errors.
+func toPublicError(err error) error {
+	if errors.Is(err, errGaveUp) {
 		if errors.Is(err, context.Canceled) {
-			return err // the caller has lost interest
+			return err // the caller cancelled, so the cluster is not at fault
 		}
-		return fmt.Errorf("%w: %w", ErrUnavailable, unavailable(err))
+		return fmt.Errorf("%w: %w", ErrUnavailable, wrapNoLeader(err))
 	}
-	j := judge(err)
+	j := classify(err)
 	message := err.Error()
 	if ce := (*connect.Error)(nil); errors.As(err, &ce) {
 		message = ce.Message()
@@ -206,7 +210,7 @@ func typed(err error) error {
 	if j.reason == "" {
 		j.reason = connect.CodeOf(err).String()
 		if connect.CodeOf(err) == connect.CodeUnimplemented {
-			message += ": a member that is too old for this is to be updated first"
+			message += ": the member is too old for this request, upgrade it first"
 		}
 	}
 	return &RefusedError{Reason: j.reason, Field: j.field, Limit: j.limit, Message: message}

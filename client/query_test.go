@@ -63,7 +63,7 @@ func TestQuery_TypedErrors(t *testing.T) {
 			t.Errorf("Query without a network = %v", err)
 		}
 		start := time.Now()
-		if _, err := c.Query(ctx, window.Query{Metric: "m"}); !errors.Is(err, ErrUnavailable) || time.Since(start) > patience+time.Second {
+		if _, err := c.Query(ctx, window.Query{Metric: "m"}); !errors.Is(err, ErrUnavailable) || time.Since(start) > callTimeout+time.Second {
 			t.Errorf("Query without a network or deadline = %v after %v", err, time.Since(start))
 		}
 		cancelled, stop := context.WithCancel(ctx)
@@ -256,7 +256,7 @@ func TestQueryStream_GivesUpOnASilentMember(t *testing.T) {
 		for _, last = range c.QueryStream(t.Context(), window.Query{Metric: "m", ByNode: true}) {
 			parts++
 		}
-		if took := time.Since(began); parts != 2 || !errors.Is(last, ErrUnavailable) || !errors.Is(last, errSilent) || took != patience {
+		if took := time.Since(began); parts != 2 || !errors.Is(last, ErrUnavailable) || !errors.Is(last, errStreamIdle) || took != callTimeout {
 			t.Errorf("%d elements, the last %v, after %v", parts, last, took)
 		}
 	})
@@ -286,7 +286,7 @@ func TestErrors_SayThatNobodyLeads(t *testing.T) {
 			}
 		})
 	}
-	err := typed(fmt.Errorf("%w: %w; last try: %w", errEnded, context.DeadlineExceeded,
+	err := toPublicError(fmt.Errorf("%w: %w; last try: %w", errGaveUp, context.DeadlineExceeded,
 		api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "elects")))
 	if e := (*NotLeaderError)(nil); !errors.Is(err, ErrUnavailable) || !errors.As(err, &e) || !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a question ends with %v", err)

@@ -11,26 +11,26 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// QueryStream answers a question as Query does, in parts, while the cluster still
-// works on it: for answers by node of thousands of nodes, which may be longer than
-// those of Query and are never held whole. The first part has everything but
-// results. Those come with the others, in the order that Query has; all of them show
-// one state. Whoever leaves the loop ends the work of the cluster too.
+// QueryStream is like Query, but yields the result in parts while the cluster computes it. Use it
+// for per-node results of thousands of nodes: they may exceed the size limit of Query, and are
+// never held in memory as a whole. The first part has all fields except Results. The later parts
+// carry the results, in the same order as Query. All parts come from one snapshot. Breaking out of
+// the loop cancels the query in the cluster.
 //
-// An error is the last element, and then the answer is not whole. Before the first
-// part they are those of Query, after it also ErrUnavailable for a member that was
-// lost: nobody else has the same state to go on with. No data is the first part and
-// then ErrNoData. Without a deadline the cluster may take 30 s for the next part;
-// who is slow himself, by more than half a minute, is cut off.
+// An error ends the sequence and means that the result is incomplete. Before the first part, the
+// errors are those of Query. After it, the loss of the member yields ErrUnavailable, because no
+// other member has the same snapshot. If no values match, ErrNoData follows the first part. The
+// cluster has 30 s to produce each part, and it aborts the query if the caller falls more than 30 s
+// behind.
 func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[window.Answer, error] {
 	return func(yield func(window.Answer, error) bool) {
 		if _, err := q.Check(time.Now(), 1); err != nil {
-			yield(window.Answer{}, refusal(err, ""))
+			yield(window.Answer{}, newRefusedError(err, ""))
 			return
 		}
 		request := api.QueryToProto(q)
-		s, err := persist(ctx, c, func(within context.Context, m *member) (*answerReply, error) {
-			return openAnswer(ctx, within, m, request)
+		s, err := retryForeground(ctx, c, func(attemptCtx context.Context, m *member) (*queryStream, error) {
+			return openQueryStream(ctx, attemptCtx, m, request)
 		})
 		if err != nil {
 			yield(window.Answer{}, err)
@@ -42,10 +42,10 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 		}
 		results := 0
 		for !s.reader.Ended {
-			part, err := s.part()
+			part, err := s.nextPart()
 			if err != nil {
-				c.members.failed(s.member)
-				yield(window.Answer{}, cutShort(ctx, number(uint64(results), "result"), err))
+				c.members.markFailed(s.member)
+				yield(window.Answer{}, truncatedError(ctx, pluralise(uint64(results), "result"), err))
 				return
 			}
 			results += len(part.Results)
@@ -59,21 +59,21 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 	}
 }
 
-// answerReply is an answer of which the head has come.
-type answerReply struct {
-	*reply[dmtv1.QueryStreamResponse]
+// queryStream is a streaming query response whose header has been received.
+type queryStream struct {
+	*responseStream[dmtv1.QueryStreamResponse]
 	reader api.PartReader
 	head   window.Answer
 }
 
-func openAnswer(ctx, within context.Context, m *member, request *dmtv1.QueryRequest) (*answerReply, error) {
-	r, err := openReply(ctx, within, m, (*member).QueryStream, request)
+func openQueryStream(ctx, attemptCtx context.Context, m *member, request *dmtv1.QueryRequest) (*queryStream, error) {
+	r, err := openStream(ctx, attemptCtx, m, (*member).QueryStream, request)
 	if err != nil {
 		return nil, err
 	}
-	a := &answerReply{reply: r}
+	a := &queryStream{responseStream: r}
 	if err = checkUnderstood(request, r.first.GetHead()); err == nil {
-		a.head, err = a.read(r.first)
+		a.head, err = a.decodePart(r.first)
 	}
 	if err != nil {
 		a.close()
@@ -82,19 +82,19 @@ func openAnswer(ctx, within context.Context, m *member, request *dmtv1.QueryRequ
 	return a, nil
 }
 
-// part waits for a part.
-func (a *answerReply) part() (window.Answer, error) {
+// nextPart receives and decodes the next part of the result.
+func (a *queryStream) nextPart() (window.Answer, error) {
 	m, err := a.next()
 	if err != nil {
 		return window.Answer{}, err
 	}
-	return a.read(m)
+	return a.decodePart(m)
 }
 
-func (a *answerReply) read(m *dmtv1.QueryStreamResponse) (window.Answer, error) {
+func (a *queryStream) decodePart(m *dmtv1.QueryStreamResponse) (window.Answer, error) {
 	part, err := a.reader.Read(m)
 	if err != nil {
-		return window.Answer{}, fmt.Errorf("answer of the cluster: %w", err)
+		return window.Answer{}, fmt.Errorf("decode response: %w", err)
 	}
 	return part, nil
 }

@@ -8,59 +8,60 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// deltaOverhead is what a delta costs in memory besides its bytes, with its
-// places in the queue and in the books of a spool.
+// deltaOverhead is the memory of a delta in bytes, apart from its encoded sketch. It includes the
+// delta's entries in the queue and in the spooler's maps.
 const deltaOverhead = 160
 
-// emitFunc takes over one bucket's values.
+// emitFunc receives the sketch of one series and bucket, and takes ownership of it.
 type emitFunc func(metric window.Metric, node string, start int64, s *sketch.Sketch)
 
-// delta is the sketch of what one source counted for one (metric, node,
-// bucket) since the drain before: the unit that is refused or lost as one.
+// delta is the encoded sketch of the values that one source recorded for one series and bucket
+// between two drains. It is acknowledged, rejected or dropped as a whole.
 type delta struct {
 	account *account
-	epoch   *epoch
+	group   *flushGroup
 	metric  window.Metric
 	node    string
-	start   int64 // unix seconds
-	width   int64 // the values lie within so many seconds from start; 0 for those of a bucket
+	start   int64 // start of the bucket, in Unix seconds
+	width   int64 // width in seconds of a coarsened bucket; 0 for a normal bucket
 	count   uint64
-	data    []byte // encoded at precision
+	data    []byte // the encoded sketch
 
 	precision uint8
-	sends     uint8 // how often it was put into a batch
+	sends     uint8 // number of batches that the delta has been put into
 
-	// For the spool.
-	id      uint64 // in it, 0 while it has none
-	created int64  // unix seconds
-	stored  bool   // the file holds it as a delta, or may
+	// The remaining fields are used by the spool.
+	id      uint64 // key in the spool; 0 until one is assigned
+	created int64  // time of the drain, in Unix seconds
+	stored  bool   // the spool file may hold it as a delta record
 }
 
 func (d *delta) size() int64 { return int64(len(d.data)) + deltaOverhead }
 
-// wire is about what a delta takes in a request.
-func (d *delta) wire() int64 { return int64(len(d.data)+len(d.metric)+len(d.node)) + 16 }
+// wireSize estimates the size of the delta in a request, in bytes.
+func (d *delta) wireSize() int64 { return int64(len(d.data)+len(d.metric)+len(d.node)) + 16 }
 
-func (d *delta) lost() Dropped {
+func (d *delta) asDropped() Dropped {
 	return Dropped{Metric: string(d.metric), Node: d.node, Start: time.Unix(d.start, 0).UTC(), Values: d.count}
 }
 
-// deltas collects what a drain hands out, encoded outside any lock.
-type deltas struct {
+// deltaList collects and encodes the sketches of one drain, without holding Client.mu.
+type deltaList struct {
 	account   *account
-	precision int // to encode at; 0 while the cluster's is not known
+	precision int // precision to encode at; 0 while the cluster's precision is unknown
 	list      []*delta
-	late      bool // of buckets that were drained before, and may be held still
+	late      bool // the deltas belong to buckets that were already drained and may still be held
 }
 
-// newDeltas asks for the precision once. It takes c.mu.
-func newDeltas(a *account) *deltas {
+// newDeltaList returns an empty list that encodes at the cluster's precision. It acquires
+// Client.mu.
+func newDeltaList(a *account) *deltaList {
 	a.client.mu.Lock()
 	defer a.client.mu.Unlock()
-	return &deltas{account: a, precision: a.client.cluster.precision}
+	return &deltaList{account: a, precision: a.client.cluster.precision}
 }
 
-func (l *deltas) emit(metric window.Metric, node string, start int64, s *sketch.Sketch) {
+func (l *deltaList) emit(metric window.Metric, node string, start int64, s *sketch.Sketch) {
 	count := s.Count()
 	if count == 0 {
 		return
@@ -68,7 +69,7 @@ func (l *deltas) emit(metric window.Metric, node string, start int64, s *sketch.
 	if l.precision != 0 {
 		s.Coarsen(l.precision)
 	}
-	// The error is always nil, as its documentation promises.
+	// AppendBinary is documented never to fail.
 	data, _ := s.AppendBinary(nil)
 	l.list = append(l.list, &delta{
 		account: l.account, metric: metric, node: node, start: start,
@@ -76,79 +77,79 @@ func (l *deltas) emit(metric window.Metric, node string, start int64, s *sketch.
 	})
 }
 
-// queue is what waits to be sent, oldest first. It is guarded by Client.mu.
+// queue holds the data that is waiting to be sent, oldest first. It is guarded by Client.mu.
 type queue struct {
-	ready   []*delta
-	replays []*batch // found in the spool, go first
-	bytes   int64    // of everything unsettled: ready, held back and on its way
-	limit   int64    // most bytes in a batch, 0 for the default
+	ready      []*delta
+	replays    []*batch // numbered batches to resend, mostly from the spool; sent before ready
+	bytes      int64    // memory of all unresolved deltas: held, ready and in flight
+	batchLimit int64    // reduced size limit of a batch in bytes; 0 means maxBatchBytes
 }
 
-// enqueue takes over what a drain has found. It ships at once what fills a
-// batch, and what fell due while it was collected.
-func (c *Client) enqueue(l *deltas) {
+// enqueue adds drained deltas to their account, which holds them until its next flush. They are
+// sent at once if they fill a batch or the backlog is large.
+func (c *Client) enqueue(l *deltaList) {
 	if len(l.list) == 0 {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	a := l.account
-	e := a.current()
+	e := a.currentGroup()
 	now := time.Now().Unix()
 	if l.late {
 		defer a.mergeHeld(len(a.held))
 	}
 	for _, d := range l.list {
-		d.epoch = e
+		d.group = e
 		if d.count > sketch.MaxCount {
-			c.lose(a, RefusedError{Reason: ReasonRange, Field: "count", Sketches: 1,
-				Message: fmt.Sprintf("%d values are too many for one sketch", d.count)}, d.lost())
+			c.recordLoss(a, RefusedError{Reason: ReasonRange, Field: "count", Sketches: 1,
+				Message: fmt.Sprintf("%d values are too many for one sketch", d.count)}, d.asDropped())
 			continue
 		}
-		e.open++
+		e.pending++
 		e.values += d.count
 		c.stats.Values += d.count
 		c.queue.bytes += d.size()
 		d.created = now
-		c.keep(d)
+		c.spoolDelta(d)
 		a.held = append(a.held, d)
 		a.heldBytes += d.size()
 	}
-	// By size as well as by time: what many accounts hold back is much, too.
-	if a.heldBytes >= batchBytes || len(a.held) >= batchEntries || c.queue.bytes > c.limit()/4 {
-		a.release()
+	// Also check the total backlog, since many accounts that each hold little add up.
+	if a.heldBytes >= maxBatchBytes || len(a.held) >= maxBatchEntries || c.queue.bytes > c.memoryLimit()/4 {
+		a.releaseHeld()
 	}
-	c.bound()
-	c.pump()
+	c.enforceMemoryLimit()
+	c.dispatch()
 }
 
-// awaitRoom waits while half of the memory for what is unsettled is taken, as long
-// as the cluster acknowledges something now and then.
-func (c *Client) awaitRoom() {
-	silence := time.NewTimer(roomWithin)
-	defer silence.Stop()
+// awaitCapacity blocks while unresolved deltas use more than half of the memory limit. It gives up
+// if no batch completes for backpressureTimeout.
+func (c *Client) awaitCapacity() {
+	idle := time.NewTimer(backpressureTimeout)
+	defer idle.Stop()
 	for {
 		c.mu.Lock()
-		wait, moved := c.queue.bytes > c.limit()/2 && !c.stuck, c.moved
+		wait, moved := c.queue.bytes > c.memoryLimit()/2 && !c.stalled, c.batchDone
 		c.mu.Unlock()
 		if !wait {
 			return
 		}
 		select {
 		case <-moved:
-			silence.Reset(roomWithin)
-		case <-silence.C:
+			idle.Reset(backpressureTimeout)
+		case <-idle.C:
 			c.mu.Lock()
-			c.stuck = true
+			c.stalled = true
 			c.mu.Unlock()
-		case <-c.life.Done():
+		case <-c.ctx.Done():
 			return
 		}
 	}
 }
 
-// mergeHeld merges what was held back after the first n into those. c.mu is
-// held.
+// mergeHeld merges each held delta after the first n into the one among the first n that has the
+// same series and bucket, if any. The caller holds Client.mu.
 func (a *account) mergeHeld(n int) {
 	type key struct {
 		metric window.Metric
@@ -156,7 +157,7 @@ func (a *account) mergeHeld(n int) {
 		start  int64
 	}
 	if n >= len(a.held) {
-		return // nothing new, or all of it was released
+		return // no delta was added, or all were released
 	}
 	at := make(map[key]*delta, n)
 	for _, d := range a.held[:n] {
@@ -181,18 +182,18 @@ func (a *account) mergeHeld(n int) {
 	a.held = kept
 }
 
-// release moves what an account has held back into the queue. c.mu is held.
-func (a *account) release() {
+// releaseHeld moves the account's held deltas to the send queue. The caller holds Client.mu.
+func (a *account) releaseHeld() {
 	a.client.queue.ready = append(a.client.queue.ready, a.held...)
 	a.held, a.heldBytes = nil, 0
 }
 
-// settle forgets a delta: it is counted, refused, dropped, or part of another.
-// c.mu is held.
-func (c *Client) settle(d *delta) {
+// resolveDelta stops tracking a delta that was acknowledged, rejected, dropped or merged into
+// another. The caller holds Client.mu.
+func (c *Client) resolveDelta(d *delta) {
 	c.queue.bytes -= d.size()
-	c.forget(d)
-	d.epoch.open--
-	d.epoch.values -= d.count
-	d.epoch.check()
+	c.unspoolDelta(d)
+	d.group.pending--
+	d.group.values -= d.count
+	d.group.closeIfDone()
 }

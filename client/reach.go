@@ -16,65 +16,69 @@ import (
 )
 
 const (
-	// nobodyFor is how long Reach looks for somebody who listens: long enough for a
-	// member that is just being started.
-	nobodyFor = time.Second
+	// reachGracePeriod is how long Reach keeps trying while no member is listening. It allows for a
+	// member that is just starting.
+	reachGracePeriod = time.Second
 
-	// hedgeAfter is how long a member may take to say how it is before the others are
-	// asked as well: a command that happens on a machine that is switched off loses that
-	// much. And leaderWithin how long they have to name a leader once one
-	// has answered that knows none. A member asks its leader for a second at most.
-	hedgeAfter   = 100 * time.Millisecond
-	leaderWithin = 1500 * time.Millisecond
+	// hedgeDelay is how long one member may take to return its status before the others are queried
+	// too, and so the delay that a powered-off member causes. leaderWait is how long the others
+	// then have to name a leader after one member has responded without one. A member waits at most
+	// a second for its leader.
+	hedgeDelay = 100 * time.Millisecond
+	leaderWait = 1500 * time.Millisecond
 )
 
 var (
-	errNobodyListens = errors.New("nobody listens there")
-	errNoTLS         = errors.New("nobody shows a valid certificate there")
+	errNoListener         = errors.New("no member is listening")
+	errNoValidCertificate = errors.New("no member presents a valid certificate")
 )
 
-// Reach returns nil when a member answers. What is asked next then goes to that member,
-// which is one that knows a leader if there is any. Where no member listens, or none
-// has a valid certificate, Reach returns ErrUnavailable after a second, while every other call goes on trying until its
-// context ends: call it first in a program that somebody waits for.
+// Reach checks connectivity and returns nil once a member responds. Later requests go to that
+// member, which is one that knows the leader, if any member does.
+//
+// If no member is listening or has a valid certificate, Reach returns ErrUnavailable after a
+// second, whereas other calls retry until their context ends. Interactive programs should call it
+// first, to fail fast.
 func (c *Client) Reach(ctx context.Context) error {
 	ctx, giveUp := context.WithCancelCause(ctx)
 	defer giveUp(nil)
 	began := time.Now()
-	_, err := ask(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		res, err := c.survey(ctx, inUse, inUse)
-		if notHeard(err) && time.Since(began) > nobodyFor {
-			why := errNobodyListens
-			if noTLS(err) {
-				why = errNoTLS
+	_, err := invoke(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+		res, err := c.hedgedStatus(ctx, inUse, inUse)
+		if isConnectError(err) && time.Since(began) > reachGracePeriod {
+			cause := errNoListener
+			if isTLSError(err) {
+				cause = errNoValidCertificate
 			}
-			giveUp(why)
+			giveUp(cause)
 		}
 		return res, err
 	})
 	return err
 }
 
-// notHeard says that a request has not left this machine: nobody listens at the
-// address, there is no way to it, or who listens shows a certificate that is not valid.
-func notHeard(err error) bool {
-	if noTLS(err) {
+// isConnectError reports whether err shows that the request was never sent: the connection was
+// refused, the host is unreachable, or TLS verification failed.
+func isConnectError(err error) bool {
+	if isTLSError(err) {
 		return true
 	}
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "dial" && !op.Timeout()
 }
 
-// noTLS says that who listens has no valid certificate, or speaks plain text only.
-func noTLS(err error) bool {
+// isTLSError reports whether err shows that the server has no valid certificate or does not use
+// TLS.
+func isTLSError(err error) bool {
 	return errors.As(err, new(*tls.CertificateVerificationError)) || errors.Is(err, http.ErrSchemeMismatch)
 }
 
-// survey asks a member how the cluster is. Where it is silent or knows no leader the
-// others are asked too, all at once, and the first that knows one is believed: the
-// client goes on with it. The member in use may be a leader that New was not given.
-func (c *Client) survey(ctx context.Context, first, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-	type answer struct {
+// hedgedStatus requests the cluster status from first. If first is slow, fails or knows no leader,
+// it queries all other members concurrently. It returns the first response that names a leader, and
+// switches to that member. inUse is queried too, since it may be a leader that was not passed to
+// New.
+func (c *Client) hedgedStatus(ctx context.Context, first, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+	type response struct {
 		from *member
 		res  *connect.Response[dmtv1.StatusResponse]
 		err  error
@@ -83,54 +87,54 @@ func (c *Client) survey(ctx context.Context, first, inUse *member) (*connect.Res
 	if !slices.Contains(all, inUse) {
 		all = append(slices.Clip(all), inUse)
 	}
-	answers := make(chan answer, len(all))
-	var asked sync.WaitGroup
-	defer asked.Wait()
+	responses := make(chan response, len(all))
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	waiting := 0
-	ask := func(m *member) {
+	query := func(m *member) {
 		waiting++
-		asked.Go(func() {
+		wg.Go(func() {
 			res, err := m.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
-			answers <- answer{m, res, err}
+			responses <- response{m, res, err}
 		})
 	}
-	askOthers := sync.OnceFunc(func() {
+	queryOthers := sync.OnceFunc(func() {
 		for _, m := range all {
 			if m != first {
-				ask(m)
+				query(m)
 			}
 		}
 	})
-	ask(first)
-	late := time.NewTimer(hedgeAfter)
-	defer late.Stop()
+	query(first)
+	timer := time.NewTimer(hedgeDelay)
+	defer timer.Stop()
 	var leaderless *connect.Response[dmtv1.StatusResponse]
 	var failure error
 	for waiting > 0 {
 		select {
-		case a := <-answers:
+		case a := <-responses:
 			waiting--
 			switch {
-			case a.err != nil && (failure == nil || notHeard(failure)):
+			case a.err != nil && (failure == nil || isConnectError(failure)):
 				failure = a.err
 			case a.err != nil:
 			case a.res.Msg.GetLeaderId() != "":
 				if a.from != first {
-					c.members.use(a.from)
+					c.members.switchTo(a.from)
 				}
 				return a.res, nil
 			case leaderless == nil:
 				leaderless = a.res
-				late.Reset(leaderWithin)
+				timer.Reset(leaderWait)
 			}
-		case <-late.C:
+		case <-timer.C:
 			if leaderless != nil {
 				return leaderless, nil
 			}
 		}
-		askOthers()
+		queryOthers()
 	}
 	if leaderless != nil {
 		return leaderless, nil

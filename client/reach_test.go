@@ -104,7 +104,7 @@ func TestReach_SaysSoonThatNobodyListens(t *testing.T) {
 		cl := at(t, address)
 		began := time.Now()
 		err = cl.Reach(t.Context())
-		if !errors.Is(err, client.ErrUnavailable) || !errors.Is(err, syscall.ECONNREFUSED) || !strings.Contains(err.Error(), "nobody listens") {
+		if !errors.Is(err, client.ErrUnavailable) || !errors.Is(err, syscall.ECONNREFUSED) || !strings.Contains(err.Error(), "no member is listening") {
 			t.Errorf("Reach = %v, want ErrUnavailable and that the connection was refused", err)
 		}
 		if took := time.Since(began); took > 5*time.Second {

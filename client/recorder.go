@@ -13,67 +13,68 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// RecorderOptions tune a Recorder. The zero value is right for production.
+// RecorderOptions configure a Recorder. The zero value is suitable for production.
 type RecorderOptions struct {
-	// FlushEvery is how often to ship; 0 means Options.FlushEvery. So does what New
-	// would refuse, and Err says so.
+	// FlushEvery is how often the recorder's values are sent. The default is Options.FlushEvery. An
+	// invalid interval is replaced by the default and reported by Recorder.Err.
 	FlushEvery time.Duration
 
-	// Spool names a directory in which the client keeps what is not
-	// acknowledged yet, so that it survives the process: at the latest a moment
-	// after each bucket's end, and when Sync returns. The program has to import
-	// client/spool. A client has one spool, which all its recorders and
-	// trackers share from then on, and a directory belongs to one client at a
-	// time. Where it cannot be opened, the recorder works without and says so
-	// in Err; Options.Spool is for those who would rather not start.
+	// Spool is a directory in which the client keeps unacknowledged sketches, so that they survive
+	// a crash or restart. Values are on disk shortly after their bucket ends, or when Client.Sync
+	// returns. The program must import package client/spool.
+	//
+	// A client has at most one spool, which all its recorders and trackers share once it is open.
+	// Only one client at a time can use a directory. If the spool cannot be opened, the recorder
+	// works without it and Recorder.Err reports the problem. To fail at startup instead, use
+	// Options.Spool.
 	Spool string
 }
 
-// Recorder counts the values of one node. It is safe for concurrent use.
+// Recorder records the values of one node. It is safe for concurrent use.
 type Recorder struct {
 	account
-	node string
-	bad  *RefusedError // the node id is no good: every value is refused
-	note error         // what Err says besides losses
+	node       string
+	nodeErr    *RefusedError // set if the node ID is invalid; every value is then rejected
+	optionsErr error         // errors in the RecorderOptions, reported by Err
 
-	gone   atomic.Bool  // closed
-	locals atomic.Int64 // not closed yet
+	closed     atomic.Bool  // set by Close
+	localCount atomic.Int64 // number of Locals that are not yet closed
 
-	mu      sync.RWMutex // guards the two below
-	handles map[string]*Handle
-	list    []*Handle
+	mu         sync.RWMutex // guards handles and handleList
+	handles    map[string]*Handle
+	handleList []*Handle
 }
 
-// Recorder returns a recorder for a node, an opaque id of 1..256 bytes of
-// printable UTF-8. A bad id is reported by Err, Flush and every value added.
-// Several recorders may count for one node: their values add up.
+// Recorder returns a new recorder for a node. The node ID is an opaque string of 1 to 256 bytes of
+// printable UTF-8. If it is invalid, all values are rejected, and Err and Flush report the error.
+// Several recorders may use the same node ID; their values are merged.
 func (c *Client) Recorder(node string, o RecorderOptions) *Recorder {
 	r := &Recorder{node: node, handles: make(map[string]*Handle)}
 	if err := window.CheckNode(node); err != nil {
-		r.bad = refusal(err, ReasonBadNode)
+		r.nodeErr = newRefusedError(err, ReasonBadNode)
 	}
 	if o.Spool != "" {
 		if err := c.openSpool(o.Spool); err != nil {
-			r.note = err
-			c.log.Error("recorder has no spool", "node", node, "error", err)
+			r.optionsErr = err
+			c.log.Error("cannot open spool, recorder continues without it", "node", node, "error", err)
 		}
 	}
 	if !validFlushEvery(o.FlushEvery) {
-		err := fmt.Errorf("client: node %q: FlushEvery: %s", node, badFlushEvery(o.FlushEvery))
-		c.log.Error("recorder ships as the client does", "error", err)
-		r.note, o.FlushEvery = join(r.note, err), 0
+		err := fmt.Errorf("client: node %q: FlushEvery: %s", node, invalidFlushEveryMessage(o.FlushEvery))
+		c.log.Error("invalid flush interval, recorder uses the client's", "error", err)
+		r.optionsErr, o.FlushEvery = joinErrors(r.optionsErr, err), 0
 	}
 	o.FlushEvery = cmp.Or(o.FlushEvery, c.options.FlushEvery)
-	r.account = account{client: c, source: r, every: o.FlushEvery}
-	if !c.enrol(&r.account) {
-		r.shut()
+	r.account = account{client: c, source: r, flushEvery: o.FlushEvery}
+	if !c.register(&r.account) {
+		r.rejectNewValues()
 	}
 	return r
 }
 
-// refusal describes bad input. With a reason it is counted under that, whatever
-// is wrong in particular.
-func refusal(err error, reason string) *RefusedError {
+// newRefusedError converts a validation error to a *RefusedError. A non-empty reason overrides the
+// reason in err.
+func newRefusedError(err error, reason string) *RefusedError {
 	r := &RefusedError{Reason: reason, Message: err.Error()}
 	if in := (*window.InputError)(nil); errors.As(err, &in) {
 		r.Field, r.Limit, r.Message = in.Field, in.Limit, in.Message
@@ -84,12 +85,13 @@ func refusal(err error, reason string) *RefusedError {
 	return r
 }
 
-// Metric returns the handle for counting under a metric: a name, or a name
-// with labels, latency_us{route="/cart"}. The same metric gives the same
-// handle. A handle is safe for concurrent use; where several goroutines count
-// the same thing as fast as they can, give each a Recorder of its own. What
-// is not a metric gets a handle whose values are refused, as Flush and Err
-// report. One beyond Options.MaxMetrics gets the handle of its name's overflow.
+// Metric returns the handle of a metric. The argument is a name with optional labels, such as
+// latency_us{route="/cart"}. The same metric always yields the same handle.
+//
+// A handle is safe for concurrent use, but goroutines that record one metric at a very high rate
+// are faster with a Recorder each. If the metric is invalid, the handle rejects all values, which
+// Flush and Err report. Beyond Options.MaxMetrics, Metric returns the handle of the name's overflow
+// metric.
 func (r *Recorder) Metric(name string) *Handle {
 	r.mu.RLock()
 	h := r.handles[name]
@@ -99,38 +101,40 @@ func (r *Recorder) Metric(name string) *Handle {
 	}
 	metric, err := window.ParseMetric(name)
 	if err != nil {
-		return &Handle{recorder: r, metric: window.Metric(name), refuse: refusal(err, ReasonBadMetric)}
+		return &Handle{recorder: r, metric: window.Metric(name), rejectErr: newRefusedError(err, ReasonBadMetric)}
 	}
 
-	metric = r.client.admit(metric)
+	metric = r.client.applyMetricLimit(metric)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if h := r.handles[string(metric)]; h != nil {
-		return h // another spelling; only the canonical one is remembered
+		return h // name was a non-canonical spelling, and only canonical ones are cached
 	}
-	h = &Handle{recorder: r, metric: metric, refuse: r.bad}
-	if h.refuse == nil && r.gone.Load() {
-		h.refuse = errClosedValues
+	h = &Handle{recorder: r, metric: metric, rejectErr: r.nodeErr}
+	if h.rejectErr == nil && r.closed.Load() {
+		h.rejectErr = errAddedAfterClose
 	}
 	r.handles[string(metric)] = h
-	r.list = append(r.list, h)
+	r.handleList = append(r.handleList, h)
 	return h
 }
 
-// admit returns under which metric the values of one are counted.
-func (c *Client) admit(m window.Metric) window.Metric {
-	c.naming.Lock()
-	defer c.naming.Unlock()
+// applyMetricLimit registers m and returns it, or returns an overflow metric if Options.MaxMetrics
+// is reached.
+func (c *Client) applyMetricLimit(m window.Metric) window.Metric {
+	c.metricsMu.Lock()
+	defer c.metricsMu.Unlock()
 	limit := c.options.MaxMetrics
 	if _, known := c.metrics[m]; known || limit < 0 {
 		return m
 	}
 	if n := len(c.metrics); n >= limit {
 		if n == limit {
-			c.log.Warn(`too many metrics, values of new ones are counted with the label overflow="true"`, "limit", limit, "first", m)
+			c.log.Warn(`too many metrics, values of new metrics are recorded with the label overflow="true"`, "limit", limit, "first", m)
 		}
-		if m = window.Metric(m.Name() + `{overflow="true"}`); n >= 2*limit { // names are what there is too much of
+		// there are too many names, not just label sets
+		if m = window.Metric(m.Name() + `{overflow="true"}`); n >= 2*limit {
 			m = `overflow{overflow="true"}`
 		}
 	}
@@ -138,146 +142,146 @@ func (c *Client) admit(m window.Metric) window.Metric {
 	return m
 }
 
-// errClosedValues refuses what is added after Close.
-var errClosedValues = &RefusedError{Reason: ReasonClosed, Message: "added after Close"}
+// errAddedAfterClose is the rejection of values that are added after Close.
+var errAddedAfterClose = &RefusedError{Reason: ReasonClosed, Message: "added after Close"}
 
-// returned is what the method that was called with refused values returns.
-func (e *RefusedError) returned() error {
-	if e == errClosedValues {
+// callerError returns e as an Add method should return it: wrapped in ErrClosed if the values were
+// added after Close.
+func (e *RefusedError) callerError() error {
+	if e == errAddedAfterClose {
 		return fmt.Errorf("%w: %w", ErrClosed, e)
 	}
 	return e
 }
 
-// AddInt counts v under a metric. It finds the handle by name: hot loops hold
-// one from Metric.
+// AddInt records v for a metric. It looks up the handle on every call, so hot loops should keep the
+// handle from Metric instead.
 func (r *Recorder) AddInt(metric string, v int64) { r.Metric(metric).AddInt(v) }
 
-// AddInts counts every value of vs.
+// AddInts records every value in vs.
 func (r *Recorder) AddInts(metric string, vs []int64) { r.Metric(metric).AddInts(vs) }
 
-// Adds counts every value of fs that is finite; see Handle.Adds.
+// Adds records every finite value in fs; see Handle.Adds.
 func (r *Recorder) Adds(metric string, fs []float64) error { return r.Metric(metric).Adds(fs) }
 
-// AddIntN counts v n times.
+// AddIntN records v n times.
 func (r *Recorder) AddIntN(metric string, v int64, n uint64) { r.Metric(metric).AddIntN(v, n) }
 
-// AddIntAt counts v in the bucket that holds t.
+// AddIntAt records v with the timestamp t; see Handle.AddIntAt.
 func (r *Recorder) AddIntAt(metric string, t time.Time, v int64) { r.Metric(metric).AddIntAt(t, v) }
 
-// AddIntNAt counts v n times in the bucket that holds t.
+// AddIntNAt records v n times with the timestamp t.
 func (r *Recorder) AddIntNAt(metric string, t time.Time, v int64, n uint64) {
 	r.Metric(metric).AddIntNAt(t, v, n)
 }
 
-// Add counts f, or refuses NaN and the infinities with ErrNotFinite.
+// Add records f. It returns ErrNotFinite if f is NaN or infinite.
 func (r *Recorder) Add(metric string, f float64) error { return r.Metric(metric).Add(f) }
 
-// AddN counts f n times.
+// AddN records f n times.
 func (r *Recorder) AddN(metric string, f float64, n uint64) error { return r.Metric(metric).AddN(f, n) }
 
-// AddAt counts f in the bucket that holds t.
+// AddAt records f with the timestamp t.
 func (r *Recorder) AddAt(metric string, t time.Time, f float64) error {
 	return r.Metric(metric).AddAt(t, f)
 }
 
-// AddNAt counts f n times in the bucket that holds t.
+// AddNAt records f n times with the timestamp t.
 func (r *Recorder) AddNAt(metric string, t time.Time, f float64, n uint64) error {
 	return r.Metric(metric).AddNAt(t, f, n)
 }
 
-// AddSketchAt counts every value that s holds in the bucket that holds t; see
-// Handle.AddSketchAt.
+// AddSketchAt records all values of s with the timestamp t; see Handle.AddSketchAt.
 func (r *Recorder) AddSketchAt(metric string, t time.Time, s *sketch.Sketch) error {
 	return r.Metric(metric).AddSketchAt(t, s)
 }
 
-// Node returns the node id.
+// Node returns the node ID.
 func (r *Recorder) Node() string { return r.node }
 
-// Err returns everything that was lost so far, by reason: what the cluster
-// refused, bad names, and what memory had no room for; and which of the
-// RecorderOptions do not work, such as the spool, and why. Nil means that all is
-// well.
+// Err reports all of the recorder's losses so far, summed by reason: values that the cluster
+// rejected, that were invalid, or that were dropped at the memory limit. It also reports invalid
+// RecorderOptions and a spool that cannot be opened or written. It returns nil if there is no such
+// problem.
 func (r *Recorder) Err() error {
 	err := r.err()
-	if r.bad != nil && err == nil {
-		err = r.bad
+	if r.nodeErr != nil && err == nil {
+		err = r.nodeErr
 	}
-	return join(r.note, r.client.spoolError(), err)
+	return joinErrors(r.optionsErr, r.client.spoolError(), err)
 }
 
-// Flush returns nil when everything added before the call is counted by the
-// cluster. An *UnsentError says what is still on its way when ctx ends; a
-// *RefusedError (several are joined) says what was lost since the last Flush.
+// Flush sends the recorder's values, and returns nil once the cluster has ingested every value
+// added before the call. If ctx ends first, an *UnsentError describes the pending values. Values
+// lost since the last Flush are reported as one or more joined *RefusedError.
 func (r *Recorder) Flush(ctx context.Context) error {
-	if r.gone.Load() {
+	if r.closed.Load() {
 		return ErrClosed
 	}
 	err := r.client.flush(ctx, []*account{&r.account})
-	if err == nil && r.bad != nil {
-		return r.bad
+	if err == nil && r.nodeErr != nil {
+		return r.nodeErr
 	}
 	return err
 }
 
-// Close flushes and gives the recorder up: values added later are refused. What
-// ctx left no time for is in the *UnsentError; the client goes on trying until
-// it is closed itself. Without a deadline Close waits for 30 s at most. A second
-// Close returns ErrClosed.
+// Close flushes and closes the recorder. Values added later are rejected. If ctx ends first, an
+// *UnsentError describes the pending values, which the client keeps sending until it is closed
+// itself. If ctx has no deadline, Close waits at most 30 s. A second Close returns ErrClosed.
 func (r *Recorder) Close(ctx context.Context) error {
-	if r.gone.Swap(true) {
+	if r.closed.Swap(true) {
 		return ErrClosed
 	}
-	ctx, cancel := withDeadline(ctx, closeWithin)
+	ctx, cancel := withDefaultTimeout(ctx, defaultCloseTimeout)
 	defer cancel()
-	r.shut()
+	r.rejectNewValues()
 	err := r.client.flush(ctx, []*account{&r.account})
-	r.client.leave(&r.account)
-	err = join(err, r.openLocals())
-	if err == nil && r.bad != nil {
-		return r.bad
+	r.client.unregister(&r.account)
+	err = joinErrors(err, r.unclosedLocalsError())
+	if err == nil && r.nodeErr != nil {
+		return r.nodeErr
 	}
 	return err
 }
 
-func (r *Recorder) handlesNow() []*Handle {
+func (r *Recorder) snapshotHandles() []*Handle {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.list[:len(r.list):len(r.list)]
+	return r.handleList[:len(r.handleList):len(r.handleList)]
 }
 
 func (r *Recorder) drain(start int64, emit emitFunc) {
-	for _, h := range r.handlesNow() {
+	for _, h := range r.snapshotHandles() {
 		h.drain(start, emit)
 	}
 }
 
-// drainLate hands out what came for buckets that have been drained before.
-func (r *Recorder) drainLate(emit emitFunc) {
-	for _, h := range r.handlesNow() {
-		h.drainLate(emit)
+// drainExplicit emits the explicit-time buckets of all handles. They include values that arrived
+// after their bucket was drained.
+func (r *Recorder) drainExplicit(emit emitFunc) {
+	for _, h := range r.snapshotHandles() {
+		h.drainExplicit(emit)
 	}
 }
 
-// openLocals reports Locals that were not closed. What they hold back only
-// their owners can know.
-func (r *Recorder) openLocals() error {
-	if n := r.locals.Load(); n > 0 {
-		return fmt.Errorf("client: node %q: %d Locals were not closed, each may hold back up to %d values", r.node, n, localValues)
+// unclosedLocalsError returns an error if any Local is still open. Only the goroutine that owns a
+// Local can tell how many values it buffers.
+func (r *Recorder) unclosedLocalsError() error {
+	if n := r.localCount.Load(); n > 0 {
+		return fmt.Errorf("client: node %q: %d Locals were not closed, each may still buffer up to %d values", r.node, n, localBufferLen)
 	}
 	return nil
 }
 
-func (r *Recorder) shut() {
-	r.gone.Store(true)
-	for _, h := range r.handlesNow() {
-		h.shut()
+func (r *Recorder) rejectNewValues() {
+	r.closed.Store(true)
+	for _, h := range r.snapshotHandles() {
+		h.rejectNewValues()
 	}
 }
 
-func (r *Recorder) count(s *Stats) {
-	for _, h := range r.handlesNow() {
-		s.Values += h.pending()
+func (r *Recorder) addUndrained(s *Stats) {
+	for _, h := range r.snapshotHandles() {
+		s.Values += h.undrainedCount()
 	}
 }

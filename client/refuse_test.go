@@ -24,8 +24,8 @@ func TestFlushEvery_RefusedBelowAMillisecond(t *testing.T) {
 			if err := rec.Err(); (err == nil) != ok {
 				t.Errorf("Recorder.Err with FlushEvery %v = %v, want an error: %v", every, err, !ok)
 			}
-			if !ok && rec.every != time.Hour {
-				t.Errorf("a recorder with FlushEvery %v ships every %v, want as the client does", every, rec.every)
+			if !ok && rec.flushEvery != time.Hour {
+				t.Errorf("a recorder with FlushEvery %v ships every %v, want as the client does", every, rec.flushEvery)
 			}
 		})
 	}

@@ -10,30 +10,31 @@ import (
 )
 
 var (
-	errNoEnd  = errors.New("the answer has no end")
-	errSilent = fmt.Errorf("nothing came for %v", patience)
+	errNoFinalMessage = errors.New("the response stream ended without its final message")
+	errStreamIdle     = fmt.Errorf("no message received for %v", callTimeout)
 )
 
-// reply is what one member answers in several messages.
-type reply[M any] struct {
+// responseStream is the response to a server-streaming RPC, with its first message already
+// received.
+type responseStream[M any] struct {
 	member *member
 	stream *connect.ServerStreamForClient[M]
-	cancel context.CancelFunc // ends the stream
+	cancel context.CancelFunc // aborts the RPC
 	first  *M
 }
 
-// openReply asks a member and waits for the first message until within ends, which
-// ends with the try. The reply itself goes on until ctx does.
-func openReply[Q, M any](ctx, within context.Context, m *member, method func(*member, context.Context, *connect.Request[Q]) (*connect.ServerStreamForClient[M], error), request *Q) (*reply[M], error) {
+// openStream starts a streaming RPC and waits for its first message. attemptCtx bounds only that
+// wait; the stream itself lasts until ctx ends.
+func openStream[Q, M any](ctx, attemptCtx context.Context, m *member, method func(*member, context.Context, *connect.Request[Q]) (*connect.ServerStreamForClient[M], error), request *Q) (*responseStream[M], error) {
 	ctx, cancel := context.WithCancel(ctx)
-	r := &reply[M]{member: m, cancel: cancel}
-	inTime := context.AfterFunc(within, cancel)
+	r := &responseStream[M]{member: m, cancel: cancel}
+	inTime := context.AfterFunc(attemptCtx, cancel)
 	var err error
 	if r.stream, err = method(m, ctx, connect.NewRequest(request)); err == nil {
 		r.first, err = r.next()
 	}
 	if !inTime() {
-		err = connect.NewError(connect.CodeDeadlineExceeded, context.Cause(within))
+		err = connect.NewError(connect.CodeDeadlineExceeded, context.Cause(attemptCtx))
 	}
 	if err != nil {
 		r.close()
@@ -42,38 +43,39 @@ func openReply[Q, M any](ctx, within context.Context, m *member, method func(*me
 	return r, nil
 }
 
-// next waits for a message.
-func (r *reply[M]) next() (*M, error) {
-	silence := time.AfterFunc(patience, r.cancel)
-	some := r.stream.Receive()
-	if !silence.Stop() {
-		return nil, errSilent
+// next returns the next message. It fails if none arrives within callTimeout.
+func (r *responseStream[M]) next() (*M, error) {
+	idle := time.AfterFunc(callTimeout, r.cancel)
+	received := r.stream.Receive()
+	if !idle.Stop() {
+		return nil, errStreamIdle
 	}
-	if some {
+	if received {
 		return r.stream.Msg(), nil
 	}
 	if err := r.stream.Err(); err != nil {
 		return nil, err
 	}
-	return nil, errNoEnd
+	return nil, errNoFinalMessage
 }
 
-func (r *reply[M]) close() {
+func (r *responseStream[M]) close() {
 	r.cancel()
 	if r.stream != nil {
-		_ = r.stream.Close() // it was cancelled, or it has ended
+		_ = r.stream.Close() // the RPC is already cancelled or complete
 	}
 }
 
-// cutShort types the error of a reply that has ended too early: after what came.
-func cutShort(ctx context.Context, after string, err error) error {
+// truncatedError returns the error for a response stream that ended early. after describes the data
+// received so far.
+func truncatedError(ctx context.Context, after string, err error) error {
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
 		return context.Cause(ctx)
 	case ctx.Err() != nil:
 		err = context.Cause(ctx)
-	case connect.IsWireError(err) && ofOneMember(err): // a damaged record, which it names
-		return typed(err)
+	case connect.IsWireError(err) && isMemberSpecific(err): // for example a corrupt record, which the error identifies
+		return toPublicError(err)
 	}
-	return fmt.Errorf("%w: the answer was cut short after %s: %w", ErrUnavailable, after, err)
+	return fmt.Errorf("%w: the response was cut short after %s: %w", ErrUnavailable, after, err)
 }

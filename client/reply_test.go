@@ -20,8 +20,8 @@ func TestBackup_GivesUpOnACluster(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		began := time.Now()
-		if _, err := c.Backup(ctx, io.Discard, window.Linearizable, nil); !errors.Is(err, ErrUnavailable) || time.Since(began) > patience+time.Second {
-			t.Errorf("Backup = %v after %v, want ErrUnavailable after %v", err, time.Since(began), patience)
+		if _, err := c.Backup(ctx, io.Discard, window.Linearizable, nil); !errors.Is(err, ErrUnavailable) || time.Since(began) > callTimeout+time.Second {
+			t.Errorf("Backup = %v after %v, want ErrUnavailable after %v", err, time.Since(began), callTimeout)
 		}
 	})
 }

@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// tellOfDrop queues d for the logger and OnDrop. c.mu is held.
-func (c *Client) tellOfDrop(d Dropped) {
-	if c.reported {
-		return // Close is over; the loss is in Stats and Err
+// queueDropReport queues d for the logger and OnDrop. The caller holds Client.mu.
+func (c *Client) queueDropReport(d Dropped) {
+	if c.reportsClosed {
+		return // Close has finished; Stats and Err still show the loss
 	}
-	if n := len(c.drops); n > 0 {
-		last := &c.drops[n-1]
+	if n := len(c.pendingDrops); n > 0 {
+		last := &c.pendingDrops[n-1]
 		same := last.Reason == d.Reason && last.Metric == d.Metric && last.Node == d.Node && last.Start.Equal(d.Start)
 		if same || n >= maxDropReports {
 			if !same {
@@ -21,21 +21,21 @@ func (c *Client) tellOfDrop(d Dropped) {
 			return
 		}
 	}
-	c.drops = append(c.drops, d)
-	c.startReport()
+	c.pendingDrops = append(c.pendingDrops, d)
+	c.startReporter()
 }
 
-// tellOfCoarsening queues w for the logger and OnCoarsen: at most one for each
-// width waits there. c.mu is held.
-func (c *Client) tellOfCoarsening(w Coarsened) {
-	if c.reported {
+// queueCoarsenReport queues w for the logger and OnCoarsen, merging it with a queued report of the
+// same width. The caller holds Client.mu.
+func (c *Client) queueCoarsenReport(w Coarsened) {
+	if c.reportsClosed {
 		return
 	}
-	i := slices.IndexFunc(c.widened, func(o Coarsened) bool { return o.Width == w.Width })
+	i := slices.IndexFunc(c.pendingCoarsened, func(o Coarsened) bool { return o.Width == w.Width })
 	if i < 0 {
-		c.widened = append(c.widened, w)
+		c.pendingCoarsened = append(c.pendingCoarsened, w)
 	} else {
-		o := &c.widened[i]
+		o := &c.pendingCoarsened[i]
 		o.Values += w.Values
 		if w.From.Before(o.From) {
 			o.From = w.From
@@ -44,28 +44,28 @@ func (c *Client) tellOfCoarsening(w Coarsened) {
 			o.To = w.To
 		}
 	}
-	c.startReport()
+	c.startReporter()
 }
 
-// startReport starts the goroutine that reports, unless it runs. c.mu is held.
-func (c *Client) startReport() {
-	if !c.reporting && c.life.Err() == nil {
+// startReporter starts a goroutine for deliverReports unless one is running. The caller holds
+// Client.mu.
+func (c *Client) startReporter() {
+	if !c.reporting && c.ctx.Err() == nil {
 		c.reporting = true
-		c.work.Go(c.report)
+		c.wg.Go(c.deliverReports)
 	}
 }
 
-// maxDropReports bounds the losses that wait for OnDrop; what comes on top is
-// told of as a sum.
+// maxDropReports bounds the reports queued for OnDrop. Further losses are added to the last report.
 const maxDropReports = 4096
 
-// report hands what is queued to the logger and the callbacks, outside any
-// lock.
-func (c *Client) report() {
+// deliverReports passes the queued reports to the logger and the callbacks, which it calls without
+// holding a lock.
+func (c *Client) deliverReports() {
 	for {
 		c.mu.Lock()
-		drops, widened := c.drops, c.widened
-		c.drops, c.widened = nil, nil
+		drops, widened := c.pendingDrops, c.pendingCoarsened
+		c.pendingDrops, c.pendingCoarsened = nil, nil
 		if len(drops) == 0 && len(widened) == 0 {
 			c.reporting = false
 			c.mu.Unlock()
@@ -73,7 +73,7 @@ func (c *Client) report() {
 		}
 		c.mu.Unlock()
 		for _, w := range widened {
-			c.log.Warn("no room for more unsent sketches, the oldest are merged into coarser buckets",
+			c.log.Warn("memory limit for unsent sketches reached, merging the oldest into coarser buckets",
 				"width", w.Width, "from", w.From, "to", w.To, "values", w.Values)
 			if c.options.OnCoarsen != nil {
 				c.options.OnCoarsen(w)
@@ -88,7 +88,7 @@ func (c *Client) report() {
 	}
 }
 
-// logDrops writes one line for each reason.
+// logDrops logs one line per reason.
 func (c *Client) logDrops(drops []Dropped) {
 	sums := make(map[string]Dropped)
 	for _, d := range drops {

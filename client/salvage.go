@@ -9,24 +9,25 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-// SettledBatches is what a cluster has counted of some producers.
+// SettledBatches is the cluster's deduplication state for a set of producers.
 type SettledBatches struct {
 	ClusterID string
-	Clock     time.Time // of the log
-	// Producers are those that the cluster remembers: it forgets one a week after its
-	// last batch.
+	Clock     time.Time // the log clock
+	// Producers has an entry for each requested producer that the cluster remembers. The cluster
+	// forgets a producer a week after its last batch.
 	Producers map[[16]byte]SettledNumbers
 }
 
-// SettledNumbers are the numbers of the batches that need not come again.
+// SettledNumbers lists the resolved sequence numbers of a producer. Their batches need not be sent
+// again.
 type SettledNumbers struct {
-	Low    uint64   // all up to this one
-	Ahead  []uint64 // and these above it, ascending
-	Hashes []uint64 // of the batches of Ahead, where a number may stand for another batch
+	Low    uint64   // all numbers up to and including Low are resolved
+	Ahead  []uint64 // resolved numbers above Low, ascending
+	Hashes []uint64 // content hash of each batch in Ahead, to detect a reused number
 }
 
-// Settled says which batches of some producers, at most 4096, are counted, as of all
-// that was acknowledged before the call.
+// Settled returns the resolved sequence numbers of up to 4096 producers. The result reflects all
+// batches acknowledged before the call.
 func (c *Client) Settled(ctx context.Context, producers [][16]byte) (*SettledBatches, error) {
 	request := &dmtv1.SettledRequest{Producers: make([][]byte, len(producers))}
 	for i := range producers {
@@ -45,38 +46,39 @@ func (c *Client) Settled(ctx context.Context, producers [][16]byte) (*SettledBat
 	return s, nil
 }
 
-// SalvagedBatch is what the log of a member has of a batch that the cluster has
-// forgotten: the sketches that were counted, and what of the rest a cluster needs to
-// know the batch again.
+// SalvagedBatch is a batch that the cluster has lost, read from the log of a stopped member. It
+// holds the ingested sketches and the fields needed to deduplicate the batch.
 type SalvagedBatch struct {
 	ClusterID string
 	Producer  [16]byte
 	Number    uint64
-	SeenMs    int64  // log clock by which it was numbered
-	Hash      uint64 // of all that the producer sent
-	Refused   uint32 // how many sketches of that are not here
+	SeenMs    int64  // the producer's last known log clock when it numbered the batch
+	Hash      uint64 // hash of the original batch, including rejected sketches
+	Refused   uint32 // number of sketches that were rejected and so are not in Sketches
 	Sketches  []SalvagedSketch
 }
 
-// SalvagedSketch is one sketch of a batch.
+// SalvagedSketch is one encoded sketch of a SalvagedBatch or SalvagedStream.
 type SalvagedSketch struct {
 	Metric, Node string
-	Start        int64 // of its bucket, unix seconds
-	Width        int64 // the values lie within so many seconds from Start; 0 for those of a bucket
+	Start        int64 // start of the bucket, in Unix seconds
+	Width        int64 // width in seconds of a coarsened bucket; 0 for a normal bucket
 	Sketch       []byte
 }
 
-// HandIn has a batch counted for its producer, under the name that it gave it, so that
-// it is counted once whoever else sends it. It returns by index why sketches are left
-// out: all of them, for ReasonRefused, if some are and the answer that named them was
-// lost. A *RefusedError says that the cluster will never count the batch.
+// HandIn resubmits a salvaged batch under its original producer ID and sequence number, so that it
+// is ingested once even if the producer also resends it.
+//
+// It returns the reasons for rejected sketches, keyed by index. If the response that identified
+// them was lost, every sketch is listed with ReasonRefused. A *RefusedError means that the whole
+// batch is permanently rejected.
 func (c *Client) HandIn(ctx context.Context, b *SalvagedBatch) (refused map[int]string, err error) {
 	message := &dmtv1.Batch{
 		Producer: b.Producer[:], Seq: b.Number, SeenMs: b.SeenMs, ClusterId: b.ClusterID,
 		Salvaged: &dmtv1.Salvaged{Hash: b.Hash, Refused: b.Refused}, Entries: salvagedEntries(b.Sketches),
 	}
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}}
-	r, err := ask(ctx, c, ingestOne(request))
+	r, err := invoke(ctx, c, ingestAttempt(request))
 	if err != nil {
 		return nil, err
 	}
@@ -103,28 +105,29 @@ func salvagedEntries(list []SalvagedSketch) []*dmtv1.Entry {
 	return entries
 }
 
-// SalvagedStream is what the log of a member has of a stream of OpenTelemetry or Prometheus and
-// the cluster has forgotten. Without a memory it only asks for that of the cluster.
+// SalvagedStream holds the data of an OpenTelemetry or Prometheus stream that the cluster has lost,
+// read from the log of a stopped member. Memory is the new checkpoint of the stream. If it is
+// empty, HandInStreams only reads the cluster's checkpoint.
 type SalvagedStream struct {
 	Stream   [16]byte
-	Before   uint64 // hash of the memory that is replaced
+	Before   uint64 // hash of the checkpoint that Memory replaces
 	Memory   []byte
 	Sketches []SalvagedSketch
 }
 
-// StreamMemory is what became of a SalvagedStream.
+// StreamMemory is the result of resubmitting a SalvagedStream.
 type StreamMemory struct {
-	Counted bool           // or else the cluster remembers something else than was said
-	Memory  []byte         // that, if nothing was counted
-	Refused map[int]string // why sketches are left out, by index
+	Counted bool           // false if the cluster's checkpoint did not match SalvagedStream.Before
+	Memory  []byte         // the cluster's checkpoint, if Counted is false
+	Refused map[int]string // reasons for rejected sketches, keyed by index
 }
 
-// MaxSalvagedStreams is how many streams one call to HandInStreams may have.
+// MaxSalvagedStreams is the maximum number of streams in one call to HandInStreams.
 const MaxSalvagedStreams = api.MaxSalvagedStreams
 
-// HandInStreams has values of streams counted for which the cluster remembers what they say, each
-// stream once, and returns what became of each. Of streams that were silent since knownFrom, by
-// the clock of the log, the cluster may have forgotten what it has counted.
+// HandInStreams resubmits salvaged streams and returns a result for each. A stream is ingested only
+// if the cluster's checkpoint matches its Before field, which prevents duplicates. The cluster may
+// have expired the checkpoints of streams that have been idle since knownFrom, by the log clock.
 func (c *Client) HandInStreams(ctx context.Context, clusterID string, streams []SalvagedStream) (memories []StreamMemory, knownFrom time.Time, err error) {
 	request := &dmtv1.HandInStreamsRequest{ClusterId: clusterID, Streams: make([]*dmtv1.SalvagedStream, len(streams))}
 	for i := range streams {
@@ -136,7 +139,7 @@ func (c *Client) HandInStreams(ctx context.Context, clusterID string, streams []
 		return nil, time.Time{}, err
 	}
 	if len(r.GetStreams()) != len(streams) {
-		return nil, time.Time{}, errors.New("dmt: an answer for other streams")
+		return nil, time.Time{}, errors.New("dmt: the response does not have one result per salvaged stream")
 	}
 	memories = make([]StreamMemory, len(streams))
 	for i, m := range r.GetStreams() {

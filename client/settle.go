@@ -14,9 +14,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// accepted books a batch that the cluster has counted, and the entries in it
-// that were refused one by one.
-func (c *Client) accepted(b *batch, res *dmtv1.BatchResult) {
+// handleAccepted resolves a batch that the cluster has ingested, and records its individually
+// rejected entries as lost.
+func (c *Client) handleAccepted(b *batch, res *dmtv1.BatchResult) {
 	refusals := make(map[int]*dmtv1.Refusal, len(res.GetRefused()))
 	for _, r := range res.GetRefused() {
 		if int(r.GetEntry()) < len(b.deltas) {
@@ -25,24 +25,24 @@ func (c *Client) accepted(b *batch, res *dmtv1.BatchResult) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	b.producer.settle(b.seq)
-	c.forgetBatch(b)
+	b.producer.resolveSeq(b.seq)
+	c.unspoolBatch(b)
 	c.stats.Batches++
-	// Of a batch counted by an earlier try the cluster knows only how many
-	// entries were refused.
-	hidden := int(min(res.GetRefusedCount(), uint64(len(b.deltas)))) - len(refusals)
-	if hidden > 0 && hidden < len(b.deltas) {
-		c.loseSome(b, hidden)
+	// If an earlier attempt ingested the batch, the cluster remembers only how many entries it
+	// rejected, not which.
+	unidentified := int(min(res.GetRefusedCount(), uint64(len(b.deltas)))) - len(refusals)
+	if unidentified > 0 && unidentified < len(b.deltas) {
+		c.recordPartialLoss(b, unidentified)
 		return
 	}
 	for i, d := range b.deltas {
-		c.settle(d)
+		c.resolveDelta(d)
 		r := refusals[i]
-		if hidden > 0 { // all of them
-			r = &dmtv1.Refusal{Reason: ReasonRefused, Message: "refused, why is not known: the first answer was lost"}
+		if unidentified > 0 { // every entry was rejected
+			r = &dmtv1.Refusal{Reason: ReasonRefused, Message: "rejected for an unknown reason: the first response was lost"}
 		}
 		if r != nil {
-			c.lose(d.account, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.lost())
+			c.recordLoss(d.account, RefusedError{Reason: r.GetReason(), Field: "entry", Message: r.GetMessage(), Sketches: 1}, d.asDropped())
 			continue
 		}
 		c.stats.Sketches++
@@ -51,91 +51,92 @@ func (c *Client) accepted(b *batch, res *dmtv1.BatchResult) {
 	}
 }
 
-// loseSome books a batch of which n sketches were refused, when nobody knows
-// which: every account in it is told. c.mu is held.
-func (c *Client) loseSome(b *batch, n int) {
+// recordPartialLoss resolves a batch in which n unidentified sketches were rejected. Every account
+// with a delta in the batch is notified. The caller holds Client.mu.
+func (c *Client) recordPartialLoss(b *batch, n int) {
 	e := RefusedError{Reason: ReasonRefused, Field: "entry", Sketches: uint64(n),
-		Message: fmt.Sprintf("%d of %d sketches of a batch, which ones is not known: the first answer was lost", n, len(b.deltas))}
-	told := make(map[*account]bool)
+		Message: fmt.Sprintf("%d of %d sketches of a batch were rejected, but not identified: the first response was lost", n, len(b.deltas))}
+	notified := make(map[*account]bool)
 	for _, d := range b.deltas {
-		c.settle(d)
+		c.resolveDelta(d)
 		c.stats.InDoubt += d.count
-		if !told[d.account] {
-			told[d.account] = true
+		if !notified[d.account] {
+			notified[d.account] = true
 			d.account.losses.add(e)
-			d.account.fresh.add(e)
+			d.account.newLosses.add(e)
 		}
 	}
 	c.stats.Sketches += uint64(len(b.deltas) - n)
 	c.stats.RefusedSketches += uint64(n)
-	c.tellOfDrop(Dropped{Reason: ReasonRefused, Err: &e})
+	c.queueDropReport(Dropped{Reason: ReasonRefused, Err: &e})
 }
 
-// refusedWhole deals with a batch that can never be accepted as it is. The hole
-// that it leaves in the numbers is filled by an empty batch, whose answer also
-// tells for certain whether an earlier try was counted after all.
-func (c *Client) refusedWhole(b *batch, cause error) {
-	j := judge(cause)
+// handleRejected handles the permanent rejection of a whole batch. It usually fills the gap in the
+// sequence numbers with an empty batch. The response to that also shows whether an earlier attempt
+// was ingested after all.
+func (c *Client) handleRejected(b *batch, cause error) {
+	j := classify(cause)
 	switch j.reason {
 	case api.ReasonWindow, api.ReasonTooOldToDeduplicate, api.ReasonClusterID:
-		// The cluster does not know this life of ours.
-		if j.reason == api.ReasonWindow && b.doubt {
-			c.renamed(b, cause)
+		// The cluster no longer recognises this producer.
+		if j.reason == api.ReasonWindow && b.maybeIngested {
+			c.resendUnderFallbackID(b, cause)
 			return
 		}
-		c.rebirth(b, j, cause)
+		c.requeueUnderNewProducer(b, j, cause)
 		return
 	case api.ReasonConflict:
-		c.giveUp(b, b.deltas, j, cause)
+		c.dissolveBatch(b, b.deltas, j, cause)
 		return
 	}
 	c.mu.Lock()
 	b.void = true
 	if c.spool != nil {
 		if _, ok := c.spool.batches[b]; ok {
-			c.keepBatch(b)
+			c.spoolBatch(b)
 		}
 	}
 	c.mu.Unlock()
-	if !c.onDisk(b) {
-		c.back(b)
+	if !c.awaitSpooled(b) {
+		c.requeueOnClose(b)
 		return
 	}
-	c.settleVoid(b, j, cause)
+	c.sendVoid(b, j, cause)
 }
 
-// settleVoid sends the empty batch. Without a cause the refusal was an earlier
-// process's: what was not counted is sent once more, to hear it again.
-func (c *Client) settleVoid(b *batch, j judgement, cause error) {
-	_, err := c.send(b, b.empty())
+// sendVoid sends an empty batch under the sequence number of the rejected batch b. A nil cause
+// means that an earlier process got the rejection. The deltas are then requeued, so that the
+// cluster reports the reason again.
+func (c *Client) sendVoid(b *batch, j retryDecision, cause error) {
+	_, err := c.send(b, b.emptyProto())
 	switch {
 	case err == nil && cause == nil:
-		c.giveUp(b, nil, j, nil)
+		c.dissolveBatch(b, nil, j, nil)
 	case err == nil:
-		c.sortOut(b, j, cause)
-	case errors.Is(err, errEnded):
-		c.back(b)
-	case judge(err).reason == api.ReasonConflict:
-		// Counted by a try whose answer was lost.
-		c.accepted(b, &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE})
+		c.requeueValid(b, j, cause)
+	case errors.Is(err, errGaveUp):
+		c.requeueOnClose(b)
+	case classify(err).reason == api.ReasonConflict:
+		// An earlier attempt was ingested, but its response was lost.
+		c.handleAccepted(b, &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE})
 	default:
-		c.rebirth(b, judge(err), join(cause, err))
+		c.requeueUnderNewProducer(b, classify(err), joinErrors(cause, err))
 	}
 }
 
-// rebirth starts a new life. The batch goes with it, unless some try of it may
-// have been counted: that would count it twice.
-func (c *Client) rebirth(b *batch, j judgement, cause error) {
-	c.nextLife(b, j, cause)
-	if b.doubt || len(b.deltas) > 0 && b.deltas[0].sends >= maxSends {
-		c.giveUp(b, b.deltas, j, cause)
+// requeueUnderNewProducer replaces the producer and requeues the deltas of b. If an attempt at b
+// may have been ingested, it reports them as lost instead, since resending could ingest them twice.
+func (c *Client) requeueUnderNewProducer(b *batch, j retryDecision, cause error) {
+	c.replaceProducer(b, j, cause)
+	if b.maybeIngested || len(b.deltas) > 0 && b.deltas[0].sends >= maxSends {
+		c.dissolveBatch(b, b.deltas, j, cause)
 	} else {
-		c.giveUp(b, nil, j, nil)
+		c.dissolveBatch(b, nil, j, nil)
 	}
 }
 
-// nextLife ends the life that a batch belongs to, unless another one has already.
-func (c *Client) nextLife(b *batch, j judgement, cause error) {
+// replaceProducer starts a new producer, unless the producer of b has already been replaced.
+func (c *Client) replaceProducer(b *batch, j retryDecision, cause error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.producer != b.producer {
@@ -143,73 +144,74 @@ func (c *Client) nextLife(b *batch, j judgement, cause error) {
 	}
 	c.producer = newProducer()
 	if j.reason == api.ReasonWindow {
-		c.producer = b.producer.reborn(b.cluster.id, time.Now())
+		c.producer = b.producer.nextIncarnation(b.cluster.id, time.Now())
 	}
-	c.cluster = cluster{}
-	c.log.Warn("producer starts anew", "error", cause)
+	c.cluster = clusterInfo{}
+	c.log.Warn("starting a new producer", "error", cause)
 }
 
-// renamed sends a batch under its second name. The cluster has forgotten batches before
-// it, and it, should an earlier try have been counted. Somebody may give all of them back
-// to the cluster, who knows the second name, too: so it is counted once.
-func (c *Client) renamed(b *batch, cause error) {
-	c.nextLife(b, judge(cause), cause)
+// resendUnderFallbackID resends b under its fallback producer ID (window.SecondName). It is used
+// when the cluster has lost earlier batches of the producer, and possibly b too. A later salvage
+// checks the same fallback ID, so b is still ingested only once.
+func (c *Client) resendUnderFallbackID(b *batch, cause error) {
+	c.replaceProducer(b, classify(cause), cause)
 	name := window.SecondName(b.producer.id, b.seq)
-	message := b.message()
+	message := b.toProto()
 	message.Producer, message.Seq, message.Acked = name[:], 1, 0
 	res, err := c.send(b, message)
 	switch {
 	case err == nil:
-		c.accepted(b, res)
-	case errors.Is(err, errEnded):
-		c.back(b)
-	case judge(err).reason == api.ReasonConflict && len(b.deltas) > 0 && b.deltas[0].sends < maxSends:
-		// It is being given back under the name that it had, which the cluster knows again.
+		c.handleAccepted(b, res)
+	case errors.Is(err, errGaveUp):
+		c.requeueOnClose(b)
+	case classify(err).reason == api.ReasonConflict && len(b.deltas) > 0 && b.deltas[0].sends < maxSends:
+		// A salvage is resubmitting the batch under its original ID, which the cluster now
+		// recognises again. Retry under that ID.
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		b.deltas[0].sends++
 		c.queue.replays = append(c.queue.replays, b)
 	default:
-		c.giveUp(b, b.deltas, judge(err), join(cause, err))
+		c.dissolveBatch(b, b.deltas, classify(err), joinErrors(cause, err))
 	}
 }
 
-// sortOut is called once the number of a refused batch is settled and nothing
-// in it was counted: what was not to blame is sent again.
-func (c *Client) sortOut(b *batch, j judgement, cause error) {
-	guilty := b.deltas
+// requeueValid requeues the deltas of a rejected batch that did not cause the rejection, and
+// records the others as lost. It is called once it is certain that the batch was not ingested.
+func (c *Client) requeueValid(b *batch, j retryDecision, cause error) {
+	rejected := b.deltas
 	if len(b.deltas) > 0 && b.deltas[0].sends < maxSends {
-		if i, ok := entryIn(j.field); ok && i < len(b.deltas) {
-			guilty = b.deltas[i : i+1]
-		} else if j.tooMuch(cause) && len(b.deltas) > 1 {
-			guilty = nil
+		if i, ok := parseEntryIndex(j.field); ok && i < len(b.deltas) {
+			rejected = b.deltas[i : i+1]
+		} else if j.isTooLarge(cause) && len(b.deltas) > 1 {
+			rejected = nil
 			c.mu.Lock()
-			c.queue.limit = max(batchBytes/maxSplit, b.bytes()/2)
+			c.queue.batchLimit = max(maxBatchBytes/maxSplit, b.wireSize()/2)
 			c.mu.Unlock()
 		}
 	}
-	c.giveUp(b, guilty, j, cause)
+	c.dissolveBatch(b, rejected, j, cause)
 }
 
-// maxSplit is how much smaller batches get where a cluster, or something on
-// the way to it, takes less than ours.
+// maxSplit is the largest factor by which the batch size limit shrinks when the cluster or a proxy
+// rejects batches as too large.
 const maxSplit = 4096
 
-// tooMuch reports that the batch would have to be smaller.
-func (j judgement) tooMuch(err error) bool {
+// isTooLarge reports whether the batch was rejected because of its size.
+func (j retryDecision) isTooLarge(err error) bool {
 	return j.reason == api.ReasonTooLarge || j.reason == api.ReasonTooManyEntries ||
 		j.reason == "" && connect.CodeOf(err) == connect.CodeResourceExhausted
 }
 
-func (b *batch) bytes() (n int64) {
+func (b *batch) wireSize() (n int64) {
 	for _, d := range b.deltas {
-		n += d.wire()
+		n += d.wireSize()
 	}
 	return n
 }
 
-// entryIn reads the position out of a field such as batches[0].entries[17].sketch.
-func entryIn(field string) (int, bool) {
+// parseEntryIndex extracts the entry index from a field path such as batches[0].entries[17].sketch.
+func parseEntryIndex(field string) (int, bool) {
 	_, rest, ok := strings.Cut(field, "entries[")
 	if !ok {
 		return 0, false
@@ -219,73 +221,73 @@ func entryIn(field string) (int, bool) {
 	return i, ok && err == nil && i >= 0
 }
 
-// giveUp books the guilty deltas of a batch as refused for a cause, and queues
-// the others again, in front: to be sent under another number.
-func (c *Client) giveUp(b *batch, guilty []*delta, j judgement, cause error) {
+// dissolveBatch resolves the sequence number of b and records the rejected deltas as lost. It puts
+// the other deltas at the front of the queue, to be sent in a new batch.
+func (c *Client) dissolveBatch(b *batch, rejected []*delta, j retryDecision, cause error) {
 	message := ""
 	if cause != nil {
 		message = cause.Error()
 	}
-	if b.doubt {
+	if b.maybeIngested {
 		message += "; an earlier try may have been counted"
 	}
-	bad := make(map[*delta]bool, len(guilty))
-	for _, d := range guilty {
-		bad[d] = true
+	isRejected := make(map[*delta]bool, len(rejected))
+	for _, d := range rejected {
+		isRejected[d] = true
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	b.producer.settle(b.seq)
-	c.forgetBatch(b)
-	var again []*delta
+	b.producer.resolveSeq(b.seq)
+	c.unspoolBatch(b)
+	var requeued []*delta
 	for _, d := range b.deltas {
-		if !bad[d] {
-			c.keep(d)
-			again = append(again, d)
+		if !isRejected[d] {
+			c.spoolDelta(d)
+			requeued = append(requeued, d)
 			continue
 		}
-		c.settle(d)
-		c.lose(d.account, RefusedError{Reason: j.reason, Field: j.field, Limit: j.limit, Message: message, Sketches: 1}, d.lost())
+		c.resolveDelta(d)
+		c.recordLoss(d.account, RefusedError{Reason: j.reason, Field: j.field, Limit: j.limit, Message: message, Sketches: 1}, d.asDropped())
 	}
-	c.queue.ready = append(again, c.queue.ready...)
+	c.queue.ready = append(requeued, c.queue.ready...)
 }
 
-// back puts what a batch holds into the queue again, in front, when the client
-// ends: for abandon to count. In the spool it stays a batch.
-func (c *Client) back(b *batch) {
+// requeueOnClose returns the deltas of an unfinished batch to the queue during Close, so that
+// abandonPending counts them. The spool still holds them as a batch.
+func (c *Client) requeueOnClose(b *batch) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.queue.ready = append(b.deltas, c.queue.ready...)
 }
 
-// abandon books everything that is left when the client ends, and returns how
-// much that was. What is safe in the spool is no loss.
-func (c *Client) abandon(safe bool, unsent *UnsentError) (values, batches uint64) {
-	why := ""
+// abandonPending empties the queue during Close and returns the numbers of unresolved values and
+// batches. It records the values as lost unless they are spooled.
+func (c *Client) abandonPending(spooled bool, unsent *UnsentError) (values, batches uint64) {
+	cause := ""
 	if unsent != nil {
-		why = ": " + unsent.Err.Error()
+		cause = ": " + unsent.Err.Error()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for a := range c.accounts {
-		a.release()
+		a.releaseHeld()
 	}
-	batches = c.producer.next - 1 - c.producer.low - uint64(len(c.producer.settled)) + uint64(len(c.queue.replays))
+	batches = c.producer.next - 1 - c.producer.low - uint64(len(c.producer.resolved)) + uint64(len(c.queue.replays))
 	for _, b := range c.queue.replays {
 		c.queue.ready = append(c.queue.ready, b.deltas...)
 	}
 	c.queue.replays = nil
 	for _, d := range c.queue.ready {
 		values += d.count
-		if safe {
+		if spooled {
 			continue
 		}
-		c.settle(d)
+		c.resolveDelta(d)
 		message := "not sent before the client was closed"
 		if d.sends > 0 {
 			message = "not acknowledged before the client was closed: may have been counted"
 		}
-		c.lose(d.account, RefusedError{Reason: ReasonClosed, Message: message + why, Sketches: 1}, d.lost())
+		c.recordLoss(d.account, RefusedError{Reason: ReasonClosed, Message: message + cause, Sketches: 1}, d.asDropped())
 	}
 	c.queue.ready = nil
 	return values, batches

@@ -9,79 +9,79 @@ import (
 )
 
 const (
-	// trackerShards spread nodes over locks. More of them collide less often
-	// on many cores and cost 128 bytes each.
+	// trackerShards is the number of locks over which a MedianTracker spreads its nodes. More
+	// shards reduce contention on many cores and cost 128 bytes each.
 	trackerShards = 64
 
-	// forgetAfter is how many seconds a node may say nothing before its place
-	// in memory is given up: the next value makes a new one. Longer saves
-	// nodes that speak seldom that work; shorter saves memory where nodes come
-	// and go.
-	forgetAfter = 60
+	// nodeIdleSeconds is how long a node may be idle before the tracker frees its state. A larger
+	// value saves reallocation for nodes that report rarely, a smaller one saves memory when nodes
+	// come and go.
+	nodeIdleSeconds = 60
 )
 
-// shard holds the nodes whose ids hash to it, under one lock: it is found and
-// locked once for the look-up and the adding.
+// shard holds the nodes whose IDs hash to it. One lock covers both the lookup of a node and the
+// recording of its value.
 type shard struct {
-	mu     sync.Mutex
-	refuse *RefusedError // nothing is accepted any more
-	nodes  map[string]*series
+	mu        sync.Mutex
+	rejectErr *RefusedError // if set, all values are rejected with this error
+	nodes     map[string]*series
 
-	// In memory, one count for all nodes will do.
-	memory bool
-	all    sketch.Recorder
+	// A tracker without a cluster records the values of all nodes in one sketch.
+	standalone bool
+	allNodes   sketch.Recorder
 
-	_ [24]byte // keeps neighbours off the cache line
+	_ [24]byte // padding against false sharing between shards
 }
 
-// series counts one node.
+// series holds the current bucket of one node.
 type series struct {
-	now  sketch.Recorder
-	last int64 // start of the last bucket that held a value
-	idle bool  // memory was given back
+	current    sketch.Recorder
+	lastActive int64 // start of the last bucket that held a value
+	idle       bool  // the recorder's memory has been released
 }
 
-// admit finds a node or gives it a place. The lock is held.
-func (s *shard) admit(nodeID string) (*series, *RefusedError) {
-	if s.refuse != nil {
-		return nil, s.refuse
+// getOrCreate returns the series of a node, creating it if necessary. The caller holds s.mu.
+func (s *shard) getOrCreate(nodeID string) (*series, *RefusedError) {
+	if s.rejectErr != nil {
+		return nil, s.rejectErr
 	}
 	if r := s.nodes[nodeID]; r != nil {
 		return r, nil
 	}
 	if err := window.CheckNode(nodeID); err != nil {
-		return nil, refusal(err, ReasonBadNode)
+		return nil, newRefusedError(err, ReasonBadNode)
 	}
-	r := inMemory
-	if !s.memory {
+	r := placeholderSeries
+	if !s.standalone {
 		r = new(series)
 	}
-	// Cloned: the id may be a piece of something large.
+	// Clone the ID, which may be a substring that keeps a large string alive.
 	s.nodes[strings.Clone(nodeID)] = r
 	return r, nil
 }
 
-// inMemory stands for every node of a tracker that counts all nodes together.
-var inMemory = new(series)
+// placeholderSeries is the map value for every node of a tracker without a cluster, which needs
+// only the set of node IDs.
+var placeholderSeries = new(series)
 
-// drained is what one node counted.
-type drained struct {
+// nodeSketch is the sketch drained from one node.
+type nodeSketch struct {
 	node   string
 	sketch *sketch.Sketch
 }
 
-func (s *shard) drain(start int64, found []drained) []drained {
+func (s *shard) drain(start int64, found []nodeSketch) []nodeSketch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for node, r := range s.nodes {
 		switch {
-		case r.now.Count() > 0:
-			found = append(found, drained{node, r.now.Drain()})
-			r.last, r.idle = start, false
-		case start-r.last > forgetAfter:
+		case r.current.Count() > 0:
+			found = append(found, nodeSketch{node, r.current.Drain()})
+			r.lastActive, r.idle = start, false
+		case start-r.lastActive > nodeIdleSeconds:
 			delete(s.nodes, node)
-		case !r.idle && start > r.last:
-			r.now, r.idle = sketch.Recorder{}, true
+		case !r.idle && start > r.lastActive:
+			r.current, r.idle = sketch.Recorder{}, true
 		}
 	}
 	return found

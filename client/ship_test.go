@@ -129,7 +129,7 @@ func TestClient_BacksOffWithJitter(t *testing.T) {
 			t.Errorf("%d tries in ten minutes", n)
 		}
 		for i := 1; i < len(times); i++ {
-			most := min(backoffMost, backoffFirst<<min(i-1, 20))
+			most := min(backoffMax, backoffMin<<min(i-1, 20))
 			if d := times[i].Sub(times[i-1]); d > most {
 				t.Errorf("try %d came after %v, want at most %v", i, d, most)
 			}
@@ -190,8 +190,8 @@ func TestClient_FlushCutsBackoffShort(t *testing.T) {
 		w.make(nil)
 		start := time.Now()
 		flush(t, c)
-		if d := time.Since(start); d > 2*hurried {
-			t.Errorf("Flush after an outage took %v, want at most %v", d, 2*hurried)
+		if d := time.Since(start); d > 2*backoffMaxWoken {
+			t.Errorf("Flush after an outage took %v, want at most %v", d, 2*backoffMaxWoken)
 		}
 		if f.sum("m") != 1 {
 			t.Errorf("%d values arrived, want 1", f.sum("m"))
@@ -204,7 +204,7 @@ func TestClient_KeepsTheWindowOfNumbers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, f, w := newTest(t, Options{MaxInFlight: 8})
 		// The first batch never gets through; the fake checks that no number
-		// runs more than sendAhead beyond it.
+		// runs more than seqWindow beyond it.
 		block := true
 		f.admit = func(b *dmtv1.Batch) error {
 			if b.GetSeq() == 1 && block {
@@ -218,8 +218,8 @@ func TestClient_KeepsTheWindowOfNumbers(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		synctest.Wait()
-		if n := f.sum("m"); n != sendAhead-1 {
-			t.Errorf("%d batches of one value passed the one that is stuck, want %d", n, sendAhead-1)
+		if n := f.sum("m"); n != seqWindow-1 {
+			t.Errorf("%d batches of one value passed the one that is stuck, want %d", n, seqWindow-1)
 		}
 		f.mu.Lock()
 		block = false

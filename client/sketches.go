@@ -12,33 +12,33 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// StoredSketch is what a cluster has stored of one metric, node and bucket.
+// StoredSketch is the stored sketch of one metric, node and bucket.
 type StoredSketch struct {
 	Metric window.Metric
 	Node   string
-	// The values were measured within Width from Start. Old ones are kept in wider
-	// buckets.
+	// The values were measured in [Start, Start+Width). Older values are stored in wider buckets.
 	Start  time.Time
 	Width  time.Duration
 	Sketch *sketch.Sketch
 }
 
-// Sketches loops over what the cluster has stored, in parts, sorted by metric, time and
-// node: to take it elsewhere, or to work on the bins. Load.AddSketch counts it again. Of
-// a question, Metric, Span, Nodes, Exclude, NodeSyntax, Offset, Align, Read and MaxStaleness
-// count. All sketches are of one state, and are never held whole.
+// Sketches yields the stored sketches in parts, sorted by metric, time and node. Use it to export
+// data or to work with the bins; Load.AddSketch imports the sketches again. It uses only these
+// fields of q: Metric, Span, Nodes, Exclude, NodeSyntax, Offset, Align, Read and MaxStaleness. All
+// sketches come from one snapshot, and are never held in memory together.
 //
-// An error is the last element, and then sketches are missing. Errors are those of
-// QueryStream; who takes fewer than 1,000 sketches a second for long is cut off.
+// An error ends the sequence and means that sketches are missing. The errors are those of
+// QueryStream. The cluster aborts the export if the caller keeps consuming fewer than 1,000
+// sketches a second.
 func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]StoredSketch, error] {
 	return func(yield func([]StoredSketch, error) bool) {
 		if _, err := q.Check(time.Now(), 1); err != nil {
-			yield(nil, refusal(err, ""))
+			yield(nil, newRefusedError(err, ""))
 			return
 		}
 		request := api.SketchesToProto(q)
-		r, err := persist(ctx, c, func(within context.Context, m *member) (*reply[dmtv1.SketchesResponse], error) {
-			return openReply(ctx, within, m, (*member).Sketches, request)
+		r, err := retryForeground(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.SketchesResponse], error) {
+			return openStream(ctx, attemptCtx, m, (*member).Sketches, request)
 		})
 		if err != nil {
 			yield(nil, err)
@@ -49,7 +49,7 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 		for part.GetAppliedIndex() == 0 {
 			sketches, err := sketchesFromProto(part.GetSketches())
 			if err != nil {
-				yield(nil, fmt.Errorf("answer of the cluster: %w", err))
+				yield(nil, fmt.Errorf("decode response: %w", err))
 				return
 			}
 			n += len(sketches)
@@ -57,8 +57,8 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 				return
 			}
 			if part, err = r.next(); err != nil {
-				c.members.failed(r.member)
-				yield(nil, cutShort(ctx, number(uint64(n), "sketch"), err))
+				c.members.markFailed(r.member)
+				yield(nil, truncatedError(ctx, pluralise(uint64(n), "sketch"), err))
 				return
 			}
 		}
@@ -77,7 +77,7 @@ func sketchesFromProto(messages []*dmtv1.BucketSketch) ([]StoredSketch, error) {
 			Start: time.Unix(m.GetStart(), 0), Width: time.Duration(m.GetWidthS()) * time.Second,
 		}
 		if err := sketches[i].Sketch.UnmarshalBinary(m.GetSketch()); err != nil {
-			return nil, fmt.Errorf("%s of %s at %d: %w", m.GetMetric(), m.GetNode(), m.GetStart(), err)
+			return nil, fmt.Errorf("sketch of metric %s, node %s at %d: %w", m.GetMetric(), m.GetNode(), m.GetStart(), err)
 		}
 	}
 	return sketches, nil

@@ -77,11 +77,11 @@ func TestSketches_LoadedElsewhereAreTheSame(t *testing.T) {
 			t.Errorf("the other cluster has %d sketches, which are not the same %d", len(got), len(want))
 		}
 
-		some, _ := storedSketches(t, from, window.Query{
+		received, _ := storedSketches(t, from, window.Query{
 			Metric: `m{of="1"}`, Nodes: []string{"node-1*"}, Exclude: []string{"node-1"}, Span: window.Between(begin.Add(10*time.Second), begin.Add(30*time.Second)),
 		})
-		if len(some) != 20 { // node-10 to node-19, in two buckets
-			t.Errorf("%d sketches of ten nodes in two buckets, want 20", len(some))
+		if len(received) != 20 { // node-10 to node-19, in two buckets
+			t.Errorf("%d sketches of ten nodes in two buckets, want 20", len(received))
 		}
 		for _, err := range from.Sketches(t.Context(), window.Query{Metric: `m{of="1"}`, Nodes: []string{"nobody"}}) {
 			if !errors.Is(err, client.ErrNoData) {

@@ -11,50 +11,46 @@ import (
 )
 
 const (
-	// spoolIdle is how long a settled batch may stay in the spool when nothing
-	// else is to be written. Shorter writes more often; longer repeats more
-	// batches after a kill, which the cluster then knows.
-	spoolIdle = time.Second
+	// spoolIdleInterval is how long a resolved batch may stay in the spool when nothing else needs
+	// writing. A smaller value causes more commits. A larger one causes more batches to be resent
+	// after a crash, which the cluster deduplicates.
+	spoolIdleInterval = time.Second
 
-	// spoolRetry bounds the wait before a spool that could not be written is
-	// tried again; it begins at spoolRetryFirst and doubles.
-	spoolRetryFirst = time.Second
-	spoolRetry      = 30 * time.Second
+	// The delay before retrying a failed spool write doubles from spoolRetryMin to spoolRetryMax.
+	spoolRetryMin = time.Second
+	spoolRetryMax = 30 * time.Second
 )
 
-// spooler follows what is unsent into the spool.
+// spooler mirrors the unresolved deltas and batches in the spool file.
 //
-// A delta is in the spool from the moment it is drained until it is settled or
-// becomes part of a batch; a batch from before it is first sent until it is
-// settled. One commit moves deltas into their batch. So after a kill the spool
-// holds every value once: in a delta that nobody has seen, or in a batch that
-// goes out again under its name.
+// A delta is in the spool from its drain until it is resolved or put into a batch. A batch is in
+// the spool from before its first attempt until it is resolved. A single commit replaces deltas
+// with their batch. After a crash the spool therefore holds each value once: in a delta that was
+// never sent, or in a batch that is resent under its original producer ID and sequence number.
 //
-// Whatever is in the spool is in memory, too. When the file fails, a new one is
-// written from there.
+// All spooled data is also in memory. After a write error, a new file is written from memory.
 type spooler struct {
 	dir   string
 	store record.Store
 	wake  chan struct{}
 
-	writing sync.Mutex // held during a commit
+	commitMu sync.Mutex // held during a commit
 
-	// Guarded by Client.mu.
-	nextID  uint64
-	deltas  map[*delta]struct{} // that belong into the file as such
-	batches map[*batch]struct{}
-	touched map[*delta]struct{} // since the last commit
-	changed map[*batch]struct{}
-	tried   chan struct{} // closed after each commit
-	broken  error         // of the last one
-	retry   time.Duration
+	// The remaining fields are guarded by Client.mu.
+	nextID       uint64
+	deltas       map[*delta]struct{} // deltas that the file should hold as delta records
+	batches      map[*batch]struct{}
+	dirtyDeltas  map[*delta]struct{} // deltas added, changed or removed since the last commit
+	dirtyBatches map[*batch]struct{}
+	commitDone   chan struct{} // closed and replaced after each commit attempt
+	commitErr    error         // error of the last commit; nil if it succeeded
+	retryDelay   time.Duration
 }
 
-// openSpool makes the client keep what is unsent in dir, and takes over what an
-// earlier process has left there.
+// openSpool opens the spool in dir and queues the data that an earlier process left there.
 func (c *Client) openSpool(dir string) error {
-	c.opening.Lock()
-	defer c.opening.Unlock()
+	c.spoolOpenMu.Lock()
+	defer c.spoolOpenMu.Unlock()
 	c.mu.Lock()
 	s, closed := c.spool, c.closed
 	c.mu.Unlock()
@@ -64,19 +60,19 @@ func (c *Client) openSpool(dir string) error {
 	case s != nil && s.dir == dir:
 		return nil
 	case s != nil:
-		return fmt.Errorf("client: spools to %s already: a client has one spool, not %s besides", s.dir, dir)
+		return fmt.Errorf("client: spool %s is already open, cannot also open %s: a client has one spool", s.dir, dir)
 	}
 	store, found, err := record.Open(dir)
 	if err != nil {
 		return err
 	}
 	s = &spooler{
-		dir: dir, store: store, wake: make(chan struct{}, 1), nextID: 1, tried: make(chan struct{}),
+		dir: dir, store: store, wake: make(chan struct{}, 1), nextID: 1, commitDone: make(chan struct{}),
 		deltas: make(map[*delta]struct{}), batches: make(map[*batch]struct{}),
-		touched: make(map[*delta]struct{}), changed: make(map[*batch]struct{}),
+		dirtyDeltas: make(map[*delta]struct{}), dirtyBatches: make(map[*batch]struct{}),
 	}
 	if len(found.Records) > 0 || len(found.Damage) > 0 {
-		c.enrol(&c.inherited)
+		c.register(&c.recovered)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -84,19 +80,19 @@ func (c *Client) openSpool(dir string) error {
 		return errors.Join(ErrClosed, store.Close())
 	}
 	c.spool = s
-	c.inherit(found)
-	for d := range c.unnumbered() {
-		c.keep(d)
+	c.recoverSpool(found)
+	for d := range c.unbatchedDeltas() {
+		c.spoolDelta(d)
 	}
-	c.work.Go(c.runSpool)
-	c.expire(time.Now())
-	c.bound()
-	c.pump()
+	c.wg.Go(c.runSpool)
+	c.expireSpooled(time.Now())
+	c.enforceMemoryLimit()
+	c.dispatch()
 	return nil
 }
 
-// unnumbered yields everything that no batch holds. c.mu is held.
-func (c *Client) unnumbered() func(yield func(*delta) bool) {
+// unbatchedDeltas yields all deltas that are not yet in a batch. The caller holds Client.mu.
+func (c *Client) unbatchedDeltas() func(yield func(*delta) bool) {
 	return func(yield func(*delta) bool) {
 		for _, d := range c.queue.ready {
 			if !yield(d) {
@@ -113,8 +109,9 @@ func (c *Client) unnumbered() func(yield func(*delta) bool) {
 	}
 }
 
-// keep puts a delta, as it is now, into the spool. c.mu is held.
-func (c *Client) keep(d *delta) {
+// spoolDelta schedules the current state of d to be written to the spool. The caller holds
+// Client.mu.
+func (c *Client) spoolDelta(d *delta) {
 	s := c.spool
 	if s == nil {
 		return
@@ -124,77 +121,77 @@ func (c *Client) keep(d *delta) {
 		s.nextID++
 	}
 	s.deltas[d] = struct{}{}
-	s.touched[d] = struct{}{}
-	s.poke()
+	s.dirtyDeltas[d] = struct{}{}
+	s.requestCommit()
 }
 
-// forget takes a delta out of the spool. c.mu is held.
-func (c *Client) forget(d *delta) {
+// unspoolDelta schedules the removal of d from the spool. The caller holds Client.mu.
+func (c *Client) unspoolDelta(d *delta) {
 	if s := c.spool; s != nil {
 		delete(s.deltas, d)
-		s.touched[d] = struct{}{}
+		s.dirtyDeltas[d] = struct{}{}
 	}
 }
 
-// keepBatch puts a batch into the spool in place of its deltas. c.mu is held.
-func (c *Client) keepBatch(b *batch) {
+// spoolBatch schedules b to replace its deltas in the spool. The caller holds Client.mu.
+func (c *Client) spoolBatch(b *batch) {
 	s := c.spool
 	if s == nil {
 		return
 	}
 	for _, d := range b.deltas {
-		c.forget(d)
+		c.unspoolDelta(d)
 	}
-	b.saved = false
+	b.upToDate = false
 	s.batches[b] = struct{}{}
-	s.changed[b] = struct{}{}
-	s.poke()
+	s.dirtyBatches[b] = struct{}{}
+	s.requestCommit()
 }
 
-// forgetBatch takes a batch out of the spool. c.mu is held.
-func (c *Client) forgetBatch(b *batch) {
+// unspoolBatch schedules the removal of b from the spool. The caller holds Client.mu.
+func (c *Client) unspoolBatch(b *batch) {
 	if s := c.spool; s != nil {
 		delete(s.batches, b)
-		s.changed[b] = struct{}{}
+		s.dirtyBatches[b] = struct{}{}
 	}
 }
 
-func (s *spooler) poke() {
+func (s *spooler) requestCommit() {
 	select {
 	case s.wake <- struct{}{}:
 	default:
 	}
 }
 
-// onDisk waits until a batch may be sent: until the spool holds it. It returns
-// false when the client ends first.
-func (c *Client) onDisk(b *batch) bool {
+// awaitSpooled waits until b may be sent, which is normally once the spool has committed it. It
+// returns false if the client is closed first.
+func (c *Client) awaitSpooled(b *batch) bool {
 	for {
 		c.mu.Lock()
 		s := c.spool
-		if s == nil || b.saved || s.broken != nil && c.shed(b) {
+		if s == nil || b.upToDate || s.commitErr != nil && c.bypassSpool(b) {
 			c.mu.Unlock()
 			return true
 		}
-		if _, ok := s.batches[b]; !ok { // numbered before there was a spool
+		if _, ok := s.batches[b]; !ok { // the batch was numbered before the spool was opened
 			c.mu.Unlock()
 			return true
 		}
-		tried := s.tried
+		tried := s.commitDone
 		c.mu.Unlock()
 		select {
 		case <-tried:
-		case <-c.life.Done():
+		case <-c.ctx.Done():
 			return false
 		}
 	}
 }
 
-// shed makes a batch fit to be sent although the spool cannot be written: what
-// the file may hold as a delta leaves it, since that could not be told after a
-// kill. The rest is in memory alone, and is lost by one, but not doubled. A
-// batch that is to be voided has to wait. c.mu is held.
-func (c *Client) shed(b *batch) bool {
+// bypassSpool prepares b to be sent while the spool cannot be written, and reports whether it may
+// be sent. Deltas that the file may hold go back to the queue, since they would be sent again after
+// a crash. The remaining deltas are only in memory, so a crash can lose them but not duplicate
+// them. A void batch must wait for the spool. The caller holds Client.mu.
+func (c *Client) bypassSpool(b *batch) bool {
 	if b.void {
 		return false
 	}
@@ -209,98 +206,97 @@ func (c *Client) shed(b *batch) bool {
 		rest, entries = append(rest, d), append(entries, b.entries[i])
 	}
 	b.deltas, b.entries = rest, entries
-	c.forgetBatch(b)
+	c.unspoolBatch(b)
 	for _, d := range kept {
-		c.keep(d)
+		c.spoolDelta(d)
 	}
 	c.queue.ready = append(kept, c.queue.ready...)
 	return true
 }
 
-// runSpool is the goroutine that writes.
+// runSpool is the goroutine that commits changes to the spool.
 func (c *Client) runSpool() {
 	s := c.spool
-	timer := time.NewTimer(spoolIdle)
+	timer := time.NewTimer(spoolIdleInterval)
 	defer timer.Stop()
 	for {
 		wake := s.wake
-		wait := spoolIdle
+		wait := spoolIdleInterval
 		c.mu.Lock()
-		if s.broken != nil {
-			wake, wait = nil, s.retry // a new try for every sketch would not help
+		if s.commitErr != nil {
+			wake, wait = nil, s.retryDelay // back off rather than retry for every new sketch
 		}
 		c.mu.Unlock()
 		timer.Reset(wait)
 		select {
-		case <-c.life.Done():
-			return // Close writes the end
+		case <-c.ctx.Done():
+			return // Close makes the final commit
 		case <-wake:
 		case <-timer.C:
 		}
-		_ = c.commit() // it logs what goes wrong, and the next round tries again
+		_ = c.commitSpool() // commitSpool logs its error, and the next iteration retries
 	}
 }
 
-// commit brings the file up to date. One at a time does.
-func (c *Client) commit() error {
+// commitSpool writes the pending changes to the spool file. Concurrent calls are serialised.
+func (c *Client) commitSpool() error {
 	s := c.spool
-	s.writing.Lock()
-	defer s.writing.Unlock()
+	s.commitMu.Lock()
+	defer s.commitMu.Unlock()
 	c.mu.Lock()
-	j := s.begin()
+	j := s.beginCommit()
 	c.mu.Unlock()
-	if j.empty() {
+	if j.isEmpty() {
 		return nil
 	}
 	var err error
 	swapped := true
-	if j.all {
+	if j.rewrite {
 		swapped, err = s.store.Rewrite(j.put)
 	} else {
 		err = s.store.Commit(j.put, j.remove)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	was := s.broken
-	s.finish(j, swapped, err)
+	was := s.commitErr
+	s.finishCommit(j, swapped, err)
 	switch {
 	case err != nil && was == nil:
-		c.log.Error("spool cannot be written, what is new is in memory only", "dir", s.dir, "error", err)
+		c.log.Error("spool cannot be written, new values are in memory only", "dir", s.dir, "error", err)
 	case err == nil && was != nil:
-		c.log.Info("spool is written again", "dir", s.dir)
-		c.pump()
+		c.log.Info("spool is writable again", "dir", s.dir)
+		c.dispatch()
 	}
 	return err
 }
 
-// closeSpool writes the end and closes the file. It returns true when all that
-// is unsent is in it.
-func (c *Client) closeSpool() (safe bool, err error) {
+// closeSpool makes a final commit and closes the file. It reports whether the file holds all unsent
+// data.
+func (c *Client) closeSpool() (spooled bool, err error) {
 	if c.spool == nil {
 		return false, nil
 	}
-	err = c.commit()
-	safe = err == nil
-	return safe, join(err, c.spool.store.Close())
+	err = c.commitSpool()
+	spooled = err == nil
+	return spooled, joinErrors(err, c.spool.store.Close())
 }
 
-// spoolError says why the spool cannot be written, nil when it can.
+// spoolError returns the error of the last commit, or nil if it succeeded or there is no spool.
 func (c *Client) spoolError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.spool == nil {
 		return nil
 	}
-	return c.spool.broken
+	return c.spool.commitErr
 }
 
-// Sync returns nil when everything added before the call will survive the end
-// of the process: it is counted by the cluster, or in the spool on disk.
-// Without it that holds for each bucket from a moment after its end. Without a
-// spool it returns ErrNoSpool.
+// Sync makes all values added before the call durable. When it returns nil, each of them is either
+// ingested by the cluster or on disk in the spool. Without Sync, values become durable shortly
+// after their bucket ends. It returns ErrNoSpool if the client has no spool.
 func (c *Client) Sync(ctx context.Context) error {
 	c.mu.Lock()
-	s, closed, accounts, open := c.spool, c.closed, c.listAccounts(), c.open
+	s, closed, accounts, open := c.spool, c.closed, c.listAccounts(), c.openBucket
 	c.mu.Unlock()
 	switch {
 	case closed:
@@ -308,18 +304,18 @@ func (c *Client) Sync(ctx context.Context) error {
 	case s == nil:
 		return ErrNoSpool
 	}
-	c.collect.Lock()
+	c.drainMu.Lock()
 	for _, a := range accounts {
 		c.drain(a, open)
 	}
-	c.collect.Unlock()
+	c.drainMu.Unlock()
 	done := make(chan error, 1)
 	c.mu.Lock()
-	if c.life.Err() != nil {
+	if c.ctx.Err() != nil {
 		c.mu.Unlock()
 		return ErrClosed
 	}
-	c.work.Go(func() { done <- c.commit() }) // one that is under way may have begun too early
+	c.wg.Go(func() { done <- c.commitSpool() }) // a commit in progress may predate the drain
 	c.mu.Unlock()
 	select {
 	case err := <-done:

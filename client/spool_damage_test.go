@@ -51,7 +51,7 @@ func TestSpool_DamageIsReported(t *testing.T) {
 			t.Errorf("Flush = %v, want the damage", err)
 		}
 		synctest.Wait()
-		if n := l.f.sum("m"); n != 57 || told != 1 || !strings.Contains(text.String(), "spool was damaged") {
+		if n := l.f.sum("m"); n != 57 || told != 1 || !strings.Contains(text.String(), "spool is corrupt") {
 			t.Errorf("%d values arrived, told %d times, log:\n%s", n, told, text.String())
 		}
 		closeNow(t, c)
@@ -183,16 +183,16 @@ func (s *faulty) Rewrite(all []record.Record) (bool, error) {
 
 // replaceDisk puts a faulty disk under a client's spool.
 func replaceDisk(c *Client, torn bool) *faulty {
-	c.spool.writing.Lock()
-	defer c.spool.writing.Unlock()
+	c.spool.commitMu.Lock()
+	defer c.spool.commitMu.Unlock()
 	disk := &faulty{Store: c.spool.store, torn: torn}
 	c.spool.store = disk
 	return disk
 }
 
 func (s *faulty) set(c *Client, full bool) {
-	c.spool.writing.Lock()
-	defer c.spool.writing.Unlock()
+	c.spool.commitMu.Lock()
+	defer c.spool.commitMu.Unlock()
 	s.full = full
 }
 
@@ -217,9 +217,9 @@ func TestSpool_KilledWhileABatchWaitsForTheDisk(t *testing.T) {
 		flush(t, rec)
 		time.Sleep(time.Minute)
 		resume := make(chan struct{})
-		c.spool.writing.Lock()
+		c.spool.commitMu.Lock()
 		c.spool.store = stalled{c.spool.store, resume}
-		c.spool.writing.Unlock()
+		c.spool.commitMu.Unlock()
 
 		rec.AddInt("m", 2)
 		time.Sleep(time.Minute)

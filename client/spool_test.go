@@ -24,8 +24,8 @@ import (
 )
 
 func TestRecord_TakesTheLargestBatch(t *testing.T) {
-	if record.MaxEntries < batchEntries {
-		t.Errorf("a record holds %d entries, a batch %d", record.MaxEntries, batchEntries)
+	if record.MaxEntries < maxBatchEntries {
+		t.Errorf("a record holds %d entries, a batch %d", record.MaxEntries, maxBatchEntries)
 	}
 }
 
@@ -56,9 +56,9 @@ func (l *lives) start(t *testing.T, o Options) *Client {
 func kill(c *Client) {
 	c.mu.Lock()
 	c.closed = true
-	c.end()
+	c.cancel()
 	c.mu.Unlock()
-	c.work.Wait()
+	c.wg.Wait()
 	if c.spool != nil {
 		c.spool.store.Close() // the system closes files, too
 	}

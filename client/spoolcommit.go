@@ -10,26 +10,27 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// job is one commit: what to write, and whose state that changes.
-type job struct {
-	all    bool // in place of the file
-	put    []record.Record
-	remove [][]byte
+// spoolCommit describes one commit: the records to write and remove, and the deltas and batches
+// that they belong to.
+type spoolCommit struct {
+	rewrite bool // replace the whole file instead of updating it
+	put     []record.Record
+	remove  [][]byte
 
-	deltas, fresh []*delta // put, and those among them the file did not hold
-	batches       []*batch
-	goneDeltas    []*delta
-	goneBatches   []*batch
+	deltas, newDeltas []*delta // all deltas to write, and the subset not yet in the file
+	batches           []*batch
+	removedDeltas     []*delta
+	removedBatches    []*batch
 }
 
-func (j *job) empty() bool { return !j.all && len(j.put) == 0 && len(j.remove) == 0 }
+func (j *spoolCommit) isEmpty() bool { return !j.rewrite && len(j.put) == 0 && len(j.remove) == 0 }
 
-// begin takes what has changed. What is to be put counts as stored from here
-// on: whether a failed commit has reached the file nobody knows. c.mu is held.
-func (s *spooler) begin() *job {
-	j := &job{all: s.broken != nil}
-	deltas, batches := s.touched, s.changed
-	if j.all {
+// beginCommit collects the changes since the last commit. It marks the records to write as stored
+// right away, because even a failed commit may have reached the file. The caller holds Client.mu.
+func (s *spooler) beginCommit() *spoolCommit {
+	j := &spoolCommit{rewrite: s.commitErr != nil}
+	deltas, batches := s.dirtyDeltas, s.dirtyBatches
+	if j.rewrite {
 		for d := range s.deltas {
 			deltas[d] = struct{}{}
 		}
@@ -40,83 +41,85 @@ func (s *spooler) begin() *job {
 	for d := range deltas {
 		if _, ok := s.deltas[d]; ok {
 			j.deltas = append(j.deltas, d)
-			j.put = append(j.put, d.record())
+			j.put = append(j.put, d.toRecord())
 			if !d.stored {
-				j.fresh = append(j.fresh, d)
+				j.newDeltas = append(j.newDeltas, d)
 			}
 			d.stored = true
 		} else if d.stored {
-			j.goneDeltas = append(j.goneDeltas, d)
+			j.removedDeltas = append(j.removedDeltas, d)
 			j.remove = append(j.remove, (&record.Delta{ID: d.id}).Key())
 		}
 	}
 	for b := range batches {
 		if _, ok := s.batches[b]; ok {
 			j.batches = append(j.batches, b)
-			j.put = append(j.put, b.record())
+			j.put = append(j.put, b.toRecord())
 			b.stored = true
 		} else if b.stored {
-			j.goneBatches = append(j.goneBatches, b)
+			j.removedBatches = append(j.removedBatches, b)
 			j.remove = append(j.remove, (&record.Batch{Producer: b.producer.id, Seq: b.seq}).Key())
 		}
 	}
-	clear(s.touched)
-	clear(s.changed)
+	clear(s.dirtyDeltas)
+	clear(s.dirtyBatches)
 	return j
 }
 
-// finish books what has become of a commit. c.mu is held.
-func (s *spooler) finish(j *job, swapped bool, err error) {
+// finishCommit records the result of a commit and wakes the goroutines that wait for it. The caller
+// holds Client.mu.
+func (s *spooler) finishCommit(j *spoolCommit, swapped bool, err error) {
 	if err != nil {
-		s.broken = err
-		s.retry = min(max(spoolRetryFirst, 2*s.retry), spoolRetry)
+		s.commitErr = err
+		s.retryDelay = min(max(spoolRetryMin, 2*s.retryDelay), spoolRetryMax)
 		if !swapped {
-			for _, d := range j.fresh {
-				d.stored = false // for certain: the file is as it was
+			for _, d := range j.newDeltas {
+				d.stored = false // the old file is unchanged, so it cannot hold d
 			}
 		}
 	} else {
-		s.broken, s.retry = nil, 0
-		for _, d := range j.goneDeltas {
+		s.commitErr, s.retryDelay = nil, 0
+		for _, d := range j.removedDeltas {
 			d.stored = false
 		}
-		for _, b := range j.goneBatches {
+		for _, b := range j.removedBatches {
 			b.stored = false
 		}
 		for _, b := range j.batches {
-			if _, again := s.changed[b]; !again {
-				b.saved = true
+			if _, again := s.dirtyBatches[b]; !again {
+				b.upToDate = true
 			}
 		}
 	}
-	close(s.tried)
-	s.tried = make(chan struct{})
+	close(s.commitDone)
+	s.commitDone = make(chan struct{})
 }
 
-func (d *delta) record() *record.Delta {
+func (d *delta) toRecord() *record.Delta {
 	return &record.Delta{ID: d.id, Created: d.created, Entry: record.Entry{
 		Metric: string(d.metric), Node: d.node, Start: d.start, Width: d.width, Sketch: d.data,
 	}}
 }
 
-func (b *batch) record() *record.Batch {
+func (b *batch) toRecord() *record.Batch {
 	return &record.Batch{
 		Producer: b.producer.id, Seq: b.seq, SeenMs: b.seenMs, ClusterID: b.cluster.id,
 		Created: b.created, Void: b.void, Entries: b.entries,
 	}
 }
 
-// inherit takes over what an earlier process has left. c.mu is held.
-func (c *Client) inherit(found record.Found) {
+// recoverSpool queues the records that an earlier process left in the spool, and reports corrupt
+// ones as lost. The caller holds Client.mu.
+func (c *Client) recoverSpool(found record.Found) {
 	for _, err := range found.Damage {
-		c.log.Error("spool was damaged, what could be read is kept", "error", err)
-		c.lose(&c.inherited, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
+		c.log.Error("spool is corrupt, keeping the readable records", "error", err)
+		c.recordLoss(&c.recovered, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
 	}
 	s, values := c.spool, uint64(0)
 	for _, r := range found.Records {
 		switch r := r.(type) {
 		case *record.Delta:
-			d := c.inheritEntry(r.Entry, r.Created)
+			d := c.recoverDelta(r.Entry, r.Created)
 			d.id, d.stored = r.ID, true
 			s.nextID = max(s.nextID, r.ID+1)
 			s.deltas[d] = struct{}{}
@@ -124,12 +127,12 @@ func (c *Client) inherit(found record.Found) {
 			values += d.count
 		case *record.Batch:
 			b := &batch{
-				producer: &producer{id: r.Producer, next: math.MaxUint64, settled: make(map[uint64]struct{})},
-				seq:      r.Seq, seenMs: r.SeenMs, created: r.Created, void: r.Void, doubt: true,
-				cluster: cluster{id: r.ClusterID}, entries: r.Entries, stored: true, saved: true,
+				producer: &producer{id: r.Producer, next: math.MaxUint64, resolved: make(map[uint64]struct{})},
+				seq:      r.Seq, seenMs: r.SeenMs, created: r.Created, void: r.Void, maybeIngested: true,
+				cluster: clusterInfo{id: r.ClusterID}, entries: r.Entries, stored: true, upToDate: true,
 			}
 			for _, e := range r.Entries {
-				d := c.inheritEntry(e, r.Created)
+				d := c.recoverDelta(e, r.Created)
 				d.sends = 1
 				b.deltas = append(b.deltas, d)
 				values += d.count
@@ -145,45 +148,45 @@ func (c *Client) inherit(found record.Found) {
 	}
 }
 
-func (c *Client) inheritEntry(e record.Entry, created int64) *delta {
-	a := &c.inherited
+func (c *Client) recoverDelta(e record.Entry, created int64) *delta {
+	a := &c.recovered
 	d := &delta{
-		account: a, epoch: a.current(), metric: window.Metric(e.Metric), node: e.Node, start: e.Start, width: e.Width,
+		account: a, group: a.currentGroup(), metric: window.Metric(e.Metric), node: e.Node, start: e.Start, width: e.Width,
 		count: e.Count, data: e.Sketch, precision: uint8(e.Precision), created: created,
 	}
-	d.epoch.open++
-	d.epoch.values += d.count
+	d.group.pending++
+	d.group.values += d.count
 	c.queue.bytes += d.size()
 	return d
 }
 
-// inherited is the source of what an earlier process has counted: it counts
-// nothing more.
-type inherited struct{}
+// recoveredSource is the source of the deltas recovered from the spool. It never has new values.
+type recoveredSource struct{}
 
-func (inherited) drain(int64, emitFunc) {}
-func (inherited) shut()                 {}
-func (inherited) count(*Stats)          {}
+func (recoveredSource) drain(int64, emitFunc) {}
+func (recoveredSource) rejectNewValues()      {}
+func (recoveredSource) addUndrained(*Stats)   {}
 
-// expire gives up what has been in the spool for longer than it may. Batches of
-// this process are left alone: they are few, and on their way. c.mu is held.
-func (c *Client) expire(now time.Time) {
+// expireSpooled drops queued data that is older than Options.SpoolAge. It skips batches in flight,
+// which are few. The caller holds Client.mu.
+func (c *Client) expireSpooled(now time.Time) {
 	if c.spool == nil || c.options.SpoolAge < 0 {
 		return
 	}
 	age := cmp.Or(c.options.SpoolAge, defaultSpoolAge)
 	oldest := now.Add(-age).Unix()
-	old := func(d *delta, message string) {
-		c.settle(d)
-		c.lose(d.account, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.lost())
+	drop := func(d *delta, message string) {
+		c.resolveDelta(d)
+		c.recordLoss(d.account, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.asDropped())
 	}
 	ready := c.queue.ready[:0]
 	for _, d := range c.queue.ready {
-		if d.created >= oldest || c.options.SpoolAge == 0 { // in no batch yet, so it cannot count twice
+		// an unsent delta cannot be a duplicate, so by default it never expires
+		if d.created >= oldest || c.options.SpoolAge == 0 {
 			ready = append(ready, d)
 			continue
 		}
-		old(d, "in the spool for too long")
+		drop(d, "in the spool for too long")
 	}
 	clear(c.queue.ready[len(ready):])
 	c.queue.ready = ready
@@ -193,9 +196,9 @@ func (c *Client) expire(now time.Time) {
 			replays = append(replays, b)
 			continue
 		}
-		c.forgetBatch(b)
+		c.unspoolBatch(b)
 		for _, d := range b.deltas {
-			old(d, "in the spool for too long, after it was sent without an answer: may have been counted")
+			drop(d, "in the spool for too long, after it was sent without a response: may have been counted")
 		}
 	}
 	clear(c.queue.replays[len(replays):])

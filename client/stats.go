@@ -2,53 +2,52 @@ package client
 
 import "maps"
 
-// Stats is what a Client has done since New.
+// Stats holds the counters of a Client since New.
 type Stats struct {
-	// Values were added, refused ones excluded. RawBytes is what they would
-	// take as bare 64-bit numbers.
+	// Values is the number of recorded values, excluding those that the client rejected. RawBytes
+	// is their size as plain 64-bit numbers.
 	Values   uint64 `json:"values,string"`
 	RawBytes uint64 `json:"raw_bytes,string"`
 
-	// Recovered values were found in the spool, left by an earlier process.
+	// Recovered is the number of values that an earlier process left in the spool.
 	Recovered uint64 `json:"recovered,string"`
 
-	// Of both, so many values in so many sketches and batches are acknowledged.
+	// AckedValues, Sketches and Batches count the values, sketches and batches that the cluster has
+	// acknowledged, including recovered ones.
 	AckedValues uint64 `json:"acked_values,string"`
 	Sketches    uint64 `json:"sketches,string"`
 	Batches     uint64 `json:"batches,string"`
 
-	// InDoubt are the values of batches of which the cluster has refused some
-	// sketches, and then knew how many but not which: because the answer that
-	// named them was lost. RefusedSketches has how many, AckedValues none.
+	// InDoubt is the number of values in partly rejected batches whose first response was lost. On
+	// the retry, the cluster reports how many sketches it rejected, but not which. RefusedSketches
+	// includes that number; AckedValues excludes these batches.
 	InDoubt uint64 `json:"in_doubt,string"`
 
-	// BytesSent are the bodies of all requests that carry sketches, as they
-	// went out: after compression, repetitions included. Requests counts them.
-	// Headers come on top, 237 bytes for each request.
+	// BytesSent is the total body size of all ingest requests after compression, and Requests is
+	// their number. Both include retries. HTTP headers add 237 bytes per request.
 	BytesSent uint64 `json:"bytes_sent,string"`
 	Requests  uint64 `json:"requests,string"`
 
-	// SketchBytes are the encoded sketches in Sketches alone, those in doubt
-	// excluded.
+	// SketchBytes is the encoded size of the acknowledged sketches, excluding those in doubt.
 	SketchBytes uint64 `json:"sketch_bytes,string"`
 
-	// Retries counts tries after the first.
+	// Retries is the number of failed attempts that were retried.
 	Retries uint64 `json:"retries,string"`
 
-	// Refused counts values by reason, those refused by the client itself
-	// included; RefusedSketches counts sketches refused by the cluster.
+	// Refused counts the values that the client or the cluster rejected, by reason. RefusedSketches
+	// counts the sketches that the cluster rejected.
 	Refused         map[string]uint64 `json:"refused,omitempty"`
 	RefusedSketches uint64            `json:"refused_sketches,string"`
 
-	// Coarsened counts values that were moved to the beginning of a minute, ten
-	// minutes, an hour or a day for want of memory, each time they were: they
-	// are counted, but not at their time any more.
+	// Coarsened counts the values that were moved to the start of a wider bucket to save memory. A
+	// value is counted each time it is moved.
 	Coarsened uint64 `json:"coarsened,string"`
 
-	// Dropped counts values given up for want of memory or time.
+	// Dropped counts the values that were discarded because of the memory limit, Options.SpoolAge
+	// or Close.
 	Dropped uint64 `json:"dropped,string"`
 
-	// PendingBytes is the memory of sketches not yet acknowledged.
+	// PendingBytes is the memory currently used by unacknowledged sketches.
 	PendingBytes int64 `json:"pending_bytes,string"`
 }
 
@@ -57,7 +56,7 @@ func (s Stats) clone() Stats {
 	return s
 }
 
-func (s *Stats) refuse(reason string, values uint64) {
+func (s *Stats) addRefused(reason string, values uint64) {
 	if s.Refused == nil {
 		s.Refused = make(map[string]uint64)
 	}

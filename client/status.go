@@ -10,11 +10,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Status is the cluster as one member sees it.
+// Status is the state of the cluster as seen by one member.
 type Status struct {
-	ClusterID     string `json:"cluster_id"` // empty while the cluster has not formed
-	History       string `json:"history"`    // begun by the last recovery or restore, named by its time; empty for the first
-	ID            string `json:"id"`         // of the member that answered
+	ClusterID     string `json:"cluster_id"` // empty until the cluster is bootstrapped
+	History       string `json:"history"`    // cluster epoch: time of the last recovery or restore, or empty
+	ID            string `json:"id"`         // ID of the responding member
 	Address       string `json:"address"`
 	LeaderID      string `json:"leader_id"` // empty while there is no leader
 	LeaderAddress string `json:"leader_address"`
@@ -25,71 +25,71 @@ type Status struct {
 	Clock     time.Time `json:"clock"` // log clock
 	Precision int       `json:"precision"`
 	Tiers     []Tier    `json:"tiers"`   // finest first
-	Members   []Member  `json:"members"` // sorted by id
-	Alarms    []string  `json:"alarms"`  // what an operator should look at
+	Members   []Member  `json:"members"` // sorted by ID
+	Alarms    []string  `json:"alarms"`  // names of the active alarms
 
-	// FailuresTolerated is how many more voters may fail while the cluster goes on.
-	// It is -1 where that is not known, as it is without a leader.
+	// FailuresTolerated is the number of further voters that may fail without loss of the quorum.
+	// It is -1 if unknown, for example without a leader.
 	FailuresTolerated int `json:"failures_tolerated"`
 
-	// AlarmDetails say what alarms are about, as far as there is more to say.
+	// AlarmDetails has explanations for some of the Alarms.
 	AlarmDetails []AlarmDetail `json:"alarm_details"`
 
-	// Warnings describe risks in the configuration of the member that answered.
+	// Warnings describe risks in the configuration of the responding member.
 	Warnings []string `json:"warnings,omitempty"`
 
-	DataBytes int64  `json:"data_bytes,string"` // size of the database file
-	HeadBytes int64  `json:"head_bytes,string"` // of the state in memory
+	DataBytes int64  `json:"data_bytes,string"` // size of the state file
+	HeadBytes int64  `json:"head_bytes,string"` // size of the applied data not yet flushed
 	Version   string `json:"version"`
 
-	// CertificateEnds is the earliest expiry in the certificate chain of the member that
-	// answered; zero without TLS.
+	// CertificateEnds is the earliest expiry in the certificate chain of the responding member. It
+	// is zero without TLS.
 	CertificateEnds time.Time `json:"certificate_ends,omitzero"`
 
-	Quarantines int `json:"quarantines"` // in force, releases of parts of them included
+	Quarantines int `json:"quarantines"` // number of quarantine rules in force, including partial releases
 
 	// ClusterFormat is the format that the cluster has enabled, which all members can read.
 	ClusterFormat int `json:"cluster_format"`
 
-	// HeldBack are kinds of log entries that are not written yet, since some
-	// member would stop at them.
+	// HeldBack lists the kinds of log entry that are disabled because some member does not support
+	// them.
 	HeldBack []HeldBack `json:"held_back"`
-	// Limits are what the leader lets clients add.
+	// Limits lists the cardinality limits that the leader enforces.
 	Limits []Limit `json:"limits"`
 
-	// LogHolds are the members for which the leader keeps its log, sorted by ID.
+	// LogHolds lists the lagging members for which the leader retains log entries, sorted by ID.
 	LogHolds []LogHold `json:"log_holds,omitempty"`
 }
 
 // LogHold describes log entries that are kept because a member lacks them.
 type LogHold struct {
-	Member     string `json:"member"` // id
+	Member     string `json:"member"` // ID of the lagging member
 	Bytes      int64  `json:"bytes,string"`
 	LimitBytes int64  `json:"limit_bytes,string"` // beyond this the member needs a snapshot
 }
 
-// AlarmDetail says what one of Status.Alarms is about, for people.
+// AlarmDetail is the human-readable explanation of an entry of Status.Alarms.
 type AlarmDetail struct {
 	Alarm string `json:"alarm"`
 	Text  string `json:"text"`
 }
 
-// Limit is how many of one thing a cluster remembers, and how many it may.
+// Limit is a cardinality limit of the cluster and its current usage.
 type Limit struct {
-	Name  string `json:"name"` // producers, metrics, nodes or series
+	Name  string `json:"name"` // the limited resource, such as producers, metrics, nodes or series
 	Used  uint64 `json:"used,string"`
-	Limit uint64 `json:"limit,string"` // 0 is none
+	Limit uint64 `json:"limit,string"` // 0 means unlimited
 }
 
-// HeldBack is a kind of log entry, and the members that are too old for it or have
-// not said what they read.
+// HeldBack is a disabled kind of log entry, with the members that do not support it or have not yet
+// reported their supported formats.
 type HeldBack struct {
 	Entry   string   `json:"entry"`
-	Members []string `json:"members"` // ids
+	Members []string `json:"members"` // member IDs
 }
 
-// Tier is a bucket width with its retention, as the command line writes them;
-// an empty duration keeps for ever.
+// Tier is a bucket width and its retention, in the syntax of the command line. An empty duration
+// means unlimited retention.
 type Tier struct {
 	Width     string `json:"width"`
 	KeepNode  string `json:"keep_node"`
@@ -98,42 +98,44 @@ type Tier struct {
 
 // Member is one member of a cluster.
 type Member struct {
-	ID            string        `json:"id"`
-	Address       string        `json:"address"`
-	Voter         bool          `json:"voter"`
-	Leader        bool          `json:"leader"`
-	AppliedIndex  uint64        `json:"applied_index,string"`
-	Reachable     bool          `json:"reachable"` // by the leader; without it all but the first four are zero
+	ID           string `json:"id"`
+	Address      string `json:"address"`
+	Voter        bool   `json:"voter"`
+	Leader       bool   `json:"leader"`
+	AppliedIndex uint64 `json:"applied_index,string"`
+	// the leader can reach it; if false, only the first four fields are set
+	Reachable     bool          `json:"reachable"`
 	FreeDiskBytes int64         `json:"free_disk_bytes,string"`
-	ClockSkew     time.Duration `json:"clock_skew_ns"` // its wall clock minus the median one of a quorum
+	ClockSkew     time.Duration `json:"clock_skew_ns"` // the member's wall clock minus the median clock of a quorum
 	Version       string        `json:"version"`
 
-	// Formats are the log entries and files that it reads, by name.
+	// Formats gives the version that the member supports of each kind of log entry and file, keyed
+	// by name.
 	Formats map[string]uint32 `json:"format_versions"`
 }
 
-// JoinRequest names a server that shall become a member.
+// JoinRequest identifies a server to add to the cluster.
 type JoinRequest struct {
 	ID        string
 	Address   string
-	UUID      string // of its data directory
-	ClusterID string // the cluster meant; empty accepts any
-	Precision int    // 0 accepts the cluster's
+	UUID      string // identity of the server's data directory
+	ClusterID string // expected cluster ID; empty accepts any cluster
+	Precision int    // expected precision; 0 accepts any
 	Voter     bool
 }
 
-// JoinReply describes the cluster joined.
+// JoinReply describes the cluster that a server has joined.
 type JoinReply struct {
 	ClusterID string
 	Precision int
 	Members   []Member
 }
 
-// Status describes the cluster as the member that answers sees it: the first one that
-// New was given, or another that knows a leader where that one is silent or knows none.
+// Status returns the state of the cluster as seen by the first member passed to New. If that member
+// does not respond or knows no leader, Status prefers another member that knows one.
 func (c *Client) Status(ctx context.Context) (*Status, error) {
-	r, err := ask(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		return c.survey(ctx, c.members.first, inUse)
+	r, err := invoke(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+		return c.hedgedStatus(ctx, c.members.first, inUse)
 	})
 	if err != nil {
 		return nil, err
@@ -143,7 +145,7 @@ func (c *Client) Status(ctx context.Context) (*Status, error) {
 		LeaderID: r.GetLeaderId(), LeaderAddress: r.GetLeaderAddress(),
 		Term: r.GetTerm(), AppliedIndex: r.GetAppliedIndex(), CommitIndex: r.GetCommitIndex(),
 		Clock: r.GetClock().AsTime(), Precision: int(r.GetPrecision()),
-		Tiers: make([]Tier, 0, len(r.GetTiers())), Members: membersFrom(r.GetMembers()),
+		Tiers: make([]Tier, 0, len(r.GetTiers())), Members: membersFromProto(r.GetMembers()),
 		Alarms:      append([]string{}, r.GetAlarms()...),
 		Quarantines: int(r.GetQuarantines()),
 		DataBytes:   r.GetDataBytes(), HeadBytes: r.GetHeadBytes(), Version: r.GetVersion(),
@@ -173,7 +175,7 @@ func (c *Client) Status(ctx context.Context) (*Status, error) {
 	return s, nil
 }
 
-func membersFrom(list []*dmtv1.Member) []Member {
+func membersFromProto(list []*dmtv1.Member) []Member {
 	members := make([]Member, len(list))
 	for i, m := range list {
 		members[i] = Member{
@@ -186,7 +188,7 @@ func membersFrom(list []*dmtv1.Member) []Member {
 	return members
 }
 
-// Join makes a running server a member. To repeat it is harmless.
+// Join adds a running server to the cluster. It is idempotent.
 func (c *Client) Join(ctx context.Context, j JoinRequest) (*JoinReply, error) {
 	if j.Precision < 0 || j.Precision > 255 {
 		return nil, &RefusedError{Reason: window.ReasonRange, Field: "precision", Message: "is out of range"}
@@ -197,17 +199,17 @@ func (c *Client) Join(ctx context.Context, j JoinRequest) (*JoinReply, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &JoinReply{ClusterID: r.GetClusterId(), Precision: int(r.GetPrecision()), Members: membersFrom(r.GetMembers())}, nil
+	return &JoinReply{ClusterID: r.GetClusterId(), Precision: int(r.GetPrecision()), Members: membersFromProto(r.GetMembers())}, nil
 }
 
-// Remove takes a member out of the cluster.
+// Remove removes a member from the cluster.
 func (c *Client) Remove(ctx context.Context, id string) error {
 	_, err := call(ctx, c, (*member).Remove, &dmtv1.RemoveRequest{Id: id})
 	return err
 }
 
-// Transfer hands leadership to a member, or to one that the leader chooses when
-// id is empty, and returns the id of the new leader.
+// Transfer transfers leadership to the member with the given ID, and returns the ID of the new
+// leader. If id is empty, the leader chooses its successor.
 func (c *Client) Transfer(ctx context.Context, id string) (string, error) {
 	r, err := call(ctx, c, (*member).Transfer, &dmtv1.TransferRequest{Id: id})
 	return r.GetLeaderId(), err

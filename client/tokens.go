@@ -14,53 +14,53 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// What a Token may be for.
+// Values of Token.Role.
 const (
-	RoleRead    = tokens.RoleRead    // questions, lists and pages
-	RoleWrite   = tokens.RoleWrite   // to count values
-	RoleAdmin   = tokens.RoleAdmin   // everything
-	RoleMetrics = tokens.RoleMetrics // the figures of members, for a monitoring system
+	RoleRead    = tokens.RoleRead    // may run queries, list data and view the web UI
+	RoleWrite   = tokens.RoleWrite   // may ingest values
+	RoleAdmin   = tokens.RoleAdmin   // may make every request
+	RoleMetrics = tokens.RoleMetrics // may scrape the members' own Prometheus metrics
 )
 
-// Token says what those may do who send its secret. The cluster knows no secret, only
-// their hashes. While it has no token, everybody may do everything.
+// Token describes the permissions of clients that present its secret. The cluster stores only a
+// hash of the secret. A cluster without tokens allows every request.
 type Token struct {
-	Name string // by the rules of nodes
-	Role string // one of the Role words
+	Name string // same syntax as a node ID
+	Role string // one of the Role constants
 
-	// Metrics and Nodes are patterns, such as "web-*", to which the token is limited.
-	// Empty is all. Metrics are meant by their names without labels. They are for the
-	// roles read and write, Nodes for write.
+	// Metrics and Nodes restrict the token to names that match one of their patterns, such as
+	// "web-*". An empty list allows all. Metrics are matched by name, without labels. Metrics
+	// applies to the roles read and write, Nodes only to write.
 	Metrics, Nodes []string
 
-	Created time.Time // by the cluster; CreateToken ignores it
-	Expires time.Time // zero for never
+	Created time.Time // set by the cluster; CreateToken ignores it
+	Expires time.Time // zero if the token never expires
 
-	// OldSecretExpires is until when the secret before the newest is valid; zero where
-	// there is none.
+	// OldSecretExpires is when the previous secret expires after a rotation. It is zero if there is
+	// no previous secret.
 	OldSecretExpires time.Time
 }
 
-// Tokens lists the tokens of the cluster by name.
+// Tokens lists the cluster's tokens, sorted by name.
 func (c *Client) Tokens(ctx context.Context) ([]Token, error) {
-	r, err := ask(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.TokensResponse], error) {
+	r, err := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.TokensResponse], error) {
 		return m.Tokens(ctx, connect.NewRequest(&dmtv1.TokensRequest{}))
 	})
 	var list []Token
 	for _, t := range r.GetTokens() {
 		list = append(list, Token{
 			Name: t.GetName(), Role: t.GetRole(), Metrics: t.GetMetrics(), Nodes: t.GetNodes(),
-			Created: timeFrom(t.GetCreated()), Expires: timeFrom(t.GetExpires()), OldSecretExpires: timeFrom(t.GetOldSecretExpires()),
+			Created: timeFromProto(t.GetCreated()), Expires: timeFromProto(t.GetExpires()), OldSecretExpires: timeFromProto(t.GetOldSecretExpires()),
 		})
 	}
 	return list, err
 }
 
-// CreateToken makes a token and returns its secret, which nobody can be told again. The
-// first token of a cluster has to be an admin's.
+// CreateToken creates a token and returns its secret, which cannot be retrieved later. The first
+// token of a cluster must have the admin role.
 //
-// With ErrUnavailable, and when ctx is cancelled, the token may have been made or not:
-// Tokens says it. The secret that comes with such an error is then the token's.
+// If the error is ErrUnavailable or ctx was cancelled, the token may or may not exist; check with
+// Tokens. The secret is returned along with such an error, and is valid if the token exists.
 func (c *Client) CreateToken(ctx context.Context, t Token) (secret string, err error) {
 	p := &dmtv1.Token{Name: t.Name, Role: t.Role, Metrics: t.Metrics, Nodes: t.Nodes}
 	if !t.Expires.IsZero() {
@@ -69,9 +69,9 @@ func (c *Client) CreateToken(ctx context.Context, t Token) (secret string, err e
 	return c.setToken(ctx, &dmtv1.SetTokenRequest{Token: p})
 }
 
-// RotateToken gives a token another secret and returns it. The one before stays valid for
-// keepOld, which gives its users time to change; any older one ends at once. An error is
-// as that of CreateToken. The expiry stays unchanged, so an expired token is refused.
+// RotateToken gives a token a new secret and returns it. The previous secret stays valid for
+// keepOld, so that clients have time to switch; any older secret expires at once. The token's
+// expiry is unchanged, so an expired token cannot be rotated. Errors are as for CreateToken.
 func (c *Client) RotateToken(ctx context.Context, name string, keepOld time.Duration) (secret string, err error) {
 	return c.rotateToken(ctx, &dmtv1.Token{Name: name}, keepOld)
 }
@@ -97,35 +97,36 @@ func (c *Client) rotateToken(ctx context.Context, t *dmtv1.Token, keepOld time.D
 	return c.setToken(ctx, &dmtv1.SetTokenRequest{Token: t, Rotate: true, KeepOld: window.FormatDuration(keepOld)})
 }
 
-// setToken makes the secret here, so that it never travels, and once, so that a repeated
-// request sets the same.
+// setToken generates a secret, sends its hash with r, and returns the secret. The secret itself is
+// not part of the request, and all retries set the same one.
 func (c *Client) setToken(ctx context.Context, r *dmtv1.SetTokenRequest) (string, error) {
 	secret := tokens.New()
 	hash := tokens.Hash(secret)
 	r.SecretSha256 = hash[:]
-	_, err := ask(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.Token], error) {
+	_, err := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.Token], error) {
 		return m.SetToken(ctx, connect.NewRequest(r))
 	})
-	if err == nil || errors.Is(err, errEnded) {
+	if err == nil || errors.Is(err, errGaveUp) {
 		return secret, err
 	}
-	// The first token of a cluster shuts out whoever made it, if the answer was lost.
+	// If this was the first token and the response was lost, the retry is rejected for lack of a
+	// token. Check whether the new secret works.
 	if e := (*RefusedError)(nil); errors.As(err, &e) && e.Reason == api.ReasonNeedsCredentials {
-		if _, shut := ask(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.TokensResponse], error) {
+		if _, probeErr := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.TokensResponse], error) {
 			r := connect.NewRequest(&dmtv1.TokensRequest{})
 			r.Header().Set("Authorization", "Bearer "+secret)
 			return m.Tokens(ctx, r)
-		}); shut == nil {
+		}); probeErr == nil {
 			return secret, nil
 		}
 	}
 	return "", err
 }
 
-// RevokeToken ends a token at once. The last one is only revoked if last says so:
-// afterwards everybody may do everything.
+// RevokeToken revokes a token at once. The cluster's last token is revoked only if last is true,
+// because the cluster then allows every request.
 func (c *Client) RevokeToken(ctx context.Context, name string, last bool) error {
-	_, err := ask(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.RevokeTokenResponse], error) {
+	_, err := invoke(ctx, c, func(ctx context.Context, m *member) (*connect.Response[dmtv1.RevokeTokenResponse], error) {
 		return m.RevokeToken(ctx, connect.NewRequest(&dmtv1.RevokeTokenRequest{Name: name, Last: last}))
 	})
 	return err

@@ -94,7 +94,7 @@ func TestNew_RefusesTokens(t *testing.T) {
 	}
 	f(Options{Token: "dmt_x"}, "")
 	f(Options{TokenFile: file}, "")
-	f(Options{Token: "dmt_x", TokenFile: file}, "beside")
+	f(Options{Token: "dmt_x", TokenFile: file}, "together with Token")
 	f(Options{Token: "dmt_x\r\nHost: b"}, "one token and nothing else")
 	f(Options{TokenFile: open}, "chmod 600")
 	f(Options{TokenFile: dir + "/none"}, "no such file")
@@ -134,12 +134,12 @@ func TestClient_SendsItsToken(t *testing.T) {
 		}
 		f("Bearer dmt_1")
 		writeToken(t, file, "dmt_2")
-		time.Sleep(tokenEvery)
+		time.Sleep(tokenReloadInterval)
 		f("Bearer dmt_2")
 		if err := os.Remove(file); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(tokenEvery)
+		time.Sleep(tokenReloadInterval)
 		f("Bearer dmt_2")
 	})
 }

@@ -13,35 +13,34 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// trackerMetric is the metric of NewMedianTracker.
+// trackerMetric is the metric that NewMedianTracker records to.
 const trackerMetric = "values"
 
-// MedianTracker keeps the median of all values that any number of nodes have
-// added: in this process, or in a cluster that many processes share. It is
-// safe for concurrent use.
+// MedianTracker tracks the median of the values from any number of nodes, either within this
+// process or in a cluster that many processes share. It is safe for concurrent use.
 type MedianTracker struct {
-	account // of trackers over a cluster
-	owned   bool
-	metric  window.Metric
-	shards  [trackerShards]shard
-	seed    maphash.Seed
-	born    time.Time
+	account    // unused if the tracker has no cluster
+	ownsClient bool
+	metric     window.Metric
+	shards     [trackerShards]shard
+	seed       maphash.Seed
+	createdAt  time.Time
 
-	state  sync.Mutex // guards what follows
-	closed bool
-	local  losses // of a tracker in memory
-	fresh  losses // those that Median has not returned yet
-	failed error  // of the last EstimateMedian
+	mu             sync.Mutex // guards the fields below
+	closed         bool
+	localLosses    losses // all losses, if the tracker has no cluster
+	newLocalLosses losses // the part of localLosses that Median has not returned yet
+	estimateErr    error  // error of the last EstimateMedian
 }
 
-// NewMedianTracker returns a tracker of the metric "values" in the cluster at
-// addrs, each host:port; without any, of values in this process alone. It
-// fails only for an address that cannot be one.
+// NewMedianTracker returns a tracker for the metric "values" in the cluster at addrs, each
+// host:port. Without addresses, the tracker covers only this process and keeps its values in
+// memory. NewMedianTracker fails only if an address is invalid.
 func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 	if len(addrs) == 0 {
 		t := newTracker(trackerMetric)
 		for i := range t.shards {
-			t.shards[i].memory = true
+			t.shards[i].standalone = true
 		}
 		return t, nil
 	}
@@ -50,162 +49,159 @@ func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 		return nil, err
 	}
 	t := c.MedianTracker(trackerMetric)
-	t.owned = true
+	t.ownsClient = true
 	return t, nil
 }
 
-// MedianTracker returns a tracker of a metric in the client's cluster. A name
-// that is no metric is reported by Median and Err. Closing the tracker does not
-// close the client.
+// MedianTracker returns a tracker for a metric in the client's cluster. If the metric is invalid,
+// Median and Err report the error. Closing the tracker does not close the client.
 func (c *Client) MedianTracker(metric string) *MedianTracker {
 	t := newTracker(window.Metric(metric))
-	t.account = account{client: c, source: t, every: c.options.FlushEvery}
+	t.account = account{client: c, source: t, flushEvery: c.options.FlushEvery}
 	name, err := window.ParseMetric(metric)
 	if err != nil {
-		t.refuseAll(refusal(err, ReasonBadMetric))
+		t.rejectAll(newRefusedError(err, ReasonBadMetric))
 	} else {
 		t.metric = name
 	}
-	if !c.enrol(&t.account) {
-		t.shut()
+	if !c.register(&t.account) {
+		t.rejectNewValues()
 	}
 	return t
 }
 
 func newTracker(metric window.Metric) *MedianTracker {
-	t := &MedianTracker{metric: metric, seed: maphash.MakeSeed(), born: time.Now()}
+	t := &MedianTracker{metric: metric, seed: maphash.MakeSeed(), createdAt: time.Now()}
 	for i := range t.shards {
 		t.shards[i].nodes = make(map[string]*series)
 	}
 	return t
 }
 
-// AddValue counts value for a node, an opaque id of 1..256 bytes of printable
-// UTF-8. It never waits for the network. Another id is refused: counted, and
-// reported by Median and Err.
+// AddValue records a value for a node. It never waits for the network. The node ID is an opaque
+// string of 1 to 256 bytes of printable UTF-8. If it is invalid, the value is rejected, and Median
+// and Err report the loss.
 func (t *MedianTracker) AddValue(nodeID string, value int64) {
 	s := &t.shards[maphash.String(t.seed, nodeID)%trackerShards]
 	s.mu.Lock()
 	r := s.nodes[nodeID]
-	if r == nil || s.refuse != nil {
+	if r == nil || s.rejectErr != nil {
 		var e *RefusedError
-		if r, e = s.admit(nodeID); e != nil {
+		if r, e = s.getOrCreate(nodeID); e != nil {
 			s.mu.Unlock()
-			t.lost(e, nodeID)
+			t.rejectValue(e, nodeID)
 			return
 		}
 	}
-	if s.memory {
-		s.all.AddInt(value)
+	if s.standalone {
+		s.allNodes.AddInt(value)
 	} else {
-		r.now.AddInt(value)
+		r.current.AddInt(value)
 	}
 	s.mu.Unlock()
 }
 
-// AddFloat counts value for a node. NaN and the infinities are refused with
-// ErrNotFinite, a bad id with a *RefusedError.
+// AddFloat records a value for a node. It returns ErrNotFinite if the value is NaN or infinite, and
+// a *RefusedError if the node ID is invalid.
 func (t *MedianTracker) AddFloat(nodeID string, value float64) error {
 	if math.IsNaN(value) || math.IsInf(value, 0) {
-		t.lost(notFinite(value), nodeID)
+		t.rejectValue(notFiniteError(value), nodeID)
 		return ErrNotFinite
 	}
 	s := &t.shards[maphash.String(t.seed, nodeID)%trackerShards]
 	s.mu.Lock()
-	r, e := s.admit(nodeID)
+	r, e := s.getOrCreate(nodeID)
 	if e != nil {
 		s.mu.Unlock()
-		t.lost(e, nodeID)
-		return e.returned()
+		t.rejectValue(e, nodeID)
+		return e.callerError()
 	}
 	defer s.mu.Unlock()
-	if s.memory {
-		return s.all.Add(value)
+	if s.standalone {
+		return s.allNodes.Add(value)
 	}
-	return r.now.Add(value)
+	return r.current.Add(value)
 }
 
-// EstimateMedian returns the median of everything added so far by anybody, over
-// all the time that the cluster keeps: the mean of the two middle values for an
-// even count. It is off by at most 0.55 % at the standard precision wherever
-// the two middle values have one sign. It first waits until what this process
-// has added is counted. NaN means that there is nothing, or no answer within
-// 30 s, which Err then reports.
+// EstimateMedian returns the median of all values that any process has added, over the cluster's
+// whole retention. For an even count, that is the mean of the two middle values. At the default
+// precision the error is at most 0.55 %, provided that the two middle values have the same sign.
 //
-// If others send coarser histograms for the same metric, the error may be larger. A median
-// above the last edge of a classic histogram is returned as that edge; Median reports the
-// open end.
+// It first waits until the cluster has ingested this tracker's values. It returns NaN if there are
+// no values, or if it gets no result within 30 s; Err then reports the failure.
+//
+// If other processes send coarser histograms for the same metric, the error may be larger. A median
+// above the last edge of a classic histogram is returned as that edge; Median reports the open end.
 func (t *MedianTracker) EstimateMedian() float64 {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	ans, err := t.ask(ctx)
+	ans, err := t.flushAndQuery(ctx)
 	if errors.Is(err, ErrNoData) {
 		err = nil
 	}
-	t.state.Lock()
-	t.failed = err
-	t.state.Unlock()
+	t.mu.Lock()
+	t.estimateErr = err
+	t.mu.Unlock()
 	if e, ok := ans.Median(); ok && err == nil {
 		return e.Float64()
 	}
 	return math.NaN()
 }
 
-// Median is the twin of EstimateMedian that reports errors, with the interval
-// that is certain to hold the median, the count and more. ErrNoData means that
-// there is nothing. An answer that comes with a *RefusedError is good, but
-// stands for less than was added: the error says what was lost since the last
-// call.
+// Median is like EstimateMedian, but returns errors and the full result, including the certified
+// interval and the count. It returns ErrNoData if there are no values. If it returns a result
+// together with a *RefusedError, the result is valid but incomplete, and the error describes the
+// values lost since the last call.
 func (t *MedianTracker) Median(ctx context.Context) (window.Answer, error) {
-	ans, err := t.ask(ctx)
-	return ans, join(err, t.takeLosses())
+	ans, err := t.flushAndQuery(ctx)
+	return ans, joinErrors(err, t.takeLosses())
 }
 
 func (t *MedianTracker) takeLosses() error {
 	if t.client != nil {
 		return t.client.takeLosses([]*account{&t.account})
 	}
-	t.state.Lock()
-	defer t.state.Unlock()
-	err := t.fresh.err()
-	t.fresh = nil
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	err := t.newLocalLosses.err()
+	t.newLocalLosses = nil
 	return err
 }
 
-// ask flushes and asks, and leaves losses for others to report.
-func (t *MedianTracker) ask(ctx context.Context) (window.Answer, error) {
-	t.state.Lock()
+// flushAndQuery flushes the tracker and queries its median. It does not consume or report losses.
+func (t *MedianTracker) flushAndQuery(ctx context.Context) (window.Answer, error) {
+	t.mu.Lock()
 	closed := t.closed
-	t.state.Unlock()
+	t.mu.Unlock()
 	if closed {
 		return window.Answer{}, ErrClosed
 	}
 	if t.client == nil {
-		return t.summary()
+		return t.queryMemory()
 	}
-	if e := t.client.settled(ctx, []*account{&t.account}); e != nil {
+	if e := t.client.sendAndWait(ctx, []*account{&t.account}); e != nil {
 		return window.Answer{}, fmt.Errorf("%w: %w", ErrUnavailable, e)
 	}
 	ans, err := t.client.Query(ctx, window.Query{Metric: t.metric})
 	if errors.Is(err, ErrUnknownMetric) {
-		err = ErrNoData // nothing was ever added
+		err = ErrNoData // no value has been added yet
 	}
 	return ans, err
 }
 
-// summary answers from memory.
-func (t *MedianTracker) summary() (window.Answer, error) {
+// queryMemory computes the result for a tracker without a cluster.
+func (t *MedianTracker) queryMemory() (window.Answer, error) {
 	sum, nodes := new(sketch.Sketch), 0
 	for i := range t.shards {
 		s := &t.shards[i]
 		s.mu.Lock()
 		nodes += len(s.nodes)
-		part := s.all.Sketch()
+		part := s.allNodes.Sketch()
 		s.mu.Unlock()
 		sum.Merge(part)
 	}
 	base := window.Width(bucketSeconds)
-	ans := window.Answer{Metric: t.metric, Span: window.Span{From: base.Floor(t.born.Unix()), To: base.Floor(time.Now().Unix()) + bucketSeconds}}
+	ans := window.Answer{Metric: t.metric, Span: window.Span{From: base.Floor(t.createdAt.Unix()), To: base.Floor(time.Now().Unix()) + bucketSeconds}}
 	if sum.Empty() {
 		return ans, ErrNoData
 	}
@@ -216,72 +212,72 @@ func (t *MedianTracker) summary() (window.Answer, error) {
 	return ans, nil
 }
 
-// Err returns everything that was lost so far, by reason, and why the last
-// EstimateMedian had no answer. Nil means that all is well.
+// Err reports all of the tracker's losses so far, summed by reason, and the error of the last
+// EstimateMedian. It returns nil if there are none.
 func (t *MedianTracker) Err() error {
-	t.state.Lock()
-	err := join(t.local.err(), t.failed)
-	t.state.Unlock()
+	t.mu.Lock()
+	err := joinErrors(t.localLosses.err(), t.estimateErr)
+	t.mu.Unlock()
 	if t.client != nil {
-		err = join(t.account.err(), err)
+		err = joinErrors(t.account.err(), err)
 	}
 	return err
 }
 
-// Close ships what was added and waits up to 30 s until it is counted; an
-// *UnsentError says what could not be sent. A second Close returns ErrClosed.
+// Close sends the remaining values and waits up to 30 s for their acknowledgement. An *UnsentError
+// describes the values that could not be sent. A second Close returns ErrClosed.
 func (t *MedianTracker) Close() error {
-	t.state.Lock()
+	t.mu.Lock()
 	closed := t.closed
 	t.closed = true
-	t.state.Unlock()
+	t.mu.Unlock()
 	if closed || t.client != nil && t.client.isClosed() {
 		return ErrClosed
 	}
-	t.shut()
+	t.rejectNewValues()
 	if t.client == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), closeWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), defaultCloseTimeout)
 	defer cancel()
-	if t.owned {
+	if t.ownsClient {
 		return t.client.Close(ctx)
 	}
 	err := t.client.flush(ctx, []*account{&t.account})
-	t.client.leave(&t.account)
+	t.client.unregister(&t.account)
 	return err
 }
 
-func (t *MedianTracker) lost(e *RefusedError, nodeID string) {
+func (t *MedianTracker) rejectValue(e *RefusedError, nodeID string) {
 	if t.client != nil {
-		t.loseValue(*e, string(t.metric), nodeID, 1)
+		t.recordRejected(*e, string(t.metric), nodeID, 1)
 		return
 	}
 	one := *e
 	one.Values = 1
-	t.state.Lock()
-	defer t.state.Unlock()
-	t.local.add(one)
-	t.fresh.add(one)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.localLosses.add(one)
+	t.newLocalLosses.add(one)
 }
 
-func (t *MedianTracker) shut() { t.refuseAll(errClosedValues) }
+func (t *MedianTracker) rejectNewValues() { t.rejectAll(errAddedAfterClose) }
 
-func (t *MedianTracker) refuseAll(e *RefusedError) {
+func (t *MedianTracker) rejectAll(e *RefusedError) {
 	for i := range t.shards {
 		s := &t.shards[i]
 		s.mu.Lock()
-		if s.refuse == nil {
-			s.refuse = e
+		if s.rejectErr == nil {
+			s.rejectErr = e
 		}
 		s.mu.Unlock()
 	}
 }
 
-// drain hands out what was counted. Sketches are encoded with the lock
-// released, so that nobody who adds waits for that.
+// drain emits the values recorded since the last drain. It calls emit without a shard lock, so that
+// encoding does not block AddValue.
 func (t *MedianTracker) drain(start int64, emit emitFunc) {
-	var found []drained
+	var found []nodeSketch
 	for i := range t.shards {
 		found = t.shards[i].drain(start, found[:0])
 		for _, d := range found {
@@ -291,12 +287,12 @@ func (t *MedianTracker) drain(start int64, emit emitFunc) {
 	}
 }
 
-func (t *MedianTracker) count(s *Stats) {
+func (t *MedianTracker) addUndrained(s *Stats) {
 	for i := range t.shards {
 		h := &t.shards[i]
 		h.mu.Lock()
 		for _, r := range h.nodes {
-			s.Values += r.now.Count()
+			s.Values += r.current.Count()
 		}
 		h.mu.Unlock()
 	}

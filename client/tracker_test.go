@@ -368,7 +368,7 @@ func TestClient_WarnsOfClockSkew(t *testing.T) {
 			flush(t, rec)
 		}
 	})
-	if n := strings.Count(out.String(), "own clock differs"); n != 1 {
+	if n := strings.Count(out.String(), "local clock differs"); n != 1 {
 		t.Errorf("warned %d times, want once:\n%s", n, out.String())
 	}
 }

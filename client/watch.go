@@ -15,58 +15,57 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// watchSilence is how long a member that is watched may say nothing. It says
-// something every five seconds.
-const watchSilence = 15 * time.Second
+// watchIdleTimeout is how long a watch waits for a message before it tries another member. Members
+// send a keep-alive every five seconds.
+const watchIdleTimeout = 15 * time.Second
 
-// WatchOptions tune a watch. The zero value is right for most.
+// WatchOptions configure Client.Watch. The zero value suits most uses.
 type WatchOptions struct {
-	// Every is the least time between two answers, 100 ms to 1 h. 0 means 1 s.
+	// Every is the minimum time between two updates, from 100 ms to 1 h. The default is 1 s.
 	Every time.Duration
 
-	// After resumes a watch after the answer with this AppliedIndex: no older
-	// state is answered, and of a span with two ends only one that differs, unless
-	// the member was started since.
+	// After resumes a watch after the update with this AppliedIndex. No older state is returned.
+	// For a span with two fixed ends, the first update comes only when the result has changed,
+	// unless the member has restarted in the meantime.
 	After uint64
 }
 
-// Update is one answer of a watch.
+// Update is one result of a watched query.
 type Update struct {
 	window.Answer
 
-	// Gap says that answers between the one before and this one may have been
-	// left out: the consumer was slower than the answers changed, or the
-	// connection was lost in between.
+	// Gap reports whether results may have been skipped since the previous update, because the
+	// consumer was too slow or the connection was lost.
 	Gap bool
 }
 
-// errWatchEnded is a stream that ended without a reason.
+// errWatchEnded is returned when a member closes a watch without an error.
 var errWatchEnded = errors.New("client: the member ended the watch")
 
-// Watch answers a question at once and then whenever its answer has changed,
-// until the loop is left or ctx ends; the last element is then the error of ctx.
-// A window that is relative to the present moves on. Whoever is slower than the
-// answers gets the latest one, marked with a gap, and never an older state after a
-// newer one. A lost member or leader is replaced without an element; refusals
-// (*RefusedError) and ErrClosed end the watch. A metric that is not known yet, and
-// a window without data, are waited for in silence.
+// Watch runs a query, yields its result, and yields a new result whenever it changes. A window that
+// is relative to the present moves with time. Watch runs until the caller leaves the loop or ctx
+// ends; in the latter case the last element is the error of ctx.
+//
+// A slow consumer gets only the latest result, marked with Gap, and never an older state after a
+// newer one. Watch fails over silently when a member or the leader is lost. It yields nothing while
+// the metric is unknown or the window has no data. A *RefusedError or ErrClosed ends the watch.
 func (c *Client) Watch(ctx context.Context, q window.Query, o WatchOptions) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
 		request, err := watchRequest(q, o)
 		if err != nil {
-			yield(Update{}, refusal(err, ""))
+			yield(Update{}, newRefusedError(err, ""))
 			return
 		}
 		var following sync.WaitGroup
 		defer following.Wait()
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
-		defer context.AfterFunc(c.life, func() { cancel(ErrClosed) })()
+		defer context.AfterFunc(c.ctx, func() { cancel(ErrClosed) })()
 		box := mailbox{ready: make(chan struct{}, 1)}
-		w := watch{request: request, put: box.put}
-		following.Go(func() { box.close(c.follow(ctx, &w)) })
+		w := watch{request: request, publish: box.put}
+		following.Go(func() { box.close(c.runWatch(ctx, &w)) })
 		for {
-			u, err := box.take()
+			u, err := box.receive()
 			if !yield(u, err) || err != nil {
 				return
 			}
@@ -87,97 +86,98 @@ func watchRequest(q window.Query, o WatchOptions) (*dmtv1.WatchRequest, error) {
 	return &dmtv1.WatchRequest{Query: api.QueryToProto(q), Every: o.Every.String(), AfterIndex: o.After}, nil
 }
 
-// watch is what one member after the other is asked, and what they answered.
+// watch is the state of a Watch call that persists across reconnects.
 type watch struct {
-	request *dmtv1.WatchRequest // says from where to resume
+	request *dmtv1.WatchRequest // its AfterIndex is the position to resume from
 	last    *dmtv1.QueryResponse
-	gap     bool // behind last
-	put     func(Update)
+	gap     bool // results may have been skipped since last
+	publish func(Update)
 }
 
-// follow watches at one member after the other. It returns why it ended.
-func (c *Client) follow(ctx context.Context, w *watch) error {
-	strange := 0 // members in a row that let nobody watch with this client's token
+// runWatch runs a watch and fails over between members. It returns the error that ended the watch.
+func (c *Client) runWatch(ctx context.Context, w *watch) error {
+	denials := 0 // consecutive attempts on which the token was rejected
 	for try := 0; ; try++ {
 		m := c.members.pick()
-		heard, err := c.watchAt(ctx, m, w)
+		received, err := c.watchMember(ctx, m, w)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		if heard {
-			try, strange = 0, 0
+		if received {
+			try, denials = 0, 0
 		}
-		j := judge(err)
-		if j.fate == denied {
-			strange++
+		j := classify(err)
+		if j.outcome == outcomeDenied {
+			denials++
 		}
-		if j.fate == refused || strange >= len(c.members.list) {
-			return typed(err)
+		if j.outcome == outcomeRejected || denials >= len(c.members.list) {
+			return toPublicError(err)
 		}
-		c.failed(err, policy{asked: true})
-		c.members.failed(m)
-		c.pause(ctx, policy{asked: true}, try, j)
+		c.recordFailure(err, retryPolicy{foreground: true})
+		c.members.markFailed(m)
+		c.backOff(ctx, retryPolicy{foreground: true}, try, j)
 	}
 }
 
-// watchAt watches at one member until that ends, and says whether it was heard.
-func (c *Client) watchAt(ctx context.Context, m *member, w *watch) (heard bool, err error) {
+// watchMember runs a watch on one member until the stream ends. It reports whether any message was
+// received.
+func (c *Client) watchMember(ctx context.Context, m *member, w *watch) (received bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	silence := time.AfterFunc(watchSilence, cancel)
-	defer silence.Stop()
+	idle := time.AfterFunc(watchIdleTimeout, cancel)
+	defer idle.Stop()
 	stream, err := m.Watch(ctx, connect.NewRequest(w.request))
 	if err != nil {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, stream.Close()) }()
 	for stream.Receive() {
-		silence.Reset(watchSilence)
-		if !heard {
-			heard = true
-			c.succeeded()
+		idle.Reset(watchIdleTimeout)
+		if !received {
+			received = true
+			c.recordSuccess()
 		}
-		if err := w.take(stream.Msg()); err != nil {
-			return heard, err
+		if err := w.handleResponse(stream.Msg()); err != nil {
+			return received, err
 		}
 	}
 	if stream.Err() == nil {
-		return heard, errWatchEnded
+		return received, errWatchEnded
 	}
-	return heard, stream.Err()
+	return received, stream.Err()
 }
 
-// take hands an answer on, unless it says what the last one did: a member that was
-// started again does not know since when its answer is what it is.
-func (w *watch) take(m *dmtv1.WatchResponse) error {
+// handleResponse passes a result to the consumer unless it equals the previous one. Duplicates
+// occur because a restarted member cannot tell when the result last changed.
+func (w *watch) handleResponse(m *dmtv1.WatchResponse) error {
 	answer := m.GetAnswer()
 	if answer == nil || answer.GetAppliedIndex() < w.request.GetAfterIndex() {
-		return nil // the member is alive; an older answer is none of ours
+		return nil // ignore keep-alives and results older than the resume position
 	}
 	if err := checkUnderstood(w.request.GetQuery(), answer); err != nil {
 		return err
 	}
 	a, err := api.AnswerFromProto(answer)
 	if err != nil {
-		return fmt.Errorf("answer of the cluster: %w", err)
+		return fmt.Errorf("decode response: %w", err)
 	}
 	w.request.AfterIndex = a.AppliedIndex
 	w.gap = w.gap || m.GetGap()
 	if w.last != nil && api.SameAnswer(w.last, answer) {
 		return nil
 	}
-	w.put(Update{Answer: a, Gap: w.gap})
+	w.publish(Update{Answer: a, Gap: w.gap})
 	w.last, w.gap = answer, false
 	return nil
 }
 
 // mailbox holds the latest update for a consumer that may be slow.
 type mailbox struct {
-	ready chan struct{} // holds a token when there is something new
+	ready chan struct{} // signalled when latest or err is set
 
-	mu     sync.Mutex // guards what follows
-	latest *Update    // not taken yet
-	err    error      // there will be no more
+	mu     sync.Mutex // guards the fields below
+	latest *Update    // update that the consumer has not received yet, or nil
+	err    error      // error that ended the watch
 }
 
 func (b *mailbox) put(u Update) {
@@ -198,12 +198,13 @@ func (b *mailbox) close(err error) {
 func (b *mailbox) wake() {
 	select {
 	case b.ready <- struct{}{}:
-	default: // it will look
+	default: // a signal is already pending
 	}
 }
 
-// take waits for an update, or for the end once all are taken.
-func (b *mailbox) take() (Update, error) {
+// receive waits for the next update. After the last update it returns the error that ended the
+// watch.
+func (b *mailbox) receive() (Update, error) {
 	for {
 		b.mu.Lock()
 		u, err := b.latest, b.err

@@ -1,17 +1,14 @@
-// Package clustertest runs a real cluster inside a test, as package httptest
-// runs a real HTTP server: real members with real files, talking over real
-// connections on loopback.
+// Package clustertest runs a dmt cluster inside a test, much as package httptest
+// runs an HTTP server. The members use real files and loopback connections.
 //
 //	c := clustertest.Start(t, 3)
 //	c.Client().Recorder("node-1", client.RecorderOptions{}).AddInt("latency_us", 12)
 //	c.Kill(c.Leader())
 //
-// It promises that everything ends with the test: members, connections and
-// files. Faults stay inside the process: a partition is a property of the
-// connections that a member has and is given, the machine is not touched. It
-// reaches a client in another process as well. All
-// methods fail the test when what they are meant to bring about does not come
-// about in time; they are to be called from the goroutine of the test.
+// Members, connections and files are cleaned up when the test ends. Faults are
+// simulated in the member's own connections, without changing the machine, so a
+// partition also affects clients in other processes. Methods fail the test if
+// they time out, and must be called from the test's goroutine.
 //
 // # Real time
 //
@@ -60,23 +57,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// patience is how long a method waits for what it wants. It is much more than
-// anything takes on an idle machine, because tests run on busy ones.
-const patience = 60 * time.Second
+// waitTimeout bounds every wait. It is generous because tests run on busy machines.
+const waitTimeout = 60 * time.Second
 
 // realTimeScale is the default raftfsm.Options.TimeoutScale in real time. A
 // larger value tolerates longer pauses, a smaller one fails over sooner.
 const realTimeScale = 2
 
-// Options tune a cluster. The zero value is right for most tests.
+// Options configure a test cluster. The zero value suits most tests.
 type Options struct {
-	// Raft is what every member is started with. Dir, ID, Address, Join,
-	// BootstrapExpect, Peers, Dial and Logger are filled in. Tiers are
-	// window.ForeverTiers where nil, so that tests may write at any time;
-	// MinFreeDisk is off where 0, so that they run on small disks.
+	// Raft holds the options of every member. Start fills in Dir, ID, Address, Join,
+	// BootstrapExpect, Peers, Dial and Logger. Nil Tiers mean window.ForeverTiers, so that tests
+	// can use any timestamp. A zero MinFreeDisk disables the check, so that tests run on small
+	// disks.
 	Raft raftfsm.Options
 
-	// Client is what Client is made with.
+	// Client holds the options for Cluster.Client.
 	Client client.Options
 
 	// Synctest runs the cluster on an in-memory network. Set it if and only if
@@ -94,20 +90,20 @@ type Cluster struct {
 	client  *client.Client
 }
 
-// member is one place in the cluster. Its files and its port outlive the
-// servers that run there one after another.
+// member is one member of the test cluster. Its data directory and port persist across restarts of
+// its server.
 type member struct {
-	id   string
-	dir  string
-	link *link
-	join []string
-	want int            // bootstrap-expect
-	srv  *server.Server // nil while it is down
-	log  *lastLines
+	id              string
+	dir             string
+	link            *link
+	join            []string
+	bootstrapExpect int
+	srv             *server.Server // nil while the member is down
+	log             *logTail
 }
 
-// Start starts n members, and returns when they are one cluster that has a
-// leader. At most one Options is used.
+// Start starts n members and waits until they form a cluster with a leader. Only the first Options
+// argument is used.
 func Start(t testing.TB, n int, options ...Options) *Cluster {
 	t.Helper()
 	c := &Cluster{t: t, network: loopback{}, dir: t.TempDir()}
@@ -126,11 +122,11 @@ func Start(t testing.TB, n int, options ...Options) *Cluster {
 	}
 	t.Cleanup(c.close)
 	for range n {
-		c.place()
+		c.newMember()
 	}
 	for _, m := range c.members {
 		if n > 1 {
-			m.join, m.want = c.Addrs(), n
+			m.join, m.bootstrapExpect = c.Addrs(), n
 		}
 	}
 	c.bootstrap()
@@ -175,20 +171,20 @@ func (c *Cluster) timeoutScale() float64 {
 	return c.options.Raft.TimeoutScale
 }
 
-// place makes room for another member.
-func (c *Cluster) place() *member {
+// newMember allocates an ID, directory and port for a new member, without starting it.
+func (c *Cluster) newMember() *member {
 	c.t.Helper()
 	l, err := newLink(c.network)
 	if err != nil {
 		c.t.Fatalf("clustertest: listen: %v", err)
 	}
 	id := fmt.Sprintf("m%d", len(c.members)+1)
-	m := &member{id: id, dir: filepath.Join(c.dir, id), link: l, log: &lastLines{}}
+	m := &member{id: id, dir: filepath.Join(c.dir, id), link: l, log: &logTail{}}
 	c.members = append(c.members, m)
 	return m
 }
 
-// Len returns the number of members, those that are down included.
+// Len returns the number of members, including those that are down.
 func (c *Cluster) Len() int { return len(c.members) }
 
 // Addrs returns the addresses of all members.
@@ -206,11 +202,11 @@ func (c *Cluster) Addr(i int) string { return c.members[i].link.address() }
 // Dir returns the data directory of member i.
 func (c *Cluster) Dir(i int) string { return c.members[i].dir }
 
-// Server returns the server of member i, nil while it is down.
+// Server returns the server of member i, or nil while it is down.
 func (c *Cluster) Server(i int) *server.Server { return c.members[i].srv }
 
-// Client returns a client of the whole cluster, the same one each time. It is
-// closed with the test, and what it could not send by then is logged.
+// Client returns a shared client with the addresses of all members. It is closed when the test
+// ends, and any unsent values are logged.
 func (c *Cluster) Client() *client.Client {
 	c.t.Helper()
 	if c.client == nil {
@@ -235,13 +231,12 @@ func (c *Cluster) DialContext(ctx context.Context, network, address string) (net
 	return c.network.DialContext(ctx, network, address)
 }
 
-// Add starts another member, which joins the others, and returns its number
-// when it has. A member that was started alone keeps the election timeout of
-// production until it is restarted.
+// Add starts a new member, waits until it has joined, and returns its index. The member of a
+// cluster that was started with n = 1 keeps the production election timeout until it is restarted.
 func (c *Cluster) Add() int {
 	c.t.Helper()
 	join := c.Addrs()
-	m := c.place()
+	m := c.newMember()
 	m.join = join
 	i := len(c.members) - 1
 	c.Restart(i)
@@ -250,12 +245,12 @@ func (c *Cluster) Add() int {
 	return i
 }
 
-// Stop shuts member i down as a supervisor would: leadership is handed over,
-// requests are finished, files closed.
+// Stop shuts member i down gracefully: it transfers leadership, finishes its requests and closes
+// its files.
 func (c *Cluster) Stop(i int) {
 	c.t.Helper()
-	srv := c.running(i)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	srv := c.runningServer(i)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	if err := srv.Shutdown(ctx); err != nil {
 		c.t.Errorf("clustertest: stop %s: %v", c.members[i].id, err)
@@ -263,15 +258,15 @@ func (c *Cluster) Stop(i int) {
 	c.members[i].srv = nil
 }
 
-// Kill ends member i as kill -9 would: connections are cut, nothing is
-// flushed, finished or handed over.
+// Kill stops member i as kill -9 would: its connections are closed, and it neither flushes data nor
+// transfers leadership.
 func (c *Cluster) Kill(i int) {
 	c.t.Helper()
-	c.running(i).Kill()
+	c.runningServer(i).Kill()
 	c.members[i].srv = nil
 }
 
-func (c *Cluster) running(i int) *server.Server {
+func (c *Cluster) runningServer(i int) *server.Server {
 	c.t.Helper()
 	srv := c.members[i].srv
 	if srv == nil {
@@ -280,8 +275,8 @@ func (c *Cluster) running(i int) *server.Server {
 	return srv
 }
 
-// Restart starts member i again on its files. It does not wait for it to
-// become ready: without the others it may never be.
+// Restart starts member i again with its existing data. It does not wait for readiness, which may
+// depend on other members.
 func (c *Cluster) Restart(i int) {
 	c.t.Helper()
 	c.start(i, c.timeoutScale())
@@ -295,8 +290,8 @@ func (c *Cluster) start(i int, timeoutScale float64) {
 	}
 	raft := c.options.Raft
 	raft.TimeoutScale = timeoutScale
-	raft.Dir, raft.ID, raft.Join, raft.BootstrapExpect = m.dir, m.id, m.join, m.want
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	raft.Dir, raft.ID, raft.Join, raft.BootstrapExpect = m.dir, m.id, m.join, m.bootstrapExpect
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	srv, err := server.Start(ctx, server.Options{
 		Listener: m.link.listen(),
@@ -310,14 +305,14 @@ func (c *Cluster) start(i int, timeoutScale float64) {
 	m.srv = srv
 }
 
-// Partition cuts member i off from the others and from clients, in both
-// directions, until Heal. It goes on running, and nobody is told: what is sent
-// to it or by it is swallowed without a reset or a refusal, so that only
-// time-outs find out. A client that dials it is connected, since the kernel
-// answers for it, and never hears a word. What was sent meanwhile arrives after
-// Heal where the connection still stands, as TCP would repeat it: so a request
-// may be carried out long after its sender has given it up.
-func (c *Cluster) Partition(i int) { c.members[i].link.cut() }
+// Partition isolates member i from the other members and from clients, in both directions, until
+// Heal. The member keeps running. Its traffic stalls without a reset, so peers notice only through
+// timeouts. A client can still connect, because the kernel accepts the connection, but gets no
+// response.
+//
+// On connections that are still open, stalled data arrives after Heal, as with TCP retransmission.
+// A request may therefore be executed long after its sender gave up.
+func (c *Cluster) Partition(i int) { c.members[i].link.partition() }
 
 // Heal ends every partition.
 func (c *Cluster) Heal() {
@@ -326,8 +321,8 @@ func (c *Cluster) Heal() {
 	}
 }
 
-// close ends everything, all members at once: one that waits for others on
-// its way out would wait for the dead.
+// close kills all members concurrently and cleans up. If they were stopped in turn, the later ones
+// could wait for peers that are already gone.
 func (c *Cluster) close() {
 	if c.client != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -349,7 +344,7 @@ func (c *Cluster) close() {
 	if c.options.Synctest {
 		// Fake time stops when the test ends. Goroutines of net/http and Raft
 		// that still wait for a timer would be reported as a deadlock.
-		time.Sleep(patience)
+		time.Sleep(waitTimeout)
 	}
 	if c.t.Failed() {
 		for _, m := range c.members {

@@ -23,7 +23,7 @@ import (
 func TestCluster_CountsThroughFaults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := Start(t, 3, Options{Synctest: true})
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		defer cancel()
 		rec := c.Client().Recorder("node-1", client.RecorderOptions{})
 		want := uint64(0)
@@ -126,7 +126,7 @@ func TestPartition_SwallowsBothDirections(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer old.Close()
-		if err := ask(old, patience); err != nil {
+		if err := ask(old, waitTimeout); err != nil {
 			t.Errorf("before the partition: %v", err)
 		}
 		c.Partition(cut)
@@ -143,7 +143,7 @@ func TestPartition_SwallowsBothDirections(t *testing.T) {
 		if _, err := c.members[cut].link.dial(ctx, c.Addr(leader)); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("the member that is cut off dials: %v, want its time-out", err)
 		}
-		if err := knock(c, leader, patience); err != nil {
+		if err := knock(c, leader, waitTimeout); err != nil {
 			t.Errorf("a client does not reach the leader: %v", err)
 		}
 		c.await("the member to notice", func() string {
@@ -153,11 +153,11 @@ func TestPartition_SwallowsBothDirections(t *testing.T) {
 			return ""
 		})
 		c.Heal()
-		if err := knock(c, cut, patience); err != nil {
+		if err := knock(c, cut, waitTimeout); err != nil {
 			t.Errorf("after the partition: %v", err)
 		}
 		// The request that went nowhere was on its way only.
-		if err := old.SetReadDeadline(time.Now().Add(patience)); err != nil {
+		if err := old.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		if n, err := old.Read(make([]byte, 4096)); n == 0 || err != nil {
@@ -176,7 +176,7 @@ func TestPartition_ForgetsWhoGaveUp(t *testing.T) {
 	}
 	defer l.close()
 	door := l.listen()
-	l.cut()
+	l.partition()
 	knows := func(want int) {
 		for n := -1; n != want; time.Sleep(time.Millisecond) {
 			l.mu.Lock()
@@ -230,7 +230,7 @@ func TestConn_HoldsWhatItsReaderWasTooLateFor(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		l.cut()
+		l.partition()
 		if _, err := far.Write([]byte("late")); err != nil {
 			t.Fatal(err)
 		}
@@ -261,7 +261,7 @@ func TestConn_HoldsWhatItsReaderWasTooLateFor(t *testing.T) {
 		}
 
 		// Who waits is woken by Close, which the other side does not hear of.
-		l.cut()
+		l.partition()
 		woken := make(chan error, 2)
 		go func() { _, err := near.Read(make([]byte, 1)); woken <- err }()
 		go func() { _, err := near.Write([]byte("x")); woken <- err }()
@@ -280,7 +280,7 @@ func TestConn_HoldsWhatItsReaderWasTooLateFor(t *testing.T) {
 			t.Errorf("the other side hears %v during the cut, want nothing", err)
 		}
 		l.heal()
-		if err := far.SetReadDeadline(time.Now().Add(patience)); err != nil {
+		if err := far.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := far.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {

@@ -7,77 +7,76 @@ import (
 	"time"
 )
 
-// conn is a connection that carries nothing while its link is cut. Reads and
-// writes then wait, until the link is healed, their deadline passes, or the
-// member closes the connection: of which the other side hears nothing either,
-// before the link is healed.
+// conn is a connection that stalls while its link is partitioned. Reads and writes then block until
+// the link is healed, their deadline passes, or the member closes the connection. The peer sees
+// such a close only after the link is healed.
 type conn struct {
 	net.Conn
-	link   *link
-	closed chan struct{}
-	once   sync.Once
+	link      *link
+	closed    chan struct{}
+	closeOnce sync.Once
 
-	reading sync.Mutex // one at a time, as package net has it
-	held    []byte     // arrived, and not given out when its reader's time was up
-	failed  error      // the same of an error
+	readMu   sync.Mutex // serialises reads, as package net does
+	buffered []byte     // data received but not yet returned by Read
+	readErr  error      // read error not yet returned by Read
 
-	mu      sync.Mutex    // guards what follows
-	read    time.Time     // deadlines
-	write   time.Time     //
-	changed chan struct{} // closed when one of them changes
+	mu              sync.Mutex // guards the fields below
+	readDeadline    time.Time
+	writeDeadline   time.Time
+	deadlineChanged chan struct{} // closed and replaced when a deadline changes
 }
 
 func newConn(nc net.Conn, l *link) *conn {
-	return &conn{Conn: nc, link: l, closed: make(chan struct{}), changed: make(chan struct{})}
+	return &conn{Conn: nc, link: l, closed: make(chan struct{}), deadlineChanged: make(chan struct{})}
 }
 
-// Read reads what has come through the link.
+// Read returns received data once the link is up.
 func (c *conn) Read(p []byte) (int, error) {
-	c.reading.Lock()
-	defer c.reading.Unlock()
-	if len(c.held) == 0 && c.failed == nil {
-		// What comes in after the cut is caught here as well as what was on
-		// its way: it is given out when the link is up.
+	c.readMu.Lock()
+	defer c.readMu.Unlock()
+	if len(c.buffered) == 0 && c.readErr == nil {
+		// Buffer the data first. A partition that begins during the read then also delays the data
+		// in transit.
 		n, err := c.Conn.Read(p)
 		if err != nil && os.IsTimeout(err) {
 			return n, err
 		}
-		c.held, c.failed = append(c.held, p[:n]...), err
+		c.buffered, c.readErr = append(c.buffered, p[:n]...), err
 	}
-	if err := c.passable(func() time.Time { return c.read }); err != nil {
+	if err := c.awaitLinkUp(func() time.Time { return c.readDeadline }); err != nil {
 		return 0, err
 	}
-	n := copy(p, c.held)
-	c.held = c.held[n:]
+	n := copy(p, c.buffered)
+	c.buffered = c.buffered[n:]
 	if n == 0 && len(p) > 0 {
-		err := c.failed
-		c.failed = nil
+		err := c.readErr
+		c.readErr = nil
 		return 0, err
 	}
 	return n, nil
 }
 
-// mostHeld bounds what is read of a connection that waits for its link.
-const mostHeld = 64 << 10
+// maxBufferedBytes bounds the data read ahead from a new connection during a partition.
+const maxBufferedBytes = 64 << 10
 
-// waits returns true when the link is up, false when the other side has gone by
-// then. What it has sent meanwhile is held for the first reads.
-func (c *conn) waits() bool {
+// awaitAcceptable waits until the link is up, and reports whether the peer is still connected. Data
+// received meanwhile is buffered for Read.
+func (c *conn) awaitAcceptable() bool {
 	select {
-	case <-c.link.open():
+	case <-c.link.upSignal():
 		return true
 	default:
 	}
 	done := make(chan struct{})
-	c.link.work.Go(func() {
+	c.link.wg.Go(func() {
 		defer close(done)
 		buf := make([]byte, 4<<10)
-		for len(c.held) < mostHeld {
+		for len(c.buffered) < maxBufferedBytes {
 			n, err := c.Conn.Read(buf)
-			c.held = append(c.held, buf[:n]...)
+			c.buffered = append(c.buffered, buf[:n]...)
 			if err != nil {
 				if !os.IsTimeout(err) {
-					c.failed = err
+					c.readErr = err
 					c.reset()
 				}
 				return
@@ -85,35 +84,36 @@ func (c *conn) waits() bool {
 		}
 	})
 	select {
-	case <-c.link.open():
-	case <-c.link.over:
+	case <-c.link.upSignal():
+	case <-c.link.done:
 	}
-	// What is there already is still read.
-	_ = c.Conn.SetReadDeadline(time.Now().Add(10 * time.Millisecond)) // fails only if it is closed
+	// Stop the reading goroutine, but let it read the data that has already arrived.
+	_ = c.Conn.SetReadDeadline(time.Now().Add(10 * time.Millisecond)) // fails only if the connection is closed
 	<-done
-	return c.failed == nil && c.Conn.SetReadDeadline(time.Time{}) == nil
+	return c.readErr == nil && c.Conn.SetReadDeadline(time.Time{}) == nil
 }
 
 // Write writes once the link is up.
 func (c *conn) Write(p []byte) (int, error) {
 	c.link.network.delay()
-	if err := c.passable(func() time.Time { return c.write }); err != nil {
+	if err := c.awaitLinkUp(func() time.Time { return c.writeDeadline }); err != nil {
 		return 0, err
 	}
 	return c.Conn.Write(p)
 }
 
-// passable waits until the link is up.
-func (c *conn) passable(deadline func() time.Time) error {
+// awaitLinkUp waits until the link is up. It fails if the deadline passes or the connection is
+// closed first.
+func (c *conn) awaitLinkUp(deadline func() time.Time) error {
 	for {
-		up := c.link.open()
+		up := c.link.upSignal()
 		select {
 		case <-up:
 			return nil
 		default:
 		}
 		c.mu.Lock()
-		at, changed := deadline(), c.changed
+		at, changed := deadline(), c.deadlineChanged
 		c.mu.Unlock()
 		var late <-chan time.Time
 		if !at.IsZero() {
@@ -129,7 +129,7 @@ func (c *conn) passable(deadline func() time.Time) error {
 			return os.ErrDeadlineExceeded
 		case <-c.closed:
 			return net.ErrClosed
-		case <-c.link.over:
+		case <-c.link.done:
 			return net.ErrClosed
 		}
 	}
@@ -137,64 +137,64 @@ func (c *conn) passable(deadline func() time.Time) error {
 
 // SetDeadline sets both deadlines.
 func (c *conn) SetDeadline(t time.Time) error {
-	c.set(func() { c.read, c.write = t, t })
+	c.updateDeadlines(func() { c.readDeadline, c.writeDeadline = t, t })
 	return c.Conn.SetDeadline(t)
 }
 
 // SetReadDeadline sets the deadline of reads.
 func (c *conn) SetReadDeadline(t time.Time) error {
-	c.set(func() { c.read = t })
+	c.updateDeadlines(func() { c.readDeadline = t })
 	return c.Conn.SetReadDeadline(t)
 }
 
 // SetWriteDeadline sets the deadline of writes.
 func (c *conn) SetWriteDeadline(t time.Time) error {
-	c.set(func() { c.write = t })
+	c.updateDeadlines(func() { c.writeDeadline = t })
 	return c.Conn.SetWriteDeadline(t)
 }
 
-func (c *conn) set(f func()) {
+func (c *conn) updateDeadlines(f func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	f()
-	close(c.changed)
-	c.changed = make(chan struct{})
+	close(c.deadlineChanged)
+	c.deadlineChanged = make(chan struct{})
 }
 
-// Close closes the connection on the member's side at once. The other side is
-// told when the link is up.
+// Close closes the member's side of the connection at once. The peer sees the close only when the
+// link is up.
 func (c *conn) Close() error {
 	err := net.ErrClosed
-	c.once.Do(func() {
+	c.closeOnce.Do(func() {
 		close(c.closed)
 		select {
-		case <-c.link.open():
-			c.link.drop(c)
+		case <-c.link.upSignal():
+			c.link.untrack(c)
 			err = c.Conn.Close()
 		default:
 			err = nil
-			// Who reads is in the kernel still, and is to return.
-			_ = c.Conn.SetReadDeadline(time.Unix(1, 0)) // fails only if it is closed
-			c.link.work.Go(c.closeLater)
+			// Interrupt a Read that is blocked on the underlying connection.
+			_ = c.Conn.SetReadDeadline(time.Unix(1, 0)) // fails only if the connection is closed
+			c.link.wg.Go(c.resetAfterHeal)
 		}
 	})
 	return err
 }
 
-func (c *conn) closeLater() {
+func (c *conn) resetAfterHeal() {
 	select {
-	case <-c.link.open():
-	case <-c.link.over:
+	case <-c.link.upSignal():
+	case <-c.link.done:
 	}
-	c.reset() // the host that comes back knows nothing of the connection
+	c.reset() // after the partition, the host no longer knows the connection
 }
 
-// reset closes a connection the hard way: the other side sees an error, not an
-// end, as it would of a host that has restarted.
+// reset closes the connection with a TCP reset. The peer sees an error rather than EOF, as if the
+// host had restarted.
 func (c *conn) reset() {
-	c.link.drop(c)
+	c.link.untrack(c)
 	if tcp, ok := c.Conn.(interface{ SetLinger(int) error }); ok {
-		_ = tcp.SetLinger(0) // without it the close is merely gentler
+		_ = tcp.SetLinger(0) // on failure the peer just sees a normal close
 	}
-	_ = c.Conn.Close() // it is over either way
+	_ = c.Conn.Close() // the connection is discarded, so the error does not matter
 }

@@ -7,88 +7,86 @@ import (
 	"time"
 )
 
-// dialTimeout is how long a dial into a partition lasts at most, as the
-// member's own dialer would have it.
+// dialTimeout bounds a dial during a partition. It matches the timeout of a member's own dialer.
 const dialTimeout = 2 * time.Second
 
-// link is the wire of one member. It holds the port for the whole test, also
-// while the member is down, so that nobody else is given it, and every
-// connection to and from the member passes through it.
+// link is the simulated network link of one member. All connections to and from the member pass
+// through it. It holds the member's port for the whole test, so that the port is not reassigned
+// while the member is down.
 //
-// While it is cut, nothing that either side sends arrives, and nobody is told:
-// no reset, no end, no refusal. Bytes already sent wait in the buffers, as those
-// that TCP would repeat, and arrive when the link is healed: also the requests
-// that their senders have long given up.
+// During a partition no data arrives in either direction, and neither side sees a reset or EOF.
+// Data already sent stays in the buffers and arrives when the link is healed, as with TCP
+// retransmission. That includes requests whose senders have given up.
 type link struct {
 	network  network
 	listener net.Listener
-	work     sync.WaitGroup // who accepts, and who hands connections over
+	wg       sync.WaitGroup // counts the accept loop and the per-connection goroutines
 
-	mu    sync.Mutex    // guards what follows
-	up    chan struct{} // closed while nothing is cut
-	cuts  bool          // not up
-	over  chan struct{} // closed when the test ends
-	door  *door         // of the running member, nil while there is none
-	conns map[*conn]struct{}
+	mu          sync.Mutex    // guards the fields below
+	up          chan struct{} // a closed channel unless the link is partitioned
+	partitioned bool
+	done        chan struct{}   // closed when the test ends
+	active      *serverListener // listener of the running server; nil while the member is down
+	conns       map[*conn]struct{}
 }
 
-// newLink takes a free port of n.
+// newLink returns a link that listens on a free port of n.
 func newLink(n network) (*link, error) {
 	listener, err := n.Listen("127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	l := &link{network: n, listener: listener, up: make(chan struct{}), over: make(chan struct{}), conns: make(map[*conn]struct{})}
+	l := &link{network: n, listener: listener, up: make(chan struct{}), done: make(chan struct{}), conns: make(map[*conn]struct{})}
 	close(l.up)
-	l.work.Go(l.run)
+	l.wg.Go(l.acceptLoop)
 	return l, nil
 }
 
 func (l *link) address() string { return l.listener.Addr().String() }
 
-// run accepts connections for the member.
-func (l *link) run() {
+// acceptLoop accepts connections for the member.
+func (l *link) acceptLoop() {
 	for {
 		nc, err := l.listener.Accept()
 		if err != nil {
-			return // closed: the only way that a listener on loopback fails
+			return // a loopback listener fails only when it is closed
 		}
 		c := l.track(nc)
-		l.work.Go(func() { l.handOver(c) })
+		l.wg.Go(func() { l.passToMember(c) })
 	}
 }
 
-// handOver gives a connection to the member once the link is up, or resets it
-// if there is no member. Who knocks at a partition gets no answer of either
-// kind: the kernel has accepted, but the member does not see it, and never will
-// where the other side gives up before the link is healed.
-func (l *link) handOver(c *conn) {
-	if !c.waits() {
-		return // nobody is at the other end
+// passToMember passes an accepted connection to the member once the link is up, or resets it if the
+// member is down. During a partition the peer gets no response: the kernel has accepted the
+// connection, but the member does not see it. If the peer gives up before the link is healed, the
+// member never sees it.
+func (l *link) passToMember(c *conn) {
+	if !c.awaitAcceptable() {
+		return // the peer has disconnected
 	}
 	l.mu.Lock()
-	door := l.door
+	listener := l.active
 	l.mu.Unlock()
-	if door == nil {
+	if listener == nil {
 		l.network.delay()
 		c.reset()
 		return
 	}
 	select {
-	case door.incoming <- c:
-	case <-door.closed:
-		_ = c.Close() // the member went while somebody knocked
+	case listener.incoming <- c:
+	case <-listener.closed:
+		_ = c.Close() // the member stopped before it accepted the connection
 	}
 }
 
-// open is closed while nothing is cut.
-func (l *link) open() <-chan struct{} {
+// upSignal returns a channel that is closed once the link is up.
+func (l *link) upSignal() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.up
 }
 
-// track counts a connection among those of the member.
+// track wraps nc and registers it as a connection of the member.
 func (l *link) track(nc net.Conn) *conn {
 	c := newConn(nc, l)
 	l.mu.Lock()
@@ -97,18 +95,18 @@ func (l *link) track(nc net.Conn) *conn {
 	return c
 }
 
-func (l *link) drop(c *conn) {
+func (l *link) untrack(c *conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.conns, c)
 }
 
-// dial is how the member reaches others: not at all while the link is cut.
+// dial opens an outgoing connection for the member. It blocks while the link is partitioned.
 func (l *link) dial(ctx context.Context, address string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	select {
-	case <-l.open():
+	case <-l.upSignal():
 	case <-ctx.Done():
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: context.Cause(ctx)}
 	}
@@ -119,42 +117,42 @@ func (l *link) dial(ctx context.Context, address string) (net.Conn, error) {
 	return l.track(nc), nil
 }
 
-func (l *link) isDown() bool {
+func (l *link) isPartitioned() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.cuts
+	return l.partitioned
 }
 
-// cut lets nothing through any more.
-func (l *link) cut() {
+// partition stalls all traffic on the link until heal is called.
+func (l *link) partition() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.cuts {
-		l.cuts, l.up = true, make(chan struct{})
+	if !l.partitioned {
+		l.partitioned, l.up = true, make(chan struct{})
 	}
 }
 
 func (l *link) heal() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.cuts {
-		l.cuts = false
+	if l.partitioned {
+		l.partitioned = false
 		close(l.up)
 	}
 }
 
-// listen makes the listener of a member that starts.
+// listen returns a new listener for a starting server.
 func (l *link) listen() net.Listener {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.door = &door{link: l, incoming: make(chan *conn), closed: make(chan struct{})}
-	return l.door
+	l.active = &serverListener{link: l, incoming: make(chan *conn), closed: make(chan struct{})}
+	return l.active
 }
 
-// close ends the link when its test does: the member is gone already.
+// close shuts the link down at the end of the test, after the member has stopped.
 func (l *link) close() {
-	close(l.over)
-	_ = l.listener.Close() // fails only if it was closed before
+	close(l.done)
+	_ = l.listener.Close() // fails only if the listener is already closed
 	l.mu.Lock()
 	conns := make([]*conn, 0, len(l.conns))
 	for c := range l.conns {
@@ -164,18 +162,19 @@ func (l *link) close() {
 	for _, c := range conns {
 		c.reset()
 	}
-	l.work.Wait()
+	l.wg.Wait()
 }
 
-// door is the listener that one life of a member has.
-type door struct {
+// serverListener is the net.Listener of one run of a member's server. Closing it leaves the link's
+// port open.
+type serverListener struct {
 	link     *link
 	incoming chan *conn
 	closed   chan struct{}
 	once     sync.Once
 }
 
-func (d *door) Accept() (net.Conn, error) {
+func (d *serverListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-d.incoming:
 		return c, nil
@@ -184,11 +183,11 @@ func (d *door) Accept() (net.Conn, error) {
 	}
 }
 
-func (d *door) Close() error {
+func (d *serverListener) Close() error {
 	d.once.Do(func() {
 		d.link.mu.Lock()
-		if d.link.door == d {
-			d.link.door = nil
+		if d.link.active == d {
+			d.link.active = nil
 		}
 		d.link.mu.Unlock()
 		close(d.closed)
@@ -196,4 +195,4 @@ func (d *door) Close() error {
 	return nil
 }
 
-func (d *door) Addr() net.Addr { return d.link.listener.Addr() }
+func (d *serverListener) Addr() net.Addr { return d.link.listener.Addr() }

@@ -5,18 +5,18 @@ import (
 	"sync"
 )
 
-// maxLines of a member's log are shown when its test fails.
+// maxLines is the number of lines of each member's log that are shown when a test fails.
 const maxLines = 200
 
-// lastLines keeps the end of a log. A test's own log is no place to write to:
-// members may log after the test has ended.
-type lastLines struct {
+// logTail keeps the last lines of a member's log. Members cannot log to testing.T, because they may
+// log after the test has ended.
+type logTail struct {
 	mu    sync.Mutex // guards lines
 	lines [][]byte
 }
 
-// Write takes one line at a time, which is how slog writes.
-func (l *lastLines) Write(p []byte) (int, error) {
+// Write stores p as one line, since slog writes one line per call.
+func (l *logTail) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.lines) == maxLines {
@@ -26,7 +26,7 @@ func (l *lastLines) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (l *lastLines) String() string {
+func (l *logTail) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return string(bytes.Join(l.lines, nil))

@@ -18,7 +18,7 @@ type network interface {
 	delay()
 }
 
-// loopback is the network of the machine.
+// loopback is the machine's real loopback network.
 type loopback struct{}
 
 func (loopback) Listen(address string) (net.Listener, error) { return net.Listen("tcp", address) }

@@ -12,32 +12,32 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// pollEvery is how often a condition is looked at.
+// pollEvery is the interval at which await checks its condition.
 const pollEvery = 5 * time.Millisecond
 
-// await returns when ok does not say what is missing any more, and fails the
-// test with what is missing when the time is up.
-func (c *Cluster) await(what string, missing func() string) {
+// await polls missing until it returns "". After waitTimeout it fails the test with the goal and
+// the last string returned.
+func (c *Cluster) await(goal string, missing func() string) {
 	c.t.Helper()
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
-	for until := time.Now().Add(patience); ; <-tick.C {
+	for until := time.Now().Add(waitTimeout); ; <-tick.C {
 		m := missing()
 		if m == "" {
 			return
 		}
 		if time.Now().After(until) {
-			c.t.Fatalf("clustertest: %s: after %v: %s", what, patience, m)
+			c.t.Fatalf("clustertest: %s: after %v: %s", goal, waitTimeout, m)
 		}
 	}
 }
 
-// WaitReady waits until every member that runs and is not partitioned belongs
-// to the cluster and knows a leader.
+// WaitReady waits until every running member that is not partitioned has joined the cluster and
+// knows a leader.
 func (c *Cluster) WaitReady() {
 	c.t.Helper()
 	for i, m := range c.members {
-		if m.srv != nil && !m.link.isDown() {
+		if m.srv != nil && !m.link.isPartitioned() {
 			c.waitReady(i)
 		}
 	}
@@ -45,10 +45,10 @@ func (c *Cluster) WaitReady() {
 
 func (c *Cluster) waitReady(i int) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	if err := c.running(i).WaitReady(ctx); err != nil {
-		c.t.Fatalf("clustertest: %s is not ready after %v: %v", c.members[i].id, patience, err)
+	if err := c.runningServer(i).WaitReady(ctx); err != nil {
+		c.t.Fatalf("clustertest: %s is not ready after %v: %v", c.members[i].id, waitTimeout, err)
 	}
 }
 
@@ -59,8 +59,8 @@ func (c *Cluster) waitVoter(id string) {
 	isVoter := func(m raftfsm.Member) bool { return m.ID == id && m.Voter }
 	c.await("promotion of "+id, func() string {
 		for _, m := range c.members {
-			if m.srv != nil && m.srv.Err() == nil && !m.link.isDown() && !slices.ContainsFunc(m.srv.Node().Members(), isVoter) {
-				return m.id + " does not know of it"
+			if m.srv != nil && m.srv.Err() == nil && !m.link.isPartitioned() && !slices.ContainsFunc(m.srv.Node().Members(), isVoter) {
+				return m.id + " does not list it as a voter"
 			}
 		}
 		return ""
@@ -71,7 +71,7 @@ func (c *Cluster) waitVoter(id string) {
 func (c *Cluster) waitReachable() {
 	c.t.Helper()
 	c.await("health checks", func() string {
-		for _, m := range c.running(c.Leader()).Node().Members() {
+		for _, m := range c.runningServer(c.Leader()).Node().Members() {
 			if !m.Reachable {
 				return "the leader does not reach " + m.ID
 			}
@@ -85,7 +85,7 @@ func (c *Cluster) transferFrom(i int) {
 	c.t.Helper()
 	c.await("leadership transfer", func() string {
 		if c.Leader() == i {
-			if err := c.running(i).Node().Transfer(context.Background(), ""); err != nil {
+			if err := c.runningServer(i).Node().Transfer(context.Background(), ""); err != nil {
 				return err.Error()
 			}
 		}
@@ -93,21 +93,20 @@ func (c *Cluster) transferFrom(i int) {
 	})
 }
 
-// Leader waits for a leader that a majority of all members follows, and
-// returns its number.
+// Leader waits until a majority of all members follow one leader, and returns its index.
 func (c *Cluster) Leader() int {
 	c.t.Helper()
 	leader := -1
 	c.await("leader", func() string {
 		followers := make(map[string]int)
 		for _, m := range c.members {
-			if m.srv != nil && !m.link.isDown() {
+			if m.srv != nil && !m.link.isPartitioned() {
 				id, _ := m.srv.Node().Leader()
 				followers[id]++
 			}
 		}
 		for i, m := range c.members {
-			if m.srv != nil && !m.link.isDown() && m.srv.Node().IsLeader() && 2*followers[m.id] > len(c.members) {
+			if m.srv != nil && !m.link.isPartitioned() && m.srv.Node().IsLeader() && 2*followers[m.id] > len(c.members) {
 				leader = i
 				return ""
 			}
@@ -117,13 +116,12 @@ func (c *Cluster) Leader() int {
 	return leader
 }
 
-// Follower returns the number of a member that runs, is not partitioned, and
-// does not lead.
+// Follower returns the index of a running follower that is not partitioned.
 func (c *Cluster) Follower() int {
 	c.t.Helper()
 	leader := c.Leader()
 	for i, m := range c.members {
-		if i != leader && m.srv != nil && !m.link.isDown() {
+		if i != leader && m.srv != nil && !m.link.isPartitioned() {
 			return i
 		}
 	}
@@ -131,22 +129,20 @@ func (c *Cluster) Follower() int {
 	return -1
 }
 
-// WaitEqual waits until all members that run have applied the same log and all
-// that was acknowledged before the call, and fails the test if their content then
-// differs: every row of every metric, node and bucket, every producer, compared
-// by a hash over all of it.
+// WaitEqual waits until all running members have applied the same log index, including all writes
+// acknowledged before the call. It then compares a hash of all their rows and producers, and fails
+// the test if they differ.
 func (c *Cluster) WaitEqual() {
 	c.t.Helper()
-	c.waitEqual(c.acknowledged())
+	c.waitEqual(c.readIndex())
 }
 
-// acknowledged returns an index at which all is applied that was acknowledged
-// before the call.
-func (c *Cluster) acknowledged() (index uint64) {
+// readIndex returns a log index that covers all writes acknowledged before the call.
+func (c *Cluster) readIndex() (index uint64) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	c.await("a leader that knows what is committed", func() string {
+	c.await("read index", func() string {
 		var errs []error
 		for _, m := range c.members {
 			if m.srv == nil {
@@ -164,10 +160,11 @@ func (c *Cluster) acknowledged() (index uint64) {
 	return index
 }
 
-// waitEqual waits for equal members at an index that is not less than one.
-func (c *Cluster) waitEqual(least uint64) {
+// waitEqual waits until all running members have applied the same index, at least minIndex, and
+// compares their content.
+func (c *Cluster) waitEqual(minIndex uint64) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	c.await("equal members", func() string {
 		var first *member
@@ -181,43 +178,43 @@ func (c *Cluster) waitEqual(least uint64) {
 			switch {
 			case err != nil:
 				return fmt.Sprintf("content of %s: %v", m.id, err)
-			case i < least:
-				return fmt.Sprintf("%s has applied index %d, of %d", m.id, i, least)
+			case i < minIndex:
+				return fmt.Sprintf("%s has applied index %d, want at least %d", m.id, i, minIndex)
 			case first == nil:
 				first, hash, index = m, h, i
 			case i != index:
-				return fmt.Sprintf("%s has applied index %d, %s %d", first.id, index, m.id, i)
+				return fmt.Sprintf("%s has applied index %d, but %s has %d", first.id, index, m.id, i)
 			case h != hash:
-				c.t.Fatalf("clustertest: %s and %s differ at index %d: %s", first.id, m.id, i, c.difference(ctx, first, m))
+				c.t.Fatalf("clustertest: %s and %s differ at index %d: %s", first.id, m.id, i, c.describeDifference(ctx, first, m))
 			}
 		}
 		return ""
 	})
 }
 
-// difference describes the first row that two members do not share.
-func (c *Cluster) difference(ctx context.Context, a, b *member) string {
-	rowsA, err := rows(ctx, a)
+// describeDifference describes the first row in which two members differ.
+func (c *Cluster) describeDifference(ctx context.Context, a, b *member) string {
+	rowsA, err := dumpRows(ctx, a)
 	if err != nil {
 		return err.Error()
 	}
-	rowsB, err := rows(ctx, b)
+	rowsB, err := dumpRows(ctx, b)
 	if err != nil {
 		return err.Error()
 	}
 	for i := range max(len(rowsA), len(rowsB)) {
 		switch {
 		case i >= len(rowsB) || i >= len(rowsA):
-			return fmt.Sprintf("%d rows and %d", len(rowsA), len(rowsB))
+			return fmt.Sprintf("the members have %d and %d rows", len(rowsA), len(rowsB))
 		case !bytes.Equal(rowsA[i], rowsB[i]):
 			return fmt.Sprintf("row %d:\n%s\n%s", i, rowsA[i], rowsB[i])
 		}
 	}
-	return "no row differs, so their producers do"
+	return "all rows are equal, so the producer tables differ"
 }
 
-// rows writes down the content of a member.
-func rows(ctx context.Context, m *member) ([][]byte, error) {
+// dumpRows returns every row of a member as text.
+func dumpRows(ctx context.Context, m *member) ([][]byte, error) {
 	var out [][]byte
 	_, err := m.srv.Node().Store().Walk(ctx, func(r storage.Row) error {
 		if len(out) > 1_000_000 {

@@ -16,15 +16,15 @@ import (
 )
 
 const (
-	// lockWait is how long open waits for the file to become free: a process
-	// that is restarted may begin before its predecessor is quite gone.
-	lockWait = 250 * time.Millisecond
+	// lockTimeout is how long open waits for the file lock. A restarted process may start before
+	// its predecessor has fully exited.
+	lockTimeout = 250 * time.Millisecond
 
-	// perTransaction bounds how much Rewrite puts into one transaction.
-	perTransaction = 4 << 20
+	// maxTxBytes bounds the data that Rewrite writes in one transaction.
+	maxTxBytes = 4 << 20
 )
 
-// table holds every record. The name carries the version of the layout.
+// table is the bbolt bucket that holds all records. Its name includes the layout version.
 var table = []byte("unsent-1")
 
 // file is an open spool.
@@ -35,42 +35,41 @@ type file struct {
 
 func (f *file) path(name string) string { return filepath.Join(f.dir, name) }
 
-// open reads the spool in dir, and then writes what it has read into a new
-// file. So the file that is written to is always sound and small, whatever
-// became of the old one: that one is only read.
+// open reads the spool in dir and copies its valid records to a new file. The old file is only
+// read, so the file that receives commits is always intact and compact.
 func open(dir string) (*file, record.Found, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, record.Found{}, fmt.Errorf("spool: %w", err)
 	}
 	f := &file{dir: dir}
 	for {
-		old, err := f.lock()
+		old, err := f.lockExisting()
 		if err != nil {
 			return nil, record.Found{}, err
 		}
 		if old == nil {
-			continue // it was replaced while we waited for it
+			continue // the file was replaced during the wait for its lock
 		}
-		found := old.read(f.path(FileName))
+		found := old.readRecords(f.path(FileName))
 		f.db = old.db
 		if len(found.Damage) > 0 {
-			if err := f.preserve(); err != nil {
+			if err := f.preserveCorrupt(); err != nil {
 				old.close()
 				return nil, record.Found{}, err
 			}
 		}
 		_, err = f.Rewrite(found.Records)
-		old.close() // of the new file Rewrite has taken hold before
+		old.close() // Rewrite has already locked the new file
 		if err != nil {
-			_ = f.Close() // of the error the caller hears
+			_ = f.Close() // the Rewrite error is the one to report
 			return nil, record.Found{}, err
 		}
 		return f, found, nil
 	}
 }
 
-// preserve keeps the damaged file under another name.
-func (f *file) preserve() error {
+// preserveCorrupt keeps the corrupt file under DamagedName.
+func (f *file) preserveCorrupt() error {
 	if err := os.Remove(f.path(DamagedName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("spool: %w", err)
 	}
@@ -108,22 +107,21 @@ func putAll(t *bolt.Bucket, put []record.Record) error {
 	return nil
 }
 
-// Rewrite implements record.Store. The new file is locked before it takes the
-// place of the old one, so nobody else gets in between.
+// Rewrite implements record.Store. It locks the new file before renaming it, so that no other
+// process can take the spool in between.
 func (f *file) Rewrite(all []record.Record) (swapped bool, err error) {
-	fresh, err := f.write(all)
+	fresh, err := f.writeTemp(all)
 	if err != nil {
-		return false, fmt.Errorf("spool: %s: %w", f.path(newName), err)
+		return false, fmt.Errorf("spool: %s: %w", f.path(tempName), err)
 	}
-	if err := os.Rename(f.path(newName), f.path(FileName)); err != nil {
-		_ = fresh.Close() // the rename is what failed
+	if err := os.Rename(f.path(tempName), f.path(FileName)); err != nil {
+		_ = fresh.Close() // the rename error is the one to report
 		return false, fmt.Errorf("spool: %w", err)
 	}
 	old := f.db
 	f.db = fresh
 	if old != nil {
-		// Nothing was written to it that matters any more. It may be what is
-		// broken, too.
+		// Ignore the error: the old file is obsolete, and may be corrupt.
 		_ = fileops.Guard(old.Close)
 	}
 	if err := fileops.SyncDir(f.dir); err != nil {
@@ -132,37 +130,37 @@ func (f *file) Rewrite(all []record.Record) (swapped bool, err error) {
 	return true, nil
 }
 
-// write makes a new file of records, durable when it returns.
-func (f *file) write(all []record.Record) (*bolt.DB, error) {
-	if err := os.Remove(f.path(newName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+// writeTemp writes the records to a new temporary file and syncs it.
+func (f *file) writeTemp(all []record.Record) (*bolt.DB, error) {
+	if err := os.Remove(f.path(tempName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	db, err := bolt.Open(f.path(newName), 0o600, &bolt.Options{Timeout: lockWait, FreelistType: bolt.FreelistMapType, NoSync: true})
+	db, err := bolt.Open(f.path(tempName), 0o600, &bolt.Options{Timeout: lockTimeout, FreelistType: bolt.FreelistMapType, NoSync: true})
 	if err != nil {
 		return nil, err
 	}
 	err = fileops.Guard(func() error {
-		if err := fill(db, all); err != nil {
+		if err := putInChunks(db, all); err != nil {
 			return err
 		}
 		return db.Sync()
 	})
 	if err != nil {
-		_ = fileops.Guard(db.Close) // the file is given up
+		_ = fileops.Guard(db.Close) // the write error is the one to report
 		return nil, err
 	}
 	db.NoSync = false
 	return db, nil
 }
 
-func fill(db *bolt.DB, all []record.Record) error {
+func putInChunks(db *bolt.DB, all []record.Record) error {
 	for first := true; first || len(all) > 0; first = false {
 		err := db.Update(func(tx *bolt.Tx) error {
 			t, err := tx.CreateBucketIfNotExists(table)
 			if err != nil {
 				return err
 			}
-			for size := 0; size < perTransaction && len(all) > 0; all = all[1:] {
+			for size := 0; size < maxTxBytes && len(all) > 0; all = all[1:] {
 				v := all[0].AppendValue(nil)
 				size += len(v)
 				if err := t.Put(all[0].Key(), v); err != nil {
@@ -188,6 +186,6 @@ func (f *file) Close() error {
 	return err
 }
 
-// locked tells whether an error of bolt.Open means that somebody else has the
-// file.
-func locked(err error) bool { return errors.Is(err, bolterrors.ErrTimeout) }
+// isLockTimeout reports whether an error of bolt.Open means that another client holds the file
+// lock.
+func isLockTimeout(err error) bool { return errors.Is(err, bolterrors.ErrTimeout) }

@@ -14,20 +14,20 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
-// held is the file that was found: locked, and open as far as that was possible.
-type held struct {
-	raw    *os.File
-	db     *bolt.DB // nil where bbolt could not open it
-	damage error    // why not
+// existingFile is the spool file found at startup. It may be too corrupt for bbolt to open.
+type existingFile struct {
+	raw     *os.File
+	db      *bolt.DB // nil if bbolt could not open the file
+	openErr error    // the error from bbolt if db is nil
 }
 
-// lock opens the file and takes its lock. It returns nil when the file turned
-// out to be one that somebody has replaced meanwhile.
-func (f *file) lock() (*held, error) {
-	h := &held{}
+// lockExisting opens and locks the spool file. It returns nil, nil if another process replaced the
+// file in the meantime.
+func (f *file) lockExisting() (*existingFile, error) {
+	h := &existingFile{}
 	err := fileops.Guard(func() (err error) {
 		h.db, err = bolt.Open(f.path(FileName), 0o600, &bolt.Options{
-			Timeout: lockWait,
+			Timeout: lockTimeout,
 			OpenFile: func(name string, flag int, mode os.FileMode) (*os.File, error) {
 				raw, err := os.OpenFile(name, flag, mode)
 				h.raw = raw
@@ -38,22 +38,22 @@ func (f *file) lock() (*held, error) {
 	})
 	switch {
 	case err == nil:
-		if !f.current(h.raw) {
+		if !f.isCurrent(h.raw) {
 			h.close()
 			return nil, nil
 		}
-	case locked(err):
+	case isLockTimeout(err):
 		return nil, fmt.Errorf("%s: %w", f.path(FileName), ErrLocked)
 	case h.raw == nil:
-		return nil, fmt.Errorf("spool: %w", err) // no such right, or no such place
+		return nil, fmt.Errorf("spool: %w", err) // the OS could not open the file, so this is not corruption
 	default:
-		h.db, h.damage = nil, err
+		h.db, h.openErr = nil, err
 	}
 	return h, nil
 }
 
-// current tells whether raw is what the path names.
-func (f *file) current(raw *os.File) bool {
+// isCurrent reports whether the spool's path still refers to raw.
+func (f *file) isCurrent(raw *os.File) bool {
 	a, err := raw.Stat()
 	if err != nil {
 		return false
@@ -62,25 +62,25 @@ func (f *file) current(raw *os.File) bool {
 	return err == nil && os.SameFile(a, b)
 }
 
-// read returns all records that read well. A page that bbolt cannot follow ends
-// the reading; a record that is damaged in itself is left out.
-func (h *held) read(path string) (found record.Found) {
+// readRecords returns all valid records. It skips corrupt records, and stops at the first page that
+// bbolt cannot read.
+func (h *existingFile) readRecords(path string) (found record.Found) {
 	damaged := func(err error) {
 		found.Damage = append(found.Damage, fmt.Errorf("spool: %s: %w", path, err))
 	}
 	if h.db == nil {
-		damaged(h.damage)
+		damaged(h.openErr)
 		return found
 	}
 	err := fileops.Guard(func() error {
 		return h.db.View(func(tx *bolt.Tx) error {
-			if err := h.whole(tx); err != nil {
-				damaged(err) // and read what there is
+			if err := h.checkIntegrity(tx); err != nil {
+				damaged(err) // continue with the readable records
 			}
 			t := tx.Bucket(table)
 			if t == nil {
 				if k, _ := tx.Cursor().First(); k != nil {
-					return fmt.Errorf("holds %q, which this program does not know", k)
+					return fmt.Errorf("file has unknown table %q", k)
 				}
 				return nil
 			}
@@ -102,19 +102,19 @@ func (h *held) read(path string) (found record.Found) {
 		})
 	})
 	if err != nil {
-		damaged(fmt.Errorf("%w; %d records lie before", err, len(found.Records)))
+		damaged(fmt.Errorf("%w; stopped reading after %d records", err, len(found.Records)))
 	}
 	return found
 }
 
-// whole compares the length of the file with what its pages need.
-func (h *held) whole(tx *bolt.Tx) error {
+// checkIntegrity verifies that the file is not truncated and that both meta pages are valid.
+func (h *existingFile) checkIntegrity(tx *bolt.Tx) error {
 	info, err := h.raw.Stat()
 	if err != nil {
 		return err
 	}
 	if info.Size() < tx.Size() {
-		return fmt.Errorf("the file ends at byte %d of %d", info.Size(), tx.Size())
+		return fmt.Errorf("file is truncated: it ends at byte %d of %d", info.Size(), tx.Size())
 	}
 	for i := range int64(2) {
 		if err := h.checkMeta(i * int64(tx.DB().Info().PageSize)); err != nil {
@@ -124,14 +124,14 @@ func (h *held) whole(tx *bolt.Tx) error {
 	return nil
 }
 
-// checkMeta verifies one of the two pages that each name a state of the file.
-// bbolt does with one of them, and then shows the state before without a word.
+// checkMeta verifies the checksum of the bbolt meta page at the given offset. If one of the two
+// meta pages is corrupt, bbolt silently uses the other, which may undo the last commit.
 //
 //	0              16                              72
-//	+--------------+-------------------------------+----------------------+
-//	| page header  | magic, version, ... txid      | FNV-1a of the 56, u64|
-//	+--------------+-------------------------------+----------------------+
-func (h *held) checkMeta(at int64) error {
+//	+--------------+-------------------------------+----------------------------+
+//	| page header  | magic, version, ... txid      | FNV-1a of bytes 16-71, u64 |
+//	+--------------+-------------------------------+----------------------------+
+func (h *existingFile) checkMeta(at int64) error {
 	var page [80]byte
 	if _, err := h.raw.ReadAt(page[:], at); err != nil {
 		return err
@@ -139,13 +139,14 @@ func (h *held) checkMeta(at int64) error {
 	sum := fnv.New64a()
 	sum.Write(page[16:72]) // never fails, see hash.Hash
 	if sum.Sum64() != binary.NativeEndian.Uint64(page[72:]) {
-		return errors.New("checksum")
+		return errors.New("checksum mismatch")
 	}
 	return nil
 }
 
-// close lets go of the file, unless Rewrite has. What is wrong with it is known.
-func (h *held) close() {
+// close closes the file, unless Rewrite already has. It ignores errors, since any corruption has
+// already been reported.
+func (h *existingFile) close() {
 	if h.db != nil {
 		_ = fileops.Guard(h.db.Close)
 	} else if h.raw != nil {

@@ -1,10 +1,9 @@
-// Package record says what a spool keeps of a client's unsent work, and in which
-// bytes. It stands between package client, which writes records and reads them
-// after a restart, and package client/spool, which keeps them in a file: so
-// clients without a spool do not link a database.
+// Package record defines the records of a spool and their encoding. Package client creates and
+// consumes the records, and package client/spool stores them in a file. Both import this package
+// rather than each other, so programs without a spool do not link a database.
 //
-// Every record carries a checksum over its key and its value, and is validated
-// in full when it is read: what Decode returns may be sent as it is.
+// Every record has a checksum over its key and value, and is fully validated when it is read. A
+// record from Decode can be sent without further checks.
 package record
 
 import (
@@ -21,73 +20,74 @@ import (
 )
 
 const (
-	// MaxEntries bounds the entries of a batch. The cluster takes no more.
+	// MaxEntries is the maximum number of entries in a batch, and equals the cluster's limit.
 	MaxEntries = 10_000
 
-	// MaxBytes bounds the value of a record: MaxEntries of the largest names
-	// and sketches would be more, but the client fills a batch up to 1 MiB and
-	// one sketch, and the cluster takes 8 MiB.
+	// MaxBytes bounds the encoded value of a record. MaxEntries entries of maximum size would
+	// exceed it, but the client limits a batch to 1 MiB plus one sketch, and the cluster accepts at
+	// most 8 MiB.
 	MaxBytes = 16 << 20
 
-	maxCluster = 256 // bytes of a cluster id
-	version1   = 1
-	version2   = 2 // with the widths of entries
+	maxClusterIDBytes = 256
+	version1          = 1
+	version2          = 2 // adds the bucket width to each entry
 
 	deltaKind = 'd'
 	batchKind = 'b'
 )
 
-// ErrDamaged is what every error of Decode wraps.
+// ErrDamaged is wrapped by every error of Decode.
 var ErrDamaged = errors.New("record: damaged")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Record is a Delta or a Batch.
 type Record interface {
-	// Key names the record. Batches sort before deltas, and both by age.
+	// Key returns the record's key. Batches sort before deltas. Deltas, and the batches of one
+	// producer, sort by age.
 	Key() []byte
 
-	// AppendValue appends the record's bytes to b.
+	// AppendValue appends the record's encoded value to b.
 	AppendValue(b []byte) []byte
 }
 
-// Entry is the sketch of one metric, node and bucket of time.
+// Entry is the encoded sketch of one metric, node and bucket.
 type Entry struct {
 	Metric, Node string
-	Start        int64 // unix seconds
-	Width        int64 // the values lie within so many seconds from Start; 0 for those of a bucket
+	Start        int64 // start of the bucket, in Unix seconds
+	Width        int64 // width in seconds of a coarsened bucket; 0 for a normal bucket
 	Sketch       []byte
 
-	// Read from the sketch by Decode, not stored beside it.
+	// Count and Precision are not stored. Decode reads them from the sketch.
 	Count     uint64
 	Precision int
 }
 
-// Delta is a sketch that was not yet put into a batch: nobody but its producer
-// has seen it, so it may go out under any number.
+// Delta is a sketch that is not yet in a batch. It has never been sent, so it can be sent under any
+// producer ID and sequence number.
 type Delta struct {
-	ID      uint64 // rising with age
-	Created int64  // unix seconds
+	ID      uint64 // assigned in increasing order
+	Created int64  // creation time, in Unix seconds
 	Entry
 }
 
-// Batch is what was numbered to be sent, and may have been: it may go out under
-// its producer and number only, with the same bytes.
+// Batch is a numbered batch that may already have been sent. It must be resent with the same
+// producer ID, sequence number and bytes.
 type Batch struct {
 	Producer  [16]byte
 	Seq       uint64
-	SeenMs    int64 // log clock that the producer had been told
+	SeenMs    int64 // the producer's last known log clock, in Unix milliseconds
 	ClusterID string
-	Created   int64 // unix seconds
+	Created   int64 // creation time, in Unix seconds
 
-	// Void says that the batch was refused, and that one without entries may
-	// have gone out under its number to settle it.
+	// Void is set if the batch was rejected. An empty batch may have been sent under its sequence
+	// number to resolve that number.
 	Void bool
 
 	Entries []Entry
 }
 
-// Key of a delta:
+// Key returns the key of a delta:
 //
 //	0     1                9
 //	+-----+----------------+
@@ -97,24 +97,24 @@ func (d *Delta) Key() []byte { return binary.BigEndian.AppendUint64([]byte{delta
 
 // AppendValue appends the value of a delta:
 //
-//	u8 version | zigzag created | entry | u32 LE CRC-32C of key and all before
+//	u8 version | zigzag created | entry | u32 LE CRC-32C of key and preceding bytes
 //
 // where an entry is
 //
 //	zigzag start | uvarint length, metric | uvarint length, node | uvarint length, sketch
 //
-// and behind that, in version 2, its width as an uvarint. Version 1 has none: it is
-// written, and read by every release, where all of them are 0.
+// In version 2, each entry ends with its width as a uvarint. If all widths are 0, version 1 is
+// written, which every release can read.
 func (d *Delta) AppendValue(b []byte) []byte {
 	from := len(b)
 	v := versionFor(d.Entry)
 	b = append(b, v)
 	b = binary.AppendVarint(b, d.Created)
 	b = d.Entry.append(b, v)
-	return seal(b, from, d.Key())
+	return appendChecksum(b, from, d.Key())
 }
 
-// Key of a batch:
+// Key returns the key of a batch:
 //
 //	0     1                     17               25
 //	+-----+---------------------+----------------+
@@ -128,7 +128,7 @@ func (x *Batch) Key() []byte {
 //
 //	u8 version | u8 flags: bit 0 void | zigzag created | zigzag seen, ms |
 //	uvarint length, cluster id | uvarint entries | entry ... |
-//	u32 LE CRC-32C of key and all before
+//	u32 LE CRC-32C of key and preceding bytes
 func (x *Batch) AppendValue(b []byte) []byte {
 	from := len(b)
 	flags := byte(0)
@@ -144,7 +144,7 @@ func (x *Batch) AppendValue(b []byte) []byte {
 	for i := range x.Entries {
 		b = x.Entries[i].append(b, v)
 	}
-	return seal(b, from, x.Key())
+	return appendChecksum(b, from, x.Key())
 }
 
 func versionFor(entries ...Entry) byte {
@@ -169,23 +169,23 @@ func appendBytes[B string | []byte](b []byte, v B) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(v))), v...)
 }
 
-func seal(b []byte, from int, key []byte) []byte {
-	return binary.LittleEndian.AppendUint32(b, sum(key, b[from:]))
+func appendChecksum(b []byte, from int, key []byte) []byte {
+	return binary.LittleEndian.AppendUint32(b, checksum(key, b[from:]))
 }
 
-func sum(key, body []byte) uint32 {
+func checksum(key, body []byte) uint32 {
 	return crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, body)
 }
 
-// Decode reads a record back. It returns a *Delta or a *Batch that shares no
-// memory with its arguments, or an error that wraps ErrDamaged.
+// Decode decodes and validates a record. It returns a *Delta or *Batch that shares no memory with
+// the arguments, or an error that wraps ErrDamaged.
 func Decode(key, value []byte) (Record, error) {
 	if len(value) > MaxBytes {
-		return nil, fmt.Errorf("%w: %d bytes, more than %d", ErrDamaged, len(value), MaxBytes)
+		return nil, fmt.Errorf("%w: value has %d bytes, limit is %d", ErrDamaged, len(value), MaxBytes)
 	}
 	n := len(value) - crc32.Size
-	if n < 1 || sum(key, value[:n]) != binary.LittleEndian.Uint32(value[n:]) {
-		return nil, fmt.Errorf("%w: checksum", ErrDamaged)
+	if n < 1 || checksum(key, value[:n]) != binary.LittleEndian.Uint32(value[n:]) {
+		return nil, fmt.Errorf("%w: checksum mismatch", ErrDamaged)
 	}
 	r := &reader{Reader: binread.Reader{Rest: value[:n]}}
 	if r.version = r.Byte("version"); r.version != version1 && r.version != version2 {
@@ -195,17 +195,17 @@ func Decode(key, value []byte) (Record, error) {
 	switch {
 	case len(key) == 9 && key[0] == deltaKind:
 		d := &Delta{ID: binary.BigEndian.Uint64(key[1:]), Created: r.Varint("created")}
-		d.Entry = r.entry()
+		d.Entry = r.readEntry()
 		out = d
 	case len(key) == 25 && key[0] == batchKind:
 		x := &Batch{Producer: [16]byte(key[1:17]), Seq: binary.BigEndian.Uint64(key[17:])}
-		r.batch(x)
+		r.readBatch(x)
 		out = x
 	default:
-		return nil, fmt.Errorf("%w: key %x", ErrDamaged, key)
+		return nil, fmt.Errorf("%w: invalid key %x", ErrDamaged, key)
 	}
-	if r.version == version2 && !r.wide {
-		r.Fail("version 2 without a width")
+	if r.version == version2 && !r.hasWidth {
+		r.Fail("version 2 record has no entry with a width")
 	}
 	if err := r.Done(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
@@ -216,26 +216,26 @@ func Decode(key, value []byte) (Record, error) {
 // reader decodes the value of a record.
 type reader struct {
 	binread.Reader
-	version byte
-	wide    bool // some entry has a width
+	version  byte
+	hasWidth bool // at least one entry has a non-zero width
 }
 
-func (r *reader) batch(x *Batch) {
+func (r *reader) readBatch(x *Batch) {
 	flags := r.Byte("flags")
 	x.Void = flags == 1
 	x.Created, x.SeenMs = r.Varint("created"), r.Varint("seen")
-	x.ClusterID = string(r.Bytes("cluster id", maxCluster))
+	x.ClusterID = string(r.Bytes("cluster id", maxClusterIDBytes))
 	n := r.Uvarint("entries")
 	if flags > 1 || x.Seq == 0 || n > MaxEntries {
-		r.Fail("flags %d, number %d, %d entries", flags, x.Seq, n)
+		r.Fail("invalid batch header: flags %d, sequence number %d, %d entries", flags, x.Seq, n)
 	}
-	for r.Err == nil && n > 0 { // grown as it is read: n may lie
-		x.Entries = append(x.Entries, r.entry())
+	for r.Err == nil && n > 0 { // do not preallocate, since n is untrusted
+		x.Entries = append(x.Entries, r.readEntry())
 		n--
 	}
 }
 
-func (r *reader) entry() Entry {
+func (r *reader) readEntry() Entry {
 	e := Entry{
 		Start:  r.Varint("start"),
 		Metric: string(r.Bytes("metric", math.MaxUint16)),
@@ -245,25 +245,25 @@ func (r *reader) entry() Entry {
 	if r.version == version2 {
 		w := r.Uvarint("width")
 		if w > uint64(window.Day) {
-			r.Fail("width %d", w)
+			r.Fail("width %d s exceeds one day", w)
 		}
-		e.Width, r.wide = int64(w), r.wide || w > 0
+		e.Width, r.hasWidth = int64(w), r.hasWidth || w > 0
 	}
 	if r.Err != nil {
 		return e
 	}
 	if m, err := window.ParseMetric(e.Metric); err != nil || string(m) != e.Metric {
-		r.Fail("metric %q", e.Metric)
+		r.Fail("invalid metric %q", e.Metric)
 	}
 	if err := window.CheckNode(e.Node); err != nil {
-		r.Fail("node %q", e.Node)
+		r.Fail("invalid node %q", e.Node)
 	}
 	if e.Start < window.MinTime || e.Start >= window.MaxTime {
-		r.Fail("start %d", e.Start)
+		r.Fail("start %d is out of range", e.Start)
 	}
 	header, err := sketch.Check(data)
 	if err != nil || header.Count == 0 || header.Count > sketch.MaxCount {
-		r.Fail("sketch of %d values: %v", header.Count, err)
+		r.Fail("invalid sketch of %d values: %v", header.Count, err)
 	}
 	e.Sketch = append([]byte(nil), data...)
 	e.Count, e.Precision = header.Count, header.Precision

@@ -113,7 +113,7 @@ func TestDecode_ChecksWhatTheChecksumCannot(t *testing.T) {
 	for _, r := range samples() {
 		v := r.AppendValue(nil)
 		v = append(v[:len(v)-4], 0)
-		if _, err := Decode(r.Key(), seal(v, 0, r.Key())); !errors.Is(err, ErrDamaged) {
+		if _, err := Decode(r.Key(), appendChecksum(v, 0, r.Key())); !errors.Is(err, ErrDamaged) {
 			t.Errorf("a byte more: %v, want ErrDamaged", err)
 		}
 	}
@@ -140,7 +140,7 @@ func FuzzDecode(f *testing.F) {
 	}
 	f.Add(samples()[0].Key(), noise)
 	f.Fuzz(func(t *testing.T, key, body []byte) {
-		value := seal(bytes.Clone(body), 0, key)
+		value := appendChecksum(bytes.Clone(body), 0, key)
 		r, err := Decode(key, value)
 		if err != nil {
 			if !errors.Is(err, ErrDamaged) {

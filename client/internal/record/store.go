@@ -5,26 +5,24 @@ import (
 	"sync/atomic"
 )
 
-// Store keeps records through the end of a process. Its methods are called one
-// at a time.
+// Store stores records durably. Its methods must not be called concurrently.
 type Store interface {
-	// Commit writes and removes records, all or none, and returns when that is
-	// durable. After an error nobody knows what the file holds: only Rewrite
-	// and Close may follow.
+	// Commit atomically writes and removes records, and returns once the change is durable. After
+	// an error the content of the file is unknown, and only Rewrite and Close may be called.
 	Commit(put []Record, remove [][]byte) error
 
-	// Rewrite makes the store hold these records and no others. An error with
-	// swapped false has left the file as it was; with swapped true nobody knows.
+	// Rewrite replaces the content of the store with the given records. After an error, the file is
+	// unchanged if swapped is false, and its content is unknown otherwise.
 	Rewrite(all []Record) (swapped bool, err error)
 
-	// Close gives the store up.
+	// Close closes the store and releases its lock.
 	Close() error
 }
 
-// Found is what a store held when it was opened.
+// Found is the content of a store at the time it was opened.
 type Found struct {
 	Records []Record
-	Damage  []error // what could not be read, each naming what
+	Damage  []error // one error for each unreadable part
 }
 
 // Opener opens the store in a directory.
@@ -32,15 +30,14 @@ type Opener func(dir string) (Store, Found, error)
 
 var opener atomic.Pointer[Opener]
 
-// Register makes stores available to Open. Package client/spool does.
+// Register sets the Opener that Open uses. Package client/spool calls it in its init function.
 func Register(open Opener) { opener.Store(&open) }
 
-// ErrNoStore says that the program holds no implementation.
-var ErrNoStore = errors.New(`client: a spool was asked for, but the program is built without: ` +
+// ErrNoStore is returned by Open if the program does not import package client/spool.
+var ErrNoStore = errors.New(`client: a spool is configured, but the program was built without spool support: ` +
 	`add import _ "github.com/distributed-median-tracker/dmt/client/spool"`)
 
-// Open opens the store in a directory by what was registered, or returns
-// ErrNoStore.
+// Open opens the store in dir with the registered Opener, or returns ErrNoStore.
 func Open(dir string) (Store, Found, error) {
 	open := opener.Load()
 	if open == nil {
