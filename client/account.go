@@ -21,9 +21,9 @@ type source interface {
 }
 
 // account is the sending state of one recorder or tracker: its unresolved deltas, its losses and
-// its next flush time. The first three fields are immutable. Client.mu guards the others.
+// its next flush time. The first three fields are immutable. sender.mu guards the others.
 type account struct {
-	client     *Client
+	sender     *sender
 	source     source
 	flushEvery time.Duration
 
@@ -74,19 +74,19 @@ func (a *account) sealGroups() []*flushGroup {
 }
 
 // recordLoss adds a loss to the statistics and to the account, and queues it for OnDrop. The caller
-// holds Client.mu.
-func (c *Client) recordLoss(a *account, e RefusedError, d Dropped) {
+// holds sender.mu.
+func (s *sender) recordLoss(a *account, e RefusedError, d Dropped) {
 	d.Reason = e.Reason
 	switch e.Reason {
 	case ReasonMemory, ReasonClosed, ReasonAge:
-		c.stats.Dropped += d.Values
+		s.stats.Dropped += d.Values
 	default:
-		c.stats.addRefused(e.Reason, d.Values)
-		c.stats.RefusedSketches += e.Sketches
+		s.stats.addRefused(e.Reason, d.Values)
+		s.stats.RefusedSketches += e.Sketches
 	}
 	e.Values = d.Values
 	d.Err = &e
-	c.queueDropReport(d)
+	s.queueDropReport(d)
 	if a != nil {
 		a.losses.add(e)
 		a.newLosses.add(e)
@@ -95,21 +95,21 @@ func (c *Client) recordLoss(a *account, e RefusedError, d Dropped) {
 
 // recordRejected records the loss of n values that were rejected before they reached a sketch.
 func (a *account) recordRejected(e RefusedError, metric, node string, n uint64) {
-	c := a.client
-	c.mu.Lock()
-	c.recordLoss(a, e, Dropped{Metric: metric, Node: node, Values: n})
-	first := c.reportsClosed && !c.warnedAfterClose
-	c.warnedAfterClose = c.warnedAfterClose || first
-	c.mu.Unlock()
+	s := a.sender
+	s.mu.Lock()
+	s.recordLoss(a, e, Dropped{Metric: metric, Node: node, Values: n})
+	first := s.reportsClosed && !s.warnedAfterClose
+	s.warnedAfterClose = s.warnedAfterClose || first
+	s.mu.Unlock()
 	if first { // Close has stopped the regular reports, so log here
-		c.log.Warn("values added after Close are lost", "first_metric", metric, "first_node", node)
+		s.log.Warn("values added after Close are lost", "first_metric", metric, "first_node", node)
 	}
 }
 
 // err returns all losses so far, or nil.
 func (a *account) err() error {
-	a.client.mu.Lock()
-	defer a.client.mu.Unlock()
+	a.sender.mu.Lock()
+	defer a.sender.mu.Unlock()
 	return a.losses.err()
 }
 

@@ -48,7 +48,7 @@ type retryPolicy struct {
 
 // attempt calls f on one member after another until it succeeds, is permanently rejected, or ctx
 // ends. In the last case the error wraps errGaveUp and the error of the last attempt.
-func attempt[R any](ctx context.Context, c *Client, p retryPolicy, f func(context.Context, *member) (R, error)) (R, error) {
+func attempt[R any](ctx context.Context, c *conn, p retryPolicy, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
 	strange, slow, redirects, unheard, denials := 0, 0, 0, 0, 0
 	began := time.Now()
@@ -61,7 +61,7 @@ func attempt[R any](ctx context.Context, c *Client, p retryPolicy, f func(contex
 		if !p.foreground && try == 0 {
 			m, preferred = c.members.pickPreferred(m)
 		}
-		timeout := c.options.Timeout
+		timeout := c.timeout
 		if p.foreground {
 			timeout <<= min(slow, 3)
 		}
@@ -83,7 +83,7 @@ func attempt[R any](ctx context.Context, c *Client, p retryPolicy, f func(contex
 			return res, nil
 		}
 		if ctx.Err() != nil {
-			c.markMaybeApplied(p, j)
+			p.noteOutcome(j)
 			return zero, gaveUpError(ctx, err)
 		}
 		last = err
@@ -96,7 +96,7 @@ func attempt[R any](ctx context.Context, c *Client, p retryPolicy, f func(contex
 		if (ownFault && strange >= len(c.members.list) || !ownFault && j.outcome == outcomeRejected) && !p.retryRejected {
 			return zero, err
 		}
-		c.markMaybeApplied(p, j)
+		p.noteOutcome(j)
 		c.recordFailure(err, p)
 		if j.outcome == outcomeDenied {
 			denials++
@@ -143,7 +143,8 @@ func isMemberSpecific(err error) bool {
 	return d.GetReason() == api.ReasonMemberTooOld
 }
 
-func (c *Client) markMaybeApplied(p retryPolicy, j retryDecision) {
+// noteOutcome sets *p.maybeApplied if the failed attempt may have taken effect.
+func (p retryPolicy) noteOutcome(j retryDecision) {
 	if p.maybeApplied != nil && j.outcome == outcomeRetry {
 		*p.maybeApplied = true
 	}
@@ -151,7 +152,7 @@ func (c *Client) markMaybeApplied(p retryPolicy, j retryDecision) {
 
 // backOff sleeps after the failed attempt number try, for at least the delay that the cluster
 // requested.
-func (c *Client) backOff(ctx context.Context, p retryPolicy, try int, j retryDecision) {
+func (c *conn) backOff(ctx context.Context, p retryPolicy, try int, j retryDecision) {
 	most, least := backoffMax, j.retryAfter
 	switch {
 	case p.foreground:
@@ -182,61 +183,5 @@ func (c *Client) backOff(ctx context.Context, p retryPolicy, try int, j retryDec
 	case <-timer.C:
 	case <-short.C:
 	case <-ctx.Done():
-	}
-}
-
-// shortenBackoffs makes all sleeping retries run soon. The caller holds Client.mu.
-func (c *Client) shortenBackoffs() {
-	close(c.wakeRetries)
-	c.wakeRetries = make(chan struct{})
-}
-
-// recordFailure counts a retry, logs the start of an outage, and keeps err for UnsentError.
-func (c *Client) recordFailure(err error, p retryPolicy) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.stats.Retries++
-	switch {
-	case classify(err).outcome != outcomeDenied:
-		if c.lastErr == nil {
-			c.log.Warn("cluster does not respond, retrying", "error", err)
-		}
-		c.lastErr = err
-	case p.foreground: // the caller gets the error itself
-	default:
-		// Queries may still succeed with this token, so only an ingest request clears deniedErr.
-		if c.deniedErr == nil {
-			c.log.Warn("cluster denies this client write access, keeping its values and retrying", "error", err)
-		}
-		c.deniedErr = err
-	}
-}
-
-// reportDenial calls OnDenied for the nth denial of a background request. A single member
-// may not know a new token yet, so each of them gets a try first.
-func (c *Client) reportDenial(err error, p retryPolicy, n int) {
-	if !p.foreground && n >= len(c.members.list) && c.options.OnDenied != nil {
-		c.options.OnDenied(err)
-	}
-}
-
-// clearDenial records that the cluster accepts the client's token for ingestion again.
-func (c *Client) clearDenial() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.deniedErr != nil {
-		c.deniedErr = nil
-		c.log.Info("cluster grants this client write access again")
-		c.shortenBackoffs()
-	}
-}
-
-func (c *Client) recordSuccess() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.lastErr != nil {
-		c.lastErr = nil
-		c.log.Info("cluster responds again")
-		c.shortenBackoffs()
 	}
 }

@@ -56,7 +56,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, read window.Read, begu
 		return b, written.err
 	}
 	if err != nil {
-		c.members.markFailed(r.member)
+		c.conn.members.markFailed(r.member)
 		return b, truncatedError(ctx, fmt.Sprintf("%d of %d bytes", written.n, b.Size), err)
 	}
 	return b, nil

@@ -7,10 +7,8 @@ import (
 	"crypto/tls"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -136,52 +134,24 @@ type Options struct {
 // Client is a client of one cluster. It sends recorded values in the background, exactly once, and
 // runs queries and admin commands. It is safe for concurrent use, and must be closed.
 type Client struct {
-	options   Options
-	log       *slog.Logger
-	members   *memberList
-	transport *transport
-	random    func() float64 // returns a random number in [0, 1)
+	// A goroutine that holds several locks acquires them in this order:
+	//
+	//  1. sender.drainMu, sender.spoolOpenMu or spooler.commitMu (at most one)
+	//  2. Handle.mu
+	//  3. sender.mu
+	//  4. conn.mu
+	//
+	// localSink.mu is acquired after Handle.mu, and Recorder.mu and shard.mu after
+	// sender.drainMu. No lock is acquired while one of these three is held. The
+	// remaining mutexes, such as metricsMu and memberList.mu, are never nested.
 
-	ctx        context.Context // cancelled by Close to stop background work
-	cancel     context.CancelFunc
-	wg         sync.WaitGroup // counts all background goroutines
-	wakeTicker chan struct{}  // signals the ticker goroutine that a source was added
-
-	drainMu     sync.Mutex // held while values move from recorders to the queue
-	spoolOpenMu sync.Mutex // held while the spool is being opened
-
-	recovered account // owns the deltas that an earlier process left in the spool
-
-	openBucketAtomic atomic.Int64 // copy of openBucket for readers that do not hold mu
-	explicitBuckets  atomic.Int64 // number of explicit-time buckets open in all handles
+	options Options
+	log     *slog.Logger
+	conn    *conn
+	sender  *sender
 
 	metricsMu sync.Mutex                 // guards metrics
 	metrics   map[window.Metric]struct{} // all metrics used so far, for Options.MaxMetrics
-
-	mu               sync.Mutex // guards the fields below
-	accounts         map[*account]struct{}
-	openBucket       int64   // start of the current bucket, in Unix seconds
-	jitter           float64 // random factor in [0, 1) that delays this bucket's flushes
-	tickerStarted    bool    // the ticker goroutine has been started
-	closed           bool    // Close was called; new recorders are rejected
-	queue            queue
-	spool            *spooler // nil if no spool is configured
-	cluster          clusterInfo
-	producer         *producer
-	inFlight         int           // number of batches being sent
-	fetchingCluster  bool          // a goroutine is fetching the cluster's settings
-	lastErr          error         // error of the last failed attempt; nil after a success
-	deniedErr        error         // last authorisation error for a batch; nil once a batch gets through
-	stalled          bool          // backpressure timed out; cleared when a batch completes
-	batchDone        chan struct{} // closed and replaced whenever a batch completes
-	wakeRetries      chan struct{} // closed and replaced to shorten all current back-offs
-	skewWarnedAt     time.Time     // time of the last warning about clock skew
-	pendingDrops     []Dropped     // losses waiting for OnDrop and the logger
-	pendingCoarsened []Coarsened   // events waiting for OnCoarsen and the logger
-	reporting        bool          // a goroutine is running deliverReports
-	reportsClosed    bool          // Close has delivered the final reports
-	warnedAfterClose bool          // the warning about values added after Close was logged
-	stats            Stats
 }
 
 // New returns a client of the cluster whose members are at addrs. Each address is host:port or an
@@ -197,32 +167,19 @@ func New(addrs []string, o Options) (*Client, error) {
 	if err := o.validateAndSetDefaults(); err != nil {
 		return nil, err
 	}
-	token, err := newCredential(&o)
-	if err != nil {
-		return nil, err
-	}
-	t := newTransport(&o, token)
-	m, err := newMemberList(addrs, t)
+	conn, err := newConn(addrs, &o)
 	if err != nil {
 		return nil, err
 	}
 	c := &Client{
-		options:     o,
-		log:         o.Logger,
-		members:     m,
-		transport:   t,
-		random:      rand.Float64,
-		wakeTicker:  make(chan struct{}, 1),
-		accounts:    make(map[*account]struct{}),
-		metrics:     make(map[window.Metric]struct{}),
-		producer:    newProducer(),
-		wakeRetries: make(chan struct{}),
-		batchDone:   make(chan struct{}),
+		options: o,
+		log:     o.Logger,
+		conn:    conn,
+		sender:  newSender(conn, o),
+		metrics: make(map[window.Metric]struct{}),
 	}
-	c.recovered = account{client: c, source: recoveredSource{}, flushEvery: o.FlushEvery}
-	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if o.Spool != "" {
-		if err := c.openSpool(o.Spool); err != nil {
+		if err := c.sender.openSpool(o.Spool); err != nil {
 			return nil, err
 		}
 	}
@@ -274,13 +231,14 @@ func newRandomID() (id [16]byte) {
 // pending values. Values lost since the last Flush are reported as one or more joined
 // *RefusedError.
 func (c *Client) Flush(ctx context.Context) error {
-	if c.isClosed() {
-		return ErrClosed
-	}
-	c.mu.Lock()
-	accounts := c.listAccounts()
-	c.mu.Unlock()
-	return c.flush(ctx, accounts)
+	return c.sender.flushAll(ctx)
+}
+
+// Sync makes all values added before the call durable. When it returns nil, each of them is either
+// ingested by the cluster or on disk in the spool. Without Sync, values become durable shortly
+// after their bucket ends. It returns ErrNoSpool if the client has no spool.
+func (c *Client) Sync(ctx context.Context) error {
+	return c.sender.syncSpool(ctx)
 }
 
 // Close flushes all recorders and trackers, waits until their values are acknowledged or ctx ends,
@@ -293,50 +251,12 @@ func (c *Client) Flush(ctx context.Context) error {
 func (c *Client) Close(ctx context.Context) error {
 	ctx, cancel := withDefaultTimeout(ctx, defaultCloseTimeout)
 	defer cancel()
-	c.mu.Lock()
-	if c.closed {
-		c.mu.Unlock()
+	accounts, ok := c.sender.markClosed()
+	if !ok {
 		return ErrClosed
 	}
-	c.closed = true
-	accounts := c.listAccounts()
-	c.mu.Unlock()
-
-	for _, a := range accounts {
-		a.source.rejectNewValues()
-	}
-	unsent := c.sendAndWait(ctx, accounts)
-	lost := c.takeLosses(accounts)
-	for _, a := range accounts {
-		if r, ok := a.source.(*Recorder); ok {
-			lost = joinErrors(lost, r.unclosedLocalsError())
-		}
-	}
-	c.mu.Lock()
-	c.cancel() // cancel under the lock, so that no goroutine starts afterwards
-	c.mu.Unlock()
-	c.wg.Wait()
-	spooled, spoolErr := c.closeSpool()
-	values, batches := c.abandonPending(spooled, unsent)
-	c.deliverReports()
-	c.mu.Lock()
-	c.reportsClosed = true
-	c.mu.Unlock()
-	c.transport.close()
-	if unsent == nil || values == 0 {
-		return joinErrors(lost, spoolErr)
-	}
-	unsent.Values, unsent.Batches = values, batches
-	if spooled {
-		unsent.Spooled = values
-	}
-	return joinErrors(unsent, lost, spoolErr)
-}
-
-func (c *Client) isClosed() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.closed
+	defer c.conn.close()
+	return c.sender.shutdown(ctx, accounts)
 }
 
 // withDefaultTimeout applies the timeout to ctx unless ctx already has a deadline.
@@ -349,17 +269,7 @@ func withDefaultTimeout(ctx context.Context, timeout time.Duration) (context.Con
 
 // Stats returns a snapshot of the client's counters.
 func (c *Client) Stats() Stats {
-	c.drainMu.Lock() // otherwise values between a recorder and the queue would be missed
-	defer c.drainMu.Unlock()
-	c.mu.Lock()
-	accounts := c.listAccounts()
-	s := c.stats.clone()
-	s.PendingBytes = c.queue.bytes
-	c.mu.Unlock()
-	for _, a := range accounts {
-		a.source.addUndrained(&s)
-	}
-	s.RawBytes = 8 * s.Values
-	s.BytesSent, s.Requests = c.transport.bytesSent.Load(), c.transport.requests.Load()
+	s := c.sender.snapshotStats()
+	c.conn.fillStats(&s)
 	return s
 }

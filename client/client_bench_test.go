@@ -32,10 +32,11 @@ func lognormal(n int, seed uint64) []int64 {
 func quiet(b *testing.B) (*Recorder, *MedianTracker) {
 	b.Helper()
 	c, _, _ := newTest(b, Options{})
-	r := &Recorder{node: "n", handles: make(map[string]*Handle)}
-	r.account = account{client: c, source: r}
+	r := &Recorder{client: c, node: "n", handles: make(map[string]*Handle)}
+	r.account = account{sender: c.sender, source: r}
 	t := newTracker("m")
-	t.account = account{client: c, source: t}
+	t.client = c
+	t.account = account{sender: c.sender, source: t}
 	return r, t
 }
 
@@ -190,7 +191,7 @@ func BenchmarkCollect(b *testing.B) {
 	for _, nodes := range []int{1, 1000} {
 		b.Run(fmt.Sprintf("nodes=%d", nodes), func(b *testing.B) {
 			_, tr := quiet(b)
-			tr.client.cluster.precision = 7
+			tr.client.sender.cluster.precision = 7
 			vs := lognormal(1000, 1)
 			total := 0
 			for b.Loop() {
@@ -344,8 +345,8 @@ func BenchmarkHandle_AddIntAt(b *testing.B) {
 	run := func(name string, procs int, at func(i int) int64) {
 		b.Run(name, func(b *testing.B) {
 			rec, _ := quiet(b)
-			rec.client.cluster.precision = 7
-			rec.client.cancel() // nothing is sent
+			rec.client.sender.cluster.precision = 7
+			rec.client.sender.cancel() // nothing is sent
 			h := rec.Metric("m")
 			b.ReportAllocs()
 			b.ResetTimer()

@@ -297,7 +297,7 @@ func TestRecorder_CloseLeavesNothingBehind(t *testing.T) {
 				t.Errorf("Flush after Close = %v", err)
 			}
 		}
-		if n := len(c.accounts); n != 0 {
+		if n := len(c.sender.accounts); n != 0 {
 			t.Errorf("%d recorders are still known", n)
 		}
 		if n := f.sum("m"); n != 10 {

@@ -305,7 +305,8 @@ func ofClients() []string {
 	buf = buf[:runtime.Stack(buf, true)]
 	var found []string
 	for _, stack := range strings.Split(string(buf), "\n\n") {
-		if strings.Contains(stack, "dmt/client.(*Client)") {
+		if strings.Contains(stack, "dmt/client.(*Client)") || strings.Contains(stack, "dmt/client.(*sender)") ||
+			strings.Contains(stack, "dmt/client.(*conn)") {
 			found = append(found, stack)
 		}
 	}

@@ -257,11 +257,12 @@ func newTest(t testing.TB, o Options) (*Client, *fake, *wire) {
 	beginWith(c, "a:1", "b:1", "c:1")
 	rng := rand.New(rand.NewPCG(1, 2))
 	var mu sync.Mutex
-	c.random = func() float64 {
+	c.conn.random = func() float64 {
 		mu.Lock()
 		defer mu.Unlock()
 		return rng.Float64()
 	}
+	c.sender.random = c.conn.random
 	t.Cleanup(func() {
 		closeNow(t, c)
 		f.check(t)
@@ -271,7 +272,7 @@ func newTest(t testing.TB, o Options) (*Client, *fake, *wire) {
 
 // beginWith puts the addresses of a client into an order, as chance might have.
 func beginWith(c *Client, addrs ...string) {
-	slices.SortStableFunc(c.members.list, func(x, y *member) int {
+	slices.SortStableFunc(c.conn.members.list, func(x, y *member) int {
 		place := func(m *member) int {
 			return slices.IndexFunc(addrs, func(a string) bool { return m.baseURL == "http://"+a })
 		}

@@ -97,7 +97,7 @@ func (h *Handle) unlockAndWait() {
 	h.spilled = false
 	h.mu.Unlock()
 	if spilled {
-		h.recorder.client.awaitCapacity()
+		h.recorder.sender.awaitCapacity()
 	}
 }
 
@@ -131,13 +131,13 @@ func (h *Handle) openExplicitBucket(start int64) *explicitBucket {
 	if b := h.timed.find(start); b != nil {
 		return b
 	}
-	c := h.recorder.client
-	full := len(h.timed.spare) == 0 && c.explicitBuckets.Load()*explicitBucketBytes >= c.options.MaxPendingBytes
+	s := h.recorder.sender
+	full := len(h.timed.spare) == 0 && s.explicitBuckets.Load()*explicitBucketBytes >= s.options.MaxPendingBytes
 	if len(h.timed.buckets) >= maxExplicitBuckets || len(h.timed.buckets) > 0 && full {
 		h.spill()
 	}
 	if len(h.timed.spare) == 0 {
-		c.explicitBuckets.Add(1)
+		s.explicitBuckets.Add(1)
 	}
 	return h.timed.add(start)
 }
@@ -147,7 +147,7 @@ func (h *Handle) spill() {
 	out := newDeltaList(&h.recorder.account)
 	h.timed.drain(func(start int64, s *sketch.Sketch) { out.emit(h.metric, h.recorder.node, start, s) })
 	h.spilled = true
-	h.recorder.client.enqueue(out)
+	h.recorder.sender.enqueue(out)
 }
 
 // detachExplicit removes the explicit-time buckets from the handle and returns them. The caller
@@ -155,6 +155,6 @@ func (h *Handle) spill() {
 func (h *Handle) detachExplicit() explicitBucketSet {
 	explicit := h.timed
 	h.timed = explicitBucketSet{}
-	h.recorder.client.explicitBuckets.Add(-int64(len(explicit.buckets) + len(explicit.spare)))
+	h.recorder.sender.explicitBuckets.Add(-int64(len(explicit.buckets) + len(explicit.spare)))
 	return explicit
 }

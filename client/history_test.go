@@ -27,7 +27,7 @@ func TestHandle_HistoryIsExactInAnyOrder(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(7, 7))
 			c, _, _ := newTest(t, Options{})
-			c.cancel() // nothing is sent: the queue keeps it all
+			c.sender.cancel() // nothing is sent: the queue keeps it all
 			h := c.Recorder("n", RecorderOptions{}).Metric("m")
 			want, got := make(map[int64]*sketch.Sketch), make(map[int64]*sketch.Sketch)
 			for i := range 20_000 {
@@ -53,7 +53,7 @@ func TestHandle_HistoryIsExactInAnyOrder(t *testing.T) {
 			}
 			out := newDeltaList(&h.recorder.account)
 			h.drainExplicit(out.emit)
-			for _, d := range append(h.recorder.held, append(c.queue.ready, out.list...)...) {
+			for _, d := range append(h.recorder.held, append(c.sender.queue.ready, out.list...)...) {
 				var s sketch.Sketch
 				if err := s.UnmarshalBinary(d.data); err != nil {
 					t.Fatal(err)
@@ -72,7 +72,7 @@ func TestHandle_HistoryIsExactInAnyOrder(t *testing.T) {
 					t.Fatalf("bucket %d holds %s, want %s", start, describe(got[start]), describe(s))
 				}
 			}
-			if n := c.explicitBuckets.Load(); n != 0 {
+			if n := c.sender.explicitBuckets.Load(); n != 0 {
 				t.Errorf("%d buckets are open after all were drained", n)
 			}
 		})

@@ -332,16 +332,14 @@ func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
 
 // startBatch sends a batch on a new goroutine.
 func (l *Load) startBatch(ctx context.Context, b *loadBatch) error {
-	l.client.mu.Lock()
-	defer l.client.mu.Unlock()
-	if l.client.closed {
-		return ErrClosed
-	}
-	l.inFlight = append(l.inFlight, b)
-	l.client.wg.Go(func() {
+	started := l.client.sender.goUnlessClosed(func() {
 		defer close(b.done)
 		b.result, b.err = l.deliver(ctx, b)
 	})
+	if !started {
+		return ErrClosed
+	}
+	l.inFlight = append(l.inFlight, b)
 	return nil
 }
 
@@ -350,7 +348,7 @@ func (l *Load) startBatch(ctx context.Context, b *loadBatch) error {
 func (l *Load) deliver(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, error) {
 	watched, done := l.watchdog.startBatch(ctx)
 	defer done()
-	stop := context.AfterFunc(l.client.ctx, func() { l.watchdog.abort(ErrClosed) })
+	stop := l.client.sender.onShutdown(func() { l.watchdog.abort(ErrClosed) })
 	defer stop()
 	result, err := l.ingest(watched, b.message)
 	if err != nil {
@@ -371,7 +369,7 @@ func (l *Load) deliver(ctx context.Context, b *loadBatch) (*dmtv1.BatchResult, e
 // ingest sends a batch until it is acknowledged or rejected, or ctx ends.
 func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 	try := ingestAttempt(&dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}})
-	res, err := attempt(ctx, l.client, retryPolicy{foreground: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
+	res, err := attempt(ctx, l.client.conn, retryPolicy{foreground: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
 		res, err := try(ctx, m)
 		if err != nil {
 			l.watchdog.recordFailedTry(err)

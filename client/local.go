@@ -47,7 +47,7 @@ type localSink struct {
 // takes as much memory as a Handle.
 func (h *Handle) Local() *Local {
 	h.recorder.localCount.Add(1)
-	open := &h.recorder.client.openBucketAtomic
+	open := &h.recorder.sender.openBucketAtomic
 	s := &localSink{handle: h}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -115,7 +115,7 @@ func (l *Local) Close() {
 func (s *localSink) addValues(bucket int64, vs []int64) {
 	h := s.handle
 	s.mu.Lock()
-	if s.rejectErr == nil && bucket == h.recorder.client.openBucketAtomic.Load() {
+	if s.rejectErr == nil && bucket == h.recorder.sender.openBucketAtomic.Load() {
 		s.current.AddInts(vs)
 		s.mu.Unlock()
 		return

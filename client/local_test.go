@@ -136,8 +136,8 @@ func TestHandle_AddsCountsWhatIsFinite(t *testing.T) {
 
 func TestHotPath_AllocatesNothing(t *testing.T) {
 	c, _, _ := newTest(t, Options{})
-	rec := &Recorder{node: "n", handles: make(map[string]*Handle)} // no clock collects from it
-	rec.account = account{client: c, source: rec}
+	rec := &Recorder{client: c, node: "n", handles: make(map[string]*Handle)} // no clock collects from it
+	rec.account = account{sender: c.sender, source: rec}
 	h := rec.Metric("m")
 	l := h.Local()
 	vs, fs := lognormal(1000, 1), make([]float64, 1000)

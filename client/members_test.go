@@ -105,7 +105,7 @@ func TestStatus_AsksTheFirstAddress(t *testing.T) {
 		if n, all := w.called("a:1", "Status"), w.called("", "Status"); n != 2 || all != 2 {
 			t.Errorf("%d of %d calls went to the first address, want 2 of 2", n, all)
 		}
-		if in := c.members.pick().baseURL; in != "http://c:1" {
+		if in := c.conn.members.pick().baseURL; in != "http://c:1" {
 			t.Errorf("the client is at %s after Status, want c:1", in)
 		}
 	})

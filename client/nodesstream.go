@@ -44,7 +44,7 @@ func (c *Client) NodesStream(ctx context.Context, metric string, read window.Rea
 				return
 			}
 			if part, err = r.next(); err != nil {
-				c.members.markFailed(r.member)
+				c.conn.members.markFailed(r.member)
 				yield(nil, truncatedError(ctx, pluralise(uint64(nodes), "node"), err))
 				return
 			}

@@ -91,7 +91,7 @@ type Compaction struct {
 // acts on the member at the first address passed to New, which keeps serving queries and writes
 // meanwhile. It returns ErrUnavailable if the member does not respond for 30 s.
 func (c *Client) Compact(ctx context.Context) (Compaction, error) {
-	target := c.members.first
+	target := c.conn.members.first
 	for run := uint64(0); ; {
 		// The member responds every few seconds while it works. The timeout bounds one poll, and
 		// ctx bounds the whole compaction.

@@ -28,68 +28,68 @@ var coarsenSteps = [...]struct {
 	{60, 0}, {600, 0}, {3600, 0}, {86400, 0},
 }
 
-// memoryLimit returns the limit in bytes for unresolved deltas. The caller holds Client.mu.
-func (c *Client) memoryLimit() int64 {
-	if c.spool != nil && c.options.SpoolBytes > 0 {
-		return min(c.options.SpoolBytes, c.options.MaxPendingBytes)
+// memoryLimit returns the limit in bytes for unresolved deltas. The caller holds sender.mu.
+func (s *sender) memoryLimit() int64 {
+	if s.spool != nil && s.options.SpoolBytes > 0 {
+		return min(s.options.SpoolBytes, s.options.MaxPendingBytes)
 	}
-	return c.options.MaxPendingBytes
+	return s.options.MaxPendingBytes
 }
 
 // enforceMemoryLimit keeps the unresolved deltas within memoryLimit. It moves all held deltas to
 // the queue and merges deltas of the same series and bucket. If that is not enough it applies
-// coarsenSteps, and finally it drops the oldest queued deltas. The caller holds Client.mu.
-func (c *Client) enforceMemoryLimit() {
-	limit := c.memoryLimit()
-	if c.queue.bytes <= limit {
+// coarsenSteps, and finally it drops the oldest queued deltas. The caller holds sender.mu.
+func (s *sender) enforceMemoryLimit() {
+	limit := s.memoryLimit()
+	if s.queue.bytes <= limit {
 		return
 	}
-	for a := range c.accounts {
+	for a := range s.accounts {
 		a.releaseHeld()
 	}
-	c.mergeWithin(bucketSeconds, math.MaxInt64, 0)
+	s.mergeWithin(bucketSeconds, math.MaxInt64, 0)
 	keep := int64(float64(limit) * shrinkTarget)
 	for _, step := range coarsenSteps {
-		if c.queue.bytes <= limit {
+		if s.queue.bytes <= limit {
 			return
 		}
-		if w := c.mergeWithin(step.width, c.openBucket-step.minAgeSeconds, keep); w.Values > 0 {
-			c.stats.Coarsened += w.Values
-			c.queueCoarsenReport(w)
+		if w := s.mergeWithin(step.width, s.openBucket-step.minAgeSeconds, keep); w.Values > 0 {
+			s.stats.Coarsened += w.Values
+			s.queueCoarsenReport(w)
 		}
 	}
-	if c.queue.bytes <= limit {
+	if s.queue.bytes <= limit {
 		return
 	}
 	n := 0
-	for ; n < len(c.queue.ready) && c.queue.bytes > keep; n++ {
-		d := c.queue.ready[n]
-		c.resolveDelta(d)
-		c.recordLoss(d.account, RefusedError{Reason: ReasonMemory, Sketches: 1,
+	for ; n < len(s.queue.ready) && s.queue.bytes > keep; n++ {
+		d := s.queue.ready[n]
+		s.resolveDelta(d)
+		s.recordLoss(d.account, RefusedError{Reason: ReasonMemory, Sketches: 1,
 			Message: "memory limit for unsent sketches reached", Limit: fmt.Sprint(limit, " bytes")}, d.asDropped())
 	}
-	c.queue.ready = append([]*delta(nil), c.queue.ready[n:]...)
+	s.queue.ready = append([]*delta(nil), s.queue.ready[n:]...)
 }
 
 // mergeWithin merges queued deltas of the same source and series that fall into the same cell, an
 // aligned span of the given width. It works from the oldest cell to the cell that begins at until,
 // and stops early once at most keep bytes are unresolved. A delta merged from several buckets
 // starts at the start of its cell, which is also the start of a bucket. The result describes the
-// values that changed bucket. The caller holds Client.mu.
-func (c *Client) mergeWithin(width window.Width, until, keep int64) (moved Coarsened) {
+// values that changed bucket. The caller holds sender.mu.
+func (s *sender) mergeWithin(width window.Width, until, keep int64) (moved Coarsened) {
 	type key struct {
 		account *account
 		metric  window.Metric
 		node    string
 		cell    int64
 	}
-	old := slices.Clone(c.queue.ready)
+	old := slices.Clone(s.queue.ready)
 	slices.SortStableFunc(old, func(a, b *delta) int { return cmp.Compare(width.Floor(a.start), width.Floor(b.start)) })
 	first := make(map[key]*delta, len(old))
 	gone := make(map[*delta]bool)
 	for _, d := range old {
 		k := key{d.account, d.metric, d.node, width.Floor(d.start)}
-		if c.queue.bytes <= keep || k.cell > until {
+		if s.queue.bytes <= keep || k.cell > until {
 			break
 		}
 		f := first[k]
@@ -98,7 +98,7 @@ func (c *Client) mergeWithin(width window.Width, until, keep int64) (moved Coars
 			continue
 		}
 		alone := f.count
-		if !c.mergeInto(f, d) {
+		if !s.mergeInto(f, d) {
 			first[k] = d // f is full, so merge further deltas into d
 			continue
 		}
@@ -114,7 +114,7 @@ func (c *Client) mergeWithin(width window.Width, until, keep int64) (moved Coars
 			moved.add(width, k.cell, d.count)
 		}
 	}
-	c.queue.ready = slices.DeleteFunc(c.queue.ready, func(d *delta) bool { return gone[d] })
+	s.queue.ready = slices.DeleteFunc(s.queue.ready, func(d *delta) bool { return gone[d] })
 	return moved
 }
 
@@ -129,8 +129,8 @@ func (w *Coarsened) add(width window.Width, cell int64, values uint64) {
 }
 
 // mergeInto merges d into f and resolves d. It returns false and changes nothing if the result
-// would be too large. The caller holds Client.mu.
-func (c *Client) mergeInto(f, d *delta) bool {
+// would be too large. The caller holds sender.mu.
+func (s *sender) mergeInto(f, d *delta) bool {
 	if f.count+d.count > sketch.MaxCount {
 		return false
 	}
@@ -143,12 +143,12 @@ func (c *Client) mergeInto(f, d *delta) bool {
 	if len(data) > sketch.MaxEncodedSize {
 		return false // too many layers and ranges for the spool or the cluster to accept
 	}
-	c.queue.bytes += int64(len(data)) - int64(len(f.data))
+	s.queue.bytes += int64(len(data)) - int64(len(f.data))
 	f.data, f.count, f.precision = data, f.count+d.count, uint8(x.Precision())
 	f.width = max(f.width, d.width)
 	f.created = max(f.created, d.created) // the newer values must not expire early
 	f.group.values += d.count
-	c.spoolDelta(f)
-	c.resolveDelta(d)
+	s.spoolDelta(f)
+	s.resolveDelta(d)
 	return true
 }

@@ -176,12 +176,12 @@ func call[Q, R any](ctx context.Context, c *Client, method func(*member, context
 // with toPublicError.
 func retryForeground[R any](ctx context.Context, c *Client, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
-	if c.isClosed() {
+	if c.sender.isClosed() {
 		return zero, ErrClosed
 	}
 	ctx, cancel := withDefaultTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := attempt(ctx, c, retryPolicy{foreground: true}, f)
+	res, err := attempt(ctx, c.conn, retryPolicy{foreground: true}, f)
 	if err != nil {
 		return zero, toPublicError(err)
 	}

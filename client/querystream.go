@@ -44,7 +44,7 @@ func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[wind
 		for !s.reader.Ended {
 			part, err := s.nextPart()
 			if err != nil {
-				c.members.markFailed(s.member)
+				c.conn.members.markFailed(s.member)
 				yield(window.Answer{}, truncatedError(ctx, pluralise(uint64(results), "result"), err))
 				return
 			}

@@ -45,7 +45,7 @@ func (d *delta) asDropped() Dropped {
 	return Dropped{Metric: string(d.metric), Node: d.node, Start: time.Unix(d.start, 0).UTC(), Values: d.count}
 }
 
-// deltaList collects and encodes the sketches of one drain, without holding Client.mu.
+// deltaList collects and encodes the sketches of one drain, without holding sender.mu.
 type deltaList struct {
 	account   *account
 	precision int // precision to encode at; 0 while the cluster's precision is unknown
@@ -54,11 +54,11 @@ type deltaList struct {
 }
 
 // newDeltaList returns an empty list that encodes at the cluster's precision. It acquires
-// Client.mu.
+// sender.mu.
 func newDeltaList(a *account) *deltaList {
-	a.client.mu.Lock()
-	defer a.client.mu.Unlock()
-	return &deltaList{account: a, precision: a.client.cluster.precision}
+	a.sender.mu.Lock()
+	defer a.sender.mu.Unlock()
+	return &deltaList{account: a, precision: a.sender.cluster.precision}
 }
 
 func (l *deltaList) emit(metric window.Metric, node string, start int64, s *sketch.Sketch) {
@@ -77,7 +77,7 @@ func (l *deltaList) emit(metric window.Metric, node string, start int64, s *sket
 	})
 }
 
-// queue holds the data that is waiting to be sent, oldest first. It is guarded by Client.mu.
+// queue holds the data that is waiting to be sent, oldest first. It is guarded by sender.mu.
 type queue struct {
 	ready      []*delta
 	replays    []*batch // numbered batches to resend, mostly from the spool; sent before ready
@@ -87,12 +87,12 @@ type queue struct {
 
 // enqueue adds drained deltas to their account, which holds them until its next flush. They are
 // sent at once if they fill a batch or the backlog is large.
-func (c *Client) enqueue(l *deltaList) {
+func (s *sender) enqueue(l *deltaList) {
 	if len(l.list) == 0 {
 		return
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	a := l.account
 	e := a.currentGroup()
 	now := time.Now().Unix()
@@ -102,36 +102,36 @@ func (c *Client) enqueue(l *deltaList) {
 	for _, d := range l.list {
 		d.group = e
 		if d.count > sketch.MaxCount {
-			c.recordLoss(a, RefusedError{Reason: ReasonRange, Field: "count", Sketches: 1,
+			s.recordLoss(a, RefusedError{Reason: ReasonRange, Field: "count", Sketches: 1,
 				Message: fmt.Sprintf("%d values are too many for one sketch", d.count)}, d.asDropped())
 			continue
 		}
 		e.pending++
 		e.values += d.count
-		c.stats.Values += d.count
-		c.queue.bytes += d.size()
+		s.stats.Values += d.count
+		s.queue.bytes += d.size()
 		d.created = now
-		c.spoolDelta(d)
+		s.spoolDelta(d)
 		a.held = append(a.held, d)
 		a.heldBytes += d.size()
 	}
 	// Also check the total backlog, since many accounts that each hold little add up.
-	if a.heldBytes >= maxBatchBytes || len(a.held) >= maxBatchEntries || c.queue.bytes > c.memoryLimit()/4 {
+	if a.heldBytes >= maxBatchBytes || len(a.held) >= maxBatchEntries || s.queue.bytes > s.memoryLimit()/4 {
 		a.releaseHeld()
 	}
-	c.enforceMemoryLimit()
-	c.dispatch()
+	s.enforceMemoryLimit()
+	s.dispatch()
 }
 
 // awaitCapacity blocks while unresolved deltas use more than half of the memory limit. It gives up
 // if no batch completes for backpressureTimeout.
-func (c *Client) awaitCapacity() {
+func (s *sender) awaitCapacity() {
 	idle := time.NewTimer(backpressureTimeout)
 	defer idle.Stop()
 	for {
-		c.mu.Lock()
-		wait, moved := c.queue.bytes > c.memoryLimit()/2 && !c.stalled, c.batchDone
-		c.mu.Unlock()
+		s.mu.Lock()
+		wait, moved := s.queue.bytes > s.memoryLimit()/2 && !s.stalled, s.batchDone
+		s.mu.Unlock()
 		if !wait {
 			return
 		}
@@ -139,17 +139,17 @@ func (c *Client) awaitCapacity() {
 		case <-moved:
 			idle.Reset(backpressureTimeout)
 		case <-idle.C:
-			c.mu.Lock()
-			c.stalled = true
-			c.mu.Unlock()
-		case <-c.ctx.Done():
+			s.mu.Lock()
+			s.stalled = true
+			s.mu.Unlock()
+		case <-s.ctx.Done():
 			return
 		}
 	}
 }
 
 // mergeHeld merges each held delta after the first n into the one among the first n that has the
-// same series and bucket, if any. The caller holds Client.mu.
+// same series and bucket, if any. The caller holds sender.mu.
 func (a *account) mergeHeld(n int) {
 	type key struct {
 		metric window.Metric
@@ -172,7 +172,7 @@ func (a *account) mergeHeld(n int) {
 			continue
 		}
 		grown := f.size()
-		if !a.client.mergeInto(f, d) {
+		if !a.sender.mergeInto(f, d) {
 			kept = append(kept, d)
 			continue
 		}
@@ -182,17 +182,17 @@ func (a *account) mergeHeld(n int) {
 	a.held = kept
 }
 
-// releaseHeld moves the account's held deltas to the send queue. The caller holds Client.mu.
+// releaseHeld moves the account's held deltas to the send queue. The caller holds sender.mu.
 func (a *account) releaseHeld() {
-	a.client.queue.ready = append(a.client.queue.ready, a.held...)
+	a.sender.queue.ready = append(a.sender.queue.ready, a.held...)
 	a.held, a.heldBytes = nil, 0
 }
 
 // resolveDelta stops tracking a delta that was acknowledged, rejected, dropped or merged into
-// another. The caller holds Client.mu.
-func (c *Client) resolveDelta(d *delta) {
-	c.queue.bytes -= d.size()
-	c.unspoolDelta(d)
+// another. The caller holds sender.mu.
+func (s *sender) resolveDelta(d *delta) {
+	s.queue.bytes -= d.size()
+	s.unspoolDelta(d)
 	d.group.pending--
 	d.group.values -= d.count
 	d.group.closeIfDone()

@@ -44,7 +44,7 @@ func (c *Client) Reach(ctx context.Context) error {
 	defer giveUp(nil)
 	began := time.Now()
 	_, err := invoke(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		res, err := c.hedgedStatus(ctx, inUse, inUse)
+		res, err := c.conn.hedgedStatus(ctx, inUse, inUse)
 		if isConnectError(err) && time.Since(began) > reachGracePeriod {
 			cause := errNoListener
 			if isTLSError(err) {
@@ -77,7 +77,7 @@ func isTLSError(err error) bool {
 // it queries all other members concurrently. It returns the first response that names a leader, and
 // switches to that member. inUse is queried too, since it may be a leader that was not passed to
 // New.
-func (c *Client) hedgedStatus(ctx context.Context, first, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
+func (c *conn) hedgedStatus(ctx context.Context, first, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
 	type response struct {
 		from *member
 		res  *connect.Response[dmtv1.StatusResponse]

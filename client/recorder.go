@@ -33,6 +33,7 @@ type RecorderOptions struct {
 // Recorder records the values of one node. It is safe for concurrent use.
 type Recorder struct {
 	account
+	client     *Client
 	node       string
 	nodeErr    *RefusedError // set if the node ID is invalid; every value is then rejected
 	optionsErr error         // errors in the RecorderOptions, reported by Err
@@ -49,12 +50,12 @@ type Recorder struct {
 // printable UTF-8. If it is invalid, all values are rejected, and Err and Flush report the error.
 // Several recorders may use the same node ID; their values are merged.
 func (c *Client) Recorder(node string, o RecorderOptions) *Recorder {
-	r := &Recorder{node: node, handles: make(map[string]*Handle)}
+	r := &Recorder{client: c, node: node, handles: make(map[string]*Handle)}
 	if err := window.CheckNode(node); err != nil {
 		r.nodeErr = newRefusedError(err, ReasonBadNode)
 	}
 	if o.Spool != "" {
-		if err := c.openSpool(o.Spool); err != nil {
+		if err := c.sender.openSpool(o.Spool); err != nil {
 			r.optionsErr = err
 			c.log.Error("cannot open spool, recorder continues without it", "node", node, "error", err)
 		}
@@ -65,8 +66,8 @@ func (c *Client) Recorder(node string, o RecorderOptions) *Recorder {
 		r.optionsErr, o.FlushEvery = joinErrors(r.optionsErr, err), 0
 	}
 	o.FlushEvery = cmp.Or(o.FlushEvery, c.options.FlushEvery)
-	r.account = account{client: c, source: r, flushEvery: o.FlushEvery}
-	if !c.register(&r.account) {
+	r.account = account{sender: c.sender, source: r, flushEvery: o.FlushEvery}
+	if !c.sender.register(&r.account) {
 		r.rejectNewValues()
 	}
 	return r
@@ -208,7 +209,7 @@ func (r *Recorder) Err() error {
 	if r.nodeErr != nil && err == nil {
 		err = r.nodeErr
 	}
-	return joinErrors(r.optionsErr, r.client.spoolError(), err)
+	return joinErrors(r.optionsErr, r.sender.spoolError(), err)
 }
 
 // Flush sends the recorder's values, and returns nil once the cluster has ingested every value
@@ -218,7 +219,7 @@ func (r *Recorder) Flush(ctx context.Context) error {
 	if r.closed.Load() {
 		return ErrClosed
 	}
-	err := r.client.flush(ctx, []*account{&r.account})
+	err := r.sender.flush(ctx, []*account{&r.account})
 	if err == nil && r.nodeErr != nil {
 		return r.nodeErr
 	}
@@ -235,8 +236,8 @@ func (r *Recorder) Close(ctx context.Context) error {
 	ctx, cancel := withDefaultTimeout(ctx, defaultCloseTimeout)
 	defer cancel()
 	r.rejectNewValues()
-	err := r.client.flush(ctx, []*account{&r.account})
-	r.client.unregister(&r.account)
+	err := r.sender.flush(ctx, []*account{&r.account})
+	r.sender.unregister(&r.account)
 	err = joinErrors(err, r.unclosedLocalsError())
 	if err == nil && r.nodeErr != nil {
 		return r.nodeErr

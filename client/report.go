@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// queueDropReport queues d for the logger and OnDrop. The caller holds Client.mu.
-func (c *Client) queueDropReport(d Dropped) {
-	if c.reportsClosed {
+// queueDropReport queues d for the logger and OnDrop. The caller holds sender.mu.
+func (s *sender) queueDropReport(d Dropped) {
+	if s.reportsClosed {
 		return // Close has finished; Stats and Err still show the loss
 	}
-	if n := len(c.pendingDrops); n > 0 {
-		last := &c.pendingDrops[n-1]
+	if n := len(s.pendingDrops); n > 0 {
+		last := &s.pendingDrops[n-1]
 		same := last.Reason == d.Reason && last.Metric == d.Metric && last.Node == d.Node && last.Start.Equal(d.Start)
 		if same || n >= maxDropReports {
 			if !same {
@@ -21,21 +21,21 @@ func (c *Client) queueDropReport(d Dropped) {
 			return
 		}
 	}
-	c.pendingDrops = append(c.pendingDrops, d)
-	c.startReporter()
+	s.pendingDrops = append(s.pendingDrops, d)
+	s.startReporter()
 }
 
 // queueCoarsenReport queues w for the logger and OnCoarsen, merging it with a queued report of the
-// same width. The caller holds Client.mu.
-func (c *Client) queueCoarsenReport(w Coarsened) {
-	if c.reportsClosed {
+// same width. The caller holds sender.mu.
+func (s *sender) queueCoarsenReport(w Coarsened) {
+	if s.reportsClosed {
 		return
 	}
-	i := slices.IndexFunc(c.pendingCoarsened, func(o Coarsened) bool { return o.Width == w.Width })
+	i := slices.IndexFunc(s.pendingCoarsened, func(o Coarsened) bool { return o.Width == w.Width })
 	if i < 0 {
-		c.pendingCoarsened = append(c.pendingCoarsened, w)
+		s.pendingCoarsened = append(s.pendingCoarsened, w)
 	} else {
-		o := &c.pendingCoarsened[i]
+		o := &s.pendingCoarsened[i]
 		o.Values += w.Values
 		if w.From.Before(o.From) {
 			o.From = w.From
@@ -44,15 +44,15 @@ func (c *Client) queueCoarsenReport(w Coarsened) {
 			o.To = w.To
 		}
 	}
-	c.startReporter()
+	s.startReporter()
 }
 
 // startReporter starts a goroutine for deliverReports unless one is running. The caller holds
-// Client.mu.
-func (c *Client) startReporter() {
-	if !c.reporting && c.ctx.Err() == nil {
-		c.reporting = true
-		c.wg.Go(c.deliverReports)
+// sender.mu.
+func (s *sender) startReporter() {
+	if !s.reporting && s.ctx.Err() == nil {
+		s.reporting = true
+		s.wg.Go(s.deliverReports)
 	}
 }
 
@@ -61,47 +61,47 @@ const maxDropReports = 4096
 
 // deliverReports passes the queued reports to the logger and the callbacks, which it calls without
 // holding a lock.
-func (c *Client) deliverReports() {
+func (s *sender) deliverReports() {
 	for {
-		c.mu.Lock()
-		drops, widened := c.pendingDrops, c.pendingCoarsened
-		c.pendingDrops, c.pendingCoarsened = nil, nil
+		s.mu.Lock()
+		drops, widened := s.pendingDrops, s.pendingCoarsened
+		s.pendingDrops, s.pendingCoarsened = nil, nil
 		if len(drops) == 0 && len(widened) == 0 {
-			c.reporting = false
-			c.mu.Unlock()
+			s.reporting = false
+			s.mu.Unlock()
 			return
 		}
-		c.mu.Unlock()
+		s.mu.Unlock()
 		for _, w := range widened {
-			c.log.Warn("memory limit for unsent sketches reached, merging the oldest into coarser buckets",
+			s.log.Warn("memory limit for unsent sketches reached, merging the oldest into coarser buckets",
 				"width", w.Width, "from", w.From, "to", w.To, "values", w.Values)
-			if c.options.OnCoarsen != nil {
-				c.options.OnCoarsen(w)
+			if s.options.OnCoarsen != nil {
+				s.options.OnCoarsen(w)
 			}
 		}
-		c.logDrops(drops)
+		s.logDrops(drops)
 		for _, d := range drops {
-			if c.options.OnDrop != nil {
-				c.options.OnDrop(d)
+			if s.options.OnDrop != nil {
+				s.options.OnDrop(d)
 			}
 		}
 	}
 }
 
 // logDrops logs one line per reason.
-func (c *Client) logDrops(drops []Dropped) {
+func (s *sender) logDrops(drops []Dropped) {
 	sums := make(map[string]Dropped)
 	for _, d := range drops {
-		s, ok := sums[d.Reason]
+		sum, ok := sums[d.Reason]
 		if !ok {
-			s = d
-			s.Values = 0
+			sum = d
+			sum.Values = 0
 		}
-		s.Values += d.Values
-		sums[d.Reason] = s
+		sum.Values += d.Values
+		sums[d.Reason] = sum
 	}
-	for reason, s := range sums {
-		c.log.Warn("values lost", "reason", reason, "values", s.Values,
-			"first_metric", s.Metric, "first_node", s.Node, "error", s.Err)
+	for reason, sum := range sums {
+		s.log.Warn("values lost", "reason", reason, "values", sum.Values,
+			"first_metric", sum.Metric, "first_node", sum.Node, "error", sum.Err)
 	}
 }

@@ -78,56 +78,56 @@ type batch struct {
 }
 
 // dispatch starts sending queued batches, up to Options.MaxInFlight at a time. The caller holds
-// Client.mu.
-func (c *Client) dispatch() {
-	for c.inFlight < c.options.MaxInFlight && c.ctx.Err() == nil {
-		if len(c.queue.replays) > 0 {
-			b := c.queue.replays[0]
-			c.queue.replays = c.queue.replays[1:]
-			c.inFlight++
-			c.wg.Go(func() { c.deliver(b) })
+// sender.mu.
+func (s *sender) dispatch() {
+	for s.inFlight < s.options.MaxInFlight && s.ctx.Err() == nil {
+		if len(s.queue.replays) > 0 {
+			b := s.queue.replays[0]
+			s.queue.replays = s.queue.replays[1:]
+			s.inFlight++
+			s.wg.Go(func() { s.deliver(b) })
 			continue
 		}
-		if len(c.queue.ready) == 0 {
+		if len(s.queue.ready) == 0 {
 			return
 		}
-		if !c.cluster.isFresh(time.Now()) {
-			if !c.fetchingCluster {
-				c.fetchingCluster = true
-				c.wg.Go(c.fetchClusterInfo)
+		if !s.cluster.isFresh(time.Now()) {
+			if !s.fetchingCluster {
+				s.fetchingCluster = true
+				s.wg.Go(s.fetchClusterInfo)
 			}
 			return
 		}
-		if !c.producer.hasCapacity() {
+		if !s.producer.hasCapacity() {
 			return
 		}
-		b := c.nextBatch()
+		b := s.nextBatch()
 		if b == nil {
 			return
 		}
-		c.inFlight++
-		c.wg.Go(func() { c.deliver(b) })
+		s.inFlight++
+		s.wg.Go(func() { s.deliver(b) })
 	}
 }
 
 // nextBatch builds and numbers a batch from the oldest ready deltas. It returns nil if no delta can
-// be sent until the spool is writable again. The caller holds Client.mu.
-func (c *Client) nextBatch() *batch {
-	if c.spool != nil && c.spool.commitErr != nil {
+// be sent until the spool is writable again. The caller holds sender.mu.
+func (s *sender) nextBatch() *batch {
+	if s.spool != nil && s.spool.commitErr != nil {
 		// Deltas in the spool file must wait until it can be updated, or a crash would send them
 		// twice. Newer deltas may overtake them.
-		slices.SortStableFunc(c.queue.ready, func(a, b *delta) int { return cmp.Compare(boolToInt(a.stored), boolToInt(b.stored)) })
-		if c.queue.ready[0].stored {
+		slices.SortStableFunc(s.queue.ready, func(a, b *delta) int { return cmp.Compare(boolToInt(a.stored), boolToInt(b.stored)) })
+		if s.queue.ready[0].stored {
 			return nil
 		}
 	}
-	limit := c.queue.batchLimit
+	limit := s.queue.batchLimit
 	if limit == 0 {
 		limit = maxBatchBytes
 	}
 	n, bytes := 0, int64(0)
-	for n < len(c.queue.ready) && n < maxBatchEntries && (n == 0 || c.isSendable(c.queue.ready[n])) {
-		bytes += c.queue.ready[n].wireSize()
+	for n < len(s.queue.ready) && n < maxBatchEntries && (n == 0 || s.isSendable(s.queue.ready[n])) {
+		bytes += s.queue.ready[n].wireSize()
 		if n > 0 && bytes > limit {
 			break
 		}
@@ -135,14 +135,14 @@ func (c *Client) nextBatch() *batch {
 	}
 	now := time.Now()
 	b := &batch{
-		producer:   c.producer,
-		seq:        c.producer.assignSeq(),
-		seenMs:     c.cluster.clockMs,
-		cluster:    c.cluster,
-		deltas:     c.queue.ready[:n:n],
+		producer:   s.producer,
+		seq:        s.producer.assignSeq(),
+		seenMs:     s.cluster.clockMs,
+		cluster:    s.cluster,
+		deltas:     s.queue.ready[:n:n],
 		entries:    make([]record.Entry, n),
-		acked:      c.producer.acked(),
-		lossReport: c.producer.previous.toProto(c.cluster.id, now),
+		acked:      s.producer.acked(),
+		lossReport: s.producer.previous.toProto(s.cluster.id, now),
 		created:    now.Unix(),
 	}
 	for i, d := range b.deltas {
@@ -154,15 +154,15 @@ func (c *Client) nextBatch() *batch {
 			Sketch: d.encodedAt(b.cluster.precision),
 		}
 	}
-	c.queue.ready = c.queue.ready[n:]
-	c.spoolBatch(b)
+	s.queue.ready = s.queue.ready[n:]
+	s.spoolBatch(b)
 	return b
 }
 
 // isSendable reports whether d may be put into a batch. It may not while it is stored in a spool
 // that cannot be written.
-func (c *Client) isSendable(d *delta) bool {
-	return c.spool == nil || c.spool.commitErr == nil || !d.stored
+func (s *sender) isSendable(d *delta) bool {
+	return s.spool == nil || s.spool.commitErr == nil || !d.stored
 }
 
 func boolToInt(b bool) int {
@@ -174,34 +174,34 @@ func boolToInt(b bool) int {
 
 // fetchClusterInfo requests the cluster's settings until it succeeds or the client is closed, and
 // then resumes sending.
-func (c *Client) fetchClusterInfo() {
-	status, err := attempt(c.ctx, c, retryPolicy{retryRejected: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.StatusResponse], error) {
+func (s *sender) fetchClusterInfo() {
+	status, err := attempt(s.ctx, s.conn, retryPolicy{retryRejected: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.StatusResponse], error) {
 		res, err := m.Status(ctx, connect.NewRequest(&dmtv1.StatusRequest{}))
 		if err == nil && (res.Msg.GetClusterId() == "" || !validPrecision(res.Msg.GetPrecision())) {
 			return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "the cluster has not formed yet")
 		}
 		return res, err
 	})
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.fetchingCluster = false
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.fetchingCluster = false
 	if err != nil {
 		return // the client is closed
 	}
-	if before := c.producer.previous; c.producer.isIdle() {
-		c.producer = newProducer()
-		c.producer.previous = before
+	if before := s.producer.previous; s.producer.isIdle() {
+		s.producer = newProducer()
+		s.producer.previous = before
 	} else {
-		c.producer.mayHaveExpired = true
+		s.producer.mayHaveExpired = true
 	}
-	c.cluster = clusterInfo{
+	s.cluster = clusterInfo{
 		id:          status.Msg.GetClusterId(),
 		precision:   int(status.Msg.GetPrecision()),
 		baseWidth:   baseWidth(status.Msg.GetTiers()),
 		clockMs:     status.Msg.GetClock().AsTime().UnixMilli(),
 		confirmedAt: time.Now(),
 	}
-	c.dispatch()
+	s.dispatch()
 }
 
 func validPrecision(p uint32) bool { return p >= sketch.MinPrecision && p <= sketch.MaxPrecision }
@@ -251,41 +251,41 @@ func (d *delta) encodedAt(precision int) []byte {
 }
 
 // deliver sends a batch until it is resolved or the client is closed, and handles the outcome.
-func (c *Client) deliver(b *batch) {
+func (s *sender) deliver(b *batch) {
 	switch {
-	case !c.awaitSpooled(b):
-		c.requeueOnClose(b)
+	case !s.awaitSpooled(b):
+		s.requeueOnClose(b)
 	case b.void:
-		c.sendVoid(b, retryDecision{}, nil)
+		s.sendVoid(b, retryDecision{}, nil)
 	default:
-		res, err := c.send(b, b.toProto())
+		res, err := s.send(b, b.toProto())
 		switch {
 		case err == nil:
-			c.handleAccepted(b, res)
+			s.handleAccepted(b, res)
 		case errors.Is(err, errGaveUp):
-			c.requeueOnClose(b)
+			s.requeueOnClose(b)
 		default:
-			c.handleRejected(b, err)
+			s.handleRejected(b, err)
 		}
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.inFlight--
-	c.stalled = false
-	close(c.batchDone)
-	c.batchDone = make(chan struct{})
-	c.dispatch()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.inFlight--
+	s.stalled = false
+	close(s.batchDone)
+	s.batchDone = make(chan struct{})
+	s.dispatch()
 }
 
 // send sends message, a wire form of b, and retries until it is acknowledged or rejected, or the
 // client is closed.
-func (c *Client) send(b *batch, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
+func (s *sender) send(b *batch, message *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}}
-	res, err := attempt(c.ctx, c, retryPolicy{maybeApplied: &b.maybeIngested}, ingestAttempt(request))
+	res, err := attempt(s.ctx, s.conn, retryPolicy{maybeApplied: &b.maybeIngested}, ingestAttempt(request))
 	if err != nil {
 		return nil, err
 	}
-	c.updateClusterInfo(res.Msg)
+	s.updateClusterInfo(res.Msg)
 	return res.Msg.GetResults()[0], nil
 }
 
@@ -301,31 +301,31 @@ func ingestAttempt(request *dmtv1.IngestRequest) func(context.Context, *member) 
 }
 
 // updateClusterInfo updates the cached log clock and precision from an ingest response.
-func (c *Client) updateClusterInfo(res *dmtv1.IngestResponse) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if res.GetClusterId() != c.cluster.id {
+func (s *sender) updateClusterInfo(res *dmtv1.IngestResponse) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if res.GetClusterId() != s.cluster.id {
 		return
 	}
-	c.cluster.confirmedAt = time.Now()
-	c.warnOfSkew(c.cluster.confirmedAt, res.GetClockMs())
+	s.cluster.confirmedAt = time.Now()
+	s.warnOfSkew(s.cluster.confirmedAt, res.GetClockMs())
 	// Responses can be reordered by seconds, so ignore small steps back. A step of over an hour
 	// means that the log clock was reset. Follow it, or the cluster would have to remember this
 	// producer until its clock reaches the old time again.
-	if clockMs := res.GetClockMs(); clockMs > c.cluster.clockMs || clockMs < c.cluster.clockMs-time.Hour.Milliseconds() {
-		c.cluster.clockMs = clockMs
+	if clockMs := res.GetClockMs(); clockMs > s.cluster.clockMs || clockMs < s.cluster.clockMs-time.Hour.Milliseconds() {
+		s.cluster.clockMs = clockMs
 	}
 	if validPrecision(res.GetPrecision()) {
-		c.cluster.precision = int(res.GetPrecision())
+		s.cluster.precision = int(res.GetPrecision())
 	}
 }
 
 // warnOfSkew logs a warning if the local clock differs too much from the log clock, which is
-// current right after an ingest. The caller holds Client.mu.
-func (c *Client) warnOfSkew(now time.Time, clockMs int64) {
+// current right after an ingest. The caller holds sender.mu.
+func (s *sender) warnOfSkew(now time.Time, clockMs int64) {
 	skew := now.Sub(time.UnixMilli(clockMs))
-	if skew.Abs() > maxSkew && now.Sub(c.skewWarnedAt) > skewWarningInterval {
-		c.skewWarnedAt = now
-		c.log.Warn("local clock differs from the cluster's clock", "ahead", skew)
+	if skew.Abs() > maxSkew && now.Sub(s.skewWarnedAt) > skewWarningInterval {
+		s.skewWarnedAt = now
+		s.log.Warn("local clock differs from the cluster's clock", "ahead", skew)
 	}
 }

@@ -338,9 +338,9 @@ func TestClient_ForgottenByMoreThanAWindow(t *testing.T) {
 				rec.AddInt("m", 1)
 				flush(t, rec)
 			}
-			c.mu.Lock()
-			life := c.producer.id
-			c.mu.Unlock()
+			c.sender.mu.Lock()
+			life := c.sender.producer.id
+			c.sender.mu.Unlock()
 			muted := false
 			w.make(func(_, procedure string) trouble {
 				if procedure != "Ingest" || muted {

@@ -57,7 +57,7 @@ func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]Store
 				return
 			}
 			if part, err = r.next(); err != nil {
-				c.members.markFailed(r.member)
+				c.conn.members.markFailed(r.member)
 				yield(nil, truncatedError(ctx, pluralise(uint64(n), "sketch"), err))
 				return
 			}

@@ -36,7 +36,7 @@ type spooler struct {
 
 	commitMu sync.Mutex // held during a commit
 
-	// The remaining fields are guarded by Client.mu.
+	// The remaining fields are guarded by sender.mu.
 	nextID       uint64
 	deltas       map[*delta]struct{} // deltas that the file should hold as delta records
 	batches      map[*batch]struct{}
@@ -48,58 +48,58 @@ type spooler struct {
 }
 
 // openSpool opens the spool in dir and queues the data that an earlier process left there.
-func (c *Client) openSpool(dir string) error {
-	c.spoolOpenMu.Lock()
-	defer c.spoolOpenMu.Unlock()
-	c.mu.Lock()
-	s, closed := c.spool, c.closed
-	c.mu.Unlock()
+func (s *sender) openSpool(dir string) error {
+	s.spoolOpenMu.Lock()
+	defer s.spoolOpenMu.Unlock()
+	s.mu.Lock()
+	sp, closed := s.spool, s.closed
+	s.mu.Unlock()
 	switch {
 	case closed:
 		return ErrClosed
-	case s != nil && s.dir == dir:
+	case sp != nil && sp.dir == dir:
 		return nil
-	case s != nil:
-		return fmt.Errorf("client: spool %s is already open, cannot also open %s: a client has one spool", s.dir, dir)
+	case sp != nil:
+		return fmt.Errorf("client: spool %s is already open, cannot also open %s: a client has one spool", sp.dir, dir)
 	}
 	store, found, err := record.Open(dir)
 	if err != nil {
 		return err
 	}
-	s = &spooler{
+	sp = &spooler{
 		dir: dir, store: store, wake: make(chan struct{}, 1), nextID: 1, commitDone: make(chan struct{}),
 		deltas: make(map[*delta]struct{}), batches: make(map[*batch]struct{}),
 		dirtyDeltas: make(map[*delta]struct{}), dirtyBatches: make(map[*batch]struct{}),
 	}
 	if len(found.Records) > 0 || len(found.Damage) > 0 {
-		c.register(&c.recovered)
+		s.register(&s.recovered)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
 		return errors.Join(ErrClosed, store.Close())
 	}
-	c.spool = s
-	c.recoverSpool(found)
-	for d := range c.unbatchedDeltas() {
-		c.spoolDelta(d)
+	s.spool = sp
+	s.recoverSpool(found)
+	for d := range s.unbatchedDeltas() {
+		s.spoolDelta(d)
 	}
-	c.wg.Go(c.runSpool)
-	c.expireSpooled(time.Now())
-	c.enforceMemoryLimit()
-	c.dispatch()
+	s.wg.Go(s.runSpool)
+	s.expireSpooled(time.Now())
+	s.enforceMemoryLimit()
+	s.dispatch()
 	return nil
 }
 
-// unbatchedDeltas yields all deltas that are not yet in a batch. The caller holds Client.mu.
-func (c *Client) unbatchedDeltas() func(yield func(*delta) bool) {
+// unbatchedDeltas yields all deltas that are not yet in a batch. The caller holds sender.mu.
+func (s *sender) unbatchedDeltas() func(yield func(*delta) bool) {
 	return func(yield func(*delta) bool) {
-		for _, d := range c.queue.ready {
+		for _, d := range s.queue.ready {
 			if !yield(d) {
 				return
 			}
 		}
-		for a := range c.accounts {
+		for a := range s.accounts {
 			for _, d := range a.held {
 				if !yield(d) {
 					return
@@ -110,49 +110,49 @@ func (c *Client) unbatchedDeltas() func(yield func(*delta) bool) {
 }
 
 // spoolDelta schedules the current state of d to be written to the spool. The caller holds
-// Client.mu.
-func (c *Client) spoolDelta(d *delta) {
-	s := c.spool
-	if s == nil {
+// sender.mu.
+func (s *sender) spoolDelta(d *delta) {
+	sp := s.spool
+	if sp == nil {
 		return
 	}
 	if d.id == 0 {
-		d.id = s.nextID
-		s.nextID++
+		d.id = sp.nextID
+		sp.nextID++
 	}
-	s.deltas[d] = struct{}{}
-	s.dirtyDeltas[d] = struct{}{}
-	s.requestCommit()
+	sp.deltas[d] = struct{}{}
+	sp.dirtyDeltas[d] = struct{}{}
+	sp.requestCommit()
 }
 
-// unspoolDelta schedules the removal of d from the spool. The caller holds Client.mu.
-func (c *Client) unspoolDelta(d *delta) {
-	if s := c.spool; s != nil {
-		delete(s.deltas, d)
-		s.dirtyDeltas[d] = struct{}{}
+// unspoolDelta schedules the removal of d from the spool. The caller holds sender.mu.
+func (s *sender) unspoolDelta(d *delta) {
+	if sp := s.spool; sp != nil {
+		delete(sp.deltas, d)
+		sp.dirtyDeltas[d] = struct{}{}
 	}
 }
 
-// spoolBatch schedules b to replace its deltas in the spool. The caller holds Client.mu.
-func (c *Client) spoolBatch(b *batch) {
-	s := c.spool
-	if s == nil {
+// spoolBatch schedules b to replace its deltas in the spool. The caller holds sender.mu.
+func (s *sender) spoolBatch(b *batch) {
+	sp := s.spool
+	if sp == nil {
 		return
 	}
 	for _, d := range b.deltas {
-		c.unspoolDelta(d)
+		s.unspoolDelta(d)
 	}
 	b.upToDate = false
-	s.batches[b] = struct{}{}
-	s.dirtyBatches[b] = struct{}{}
-	s.requestCommit()
+	sp.batches[b] = struct{}{}
+	sp.dirtyBatches[b] = struct{}{}
+	sp.requestCommit()
 }
 
-// unspoolBatch schedules the removal of b from the spool. The caller holds Client.mu.
-func (c *Client) unspoolBatch(b *batch) {
-	if s := c.spool; s != nil {
-		delete(s.batches, b)
-		s.dirtyBatches[b] = struct{}{}
+// unspoolBatch schedules the removal of b from the spool. The caller holds sender.mu.
+func (s *sender) unspoolBatch(b *batch) {
+	if sp := s.spool; sp != nil {
+		delete(sp.batches, b)
+		sp.dirtyBatches[b] = struct{}{}
 	}
 }
 
@@ -165,23 +165,23 @@ func (s *spooler) requestCommit() {
 
 // awaitSpooled waits until b may be sent, which is normally once the spool has committed it. It
 // returns false if the client is closed first.
-func (c *Client) awaitSpooled(b *batch) bool {
+func (s *sender) awaitSpooled(b *batch) bool {
 	for {
-		c.mu.Lock()
-		s := c.spool
-		if s == nil || b.upToDate || s.commitErr != nil && c.bypassSpool(b) {
-			c.mu.Unlock()
+		s.mu.Lock()
+		sp := s.spool
+		if sp == nil || b.upToDate || sp.commitErr != nil && s.bypassSpool(b) {
+			s.mu.Unlock()
 			return true
 		}
-		if _, ok := s.batches[b]; !ok { // the batch was numbered before the spool was opened
-			c.mu.Unlock()
+		if _, ok := sp.batches[b]; !ok { // the batch was numbered before the spool was opened
+			s.mu.Unlock()
 			return true
 		}
-		tried := s.commitDone
-		c.mu.Unlock()
+		tried := sp.commitDone
+		s.mu.Unlock()
 		select {
 		case <-tried:
-		case <-c.ctx.Done():
+		case <-s.ctx.Done():
 			return false
 		}
 	}
@@ -190,8 +190,8 @@ func (c *Client) awaitSpooled(b *batch) bool {
 // bypassSpool prepares b to be sent while the spool cannot be written, and reports whether it may
 // be sent. Deltas that the file may hold go back to the queue, since they would be sent again after
 // a crash. The remaining deltas are only in memory, so a crash can lose them but not duplicate
-// them. A void batch must wait for the spool. The caller holds Client.mu.
-func (c *Client) bypassSpool(b *batch) bool {
+// them. A void batch must wait for the spool. The caller holds sender.mu.
+func (s *sender) bypassSpool(b *batch) bool {
 	if b.void {
 		return false
 	}
@@ -206,117 +206,115 @@ func (c *Client) bypassSpool(b *batch) bool {
 		rest, entries = append(rest, d), append(entries, b.entries[i])
 	}
 	b.deltas, b.entries = rest, entries
-	c.unspoolBatch(b)
+	s.unspoolBatch(b)
 	for _, d := range kept {
-		c.spoolDelta(d)
+		s.spoolDelta(d)
 	}
-	c.queue.ready = append(kept, c.queue.ready...)
+	s.queue.ready = append(kept, s.queue.ready...)
 	return true
 }
 
 // runSpool is the goroutine that commits changes to the spool.
-func (c *Client) runSpool() {
-	s := c.spool
+func (s *sender) runSpool() {
+	sp := s.spool
 	timer := time.NewTimer(spoolIdleInterval)
 	defer timer.Stop()
 	for {
-		wake := s.wake
+		wake := sp.wake
 		wait := spoolIdleInterval
-		c.mu.Lock()
-		if s.commitErr != nil {
-			wake, wait = nil, s.retryDelay // back off rather than retry for every new sketch
+		s.mu.Lock()
+		if sp.commitErr != nil {
+			wake, wait = nil, sp.retryDelay // back off rather than retry for every new sketch
 		}
-		c.mu.Unlock()
+		s.mu.Unlock()
 		timer.Reset(wait)
 		select {
-		case <-c.ctx.Done():
+		case <-s.ctx.Done():
 			return // Close makes the final commit
 		case <-wake:
 		case <-timer.C:
 		}
-		_ = c.commitSpool() // commitSpool logs its error, and the next iteration retries
+		_ = s.commitSpool() // commitSpool logs its error, and the next iteration retries
 	}
 }
 
 // commitSpool writes the pending changes to the spool file. Concurrent calls are serialised.
-func (c *Client) commitSpool() error {
-	s := c.spool
-	s.commitMu.Lock()
-	defer s.commitMu.Unlock()
-	c.mu.Lock()
-	j := s.beginCommit()
-	c.mu.Unlock()
+func (s *sender) commitSpool() error {
+	sp := s.spool
+	sp.commitMu.Lock()
+	defer sp.commitMu.Unlock()
+	s.mu.Lock()
+	j := sp.beginCommit()
+	s.mu.Unlock()
 	if j.isEmpty() {
 		return nil
 	}
 	var err error
 	swapped := true
 	if j.rewrite {
-		swapped, err = s.store.Rewrite(j.put)
+		swapped, err = sp.store.Rewrite(j.put)
 	} else {
-		err = s.store.Commit(j.put, j.remove)
+		err = sp.store.Commit(j.put, j.remove)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	was := s.commitErr
-	s.finishCommit(j, swapped, err)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	was := sp.commitErr
+	sp.finishCommit(j, swapped, err)
 	switch {
 	case err != nil && was == nil:
-		c.log.Error("spool cannot be written, new values are in memory only", "dir", s.dir, "error", err)
+		s.log.Error("spool cannot be written, new values are in memory only", "dir", sp.dir, "error", err)
 	case err == nil && was != nil:
-		c.log.Info("spool is writable again", "dir", s.dir)
-		c.dispatch()
+		s.log.Info("spool is writable again", "dir", sp.dir)
+		s.dispatch()
 	}
 	return err
 }
 
 // closeSpool makes a final commit and closes the file. It reports whether the file holds all unsent
 // data.
-func (c *Client) closeSpool() (spooled bool, err error) {
-	if c.spool == nil {
+func (s *sender) closeSpool() (spooled bool, err error) {
+	if s.spool == nil {
 		return false, nil
 	}
-	err = c.commitSpool()
+	err = s.commitSpool()
 	spooled = err == nil
-	return spooled, joinErrors(err, c.spool.store.Close())
+	return spooled, joinErrors(err, s.spool.store.Close())
 }
 
 // spoolError returns the error of the last commit, or nil if it succeeded or there is no spool.
-func (c *Client) spoolError() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.spool == nil {
+func (s *sender) spoolError() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.spool == nil {
 		return nil
 	}
-	return c.spool.commitErr
+	return s.spool.commitErr
 }
 
-// Sync makes all values added before the call durable. When it returns nil, each of them is either
-// ingested by the cluster or on disk in the spool. Without Sync, values become durable shortly
-// after their bucket ends. It returns ErrNoSpool if the client has no spool.
-func (c *Client) Sync(ctx context.Context) error {
-	c.mu.Lock()
-	s, closed, accounts, open := c.spool, c.closed, c.listAccounts(), c.openBucket
-	c.mu.Unlock()
+// syncSpool drains all sources and commits the spool. It implements Client.Sync.
+func (s *sender) syncSpool(ctx context.Context) error {
+	s.mu.Lock()
+	sp, closed, accounts, open := s.spool, s.closed, s.listAccounts(), s.openBucket
+	s.mu.Unlock()
 	switch {
 	case closed:
 		return ErrClosed
-	case s == nil:
+	case sp == nil:
 		return ErrNoSpool
 	}
-	c.drainMu.Lock()
+	s.drainMu.Lock()
 	for _, a := range accounts {
-		c.drain(a, open)
+		s.drain(a, open)
 	}
-	c.drainMu.Unlock()
+	s.drainMu.Unlock()
 	done := make(chan error, 1)
-	c.mu.Lock()
-	if c.ctx.Err() != nil {
-		c.mu.Unlock()
+	s.mu.Lock()
+	if s.ctx.Err() != nil {
+		s.mu.Unlock()
 		return ErrClosed
 	}
-	c.wg.Go(func() { done <- c.commitSpool() }) // a commit in progress may predate the drain
-	c.mu.Unlock()
+	s.wg.Go(func() { done <- s.commitSpool() }) // a commit in progress may predate the drain
+	s.mu.Unlock()
 	select {
 	case err := <-done:
 		return err

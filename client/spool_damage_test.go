@@ -183,16 +183,16 @@ func (s *faulty) Rewrite(all []record.Record) (bool, error) {
 
 // replaceDisk puts a faulty disk under a client's spool.
 func replaceDisk(c *Client, torn bool) *faulty {
-	c.spool.commitMu.Lock()
-	defer c.spool.commitMu.Unlock()
-	disk := &faulty{Store: c.spool.store, torn: torn}
-	c.spool.store = disk
+	c.sender.spool.commitMu.Lock()
+	defer c.sender.spool.commitMu.Unlock()
+	disk := &faulty{Store: c.sender.spool.store, torn: torn}
+	c.sender.spool.store = disk
 	return disk
 }
 
 func (s *faulty) set(c *Client, full bool) {
-	c.spool.commitMu.Lock()
-	defer c.spool.commitMu.Unlock()
+	c.sender.spool.commitMu.Lock()
+	defer c.sender.spool.commitMu.Unlock()
 	s.full = full
 }
 
@@ -217,9 +217,9 @@ func TestSpool_KilledWhileABatchWaitsForTheDisk(t *testing.T) {
 		flush(t, rec)
 		time.Sleep(time.Minute)
 		resume := make(chan struct{})
-		c.spool.commitMu.Lock()
-		c.spool.store = stalled{c.spool.store, resume}
-		c.spool.commitMu.Unlock()
+		c.sender.spool.commitMu.Lock()
+		c.sender.spool.store = stalled{c.sender.spool.store, resume}
+		c.sender.spool.commitMu.Unlock()
 
 		rec.AddInt("m", 2)
 		time.Sleep(time.Minute)

@@ -54,15 +54,15 @@ func (l *lives) start(t *testing.T, o Options) *Client {
 
 // kill ends a client as kill -9 would: nothing more is written or sent.
 func kill(c *Client) {
-	c.mu.Lock()
-	c.closed = true
-	c.cancel()
-	c.mu.Unlock()
-	c.wg.Wait()
-	if c.spool != nil {
-		c.spool.store.Close() // the system closes files, too
+	c.sender.mu.Lock()
+	c.sender.closed = true
+	c.sender.cancel()
+	c.sender.mu.Unlock()
+	c.sender.wg.Wait()
+	if c.sender.spool != nil {
+		c.sender.spool.store.Close() // the system closes files, too
 	}
-	c.transport.close() // and connections
+	c.conn.transport.close() // and connections
 }
 
 func TestSpool_SurvivesAKill(t *testing.T) {

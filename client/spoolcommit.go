@@ -26,7 +26,7 @@ type spoolCommit struct {
 func (j *spoolCommit) isEmpty() bool { return !j.rewrite && len(j.put) == 0 && len(j.remove) == 0 }
 
 // beginCommit collects the changes since the last commit. It marks the records to write as stored
-// right away, because even a failed commit may have reached the file. The caller holds Client.mu.
+// right away, because even a failed commit may have reached the file. The caller holds sender.mu.
 func (s *spooler) beginCommit() *spoolCommit {
 	j := &spoolCommit{rewrite: s.commitErr != nil}
 	deltas, batches := s.dirtyDeltas, s.dirtyBatches
@@ -67,7 +67,7 @@ func (s *spooler) beginCommit() *spoolCommit {
 }
 
 // finishCommit records the result of a commit and wakes the goroutines that wait for it. The caller
-// holds Client.mu.
+// holds sender.mu.
 func (s *spooler) finishCommit(j *spoolCommit, swapped bool, err error) {
 	if err != nil {
 		s.commitErr = err
@@ -109,21 +109,21 @@ func (b *batch) toRecord() *record.Batch {
 }
 
 // recoverSpool queues the records that an earlier process left in the spool, and reports corrupt
-// ones as lost. The caller holds Client.mu.
-func (c *Client) recoverSpool(found record.Found) {
+// ones as lost. The caller holds sender.mu.
+func (s *sender) recoverSpool(found record.Found) {
 	for _, err := range found.Damage {
-		c.log.Error("spool is corrupt, keeping the readable records", "error", err)
-		c.recordLoss(&c.recovered, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
+		s.log.Error("spool is corrupt, keeping the readable records", "error", err)
+		s.recordLoss(&s.recovered, RefusedError{Reason: ReasonDamaged, Field: "spool", Message: err.Error()}, Dropped{})
 	}
-	s, values := c.spool, uint64(0)
+	sp, values := s.spool, uint64(0)
 	for _, r := range found.Records {
 		switch r := r.(type) {
 		case *record.Delta:
-			d := c.recoverDelta(r.Entry, r.Created)
+			d := s.recoverDelta(r.Entry, r.Created)
 			d.id, d.stored = r.ID, true
-			s.nextID = max(s.nextID, r.ID+1)
-			s.deltas[d] = struct{}{}
-			c.queue.ready = append(c.queue.ready, d)
+			sp.nextID = max(sp.nextID, r.ID+1)
+			sp.deltas[d] = struct{}{}
+			s.queue.ready = append(s.queue.ready, d)
 			values += d.count
 		case *record.Batch:
 			b := &batch{
@@ -132,31 +132,31 @@ func (c *Client) recoverSpool(found record.Found) {
 				cluster: clusterInfo{id: r.ClusterID}, entries: r.Entries, stored: true, upToDate: true,
 			}
 			for _, e := range r.Entries {
-				d := c.recoverDelta(e, r.Created)
+				d := s.recoverDelta(e, r.Created)
 				d.sends = 1
 				b.deltas = append(b.deltas, d)
 				values += d.count
 			}
-			s.batches[b] = struct{}{}
-			c.queue.replays = append(c.queue.replays, b)
+			sp.batches[b] = struct{}{}
+			s.queue.replays = append(s.queue.replays, b)
 		}
 	}
 	if values > 0 {
-		c.stats.Recovered += values
-		c.log.Info("spool holds values of an earlier process", "dir", s.dir, "values", values,
-			"batches", len(c.queue.replays), "sketches", len(c.queue.ready))
+		s.stats.Recovered += values
+		s.log.Info("spool holds values of an earlier process", "dir", sp.dir, "values", values,
+			"batches", len(s.queue.replays), "sketches", len(s.queue.ready))
 	}
 }
 
-func (c *Client) recoverDelta(e record.Entry, created int64) *delta {
-	a := &c.recovered
+func (s *sender) recoverDelta(e record.Entry, created int64) *delta {
+	a := &s.recovered
 	d := &delta{
 		account: a, group: a.currentGroup(), metric: window.Metric(e.Metric), node: e.Node, start: e.Start, width: e.Width,
 		count: e.Count, data: e.Sketch, precision: uint8(e.Precision), created: created,
 	}
 	d.group.pending++
 	d.group.values += d.count
-	c.queue.bytes += d.size()
+	s.queue.bytes += d.size()
 	return d
 }
 
@@ -168,39 +168,39 @@ func (recoveredSource) rejectNewValues()      {}
 func (recoveredSource) addUndrained(*Stats)   {}
 
 // expireSpooled drops queued data that is older than Options.SpoolAge. It skips batches in flight,
-// which are few. The caller holds Client.mu.
-func (c *Client) expireSpooled(now time.Time) {
-	if c.spool == nil || c.options.SpoolAge < 0 {
+// which are few. The caller holds sender.mu.
+func (s *sender) expireSpooled(now time.Time) {
+	if s.spool == nil || s.options.SpoolAge < 0 {
 		return
 	}
-	age := cmp.Or(c.options.SpoolAge, defaultSpoolAge)
+	age := cmp.Or(s.options.SpoolAge, defaultSpoolAge)
 	oldest := now.Add(-age).Unix()
 	drop := func(d *delta, message string) {
-		c.resolveDelta(d)
-		c.recordLoss(d.account, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.asDropped())
+		s.resolveDelta(d)
+		s.recordLoss(d.account, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.asDropped())
 	}
-	ready := c.queue.ready[:0]
-	for _, d := range c.queue.ready {
+	ready := s.queue.ready[:0]
+	for _, d := range s.queue.ready {
 		// an unsent delta cannot be a duplicate, so by default it never expires
-		if d.created >= oldest || c.options.SpoolAge == 0 {
+		if d.created >= oldest || s.options.SpoolAge == 0 {
 			ready = append(ready, d)
 			continue
 		}
 		drop(d, "in the spool for too long")
 	}
-	clear(c.queue.ready[len(ready):])
-	c.queue.ready = ready
-	replays := c.queue.replays[:0]
-	for _, b := range c.queue.replays {
+	clear(s.queue.ready[len(ready):])
+	s.queue.ready = ready
+	replays := s.queue.replays[:0]
+	for _, b := range s.queue.replays {
 		if b.created >= oldest {
 			replays = append(replays, b)
 			continue
 		}
-		c.unspoolBatch(b)
+		s.unspoolBatch(b)
 		for _, d := range b.deltas {
 			drop(d, "in the spool for too long, after it was sent without a response: may have been counted")
 		}
 	}
-	clear(c.queue.replays[len(replays):])
-	c.queue.replays = replays
+	clear(s.queue.replays[len(replays):])
+	s.queue.replays = replays
 }

@@ -135,7 +135,7 @@ type JoinReply struct {
 // does not respond or knows no leader, Status prefers another member that knows one.
 func (c *Client) Status(ctx context.Context) (*Status, error) {
 	r, err := invoke(ctx, c, func(ctx context.Context, inUse *member) (*connect.Response[dmtv1.StatusResponse], error) {
-		return c.hedgedStatus(ctx, c.members.first, inUse)
+		return c.conn.hedgedStatus(ctx, c.conn.members.first, inUse)
 	})
 	if err != nil {
 		return nil, err

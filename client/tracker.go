@@ -25,6 +25,7 @@ type MedianTracker struct {
 	shards     [trackerShards]shard
 	seed       maphash.Seed
 	createdAt  time.Time
+	client     *Client // nil if the tracker has no cluster
 
 	mu             sync.Mutex // guards the fields below
 	closed         bool
@@ -57,14 +58,15 @@ func NewMedianTracker(addrs ...string) (*MedianTracker, error) {
 // Median and Err report the error. Closing the tracker does not close the client.
 func (c *Client) MedianTracker(metric string) *MedianTracker {
 	t := newTracker(window.Metric(metric))
-	t.account = account{client: c, source: t, flushEvery: c.options.FlushEvery}
+	t.client = c
+	t.account = account{sender: c.sender, source: t, flushEvery: c.options.FlushEvery}
 	name, err := window.ParseMetric(metric)
 	if err != nil {
 		t.rejectAll(newRefusedError(err, ReasonBadMetric))
 	} else {
 		t.metric = name
 	}
-	if !c.register(&t.account) {
+	if !c.sender.register(&t.account) {
 		t.rejectNewValues()
 	}
 	return t
@@ -159,7 +161,7 @@ func (t *MedianTracker) Median(ctx context.Context) (window.Answer, error) {
 
 func (t *MedianTracker) takeLosses() error {
 	if t.client != nil {
-		return t.client.takeLosses([]*account{&t.account})
+		return t.sender.takeLosses([]*account{&t.account})
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -179,7 +181,7 @@ func (t *MedianTracker) flushAndQuery(ctx context.Context) (window.Answer, error
 	if t.client == nil {
 		return t.queryMemory()
 	}
-	if e := t.client.sendAndWait(ctx, []*account{&t.account}); e != nil {
+	if e := t.sender.sendAndWait(ctx, []*account{&t.account}); e != nil {
 		return window.Answer{}, fmt.Errorf("%w: %w", ErrUnavailable, e)
 	}
 	ans, err := t.client.Query(ctx, window.Query{Metric: t.metric})
@@ -231,7 +233,7 @@ func (t *MedianTracker) Close() error {
 	closed := t.closed
 	t.closed = true
 	t.mu.Unlock()
-	if closed || t.client != nil && t.client.isClosed() {
+	if closed || t.client != nil && t.sender.isClosed() {
 		return ErrClosed
 	}
 	t.rejectNewValues()
@@ -243,8 +245,8 @@ func (t *MedianTracker) Close() error {
 	if t.ownsClient {
 		return t.client.Close(ctx)
 	}
-	err := t.client.flush(ctx, []*account{&t.account})
-	t.client.unregister(&t.account)
+	err := t.sender.flush(ctx, []*account{&t.account})
+	t.sender.unregister(&t.account)
 	return err
 }
 

@@ -60,10 +60,10 @@ func (c *Client) Watch(ctx context.Context, q window.Query, o WatchOptions) iter
 		defer following.Wait()
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
-		defer context.AfterFunc(c.ctx, func() { cancel(ErrClosed) })()
+		defer c.sender.onShutdown(func() { cancel(ErrClosed) })()
 		box := mailbox{ready: make(chan struct{}, 1)}
 		w := watch{request: request, publish: box.put}
-		following.Go(func() { box.close(c.runWatch(ctx, &w)) })
+		following.Go(func() { box.close(c.conn.runWatch(ctx, &w)) })
 		for {
 			u, err := box.receive()
 			if !yield(u, err) || err != nil {
@@ -95,7 +95,7 @@ type watch struct {
 }
 
 // runWatch runs a watch and fails over between members. It returns the error that ended the watch.
-func (c *Client) runWatch(ctx context.Context, w *watch) error {
+func (c *conn) runWatch(ctx context.Context, w *watch) error {
 	denials := 0 // consecutive attempts on which the token was rejected
 	for try := 0; ; try++ {
 		m := c.members.pick()
@@ -121,7 +121,7 @@ func (c *Client) runWatch(ctx context.Context, w *watch) error {
 
 // watchMember runs a watch on one member until the stream ends. It reports whether any message was
 // received.
-func (c *Client) watchMember(ctx context.Context, m *member, w *watch) (received bool, err error) {
+func (c *conn) watchMember(ctx context.Context, m *member, w *watch) (received bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	idle := time.AfterFunc(watchIdleTimeout, cancel)
