@@ -50,8 +50,7 @@ type retryPolicy struct {
 // ends. In the last case the error wraps errGaveUp and the error of the last attempt.
 func attempt[R any](ctx context.Context, c *conn, p retryPolicy, f func(context.Context, *member) (R, error)) (R, error) {
 	var zero R
-	strange, slow, redirects, unheard, denials := 0, 0, 0, 0, 0
-	began := time.Now()
+	r := retrier{conn: c, policy: p, began: time.Now()}
 	var last error
 	for try := 0; ; try++ {
 		if ctx.Err() != nil {
@@ -61,18 +60,11 @@ func attempt[R any](ctx context.Context, c *conn, p retryPolicy, f func(context.
 		if !p.foreground && try == 0 {
 			m, preferred = c.members.pickPreferred(m)
 		}
-		timeout := c.timeout
-		if p.foreground {
-			timeout <<= min(slow, 3)
-		}
-		attemptCtx, cancel := context.WithTimeout(ctx, timeout)
-		if p.foreground && try > 0 {
-			attemptCtx = context.WithValue(attemptCtx, firstAttemptKey{}, began)
-		}
+		attemptCtx, cancel := r.attemptContext(ctx, try)
 		res, err := f(attemptCtx, m)
 		cancel()
 		j := classify(err)
-		if denials > 0 && !p.foreground && (err == nil || j.outcome == outcomeRejected) {
+		if r.denials > 0 && !p.foreground && (err == nil || j.outcome == outcomeRejected) {
 			c.clearDenial()
 		}
 		if err == nil {
@@ -87,39 +79,89 @@ func attempt[R any](ctx context.Context, c *conn, p retryPolicy, f func(context.
 			return zero, gaveUpError(ctx, err)
 		}
 		last = err
-		// A single member may belong to another cluster, run another version or hold a corrupt
-		// record. Such an error is final only after as many attempts as there are members.
-		ownFault := j.reason == api.ReasonClusterID || p.foreground && isMemberSpecific(err)
-		if ownFault {
-			strange++
-		}
-		if (ownFault && strange >= len(c.members.list) || !ownFault && j.outcome == outcomeRejected) && !p.retryRejected {
+		if r.shouldStop(err, j) {
 			return zero, err
 		}
-		p.noteOutcome(j)
-		c.recordFailure(err, p)
-		if j.outcome == outcomeDenied {
-			denials++
-			c.reportDenial(err, p, denials)
+		r.recordFailure(err, j)
+		if retryNow := r.failOver(m, err, j); !retryNow {
+			c.backOff(ctx, p, try, j)
 		}
-		if connect.CodeOf(err) == connect.CodeDeadlineExceeded {
-			slow++
-		}
-		if j.leader != "" && c.members.followLeader(m, j.leader) {
-			if redirects++; redirects <= 2 {
-				continue // follow a leader hint without back-off
-			}
-			redirects = 0
-		} else if connect.CodeOf(err) != connect.CodeResourceExhausted || j.reason == api.ReasonTooMany {
-			c.members.markFailed(m)
-			if isConnectError(err) {
-				if unheard++; unheard%len(c.members.list) != 0 {
-					continue // one member is down, so try the next without back-off
-				}
-			}
-		}
-		c.backOff(ctx, p, try, j)
 	}
+}
+
+// retrier holds the state of one call across its attempts.
+type retrier struct {
+	conn   *conn
+	policy retryPolicy
+	began  time.Time // start of the first attempt
+
+	// Numbers of failed attempts, by cause.
+	memberErrors, timeouts, connectErrors, denials int
+
+	redirects int // leader hints followed without a back-off
+}
+
+// attemptContext returns the context for attempt number try. For a foreground call, the timeout
+// doubles after each of the first three timeouts.
+func (r *retrier) attemptContext(ctx context.Context, try int) (context.Context, context.CancelFunc) {
+	timeout := r.conn.timeout
+	if r.policy.foreground {
+		timeout <<= min(r.timeouts, 3)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	if r.policy.foreground && try > 0 {
+		ctx = context.WithValue(ctx, firstAttemptKey{}, r.began)
+	}
+	return ctx, cancel
+}
+
+// shouldStop counts member-specific errors, and reports whether err is the final result of the call.
+func (r *retrier) shouldStop(err error, j retryDecision) bool {
+	final := j.outcome == outcomeRejected
+	// A single member may belong to another cluster, run another version or hold a corrupt
+	// record. Such an error is final only after as many attempts as there are members.
+	if j.reason == api.ReasonClusterID || r.policy.foreground && isMemberSpecific(err) {
+		r.memberErrors++
+		final = r.memberErrors >= len(r.conn.members.list)
+	}
+	return final && !r.policy.retryRejected
+}
+
+// recordFailure counts and reports a failed attempt that will be retried.
+func (r *retrier) recordFailure(err error, j retryDecision) {
+	r.policy.noteOutcome(j)
+	r.conn.recordFailure(err, r.policy)
+	if j.outcome == outcomeDenied {
+		r.denials++
+		r.conn.reportDenial(err, r.policy, r.denials)
+	}
+	if connect.CodeOf(err) == connect.CodeDeadlineExceeded {
+		r.timeouts++
+	}
+}
+
+// failOver chooses the member for the next attempt after one on m has failed. It reports whether
+// that attempt should start without a back-off.
+func (r *retrier) failOver(m *member, err error, j retryDecision) (retryNow bool) {
+	members := r.conn.members
+	if j.leader != "" && members.followLeader(m, j.leader) {
+		// Back off after every third hint, in case members name each other as leader.
+		if r.redirects++; r.redirects <= 2 {
+			return true
+		}
+		r.redirects = 0
+		return false
+	}
+	if connect.CodeOf(err) == connect.CodeResourceExhausted && j.reason != api.ReasonTooMany {
+		return false // the cluster is overloaded, so another member would not help
+	}
+	members.markFailed(m)
+	if !isConnectError(err) {
+		return false
+	}
+	// Only this member may be down, so back off just once per round over all members.
+	r.connectErrors++
+	return r.connectErrors%len(members.list) != 0
 }
 
 // gaveUpError returns the error for a call whose context has ended. It wraps last, the error of the
