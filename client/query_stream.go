@@ -1,0 +1,227 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// QueryStream is like Query, but yields the result in parts while the cluster computes it. Use it
+// for per-node results of thousands of nodes: they may exceed the size limit of Query, and are
+// never held in memory as a whole. The first part has all fields except Results. The later parts
+// carry the results, in the same order as Query. All parts come from one snapshot. Breaking out of
+// the loop cancels the query in the cluster.
+//
+// An error ends the sequence and means that the result is incomplete. Before the first part, the
+// errors are those of Query. After it, the loss of the member yields ErrUnavailable, because no
+// other member has the same snapshot. If no values match, ErrNoData follows the first part. The
+// cluster has 30 s to produce each part, and it aborts the query if the caller falls more than 30 s
+// behind.
+func (c *Client) QueryStream(ctx context.Context, q window.Query) iter.Seq2[window.Answer, error] {
+	return func(yield func(window.Answer, error) bool) {
+		if _, err := q.Check(time.Now(), 1); err != nil {
+			yield(window.Answer{}, newRefusedError(err, ""))
+			return
+		}
+		request := api.QueryToProto(q)
+		s, err := retryForeground(ctx, c, func(attemptCtx context.Context, m *member) (*queryStream, error) {
+			return openQueryStream(ctx, attemptCtx, m, request)
+		})
+		if err != nil {
+			yield(window.Answer{}, err)
+			return
+		}
+		defer s.close()
+		if !yield(s.head, nil) {
+			return
+		}
+		results := 0
+		for !s.reader.Ended {
+			part, err := s.nextPart()
+			if err != nil {
+				c.conn.members.markFailed(s.member)
+				yield(window.Answer{}, truncatedError(ctx, pluralise(uint64(results), "result"), err))
+				return
+			}
+			results += len(part.Results)
+			if len(part.Results) > 0 && !yield(part, nil) {
+				return
+			}
+		}
+		if results == 0 {
+			yield(window.Answer{}, ErrNoData)
+		}
+	}
+}
+
+// queryStream is a streaming query response whose header has been received.
+type queryStream struct {
+	*responseStream[dmtv1.QueryStreamResponse]
+	reader api.PartReader
+	head   window.Answer
+}
+
+func openQueryStream(ctx, attemptCtx context.Context, m *member, request *dmtv1.QueryRequest) (*queryStream, error) {
+	r, err := openStream(ctx, attemptCtx, m, (*member).QueryStream, request)
+	if err != nil {
+		return nil, err
+	}
+	a := &queryStream{responseStream: r}
+	if err = checkUnderstood(request, r.first.GetHead()); err == nil {
+		a.head, err = a.decodePart(r.first)
+	}
+	if err != nil {
+		a.close()
+		return nil, err
+	}
+	return a, nil
+}
+
+// nextPart receives and decodes the next part of the result.
+func (a *queryStream) nextPart() (window.Answer, error) {
+	m, err := a.next()
+	if err != nil {
+		return window.Answer{}, err
+	}
+	return a.decodePart(m)
+}
+
+func (a *queryStream) decodePart(m *dmtv1.QueryStreamResponse) (window.Answer, error) {
+	part, err := a.reader.Read(m)
+	if err != nil {
+		return window.Answer{}, fmt.Errorf("decode response: %w", err)
+	}
+	return part, nil
+}
+
+// NodesStream is like Nodes, but yields the list in parts, so that a very long list is never held
+// in memory as a whole. All parts come from one snapshot.
+//
+// An error ends the sequence and means that the list is incomplete. Before the first part, the
+// errors are those of Nodes. After it, the loss of the member yields ErrUnavailable.
+func (c *Client) NodesStream(ctx context.Context, metric string, read window.Read) iter.Seq2[[]NodeInfo, error] {
+	return func(yield func([]NodeInfo, error) bool) {
+		name, err := window.ParseMetric(metric)
+		if err != nil {
+			yield(nil, newRefusedError(err, ReasonBadMetric))
+			return
+		}
+		request := &dmtv1.NodesRequest{Metric: string(name), Read: read.String()}
+		r, err := retryForeground(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.NodesResponse], error) {
+			return openStream(ctx, attemptCtx, m, (*member).NodesStream, request)
+		})
+		if refused := (*RefusedError)(nil); errors.As(err, &refused) && refused.Reason == connect.CodeUnimplemented.String() {
+			yield(c.Nodes(ctx, metric, read)) // fall back for members that predate NodesStream
+			return
+		}
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+		defer r.close()
+		nodes := 0
+		for part := r.first; part.GetAppliedIndex() == 0; {
+			infos := nodesFromProto(part.GetNodes())
+			nodes += len(infos)
+			if !yield(infos, nil) {
+				return
+			}
+			if part, err = r.next(); err != nil {
+				c.conn.members.markFailed(r.member)
+				yield(nil, truncatedError(ctx, pluralise(uint64(nodes), "node"), err))
+				return
+			}
+		}
+	}
+}
+
+func nodesFromProto(nodes []*dmtv1.NodeInfo) []NodeInfo {
+	infos := make([]NodeInfo, len(nodes))
+	for i, n := range nodes {
+		infos[i] = NodeInfo{
+			Node: n.GetNode(), Count: n.GetCount(),
+			First: n.GetFirst().AsTime(), Last: n.GetLast().AsTime(), Buckets: n.GetBuckets(),
+		}
+	}
+	return infos
+}
+
+// StoredSketch is the stored sketch of one metric, node and bucket.
+type StoredSketch struct {
+	Metric window.Metric
+	Node   string
+	// The values were measured in [Start, Start+Width). Older values are stored in wider buckets.
+	Start  time.Time
+	Width  time.Duration
+	Sketch *sketch.Sketch
+}
+
+// Sketches yields the stored sketches in parts, sorted by metric, time and node. Use it to export
+// data or to work with the bins; Load.AddSketch imports the sketches again. It uses only these
+// fields of q: Metric, Span, Nodes, Exclude, NodeSyntax, Offset, Align, Read and MaxStaleness. All
+// sketches come from one snapshot, and are never held in memory together.
+//
+// An error ends the sequence and means that sketches are missing. The errors are those of
+// QueryStream. The cluster aborts the export if the caller keeps consuming fewer than 1,000
+// sketches a second.
+func (c *Client) Sketches(ctx context.Context, q window.Query) iter.Seq2[[]StoredSketch, error] {
+	return func(yield func([]StoredSketch, error) bool) {
+		if _, err := q.Check(time.Now(), 1); err != nil {
+			yield(nil, newRefusedError(err, ""))
+			return
+		}
+		request := api.SketchesToProto(q)
+		r, err := retryForeground(ctx, c, func(attemptCtx context.Context, m *member) (*responseStream[dmtv1.SketchesResponse], error) {
+			return openStream(ctx, attemptCtx, m, (*member).Sketches, request)
+		})
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+		defer r.close()
+		n, part := 0, r.first
+		for part.GetAppliedIndex() == 0 {
+			sketches, err := sketchesFromProto(part.GetSketches())
+			if err != nil {
+				yield(nil, fmt.Errorf("decode response: %w", err))
+				return
+			}
+			n += len(sketches)
+			if len(sketches) > 0 && !yield(sketches, nil) {
+				return
+			}
+			if part, err = r.next(); err != nil {
+				c.conn.members.markFailed(r.member)
+				yield(nil, truncatedError(ctx, pluralise(uint64(n), "sketch"), err))
+				return
+			}
+		}
+		api.KeepAnswer(ctx, part)
+		if n == 0 {
+			yield(nil, ErrNoData)
+		}
+	}
+}
+
+func sketchesFromProto(messages []*dmtv1.BucketSketch) ([]StoredSketch, error) {
+	sketches := make([]StoredSketch, len(messages))
+	for i, m := range messages {
+		sketches[i] = StoredSketch{
+			Metric: window.Metric(m.GetMetric()), Node: m.GetNode(), Sketch: new(sketch.Sketch),
+			Start: time.Unix(m.GetStart(), 0), Width: time.Duration(m.GetWidthS()) * time.Second,
+		}
+		if err := sketches[i].Sketch.UnmarshalBinary(m.GetSketch()); err != nil {
+			return nil, fmt.Errorf("sketch of metric %s, node %s at %d: %w", m.GetMetric(), m.GetNode(), m.GetStart(), err)
+		}
+	}
+	return sketches, nil
+}
