@@ -17,7 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// lognormal returns n latencies in microseconds as a service might have them.
+// lognormal returns n lognormal latencies in microseconds.
 func lognormal(n int, seed uint64) []int64 {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	vs := make([]int64, n)
@@ -27,11 +27,11 @@ func lognormal(n int, seed uint64) []int64 {
 	return vs
 }
 
-// quiet returns a recorder and a tracker that no clock collects from, so that
-// a benchmark measures the adding alone.
-func quiet(b *testing.B) (*Recorder, *MedianTracker) {
+// unregisteredSources returns a recorder and a tracker that are never drained, so that a benchmark
+// measures only the recording.
+func unregisteredSources(b *testing.B) (*Recorder, *MedianTracker) {
 	b.Helper()
-	c, _, _ := newTest(b, Options{})
+	c, _, _ := newTestClient(b, Options{})
 	r := &Recorder{client: c, node: "n", handles: make(map[string]*Handle)}
 	r.account = account{sender: c.sender, source: r}
 	t := newTracker("m")
@@ -43,29 +43,29 @@ func quiet(b *testing.B) (*Recorder, *MedianTracker) {
 func BenchmarkHandle_AddInt(b *testing.B) {
 	for _, procs := range []int{1, 2} {
 		b.Run(fmt.Sprintf("goroutines=%d/handles=1", procs), func(b *testing.B) {
-			rec, _ := quiet(b)
+			rec, _ := unregisteredSources(b)
 			h := rec.Metric("m")
 			addParallel(b, procs, func(int) *Handle { return h })
 		})
 	}
 	b.Run("goroutines=2/handles=2", func(b *testing.B) {
-		one, _ := quiet(b)
-		two, _ := quiet(b)
+		one, _ := unregisteredSources(b)
+		two, _ := unregisteredSources(b)
 		hs := []*Handle{one.Metric("m"), two.Metric("m")}
 		addParallel(b, 2, func(i int) *Handle { return hs[i] })
 	})
 }
 
-// BenchmarkLocal_AddInt is the hot loop: a Local for each goroutine.
+// BenchmarkLocal_AddInt measures the fastest path, with one Local per goroutine.
 func BenchmarkLocal_AddInt(b *testing.B) {
 	vs := lognormal(1<<14, 1)
 	for _, procs := range []int{1, 2} {
 		b.Run(fmt.Sprintf("goroutines=%d", procs), func(b *testing.B) {
 			var locals []*Local
-			rec, _ := quiet(b)
+			rec, _ := unregisteredSources(b)
 			for range procs {
 				l := rec.Metric("m").Local()
-				for _, v := range vs { // warm
+				for _, v := range vs { // warm up
 					l.AddInt(v)
 				}
 				locals = append(locals, l)
@@ -93,7 +93,7 @@ func BenchmarkLocal_AddInt(b *testing.B) {
 func addParallel(b *testing.B, procs int, handle func(int) *Handle) {
 	vs := lognormal(1<<14, 1)
 	for i := range procs {
-		handle(i).AddInts(vs) // warm
+		handle(i).AddInts(vs) // warm up
 	}
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -113,12 +113,11 @@ func addParallel(b *testing.B, procs int, handle func(int) *Handle) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "values/s")
 }
 
-// BenchmarkHandle_AddSketchAt hands over sketches of so many values, each for a bucket that
-// has some already.
+// BenchmarkHandle_AddSketchAt adds sketches of several sizes to a non-empty bucket.
 func BenchmarkHandle_AddSketchAt(b *testing.B) {
 	for _, values := range []int{10, 1000} {
 		b.Run(fmt.Sprintf("values=%d", values), func(b *testing.B) {
-			rec, _ := quiet(b)
+			rec, _ := unregisteredSources(b)
 			h := rec.Metric("m")
 			s := sketch.New(sketch.DefaultPrecision)
 			for _, v := range lognormal(values, 1) {
@@ -137,7 +136,7 @@ func BenchmarkHandle_AddSketchAt(b *testing.B) {
 }
 
 func BenchmarkHandle_AddInts(b *testing.B) {
-	rec, _ := quiet(b)
+	rec, _ := unregisteredSources(b)
 	h := rec.Metric("m")
 	vs := lognormal(1024, 1)
 	b.ReportAllocs()
@@ -152,7 +151,7 @@ func BenchmarkMedianTracker_AddValue(b *testing.B) {
 	for _, nodes := range []int{1, 1000, 100_000} {
 		for _, procs := range []int{1, 2} {
 			b.Run(fmt.Sprintf("nodes=%d/goroutines=%d", nodes, procs), func(b *testing.B) {
-				_, tr := quiet(b)
+				_, tr := unregisteredSources(b)
 				ids := make([]string, nodes)
 				for i := range ids {
 					ids[i] = fmt.Sprintf("host-%06d.rack-%02d.example", i, i%40)
@@ -185,12 +184,12 @@ func BenchmarkMedianTracker_AddValue(b *testing.B) {
 	}
 }
 
-// BenchmarkCollect is what the clock pays at the end of a bucket: to drain and
-// encode every node, with 1000 values each.
+// BenchmarkCollect measures the work at the end of a bucket: draining and encoding every node, with
+// 1000 values each.
 func BenchmarkCollect(b *testing.B) {
 	for _, nodes := range []int{1, 1000} {
 		b.Run(fmt.Sprintf("nodes=%d", nodes), func(b *testing.B) {
-			_, tr := quiet(b)
+			_, tr := unregisteredSources(b)
 			tr.client.sender.cluster.precision = 7
 			vs := lognormal(1000, 1)
 			total := 0
@@ -214,9 +213,9 @@ func BenchmarkCollect(b *testing.B) {
 	}
 }
 
-// BenchmarkFlush is a whole round trip of one sketch, without a network.
+// BenchmarkFlush measures the round trip of one sketch, without a network.
 func BenchmarkFlush(b *testing.B) {
-	c, _, _ := newTest(b, Options{})
+	c, _, _ := newTestClient(b, Options{})
 	defer closeNow(b, c)
 	h := c.Recorder("n", RecorderOptions{}).Metric("m")
 	vs := lognormal(1000, 1)
@@ -229,16 +228,15 @@ func BenchmarkFlush(b *testing.B) {
 	}
 }
 
-// BenchmarkIdleMemory reports what a client keeps for a (metric, node): while
-// it counts, with so many values in each bucket, and when nothing has come for
-// a bucket.
+// BenchmarkIdleMemory reports the memory per series, both while it receives values and after an
+// idle bucket.
 func BenchmarkIdleMemory(b *testing.B) {
 	const nodes = 10_000
 	for _, values := range []int{1, 10, 100, 1000} {
 		b.Run(fmt.Sprintf("tracker/values=%d", values), func(b *testing.B) {
 			for b.Loop() {
-				before := heap()
-				_, tr := quiet(b)
+				before := heapBytes()
+				_, tr := unregisteredSources(b)
 				vs := lognormal(values, 1)
 				for i := range nodes {
 					id := fmt.Sprintf("host-%06d", i)
@@ -246,37 +244,37 @@ func BenchmarkIdleMemory(b *testing.B) {
 						tr.AddValue(id, v)
 					}
 				}
-				b.ReportMetric(float64(heap()-before)/nodes, "B/active")
+				b.ReportMetric(float64(heapBytes()-before)/nodes, "B/active")
 				drop := func(start int64) {
 					out := newDeltaList(&tr.account)
 					tr.drain(start, out.emit)
 				}
 				drop(0)
-				b.ReportMetric(float64(heap()-before)/nodes, "B/drained")
+				b.ReportMetric(float64(heapBytes()-before)/nodes, "B/drained")
 				drop(10)
-				b.ReportMetric(float64(heap()-before)/nodes, "B/idle")
+				b.ReportMetric(float64(heapBytes()-before)/nodes, "B/idle")
 				drop(10 + 2*nodeIdleSeconds)
-				b.ReportMetric(float64(heap()-before)/nodes, "B/forgotten")
+				b.ReportMetric(float64(heapBytes()-before)/nodes, "B/forgotten")
 				runtime.KeepAlive(tr)
 			}
 		})
 	}
 	b.Run("recorder", func(b *testing.B) {
 		for b.Loop() {
-			c, _, _ := newTest(b, Options{})
-			before := heap()
+			c, _, _ := newTestClient(b, Options{})
+			before := heapBytes()
 			hs := make([]*Handle, nodes)
 			for i := range hs {
 				hs[i] = c.Recorder(fmt.Sprintf("host-%06d", i), RecorderOptions{}).Metric("m")
 			}
-			b.ReportMetric(float64(heap()-before)/nodes, "B/idle")
+			b.ReportMetric(float64(heapBytes()-before)/nodes, "B/idle")
 			closeNow(b, c)
 			runtime.KeepAlive(hs)
 		}
 	})
 }
 
-func heap() int64 {
+func heapBytes() int64 {
 	runtime.GC()
 	runtime.GC()
 	var m runtime.MemStats
@@ -284,8 +282,8 @@ func heap() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// BenchmarkCompress measures gzip on batches as they go out: sketches are
-// dense already, but names repeat.
+// BenchmarkCompress measures gzip on realistic batches, whose sketches are dense but whose names
+// repeat.
 func BenchmarkCompress(b *testing.B) {
 	for _, nodes := range []int{1, 10, 1000} {
 		for _, values := range []int{10, 100, 1000} {
@@ -332,8 +330,8 @@ func batchOf(nodes, metrics, values int) *dmtv1.IngestRequest {
 	return &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{m}}
 }
 
-// BenchmarkHandle_AddIntAt loads history: a value a call, with its time. What the full
-// buckets cost to encode and to queue is in it.
+// BenchmarkHandle_AddIntAt imports timestamped values one by one. It includes the cost of encoding
+// and queueing full buckets.
 func BenchmarkHandle_AddIntAt(b *testing.B) {
 	const start = 1_790_000_000
 	vs := lognormal(1<<14, 1)
@@ -344,9 +342,9 @@ func BenchmarkHandle_AddIntAt(b *testing.B) {
 	}
 	run := func(name string, procs int, at func(i int) int64) {
 		b.Run(name, func(b *testing.B) {
-			rec, _ := quiet(b)
+			rec, _ := unregisteredSources(b)
 			rec.client.sender.cluster.precision = 7
-			rec.client.sender.cancel() // nothing is sent
+			rec.client.sender.cancel() // stop background sending
 			h := rec.Metric("m")
 			b.ReportAllocs()
 			b.ResetTimer()

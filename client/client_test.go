@@ -16,7 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func TestNew_RefusesBadAddresses(t *testing.T) {
+func TestNew_RejectsBadAddresses(t *testing.T) {
 	bad := func(addrs ...string) {
 		t.Helper()
 		_, err := New(addrs, Options{})
@@ -47,7 +47,7 @@ func TestNew_RefusesBadAddresses(t *testing.T) {
 	good("[::1]:7171", "http://[::1]:7171")
 }
 
-func TestNew_RefusesBadOptions(t *testing.T) {
+func TestNew_RejectsBadOptions(t *testing.T) {
 	for _, o := range []Options{{FlushEvery: -1}, {MaxInFlight: 9}, {Timeout: -1}, {MaxPendingBytes: -1}} {
 		if _, err := New([]string{"a:1"}, o); err == nil {
 			t.Errorf("New(%+v) = nil, want an error", o)
@@ -55,18 +55,18 @@ func TestNew_RefusesBadOptions(t *testing.T) {
 	}
 }
 
-func TestRecorder_ShipsEveryBucketOnce(t *testing.T) {
+func TestRecorder_SendsEveryBucketOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
+		c, f, w := newTestClient(t, Options{})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
 		first := bucketOf(time.Now())
-		time.Sleep(500 * time.Millisecond) // off the ends of buckets
+		time.Sleep(500 * time.Millisecond) // stay clear of bucket boundaries
 		for i := range 30 {
 			h.AddInt(int64(i))
 			time.Sleep(time.Second)
 		}
-		time.Sleep(2 * time.Second) // the jitter of the last
+		time.Sleep(2 * time.Second) // wait out the jitter of the last flush
 		synctest.Wait()
 		f.mu.Lock()
 		for i := range 3 {
@@ -76,30 +76,30 @@ func TestRecorder_ShipsEveryBucketOnce(t *testing.T) {
 			}
 		}
 		f.mu.Unlock()
-		if n := w.called("", "Ingest"); n != 3 {
+		if n := w.callCount("", "Ingest"); n != 3 {
 			t.Errorf("%d requests for three buckets, want 3", n)
 		}
-		closeWell(t, c)
+		mustClose(t, c)
 	})
 }
 
 func TestRecorder_ShortIntervalShowsOpenBucket(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		c.Recorder("n1", RecorderOptions{FlushEvery: time.Second}).AddInt("m", 7)
 		time.Sleep(1200 * time.Millisecond)
 		synctest.Wait()
-		if n := f.sum("m"); n != 1 {
+		if n := f.valueCount("m"); n != 1 {
 			t.Errorf("after 1.2 s %d values arrived, want 1", n)
 		}
 	})
 }
 
-func TestRecorder_LongIntervalShipsSeveralBuckets(t *testing.T) {
+func TestRecorder_LongIntervalSendsSeveralBuckets(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{FlushEvery: time.Minute})
+		c, f, w := newTestClient(t, Options{FlushEvery: time.Minute})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
 		for range 66 {
 			h.AddInt(1)
@@ -109,7 +109,7 @@ func TestRecorder_LongIntervalShipsSeveralBuckets(t *testing.T) {
 		f.mu.Lock()
 		rows := len(f.rows)
 		f.mu.Unlock()
-		if n := w.called("", "Ingest"); n != 1 || rows != 6 {
+		if n := w.callCount("", "Ingest"); n != 1 || rows != 6 {
 			t.Errorf("%d requests, %d buckets; want 1 and 6", n, rows)
 		}
 	})
@@ -118,15 +118,15 @@ func TestRecorder_LongIntervalShipsSeveralBuckets(t *testing.T) {
 func TestRecorder_JitterIsBounded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
 		late := make(map[time.Duration]bool)
 		for range 20 {
 			h.AddInt(1)
-			before := f.sum("m")
+			before := f.valueCount("m")
 			time.Sleep(time.Until(time.Unix(bucketOf(time.Now())+10, 0)))
 			end := time.Now()
-			for f.sum("m") == before {
+			for f.valueCount("m") == before {
 				time.Sleep(10 * time.Millisecond)
 				if time.Since(end) > 1100*time.Millisecond {
 					t.Fatal("a bucket was not shipped 1.1 s after its end")
@@ -135,7 +135,7 @@ func TestRecorder_JitterIsBounded(t *testing.T) {
 			late[time.Since(end)] = true
 		}
 		if len(late) < 10 {
-			t.Errorf("20 shipments were late by %d different times only", len(late))
+			t.Errorf("20 flushes had only %d distinct delays", len(late))
 		}
 	})
 }
@@ -143,7 +143,7 @@ func TestRecorder_JitterIsBounded(t *testing.T) {
 func TestHandle_AddIntAtGoesToItsBucket(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
 		old := time.Date(1969, 12, 31, 23, 59, 55, 0, time.UTC)
 		h.AddIntAt(old, 1)
@@ -152,37 +152,37 @@ func TestHandle_AddIntAtGoesToItsBucket(t *testing.T) {
 		if err := h.AddAt(old, 0.5); err != nil {
 			t.Error(err)
 		}
-		for i := range 3 * maxExplicitBuckets { // more than a handle holds open
+		for i := range 3 * maxExplicitBuckets { // more buckets than a handle keeps open
 			h.AddIntAt(old.Add(time.Duration(i+1)*10*time.Second), 4)
 		}
 		flush(t, c)
 		if s := f.rows[row{"m", "n1", -10}]; s == nil || s.Count() != 3 {
 			t.Errorf("bucket before 1970 = %v, want 3 values", s)
 		}
-		if n := f.sum("m"); n != 4+3*maxExplicitBuckets {
+		if n := f.valueCount("m"); n != 4+3*maxExplicitBuckets {
 			t.Errorf("%d values arrived, want %d", n, 4+3*maxExplicitBuckets)
 		}
 		h.AddIntAt(time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC), 1)
-		if err := c.Flush(t.Context()); !refusedFor(err, ReasonRange) {
+		if err := c.Flush(t.Context()); !isRefusedFor(err, ReasonRange) {
 			t.Errorf("Flush after a time beyond 9999 = %v, want a refusal for range", err)
 		}
 	})
 }
 
-func refusedFor(err error, reason string) bool {
+func isRefusedFor(err error, reason string) bool {
 	var e *RefusedError
 	return errors.As(err, &e) && e.Reason == reason
 }
 
-func TestClient_LosesNothingToBadInputInSilence(t *testing.T) {
+func TestClient_ReportsAllInvalidInput(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
-		told := make(map[string]uint64)
-		c, f, _ := newTest(t, Options{OnDrop: func(d Dropped) {
+		reported := make(map[string]uint64)
+		c, f, _ := newTestClient(t, Options{OnDrop: func(d Dropped) {
 			mu.Lock()
 			defer mu.Unlock()
-			told[d.Reason] += d.Values
+			reported[d.Reason] += d.Values
 		}})
 		rec := c.Recorder("n1", RecorderOptions{})
 		rec.AddInt("no good", 1)
@@ -197,29 +197,29 @@ func TestClient_LosesNothingToBadInputInSilence(t *testing.T) {
 		rec.AddIntN("m", 5, 0)
 		empty := c.Recorder("", RecorderOptions{})
 		empty.AddInt("m", 1)
-		if err := empty.Flush(t.Context()); !refusedFor(err, ReasonBadNode) {
+		if err := empty.Flush(t.Context()); !isRefusedFor(err, ReasonBadNode) {
 			t.Errorf("Flush of a recorder without a node = %v", err)
 		}
 		err := rec.Flush(t.Context())
 		for _, want := range []string{ReasonBadMetric, ReasonNotFinite, ReasonRange} {
-			if !holds(err, want) {
+			if !containsReason(err, want) {
 				t.Errorf("Flush = %v, want %s in it", err, want)
 			}
-			if !holds(rec.Err(), want) {
+			if !containsReason(rec.Err(), want) {
 				t.Errorf("Err = %v, want %s in it", rec.Err(), want)
 			}
 		}
-		flush(t, rec) // the first one told it
+		flush(t, rec) // the first Flush has already reported the losses
 		synctest.Wait()
 		refused := c.Stats().Refused
 		mu.Lock()
 		defer mu.Unlock()
 		for reason, n := range map[string]uint64{ReasonBadMetric: 3, ReasonNotFinite: 2, ReasonRange: 1 << 41} {
-			if refused[reason] != n || told[reason] != n {
-				t.Errorf("%s: %d refused, %d told, want %d", reason, refused[reason], told[reason], n)
+			if refused[reason] != n || reported[reason] != n {
+				t.Errorf("%s: %d refused, %d reported to OnDrop, want %d", reason, refused[reason], reported[reason], n)
 			}
 		}
-		if n := f.sum("m"); n != 0 {
+		if n := f.valueCount("m"); n != 0 {
 			t.Errorf("%d bad values arrived", n)
 		}
 	})
@@ -227,14 +227,14 @@ func TestClient_LosesNothingToBadInputInSilence(t *testing.T) {
 
 var zero float64
 
-// holds reports whether err has a refusal for reason among those joined in it.
-func holds(err error, reason string) bool {
+// containsReason reports whether err is or joins a *RefusedError with the given reason.
+func containsReason(err error, reason string) bool {
 	if e, ok := err.(*RefusedError); ok {
 		return e.Reason == reason
 	}
 	if many, ok := err.(interface{ Unwrap() []error }); ok {
 		for _, e := range many.Unwrap() {
-			if holds(e, reason) {
+			if containsReason(e, reason) {
 				return true
 			}
 		}
@@ -243,7 +243,7 @@ func holds(err error, reason string) bool {
 }
 
 func TestRecorder_SameMetricGivesSameHandle(t *testing.T) {
-	c, _, _ := newTest(t, Options{})
+	c, _, _ := newTestClient(t, Options{})
 	rec := c.Recorder("n1", RecorderOptions{})
 	if rec.Metric(`m{a="1",b="2"}`) != rec.Metric(`m{b="2", a="1"}`) {
 		t.Error("another order of labels gives another handle")
@@ -253,21 +253,21 @@ func TestRecorder_SameMetricGivesSameHandle(t *testing.T) {
 	}
 }
 
-func TestClient_ClosedRefusesEverything(t *testing.T) {
+func TestClient_RejectsCallsAfterClose(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
 		h := rec.Metric("m")
 		h.AddInt(1)
-		closeWell(t, c)
-		if n := f.sum("m"); n != 1 {
+		mustClose(t, c)
+		if n := f.valueCount("m"); n != 1 {
 			t.Errorf("%d values arrived by Close, want 1", n)
 		}
 		h.AddInt(2)
 		rec.AddInt("new", 3)
 		c.Recorder("n2", RecorderOptions{}).AddInt("m", 4)
-		if err := h.Add(0.5); !refusedFor(err, ReasonClosed) {
+		if err := h.Add(0.5); !isRefusedFor(err, ReasonClosed) {
 			t.Errorf("Add after Close = %v", err)
 		}
 		if n := c.Stats().Dropped; n != 4 {
@@ -282,14 +282,14 @@ func TestClient_ClosedRefusesEverything(t *testing.T) {
 	})
 }
 
-func TestRecorder_CloseLeavesNothingBehind(t *testing.T) {
+func TestRecorder_CloseUnregisters(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		for range 10 {
 			rec := c.Recorder("n1", RecorderOptions{})
 			rec.AddInt("m", 1)
-			closeWell(t, rec)
+			mustClose(t, rec)
 			if err := rec.Close(t.Context()); !errors.Is(err, ErrClosed) {
 				t.Errorf("second Close = %v", err)
 			}
@@ -298,9 +298,9 @@ func TestRecorder_CloseLeavesNothingBehind(t *testing.T) {
 			}
 		}
 		if n := len(c.sender.accounts); n != 0 {
-			t.Errorf("%d recorders are still known", n)
+			t.Errorf("%d closed recorders are still registered", n)
 		}
-		if n := f.sum("m"); n != 10 {
+		if n := f.valueCount("m"); n != 10 {
 			t.Errorf("%d values arrived, want 10", n)
 		}
 	})
@@ -310,33 +310,33 @@ func TestClient_CoarsensToTheClustersPrecision(t *testing.T) {
 	t.Parallel()
 	for p := sketch.MinPrecision; p <= sketch.MaxPrecision; p++ {
 		synctest.Test(t, func(t *testing.T) {
-			c, f, _ := newTest(t, Options{})
+			c, f, _ := newTestClient(t, Options{})
 			f.precision = p
 			want := sketch.New(p)
 			h := c.Recorder("n1", RecorderOptions{}).Metric("m")
-			for round := range 2 { // the first is encoded before p is known
+			for round := range 2 { // the first round is encoded before the precision is known
 				for i := range 1000 {
 					h.AddInt(int64(i * i * (round + 1)))
 					want.AddInt(int64(i * i * (round + 1)))
 				}
 				flush(t, c)
 			}
-			got, _ := f.total("m")
+			got, _ := f.mergeMetric("m")
 			a, _ := got.MarshalBinary()
 			b, _ := want.MarshalBinary()
 			if string(a) != string(b) {
 				t.Errorf("precision %d: stored sketch differs from that of the values", p)
 			}
-			if f.statuses != 1 {
-				t.Errorf("asked for the settings %d times", f.statuses)
+			if f.statusCalls != 1 {
+				t.Errorf("fetched the cluster's settings %d times, want once", f.statusCalls)
 			}
 		})
 	}
 }
 
-// follower answers everything with the leader's address.
+// follower is a fake member that rejects every batch with a leader hint.
 type follower struct {
-	*fake
+	*fakeCluster
 	leader string
 }
 
@@ -344,12 +344,12 @@ func (f follower) Ingest(context.Context, *connect.Request[dmtv1.IngestRequest])
 	return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, Leader: f.leader}, "not the leader")
 }
 
-// broken answers every question with an error of its own.
-type broken struct {
-	*fake
+// failingMember is a fake member that fails every query with the given code.
+type failingMember struct {
+	*fakeCluster
 	code connect.Code
 }
 
-func (b broken) Query(context.Context, *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
+func (b failingMember) Query(context.Context, *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
 	return nil, connect.NewError(b.code, errors.New("broken"))
 }

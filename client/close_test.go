@@ -12,14 +12,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The context that a signal ends leaves Close no time. Nobody has set a Logger.
-func TestClose_EndedContextSaysWhatIsLost(t *testing.T) {
+// With a cancelled context, Close cannot send. The loss must reach the default logger.
+func TestClose_LogsLossWithCancelledContext(t *testing.T) {
 	var out strings.Builder
 	before := slog.Default()
 	slog.SetDefault(slog.New(slog.NewTextHandler(&out, nil)))
 	defer slog.SetDefault(before)
 	synctest.Test(t, func(t *testing.T) {
-		c, _, _ := newTest(t, Options{})
+		c, _, _ := newTestClient(t, Options{})
 		h := c.Recorder("n", RecorderOptions{}).Metric("m")
 		for range 300 {
 			h.AddInt(1)
@@ -35,15 +35,15 @@ func TestClose_EndedContextSaysWhatIsLost(t *testing.T) {
 	})
 	for _, want := range []string{`msg="values lost" reason=closed values=300 first_metric=m first_node=n`, "context canceled", "added after Close"} {
 		if n := strings.Count(out.String(), want); n != 1 {
-			t.Errorf("%q is said %d times, want once:\n%s", want, n, out.String())
+			t.Errorf("%q is logged %d times, want once:\n%s", want, n, out.String())
 		}
 	}
 }
 
-func TestClose_WithoutDeadlineEnds(t *testing.T) {
+func TestClose_TimesOutWithoutDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _, w := newTest(t, Options{Logger: slog.New(slog.DiscardHandler)})
-		w.make(func(string, string) trouble { return hang })
+		c, _, w := newTestClient(t, Options{Logger: slog.New(slog.DiscardHandler)})
+		w.setFaults(func(string, string) fault { return hungRequest })
 		rec, other := c.Recorder("n", RecorderOptions{}), c.Recorder("o", RecorderOptions{})
 		rec.AddInt("m", 1)
 		other.AddInt("m", 1)
@@ -61,11 +61,11 @@ func TestClose_WithoutDeadlineEnds(t *testing.T) {
 
 func TestClose_EveryMethodReturnsErrClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _, _ := newTest(t, Options{Logger: slog.New(slog.DiscardHandler)})
+		c, _, _ := newTestClient(t, Options{Logger: slog.New(slog.DiscardHandler)})
 		rec := c.Recorder("n", RecorderOptions{})
 		h, tracker := rec.Metric("m"), c.MedianTracker("m")
 		h.AddInt(1)
-		closeWell(t, c)
+		mustClose(t, c)
 		ctx := t.Context()
 		_, query := c.Query(ctx, window.Query{Metric: "m"})
 		_, median := tracker.Median(ctx)

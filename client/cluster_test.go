@@ -20,10 +20,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// TestMedianTracker_RealClusterLosesItsLeader is the task that the project was
-// made for: thousands of nodes of very different volume, location and sign add
-// values, one median is estimated, and only summaries travel. Midway the leader
-// is killed.
+// This is the project's core scenario. Thousands of nodes with very different volumes, magnitudes
+// and signs add values, only sketches are sent, and one median is estimated. The leader is killed
+// halfway through.
 func TestMedianTracker_RealClusterLosesItsLeader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -46,7 +45,7 @@ func TestMedianTracker_RealClusterLosesItsLeader(t *testing.T) {
 			}
 			if i == total/2 {
 				go c.Flush(context.Background())
-				synctest.Wait() // so that batches are on their way
+				synctest.Wait() // wait until batches are in flight
 				cluster.Kill(cluster.Leader())
 			}
 		}
@@ -80,8 +79,8 @@ func TestMedianTracker_RealClusterLosesItsLeader(t *testing.T) {
 	})
 }
 
-// skewedNode returns a source of values: node i is heard of in proportion to
-// 1/(i+1), and every node has its own location, over six decades, and sign.
+// skewedNode returns a generator of values. Node i reports in proportion to 1/(i+1), and each node
+// has its own sign and a magnitude within six decades.
 func skewedNode(rng *rand.Rand, nodes int) func() (string, int64) {
 	ids, locations, upTo := make([]string, nodes), make([]float64, nodes), make([]float64, nodes)
 	sum := 0.0
@@ -137,14 +136,14 @@ func TestClient_ExactlyOnceOverKillsAndPartitions(t *testing.T) {
 			}
 			return n
 		}
-		progress := func(what string) { // until more is acknowledged than now
+		progress := func(name string) { // waits for further acknowledgements
 			t.Helper()
 			before := acked()
 			tick := time.NewTicker(5 * time.Millisecond)
 			defer tick.Stop()
 			for until := time.Now().Add(time.Minute); acked() <= before+300; <-tick.C {
 				if time.Now().After(until) {
-					t.Fatalf("nothing acknowledged in a minute after %s", what)
+					t.Fatalf("nothing acknowledged in a minute after %s", name)
 				}
 			}
 		}
@@ -247,7 +246,7 @@ func TestClient_AgainstARealServer(t *testing.T) {
 func TestClient_CoarseClusterAgreesByteForByte(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		// Base buckets of a minute at precision 5: the client learns both.
+		// The client must adopt the cluster's one-minute buckets and precision 5.
 		options := clustertest.Options{}
 		options.Raft.Precision = 5
 		options.Raft.Tiers = window.Tiers{{Width: window.Width(60)}}
@@ -288,7 +287,7 @@ func TestClient_LeavesNoGoroutines(t *testing.T) {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for until := time.Now().Add(20 * time.Second); ; <-tick.C {
-		left := ofClients()
+		left := clientGoroutines()
 		if len(left) == 0 {
 			return
 		}
@@ -298,9 +297,9 @@ func TestClient_LeavesNoGoroutines(t *testing.T) {
 	}
 }
 
-// ofClients returns the stacks of goroutines that a Client started, those of
-// the cluster's own client excepted: it has no recorders, so none either.
-func ofClients() []string {
+// clientGoroutines returns the stacks of goroutines that run client code. The test cluster's own
+// client has no recorders, and so no goroutines.
+func clientGoroutines() []string {
 	buf := make([]byte, 1<<20)
 	buf = buf[:runtime.Stack(buf, true)]
 	var found []string

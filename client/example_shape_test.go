@@ -11,10 +11,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// One query asks for more than quantiles: how many values are good, the mean of
-// the middle half, a histogram. All of it is answered from one merge.
+// One query can return more than quantiles: here the number of values up to a threshold, the mean,
+// a trimmed mean and a histogram. All come from one merged sketch.
 func ExampleClient_Query_shape() {
-	addr, stop := member()
+	addr, stop := startServer()
 	defer stop()
 	ctx := context.Background()
 

@@ -11,10 +11,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A gateway passes on what devices have counted into the bins of a histogram, as
-// OpenTelemetry and Prometheus do. A sketch.Sketch of values is passed on in the same way.
+// A gateway forwards a device's exponential histogram, as used by OpenTelemetry and Prometheus. Any
+// other sketch.Sketch can be forwarded in the same way.
 func ExampleHandle_AddSketchAt() {
-	addr, stop := member()
+	addr, stop := startServer()
 	defer stop()
 	ctx := context.Background()
 	c, err := client.New([]string{addr}, client.Options{})
@@ -23,7 +23,7 @@ func ExampleHandle_AddSketchAt() {
 	}
 	defer c.Close(ctx)
 
-	// Bins at scale 2 grow by a factor of 2^(1/4): 39 begins at 2^(39/4) = 861.
+	// Bins at scale 2 grow by a factor of 2^(1/4), so bin 39 begins at 2^(39/4) = 861.
 	histogram := sketch.Exponential{
 		Scale:    2,
 		Positive: []sketch.ExponentialBin{{Index: 39, Count: 60}, {Index: 40, Count: 30}, {Index: 47, Count: 10}},

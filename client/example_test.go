@@ -17,15 +17,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// member starts a cluster of one and returns its address, so that the examples
-// below have something to talk to. In a test of your own use clustertest.
-func member() (addr string, stop func()) {
+// startServer starts a one-member cluster for the examples and returns its address. In your own
+// tests, use package clustertest.
+func startServer() (addr string, stop func()) {
 	dir, err := os.MkdirTemp("", "dmt-example")
 	if err != nil {
 		log.Fatal(err)
 	}
 	ctx := context.Background()
-	raft := raftfsm.Options{Dir: dir, MinFreeDisk: -1, TimeoutScale: 0.05} // a lone member need not wait long to elect itself
+	// shorten the election of a single member
+	raft := raftfsm.Options{Dir: dir, MinFreeDisk: -1, TimeoutScale: 0.05}
 	s, err := server.Start(ctx, server.Options{Listen: "127.0.0.1:0", Raft: raft})
 	if err != nil {
 		log.Fatal(err)
@@ -41,8 +42,8 @@ func member() (addr string, stop func()) {
 	}
 }
 
-// Without an address the tracker counts in this process: thousands of nodes of
-// very different volume, location and sign, and one median.
+// Without addresses, the tracker works within this process. Here it estimates one median over
+// thousands of nodes with very different volumes, magnitudes and signs.
 func ExampleNewMedianTracker() {
 	tracker, err := client.NewMedianTracker()
 	if err != nil {
@@ -53,8 +54,8 @@ func ExampleNewMedianTracker() {
 	var all []int64
 	for node := range 5000 {
 		id := fmt.Sprintf("node-%d", node)
-		for i := range 1 + 20_000/(node+1) { // the first adds most
-			value := int64(node*node/10+i%97) * int64(1-node%5/4*2) // every fifth is negative
+		for i := range 1 + 20_000/(node+1) { // node 0 adds the most values
+			value := int64(node*node/10+i%97) * int64(1-node%5/4*2) // every fifth node has negative values
 			tracker.AddValue(id, value)
 			all = append(all, value)
 		}
@@ -67,13 +68,13 @@ func ExampleNewMedianTracker() {
 	// Output: within 0.5 %: true
 }
 
-// With addresses the same tracker is shared by every process that uses them.
-// Only sketches travel.
+// With addresses, all processes that use the cluster share one median. Only sketches are sent over
+// the network.
 func ExampleNewMedianTracker_cluster() {
-	addr, stop := member()
+	addr, stop := startServer()
 	defer stop()
 
-	tracker, err := client.NewMedianTracker(addr) // name all members
+	tracker, err := client.NewMedianTracker(addr) // in production, list all members
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -95,7 +96,7 @@ func ExampleNewMedianTracker_cluster() {
 }
 
 func ExampleClient() {
-	addr, stop := member()
+	addr, stop := startServer()
 	defer stop()
 	ctx := context.Background()
 
@@ -137,7 +138,7 @@ func ExampleClient() {
 	// true
 }
 
-// What is wrong with a value is told, never swallowed.
+// Err reports every rejected value, even if the Add method returns no error.
 func ExampleRecorder_Err() {
 	c, err := client.New([]string{"127.0.0.1:7171"}, client.Options{})
 	if err != nil {
@@ -158,8 +159,8 @@ func ExampleRecorder_Err() {
 	// closed
 }
 
-// With a spool what is not acknowledged survives the process. Here the cluster
-// is away while the first process lives.
+// With a spool, unacknowledged values survive a restart. Here the cluster is down for the whole
+// life of the first client, and a second client delivers its values.
 func ExampleRecorderOptions_spool() {
 	dir, err := os.MkdirTemp("", "dmt-spool")
 	if err != nil {
@@ -168,7 +169,7 @@ func ExampleRecorderOptions_spool() {
 	defer os.RemoveAll(dir)
 	ctx := context.Background()
 
-	down, stop := member()
+	down, stop := startServer()
 	stop()
 	first, err := client.New([]string{down}, client.Options{})
 	if err != nil {
@@ -183,7 +184,7 @@ func ExampleRecorderOptions_spool() {
 		fmt.Println("not sent:", unsent.Values, "in the spool:", unsent.Spooled)
 	}
 
-	addr, stop := member()
+	addr, stop := startServer()
 	defer stop()
 	second, err := client.New([]string{addr}, client.Options{Spool: dir})
 	if err != nil {
@@ -206,7 +207,7 @@ func ExampleRecorderOptions_spool() {
 	// 15 3
 }
 
-// A Local is for a loop that counts as fast as it can.
+// In a very hot loop, give each goroutine its own Local.
 func ExampleLocal() {
 	c, err := client.New([]string{"127.0.0.1:7171"}, client.Options{})
 	if err != nil {

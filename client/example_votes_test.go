@@ -9,10 +9,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A busy node decides what the median of all values is. With one vote for each node
-// it is one of three.
+// A busy node dominates the median of all values. With one vote per node, it has only a third of
+// the weight.
 func ExampleClient_Query_votes() {
-	addr, stop := member()
+	addr, stop := startServer()
 	defer stop()
 	ctx := context.Background()
 

@@ -1,8 +1,7 @@
 package client
 
-// Kill ends a client as kill -9 would end its process, but for what is in the
-// middle of a step: that comes to its end.
+// Kill stops a client as kill -9 would, except that steps in progress run to completion.
 func Kill(c *Client) { kill(c) }
 
-// BeginWith makes an address the first that a client asks.
+// BeginWith makes addr the client's preferred endpoint.
 func BeginWith(c *Client, addr string) { beginWith(c, addr) }

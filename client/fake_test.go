@@ -23,36 +23,35 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// row names one stored sketch.
+// row is the key of one stored sketch.
 type row struct {
 	metric, node string
 	start        int64
 }
 
-// fake is a cluster in memory that speaks the real protocol: it counts batches
-// by (producer, number), checks the rules that a producer must keep, and fails
-// as it is told.
-type fake struct {
+// fakeCluster is an in-memory cluster that implements the real protocol. It deduplicates batches by
+// producer and sequence number, records protocol violations, and can inject failures.
+type fakeCluster struct {
 	dmtv1connect.UnimplementedTrackerHandler
 
-	mu        sync.Mutex // guards what follows
-	id        string
-	precision int
-	rows      map[row]*sketch.Sketch
-	widths    map[row]int64 // the widest that was said
-	batches   map[[16]byte]map[uint64]settledBatch
-	low       map[[16]byte]uint64
-	statuses  int
-	behind    time.Duration // of its clock
-	applied   int           // batches
-	empties   int
-	wrong     []string // rules that were broken
-	deleted   []string // nodes of all deletes
-	forgetful bool     // it has lost batches, which is not the client's fault
+	mu           sync.Mutex // guards the fields below
+	id           string
+	precision    int
+	rows         map[row]*sketch.Sketch
+	widths       map[row]int64 // largest bucket width received for each row
+	batches      map[[16]byte]map[uint64]settledBatch
+	low          map[[16]byte]uint64
+	statusCalls  int
+	clockLag     time.Duration // how far the log clock is behind the real time
+	applied      int           // number of applied batches
+	emptyBatches int
+	violations   []string // protocol violations by the client
+	deleted      []string // node arguments of all Delete requests
+	lostBatches  bool     // the cluster has lost batches, so sequence gaps are not violations
 
-	// admit may refuse a batch as a whole, before anything is counted.
+	// admit, if set, can reject a whole batch before it is applied.
 	admit func(*dmtv1.Batch) error
-	// admitEntry may refuse one entry, with a reason.
+	// admitEntry, if set, rejects an entry by returning a reason.
 	admitEntry func(*dmtv1.Entry) string
 }
 
@@ -61,8 +60,8 @@ type settledBatch struct {
 	refused uint64
 }
 
-func newFake() *fake {
-	return &fake{
+func newFakeCluster() *fakeCluster {
+	return &fakeCluster{
 		id: "c1", precision: 7,
 		rows:    make(map[row]*sketch.Sketch),
 		widths:  make(map[row]int64),
@@ -71,10 +70,10 @@ func newFake() *fake {
 	}
 }
 
-func (f *fake) Status(context.Context, *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
+func (f *fakeCluster) Status(context.Context, *connect.Request[dmtv1.StatusRequest]) (*connect.Response[dmtv1.StatusResponse], error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.statuses++
+	f.statusCalls++
 	return connect.NewResponse(&dmtv1.StatusResponse{
 		ClusterId: f.id, Id: "m1", LeaderId: "m1", Precision: uint32(f.precision), Clock: timestamppb.Now(),
 		Tiers:   []*dmtv1.Tier{{Width: "10s", KeepNode: "6h", KeepFleet: "7d"}},
@@ -82,10 +81,10 @@ func (f *fake) Status(context.Context, *connect.Request[dmtv1.StatusRequest]) (*
 	}), nil
 }
 
-func (f *fake) Ingest(_ context.Context, r *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
+func (f *fakeCluster) Ingest(_ context.Context, r *connect.Request[dmtv1.IngestRequest]) (*connect.Response[dmtv1.IngestResponse], error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	res := &dmtv1.IngestResponse{ClockMs: time.Now().Add(-f.behind).UnixMilli(), Precision: uint32(f.precision), ClusterId: f.id}
+	res := &dmtv1.IngestResponse{ClockMs: time.Now().Add(-f.clockLag).UnixMilli(), Precision: uint32(f.precision), ClusterId: f.id}
 	for _, b := range r.Msg.GetBatches() {
 		one, err := f.ingest(b)
 		if err != nil {
@@ -96,20 +95,20 @@ func (f *fake) Ingest(_ context.Context, r *connect.Request[dmtv1.IngestRequest]
 	return connect.NewResponse(res), nil
 }
 
-func (f *fake) broken(format string, args ...any) {
-	f.wrong = append(f.wrong, fmt.Sprintf(format, args...))
+func (f *fakeCluster) addViolation(format string, args ...any) {
+	f.violations = append(f.violations, fmt.Sprintf(format, args...))
 }
 
-func (f *fake) ingest(b *dmtv1.Batch) (*dmtv1.BatchResult, error) {
+func (f *fakeCluster) ingest(b *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 	if b.GetClusterId() != "" && b.GetClusterId() != f.id {
 		return nil, api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonClusterID, Field: "cluster_id"}, "another cluster")
 	}
 	if len(b.GetProducer()) != 16 || b.GetSeq() == 0 {
-		f.broken("batch without a name")
+		f.addViolation("batch without a producer ID or sequence number")
 	}
 	p := [16]byte(b.GetProducer())
-	if b.GetAcked() > f.low[p] && !f.forgetful {
-		f.broken("batch %d says that all up to %d were acknowledged, %d were", b.GetSeq(), b.GetAcked(), f.low[p])
+	if b.GetAcked() > f.low[p] && !f.lostBatches {
+		f.addViolation("batch %d claims acknowledgements up to %d, want at most %d", b.GetSeq(), b.GetAcked(), f.low[p])
 	}
 	content, err := proto.MarshalOptions{Deterministic: true}.Marshal(&dmtv1.Batch{Entries: b.GetEntries()})
 	if err != nil {
@@ -123,8 +122,8 @@ func (f *fake) ingest(b *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 		return &dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE, RefusedCount: old.refused}, nil
 	}
 	if b.GetSeq() > f.low[p]+64 {
-		if !f.forgetful {
-			f.broken("batch %d is more than 64 ahead of %d", b.GetSeq(), f.low[p])
+		if !f.lostBatches {
+			f.addViolation("batch %d is more than 64 ahead of %d", b.GetSeq(), f.low[p])
 		}
 		return nil, api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonWindow}, "too far ahead")
 	}
@@ -136,7 +135,7 @@ func (f *fake) ingest(b *dmtv1.Batch) (*dmtv1.BatchResult, error) {
 	return f.apply(p, b, hash)
 }
 
-func (f *fake) apply(p [16]byte, b *dmtv1.Batch, hash [32]byte) (*dmtv1.BatchResult, error) {
+func (f *fakeCluster) apply(p [16]byte, b *dmtv1.Batch, hash [32]byte) (*dmtv1.BatchResult, error) {
 	res := &dmtv1.BatchResult{Status: dmtv1.BatchResult_APPLIED}
 	for i, e := range b.GetEntries() {
 		var s sketch.Sketch
@@ -145,11 +144,11 @@ func (f *fake) apply(p [16]byte, b *dmtv1.Batch, hash [32]byte) (*dmtv1.BatchRes
 				api.ErrorDetail{Reason: api.ReasonCorruptSketch, Field: fmt.Sprintf("batches[0].entries[%d].sketch", i)}, "precision %d: %v", s.Precision(), err)
 		}
 		if e.GetStart()%10 != 0 {
-			f.broken("start %d is not aligned", e.GetStart())
+			f.addViolation("start %d is not aligned", e.GetStart())
 		}
 		if f.admitEntry != nil {
 			if reason := f.admitEntry(e); reason != "" {
-				res.Refused = append(res.Refused, &dmtv1.Refusal{Entry: uint32(i), Reason: reason, Message: "said the test"})
+				res.Refused = append(res.Refused, &dmtv1.Refusal{Entry: uint32(i), Reason: reason, Message: "rejected by the test"})
 				continue
 			}
 		}
@@ -171,22 +170,22 @@ func (f *fake) apply(p [16]byte, b *dmtv1.Batch, hash [32]byte) (*dmtv1.BatchRes
 	}
 	f.applied++
 	if len(b.GetEntries()) == 0 {
-		f.empties++
+		f.emptyBatches++
 	}
 	return res, nil
 }
 
-func (f *fake) Query(_ context.Context, r *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
+func (f *fakeCluster) Query(_ context.Context, r *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
 	q, err := api.QueryFromProto(r.Msg, time.Now())
 	if in := (*window.InputError)(nil); errors.As(err, &in) {
 		return nil, api.InputError(in)
 	}
-	sum, nodes := f.total(string(q.Metric))
+	sum, nodes := f.mergeMetric(string(q.Metric))
 	ans := window.Answer{Metric: q.Metric, Span: window.Span{From: 0, To: 10}}
 	if sum == nil {
 		return nil, api.Error(connect.CodeNotFound, api.ErrorDetail{Reason: api.ReasonUnknownMetric, Field: "metric"}, "no such metric")
 	}
-	if _, last := q.Span.Relative(); !last { // the fake has nothing recent
+	if _, last := q.Span.Relative(); !last { // the fake has no data for relative spans
 		ans.Results = []window.Result{{
 			Node: window.AllNodes, Span: ans.Span, Count: sum.Count(), Min: sum.Min(), Max: sum.Max(), Nodes: nodes,
 			Estimates: []window.QuantileEstimate{{Q: 0.5, Estimate: sum.Median()}},
@@ -195,7 +194,7 @@ func (f *fake) Query(_ context.Context, r *connect.Request[dmtv1.QueryRequest]) 
 	return connect.NewResponse(api.AnswerToProto(ans)), nil
 }
 
-func (f *fake) AddValues(_ context.Context, r *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
+func (f *fakeCluster) AddValues(_ context.Context, r *connect.Request[dmtv1.AddValuesRequest]) (*connect.Response[dmtv1.AddValuesResponse], error) {
 	n := uint64(len(r.Msg.GetValues()) + len(r.Msg.GetFloats()))
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -207,8 +206,9 @@ func (f *fake) AddValues(_ context.Context, r *connect.Request[dmtv1.AddValuesRe
 	return connect.NewResponse(&dmtv1.AddValuesResponse{Count: n}), nil
 }
 
-// total merges everything stored of a metric; nil when it is unknown.
-func (f *fake) total(metric string) (*sketch.Sketch, int) {
+// mergeMetric returns the merge of all rows of a metric and its number of nodes. The sketch is nil
+// if the metric is unknown.
+func (f *fakeCluster) mergeMetric(metric string) (*sketch.Sketch, int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var sum *sketch.Sketch
@@ -225,30 +225,31 @@ func (f *fake) total(metric string) (*sketch.Sketch, int) {
 	return sum, len(nodes)
 }
 
-// sum returns how many values are stored of a metric.
-func (f *fake) sum(metric string) uint64 {
-	s, _ := f.total(metric)
+// valueCount returns the number of stored values of a metric.
+func (f *fakeCluster) valueCount(metric string) uint64 {
+	s, _ := f.mergeMetric(metric)
 	if s == nil {
 		return 0
 	}
 	return s.Count()
 }
 
-// check fails the test if the client broke a rule.
-func (f *fake) check(t testing.TB) {
+// check fails the test if the client violated the protocol.
+func (f *fakeCluster) check(t testing.TB) {
 	t.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, w := range f.wrong {
-		t.Error("rule broken:", w)
+	for _, w := range f.violations {
+		t.Error("protocol violation:", w)
 	}
 }
 
-// newTest returns a client of a fake cluster of three addresses. It is closed with the test.
-func newTest(t testing.TB, o Options) (*Client, *fake, *wire) {
+// newTestClient returns a client of a fake cluster with three addresses. It is closed when the test
+// ends.
+func newTestClient(t testing.TB, o Options) (*Client, *fakeCluster, *fakeNetwork) {
 	t.Helper()
-	f := newFake()
-	w := newWire(f, "a:1", "b:1", "c:1")
+	f := newFakeCluster()
+	w := newFakeNetwork(f, "a:1", "b:1", "c:1")
 	o.HTTPClient = w
 	c, err := New([]string{"a:1", "b:1", "c:1"}, o)
 	if err != nil {
@@ -270,7 +271,7 @@ func newTest(t testing.TB, o Options) (*Client, *fake, *wire) {
 	return c, f, w
 }
 
-// beginWith puts the addresses of a client into an order, as chance might have.
+// beginWith replaces the random order of a client's addresses with the given one.
 func beginWith(c *Client, addrs ...string) {
 	slices.SortStableFunc(c.conn.members.list, func(x, y *member) int {
 		place := func(m *member) int {
@@ -280,7 +281,7 @@ func beginWith(c *Client, addrs ...string) {
 	})
 }
 
-// flush sends everything, which has to succeed.
+// flush calls Flush and fails the test on an error.
 func flush(t testing.TB, f interface{ Flush(context.Context) error }) {
 	t.Helper()
 	if err := f.Flush(t.Context()); err != nil {
@@ -288,15 +289,15 @@ func flush(t testing.TB, f interface{ Flush(context.Context) error }) {
 	}
 }
 
-// closeWell closes a client, recorder or load, which has to succeed.
-func closeWell(t testing.TB, c interface{ Close(context.Context) error }) {
+// mustClose closes a client or recorder and fails the test on an error.
+func mustClose(t testing.TB, c interface{ Close(context.Context) error }) {
 	t.Helper()
 	if err := c.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// closeNow closes without waiting for anything.
+// closeNow closes a client without waiting for unsent values.
 func closeNow(t testing.TB, c *Client) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())

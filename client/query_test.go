@@ -26,7 +26,7 @@ import (
 func TestQuery_TypedErrors(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
+		c, f, w := newTestClient(t, Options{})
 		ctx := t.Context()
 		if _, err := c.Query(ctx, window.Query{Metric: "m"}); !errors.Is(err, ErrUnknownMetric) {
 			t.Errorf("unknown metric: %v", err)
@@ -52,11 +52,11 @@ func TestQuery_TypedErrors(t *testing.T) {
 		bad("metric", window.Query{Metric: "no good"})
 		bad("quantiles[0]", window.Query{Metric: "m", Quantiles: []float64{1.5}})
 		bad("quantiles[0]", window.Query{Metric: "m", Quantiles: []float64{0 / zero}})
-		// The fake knows no time zones, as members of the first release, and answers anyway.
+		// Like version 0.1.0, the fake ignores time zones and still returns a result.
 		bad("tz", window.Query{Metric: "m", Step: 24 * time.Hour, Zone: window.ZoneOf(time.FixedZone("", 3600))})
 		bad("from", window.Query{Metric: "m", Span: window.Between(time.Unix(10, 0), time.Unix(0, 0))})
 
-		w.make(func(string, string) trouble { return lost })
+		w.setFaults(func(string, string) fault { return lostRequest })
 		short, cancel := context.WithTimeout(ctx, 3*time.Second)
 		defer cancel()
 		if _, err := c.Query(short, window.Query{Metric: "m"}); !errors.Is(err, ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
@@ -75,16 +75,16 @@ func TestQuery_TypedErrors(t *testing.T) {
 	})
 }
 
-func TestQuery_RetriesThroughTrouble(t *testing.T) {
+func TestQuery_RetriesAfterNetworkFaults(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, _, w := newTest(t, Options{})
+		c, _, w := newTestClient(t, Options{})
 		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
 		flush(t, c)
 		n := 0
-		w.make(func(string, string) trouble {
+		w.setFaults(func(string, string) fault {
 			n++
-			return []trouble{lost, mute, hang, lost, none}[(n-1)%5]
+			return []fault{lostRequest, lostResponse, hungRequest, lostRequest, noFault}[(n-1)%5]
 		})
 		if _, err := c.Query(t.Context(), window.Query{Metric: "m"}); err != nil {
 			t.Error(err)
@@ -92,16 +92,16 @@ func TestQuery_RetriesThroughTrouble(t *testing.T) {
 	})
 }
 
-func TestAddValues_CountedOnceOverLostAnswers(t *testing.T) {
+func TestAddValues_IngestedOnceDespiteLostResponses(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
+		c, f, w := newTestClient(t, Options{})
 		n := 0
-		w.make(func(string, string) trouble {
+		w.setFaults(func(string, string) fault {
 			if n++; n < 4 {
-				return mute
+				return lostResponse
 			}
-			return none
+			return noFault
 		})
 		got, err := c.AddValues(t.Context(), "m", "n1", []int64{1, 2}, []float64{0.5}, "")
 		if got != 3 || err != nil || f.applied != 1 {
@@ -120,7 +120,7 @@ func TestClient_FollowsTheLeader(t *testing.T) {
 	t.Parallel()
 	for _, leader := range []string{"c:1", "stranger:1"} {
 		synctest.Test(t, func(t *testing.T) {
-			c, f, w := newTest(t, Options{})
+			c, f, w := newTestClient(t, Options{})
 			for _, h := range []string{"a:1", "b:1", "c:1"} {
 				w.serve(h, follower{f, leader})
 			}
@@ -130,21 +130,21 @@ func TestClient_FollowsTheLeader(t *testing.T) {
 				c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
 				flush(t, c)
 			}
-			if n := w.called(leader, "Ingest"); n != 3 {
+			if n := w.callCount(leader, "Ingest"); n != 3 {
 				t.Errorf("%d requests at the leader, want 3", n)
 			}
-			if n := w.called("", "Ingest"); n != 4 {
+			if n := w.callCount("", "Ingest"); n != 4 {
 				t.Errorf("%d requests in all, want 4: one before the leader was known", n)
 			}
 			if d := time.Since(start); d != 0 {
 				t.Errorf("following took %v, want no wait", d)
 			}
-			// The leader goes away: any other member is tried again.
-			w.make(func(host, _ string) trouble {
+			// When the leader fails, the client falls back to the other members.
+			w.setFaults(func(host, _ string) fault {
 				if host == leader {
-					return lost
+					return lostRequest
 				}
-				return none
+				return noFault
 			})
 			w.serve("b:1", f)
 			if leader == "c:1" {
@@ -160,10 +160,10 @@ func TestClient_FollowsTheLeader(t *testing.T) {
 	}
 }
 
-func TestClient_IgnoresALeaderThatIsNoAddress(t *testing.T) {
+func TestClient_IgnoresInvalidLeaderHint(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
+		c, f, w := newTestClient(t, Options{})
 		w.serve("a:1", follower{f, "http://evil/../:x"})
 		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -174,71 +174,71 @@ func TestClient_IgnoresALeaderThatIsNoAddress(t *testing.T) {
 	})
 }
 
-func TestQuery_AsksOthersAboutOneMembersFault(t *testing.T) {
+func TestQuery_RetriesMemberSpecificErrorsElsewhere(t *testing.T) {
 	t.Parallel()
 	for _, code := range []connect.Code{connect.CodeDataLoss, connect.CodeInternal, connect.CodeUnimplemented} {
 		synctest.Test(t, func(t *testing.T) {
-			c, f, w := newTest(t, Options{})
+			c, f, w := newTestClient(t, Options{})
 			c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
 			flush(t, c)
-			w.serve("a:1", broken{f, code})
-			w.serve("b:1", broken{f, code})
+			w.serve("a:1", failingMember{f, code})
+			w.serve("b:1", failingMember{f, code})
 			if _, err := c.Query(t.Context(), window.Query{Metric: "m"}); err != nil {
 				t.Errorf("%v at two members: %v", code, err)
 			}
-			w.serve("c:1", broken{f, code})
-			if _, err := c.Query(t.Context(), window.Query{Metric: "m"}); !refusedFor(err, code.String()) {
+			w.serve("c:1", failingMember{f, code})
+			if _, err := c.Query(t.Context(), window.Query{Metric: "m"}); !isRefusedFor(err, code.String()) {
 				t.Errorf("%v at all members: %v", code, err)
 			}
 		})
 	}
 }
 
-// outdated is a member whose leader does not know what it passes on.
-type outdated struct{ *fake }
+// outdatedMember is a fake member whose leader is too old for the forwarded query.
+type outdatedMember struct{ *fakeCluster }
 
-func (outdated) Query(context.Context, *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
+func (outdatedMember) Query(context.Context, *connect.Request[dmtv1.QueryRequest]) (*connect.Response[dmtv1.QueryResponse], error) {
 	return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonMemberTooOld}, "too old")
 }
 
-func TestQuery_DoesNotWaitForAnUpdate(t *testing.T) {
+func TestQuery_FailsFastIfMembersAreTooOld(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
+		c, f, w := newTestClient(t, Options{})
 		for _, address := range []string{"a:1", "b:1", "c:1"} {
-			w.serve(address, outdated{f})
+			w.serve(address, outdatedMember{f})
 		}
-		if _, err := c.Query(t.Context(), window.Query{Metric: "m"}); !refusedFor(err, api.ReasonMemberTooOld) {
+		if _, err := c.Query(t.Context(), window.Query{Metric: "m"}); !isRefusedFor(err, api.ReasonMemberTooOld) {
 			t.Errorf("with a leader that is too old: %v", err)
 		}
 	})
 }
 
-// stalling is a cluster whose answers stop after their head: neither the rest nor the
-// end of the connection comes.
-type stalling struct {
+// stallingCluster sends the header of a streaming response and then stalls, without closing the
+// connection.
+type stallingCluster struct {
 	dmtv1connect.UnimplementedTrackerHandler
 }
 
-func (stalling) QueryStream(_ context.Context, _ *connect.Request[dmtv1.QueryRequest], s *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
+func (stallingCluster) QueryStream(_ context.Context, _ *connect.Request[dmtv1.QueryRequest], s *connect.ServerStream[dmtv1.QueryStreamResponse]) error {
 	return s.Send(&dmtv1.QueryStreamResponse{Head: api.AnswerToProto(window.Answer{Metric: "m"})})
 }
 
-func (h stalling) Do(r *http.Request) (*http.Response, error) {
+func (h stallingCluster) Do(r *http.Request) (*http.Response, error) {
 	_, handler := dmtv1connect.NewTrackerHandler(h)
 	rec := httptest.NewRecorder()
 	handler.ServeHTTP(rec, r)
 	all := rec.Body.Bytes()
-	head := 5 + binary.BigEndian.Uint32(all[1:]) // flags and length come before a message
+	head := 5 + binary.BigEndian.Uint32(all[1:]) // a message is prefixed by one flag byte and a 4-byte length
 	res := rec.Result()
-	res.Body = io.NopCloser(io.MultiReader(bytes.NewReader(all[:head]), silence{r.Context()}))
+	res.Body = io.NopCloser(io.MultiReader(bytes.NewReader(all[:head]), blockingReader{r.Context()}))
 	return res, nil
 }
 
-// silence is a body that does not go on.
-type silence struct{ ctx context.Context }
+// blockingReader is a response body that blocks until its context ends.
+type blockingReader struct{ ctx context.Context }
 
-func (s silence) Read([]byte) (int, error) {
+func (s blockingReader) Read([]byte) (int, error) {
 	<-s.ctx.Done()
 	return 0, s.ctx.Err()
 }
@@ -246,7 +246,7 @@ func (s silence) Read([]byte) (int, error) {
 func TestQueryStream_GivesUpOnASilentMember(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, err := New([]string{"a:1"}, Options{HTTPClient: stalling{}})
+		c, err := New([]string{"a:1"}, Options{HTTPClient: stallingCluster{}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -262,13 +262,12 @@ func TestQueryStream_GivesUpOnASilentMember(t *testing.T) {
 	})
 }
 
-// TestErrors_SayThatNobodyLeads: members that follow nobody answer, so that the
-// cluster is unavailable, for a reason that programs can tell.
-func TestErrors_SayThatNobodyLeads(t *testing.T) {
+// When members respond but know no leader, the error wraps a *NotLeaderError.
+func TestErrors_WrapNotLeaderError(t *testing.T) {
 	t.Parallel()
 	for _, leader := range []string{"", "a:1"} {
 		synctest.Test(t, func(t *testing.T) {
-			c, f, _ := newTest(t, Options{})
+			c, f, _ := newTestClient(t, Options{})
 			f.admit = func(*dmtv1.Batch) error {
 				return api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, Leader: leader}, "elects")
 			}
@@ -279,16 +278,16 @@ func TestErrors_SayThatNobodyLeads(t *testing.T) {
 			err := rec.Flush(ctx)
 			e, unsent := (*NotLeaderError)(nil), (*UnsentError)(nil)
 			if !errors.As(err, &e) || e.Leader != leader || !errors.As(err, &unsent) || unsent.Values != 1 || !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("Flush = %v, want one value unsent, since nobody leads", err)
+				t.Errorf("Flush = %v, want one value unsent and a NotLeaderError", err)
 			}
 			if connect.CodeOf(e.Err) != connect.CodeUnavailable || !strings.Contains(err.Error(), "elects") {
-				t.Errorf("Flush = %v, want what the member said", err)
+				t.Errorf("Flush = %v, want the member's error", err)
 			}
 		})
 	}
 	err := toPublicError(fmt.Errorf("%w: %w; last try: %w", errGaveUp, context.DeadlineExceeded,
 		api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "elects")))
 	if e := (*NotLeaderError)(nil); !errors.Is(err, ErrUnavailable) || !errors.As(err, &e) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a question ends with %v", err)
+		t.Errorf("toPublicError = %v, want ErrUnavailable with a NotLeaderError", err)
 	}
 }

@@ -2,4 +2,4 @@
 
 package client_test
 
-const slower = 1
+const raceSlowdown = 1

@@ -2,6 +2,6 @@
 
 package client_test
 
-// slower is by how much the race detector slows counting down: producers that
-// count as fast would leave no time for elections.
-const slower = 10
+// raceSlowdown is the factor by which producers reduce their rate under the race detector. At the
+// full rate they would starve elections.
+const raceSlowdown = 10

@@ -108,7 +108,8 @@ func readText(t *testing.T, file string) string {
 	return strings.TrimSpace(string(text))
 }
 
-// The files of each release open completely and give the results that they gave then.
+// The files of each release can be opened and give the same results as in that release. The
+// archives are named by commit: f6bf85f is version 0.1.0, and 0ed33a2 is version 0.2.0.
 func TestReleased_OpensWhole(t *testing.T) {
 	t.Parallel()
 	for release, version := range map[string]int{"f6bf85f": 1, "0ed33a2": 2} {
@@ -146,19 +147,20 @@ func TestReleased_OpensWhole(t *testing.T) {
 	}
 }
 
-// The member was stopped when it had a configuration, and its cluster no name yet.
+// Version 0.1.0 wrote this directory. The member was stopped after it had a Raft configuration but
+// before the cluster had an ID.
 func TestReleased_UnformedMemberStarts(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		addr := serveAt(t, filepath.Join(unpack(t, "f6bf85f-unformed.tar.gz"), "member"), time.Now())
-		c := at(t, addr)
+		c := clientAt(t, addr)
 		if n, err := c.AddValues(t.Context(), "m", "n", []int64{1, 2}, nil, ""); err != nil || n != 2 {
 			t.Errorf("AddValues = %d, %v", n, err)
 		}
 	})
 }
 
-// serveAt runs the member of a directory, by a clock that begins at now.
+// serveAt starts a member on dir, with a clock that starts at now.
 func serveAt(t *testing.T, dir string, now time.Time) (addr string) {
 	t.Helper()
 	began := time.Now()
@@ -194,21 +196,21 @@ var changedEstimates = strings.NewReplacer("5.901765590473947", "5.9073503963593
 // checkAnswers repeats all queries. A result may have gained fields since the release.
 func (s sample) checkAnswers(t *testing.T, addr, file string) {
 	t.Helper()
-	asked, wanted := strings.Split(readText(t, s.queries), "\n"), strings.Split(readText(t, s.path(file)), "\n")
-	if len(asked) != len(wanted) {
-		t.Fatalf("%d questions and %d answers", len(asked), len(wanted))
+	queried, wanted := strings.Split(readText(t, s.queries), "\n"), strings.Split(readText(t, s.path(file)), "\n")
+	if len(queried) != len(wanted) {
+		t.Fatalf("%d queries but %d results", len(queried), len(wanted))
 	}
-	for i, question := range asked {
+	for i, question := range queried {
 		_, body := s.post(t, "http://"+addr+"/dmt.v1.Tracker/Query", question)
-		got, want := results(t, body), results(t, []byte(changedEstimates.Replace(wanted[i])))
-		if !covers(got, want) {
-			t.Errorf("%s\nis answered %v\nwant %v", question, got, want)
+		got, want := decodeResults(t, body), decodeResults(t, []byte(changedEstimates.Replace(wanted[i])))
+		if !isSuperset(got, want) {
+			t.Errorf("%s\nreturns %v\nwant %v", question, got, want)
 		}
 	}
 }
 
-// results is what an answer says, or how it refuses to.
-func results(t *testing.T, answer []byte) []any {
+// decodeResults returns the error code and the results of a JSON response.
+func decodeResults(t *testing.T, answer []byte) []any {
 	t.Helper()
 	var a struct {
 		Code    any
@@ -222,17 +224,17 @@ func results(t *testing.T, answer []byte) []any {
 	return []any{a.Code, a.Results}
 }
 
-func covers(got, want any) bool {
+func isSuperset(got, want any) bool {
 	switch want := want.(type) {
 	case map[string]any:
 		got, ok := got.(map[string]any)
 		for name, w := range want {
-			ok = ok && covers(got[name], w)
+			ok = ok && isSuperset(got[name], w)
 		}
 		return ok
 	case []any:
 		got, ok := got.([]any)
-		return ok && slices.EqualFunc(got, want, covers)
+		return ok && slices.EqualFunc(got, want, isSuperset)
 	}
 	return reflect.DeepEqual(got, want)
 }

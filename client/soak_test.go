@@ -23,26 +23,26 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// fleet is what all producers have added, by node and bucket.
+// fleet runs the producers of the soak test and keeps the expected sketch of each node and bucket.
 type fleet struct {
 	cluster *clustertest.Cluster
 	dir     string
 	stop    chan struct{}
 	work    sync.WaitGroup
 
-	mu     sync.Mutex // guards what follows
-	want   map[cell]*sketch.Sketch
-	lives  int
-	errs   []error
-	faults map[string]int // by kind
+	mu         sync.Mutex // guards the fields below
+	want       map[cell]*sketch.Sketch
+	clientRuns int
+	errs       []error
+	faults     map[string]int // number of injected faults, by kind
 }
 
 type cell struct {
 	metric, node string
-	start        int64 // -1 for any
+	start        int64 // -1 stands for all buckets together
 }
 
-func (f *fleet) added(c cell, vs []int64) {
+func (f *fleet) expect(c cell, vs []int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s := f.want[c]
@@ -55,16 +55,15 @@ func (f *fleet) added(c cell, vs []int64) {
 	}
 }
 
-func (f *fleet) failed(err error) {
+func (f *fleet) recordError(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.errs = append(f.errs, err)
 }
 
-// producer counts until it is stopped: values of one node into known buckets,
-// and through a Local into the open one. With a spool it is killed at random
-// once all that it has added would survive, and begins again.
-func (f *fleet) producer(i int) {
+// runProducer records values for one node until the test stops it, both with timestamps and through
+// a Local. A producer with a spool is killed at random after a Sync, and restarted.
+func (f *fleet) runProducer(i int) {
 	rng := rand.New(rand.NewPCG(uint64(i), 7))
 	node, spools := fmt.Sprintf("node-%03d", i), i%5 < 2
 	for ended := false; !ended; {
@@ -75,22 +74,23 @@ func (f *fleet) producer(i int) {
 		}
 		c, err := client.New(f.cluster.Addrs(), o)
 		if err != nil {
-			f.failed(err)
+			f.recordError(err)
 			return
 		}
 		f.mu.Lock()
-		f.lives++
+		f.clientRuns++
 		f.mu.Unlock()
-		ended = f.life(c, rng, node, spools)
+		ended = f.runClient(c, rng, node, spools)
 		httpClient.CloseIdleConnections()
 	}
 }
 
-// life returns true when the producer is to stop.
-func (f *fleet) life(c *client.Client, rng *rand.Rand, node string, spools bool) bool {
+// runClient records values until it kills the client or the test ends. It returns true in the
+// latter case.
+func (f *fleet) runClient(c *client.Client, rng *rand.Rand, node string, spools bool) bool {
 	rec := c.Recorder(node, client.RecorderOptions{})
 	local := rec.Metric("open").Local()
-	tick := time.NewTicker(time.Duration(50+rng.IntN(100)) * slower * time.Millisecond)
+	tick := time.NewTicker(time.Duration(50+rng.IntN(100)) * raceSlowdown * time.Millisecond)
 	defer tick.Stop()
 	for {
 		select {
@@ -99,26 +99,26 @@ func (f *fleet) life(c *client.Client, rng *rand.Rand, node string, spools bool)
 			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 			defer cancel()
 			if err := c.Close(ctx); err != nil {
-				f.failed(fmt.Errorf("%s: close: %w", node, err))
+				f.recordError(fmt.Errorf("%s: close: %w", node, err))
 			}
 			return true
 		case now := <-tick.C:
 			start := now.Unix() / 10 * 10
-			known, open := draw(rng, 1+rng.IntN(5)), draw(rng, rng.IntN(300/slower))
+			known, open := randomValues(rng, 1+rng.IntN(5)), randomValues(rng, rng.IntN(300/raceSlowdown))
 			for _, v := range known {
 				rec.AddIntAt("known", time.Unix(start, 0), v)
 			}
 			for _, v := range open {
 				local.AddInt(v)
 			}
-			f.added(cell{"known", node, start}, known)
-			f.added(cell{"open", node, -1}, open)
+			f.expect(cell{"known", node, start}, known)
+			f.expect(cell{"open", node, -1}, open)
 			if !spools || rng.IntN(20) > 0 {
 				continue
 			}
 			local.Close()
 			if err := c.Sync(context.Background()); err != nil {
-				f.failed(fmt.Errorf("%s: sync: %w", node, err))
+				f.recordError(fmt.Errorf("%s: sync: %w", node, err))
 			}
 			client.Kill(c)
 			return false
@@ -126,7 +126,7 @@ func (f *fleet) life(c *client.Client, rng *rand.Rand, node string, spools bool)
 	}
 }
 
-func draw(rng *rand.Rand, n int) []int64 {
+func randomValues(rng *rand.Rand, n int) []int64 {
 	vs := make([]int64, n)
 	for i := range vs {
 		vs[i] = rng.Int64N(1_000_000)
@@ -134,7 +134,7 @@ func draw(rng *rand.Rand, n int) []int64 {
 	return vs
 }
 
-// soakTime is how long the soak lasts, and how long a cut.
+// soakTime returns the duration of the test and of each partition.
 func soakTime(t *testing.T) (all, fault time.Duration) {
 	if s := os.Getenv("DMT_SOAK"); s != "" {
 		d, err := time.ParseDuration(s)
@@ -146,11 +146,10 @@ func soakTime(t *testing.T) (all, fault time.Duration) {
 	return 5 * time.Second, time.Second
 }
 
-// TestSoak_EveryBucketOnEveryMember has up to two hundred producers count while
-// members are killed, cut off one by one and all together, and producers with
-// spools are killed. In the end every bucket of every node holds what was
-// added to it, to the last byte, on every member, and nothing of the clients is
-// left. A longer one, with cuts of 30 s:
+// Up to two hundred producers record values while members are killed, stopped and partitioned, and
+// producers with spools are killed. In the end, every member must hold exactly the added values in
+// every bucket, and the clients must leak no goroutines or memory. For a longer run with partitions
+// of 30 s:
 //
 //	DMT_TEST_FULL=1 DMT_SOAK=10m go test -run Soak -timeout 30m ./client
 func TestSoak_EveryBucketOnEveryMember(t *testing.T) {
@@ -168,11 +167,11 @@ func TestSoak_EveryBucketOnEveryMember(t *testing.T) {
 
 		producers := testenv.Rounds(40, 200)
 		for i := range producers {
-			f.work.Go(func() { f.producer(i) })
+			f.work.Go(func() { f.runProducer(i) })
 		}
 		began := time.Now()
 		for i := 0; i < 4 || time.Since(began) < all; i++ {
-			f.fault(rng, i, cut)
+			f.injectFault(rng, i, cut)
 		}
 		f.cluster.Heal()
 		f.cluster.WaitReady()
@@ -187,26 +186,26 @@ func TestSoak_EveryBucketOnEveryMember(t *testing.T) {
 			values = f.check(t, i)
 		}
 		t.Logf("%v: %d values of %d producers in %d lives; faults %v, cuts of %v",
-			time.Since(began).Round(time.Second), values, producers, f.lives, f.faults, cut)
+			time.Since(began).Round(time.Second), values, producers, f.clientRuns, f.faults, cut)
 		f.want = nil
-		// Members keep connections among themselves warm for a minute.
+		// Restart the members to close their idle connections, which would last for a minute.
 		for i := range f.cluster.Len() {
 			f.cluster.Stop(i)
 			f.cluster.Restart(i)
 		}
 		f.cluster.WaitReady()
-		settles(t, goroutines, memory)
+		awaitNoLeaks(t, goroutines, memory)
 	})
 }
 
-// fault does one thing to the cluster, and undoes it: one kind after the other,
-// so that none is missed.
-func (f *fleet) fault(rng *rand.Rand, i int, cut time.Duration) {
+// injectFault causes one fault and repairs it. It cycles through the kinds of fault, so that each
+// one occurs.
+func (f *fleet) injectFault(rng *rand.Rand, i int, cut time.Duration) {
 	wait := func(d time.Duration) { <-time.After(d) }
 	short := func() { wait(time.Duration(rng.Int64N(int64(cut)/6 + 1))) }
 	switch i % 4 {
 	case 0:
-		f.faults["all cut"]++ // the cluster is away
+		f.faults["all cut"]++ // total outage
 		for k := range f.cluster.Len() {
 			f.cluster.Partition(k)
 		}
@@ -234,7 +233,7 @@ func (f *fleet) fault(rng *rand.Rand, i int, cut time.Duration) {
 	short()
 }
 
-// check compares one member with what was added, and returns how much it was.
+// check compares one member with the added values, and returns their number.
 func (f *fleet) check(t *testing.T, member int) (values uint64) {
 	t.Helper()
 	found := make(map[cell]*sketch.Sketch)
@@ -283,19 +282,19 @@ func merge(into map[cell]*sketch.Sketch, c cell, s *sketch.Sketch) {
 }
 
 func encoded(s *sketch.Sketch) []byte {
-	b, _ := s.MarshalBinary() // the error is always nil
+	b, _ := s.MarshalBinary() // MarshalBinary never fails
 	return b
 }
 
-// settles waits until goroutines are as many as before, and compares the heap:
-// what the members keep of some hundred thousand values is small.
-func settles(t *testing.T, goroutines int, memory int64) {
+// awaitNoLeaks waits until the goroutine count and the heap are close to their earlier levels. The
+// members' own data is small enough to fit in the slack.
+func awaitNoLeaks(t *testing.T, goroutines int, memory int64) {
 	t.Helper()
 	const slack = 24 << 20
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	for until := time.Now().Add(30 * time.Second); ; <-tick.C {
-		left, n := ofClients(), runtime.NumGoroutine()
+		left, n := clientGoroutines(), runtime.NumGoroutine()
 		grown := heapInUse() - memory
 		if len(left) == 0 && n <= goroutines+10 && grown < slack {
 			t.Logf("%d goroutines before, %d after; the heap grew by %d KiB", goroutines, n, grown>>10)
@@ -303,13 +302,13 @@ func settles(t *testing.T, goroutines int, memory int64) {
 		}
 		if time.Now().After(until) {
 			t.Fatalf("%d goroutines of clients are left, %d in all, %d before; the heap grew by %d KiB; by origin:\n%s",
-				len(left), n, goroutines, grown>>10, origins())
+				len(left), n, goroutines, grown>>10, goroutinesByCreator())
 		}
 	}
 }
 
-// origins counts goroutines by what has created them.
-func origins() string {
+// goroutinesByCreator returns the number of goroutines per creating function, as text.
+func goroutinesByCreator() string {
 	buf := make([]byte, 4<<20)
 	buf = buf[:runtime.Stack(buf, true)]
 	count := make(map[string]int)

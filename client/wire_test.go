@@ -23,9 +23,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
-// wireTable is what the package documentation says about bytes: those of the
-// request of one node alone, and of each of a hundred nodes in one process, for
-// a bucket with so many lognormal values.
+// wireTable holds the request sizes from the package documentation, by number of lognormal values
+// in a bucket: for a single node, and per node in a process with a hundred.
 var wireTable = []struct {
 	values int
 	alone  [4]int // at precision 5, 6, 7, 8
@@ -38,27 +37,25 @@ var wireTable = []struct {
 	{100_000, [4]int{494, 797, 1326, 2228}, [4]int{423, 702, 1208, 2069}},
 }
 
-// wireBounds is the least that the counts could take, beside them.
-var wireBounds = [4][5]int{ // at precision 5, 6, 7, 8, for each line
+// wireBounds holds the documented entropy bounds for wireTable.
+var wireBounds = [4][5]int{ // one row per precision (5 to 8), one column per entry of wireTable
 	{8, 39, 114, 212, 328}, {9, 51, 177, 362, 582}, {10, 63, 260, 603, 1019}, {12, 75, 359, 979, 1756},
 }
 
-// TestWire_BytesAreAsDocumented counts the bodies that leave the client, and
-// prints them beside what the values would take raw, and the entropy of their
-// counts.
+// The test measures the request bodies, and logs them next to the raw size and the entropy bound.
 func TestWire_BytesAreAsDocumented(t *testing.T) {
 	t.Parallel()
 	for k, line := range wireTable {
 		nodes := 100
 		if testing.Short() && line.values > 1000 {
-			nodes = 1 // all would take half a minute under the race detector
+			nodes = 1 // 100 nodes would take half a minute under the race detector
 		}
 		values := wireValues(nodes, line.values)
 		for i := range line.alone {
 			alone := wireBytes(t, 5+i, values[:1])
-			near := func(what string, got float64, want int) {
+			near := func(name string, got float64, want int) {
 				if math.Abs(got-float64(want)) > 2+0.05*float64(want) {
-					t.Errorf("%d values, precision %d, %s: %.0f bytes, documented are %d", line.values, 5+i, what, got, want)
+					t.Errorf("%d values, precision %d, %s: %.0f bytes, documented are %d", line.values, 5+i, name, got, want)
 				}
 			}
 			near("alone", alone, line.alone[i])
@@ -75,18 +72,17 @@ func TestWire_BytesAreAsDocumented(t *testing.T) {
 	}
 }
 
-// wireEntropy is the entropy, in bytes, of the counts of all bins when it is
-// known that they are Poisson counts of that lognormal distribution: nothing
-// can tell them in less, and it would have told no count, minimum, maximum, sum,
-// name or time yet.
+// wireEntropy returns the entropy in bytes of the bin counts, modelled as Poisson counts of the
+// known lognormal distribution. No encoding can be smaller, even without count, minimum, maximum,
+// sum, names and time.
 func wireEntropy(precision, values int) (bytes float64) {
-	below := func(x float64) float64 { // the share of values below x
+	below := func(x float64) float64 { // returns the fraction of values below x
 		return 0.5 * math.Erfc(-(math.Log(x)-math.Log(20000))/1.5/math.Sqrt2)
 	}
 	perOctave := float64(int(1) << precision)
 	for i := -1.0; i < 40*perOctave; i++ {
 		least, most := math.Floor(math.Exp2(i/perOctave))+1, math.Floor(math.Exp2((i+1)/perOctave))
-		if least <= most { // else no integer lies in it
+		if least <= most { // skip bins that contain no integer
 			bytes += poissonBits(float64(values)*(below(most+1)-below(least))) / 8
 		}
 	}
@@ -108,13 +104,13 @@ func poissonBits(mean float64) (bits float64) {
 	return bits
 }
 
-// wireHeaders is what the package documentation says that HTTP adds to a
-// request with sketches, and what the answer takes: bytes, without TCP.
+// wireHeaders holds the documented sizes in bytes of the HTTP headers of an ingest request and of
+// the whole response, excluding TCP.
 var wireHeaders = struct{ request, answer int }{237, 200}
 
-// TestWire_HeadersAreAsDocumented counts every byte of a real connection.
+// The test counts every byte on a real connection.
 func TestWire_HeadersAreAsDocumented(t *testing.T) {
-	f := newFake()
+	f := newFakeCluster()
 	_, handler := dmtv1connect.NewTrackerHandler(f)
 	var in, out atomic.Int64
 	srv := httptest.NewUnstartedServer(handler)
@@ -130,7 +126,7 @@ func TestWire_HeadersAreAsDocumented(t *testing.T) {
 		rec.AddInts("latency_us", lognormal(1000, 1))
 		flush(t, rec)
 	}
-	send() // asks for the settings, too
+	send() // the first flush also fetches the cluster's settings
 	const requests = 20
 	before := c.Stats()
 	in.Store(0)
@@ -151,7 +147,7 @@ func TestWire_HeadersAreAsDocumented(t *testing.T) {
 	if d := answer - wireHeaders.answer; d < -10 || d > 10 {
 		t.Errorf("an answer takes %d bytes, documented are %d", answer, wireHeaders.answer)
 	}
-	closeWell(t, c)
+	mustClose(t, c)
 }
 
 type countingListener struct {
@@ -176,7 +172,7 @@ func (c countingConn) Read(p []byte) (int, error) {
 }
 
 func (c countingConn) Write(p []byte) (int, error) {
-	c.out.Add(int64(len(p))) // before the other end can have it
+	c.out.Add(int64(len(p))) // count before the write, so that the reader sees the total
 	return c.Conn.Write(p)
 }
 
@@ -193,13 +189,13 @@ func wireValues(nodes, n int) [][]int64 {
 	return byNode
 }
 
-// wireBytes ships one bucket of some nodes, and returns the bytes sent.
+// wireBytes sends one bucket for the given nodes, and returns the number of bytes sent.
 func wireBytes(t *testing.T, precision int, byNode [][]int64) (sent float64) {
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		f.precision = precision
 		c.Recorder("warm", RecorderOptions{}).AddInt("warm", 1)
-		flush(t, c) // learns the precision
+		flush(t, c) // makes the client fetch the precision
 		before := c.Stats().BytesSent
 		for i, values := range byNode {
 			c.Recorder(fmt.Sprintf("web-%03d", i), RecorderOptions{}).AddInts("latency_us", values)
@@ -210,46 +206,46 @@ func wireBytes(t *testing.T, precision int, byNode [][]int64) (sent float64) {
 	return sent
 }
 
-// trouble is what the network does to one request.
-type trouble int
+// fault is a network fault that affects one request.
+type fault int
 
 const (
-	none     trouble = iota
-	lost             // the request never arrives
-	mute             // the answer never arrives
-	hang             // nothing arrives, and nobody says so
-	slow             // it arrives late
-	repeated         // it arrives twice
+	noFault          fault = iota
+	lostRequest            // the request never arrives
+	lostResponse           // the request arrives, but the response is lost
+	hungRequest            // the request blocks until it times out
+	slowRequest            // the request arrives late
+	duplicateRequest       // the request arrives twice
 )
 
-// wire is the network between a client and fake clusters, by host.
-type wire struct {
-	mu      sync.Mutex
-	hosts   map[string]http.Handler
-	trouble func(host, procedure string) trouble // nil: none
-	refuse  func(host string) error              // to connect; nil: never
-	calls   []string                             // host and procedure
-	sent    uint64                               // bytes of bodies
+// fakeNetwork is an HTTP client that routes requests to fake clusters by host, and injects faults.
+type fakeNetwork struct {
+	mu          sync.Mutex
+	hosts       map[string]http.Handler
+	chooseFault func(host, procedure string) fault // chooses the fault for a request; may be nil
+	dialError   func(host string) error            // returns a dial error for a host; may be nil
+	calls       []string                           // "host procedure" for each request
+	sent        uint64                             // total size of request bodies in bytes
 }
 
-func newWire(f *fake, hosts ...string) *wire {
-	w := &wire{hosts: make(map[string]http.Handler)}
+func newFakeNetwork(f *fakeCluster, hosts ...string) *fakeNetwork {
+	w := &fakeNetwork{hosts: make(map[string]http.Handler)}
 	for _, h := range hosts {
 		w.serve(h, f)
 	}
 	return w
 }
 
-func (w *wire) serve(host string, h dmtv1connect.TrackerHandler) {
+func (w *fakeNetwork) serve(host string, h dmtv1connect.TrackerHandler) {
 	_, handler := dmtv1connect.NewTrackerHandler(h, connect.WithReadMaxBytes(api.MaxRequestBytes))
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.hosts[host] = handler
 }
 
-var errWire = errors.New("wire: connection refused")
+var errFakeRefused = errors.New("wire: connection refused")
 
-func (w *wire) Do(r *http.Request) (*http.Response, error) {
+func (w *fakeNetwork) Do(r *http.Request) (*http.Response, error) {
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		return nil, err
@@ -259,18 +255,18 @@ func (w *wire) Do(r *http.Request) (*http.Response, error) {
 	w.calls = append(w.calls, r.URL.Host+" "+procedure)
 	w.sent += uint64(len(body))
 	handler := w.hosts[r.URL.Host]
-	what := none
-	if w.trouble != nil {
-		what = w.trouble(r.URL.Host, procedure)
+	injected := noFault
+	if w.chooseFault != nil {
+		injected = w.chooseFault(r.URL.Host, procedure)
 	}
 	w.mu.Unlock()
-	if w.refuse != nil {
-		if err := w.refuse(r.URL.Host); err != nil {
+	if w.dialError != nil {
+		if err := w.dialError(r.URL.Host); err != nil {
 			return nil, err
 		}
 	}
-	if handler == nil || what == lost {
-		return nil, errWire
+	if handler == nil || injected == lostRequest {
+		return nil, errFakeRefused
 	}
 	serve := func() *http.Response {
 		again := r.Clone(r.Context())
@@ -279,28 +275,28 @@ func (w *wire) Do(r *http.Request) (*http.Response, error) {
 		handler.ServeHTTP(rec, again)
 		return rec.Result()
 	}
-	switch what {
-	case hang:
+	switch injected {
+	case hungRequest:
 		<-r.Context().Done()
 		return nil, r.Context().Err()
-	case mute:
+	case lostResponse:
 		serve()
 		return nil, io.ErrUnexpectedEOF
-	case slow:
+	case slowRequest:
 		select {
 		case <-time.After(2 * time.Second):
 		case <-r.Context().Done():
-			serve() // it arrives when nobody waits any more
+			serve() // the request arrives after the client has given up
 			return nil, r.Context().Err()
 		}
-	case repeated:
+	case duplicateRequest:
 		serve()
 	}
 	return serve(), nil
 }
 
-// called counts requests by host and procedure; an empty one matches all.
-func (w *wire) called(host, procedure string) int {
+// callCount returns the number of requests to a host and procedure. An empty argument matches all.
+func (w *fakeNetwork) callCount(host, procedure string) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := 0
@@ -313,8 +309,8 @@ func (w *wire) called(host, procedure string) int {
 	return n
 }
 
-func (w *wire) make(trouble func(host, procedure string) trouble) {
+func (w *fakeNetwork) setFaults(choose func(host, procedure string) fault) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.trouble = trouble
+	w.chooseFault = choose
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func TestCluster_CountsThroughFaults(t *testing.T) {
+func TestCluster_IngestsThroughFaults(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := Start(t, 3, Options{Synctest: true})
 		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
@@ -73,8 +73,8 @@ func TestStart_ReturnsAHealthyCluster(t *testing.T) {
 	}
 }
 
-// On real sockets the leader outlasts a silence of twice the election timeout
-// of production. This includes member 0, which starts with that timeout.
+// On real sockets the leader survives a pause of twice the production election timeout. This
+// includes member 0, which starts with that timeout.
 func TestStart_LeaderOutlastsAPause(t *testing.T) {
 	c := Start(t, 3)
 	if leader := c.Leader(); leader != 0 {
@@ -95,19 +95,19 @@ func TestStart_LeaderOutlastsAPause(t *testing.T) {
 	}
 }
 
-// knock asks a member over a connection of its own how it is, and waits so long
-// for an answer.
-func knock(c *Cluster, i int, patience time.Duration) error {
+// probe sends a health check to member i on a new connection, and waits up to timeout for the
+// response.
+func probe(c *Cluster, i int, timeout time.Duration) error {
 	conn, err := c.DialContext(context.Background(), "tcp", c.Addr(i))
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	return ask(conn, patience)
+	return sendHealthCheck(conn, timeout)
 }
 
-func ask(conn net.Conn, patience time.Duration) error {
-	if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
+func sendHealthCheck(conn net.Conn, timeout time.Duration) error {
+	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return err
 	}
 	if _, err := fmt.Fprintf(conn, "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
@@ -117,7 +117,7 @@ func ask(conn net.Conn, patience time.Duration) error {
 	return err
 }
 
-func TestPartition_SwallowsBothDirections(t *testing.T) {
+func TestPartition_BlocksBothDirections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := Start(t, 3, Options{Synctest: true})
 		cut, leader := c.Follower(), c.Leader()
@@ -126,24 +126,24 @@ func TestPartition_SwallowsBothDirections(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer old.Close()
-		if err := ask(old, waitTimeout); err != nil {
+		if err := sendHealthCheck(old, waitTimeout); err != nil {
 			t.Errorf("before the partition: %v", err)
 		}
 		c.Partition(cut)
 		const soon = 200 * time.Millisecond
-		// Nobody hears a reset, an end or a refusal.
-		if err := ask(old, soon); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("a client that was connected hears %v, want nothing", err)
+		// Peers must see only timeouts: no reset, EOF or refused connection.
+		if err := sendHealthCheck(old, soon); !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("a client that was connected gets %v, want nothing", err)
 		}
-		if err := knock(c, cut, soon); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("a client that dials hears %v, want nothing", err)
+		if err := probe(c, cut, soon); !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("a client that dials gets %v, want nothing", err)
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), soon)
 		defer cancel()
 		if _, err := c.members[cut].link.dial(ctx, c.Addr(leader)); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("the member that is cut off dials: %v, want its time-out", err)
 		}
-		if err := knock(c, leader, waitTimeout); err != nil {
+		if err := probe(c, leader, waitTimeout); err != nil {
 			t.Errorf("a client does not reach the leader: %v", err)
 		}
 		c.await("the member to notice", func() string {
@@ -153,10 +153,10 @@ func TestPartition_SwallowsBothDirections(t *testing.T) {
 			return ""
 		})
 		c.Heal()
-		if err := knock(c, cut, waitTimeout); err != nil {
+		if err := probe(c, cut, waitTimeout); err != nil {
 			t.Errorf("after the partition: %v", err)
 		}
-		// The request that went nowhere was on its way only.
+		// The request sent during the partition was only delayed.
 		if err := old.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {
 			t.Fatal(err)
 		}
@@ -167,41 +167,41 @@ func TestPartition_SwallowsBothDirections(t *testing.T) {
 	})
 }
 
-// TestPartition_ForgetsWhoGaveUp: a connection that was made and given up during
-// a cut is one that the member never hears of; one that still waits it serves.
-func TestPartition_ForgetsWhoGaveUp(t *testing.T) {
+// The member never sees a connection that was opened and closed during a partition, but it accepts
+// one that is still waiting.
+func TestPartition_DropsAbandonedConnections(t *testing.T) {
 	l, err := newLink(loopback{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.close()
-	door := l.listen()
+	listener := l.listen()
 	l.partition()
-	knows := func(want int) {
+	awaitConns := func(want int) {
 		for n := -1; n != want; time.Sleep(time.Millisecond) {
 			l.mu.Lock()
 			n = len(l.conns)
 			l.mu.Unlock()
 		}
 	}
-	say := func(text string) net.Conn {
+	dialAndWrite := func(text string) net.Conn {
 		far, err := net.Dial("tcp", l.address())
 		if err != nil {
 			t.Fatal(err)
 		}
-		knows(1)
+		awaitConns(1)
 		if _, err := far.Write([]byte(text)); err != nil {
 			t.Fatal(err)
 		}
 		return far
 	}
-	if err := say("gone").Close(); err != nil {
+	if err := dialAndWrite("gone").Close(); err != nil {
 		t.Fatal(err)
 	}
-	knows(0)
-	defer say("here").Close()
+	awaitConns(0)
+	defer dialAndWrite("here").Close()
 	l.heal()
-	near, err := door.Accept()
+	near, err := listener.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -211,22 +211,21 @@ func TestPartition_ForgetsWhoGaveUp(t *testing.T) {
 	}
 }
 
-// TestConn_HoldsWhatItsReaderWasTooLateFor: a deadline that passes during a cut
-// costs no bytes.
-func TestConn_HoldsWhatItsReaderWasTooLateFor(t *testing.T) {
+// A read deadline that expires during a partition loses no data.
+func TestConn_KeepsDataAfterReadTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, err := newLink(inMemory{new(memnet.Network)})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer l.close()
-		door := l.listen()
+		listener := l.listen()
 		far, err := l.network.DialContext(t.Context(), "tcp", l.address())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer far.Close()
-		near, err := door.Accept()
+		near, err := listener.Accept()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -240,10 +239,10 @@ func TestConn_HoldsWhatItsReaderWasTooLateFor(t *testing.T) {
 				t.Fatal(err)
 			}
 			if n, err := near.Read(make([]byte, 9)); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
-				t.Errorf("Read during the cut = %d, %v", n, err)
+				t.Errorf("Read during the partition = %d, %v", n, err)
 			}
 			if n, err := near.Write([]byte("x")); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
-				t.Errorf("Write during the cut = %d, %v", n, err)
+				t.Errorf("Write during the partition = %d, %v", n, err)
 			}
 		}
 		l.heal()
@@ -251,16 +250,16 @@ func TestConn_HoldsWhatItsReaderWasTooLateFor(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := make([]byte, 4)
-		for i := range 2 { // in pieces
+		for i := range 2 { // read in two parts
 			if _, err := io.ReadFull(near, got[2*i:2*i+2]); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if string(got) != "late" {
-			t.Errorf("read %q after the cut", got)
+			t.Errorf("read %q after the partition", got)
 		}
 
-		// Who waits is woken by Close, which the other side does not hear of.
+		// Close unblocks pending reads and writes, but the peer does not see it yet.
 		l.partition()
 		woken := make(chan error, 2)
 		go func() { _, err := near.Read(make([]byte, 1)); woken <- err }()
@@ -277,28 +276,28 @@ func TestConn_HoldsWhatItsReaderWasTooLateFor(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := far.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("the other side hears %v during the cut, want nothing", err)
+			t.Errorf("the other side gets %v during the partition, want nothing", err)
 		}
 		l.heal()
 		if err := far.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := far.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("the other side hears %v after the cut, want the end", err)
+			t.Errorf("the other side gets %v after the partition, want the end", err)
 		}
 	})
 }
 
-// failing records what a test would have died of.
-type failing struct {
+// fatalRecorder is a testing.TB that records the message of Fatalf.
+type fatalRecorder struct {
 	testing.TB
-	said chan string
+	messages chan string
 }
 
-func (f failing) Helper() {}
+func (f fatalRecorder) Helper() {}
 
-func (f failing) Fatalf(format string, args ...any) {
-	f.said <- fmt.Sprintf(format, args...)
+func (f fatalRecorder) Fatalf(format string, args ...any) {
+	f.messages <- fmt.Sprintf(format, args...)
 	runtime.Goexit()
 }
 
@@ -312,7 +311,7 @@ func TestWaitEqual_FailsWhenMembersDiffer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Nobody moves on, so that the indices can meet.
+		// Partition all members, so that their applied indexes stay fixed.
 		follower := c.Follower()
 		db := c.Server(follower).Node().Store()
 		leader := c.Server(c.Leader()).Node().Store()
@@ -333,16 +332,16 @@ func TestWaitEqual_FailsWhenMembersDiffer(t *testing.T) {
 		if _, err := leader.Apply(&storage.Entry{Index: index + 1, Term: term, ClockMs: time.Now().UnixMilli(), Kind: storage.KindTick}); err != nil {
 			t.Fatal(err)
 		}
-		f := failing{t, make(chan string, 1)}
+		f := fatalRecorder{t, make(chan string, 1)}
 		pair := &Cluster{t: f, members: []*member{c.members[c.indexOf(leader)], c.members[follower]}}
 		go pair.waitEqual(0)
-		if said := <-f.said; !strings.Contains(said, "differ at index") || !strings.Contains(said, "rows") {
-			t.Errorf("waitEqual said %q", said)
+		if said := <-f.messages; !strings.Contains(said, "differ at index") || !strings.Contains(said, "rows") {
+			t.Errorf("waitEqual failed with %q", said)
 		}
 	})
 }
 
-// indexOf returns the member that a state belongs to.
+// indexOf returns the index of the member that owns db.
 func (c *Cluster) indexOf(db *storage.DB) int {
 	for i, m := range c.members {
 		if m.srv != nil && m.srv.Node().Store() == db {

@@ -16,19 +16,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func delta(id uint64, values int) *record.Delta {
+func makeDelta(id uint64, values int) *record.Delta {
 	rng := rand.New(rand.NewPCG(id, 1))
 	var s sketch.Sketch
 	for range values {
 		s.AddInt(rng.Int64N(1_000_000))
 	}
-	data, _ := s.MarshalBinary() // the error is always nil
+	data, _ := s.MarshalBinary() // MarshalBinary never fails
 	return &record.Delta{ID: id, Created: 1, Entry: record.Entry{Metric: "m", Node: fmt.Sprint("n", id), Start: 10, Sketch: data}}
 }
 
-func many(n, values int) (all []record.Record) {
+func makeDeltas(n, values int) (all []record.Record) {
 	for i := range n {
-		all = append(all, delta(uint64(i+1), values))
+		all = append(all, makeDelta(uint64(i+1), values))
 	}
 	return all
 }
@@ -43,7 +43,7 @@ func mustOpen(t testing.TB, dir string) (*file, record.Found) {
 	return f, found
 }
 
-// dump is what records are compared by.
+// dump returns the records in a comparable text form.
 func dump(rs []record.Record) (out []string) {
 	for _, r := range rs {
 		out = append(out, fmt.Sprintf("%x=%x", r.Key(), r.AppendValue(nil)))
@@ -51,7 +51,7 @@ func dump(rs []record.Record) (out []string) {
 	return out
 }
 
-func same(t testing.TB, found record.Found, want ...record.Record) {
+func checkFound(t testing.TB, found record.Found, want ...record.Record) {
 	t.Helper()
 	if len(found.Damage) > 0 {
 		t.Errorf("damage: %v", found.Damage)
@@ -61,11 +61,11 @@ func same(t testing.TB, found record.Found, want ...record.Record) {
 	}
 }
 
-func TestOpen_FindsWhatWasCommitted(t *testing.T) {
+func TestOpen_FindsCommittedRecords(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "a", "b")
 	f, found := mustOpen(t, dir)
-	same(t, found)
-	all := many(5, 100)
+	checkFound(t, found)
+	all := makeDeltas(5, 100)
 	b := &record.Batch{Producer: [16]byte{1}, Seq: 3, Entries: []record.Entry{all[4].(*record.Delta).Entry}}
 	if err := f.Commit(all, nil); err != nil {
 		t.Fatal(err)
@@ -73,12 +73,12 @@ func TestOpen_FindsWhatWasCommitted(t *testing.T) {
 	if err := f.Commit([]record.Record{b}, [][]byte{all[4].Key(), []byte("absent")}); err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // each opening rewrites
+	for range 2 { // every open rewrites the file
 		if err := f.Close(); err != nil {
 			t.Fatal(err)
 		}
 		f, found = mustOpen(t, dir)
-		same(t, found, append([]record.Record{b}, all[:4]...)...)
+		checkFound(t, found, append([]record.Record{b}, all[:4]...)...)
 	}
 	swapped, err := f.Rewrite(all[:2])
 	if !swapped || err != nil {
@@ -89,13 +89,13 @@ func TestOpen_FindsWhatWasCommitted(t *testing.T) {
 		t.Errorf("second Close = %v", err)
 	}
 	_, found = mustOpen(t, dir)
-	same(t, found, all[:2]...)
+	checkFound(t, found, all[:2]...)
 }
 
-func TestOpen_GivesSpaceBack(t *testing.T) {
+func TestOpen_ShrinksTheFile(t *testing.T) {
 	dir := t.TempDir()
 	f, _ := mustOpen(t, dir)
-	all := many(2000, 100)
+	all := makeDeltas(2000, 100)
 	var keys [][]byte
 	for _, r := range all {
 		keys = append(keys, r.Key())
@@ -109,7 +109,7 @@ func TestOpen_GivesSpaceBack(t *testing.T) {
 	}
 }
 
-func TestOpen_RefusesASecondOwner(t *testing.T) {
+func TestOpen_RejectsASecondOwner(t *testing.T) {
 	dir := t.TempDir()
 	f, _ := mustOpen(t, dir)
 	refused := func(err error) {
@@ -120,7 +120,7 @@ func TestOpen_RefusesASecondOwner(t *testing.T) {
 	}
 	_, _, err := open(dir)
 	refused(err)
-	if _, err := f.Rewrite(many(1, 1)); err != nil { // the lock goes along
+	if _, err := f.Rewrite(makeDeltas(1, 1)); err != nil { // the new file must be locked too
 		t.Fatal(err)
 	}
 	_, _, err = open(dir)
@@ -133,20 +133,20 @@ func TestOpen_RefusesASecondOwner(t *testing.T) {
 	}
 	f.Close()
 	_, found := mustOpen(t, dir)
-	same(t, found, many(1, 1)...)
+	checkFound(t, found, makeDeltas(1, 1)...)
 }
 
-// TestChild_OpensTheSpool is the other process of the test above.
+// TestChild_OpensTheSpool is the child process of TestOpen_RejectsASecondOwner.
 func TestChild_OpensTheSpool(t *testing.T) {
 	dir := os.Getenv("DMT_SPOOL_CHILD")
 	if dir == "" {
-		t.Skip("is run by TestOpen_RefusesASecondOwner")
+		t.Skip("is run by TestOpen_RejectsASecondOwner")
 	}
 	_, _, err := open(dir)
 	t.Log(err)
 }
 
-func TestOpen_NamesWhatItMayNot(t *testing.T) {
+func TestOpen_ErrorNamesThePath(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -156,13 +156,12 @@ func TestOpen_NamesWhatItMayNot(t *testing.T) {
 	}
 }
 
-// TestOpen_DamageCostsNoMoreThanIsDamaged flips and cuts at random, and wants
-// that nothing is made up, that what is missing is reported, and that the
-// spool works afterwards.
-func TestOpen_DamageCostsNoMoreThanIsDamaged(t *testing.T) {
+// The file is corrupted or truncated at random. Open must return no invented record, must report
+// missing records, and must leave a usable spool.
+func TestOpen_DamageIsContainedAndReported(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, FileName)
-	all := many(60, 300)
+	all := makeDeltas(60, 300)
 	f, _ := mustOpen(t, dir)
 	if err := errors.Join(f.Commit(all, nil), f.Close()); err != nil {
 		t.Fatal(err)
@@ -180,15 +179,15 @@ func TestOpen_DamageCostsNoMoreThanIsDamaged(t *testing.T) {
 	const rounds = 300
 	for i := range rounds {
 		bad := bytes.Clone(good)
-		what := "cut"
+		kind := "cut"
 		switch i % 3 {
 		case 0:
 			bad = bad[:rng.IntN(len(bad))]
 		case 1:
-			what = "flip"
+			kind = "flip"
 			bad[rng.IntN(len(bad))] ^= byte(1 + rng.IntN(255))
 		case 2: // a torn page
-			what = "torn"
+			kind = "torn"
 			at := rng.IntN(len(bad)/512) * 512
 			clear(bad[at : at+512])
 		}
@@ -197,11 +196,11 @@ func TestOpen_DamageCostsNoMoreThanIsDamaged(t *testing.T) {
 		}
 		f, found, err := open(dir)
 		if err != nil {
-			t.Fatalf("round %d, %s: %v", i, what, err)
+			t.Fatalf("round %d, %s: %v", i, kind, err)
 		}
 		for _, d := range dump(found.Records) {
 			if !known[d] {
-				t.Fatalf("round %d, %s: a record that was never written: %s", i, what, d)
+				t.Fatalf("round %d, %s: a record that was never written: %s", i, kind, d)
 			}
 		}
 		kept += len(found.Records)
@@ -211,22 +210,22 @@ func TestOpen_DamageCostsNoMoreThanIsDamaged(t *testing.T) {
 				t.Errorf("round %d: the damaged file was not kept: %v", i, err)
 			}
 		} else if len(found.Records) < len(all) && len(bad) > 0 {
-			t.Errorf("round %d, %s: %d of %d records and nothing reported", i, what, len(found.Records), len(all))
+			t.Errorf("round %d, %s: %d of %d records and nothing reported", i, kind, len(found.Records), len(all))
 		}
-		if err := errors.Join(f.Commit([]record.Record{delta(1000, 1)}, nil), f.Close()); err != nil {
-			t.Errorf("round %d, %s: commit afterwards: %v", i, what, err)
+		if err := errors.Join(f.Commit([]record.Record{makeDelta(1000, 1)}, nil), f.Close()); err != nil {
+			t.Errorf("round %d, %s: commit afterwards: %v", i, kind, err)
 		}
 	}
 	t.Logf("%d of %d records kept over %d damaged files, damage reported for %d", kept, rounds*len(all), rounds, reported)
 	if kept < rounds*len(all)/4 {
-		t.Errorf("%d of %d records kept: too careful", kept, rounds*len(all))
+		t.Errorf("%d of %d records kept, want at least a quarter", kept, rounds*len(all))
 	}
 }
 
-func TestOpen_OneDamagedRecordCostsItselfOnly(t *testing.T) {
+func TestOpen_SkipsOnlyTheDamagedRecord(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, FileName)
-	all := many(20, 300)
+	all := makeDeltas(20, 300)
 	f, _ := mustOpen(t, dir)
 	if err := errors.Join(f.Commit(all, nil), f.Close()); err != nil {
 		t.Fatal(err)
@@ -244,14 +243,14 @@ func TestOpen_OneDamagedRecordCostsItselfOnly(t *testing.T) {
 	if len(found.Damage) != 1 || !strings.Contains(found.Damage[0].Error(), "640000000000000008") {
 		t.Errorf("damage = %v, want record 8 named", found.Damage)
 	}
-	same(t, record.Found{Records: found.Records}, slices.Delete(slices.Clone(all), 7, 8)...)
+	checkFound(t, record.Found{Records: found.Records}, slices.Delete(slices.Clone(all), 7, 8)...)
 }
 
 func BenchmarkCommit(b *testing.B) {
 	for _, n := range []int{1, 100, 10_000} {
 		b.Run(fmt.Sprintf("sketches=%d", n), func(b *testing.B) {
 			f, _ := mustOpen(b, b.TempDir())
-			all := many(n, 100)
+			all := makeDeltas(n, 100)
 			var keys [][]byte
 			for _, r := range all {
 				keys = append(keys, r.Key())

@@ -16,7 +16,7 @@ func entry(metric, node string, start int64, values ...int64) Entry {
 	for _, v := range values {
 		s.AddInt(v)
 	}
-	data, _ := s.MarshalBinary() // the error is always nil
+	data, _ := s.MarshalBinary() // MarshalBinary never fails
 	return Entry{Metric: metric, Node: node, Start: start, Sketch: data, Count: s.Count(), Precision: s.Precision()}
 }
 
@@ -34,7 +34,7 @@ func samples() []Record {
 	}
 }
 
-func TestDecode_ReadsWhatWasWritten(t *testing.T) {
+func TestDecode_RoundTrip(t *testing.T) {
 	for _, r := range samples() {
 		got, err := Decode(r.Key(), r.AppendValue(nil))
 		if err != nil || !reflect.DeepEqual(got, r) {
@@ -60,13 +60,13 @@ func TestRecord_LayoutIsPinned(t *testing.T) {
 	f(samples()[3], "62000000000000000000000000000000090000010000000000", "01010001000214016d016e090100010e006d19f92c28016d016f0901000210011639a2ff6a31fe62")
 }
 
-func TestDecode_RefusesEveryFlippedBit(t *testing.T) {
+func TestDecode_RejectsEveryFlippedBit(t *testing.T) {
 	for _, r := range samples() {
 		key, value := r.Key(), r.AppendValue(nil)
-		refused := func(what string, at int) {
+		refused := func(name string, at int) {
 			t.Helper()
 			if got, err := Decode(key, value); !errors.Is(err, ErrDamaged) {
-				t.Errorf("%s %d of %T: Decode = %+v, %v, want ErrDamaged", what, at, r, got, err)
+				t.Errorf("%s %d of %T: Decode = %+v, %v, want ErrDamaged", name, at, r, got, err)
 			}
 		}
 		for i := range 8 * len(value) {
@@ -87,12 +87,12 @@ func TestDecode_RefusesEveryFlippedBit(t *testing.T) {
 	}
 }
 
-// TestDecode_ChecksWhatTheChecksumCannot: a wrong record with a right checksum.
-func TestDecode_ChecksWhatTheChecksumCannot(t *testing.T) {
-	f := func(what string, r Record) {
+// These records have a valid checksum but invalid content.
+func TestDecode_ValidatesContent(t *testing.T) {
+	f := func(name string, r Record) {
 		t.Helper()
 		if _, err := Decode(r.Key(), r.AppendValue(nil)); !errors.Is(err, ErrDamaged) {
-			t.Errorf("%s: %v, want ErrDamaged", what, err)
+			t.Errorf("%s: %v, want ErrDamaged", name, err)
 		}
 	}
 	good := entry("m", "n", 10, 7)
@@ -119,15 +119,14 @@ func TestDecode_ChecksWhatTheChecksumCannot(t *testing.T) {
 	}
 }
 
-func TestOpen_SaysWhatIsMissing(t *testing.T) {
+func TestOpen_FailsWithoutRegisteredStore(t *testing.T) {
 	if _, _, err := Open(t.TempDir()); !errors.Is(err, ErrNoStore) {
 		t.Errorf("Open without an implementation = %v, want ErrNoStore", err)
 	}
 }
 
-// FuzzDecode looks for bytes that panic, allocate without bound, or decode into
-// what encodes to other bytes. The checksum is put right, or nothing would get
-// past it.
+// FuzzDecode looks for input that panics, allocates without bound, or does not re-encode to the
+// same bytes. It appends a valid checksum, since almost no input would pass that check otherwise.
 func FuzzDecode(f *testing.F) {
 	for _, r := range samples() {
 		v := r.AppendValue(nil)

@@ -18,8 +18,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// muteProxy passes everything on to a server, and its answers only while it is
-// not mute: what is asked is done, and nobody learns.
+// muteProxy forwards requests to a server. While mute is set it drops the responses, so requests
+// take effect without the client seeing it.
 type muteProxy struct {
 	listener net.Listener
 	target   string
@@ -39,7 +39,7 @@ func newMuteProxy(t *testing.T, target string) *muteProxy {
 	p := &muteProxy{listener: l, target: target}
 	p.work.Go(p.run)
 	t.Cleanup(func() {
-		_ = l.Close() // ends run
+		_ = l.Close() // makes run return
 		p.hangUp()
 		p.work.Wait()
 	})
@@ -54,18 +54,18 @@ func (p *muteProxy) run() {
 		}
 		out, err := memnet.Shared.Dial(context.Background(), p.target)
 		if err != nil {
-			_ = in.Close() // as if nobody listened
+			_ = in.Close() // simulate a refused connection
 			continue
 		}
 		p.mu.Lock()
 		p.conns = append(p.conns, in, out)
 		p.mu.Unlock()
-		p.work.Go(func() { _, _ = io.Copy(out, in); _ = out.Close() }) // either end may go first
+		p.work.Go(func() { _, _ = io.Copy(out, in); _ = out.Close() }) // either side may close first
 		p.work.Go(func() { _, _ = io.Copy(muted{in, &p.mute}, out); _ = in.Close() })
 	}
 }
 
-// hangUp cuts every connection.
+// hangUp closes all connections.
 func (p *muteProxy) hangUp() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -87,12 +87,10 @@ func (m muted) Write(b []byte) (int, error) {
 	return m.Conn.Write(b)
 }
 
-// On Friday a client with a spool loses touch with the cluster, one batch being
-// counted without it learning so, and is stopped. On Monday it is started again.
-// Everything is counted once: whether the log clock went on meanwhile, so that it
-// is told that the weekend is over in one jump, held or accepted, or was years
-// ahead in between and put back.
-func TestSpool_WeekendIsCountedOnce(t *testing.T) {
+// On Friday, a client with a spool loses the response to an ingested batch and is stopped. On
+// Monday it is restarted. Every value must be ingested once, whether the log clock's jump over the
+// weekend is held or accepted, or the clock ran years ahead and was set back.
+func TestSpool_IngestsOnceAcrossClockJumps(t *testing.T) {
 	t.Parallel()
 	const weekend = 64 * time.Hour
 	monday := map[string]func(t *testing.T, n *raftfsm.Node, ahead *atomic.Int64){
@@ -147,7 +145,7 @@ func TestSpool_WeekendIsCountedOnce(t *testing.T) {
 				brief, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 				defer cancel()
 				if err := rec.Flush(brief); err == nil {
-					t.Fatal("a batch without an answer is acknowledged")
+					t.Fatal("Flush succeeded although the response was dropped")
 				}
 				waitFor(t, func() bool { return total() == 7 })
 				rec.AddInts("m", []int64{8, 9})
@@ -185,14 +183,14 @@ func TestSpool_WeekendIsCountedOnce(t *testing.T) {
 	}
 }
 
-// waitFor waits until f is true.
+// waitFor polls until f returns true.
 func waitFor(t *testing.T, f func() bool) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for deadline := time.Now().Add(30 * time.Second); !f(); <-tick.C {
 		if time.Now().After(deadline) {
-			t.Fatal("what is waited for does not come")
+			t.Fatal("timed out waiting for the condition")
 		}
 	}
 }

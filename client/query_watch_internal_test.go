@@ -11,9 +11,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A member that was started again answers what the one before has said, and one
-// that is behind an older state. Neither is an update.
-func TestWatch_HandsOnWhatIsNew(t *testing.T) {
+// A restarted member repeats the last result, and a lagging member returns an older one. Neither is
+// passed on as an update.
+func TestWatch_SkipsDuplicateAndOlderResults(t *testing.T) {
 	var got []Update
 	w := watch{request: &dmtv1.WatchRequest{}, publish: func(u Update) { got = append(got, u) }}
 	f := func(index, count uint64, gap bool, want ...Update) {
@@ -30,15 +30,14 @@ func TestWatch_HandsOnWhatIsNew(t *testing.T) {
 	f(5, 1, false, Update{})
 	f(7, 1, true)
 	f(6, 2, true)
-	f(9, 2, false, Update{Gap: true}) // behind the one that was left out
+	f(9, 2, false, Update{Gap: true}) // inherits the gap of the suppressed result
 	f(9, 3, false, Update{})
 	if err := w.handleResponse(&dmtv1.WatchResponse{}); err != nil || w.request.GetAfterIndex() != 9 {
-		t.Errorf("a sign of life: %v, resumes after %d", err, w.request.GetAfterIndex())
+		t.Errorf("keep-alive: %v, resumes after %d", err, w.request.GetAfterIndex())
 	}
 }
 
-// A slow consumer gets the latest update, marked with the gap before it, and
-// the end only after that.
+// A slow consumer gets the latest update, marked with a gap, before it gets the final error.
 func TestMailbox_HoldsTheLatest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

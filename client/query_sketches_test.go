@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// storedSketches returns a line for each sketch, with all that it has.
+// storedSketches returns the sketches that q selects, and one line of text with all fields of each.
 func storedSketches(t *testing.T, c *client.Client, q window.Query) (lines []string, all []client.StoredSketch) {
 	t.Helper()
 	for part, err := range c.Sketches(t.Context(), q) {
@@ -29,7 +29,7 @@ func storedSketches(t *testing.T, c *client.Client, q window.Query) (lines []str
 	return lines, all
 }
 
-func TestSketches_LoadedElsewhereAreTheSame(t *testing.T) {
+func TestSketches_ExportAndLoadRoundTrip(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		from := startCluster(t, 1).Client()
@@ -61,7 +61,7 @@ func TestSketches_LoadedElsewhereAreTheSame(t *testing.T) {
 		}
 
 		to := startCluster(t, 1).Client()
-		for range 2 { // the second time counts nothing
+		for range 2 { // the second load must ingest nothing
 			if l, err = to.Load(t.Context(), [16]byte{2}, client.LoadOptions{}); err != nil {
 				t.Fatal(err)
 			}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,8 +15,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// crowd is a cluster that has a value of each of so many nodes.
-func crowd(t *testing.T, members, nodes int) *clustertest.Cluster {
+// startClusterWithNodes starts a cluster that holds one value for each of the given number of
+// nodes.
+func startClusterWithNodes(t *testing.T, members, nodes int) *clustertest.Cluster {
 	t.Helper()
 	cluster := startCluster(t, members)
 	c := cluster.Client()
@@ -29,9 +31,8 @@ func crowd(t *testing.T, members, nodes int) *clustertest.Cluster {
 	return cluster
 }
 
-// large is a question whose answer fits into no buffer on the way: 20 MB for 2,000
-// nodes.
-func large() window.Query {
+// largeQuery returns a query whose result exceeds all network buffers: 20 MB for 2,000 nodes.
+func largeQuery() window.Query {
 	q := window.Query{Metric: "m", ByNode: true}
 	for i := range 200 {
 		q.Quantiles = append(q.Quantiles, float64(i)/200)
@@ -39,8 +40,8 @@ func large() window.Query {
 	return q
 }
 
-// at returns a client of one member alone.
-func at(t *testing.T, addr string) *client.Client {
+// clientAt returns a client with a single address.
+func clientAt(t *testing.T, addr string) *client.Client {
 	t.Helper()
 	c, err := client.New([]string{addr}, client.Options{HTTPClient: inMemoryHTTP()})
 	if err != nil {
@@ -53,11 +54,11 @@ func at(t *testing.T, addr string) *client.Client {
 func TestQueryStream_EqualsQuery(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		cluster := crowd(t, 3, 300)
+		cluster := startClusterWithNodes(t, 3, 300)
 		for i := range cluster.Len() {
-			c := at(t, cluster.Addr(i))
+			c := clientAt(t, cluster.Addr(i))
 			for _, q := range []window.Query{
-				large(), {Metric: "m", ByNode: true, Nodes: []string{"node-1*"}, Step: time.Minute}, {Metric: "m"}, {Metric: "m", Step: time.Minute},
+				largeQuery(), {Metric: "m", ByNode: true, Nodes: []string{"node-1*"}, Step: time.Minute}, {Metric: "m"}, {Metric: "m", Step: time.Minute},
 			} {
 				want, err := c.Query(t.Context(), q)
 				if err != nil {
@@ -73,7 +74,7 @@ func TestQueryStream_EqualsQuery(t *testing.T) {
 					part.Results = append(got.Results, part.Results...)
 					got = part
 				}
-				got.AppliedIndex = want.AppliedIndex // a tick may have come between
+				got.AppliedIndex = want.AppliedIndex // a tick may have been applied between the two queries
 				if !reflect.DeepEqual(got, want) {
 					t.Errorf("member %d, %d parts: %d results differ from the %d of Query", i, parts, len(got.Results), len(want.Results))
 				}
@@ -85,17 +86,17 @@ func TestQueryStream_EqualsQuery(t *testing.T) {
 	})
 }
 
-// An answer whose member is lost ends with an error, and whoever leaves ends the
-// work for him.
-func TestQueryStream_IsNeverTakenForWholeWhenItIsNot(t *testing.T) {
+// A stream whose member is lost ends with an error, and a consumer that stops early cancels the
+// query on the member.
+func TestQueryStream_ReportsTruncation(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const nodes = 2000
-		cluster := crowd(t, 3, nodes)
-		asked := cluster.Follower()
-		c := at(t, cluster.Addr(asked))
+		cluster := startClusterWithNodes(t, 3, nodes)
+		queried := cluster.Follower()
+		c := clientAt(t, cluster.Addr(queried))
 		read := func(ctx context.Context, leave func()) (results int, last error) {
-			for part, err := range c.QueryStream(ctx, large()) {
+			for part, err := range c.QueryStream(ctx, largeQuery()) {
 				if last = err; err != nil {
 					continue
 				}
@@ -106,9 +107,9 @@ func TestQueryStream_IsNeverTakenForWholeWhenItIsNot(t *testing.T) {
 			}
 			return results, last
 		}
-		views := func() int { return cluster.Server(asked).Node().Store().Stats().Views }
+		views := func() int { return cluster.Server(queried).Node().Store().Stats().Views }
 
-		for range c.QueryStream(t.Context(), large()) {
+		for range c.QueryStream(t.Context(), largeQuery()) {
 			break
 		}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -121,7 +122,7 @@ func TestQueryStream_IsNeverTakenForWholeWhenItIsNot(t *testing.T) {
 				t.Fatalf("%d transactions stay open", views())
 			}
 		}
-		n, err := read(t.Context(), func() { cluster.Kill(asked) })
+		n, err := read(t.Context(), func() { cluster.Kill(queried) })
 		if n >= nodes || !errors.Is(err, client.ErrUnavailable) {
 			t.Errorf("killed: %d results, %v, want ErrUnavailable", n, err)
 		}
@@ -131,7 +132,7 @@ func TestQueryStream_IsNeverTakenForWholeWhenItIsNot(t *testing.T) {
 func TestQueryStream_TypedErrors(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		cluster := crowd(t, 1, 1)
+		cluster := startClusterWithNodes(t, 1, 1)
 		c := cluster.Client()
 		f := func(q window.Query, parts int, want func(error) bool) {
 			t.Helper()
@@ -157,10 +158,39 @@ func TestQueryStream_TypedErrors(t *testing.T) {
 		f(window.Query{Metric: "m", ByNode: true, Span: window.Last(time.Hour)}, 1, is(client.ErrNoData))
 		f(window.Query{Metric: "m", Span: window.Last(time.Hour)}, 1, is(client.ErrNoData))
 		f(window.Query{Metric: "no good"}, 0, refused("metric"))
-		f(window.Query{Metric: "m", Step: 7 * time.Second}, 0, refused("step")) // which only the cluster knows
+		// only the cluster can reject this step
+		f(window.Query{Metric: "m", Step: 7 * time.Second}, 0, refused("step"))
 		if err := c.Close(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		f(window.Query{Metric: "m"}, 0, is(client.ErrClosed))
+	})
+}
+
+func TestNodesStream_EqualsNodes(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := startClusterWithNodes(t, 1, 2500)
+		c := clientAt(t, cluster.Addr(0))
+		want, err := c.Nodes(t.Context(), "m", window.Linearizable)
+		if err != nil || len(want) != 2500 {
+			t.Fatalf("Nodes = %d nodes, %v", len(want), err)
+		}
+		var got []client.NodeInfo
+		parts := 0
+		for part, err := range c.NodesStream(t.Context(), "m", window.Linearizable) {
+			if err != nil {
+				t.Fatal(err)
+			}
+			got, parts = append(got, part...), parts+1
+		}
+		if !slices.Equal(got, want) || parts != 3 {
+			t.Errorf("%d nodes in %d parts differ from the %d of Nodes", len(got), parts, len(want))
+		}
+		for _, err := range c.NodesStream(t.Context(), "none", window.Linearizable) {
+			if !errors.Is(err, window.ErrUnknownMetric) {
+				t.Errorf("NodesStream of an unknown metric = %v, want ErrUnknownMetric", err)
+			}
+		}
 	})
 }

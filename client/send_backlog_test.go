@@ -19,23 +19,23 @@ import (
 func TestClient_OutageIsBoundedInMemory(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var told uint64
+		var reported uint64
 		var mu sync.Mutex
 		const limit = 256 << 10
-		c, f, w := newTest(t, Options{MaxPendingBytes: limit, OnDrop: func(d Dropped) {
+		c, f, w := newTestClient(t, Options{MaxPendingBytes: limit, OnDrop: func(d Dropped) {
 			mu.Lock()
 			defer mu.Unlock()
 			if d.Reason != ReasonMemory || !errors.As(d.Err, new(*RefusedError)) {
-				t.Errorf("told of %+v", d)
+				t.Errorf("unexpected OnDrop(%+v)", d)
 			}
-			told += d.Values
+			reported += d.Values
 		}})
 		rng := rand.New(rand.NewPCG(7, 8))
-		w.make(func(string, string) trouble { return lost })
+		w.setFaults(func(string, string) fault { return lostRequest })
 		tr := c.MedianTracker("m")
 		added, worst := uint64(0), int64(0)
 		for range 30 { // five minutes
-			for i := range 1500 { // more than fit in at any width
+			for i := range 1500 { // more nodes than fit at any bucket width
 				for range 2 {
 					tr.AddValue(fmt.Sprint("n", i), rng.Int64N(1_000_000))
 					added++
@@ -51,56 +51,55 @@ func TestClient_OutageIsBoundedInMemory(t *testing.T) {
 		if s.Values != added || s.Dropped == 0 {
 			t.Errorf("%d of %d values counted, %d dropped", s.Values, added, s.Dropped)
 		}
-		w.make(nil)
+		w.setFaults(nil)
 		err := c.Flush(t.Context())
-		s = c.Stats() // what the flush brought may have pushed out more
+		s = c.Stats() // the flush may have caused further drops
 		if e := (*RefusedError)(nil); !errors.As(err, &e) || e.Reason != ReasonMemory || e.Values != s.Dropped {
 			t.Errorf("Flush = %v, want the %d dropped values", err, s.Dropped)
 		}
-		if n := f.sum("m"); n+s.Dropped != added {
+		if n := f.valueCount("m"); n+s.Dropped != added {
 			t.Errorf("%d arrived and %d were dropped of %d", n, s.Dropped, added)
 		}
 		synctest.Wait()
 		mu.Lock()
 		defer mu.Unlock()
-		if told != s.Dropped {
-			t.Errorf("told of %d dropped values, want %d", told, s.Dropped)
+		if reported != s.Dropped {
+			t.Errorf("OnDrop got %d values, want %d", reported, s.Dropped)
 		}
-		// What is left are the newest buckets.
+		// The newest buckets must have been kept.
 		newest := int64(0)
 		for k := range f.rows {
 			newest = max(newest, k.start)
 		}
-		// Where even a day's width is too fine, the newest are at its beginning.
+		// They may have been coarsened to the start of the day.
 		if day := window.Width(86400).Floor(time.Now().Unix()); newest < day {
 			t.Errorf("the newest bucket kept begins at %d, before the day %d", newest, day)
 		}
 	})
 }
 
-// TestClient_OutageWidensBucketsBeforeItDrops is an outage of three days: not a
-// value is lost, and the younger a bucket, the finer it is.
+// In an outage of three days no value is lost, and newer buckets stay finer than older ones.
 func TestClient_OutageWidensBucketsBeforeItDrops(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 40 << 10
-		var told uint64
+		var reported uint64
 		widths := make(map[time.Duration]bool)
 		logged := new(bytes.Buffer)
-		c, f, w := newTest(t, Options{MaxPendingBytes: limit, Logger: slog.New(slog.NewTextHandler(logged, nil)),
+		c, f, w := newTestClient(t, Options{MaxPendingBytes: limit, Logger: slog.New(slog.NewTextHandler(logged, nil)),
 			OnDrop: func(d Dropped) { t.Errorf("dropped %+v", d) },
 			OnCoarsen: func(w Coarsened) {
-				told += w.Values
+				reported += w.Values
 				widths[w.Width] = true
 				if !w.From.Before(w.To) || w.From.UnixNano()%int64(w.Width) != 0 || w.To.UnixNano()%int64(w.Width) != 0 || w.From.After(time.Now()) {
-					t.Errorf("told of %+v at %v", w, time.Now())
+					t.Errorf("unexpected OnCoarsen(%+v) at %v", w, time.Now())
 				}
 			}})
-		w.make(func(string, string) trouble { return lost })
+		w.setFaults(func(string, string) fault { return lostRequest })
 		rng := rand.New(rand.NewPCG(9, 9))
 		rec := c.Recorder("n1", RecorderOptions{})
-		added, want := uint64(0), make(map[int64]uint64) // by day
-		time.Sleep(5 * time.Second)                      // off the ends of buckets
+		added, want := uint64(0), make(map[int64]uint64) // keyed by day
+		time.Sleep(5 * time.Second)                      // stay clear of bucket boundaries
 		end := time.Now().Add(72 * time.Hour)
 		for time.Now().Before(end) {
 			for range 3 {
@@ -116,19 +115,19 @@ func TestClient_OutageWidensBucketsBeforeItDrops(t *testing.T) {
 			}
 		}
 		s := c.Stats()
-		w.make(nil)
-		closeWell(t, c)
-		if n := f.sum("m"); n != added || s.Coarsened == 0 {
+		w.setFaults(nil)
+		mustClose(t, c)
+		if n := f.valueCount("m"); n != added || s.Coarsened == 0 {
 			t.Errorf("%d values arrived, want %d; %d coarsened", n, added, s.Coarsened)
 		}
-		if told != c.Stats().Coarsened || !widths[time.Minute] || !widths[10*time.Minute] || !widths[time.Hour] {
-			t.Errorf("told of %d values moved to widths %v, want %d", told, widths, c.Stats().Coarsened)
+		if reported != c.Stats().Coarsened || !widths[time.Minute] || !widths[10*time.Minute] || !widths[time.Hour] {
+			t.Errorf("OnCoarsen got %d values moved to widths %v, want %d", reported, widths, c.Stats().Coarsened)
 		}
 		if !strings.Contains(logged.String(), "coarser buckets\" width=1m0s from=") {
-			t.Error("the logger was not told")
+			t.Error("coarsening was not logged")
 		}
 		got, now := make(map[int64]uint64), time.Now().Unix()
-		var widest [2]uint64 // in the first and the last hour
+		var widest [2]uint64 // largest bucket count in the first hour and in the last two minutes
 		for k, s := range f.rows {
 			got[window.Width(86400).Floor(k.start)] += s.Count()
 			if now-k.start > 71*3600 {
@@ -152,8 +151,8 @@ func TestClient_OutageWidensBucketsBeforeItDrops(t *testing.T) {
 func TestSpool_SizeCapWidensBuckets(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newLives(t)
-		l.w.make(func(string, string) trouble { return lost })
+		l := newSpoolFixture(t)
+		l.w.setFaults(func(string, string) fault { return lostRequest })
 		c := l.start(t, Options{SpoolBytes: 20 << 10})
 		rec := c.Recorder("n1", RecorderOptions{})
 		for i := range 400 {
@@ -162,27 +161,27 @@ func TestSpool_SizeCapWidensBuckets(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		kill(c)
-		l.w.make(nil)
+		l.w.setFaults(nil)
 		c = l.start(t, Options{SpoolBytes: 20 << 10})
 		if s := c.Stats(); s.Recovered != 800 || s.PendingBytes > 20<<10 {
 			t.Errorf("Stats = %+v, want 800 values in 20 KiB", s)
 		}
-		closeWell(t, c)
-		if n := l.f.sum("m"); n != 800 {
+		mustClose(t, c)
+		if n := l.f.valueCount("m"); n != 800 {
 			t.Errorf("%d values arrived, want 800", n)
 		}
 	})
 }
 
-func TestClient_OutageMergesWhatIsOneBucket(t *testing.T) {
+func TestClient_OutageMergesDeltasOfOneBucket(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{MaxPendingBytes: 20 << 10})
-		w.make(func(string, string) trouble { return lost })
+		c, f, w := newTestClient(t, Options{MaxPendingBytes: 20 << 10})
+		w.setFaults(func(string, string) fault { return lostRequest })
 		rec := c.Recorder("n1", RecorderOptions{})
 		past, stop := context.WithCancel(t.Context())
 		stop()
-		for i := range 2000 { // impatient: a flush for every value
+		for i := range 2000 { // flush after every value, which creates one delta each
 			rec.AddInt("m", int64(i))
 			if err := rec.Flush(past); err == nil {
 				t.Fatal("Flush without a network succeeded")
@@ -191,26 +190,26 @@ func TestClient_OutageMergesWhatIsOneBucket(t *testing.T) {
 		if s := c.Stats(); s.Dropped != 0 || s.PendingBytes > 20<<10 {
 			t.Errorf("%d values dropped, %d bytes pending", s.Dropped, s.PendingBytes)
 		}
-		w.make(nil)
-		closeWell(t, c)
-		if n := f.sum("m"); n != 2000 {
+		w.setFaults(nil)
+		mustClose(t, c)
+		if n := f.valueCount("m"); n != 2000 {
 			t.Errorf("%d values arrived, want 2000", n)
 		}
 	})
 }
 
-func TestClient_CloseReportsWhatWasNotSent(t *testing.T) {
+func TestClient_CloseReportsUnsentValues(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var told uint64
-		c, f, w := newTest(t, Options{OnDrop: func(d Dropped) { told += d.Values }})
+		var reported uint64
+		c, f, w := newTestClient(t, Options{OnDrop: func(d Dropped) { reported += d.Values }})
 		rec := c.Recorder("n1", RecorderOptions{})
 		rec.AddInts("m", []int64{1, 2, 3})
-		w.make(func(_, procedure string) trouble {
+		w.setFaults(func(_, procedure string) fault {
 			if procedure == "Ingest" {
-				return hang
+				return hungRequest
 			}
-			return none
+			return noFault
 		})
 		time.Sleep(15 * time.Second)
 		rec.AddInts("m", []int64{4, 5})
@@ -225,8 +224,8 @@ func TestClient_CloseReportsWhatWasNotSent(t *testing.T) {
 		if d := time.Since(start); d != 3*time.Second {
 			t.Errorf("Close took %v, want 3 s", d)
 		}
-		if told != 5 || f.sum("m") != 0 || c.Stats().Dropped != 5 {
-			t.Errorf("%d values told of, %d arrived, %d dropped; want 5, 0, 5", told, f.sum("m"), c.Stats().Dropped)
+		if reported != 5 || f.valueCount("m") != 0 || c.Stats().Dropped != 5 {
+			t.Errorf("%d values reported, %d arrived, %d dropped; want 5, 0, 5", reported, f.valueCount("m"), c.Stats().Dropped)
 		}
 		if err == nil || !strings.Contains(err.Error(), "5 values") {
 			t.Errorf("Close = %v, want a text with the number of values", err)
@@ -234,9 +233,9 @@ func TestClient_CloseReportsWhatWasNotSent(t *testing.T) {
 	})
 }
 
-// What an outage has moved to the beginning of an hour says that it is of that hour,
-// also when another process ships it from the spool.
-func TestClient_CoarseValuesSayTheirWidth(t *testing.T) {
+// Coarsened values are sent with the width of their bucket, also when a later process sends them
+// from the spool.
+func TestClient_CoarseValuesCarryTheirWidth(t *testing.T) {
 	t.Parallel()
 	for _, spooled := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -244,17 +243,17 @@ func TestClient_CoarseValuesSayTheirWidth(t *testing.T) {
 			if spooled {
 				o.Spool = t.TempDir()
 			}
-			c, f, w := newTest(t, o)
-			w.make(func(string, string) trouble { return lost })
+			c, f, w := newTestClient(t, o)
+			w.setFaults(func(string, string) fault { return lostRequest })
 			rec := c.Recorder("n1", RecorderOptions{})
-			time.Sleep(5 * time.Second) // off the ends of buckets
+			time.Sleep(5 * time.Second) // stay clear of bucket boundaries
 			for end := time.Now().Add(5 * time.Hour); time.Now().Before(end); time.Sleep(10 * time.Second) {
 				rec.AddInt("m", time.Now().Unix())
 			}
 			if c.Stats().Coarsened == 0 {
 				t.Fatal("nothing was coarsened")
 			}
-			w.make(nil)
+			w.setFaults(nil)
 			if spooled {
 				closeNow(t, c)
 				o.HTTPClient = w
@@ -281,13 +280,13 @@ func TestClient_CoarseValuesSayTheirWidth(t *testing.T) {
 	}
 }
 
-// A day of many nodes is loaded at once, several times what fits into memory. The
-// cluster is there: it gets every value in its own bucket.
+// A day of data for many nodes, several times the memory limit, is imported at once. While the
+// cluster is available, no value is coarsened.
 func TestClient_LoadIsNotCoarsened(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const nodes, each = 200, 400
-		c, f, w := newTest(t, Options{MaxPendingBytes: 4 << 20, Logger: slog.New(slog.DiscardHandler)})
+		c, f, w := newTestClient(t, Options{MaxPendingBytes: 4 << 20, Logger: slog.New(slog.DiscardHandler)})
 		day := time.Now().Truncate(24 * time.Hour).Add(-24 * time.Hour)
 		recorders := make([]*Recorder, nodes)
 		for i := range recorders {
@@ -305,8 +304,8 @@ func TestClient_LoadIsNotCoarsened(t *testing.T) {
 			t.Errorf("%d values coarsened, %d in %d buckets, want all %d apart", s.Coarsened, s.AckedValues, len(f.rows), nodes*each)
 		}
 
-		// Without a cluster it waits once, and then makes room.
-		w.make(func(string, string) trouble { return lost })
+		// Without a cluster, backpressure times out once, and then values are coarsened.
+		w.setFaults(func(string, string) fault { return lostRequest })
 		began := time.Now()
 		load()
 		if took := time.Since(began); took != backpressureTimeout || c.Stats().Coarsened == 0 {

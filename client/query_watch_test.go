@@ -11,9 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A watch that loses its member goes on at another one, and what it ends with is
-// what was counted.
-func TestWatch_OutlivesItsMember(t *testing.T) {
+// A watch fails over when its member is lost, and eventually sees all values.
+func TestWatch_FailsOver(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -67,14 +66,14 @@ func TestWatch_Ends(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
 		if err := watch(ctx, window.Query{Metric: "unknown"}, client.WatchOptions{}); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("a watch of what nobody counts ends with %v, want the end of its context", err)
+			t.Errorf("a watch of an unknown metric ends with %v, want the end of its context", err)
 		}
 		var refused *client.RefusedError
 		if err := watch(t.Context(), window.Query{Metric: "m", Step: 7 * time.Second}, client.WatchOptions{}); !errors.As(err, &refused) || refused.Field != "step" {
 			t.Errorf("a step that the cluster refuses: %v", err)
 		}
 		if err := watch(t.Context(), window.Query{Metric: "m"}, client.WatchOptions{Every: time.Microsecond}); !errors.As(err, &refused) || refused.Field != "every" {
-			t.Errorf("answers too close: %v", err)
+			t.Errorf("Every below the minimum: %v", err)
 		}
 		closing := make(chan error)
 		go func() { closing <- watch(t.Context(), window.Query{Metric: "m"}, client.WatchOptions{}) }()

@@ -15,8 +15,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// clientOf is a client that begins with one of the members.
-func clientOf(t *testing.T, c *clustertest.Cluster, first int) *client.Client {
+// clientPreferring returns a client whose first address and preferred endpoint is the given member.
+func clientPreferring(t *testing.T, c *clustertest.Cluster, first int) *client.Client {
 	t.Helper()
 	addrs := c.Addrs()
 	addrs[0], addrs[first] = addrs[first], addrs[0]
@@ -33,29 +33,29 @@ func clientOf(t *testing.T, c *clustertest.Cluster, first int) *client.Client {
 	return cl
 }
 
-// The member that is asked first knows no leader, or says nothing: those that know
-// one are believed.
-func TestStatus_BelievesMembersThatSeeALeader(t *testing.T) {
+// If the first member knows no leader or does not respond, Status uses a member that knows the
+// leader.
+func TestStatus_PrefersMembersThatKnowALeader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
-		f := func(what string, first int) {
+		f := func(name string, first int) {
 			t.Helper()
-			cl := clientOf(t, cluster, first)
+			cl := clientPreferring(t, cluster, first)
 			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 			defer cancel()
 			began := time.Now()
 			st, err := cl.Status(ctx)
 			if err != nil || st.LeaderID == "" || st.Address == cluster.Addr(first) {
-				t.Errorf("%s: Status = %+v, %v; want one with a leader", what, st, err)
+				t.Errorf("%s: Status = %+v, %v; want one with a leader", name, st, err)
 			}
 			if took := time.Since(began); took > 4*time.Second {
-				t.Errorf("%s: Status took %v", what, took)
+				t.Errorf("%s: Status took %v", name, took)
 			}
-			// What is asked next begins there.
+			// The next request goes straight to that member.
 			began = time.Now()
 			if _, err := cl.Metrics(ctx, window.Linearizable); err != nil || time.Since(began) > 4*time.Second {
-				t.Errorf("%s: Metrics after %v: %v", what, time.Since(began), err)
+				t.Errorf("%s: Metrics after %v: %v", name, time.Since(began), err)
 			}
 		}
 		cut := cluster.Follower()
@@ -63,10 +63,10 @@ func TestStatus_BelievesMembersThatSeeALeader(t *testing.T) {
 		f("cut off from everybody", cut)
 		cluster.Heal()
 
-		// One that lost its quorum answers, and knows no leader.
+		// A member without a quorum responds, but knows no leader.
 		lonely := startCluster(t, 2)
 		lonely.Kill(1)
-		alone := at(t, lonely.Addr(0))
+		alone := clientAt(t, lonely.Addr(0))
 		tick := time.NewTicker(20 * time.Millisecond)
 		defer tick.Stop()
 		for until := time.Now().Add(time.Minute); ; <-tick.C {
@@ -90,7 +90,7 @@ func TestStatus_BelievesMembersThatSeeALeader(t *testing.T) {
 	})
 }
 
-func TestReach_SaysSoonThatNobodyListens(t *testing.T) {
+func TestReach_FailsFastWithoutListener(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l, err := memnet.Shared.Listen("127.0.0.1:0")
@@ -101,7 +101,7 @@ func TestReach_SaysSoonThatNobodyListens(t *testing.T) {
 		if err := l.Close(); err != nil {
 			t.Fatal(err)
 		}
-		cl := at(t, address)
+		cl := clientAt(t, address)
 		began := time.Now()
 		err = cl.Reach(t.Context())
 		if !errors.Is(err, client.ErrUnavailable) || !errors.Is(err, syscall.ECONNREFUSED) || !strings.Contains(err.Error(), "no member is listening") {

@@ -22,16 +22,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// guard lets requests pass to a wire that have the right secret, and answers others as a
-// member does.
-type guard struct {
-	*wire
-	secret string
-	refuse string // procedures that the token is not for
-	seen   []string
+// authGuard passes requests with the right secret to a fakeNetwork, and rejects the others as a
+// member would.
+type authGuard struct {
+	*fakeNetwork
+	secret    string
+	forbidden string // name of a procedure that the token may not call
+	seen      []string
 }
 
-func (g *guard) Do(r *http.Request) (*http.Response, error) {
+func (g *authGuard) Do(r *http.Request) (*http.Response, error) {
 	g.mu.Lock()
 	g.seen = append(g.seen, r.Header.Get("Authorization"))
 	var err *connect.Error
@@ -40,12 +40,12 @@ func (g *guard) Do(r *http.Request) (*http.Response, error) {
 		err = api.Error(connect.CodeUnauthenticated, api.ErrorDetail{Reason: api.ReasonNeedsCredentials}, "who are you?")
 	case r.Header.Get("Authorization") != "Bearer "+g.secret:
 		err = api.Error(connect.CodeUnauthenticated, api.ErrorDetail{Reason: api.ReasonBadToken}, "the token is not valid")
-	case g.refuse != "" && strings.HasSuffix(r.URL.Path, g.refuse):
+	case g.forbidden != "" && strings.HasSuffix(r.URL.Path, g.forbidden):
 		err = api.Error(connect.CodePermissionDenied, api.ErrorDetail{Reason: api.ReasonRole}, "the token has another role")
 	}
 	g.mu.Unlock()
 	if err == nil {
-		return g.wire.Do(r)
+		return g.fakeNetwork.Do(r)
 	}
 	w := httptest.NewRecorder()
 	if err := connect.NewErrorWriter().Write(w, r, err); err != nil {
@@ -54,14 +54,14 @@ func (g *guard) Do(r *http.Request) (*http.Response, error) {
 	return w.Result(), nil
 }
 
-// set changes what the guard lets pass.
-func (g *guard) set(secret, refuse string) {
+// set changes the valid secret and the forbidden procedure.
+func (g *authGuard) set(secret, refuse string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.secret, g.refuse = secret, refuse
+	g.secret, g.forbidden = secret, refuse
 }
 
-func (g *guard) tries() int {
+func (g *authGuard) tries() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return len(g.seen)
@@ -74,7 +74,7 @@ func writeToken(t testing.TB, file, secret string) {
 	}
 }
 
-func TestNew_RefusesTokens(t *testing.T) {
+func TestNew_ValidatesTokenOptions(t *testing.T) {
 	dir := t.TempDir()
 	file, open := filepath.Join(dir, "token"), filepath.Join(dir, "open")
 	writeToken(t, file, "dmt_x")
@@ -105,7 +105,7 @@ func TestClient_SendsItsToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "token")
 		writeToken(t, file, "dmt_1")
-		g := &guard{wire: newWire(newFake(), "a:1"), secret: "dmt_1"}
+		g := &authGuard{fakeNetwork: newFakeNetwork(newFakeCluster(), "a:1"), secret: "dmt_1"}
 		c, err := New([]string{"a:1"}, Options{TokenFile: file, HTTPClient: g, Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			t.Fatal(err)
@@ -115,11 +115,13 @@ func TestClient_SendsItsToken(t *testing.T) {
 			t.Helper()
 			before := g.tries()
 			_, _ = c.Status(t.Context())
-			for range c.QueryStream(t.Context(), window.Query{Metric: "m"}) { // the fake has none
+			// unimplemented in the fake; only the header matters
+			for range c.QueryStream(t.Context(), window.Query{Metric: "m"}) {
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			for range c.Watch(ctx, window.Query{Metric: "m", Span: window.Last(time.Hour)}, WatchOptions{}) { // nor this
+			// also unimplemented
+			for range c.Watch(ctx, window.Query{Metric: "m", Span: window.Last(time.Hour)}, WatchOptions{}) {
 			}
 			g.mu.Lock()
 			defer g.mu.Unlock()
@@ -144,9 +146,9 @@ func TestClient_SendsItsToken(t *testing.T) {
 	})
 }
 
-// tokenServer keeps the tokens that it is told to set.
+// tokenServer records SetToken requests.
 type tokenServer struct {
-	*fake
+	*fakeCluster
 	set []*dmtv1.SetTokenRequest
 }
 
@@ -155,11 +157,11 @@ func (s *tokenServer) SetToken(_ context.Context, r *connect.Request[dmtv1.SetTo
 	return connect.NewResponse(r.Msg.GetToken()), nil
 }
 
-func TestCreateToken_RepeatsWithOneSecret(t *testing.T) {
+func TestCreateToken_RetriesWithTheSameSecret(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &tokenServer{fake: newFake()}
-		w := newWire(s.fake)
+		s := &tokenServer{fakeCluster: newFakeCluster()}
+		w := newFakeNetwork(s.fakeCluster)
 		w.serve("a:1", s)
 		c, err := New([]string{"a:1"}, Options{HTTPClient: w, Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
@@ -167,11 +169,11 @@ func TestCreateToken_RepeatsWithOneSecret(t *testing.T) {
 		}
 		defer closeNow(t, c)
 		tries := 0
-		w.make(func(string, string) trouble {
+		w.setFaults(func(string, string) fault {
 			if tries++; tries < 3 {
-				return mute
+				return lostResponse
 			}
-			return none
+			return noFault
 		})
 		secret, err := c.CreateToken(t.Context(), Token{Name: "ops", Role: RoleAdmin})
 		if err != nil || len(s.set) != 3 {
@@ -184,8 +186,8 @@ func TestCreateToken_RepeatsWithOneSecret(t *testing.T) {
 			}
 		}
 
-		// Nobody knows whether the secret counts, so the caller gets it.
-		w.make(func(string, string) trouble { return mute })
+		// The outcome is unknown, so the secret is returned along with the error.
+		w.setFaults(func(string, string) fault { return lostResponse })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		secret, err = c.RotateToken(ctx, "ops", time.Hour)

@@ -11,9 +11,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Values with times of their own are in the bucket of that time, whatever order they come
-// in and however often the buckets are queued meanwhile.
-func TestHandle_HistoryIsExactInAnyOrder(t *testing.T) {
+// Timestamped values land in the right bucket, in any order of arrival and however often the
+// buckets are spilled.
+func TestHandle_TimestampedValuesAreExactInAnyOrder(t *testing.T) {
 	orders := map[string]func(*rand.Rand, int) int64{
 		"one bucket":   func(*rand.Rand, int) int64 { return 0 },
 		"in order":     func(_ *rand.Rand, i int) int64 { return int64(i / 20) },
@@ -26,8 +26,8 @@ func TestHandle_HistoryIsExactInAnyOrder(t *testing.T) {
 	for name, order := range orders {
 		t.Run(name, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(7, 7))
-			c, _, _ := newTest(t, Options{})
-			c.sender.cancel() // nothing is sent: the queue keeps it all
+			c, _, _ := newTestClient(t, Options{})
+			c.sender.cancel() // stop background sending, so that all deltas stay queued
 			h := c.Recorder("n", RecorderOptions{}).Metric("m")
 			want, got := make(map[int64]*sketch.Sketch), make(map[int64]*sketch.Sketch)
 			for i := range 20_000 {

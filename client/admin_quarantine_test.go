@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// What is quarantined at one member is left out by all of them, can be asked about,
-// and comes back.
+// Quarantined values are excluded on all members, can be queried explicitly, and return after a
+// release.
 func TestClient_Quarantine(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -29,7 +29,7 @@ func TestClient_Quarantine(t *testing.T) {
 		median := func(quarantined bool, count uint64, want float64, quarantines int) {
 			t.Helper()
 			for i, addr := range cluster.Addrs() {
-				one := at(t, addr)
+				one := clientAt(t, addr)
 				a, err := one.Query(ctx, window.Query{Metric: "latency", Quarantined: quarantined})
 				if m, ok := a.Median(); err != nil || !ok || a.Count() != count || m.Value.Float64() != want || a.Quarantines != quarantines {
 					t.Errorf("member %d answers %+v, %v, want %v of %d values and %d quarantines", i, a, err, want, count, quarantines)
@@ -58,7 +58,7 @@ func TestClient_Quarantine(t *testing.T) {
 		}
 		median(false, 7, 40, 0)
 		if _, err := c.Query(ctx, window.Query{Metric: "latency", Quarantined: true}); !errors.Is(err, client.ErrUnknownMetric) {
-			t.Errorf("Query of what is aside, after all was released = %v", err)
+			t.Errorf("Query of quarantined values after the release = %v", err)
 		}
 		var refused *client.RefusedError
 		if _, err := c.Quarantine(ctx, client.Quarantine{Deletion: q.Deletion, Reason: "two\nlines"}); !errors.As(err, &refused) || refused.Field != "reason" {

@@ -14,18 +14,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Delete keeps the nodes of the request. Like an older leader, the fake has no MatchNodes.
-func (f *fake) Delete(_ context.Context, r *connect.Request[dmtv1.DeleteRequest]) (*connect.Response[dmtv1.DeleteResponse], error) {
+// Delete records the nodes of the request. Like an older leader, the fake has no MatchNodes.
+func (f *fakeCluster) Delete(_ context.Context, r *connect.Request[dmtv1.DeleteRequest]) (*connect.Response[dmtv1.DeleteResponse], error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.deleted = append(f.deleted, r.Msg.GetNodes()...)
 	return connect.NewResponse(&dmtv1.DeleteResponse{}), nil
 }
 
-func TestDelete_RefusesAmbiguousNameWithOldMembers(t *testing.T) {
+func TestDelete_RejectsAmbiguousNameWithOldMembers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, cluster, _ := newTest(t, Options{})
+		c, cluster, _ := newTestClient(t, Options{})
 		defer closeNow(t, c)
 		ambiguous := Deletion{Metric: "m", Nodes: []string{"a", "worker[1]"}}
 		_, deleteErr := c.Delete(t.Context(), ambiguous)

@@ -12,10 +12,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 )
 
-// losing loses the next answer when lose is set, and calls it then.
-type losing struct{ lose func() }
+// responseDropper is an HTTP client that drops the next response if lose is set, and then calls
+// lose.
+type responseDropper struct{ lose func() }
 
-func (l *losing) Do(r *http.Request) (*http.Response, error) {
+func (l *responseDropper) Do(r *http.Request) (*http.Response, error) {
 	res, err := inMemoryHTTP().Do(r)
 	if l.lose == nil || err != nil {
 		return res, err
@@ -26,13 +27,13 @@ func (l *losing) Do(r *http.Request) (*http.Response, error) {
 	return nil, err
 }
 
-// An order whose answer is lost is given again, and its second answer says what the
-// first did, also when the leader that did it is gone.
-func TestClient_SecondAnswerTellsOfTheFirstTry(t *testing.T) {
+// When the response to an admin command is lost, the retry returns the result of the first attempt,
+// even after a change of leader.
+func TestClient_RetryReturnsResultOfFirstAttempt(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
-		wire := &losing{}
+		wire := &responseDropper{}
 		c, err := client.New(cluster.Addrs(), client.Options{HTTPClient: wire})
 		if err != nil {
 			t.Fatal(err)
@@ -47,7 +48,7 @@ func TestClient_SecondAnswerTellsOfTheFirstTry(t *testing.T) {
 		if _, err := c.AddValues(ctx, "m", "bad", []int64{1, 2, 3}, nil, ""); err != nil {
 			t.Fatal(err)
 		}
-		// Orders are held back until every member has said that it reads them.
+		// Admin commands are disabled until every member has reported support for them.
 		tick := time.NewTicker(10 * time.Millisecond)
 		defer tick.Stop()
 		for i := range cluster.Len() {
@@ -60,16 +61,16 @@ func TestClient_SecondAnswerTellsOfTheFirstTry(t *testing.T) {
 			}
 		}
 		order := client.Quarantine{Deletion: client.Deletion{Metric: "m", Nodes: []string{"bad"}}, By: "eve"}
-		f := func(what string, do func(context.Context, client.Quarantine) (*client.Quarantined, error), lose func(), values uint64, unchanged bool) {
+		f := func(name string, do func(context.Context, client.Quarantine) (*client.Quarantined, error), lose func(), values uint64, unchanged bool) {
 			t.Helper()
 			wire.lose = lose
 			done, err := do(ctx, order)
 			if err != nil || done.Values != values || done.Unchanged != unchanged || done.Uncounted {
-				t.Errorf("%s = %+v, %v, want %d values, unchanged: %v", what, done, err, values, unchanged)
+				t.Errorf("%s = %+v, %v, want %d values, unchanged: %v", name, done, err, values, unchanged)
 			}
 		}
 		f("Quarantine", c.Quarantine, func() {}, 3, false)
-		f("Quarantine of what is quarantined", c.Quarantine, nil, 0, true)
+		f("repeated Quarantine", c.Quarantine, nil, 0, true)
 		f("Release", c.Release, func() {}, 3, false)
 
 		killed := cluster.Leader()
@@ -101,12 +102,13 @@ func TestClient_SecondAnswerTellsOfTheFirstTry(t *testing.T) {
 	})
 }
 
-// Once the first token is made nobody may ask without one, also not for the lost answer.
-func TestCreateToken_FirstAnswerIsLost(t *testing.T) {
+// Creating the first token locks out the client, so its retry is rejected. CreateToken must still
+// return the secret.
+func TestCreateToken_FirstResponseIsLost(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
-		wire := &losing{lose: func() {}}
+		wire := &responseDropper{lose: func() {}}
 		c, err := client.New(cluster.Addrs(), client.Options{HTTPClient: wire})
 		if err != nil {
 			t.Fatal(err)

@@ -15,17 +15,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Whatever is wrong with a token, nothing that was counted is lost by it, and nothing is
-// counted twice.
+// No token problem loses or duplicates recorded values.
 func TestClient_KeepsItsValuesWithoutAToken(t *testing.T) {
 	t.Parallel()
-	f := func(what, secret, refuse, reason string, spooled bool) {
+	f := func(name, secret, refuse, reason string, spooled bool) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "token")
 			writeToken(t, file, "dmt_1")
-			cluster := newFake()
-			g := &guard{wire: newWire(cluster, "a:1", "b:1", "c:1"), secret: "dmt_1"}
+			cluster := newFakeCluster()
+			g := &authGuard{fakeNetwork: newFakeNetwork(cluster, "a:1", "b:1", "c:1"), secret: "dmt_1"}
 			var log bytes.Buffer
 			o := Options{HTTPClient: g, Logger: slog.New(slog.NewTextHandler(&log, nil)), TokenFile: file}
 			if spooled {
@@ -48,24 +47,25 @@ func TestClient_KeepsItsValuesWithoutAToken(t *testing.T) {
 			before := g.tries()
 			count()
 			if n := g.tries() - before; n < 10 || n > 600 {
-				t.Errorf("%s: %d tries in an hour", what, n)
+				t.Errorf("%s: %d tries in an hour", name, n)
 			}
-			if _, err := c.Status(t.Context()); refuse != "" && err != nil { // which does not end it
-				t.Errorf("%s: Status = %v", what, err)
+			// a successful query must not clear the denial
+			if _, err := c.Status(t.Context()); refuse != "" && err != nil {
+				t.Errorf("%s: Status = %v", name, err)
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			err = rec.Flush(ctx)
 			if u := (*UnsentError)(nil); !errors.As(err, &u) || u.Values < 350 || !strings.Contains(err.Error(), reason) {
-				t.Errorf("%s: Flush = %v, want an hour of values unsent and %q", what, err, reason)
+				t.Errorf("%s: Flush = %v, want an hour of values unsent and %q", name, err, reason)
 			}
 			if s := c.Stats(); s.Retries == 0 || s.Dropped != 0 || len(s.Refused) != 0 {
-				t.Errorf("%s: Stats = %+v", what, s)
+				t.Errorf("%s: Stats = %+v", name, s)
 			}
-			if spooled { // another process, with the right token
+			if spooled { // restart with the right token
 				closeNow(t, c)
 				if n := strings.Count(log.String(), "level=WARN"); n != 1 {
-					t.Errorf("%s: the log has %d warnings, want 1:\n%s", what, n, &log)
+					t.Errorf("%s: the log has %d warnings, want 1:\n%s", name, n, &log)
 				}
 				writeToken(t, file, "dmt_2")
 				g.set("dmt_2", "")
@@ -78,14 +78,14 @@ func TestClient_KeepsItsValuesWithoutAToken(t *testing.T) {
 				time.Sleep(2 * backoffMaxDenied)
 			}
 			if err := c.Flush(t.Context()); err != nil {
-				t.Errorf("%s: Flush = %v", what, err)
+				t.Errorf("%s: Flush = %v", name, err)
 			}
-			if got := cluster.sum("m"); got != 720 {
-				t.Errorf("%s: %d values counted, want 720", what, got)
+			if got := cluster.valueCount("m"); got != 720 {
+				t.Errorf("%s: %d values counted, want 720", name, got)
 			}
 			closeNow(t, c)
 			if n := strings.Count(log.String(), "level=WARN"); n != 1 {
-				t.Errorf("%s: the log has %d warnings, want 1:\n%s", what, n, &log)
+				t.Errorf("%s: the log has %d warnings, want 1:\n%s", name, n, &log)
 			}
 			cluster.check(t)
 		})
@@ -96,20 +96,20 @@ func TestClient_KeepsItsValuesWithoutAToken(t *testing.T) {
 	}
 }
 
-// A question is answered at once by who does not let it be asked.
-func TestClient_SaysThatItMayNot(t *testing.T) {
+// A query without permission fails at once instead of being retried.
+func TestClient_DeniedQueryFailsFast(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := &guard{wire: newWire(newFake(), "a:1", "b:1", "c:1"), secret: "dmt_1"}
+		g := &authGuard{fakeNetwork: newFakeNetwork(newFakeCluster(), "a:1", "b:1", "c:1"), secret: "dmt_1"}
 		c, err := New([]string{"a:1", "b:1", "c:1"}, Options{HTTPClient: g})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer closeNow(t, c)
-		f := func(what string, err error) {
+		f := func(name string, err error) {
 			t.Helper()
 			if e := (*RefusedError)(nil); !errors.As(err, &e) || e.Reason != api.ReasonNeedsCredentials {
-				t.Errorf("%s = %v, want a refusal: %s", what, err, api.ReasonNeedsCredentials)
+				t.Errorf("%s = %v, want a refusal: %s", name, err, api.ReasonNeedsCredentials)
 			}
 		}
 		began := time.Now()
@@ -125,11 +125,11 @@ func TestClient_SaysThatItMayNot(t *testing.T) {
 	})
 }
 
-func TestClient_ReportsADenialOnceEveryMemberHadATry(t *testing.T) {
+func TestClient_ReportsDenialAfterTryingAllMembers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		cluster := newFake()
-		g := &guard{wire: newWire(cluster, "a:1", "b:1", "c:1")}
+		cluster := newFakeCluster()
+		g := &authGuard{fakeNetwork: newFakeNetwork(cluster, "a:1", "b:1", "c:1")}
 		g.set("dmt_1", "Ingest")
 		ctx, cancel := context.WithCancelCause(t.Context())
 		defer cancel(nil)
@@ -143,8 +143,8 @@ func TestClient_ReportsADenialOnceEveryMemberHadATry(t *testing.T) {
 			t.Errorf("Flush = %v after %d tries, want a denial after 3", err, c.Stats().Retries)
 		}
 		g.set("dmt_1", "")
-		if err := c.Flush(t.Context()); err != nil || cluster.sum("m") != 1 {
-			t.Errorf("Flush = %v with %d values counted, want the one that was kept", err, cluster.sum("m"))
+		if err := c.Flush(t.Context()); err != nil || cluster.valueCount("m") != 1 {
+			t.Errorf("Flush = %v with %d values counted, want the one that was kept", err, cluster.valueCount("m"))
 		}
 	})
 }

@@ -15,15 +15,15 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-func TestClient_ReportsRefusedEntries(t *testing.T) {
+func TestClient_ReportsRejectedEntries(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var told []Dropped
+		var reported []Dropped
 		var mu sync.Mutex
-		c, f, w := newTest(t, Options{OnDrop: func(d Dropped) {
+		c, f, w := newTestClient(t, Options{OnDrop: func(d Dropped) {
 			mu.Lock()
 			defer mu.Unlock()
-			told = append(told, d)
+			reported = append(reported, d)
 		}})
 		f.admitEntry = func(e *dmtv1.Entry) string {
 			if e.GetStart() < 0 {
@@ -49,18 +49,18 @@ func TestClient_ReportsRefusedEntries(t *testing.T) {
 		}
 		synctest.Wait()
 		mu.Lock()
-		if len(told) != 1 || told[0].Values != 2 || told[0].Node != "n1" || told[0].Start.Unix() != -100 {
-			t.Errorf("OnDrop was told %+v", told)
+		if len(reported) != 1 || reported[0].Values != 2 || reported[0].Node != "n1" || reported[0].Start.Unix() != -100 {
+			t.Errorf("OnDrop got %+v", reported)
 		}
 		mu.Unlock()
 
-		// The answer is lost; the repetition knows only how many were refused.
+		// The response is lost, and the retry gets only the number of rejected entries.
 		n := 0
-		w.make(func(string, string) trouble {
+		w.setFaults(func(string, string) fault {
 			if n++; n == 1 {
-				return mute
+				return lostResponse
 			}
-			return none
+			return noFault
 		})
 		rec.AddIntAt("m", time.Unix(-100, 0), 2)
 		if err := rec.Flush(t.Context()); !errors.As(err, &e) || e.Sketches != 1 {
@@ -69,15 +69,15 @@ func TestClient_ReportsRefusedEntries(t *testing.T) {
 	})
 }
 
-// TestStats_AddUpWhenRefusalsAreHidden: the answer that names the refused
-// entries is lost, and the repetition is told only how many they were.
-func TestStats_AddUpWhenRefusalsAreHidden(t *testing.T) {
+// The response that identifies the rejected entries is lost, and the retry gets only their number.
+// The statistics must still account for every value.
+func TestStats_AddUpWhenRejectedEntriesAreUnknown(t *testing.T) {
 	t.Parallel()
-	f := func(what string, late, fresh int, want Stats) {
+	f := func(name string, late, fresh int, want Stats) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
-			var told []Dropped
-			c, f, w := newTest(t, Options{OnDrop: func(d Dropped) { told = append(told, d) }})
+			var reported []Dropped
+			c, f, w := newTestClient(t, Options{OnDrop: func(d Dropped) { reported = append(reported, d) }})
 			f.admitEntry = func(e *dmtv1.Entry) string {
 				if e.GetStart() < 0 {
 					return api.ReasonTooOld
@@ -85,14 +85,14 @@ func TestStats_AddUpWhenRefusalsAreHidden(t *testing.T) {
 				return ""
 			}
 			n := 0
-			w.make(func(_, procedure string) trouble {
+			w.setFaults(func(_, procedure string) fault {
 				if procedure != "Ingest" {
-					return none
+					return noFault
 				}
 				if n++; n == 1 {
-					return mute
+					return lostResponse
 				}
-				return none
+				return noFault
 			})
 			rec := c.Recorder("n", RecorderOptions{})
 			for i := range late {
@@ -103,19 +103,19 @@ func TestStats_AddUpWhenRefusalsAreHidden(t *testing.T) {
 			}
 			e := (*RefusedError)(nil)
 			if err := rec.Flush(t.Context()); !errors.As(err, &e) || e.Reason != ReasonRefused || e.Sketches != uint64(late) {
-				t.Errorf("%s: Flush = %v, want %d sketches refused", what, err, late)
+				t.Errorf("%s: Flush = %v, want %d sketches refused", name, err, late)
 			}
 			synctest.Wait()
 			s := c.Stats()
 			if s.Values != uint64(10*late+fresh) || s.AckedValues != want.AckedValues || s.InDoubt != want.InDoubt ||
 				s.Refused[ReasonRefused] != want.Refused[ReasonRefused] || s.Sketches != uint64(fresh) || s.RefusedSketches != uint64(late) {
-				t.Errorf("%s: Stats = %+v", what, s)
+				t.Errorf("%s: Stats = %+v", name, s)
 			}
 			if sum := s.AckedValues + s.InDoubt + s.Refused[ReasonRefused]; sum != s.Values {
-				t.Errorf("%s: %d values are accounted for, %d were added", what, sum, s.Values)
+				t.Errorf("%s: %d values are accounted for, %d were added", name, sum, s.Values)
 			}
-			if len(told) == 0 || told[0].Reason != ReasonRefused {
-				t.Errorf("%s: OnDrop was told %+v", what, told)
+			if len(reported) == 0 || reported[0].Reason != ReasonRefused {
+				t.Errorf("%s: OnDrop got %+v", name, reported)
 			}
 		})
 	}
@@ -123,11 +123,11 @@ func TestStats_AddUpWhenRefusalsAreHidden(t *testing.T) {
 	f("all", 2, 0, Stats{Refused: map[string]uint64{ReasonRefused: 20}})
 }
 
-// TestClient_ManyRefusalsAreBookedOneByOne: as many as a batch may hold.
-func TestClient_ManyRefusalsAreBookedOneByOne(t *testing.T) {
+// Every rejected entry of a large batch is accounted for individually.
+func TestClient_AccountsForEachRejectedEntry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		f.admitEntry = func(e *dmtv1.Entry) string {
 			if e.GetStart()%20 == 0 {
 				return api.ReasonTooNew
@@ -143,14 +143,15 @@ func TestClient_ManyRefusalsAreBookedOneByOne(t *testing.T) {
 		if err := rec.Flush(t.Context()); !errors.As(err, &e) || e.Reason != api.ReasonTooNew || e.Sketches != sketches/2 {
 			t.Errorf("Flush = %v, want %d sketches refused", err, sketches/2)
 		}
-		if s := c.Stats(); s.AckedValues != f.sum("m") || s.AckedValues+s.Refused[api.ReasonTooNew] != s.Values || s.InDoubt != 0 {
-			t.Errorf("Stats = %+v, %d values arrived", s, f.sum("m"))
+		if s := c.Stats(); s.AckedValues != f.valueCount("m") || s.AckedValues+s.Refused[api.ReasonTooNew] != s.Values || s.InDoubt != 0 {
+			t.Errorf("Stats = %+v, %d values arrived", s, f.valueCount("m"))
 		}
 	})
 }
 
-// badEntry refuses batches that hold an entry of node "bad", by its position.
-func badEntry(b *dmtv1.Batch) error {
+// rejectBadNode rejects a batch that has an entry of the node "bad", and names the index of that
+// entry.
+func rejectBadNode(b *dmtv1.Batch) error {
 	for i, e := range b.GetEntries() {
 		if e.GetNode() == "bad" {
 			return api.Error(connect.CodeInvalidArgument,
@@ -160,18 +161,18 @@ func badEntry(b *dmtv1.Batch) error {
 	return nil
 }
 
-func TestClient_OneBadEntryDoesNotCostTheOthers(t *testing.T) {
+func TestClient_ResendsValidEntriesOfRejectedBatch(t *testing.T) {
 	t.Parallel()
-	for _, answers := range []trouble{none, mute} {
+	for _, answers := range []fault{noFault, lostResponse} {
 		synctest.Test(t, func(t *testing.T) {
-			c, f, w := newTest(t, Options{})
-			f.admit = badEntry
+			c, f, w := newTestClient(t, Options{})
+			f.admit = rejectBadNode
 			rng := rand.New(rand.NewPCG(5, 6))
-			w.make(func(string, string) trouble {
+			w.setFaults(func(string, string) fault {
 				if rng.IntN(2) == 0 {
 					return answers
 				}
-				return none
+				return noFault
 			})
 			tr := c.MedianTracker("m")
 			for i := range 100 {
@@ -182,20 +183,20 @@ func TestClient_OneBadEntryDoesNotCostTheOthers(t *testing.T) {
 			if e := (*RefusedError)(nil); !errors.As(err, &e) || e.Values != 1 {
 				t.Errorf("Flush = %v, want one value refused", err)
 			}
-			if n := f.sum("m"); n != 100 {
+			if n := f.valueCount("m"); n != 100 {
 				t.Errorf("%d values arrived, want 100", n)
 			}
-			if f.empties != 1 {
-				t.Errorf("%d empty batches settled a number, want 1", f.empties)
+			if f.emptyBatches != 1 {
+				t.Errorf("%d empty batches arrived, want 1", f.emptyBatches)
 			}
 		})
 	}
 }
 
-func TestClient_WholeBatchRefusedIsSettled(t *testing.T) {
+func TestClient_ResolvesNumberOfRejectedBatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		refuse := true
 		f.admit = func(*dmtv1.Batch) error {
 			if refuse {
@@ -204,17 +205,17 @@ func TestClient_WholeBatchRefusedIsSettled(t *testing.T) {
 			return nil
 		}
 		rec := c.Recorder("n1", RecorderOptions{})
-		for range 70 { // more than a window of numbers
+		for range 70 { // more than the cluster's window of sequence numbers
 			rec.AddInts("m", []int64{1, 2})
-			if err := rec.Flush(t.Context()); !refusedFor(err, api.ReasonPrecision) {
+			if err := rec.Flush(t.Context()); !isRefusedFor(err, api.ReasonPrecision) {
 				t.Fatalf("Flush = %v, want a refusal", err)
 			}
 		}
 		refuse = false
 		rec.AddInt("m", 3)
 		flush(t, rec)
-		if n := f.sum("m"); n != 1 || f.empties != 70 {
-			t.Errorf("%d values and %d empty batches arrived, want 1 and 70", n, f.empties)
+		if n := f.valueCount("m"); n != 1 || f.emptyBatches != 70 {
+			t.Errorf("%d values and %d empty batches arrived, want 1 and 70", n, f.emptyBatches)
 		}
 		if s := c.Stats(); s.Refused[api.ReasonPrecision] != 140 {
 			t.Errorf("refused = %v, want 140 values", s.Refused)
@@ -225,7 +226,7 @@ func TestClient_WholeBatchRefusedIsSettled(t *testing.T) {
 func TestClient_TooLargeBatchesGetSmaller(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		f.admit = func(b *dmtv1.Batch) error {
 			if len(b.GetEntries()) > 100 {
 				return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonTooLarge}, "too large")
@@ -237,7 +238,7 @@ func TestClient_TooLargeBatchesGetSmaller(t *testing.T) {
 			tr.AddValue(fmt.Sprint("n", i), 1)
 		}
 		flush(t, c)
-		if n := f.sum("m"); n != 1000 {
+		if n := f.valueCount("m"); n != 1000 {
 			t.Errorf("%d values arrived, want 1000", n)
 		}
 	})
@@ -246,74 +247,74 @@ func TestClient_TooLargeBatchesGetSmaller(t *testing.T) {
 func TestClient_ConflictIsReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		f.admit = func(b *dmtv1.Batch) error {
 			return api.Error(connect.CodeAlreadyExists, api.ErrorDetail{Reason: api.ReasonConflict}, "other content")
 		}
 		rec := c.Recorder("n1", RecorderOptions{})
 		rec.AddInt("m", 1)
-		if err := rec.Flush(t.Context()); !refusedFor(err, api.ReasonConflict) {
+		if err := rec.Flush(t.Context()); !isRefusedFor(err, api.ReasonConflict) {
 			t.Errorf("Flush = %v, want a conflict", err)
 		}
 	})
 }
 
-func TestClient_StartsAnewWhenTheClusterIsAnother(t *testing.T) {
+func TestClient_StartsNewProducerForNewCluster(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
+		c, f, w := newTestClient(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
 		for range 100 {
 			rec.AddInt("m", 1)
 			flush(t, rec)
 		}
-		// Rebuilt from nothing under the same addresses, at another precision.
-		g := newFake()
+		// A new, empty cluster with another precision takes over the addresses.
+		g := newFakeCluster()
 		g.id, g.precision = "c2", 5
 		for _, h := range []string{"a:1", "b:1", "c:1"} {
 			w.serve(h, g)
 		}
 		rec.AddInt("m", 1)
 		flush(t, rec)
-		if f.sum("m") != 100 || g.sum("m") != 1 {
-			t.Errorf("%d and %d values arrived, want 100 and 1", f.sum("m"), g.sum("m"))
+		if f.valueCount("m") != 100 || g.valueCount("m") != 1 {
+			t.Errorf("%d and %d values arrived, want 100 and 1", f.valueCount("m"), g.valueCount("m"))
 		}
 		g.check(t)
 	})
 }
 
-func TestClient_OneAddressOfAnotherClusterIsPassedBy(t *testing.T) {
+func TestClient_SkipsMemberOfAnotherCluster(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
+		c, f, w := newTestClient(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
 		rec.AddInt("m", 1)
 		flush(t, rec)
-		g := newFake()
+		g := newFakeCluster()
 		g.id = "c2"
 		w.serve("a:1", g)
 		for range 5 {
 			rec.AddInt("m", 1)
 			flush(t, rec)
 		}
-		if f.sum("m") != 6 || g.sum("m") != 0 {
-			t.Errorf("%d and %d values arrived, want 6 and 0", f.sum("m"), g.sum("m"))
+		if f.valueCount("m") != 6 || g.valueCount("m") != 0 {
+			t.Errorf("%d and %d values arrived, want 6 and 0", f.valueCount("m"), g.valueCount("m"))
 		}
 	})
 }
 
-func TestClient_TakesANewLifeAfterAnIdleDay(t *testing.T) {
+func TestClient_StartsNewProducerAfterIdleDay(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
 		for range 3 {
 			rec.AddInt("m", 1)
 			flush(t, rec)
 			time.Sleep(8 * 24 * time.Hour)
 		}
-		if n := len(f.batches); n != 3 || f.statuses != 3 {
-			t.Errorf("%d lives, %d times asked for the log clock; want 3 and 3", n, f.statuses)
+		if n := len(f.batches); n != 3 || f.statusCalls != 3 {
+			t.Errorf("%d producers, %d fetches of the log clock; want 3 and 3", n, f.statusCalls)
 		}
 	})
 }

@@ -14,17 +14,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// loadValues is how many values loadSome may add, and loadChunkValues how many of them are
-// sent together.
+// loadValues is the size of the full input, and loadChunkValues is the size of a chunk.
 const (
 	loadValues      = 5 * loadChunkValues
 	loadChunkValues = 20_000
 )
 
-// loadSome adds the first values of a list that the seed decides to a load, and returns
-// what became of them. It breaks off in the middle of a part, and at the end of one waits
-// until the cluster has it.
-func loadSome(ctx context.Context, c *client.Client, id byte, seed uint64, values int) (client.LoadStats, error) {
+// loadPrefix adds the first values of a seeded sequence to a load, and returns its statistics. If
+// they end within a chunk, it cancels the load. Otherwise it waits until the cluster has
+// acknowledged them.
+func loadPrefix(ctx context.Context, c *client.Client, id byte, seed uint64, values int) (client.LoadStats, error) {
 	ctx, breakOff := context.WithCancel(ctx)
 	defer breakOff()
 	l, err := c.Load(ctx, [16]byte{id}, client.LoadOptions{})
@@ -51,7 +50,7 @@ func loadSome(ctx context.Context, c *client.Client, id byte, seed uint64, value
 	return l.Stats(), err
 }
 
-func TestLoad_CountsOnceHoweverOftenItBreaksOff(t *testing.T) {
+func TestLoad_IngestsOnceHoweverOftenItIsInterrupted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -63,22 +62,22 @@ func TestLoad_CountsOnceHoweverOftenItBreaksOff(t *testing.T) {
 				cluster.Kill(cluster.Leader())
 			}
 			values := rng.IntN(loadValues/loadChunkValues)*loadChunkValues + 1 + rng.IntN(loadChunkValues-1)
-			if st, err := loadSome(t.Context(), c, 1, seed, values); err == nil {
+			if st, err := loadPrefix(t.Context(), c, 1, seed, values); err == nil {
 				t.Fatalf("seed %d: broken off after %d values: %+v without an error", seed, values, st)
 			}
 		}
-		if st, err := loadSome(t.Context(), c, 1, seed, 2*loadChunkValues); err != nil {
+		if st, err := loadPrefix(t.Context(), c, 1, seed, 2*loadChunkValues); err != nil {
 			t.Fatalf("seed %d: two parts: %+v, %v", seed, st, err)
 		}
-		last, err := loadSome(t.Context(), c, 1, seed, loadValues)
+		last, err := loadPrefix(t.Context(), c, 1, seed, loadValues)
 		if err != nil || last.Counted+last.Known != loadValues || last.Known < 2*loadChunkValues {
 			t.Fatalf("seed %d: %+v, %v, want %d values in all, at least %d of them known", seed, last, err, loadValues, 2*loadChunkValues)
 		}
-		again, err := loadSome(t.Context(), c, 1, seed, loadValues)
+		again, err := loadPrefix(t.Context(), c, 1, seed, loadValues)
 		if err != nil || again.Known != loadValues || again.Batches != 0 {
 			t.Errorf("seed %d: repeated: %+v, %v, want all known and nothing sent", seed, again, err)
 		}
-		if other, err := loadSome(t.Context(), c, 2, seed, loadValues); err != nil || other.Counted != loadValues {
+		if other, err := loadPrefix(t.Context(), c, 2, seed, loadValues); err != nil || other.Counted != loadValues {
 			t.Errorf("seed %d: under another id: %+v, %v, want all counted", seed, other, err)
 		}
 		now := time.Now()
@@ -92,7 +91,7 @@ func TestLoad_CountsOnceHoweverOftenItBreaksOff(t *testing.T) {
 	})
 }
 
-func TestLoad_NamesWhatIsRefused(t *testing.T) {
+func TestLoad_ReportsRejectedPositions(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 1).Client()

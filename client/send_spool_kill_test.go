@@ -21,17 +21,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// producerProcess is a process of its own: this test binary, run as
-// TestChild_ProducesUntilKilled. In each round it adds one value for each of
-// its nodes to a bucket of that round, and says when all of them would survive.
+// producerProcess is a child process that runs TestChild_ProducesUntilKilled. In each round it adds
+// one value per node to that round's bucket, and prints the round number once the values are
+// durable.
 type producerProcess struct {
 	cmd    *exec.Cmd
-	synced chan int // rounds; closed when the process is gone
+	synced chan int // receives each synced round; closed when the process exits
 }
 
 const (
-	roundsBegin = int64(1_790_000_000)
-	nodesOfOne  = 5
+	firstRoundTime  = int64(1_790_000_000)
+	nodesPerProcess = 5
 )
 
 func startProducer(t *testing.T, addrs []string, dir string, name, round int, mode string) *producerProcess {
@@ -59,21 +59,21 @@ func startProducer(t *testing.T, addrs []string, dir string, name, round int, mo
 	return p
 }
 
-// kill ends the process as the kernel does, and returns the last round that it
-// has spoken of, or the one given.
+// kill sends SIGKILL and returns the last round that the process reported, or last if it reported
+// no further round.
 func (p *producerProcess) kill(t *testing.T, last int) int {
 	t.Helper()
-	if err := p.cmd.Process.Kill(); err != nil { // SIGKILL
+	if err := p.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	for n := range p.synced { // to the end: Wait closes the pipe
+	for n := range p.synced { // read all output first, since Wait closes the pipe
 		last = n
 	}
-	_ = p.cmd.Wait() // it was killed
+	_ = p.cmd.Wait() // an error is expected after SIGKILL
 	return last
 }
 
-// TestChild_ProducesUntilKilled is that process.
+// TestChild_ProducesUntilKilled is the body of a producerProcess.
 func TestChild_ProducesUntilKilled(t *testing.T) {
 	addrs := os.Getenv("DMT_CHILD_ADDRS")
 	if addrs == "" {
@@ -85,7 +85,7 @@ func TestChild_ProducesUntilKilled(t *testing.T) {
 	}
 	name := os.Getenv("DMT_CHILD_NAME")
 	var recs []*client.Recorder
-	for i := range nodesOfOne { // they share the spool
+	for i := range nodesPerProcess { // the recorders share one spool
 		rec := c.Recorder(fmt.Sprintf("p%s-%d", name, i), client.RecorderOptions{Spool: os.Getenv("DMT_CHILD_SPOOL")})
 		if err := rec.Err(); err != nil {
 			t.Fatal(err)
@@ -106,7 +106,7 @@ func TestChild_ProducesUntilKilled(t *testing.T) {
 	}
 	for ; ; round++ {
 		for _, rec := range recs {
-			rec.AddIntAt("m", time.Unix(roundsBegin+10*round, 0), round)
+			rec.AddIntAt("m", time.Unix(firstRoundTime+10*round, 0), round)
 		}
 		if err := c.Sync(t.Context()); err != nil {
 			t.Fatal(err)
@@ -115,10 +115,9 @@ func TestChild_ProducesUntilKilled(t *testing.T) {
 	}
 }
 
-// TestSpool_RealProcessKilledAgainAndAgain kills a producer with SIGKILL at
-// random moments, while the cluster is well, cut off, and loses members; in the
-// end every bucket of every node holds what was added to it, on every member.
-func TestSpool_RealProcessKilledAgainAndAgain(t *testing.T) {
+// A producer process is killed at random times while the cluster is healthy, partitioned or losing
+// members. In the end, every member must hold exactly the values that were added.
+func TestSpool_SurvivesRepeatedSIGKILL(t *testing.T) {
 	// Not parallel: a forked child can hold the file locks of tests in fake time.
 	// No step relies on a stable leader, so elections may be fast.
 	cluster := clustertest.Start(t, 3, clustertest.Options{Raft: raftfsm.Options{TimeoutScale: raftfsm.DefaultTimeoutScale}})
@@ -132,7 +131,7 @@ func TestSpool_RealProcessKilledAgainAndAgain(t *testing.T) {
 	}
 	for life := range lives {
 		switch life % 4 {
-		case 1: // an outage
+		case 1: // total outage
 			for i := range cluster.Len() {
 				cluster.Partition(i)
 			}
@@ -152,13 +151,13 @@ func TestSpool_RealProcessKilledAgainAndAgain(t *testing.T) {
 		after := time.NewTimer(time.Duration(rng.IntN(400)) * time.Millisecond)
 		<-after.C
 		round = p.kill(t, first)
-		doubtful[round+1] = true // added, and perhaps synced, when it was killed
+		doubtful[round+1] = true // this round was added but may not have been synced
 		round += 2
 	}
 	cluster.Heal()
 	cluster.WaitReady()
 	if err := startProducer(t, cluster.Addrs(), dir, 1, 0, "finish").cmd.Wait(); err != nil {
-		t.Fatalf("the last life could not close: %v", err)
+		t.Fatalf("the final run failed to close: %v", err)
 	}
 	cluster.WaitEqual()
 	for i := range cluster.Len() {
@@ -167,14 +166,14 @@ func TestSpool_RealProcessKilledAgainAndAgain(t *testing.T) {
 	t.Logf("%d rounds, %d of them in doubt", round, len(doubtful))
 }
 
-// checkRounds compares all buckets of one member with what was added.
+// checkRounds compares all buckets of one member with the added values.
 func checkRounds(t *testing.T, cluster *clustertest.Cluster, member, rounds int, doubtful map[int]bool) {
 	t.Helper()
 	found := make(map[string]uint64)
 	_, err := cluster.Server(member).Node().Store().Walk(t.Context(), func(r storage.Row) error {
 		if r.Node != "*" {
 			n, err := countOf(r.Sketch)
-			found[fmt.Sprint(r.Node, " ", (r.Bucket.Start-roundsBegin)/10)] += n
+			found[fmt.Sprint(r.Node, " ", (r.Bucket.Start-firstRoundTime)/10)] += n
 			return err
 		}
 		return nil
@@ -183,7 +182,7 @@ func checkRounds(t *testing.T, cluster *clustertest.Cluster, member, rounds int,
 		t.Fatal(err)
 	}
 	for round := range rounds {
-		for i := range nodesOfOne {
+		for i := range nodesPerProcess {
 			k := fmt.Sprintf("p1-%d %d", i, round)
 			n := found[k]
 			if n > 1 || n == 0 && !doubtful[round] {
@@ -193,7 +192,7 @@ func checkRounds(t *testing.T, cluster *clustertest.Cluster, member, rounds int,
 		}
 	}
 	if len(found) > 0 {
-		t.Errorf("member %d: buckets that nobody has added to: %v", member, found)
+		t.Errorf("member %d: unexpected buckets: %v", member, found)
 	}
 }
 

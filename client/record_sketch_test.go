@@ -11,14 +11,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Sketches that were made elsewhere are counted once whatever the network does, and give
-// the bytes that their values would have given.
-func TestHandle_AddSketchAtCountsOnce(t *testing.T) {
+// Added sketches are ingested exactly once despite network faults, and give the same bytes as their
+// individual values would.
+func TestHandle_AddSketchAtIngestsOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
+		c, f, w := newTestClient(t, Options{})
 		rng := rand.New(rand.NewPCG(5, 5))
-		w.make(func(string, string) trouble { return []trouble{none, lost, mute, repeated, slow}[rng.IntN(5)] })
+		w.setFaults(func(string, string) fault {
+			return []fault{noFault, lostRequest, lostResponse, duplicateRequest, slowRequest}[rng.IntN(5)]
+		})
 		h := c.Recorder("gateway", RecorderOptions{}).Metric("m")
 		begin := time.Unix(bucketOf(time.Now()), 0)
 		want := make(map[int64]*sketch.Sketch)
@@ -29,7 +31,7 @@ func TestHandle_AddSketchAtCountsOnce(t *testing.T) {
 			}
 			s := sketch.New(f.precision + rng.IntN(2))
 			for _, v := range lognormal(rng.IntN(100), uint64(i)) {
-				if i%3 == 0 { // beside values
+				if i%3 == 0 { // mix in individual values
 					h.AddIntAt(at, v)
 				} else {
 					s.AddInt(v)
@@ -39,7 +41,7 @@ func TestHandle_AddSketchAtCountsOnce(t *testing.T) {
 			if err := h.AddSketchAt(at, s); err != nil {
 				t.Fatal(err)
 			}
-			s.AddInt(-1) // it stays the caller's
+			s.AddInt(-1) // changing s after the call must have no effect
 			if i%100 == 99 {
 				flush(t, c)
 			}
@@ -50,17 +52,17 @@ func TestHandle_AddSketchAtCountsOnce(t *testing.T) {
 				t.Errorf("bucket %d: %s, want %s", start, describe(f.rows[row{"m", "gateway", start}]), describe(s))
 			}
 		}
-		closeWell(t, c)
+		mustClose(t, c)
 	})
 }
 
-// A sketch that is coarser than the cluster's is stored at the cluster's precision, and
-// says what scale it has.
+// A sketch that is coarser than the cluster's precision is stored at the cluster's precision, with
+// its original scale as the cap.
 func TestHandle_AddSketchAtOfAnotherPrecision(t *testing.T) {
 	t.Parallel()
-	for _, known := range []bool{false, true} { // the cluster's precision, when values are added
+	for _, known := range []bool{false, true} { // whether the cluster's precision is known before the adds
 		synctest.Test(t, func(t *testing.T) {
-			c, f, _ := newTest(t, Options{})
+			c, f, _ := newTestClient(t, Options{})
 			h := c.Recorder("n", RecorderOptions{}).Metric("m")
 			if known {
 				h.AddInt(1)
@@ -84,18 +86,18 @@ func TestHandle_AddSketchAtOfAnotherPrecision(t *testing.T) {
 	}
 }
 
-func TestHandle_AddSketchAtRefuses(t *testing.T) {
+func TestHandle_AddSketchAtRejectsInvalidInput(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		h := c.Recorder("n", RecorderOptions{}).Metric("m")
 		one, most := new(sketch.Sketch), new(sketch.Sketch)
 		one.AddInt(1)
 		most.AddIntN(1, sketch.MaxCount)
-		check := func(what string, err error, reason string) {
+		check := func(name string, err error, reason string) {
 			t.Helper()
 			if e := (*RefusedError)(nil); reason == "" && err != nil || reason != "" && (!errors.As(err, &e) || e.Reason != reason) {
-				t.Errorf("%s: %v, want reason %q", what, err, reason)
+				t.Errorf("%s: %v, want reason %q", name, err, reason)
 			}
 		}
 		now := time.Now()
@@ -106,10 +108,10 @@ func TestHandle_AddSketchAtRefuses(t *testing.T) {
 		check("one more", h.AddSketchAt(now, one), ReasonRange)
 		check("one more value", h.AddNAt(now, 1, 1), ReasonRange)
 		check("Flush", c.Flush(t.Context()), ReasonRange)
-		if n := f.sum("m"); n != sketch.MaxCount {
+		if n := f.valueCount("m"); n != sketch.MaxCount {
 			t.Errorf("%d values arrived, want %d", n, uint64(sketch.MaxCount))
 		}
-		closeWell(t, c)
+		mustClose(t, c)
 		if err := h.AddSketchAt(now, one); !errors.Is(err, ErrClosed) {
 			t.Errorf("after Close: %v", err)
 		}

@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// One node of five is slow: it moves the median the most, and without it the
-// median is that of the others.
+// One of five nodes is slow. It must rank first, and the median without it must equal the median of
+// the other four.
 func TestOutliers_FindsTheSlowNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

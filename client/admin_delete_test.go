@@ -11,7 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A delete asked for at any member is seen by all of them, and says what went.
+// A delete sent to any member is visible on all members, and reports the deleted values.
 func TestClient_Delete(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -29,7 +29,7 @@ func TestClient_Delete(t *testing.T) {
 		add("latency", "bad", 9000)
 		add("scratch", "good", 1)
 		for i, addr := range cluster.Addrs() {
-			one := at(t, addr)
+			one := clientAt(t, addr)
 			want := uint64(0)
 			if i == 0 {
 				want = 1

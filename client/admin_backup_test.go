@@ -17,7 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func TestBackup_IsAWholeDatabase(t *testing.T) {
+func TestBackup_IsACompleteStateFile(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
@@ -37,7 +37,7 @@ func TestBackup_IsAWholeDatabase(t *testing.T) {
 		}
 		state, err := storage.VerifyFile(path)
 		if err != nil || state.Index != b.Index || state.Cluster.ID != b.ClusterID {
-			t.Errorf("the file holds %+v, %v; want what %+v says", state, err, b)
+			t.Errorf("the file holds %+v, %v; want it to match %+v", state, err, b)
 		}
 		full := errors.New("disk full")
 		if _, err := c.Backup(t.Context(), failingWriter{full}, window.Linearizable, nil); !errors.Is(err, full) {
@@ -50,8 +50,8 @@ type failingWriter struct{ error }
 
 func (w failingWriter) Write([]byte) (int, error) { return 0, w.error }
 
-// A producer that has gone on since the backup goes on after its restore too.
-func TestBackup_ProducersGoOnAfterARestore(t *testing.T) {
+// A producer that sent batches after the backup keeps working after the restore.
+func TestBackup_ProducersContinueAfterRestore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
@@ -78,7 +78,7 @@ func TestBackup_ProducersGoOnAfterARestore(t *testing.T) {
 		if err := file.Close(); err != nil {
 			t.Fatal(err)
 		}
-		add(100) // more than a cluster lets a producer be ahead of what it misses
+		add(100) // more than the cluster's window of sequence numbers
 		cluster.Stop(0)
 		if _, err := raftfsm.Restore(t.Context(), path, cluster.Dir(0), raftfsm.RestoreOptions{ID: "m1", Force: true}); err != nil {
 			t.Fatal(err)
@@ -92,8 +92,8 @@ func TestBackup_ProducersGoOnAfterARestore(t *testing.T) {
 	})
 }
 
-// What is changed or cut on the way is not taken for a backup.
-func TestBackup_NoticesWhatTheNetworkDoes(t *testing.T) {
+// A backup that is corrupted or truncated in transit is reported as an error.
+func TestBackup_DetectsCorruptionInTransit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cluster := startCluster(t, 1)
@@ -104,7 +104,7 @@ func TestBackup_NoticesWhatTheNetworkDoes(t *testing.T) {
 			"changed": func(b []byte) []byte { b[len(b)/2] ^= 1; return b },
 			"cut":     func(b []byte) []byte { return b[:len(b)/2] },
 		} {
-			c, err := client.New(cluster.Addrs(), client.Options{HTTPClient: meddling(change)})
+			c, err := client.New(cluster.Addrs(), client.Options{HTTPClient: tamperingClient(change)})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -120,10 +120,10 @@ func TestBackup_NoticesWhatTheNetworkDoes(t *testing.T) {
 	})
 }
 
-// meddling changes the bodies of answers.
-type meddling func([]byte) []byte
+// tamperingClient is an HTTP client that modifies response bodies.
+type tamperingClient func([]byte) []byte
 
-func (m meddling) Do(r *http.Request) (*http.Response, error) {
+func (m tamperingClient) Do(r *http.Request) (*http.Response, error) {
 	res, err := inMemoryHTTP().Do(r)
 	if err != nil {
 		return nil, err

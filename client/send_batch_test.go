@@ -20,36 +20,35 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// TestClient_CountsExactlyOnce runs random histories of adds, flushes and waits
-// over a network that loses requests and answers, delays and repeats, and
-// compares every stored sketch with that of the values, byte for byte.
-func TestClient_CountsExactlyOnce(t *testing.T) {
+// Random sequences of adds, flushes and waits run over a network that drops, delays and duplicates
+// messages. Every stored sketch must equal the sketch of the added values, byte for byte.
+func TestClient_IngestsExactlyOnce(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		seed := rapid.Uint64().Draw(rt, "seed")
-		badness := rapid.IntRange(0, 90).Draw(rt, "percent of requests in trouble")
+		faultPercent := rapid.IntRange(0, 90).Draw(rt, "percent of requests in trouble")
 		steps := rapid.IntRange(1, 60).Draw(rt, "steps")
 		inFlight := rapid.IntRange(1, 8).Draw(rt, "in flight")
 		synctest.Test(t, func(t *testing.T) {
-			if err := exactlyOnce(t, seed, badness, steps, inFlight); err != nil {
+			if err := runExactlyOnce(t, seed, faultPercent, steps, inFlight); err != nil {
 				rt.Errorf("%v", err)
 			}
 		})
 	})
 }
 
-func exactlyOnce(t *testing.T, seed uint64, badness, steps, inFlight int) error {
-	c, f, w := newTest(t, Options{MaxInFlight: inFlight, FlushEvery: 3 * time.Second, MaxPendingBytes: 1 << 40})
-	// Each under its own lock.
+func runExactlyOnce(t *testing.T, seed uint64, faultPercent, steps, inFlight int) error {
+	c, f, w := newTestClient(t, Options{MaxInFlight: inFlight, FlushEvery: 3 * time.Second, MaxPendingBytes: 1 << 40})
+	// Use separate generators, since each is used under a different lock.
 	rng, bad, busy := rand.New(rand.NewPCG(seed, 1)), rand.New(rand.NewPCG(seed, 2)), rand.New(rand.NewPCG(seed, 3))
-	w.make(func(string, string) trouble {
-		if bad.IntN(100) < badness {
-			return trouble(1 + bad.IntN(int(repeated)))
+	w.setFaults(func(string, string) fault {
+		if bad.IntN(100) < faultPercent {
+			return fault(1 + bad.IntN(int(duplicateRequest)))
 		}
-		return none
+		return noFault
 	})
 	f.admit = func(*dmtv1.Batch) error {
-		if busy.IntN(100) < badness/3 {
+		if busy.IntN(100) < faultPercent/3 {
 			return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: 50}, "busy")
 		}
 		return nil
@@ -82,7 +81,7 @@ func exactlyOnce(t *testing.T, seed uint64, badness, steps, inFlight int) error 
 			}
 		}
 	}
-	w.make(nil)
+	w.setFaults(nil)
 	if err := c.Close(t.Context()); err != nil {
 		return fmt.Errorf("Close: %w", err)
 	}
@@ -105,8 +104,8 @@ func exactlyOnce(t *testing.T, seed uint64, badness, steps, inFlight int) error 
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.wrong) > 0 {
-		return fmt.Errorf("rules broken: %q", f.wrong)
+	if len(f.violations) > 0 {
+		return fmt.Errorf("protocol violations: %q", f.violations)
 	}
 	return nil
 }
@@ -114,17 +113,17 @@ func exactlyOnce(t *testing.T, seed uint64, badness, steps, inFlight int) error 
 func TestClient_BacksOffWithJitter(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, _, w := newTest(t, Options{})
+		c, _, w := newTestClient(t, Options{})
 		var times []time.Time
-		w.make(func(string, string) trouble {
+		w.setFaults(func(string, string) fault {
 			times = append(times, time.Now())
-			return lost
+			return lostRequest
 		})
 		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
 		time.Sleep(10 * time.Minute)
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		// On average one try in five seconds once the wait has grown.
+		// At the maximum back-off, there is one attempt every five seconds on average.
 		if n := len(times); n < 60 || n > 240 {
 			t.Errorf("%d tries in ten minutes", n)
 		}
@@ -137,10 +136,10 @@ func TestClient_BacksOffWithJitter(t *testing.T) {
 	})
 }
 
-func TestClient_WaitsAsLongAsAsked(t *testing.T) {
+func TestClient_HonoursRetryAfter(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		var first, second time.Time
 		f.admit = func(*dmtv1.Batch) error {
 			if first.IsZero() {
@@ -161,12 +160,12 @@ func TestClient_WaitsAsLongAsAsked(t *testing.T) {
 func TestClient_TriesAnotherMemberAfterATimeout(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
-		w.make(func(host, _ string) trouble {
+		c, f, w := newTestClient(t, Options{})
+		w.setFaults(func(host, _ string) fault {
 			if host == "a:1" {
-				return hang
+				return hungRequest
 			}
-			return none
+			return noFault
 		})
 		start := time.Now()
 		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
@@ -174,8 +173,8 @@ func TestClient_TriesAnotherMemberAfterATimeout(t *testing.T) {
 		if d := time.Since(start); d < 5*time.Second || d > 6*time.Second {
 			t.Errorf("took %v, want one time-out of 5 s", d)
 		}
-		if f.sum("m") != 1 {
-			t.Errorf("%d values arrived, want 1", f.sum("m"))
+		if f.valueCount("m") != 1 {
+			t.Errorf("%d values arrived, want 1", f.valueCount("m"))
 		}
 	})
 }
@@ -183,28 +182,27 @@ func TestClient_TriesAnotherMemberAfterATimeout(t *testing.T) {
 func TestClient_FlushCutsBackoffShort(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
-		w.make(func(string, string) trouble { return lost })
+		c, f, w := newTestClient(t, Options{})
+		w.setFaults(func(string, string) fault { return lostRequest })
 		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
 		time.Sleep(10 * time.Minute)
-		w.make(nil)
+		w.setFaults(nil)
 		start := time.Now()
 		flush(t, c)
 		if d := time.Since(start); d > 2*backoffMaxWoken {
 			t.Errorf("Flush after an outage took %v, want at most %v", d, 2*backoffMaxWoken)
 		}
-		if f.sum("m") != 1 {
-			t.Errorf("%d values arrived, want 1", f.sum("m"))
+		if f.valueCount("m") != 1 {
+			t.Errorf("%d values arrived, want 1", f.valueCount("m"))
 		}
 	})
 }
 
-func TestClient_KeepsTheWindowOfNumbers(t *testing.T) {
+func TestClient_StaysWithinSequenceWindow(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{MaxInFlight: 8})
-		// The first batch never gets through; the fake checks that no number
-		// runs more than seqWindow beyond it.
+		c, f, w := newTestClient(t, Options{MaxInFlight: 8})
+		// The first batch never succeeds, so only the rest of seqWindow may overtake it.
 		block := true
 		f.admit = func(b *dmtv1.Batch) error {
 			if b.GetSeq() == 1 && block {
@@ -218,14 +216,14 @@ func TestClient_KeepsTheWindowOfNumbers(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		synctest.Wait()
-		if n := f.sum("m"); n != seqWindow-1 {
+		if n := f.valueCount("m"); n != seqWindow-1 {
 			t.Errorf("%d batches of one value passed the one that is stuck, want %d", n, seqWindow-1)
 		}
 		f.mu.Lock()
 		block = false
 		f.mu.Unlock()
-		closeWell(t, c)
-		if n := f.sum("m"); n != 200 {
+		mustClose(t, c)
+		if n := f.valueCount("m"); n != 200 {
 			t.Errorf("%d values arrived, want 200", n)
 		}
 		_ = w
@@ -235,16 +233,16 @@ func TestClient_KeepsTheWindowOfNumbers(t *testing.T) {
 func TestClient_SeveralBatchesInFlight(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
-		w.make(func(_, procedure string) trouble {
+		c, f, w := newTestClient(t, Options{})
+		w.setFaults(func(_, procedure string) fault {
 			if procedure == "Ingest" {
-				return slow
+				return slowRequest
 			}
-			return none
+			return noFault
 		})
 		tr := c.MedianTracker("m")
 		rng := rand.New(rand.NewPCG(3, 4))
-		const nodes = 25_000 // more than two batches by entries
+		const nodes = 25_000 // enough entries for more than two batches
 		for i := range nodes {
 			tr.AddValue(fmt.Sprint("node-", i), rng.Int64N(1000))
 		}
@@ -253,7 +251,7 @@ func TestClient_SeveralBatchesInFlight(t *testing.T) {
 		if d := time.Since(start); d != 2*time.Second {
 			t.Errorf("took %v, want 2 s: all batches at once", d)
 		}
-		if n := f.sum("m"); n != nodes || f.applied < 3 {
+		if n := f.valueCount("m"); n != nodes || f.applied < 3 {
 			t.Errorf("%d values in %d batches, want %d in 3 or more", n, f.applied, nodes)
 		}
 	})
@@ -262,7 +260,7 @@ func TestClient_SeveralBatchesInFlight(t *testing.T) {
 func TestStats_CountsBytesOnTheWire(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, _, w := newTest(t, Options{})
+		c, _, w := newTestClient(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
 		for i := range 10_000 {
 			rec.AddInt("m", int64(i))
@@ -282,23 +280,23 @@ func TestStats_CountsBytesOnTheWire(t *testing.T) {
 	})
 }
 
-func TestClient_ABatchInDoubtIsNeverRenamed(t *testing.T) {
+func TestClient_BatchInDoubtIsNotResentAsNew(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
+		c, f, w := newTestClient(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
 		tries := 0
-		w.make(func(_, procedure string) trouble {
+		w.setFaults(func(_, procedure string) fault {
 			if procedure != "Ingest" {
-				return none
+				return noFault
 			}
 			if tries++; tries == 1 {
-				return mute
+				return lostResponse
 			}
-			return none
+			return noFault
 		})
 		rec.AddInt("m", 1)
-		// Once it is counted, the cluster forgets whom it counted it for.
+		// After ingesting the batch, the cluster forgets its producer.
 		go func() {
 			synctest.Wait()
 			f.mu.Lock()
@@ -312,26 +310,25 @@ func TestClient_ABatchInDoubtIsNeverRenamed(t *testing.T) {
 				return nil
 			}
 		}()
-		if err := rec.Flush(t.Context()); !refusedFor(err, api.ReasonTooOldToDeduplicate) || !strings.Contains(err.Error(), "may have been counted") {
+		if err := rec.Flush(t.Context()); !isRefusedFor(err, api.ReasonTooOldToDeduplicate) || !strings.Contains(err.Error(), "may have been counted") {
 			t.Errorf("Flush = %v, want a refusal that says the values may have been counted", err)
 		}
 		rec.AddInt("m", 1)
 		flush(t, rec)
-		if n := f.sum("m"); n != 2 {
+		if n := f.valueCount("m"); n != 2 {
 			t.Errorf("%d values arrived, want 2: neither lost nor doubled", n)
 		}
 	})
 }
 
-// TestClient_ForgottenByMoreThanAWindow lets a cluster forget a producer and all that it
-// has counted for it, while an answer is lost. The batch in doubt is counted under its
-// second name; or under its own, when somebody has claimed the other one to give back what
-// was before it. The next life says what is missing.
-func TestClient_ForgottenByMoreThanAWindow(t *testing.T) {
+// The cluster loses a producer and all its batches while a response is lost. The batch in doubt is
+// ingested under its fallback producer ID, or under its original ID if a salvage has claimed the
+// fallback. The next incarnation reports the lost batches.
+func TestClient_UsesFallbackIDAfterClusterLostBatches(t *testing.T) {
 	t.Parallel()
-	for _, givenBack := range []bool{false, true} {
+	for _, salvaged := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			c, f, w := newTest(t, Options{})
+			c, f, w := newTestClient(t, Options{})
 			rec := c.Recorder("n1", RecorderOptions{})
 			const before = 70
 			for range before {
@@ -342,12 +339,12 @@ func TestClient_ForgottenByMoreThanAWindow(t *testing.T) {
 			life := c.sender.producer.id
 			c.sender.mu.Unlock()
 			muted := false
-			w.make(func(_, procedure string) trouble {
+			w.setFaults(func(_, procedure string) fault {
 				if procedure != "Ingest" || muted {
-					return none
+					return noFault
 				}
 				muted = true
-				return mute
+				return lostResponse
 			})
 			rec.AddInt("m", 1)
 			second := window.SecondName(life, before+1)
@@ -357,10 +354,10 @@ func TestClient_ForgottenByMoreThanAWindow(t *testing.T) {
 				f.mu.Lock()
 				defer f.mu.Unlock()
 				counted := f.batches[life]
-				f.rows, f.batches, f.low, f.forgetful = map[row]*sketch.Sketch{}, map[[16]byte]map[uint64]settledBatch{}, map[[16]byte]uint64{}, true
+				f.rows, f.batches, f.low, f.lostBatches = map[row]*sketch.Sketch{}, map[[16]byte]map[uint64]settledBatch{}, map[[16]byte]uint64{}, true
 				f.admit = func(b *dmtv1.Batch) error {
 					names = append(names, fmt.Sprintf("%x/%d", b.Producer[:2], b.Seq))
-					if givenBack && [16]byte(b.Producer) == second && f.low[life] == 0 {
+					if salvaged && [16]byte(b.Producer) == second && f.low[life] == 0 {
 						delete(counted, before+1)
 						f.batches[life], f.low[life] = counted, before
 						return api.Error(connect.CodeAlreadyExists, api.ErrorDetail{Reason: api.ReasonConflict}, "claimed")
@@ -370,23 +367,23 @@ func TestClient_ForgottenByMoreThanAWindow(t *testing.T) {
 			}()
 			flush(t, rec)
 			want := []string{fmt.Sprintf("%x/1", second[:2])}
-			if givenBack {
+			if salvaged {
 				want = append(want, fmt.Sprintf("%x/%d", life[:2], before+1))
 			}
 			if !slices.Equal(names, want) {
 				t.Errorf("the batch went out as %v, want %v", names, want)
 			}
-			var told *dmtv1.Acknowledged
+			var reported *dmtv1.Acknowledged
 			f.mu.Lock()
-			f.admit = func(b *dmtv1.Batch) error { told = b.Before; return nil }
+			f.admit = func(b *dmtv1.Batch) error { reported = b.Before; return nil }
 			f.mu.Unlock()
 			say := func(want bool) {
 				t.Helper()
-				told = nil
+				reported = nil
 				rec.AddInt("m", 1)
 				flush(t, rec)
-				if got := [16]byte(append(told.GetProducer(), make([]byte, 16)...)) == life && told.GetUpTo() == before; got != want {
-					t.Errorf("the next life tells %v, want %t: %x up to %d", told, want, life, before)
+				if got := [16]byte(append(reported.GetProducer(), make([]byte, 16)...)) == life && reported.GetUpTo() == before; got != want {
+					t.Errorf("the next incarnation reports %v, want %t: %x up to %d", reported, want, life, before)
 				}
 			}
 			say(true)
@@ -394,7 +391,7 @@ func TestClient_ForgottenByMoreThanAWindow(t *testing.T) {
 			say(true)
 			time.Sleep(2 * 24 * time.Hour)
 			say(false)
-			if n := f.sum("m"); n != 4 {
+			if n := f.valueCount("m"); n != 4 {
 				t.Errorf("%d values arrived, want 4", n)
 			}
 			if s := c.Stats(); s.AckedValues != before+4 || s.InDoubt > 0 {

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// 10 is ten nanoseconds: somebody has forgotten the unit.
-func TestFlushEvery_RefusedBelowAMillisecond(t *testing.T) {
+// An interval of 10 means ten nanoseconds, which suggests a missing unit.
+func TestFlushEvery_RejectedBelowAMillisecond(t *testing.T) {
 	t.Parallel()
 	f := func(every time.Duration, ok bool) {
 		t.Helper()
@@ -19,13 +19,13 @@ func TestFlushEvery_RefusedBelowAMillisecond(t *testing.T) {
 			t.Errorf("New with FlushEvery %v = %v, want an error: %v", every, err, !ok)
 		}
 		synctest.Test(t, func(t *testing.T) {
-			c, _, _ := newTest(t, Options{FlushEvery: time.Hour, Logger: slog.New(slog.DiscardHandler)})
+			c, _, _ := newTestClient(t, Options{FlushEvery: time.Hour, Logger: slog.New(slog.DiscardHandler)})
 			rec := c.Recorder("n", RecorderOptions{FlushEvery: every})
 			if err := rec.Err(); (err == nil) != ok {
 				t.Errorf("Recorder.Err with FlushEvery %v = %v, want an error: %v", every, err, !ok)
 			}
 			if !ok && rec.flushEvery != time.Hour {
-				t.Errorf("a recorder with FlushEvery %v ships every %v, want as the client does", every, rec.flushEvery)
+				t.Errorf("a recorder with FlushEvery %v flushes every %v, want the client's interval", every, rec.flushEvery)
 			}
 		})
 	}
@@ -35,29 +35,29 @@ func TestFlushEvery_RefusedBelowAMillisecond(t *testing.T) {
 	f(-time.Second, false)
 }
 
-// The zero time.Time would be counted by a cluster that keeps everything.
-func TestAddAt_RefusesTheZeroTime(t *testing.T) {
+// A cluster with unlimited retention would accept the zero time.Time, so the client must reject it.
+func TestAddAt_RejectsTheZeroTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{Logger: slog.New(slog.DiscardHandler)})
+		c, f, _ := newTestClient(t, Options{Logger: slog.New(slog.DiscardHandler)})
 		rec := c.Recorder("n", RecorderOptions{})
 		rec.AddIntAt("m", time.Time{}, 1)
-		if err := rec.AddAt("m", time.Time{}, 1); !refusedFor(err, ReasonRange) {
+		if err := rec.AddAt("m", time.Time{}, 1); !isRefusedFor(err, ReasonRange) {
 			t.Errorf("AddAt(time.Time{}) = %v, want a refusal", err)
 		}
-		if err := rec.Flush(t.Context()); !refusedFor(err, ReasonRange) || f.sum("m") != 0 {
-			t.Errorf("Flush = %v with %d values counted, want a refusal and none", err, f.sum("m"))
+		if err := rec.Flush(t.Context()); !isRefusedFor(err, ReasonRange) || f.valueCount("m") != 0 {
+			t.Errorf("Flush = %v with %d values counted, want a refusal and none", err, f.valueCount("m"))
 		}
 	})
 }
 
-// A path as a label makes a metric for each of them. They must not take the room of
-// all other clients, nor the memory of this one.
-func TestRecorder_TooManyMetricsShareOne(t *testing.T) {
+// A label that holds a path creates a metric per path. These must exhaust neither the cluster's
+// limit nor the client's memory.
+func TestRecorder_ExcessMetricsShareAnOverflowMetric(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
-		c, f, _ := newTest(t, Options{MaxMetrics: 3, Logger: slog.New(slog.NewTextHandler(&out, nil))})
+		c, f, _ := newTestClient(t, Options{MaxMetrics: 3, Logger: slog.New(slog.NewTextHandler(&out, nil))})
 		rec := c.Recorder("n", RecorderOptions{})
 		for range 2 {
 			for i := range 9 {
@@ -69,17 +69,17 @@ func TestRecorder_TooManyMetricsShareOne(t *testing.T) {
 			rec.AddInt(fmt.Sprint("name_", i), 1)
 		}
 		flush(t, rec)
-		closeWell(t, c)
+		mustClose(t, c)
 		for metric, want := range map[string]uint64{
 			`m{path="/0"}`: 2, `m{path="/1"}`: 3, `m{path="/2"}`: 2, `m{overflow="true"}`: 12,
 			`name_0{overflow="true"}`: 1, `name_1{overflow="true"}`: 1, `overflow{overflow="true"}`: 7,
 		} {
-			if got := f.sum(metric); got != want {
+			if got := f.valueCount(metric); got != want {
 				t.Errorf("%s has %d values, want %d", metric, got, want)
 			}
 		}
 		if n := strings.Count(out.String(), "too many metrics"); n != 1 {
-			t.Errorf("told %d times, want once:\n%s", n, out.String())
+			t.Errorf("logged %d times, want once:\n%s", n, out.String())
 		}
 	})
 }

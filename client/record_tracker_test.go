@@ -17,10 +17,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// skewed adds the values of a fleet whose nodes differ in everything: volume
-// (the first of thousands adds more than the last thousand together), location
-// (over nine decades) and sign. It returns them all, sorted.
-func skewed(nodes, total int, seed uint64, add func(node string, v int64)) []int64 {
+// addSkewed adds the values of nodes that differ in volume, sign and magnitude (over nine decades).
+// Of thousands of nodes, the first adds more than the last thousand together. It returns all
+// values, sorted.
+func addSkewed(nodes, total int, seed uint64, add func(node string, v int64)) []int64 {
 	rng := rand.New(rand.NewPCG(seed, 9))
 	var sum float64
 	for i := range nodes {
@@ -53,8 +53,8 @@ func relativeError(got, want float64) float64 { return math.Abs(got-want) / math
 func TestMedianTracker_InMemoryWithinHalfAPercent(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(5) {
-		tr := ownTracker(t)
-		all := skewed(5000, 300_000, seed, tr.AddValue)
+		tr := newStandaloneTracker(t)
+		all := addSkewed(5000, 300_000, seed, tr.AddValue)
 		want := exactMedian(all)
 		got := tr.EstimateMedian()
 		if e := relativeError(got, want); e > 0.005 {
@@ -81,17 +81,17 @@ func TestMedianTracker_InMemoryWithinHalfAPercent(t *testing.T) {
 func TestMedianTracker_OverAClusterWithinHalfAPercent(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, _, w := newTest(t, Options{})
+		c, _, w := newTestClient(t, Options{})
 		tr := c.MedianTracker("values")
 		rng := rand.New(rand.NewPCG(1, 1))
-		w.make(func(string, string) trouble { // one request in five goes wrong
+		w.setFaults(func(string, string) fault { // one request in five gets a fault
 			if rng.IntN(5) == 0 {
-				return trouble(1 + rng.IntN(int(repeated)))
+				return fault(1 + rng.IntN(int(duplicateRequest)))
 			}
-			return none
+			return noFault
 		})
 		n := 0
-		all := skewed(5000, 300_000, 11, func(node string, v int64) {
+		all := addSkewed(5000, 300_000, 11, func(node string, v int64) {
 			tr.AddValue(node, v)
 			if n++; n%20_000 == 0 {
 				time.Sleep(7 * time.Second)
@@ -118,12 +118,12 @@ func TestMedianTracker_OverAClusterWithinHalfAPercent(t *testing.T) {
 		if err := tr.Close(); err != nil {
 			t.Error(err)
 		}
-		closeWell(t, c)
+		mustClose(t, c)
 	})
 }
 
-// ownTracker is a tracker of this process alone.
-func ownTracker(t testing.TB) *MedianTracker {
+// newStandaloneTracker returns a tracker without a cluster.
+func newStandaloneTracker(t testing.TB) *MedianTracker {
 	t.Helper()
 	tr, err := NewMedianTracker()
 	if err != nil {
@@ -132,12 +132,12 @@ func ownTracker(t testing.TB) *MedianTracker {
 	return tr
 }
 
-// withTrackers calls f for a tracker of this process and for one of a cluster.
+// withTrackers calls f with a standalone tracker and with a tracker of a cluster.
 func withTrackers(t *testing.T, f func(t *testing.T, name string, tr *MedianTracker)) {
 	t.Helper()
-	f(t, "in memory", ownTracker(t))
+	f(t, "in memory", newStandaloneTracker(t))
 	synctest.Test(t, func(t *testing.T) {
-		c, _, _ := newTest(t, Options{})
+		c, _, _ := newTestClient(t, Options{})
 		f(t, "cluster", c.MedianTracker("values"))
 	})
 }
@@ -172,7 +172,7 @@ func TestMedianTracker_Empty(t *testing.T) {
 			t.Errorf("%s: EstimateMedian() after Close = %v, want NaN", name, m)
 		}
 		tr.AddValue("a", 1)
-		if err := tr.Err(); !holds(err, ReasonClosed) && !refusedFor(err, ReasonClosed) {
+		if err := tr.Err(); !containsReason(err, ReasonClosed) && !isRefusedFor(err, ReasonClosed) {
 			t.Errorf("%s: Err after a late value = %v", name, err)
 		}
 	}
@@ -186,7 +186,7 @@ func TestMedianTracker_ReportsBadNodes(t *testing.T) {
 		tr.AddValue("good", 5)
 		for _, id := range []string{"", strings.Repeat("x", 257), "nul\x00", "\xff"} {
 			tr.AddValue(id, 1)
-			if err := tr.AddFloat(id, 1); !refusedFor(err, ReasonBadNode) {
+			if err := tr.AddFloat(id, 1); !isRefusedFor(err, ReasonBadNode) {
 				t.Errorf("%s: AddFloat(%q) = %v, want bad_node", name, id, err)
 			}
 		}
@@ -205,18 +205,18 @@ func TestMedianTracker_ReportsBadNodes(t *testing.T) {
 			t.Errorf("%s: Median = %d values, %v; want 2 values and 8 refused for bad_node", name, ans.Count(), err)
 		}
 		if _, err := tr.Median(t.Context()); err != nil {
-			t.Errorf("%s: second Median = %v, want nil: it was told", name, err)
+			t.Errorf("%s: second Median = %v, want nil: the loss was already reported", name, err)
 		}
-		if err := tr.Err(); !holds(err, ReasonBadNode) || !holds(err, ReasonNotFinite) {
+		if err := tr.Err(); !containsReason(err, ReasonBadNode) || !containsReason(err, ReasonNotFinite) {
 			t.Errorf("%s: Err = %v, want bad_node and not_finite", name, err)
 		}
 	}
 	withTrackers(t, f)
 	synctest.Test(t, func(t *testing.T) {
-		c, _, _ := newTest(t, Options{})
+		c, _, _ := newTestClient(t, Options{})
 		bad := c.MedianTracker("no good")
 		bad.AddValue("a", 1)
-		if _, err := bad.Median(t.Context()); err == nil || !holds(bad.Err(), ReasonBadMetric) {
+		if _, err := bad.Median(t.Context()); err == nil || !containsReason(bad.Err(), ReasonBadMetric) {
 			t.Errorf("tracker of a bad metric: Median %v, Err %v", err, bad.Err())
 		}
 	})
@@ -243,13 +243,13 @@ func TestMedianTracker_ManyGoroutines(t *testing.T) {
 			t.Errorf("%s: %d values, %v; want %d", name, ans.Count(), err, goroutines*each)
 		}
 	}
-	f(t, "in memory", ownTracker(t))
-	c, _, _ := newTest(t, Options{FlushEvery: 20 * time.Millisecond})
+	f(t, "in memory", newStandaloneTracker(t))
+	c, _, _ := newTestClient(t, Options{FlushEvery: 20 * time.Millisecond})
 	f(t, "cluster", c.MedianTracker("values"))
 }
 
 func TestRecorder_ManyGoroutinesOneHandle(t *testing.T) {
-	c, f, _ := newTest(t, Options{FlushEvery: 5 * time.Millisecond})
+	c, f, _ := newTestClient(t, Options{FlushEvery: 5 * time.Millisecond})
 	rec := c.Recorder("n", RecorderOptions{})
 	const goroutines, each = 8, 5000
 	var wg sync.WaitGroup
@@ -273,16 +273,16 @@ func TestRecorder_ManyGoroutinesOneHandle(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	closeWell(t, c)
-	if n := f.sum("m"); n != goroutines*each {
+	mustClose(t, c)
+	if n := f.valueCount("m"); n != goroutines*each {
 		t.Errorf("%d values arrived, want %d", n, goroutines*each)
 	}
 }
 
-func TestMedianTracker_ForgetsSilentNodes(t *testing.T) {
+func TestMedianTracker_ForgetsIdleNodes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		tr := c.MedianTracker("m")
 		for i := range 1000 {
 			tr.AddValue(fmt.Sprint("n", i), 1)
@@ -299,7 +299,7 @@ func TestMedianTracker_ForgetsSilentNodes(t *testing.T) {
 			t.Errorf("%d nodes in memory, want 1", known)
 		}
 		tr.AddValue("n7", 1)
-		if ans, err := tr.Median(t.Context()); err != nil || ans.Count() != 1081 || f.sum("m") != 1081 {
+		if ans, err := tr.Median(t.Context()); err != nil || ans.Count() != 1081 || f.valueCount("m") != 1081 {
 			t.Errorf("%d values, %v; want 1081", ans.Count(), err)
 		}
 	})
@@ -308,17 +308,17 @@ func TestMedianTracker_ForgetsSilentNodes(t *testing.T) {
 func TestMedianTracker_UnavailableIsNaN(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, _, w := newTest(t, Options{})
+		c, _, w := newTestClient(t, Options{})
 		tr := c.MedianTracker("values")
 		tr.AddValue("a", 1)
-		w.make(func(string, string) trouble { return hang })
+		w.setFaults(func(string, string) fault { return hungRequest })
 		if m := tr.EstimateMedian(); !math.IsNaN(m) {
 			t.Errorf("EstimateMedian() without a cluster = %v", m)
 		}
 		if err := tr.Err(); !errors.Is(err, ErrUnavailable) {
 			t.Errorf("Err = %v, want ErrUnavailable", err)
 		}
-		w.make(nil)
+		w.setFaults(nil)
 		if m := tr.EstimateMedian(); m != 1 {
 			t.Errorf("EstimateMedian() with the cluster back = %v, want 1", m)
 		}
@@ -328,17 +328,17 @@ func TestMedianTracker_UnavailableIsNaN(t *testing.T) {
 	})
 }
 
-func TestNewMedianTracker_RefusesBadAddress(t *testing.T) {
+func TestNewMedianTracker_RejectsBadAddress(t *testing.T) {
 	if _, err := NewMedianTracker("nonsense"); !errors.As(err, new(*window.InputError)) {
 		t.Errorf("NewMedianTracker(nonsense) = %v", err)
 	}
 }
 
 func TestAdd_AllocatesNothingOnceWarm(t *testing.T) {
-	c, _, _ := newTest(t, Options{})
+	c, _, _ := newTestClient(t, Options{})
 	h := c.Recorder("n", RecorderOptions{}).Metric("m")
 	cluster := c.MedianTracker("m")
-	memory := ownTracker(t)
+	memory := newStandaloneTracker(t)
 	vs := lognormal(4096, 1)
 	add := func() {
 		h.AddInts(vs)
@@ -351,7 +351,7 @@ func TestAdd_AllocatesNothingOnceWarm(t *testing.T) {
 		}
 	}
 	add()
-	if n := testing.AllocsPerRun(20, add); n > 1 { // the clock may turn in between
+	if n := testing.AllocsPerRun(20, add); n > 1 { // a bucket rotation may allocate during the run
 		t.Errorf("%v allocations in 4496 adds, want none", n)
 	}
 }
@@ -360,8 +360,8 @@ func TestClient_WarnsOfClockSkew(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{Logger: slog.New(slog.NewTextHandler(&out, nil))})
-		f.behind = 7 * time.Second
+		c, f, _ := newTestClient(t, Options{Logger: slog.New(slog.NewTextHandler(&out, nil))})
+		f.clockLag = 7 * time.Second
 		rec := c.Recorder("n", RecorderOptions{})
 		for range 3 {
 			rec.AddInt("m", 1)

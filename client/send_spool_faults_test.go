@@ -20,8 +20,8 @@ import (
 func TestSpool_DamageIsReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newLives(t)
-		l.w.make(func(string, string) trouble { return lost })
+		l := newSpoolFixture(t)
+		l.w.setFaults(func(string, string) fault { return lostRequest })
 		c := l.start(t, Options{})
 		for i := range 20 {
 			c.Recorder(fmt.Sprint("n", i), RecorderOptions{}).AddInts("m", []int64{1, 2, 3})
@@ -35,45 +35,45 @@ func TestSpool_DamageIsReported(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		raw = bytes.ReplaceAll(raw, []byte("n19"), []byte("x19")) // where the page lay before, too
+		raw = bytes.ReplaceAll(raw, []byte("n19"), []byte("x19")) // also corrupts stale copies of the page
 		if err := os.WriteFile(path, raw, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		l.w.make(nil)
+		l.w.setFaults(nil)
 		var text bytes.Buffer
-		told := 0
+		reported := 0
 		c = l.start(t, Options{Logger: slog.New(slog.NewTextHandler(&text, nil)), OnDrop: func(d Dropped) {
 			if d.Reason == ReasonDamaged {
-				told++
+				reported++
 			}
 		}})
-		if err := c.Flush(t.Context()); !refusedFor(err, ReasonDamaged) {
+		if err := c.Flush(t.Context()); !isRefusedFor(err, ReasonDamaged) {
 			t.Errorf("Flush = %v, want the damage", err)
 		}
 		synctest.Wait()
-		if n := l.f.sum("m"); n != 57 || told != 1 || !strings.Contains(text.String(), "spool is corrupt") {
-			t.Errorf("%d values arrived, told %d times, log:\n%s", n, told, text.String())
+		if n := l.f.valueCount("m"); n != 57 || reported != 1 || !strings.Contains(text.String(), "spool is corrupt") {
+			t.Errorf("%d values arrived, %d reports, log:\n%s", n, reported, text.String())
 		}
 		closeNow(t, c)
 	})
 }
 
-func TestSpool_FullDiskStopsNeitherCountingNorTruth(t *testing.T) {
+func TestSpool_FullDiskNeitherBlocksNorDuplicates(t *testing.T) {
 	t.Parallel()
 	for _, torn := range []bool{false, true} {
 		for _, killed := range []bool{false, true} {
 			synctest.Test(t, func(t *testing.T) {
-				l := newLives(t)
-				l.w.make(func(string, string) trouble { return lost })
+				l := newSpoolFixture(t)
+				l.w.setFaults(func(string, string) fault { return lostRequest })
 				c := l.start(t, Options{})
 				disk := replaceDisk(c, torn)
 				rec := c.Recorder("n1", RecorderOptions{})
-				rec.AddIntAt("m", time.Unix(0, 0), 1) // on disk, not sent
+				rec.AddIntAt("m", time.Unix(0, 0), 1) // spooled but not sent
 				if err := c.Sync(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 				disk.set(c, true)
-				l.w.make(nil)
+				l.w.setFaults(nil)
 				rec.AddIntAt("m", time.Unix(10, 0), 2)
 				if err := c.Sync(t.Context()); !errors.Is(err, errFull) {
 					t.Errorf("Sync with a full disk = %v", err)
@@ -82,11 +82,11 @@ func TestSpool_FullDiskStopsNeitherCountingNorTruth(t *testing.T) {
 					t.Errorf("Err with a full disk = %v", err)
 				}
 				time.Sleep(5 * time.Minute)
-				rec.AddIntAt("m", time.Unix(20, 0), 3) // new: passes
+				rec.AddIntAt("m", time.Unix(20, 0), 3) // a new value bypasses the spool
 				time.Sleep(time.Minute)
 				synctest.Wait()
 				if l.f.rows[row{"m", "n1", 20}] == nil {
-					t.Error("what is new waits for the disk")
+					t.Error("a new value was not sent while the disk was full")
 				}
 				if killed {
 					kill(c)
@@ -96,9 +96,9 @@ func TestSpool_FullDiskStopsNeitherCountingNorTruth(t *testing.T) {
 					time.Sleep(time.Minute)
 				}
 				err := c.Close(t.Context())
-				// A batch that was made smaller under its number is told of, and
-				// counted in its smaller form.
-				if err != nil && !(killed && torn && refusedFor(err, api.ReasonConflict)) {
+				// If a batch was shrunk under the same sequence number, the smaller form is
+				// ingested, and the spooled form is reported as a conflict.
+				if err != nil && !(killed && torn && isRefusedFor(err, api.ReasonConflict)) {
 					t.Errorf("torn %v, killed %v: Close = %v", torn, killed, err)
 				}
 				for start := range int64(3) {
@@ -108,21 +108,20 @@ func TestSpool_FullDiskStopsNeitherCountingNorTruth(t *testing.T) {
 					}
 				}
 				if !killed {
-					empty(t, l.dir)
+					checkSpoolEmpty(t, l.dir)
 				}
 			})
 		}
 	}
 }
 
-// TestSpool_WhatTheFileHoldsIsNotSentUnrecorded: the disk fails at the moment
-// at which a sketch that is in the file already becomes part of a batch.
-func TestSpool_WhatTheFileHoldsIsNotSentUnrecorded(t *testing.T) {
+// The disk fails just as a spooled delta is put into a batch. The batch must not be sent.
+func TestSpool_StoredDeltaWaitsForCommit(t *testing.T) {
 	t.Parallel()
 	for _, torn := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			l := newLives(t)
-			l.w.make(func(string, string) trouble { return lost })
+			l := newSpoolFixture(t)
+			l.w.setFaults(func(string, string) fault { return lostRequest })
 			c := l.start(t, Options{})
 			disk := replaceDisk(c, torn)
 			rec := c.Recorder("n1", RecorderOptions{FlushEvery: time.Second})
@@ -131,18 +130,18 @@ func TestSpool_WhatTheFileHoldsIsNotSentUnrecorded(t *testing.T) {
 				t.Fatal(err)
 			}
 			disk.set(c, true)
-			l.w.make(nil)
+			l.w.setFaults(nil)
 			time.Sleep(2*time.Minute + time.Second/2)
 			synctest.Wait()
-			if disk.failed == 0 || l.f.sum("m") != 0 {
-				t.Errorf("torn %v: %d commits failed, %d values were sent; want some and none", torn, disk.failed, l.f.sum("m"))
+			if disk.failed == 0 || l.f.valueCount("m") != 0 {
+				t.Errorf("torn %v: %d commits failed, %d values were sent; want some and none", torn, disk.failed, l.f.valueCount("m"))
 			}
 			kill(c)
 			c = l.start(t, Options{})
-			if err := c.Flush(t.Context()); err != nil && !(torn && refusedFor(err, api.ReasonConflict)) {
+			if err := c.Flush(t.Context()); err != nil && !(torn && isRefusedFor(err, api.ReasonConflict)) {
 				t.Error(err)
 			}
-			if n := l.f.sum("m"); n > 1 || n == 0 && !torn {
+			if n := l.f.valueCount("m"); n > 1 || n == 0 && !torn {
 				t.Errorf("torn %v: %d values arrived, want 1", torn, n)
 			}
 			closeNow(t, c)
@@ -150,17 +149,17 @@ func TestSpool_WhatTheFileHoldsIsNotSentUnrecorded(t *testing.T) {
 	}
 }
 
-// faulty is a store whose disk is full at times.
-type faulty struct {
+// faultyStore is a store that can simulate a full disk.
+type faultyStore struct {
 	record.Store
 	full   bool
-	torn   bool // what fails has reached the file all the same
+	torn   bool // failed commits still reach the file
 	failed int
 }
 
 var errFull = errors.New("no space left on device")
 
-func (s *faulty) Commit(put []record.Record, remove [][]byte) error {
+func (s *faultyStore) Commit(put []record.Record, remove [][]byte) error {
 	if s.full {
 		s.failed++
 		if s.torn {
@@ -173,7 +172,7 @@ func (s *faulty) Commit(put []record.Record, remove [][]byte) error {
 	return s.Store.Commit(put, remove)
 }
 
-func (s *faulty) Rewrite(all []record.Record) (bool, error) {
+func (s *faultyStore) Rewrite(all []record.Record) (bool, error) {
 	if s.full {
 		s.failed++
 		return false, errFull
@@ -181,28 +180,28 @@ func (s *faulty) Rewrite(all []record.Record) (bool, error) {
 	return s.Store.Rewrite(all)
 }
 
-// replaceDisk puts a faulty disk under a client's spool.
-func replaceDisk(c *Client, torn bool) *faulty {
+// replaceDisk wraps a client's spool store in a faultyStore.
+func replaceDisk(c *Client, torn bool) *faultyStore {
 	c.sender.spool.commitMu.Lock()
 	defer c.sender.spool.commitMu.Unlock()
-	disk := &faulty{Store: c.sender.spool.store, torn: torn}
+	disk := &faultyStore{Store: c.sender.spool.store, torn: torn}
 	c.sender.spool.store = disk
 	return disk
 }
 
-func (s *faulty) set(c *Client, full bool) {
+func (s *faultyStore) set(c *Client, full bool) {
 	c.sender.spool.commitMu.Lock()
 	defer c.sender.spool.commitMu.Unlock()
 	s.full = full
 }
 
-// stalled is a store whose commits wait until resume is closed.
-type stalled struct {
+// stalledStore is a store whose commits block until resume is closed.
+type stalledStore struct {
 	record.Store
 	resume chan struct{}
 }
 
-func (s stalled) Commit(put []record.Record, remove [][]byte) error {
+func (s stalledStore) Commit(put []record.Record, remove [][]byte) error {
 	<-s.resume
 	return s.Store.Commit(put, remove)
 }
@@ -210,7 +209,7 @@ func (s stalled) Commit(put []record.Record, remove [][]byte) error {
 func TestSpool_KilledWhileABatchWaitsForTheDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newLives(t)
+		l := newSpoolFixture(t)
 		c := l.start(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
 		rec.AddInt("m", 1)
@@ -218,18 +217,18 @@ func TestSpool_KilledWhileABatchWaitsForTheDisk(t *testing.T) {
 		time.Sleep(time.Minute)
 		resume := make(chan struct{})
 		c.sender.spool.commitMu.Lock()
-		c.sender.spool.store = stalled{c.sender.spool.store, resume}
+		c.sender.spool.store = stalledStore{c.sender.spool.store, resume}
 		c.sender.spool.commitMu.Unlock()
 
 		rec.AddInt("m", 2)
 		time.Sleep(time.Minute)
 		time.AfterFunc(time.Second, func() { close(resume) })
 		kill(c)
-		if n := l.f.sum("m"); n != 1 {
+		if n := l.f.valueCount("m"); n != 1 {
 			t.Errorf("%d values arrived before the commit, want 1", n)
 		}
-		closeWell(t, l.start(t, Options{}))
-		if n := l.f.sum("m"); n != 2 {
+		mustClose(t, l.start(t, Options{}))
+		if n := l.f.valueCount("m"); n != 2 {
 			t.Errorf("%d values arrived after the restart, want 2", n)
 		}
 	})

@@ -14,7 +14,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
-func (f *fake) Settled(context.Context, *connect.Request[dmtv1.SettledRequest]) (*connect.Response[dmtv1.SettledResponse], error) {
+func (f *fakeCluster) Settled(context.Context, *connect.Request[dmtv1.SettledRequest]) (*connect.Response[dmtv1.SettledResponse], error) {
 	return connect.NewResponse(&dmtv1.SettledResponse{}), nil
 }
 
@@ -22,7 +22,7 @@ func overloaded(retryAfter time.Duration) error {
 	return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: retryAfter.Milliseconds()}, "overloaded")
 }
 
-// admitEvery admits one batch per interval. The others are told when to retry.
+// admitEvery admits one batch per interval, and rejects the others with a retry delay.
 func admitEvery(interval time.Duration) func(*dmtv1.Batch) error {
 	var next time.Time
 	return func(*dmtv1.Batch) error {
@@ -34,10 +34,10 @@ func admitEvery(interval time.Duration) func(*dmtv1.Batch) error {
 	}
 }
 
-// startLoad begins a load against a fake cluster, whose admit function decides on each try.
-func startLoad(t *testing.T, o LoadOptions, admit func(*dmtv1.Batch) error) (*Load, *fake) {
+// startLoad starts a load against a fake cluster that passes each attempt to admit.
+func startLoad(t *testing.T, o LoadOptions, admit func(*dmtv1.Batch) error) (*Load, *fakeCluster) {
 	t.Helper()
-	c, f, _ := newTest(t, Options{})
+	c, f, _ := newTestClient(t, Options{})
 	f.admit = admit
 	l, err := c.Load(t.Context(), [16]byte{1}, o)
 	if err != nil {
@@ -74,7 +74,7 @@ func TestLoad_WaitsWhileBatchesGetThrough(t *testing.T) {
 			if err := loadBatches(t.Context(), l, batches); err != nil {
 				t.Fatalf("one batch every %v: %v", interval, err)
 			}
-			if got := f.sum("m"); got != batches*loadChunkValues || l.Stats().Counted != got {
+			if got := f.valueCount("m"); got != batches*loadChunkValues || l.Stats().Counted != got {
 				t.Errorf("one batch every %v: %d stored, stats %+v, want %d", interval, got, l.Stats(), batches*loadChunkValues)
 			}
 			seconds := int(time.Since(began) / time.Second)
@@ -119,7 +119,7 @@ func TestLoad_FailsWithoutProgress(t *testing.T) {
 	}
 }
 
-func TestLoad_PauseOfTheCallerIsNoStall(t *testing.T) {
+func TestLoad_CallerPauseIsNotAStall(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l, _ := startLoad(t, LoadOptions{Timeout: time.Second, OnWait: func(w LoadWait) { t.Errorf("OnWait(%+v), want no call", w) }}, nil)
@@ -133,7 +133,7 @@ func TestLoad_PauseOfTheCallerIsNoStall(t *testing.T) {
 	})
 }
 
-func TestLoad_RefusalEndsWaitingBatches(t *testing.T) {
+func TestLoad_RejectionAbortsWaitingBatches(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l, _ := startLoad(t, LoadOptions{Timeout: time.Hour}, func(b *dmtv1.Batch) error {
@@ -189,7 +189,7 @@ func TestLoad_CloseEndsTheWait(t *testing.T) {
 			t.Fatal(err)
 		}
 		began := time.Now()
-		closeWell(t, l.client)
+		mustClose(t, l.client)
 		if err := l.Finish(t.Context()); !errors.Is(err, ErrClosed) || time.Since(began) != loadDrainTime {
 			t.Errorf("Finish = %v after %v, want ErrClosed after %v", err, time.Since(began), loadDrainTime)
 		}

@@ -11,9 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// hot returns a handle that counts without its lock, whatever lies between 1
-// and 2^30.
-func hot(h *Handle) *Handle {
+// makeLockFree adds enough values to h that it records integers from 1 to 2^30 without its lock.
+func makeLockFree(h *Handle) *Handle {
 	for i := range int64(tallyThreshold) {
 		h.AddInt(i)
 	}
@@ -22,11 +21,10 @@ func hot(h *Handle) *Handle {
 	return h
 }
 
-// TestHandle_HotPathIsExactOverRotations has goroutines count into one handle
-// while buckets are drained as fast as that goes: in the end the cluster holds,
-// to the last byte, the sketch of all values.
+// Goroutines record into one handle while it is drained as fast as possible. The cluster must end
+// up with exactly the sketch of all values.
 func TestHandle_HotPathIsExactOverRotations(t *testing.T) {
-	c, f, _ := newTest(t, Options{FlushEvery: time.Millisecond})
+	c, f, _ := newTestClient(t, Options{FlushEvery: time.Millisecond})
 	h := c.Recorder("n", RecorderOptions{}).Metric("m")
 	want := sketch.New(f.precision)
 	var wg sync.WaitGroup
@@ -55,58 +53,58 @@ func TestHandle_HotPathIsExactOverRotations(t *testing.T) {
 	if s := c.Stats(); s.Values != want.Count() || s.AckedValues != want.Count() {
 		t.Errorf("%d values, %d acknowledged, want %d", s.Values, s.AckedValues, want.Count())
 	}
-	got, _ := f.total("m")
-	g, _ := got.MarshalBinary() // the errors are always nil
+	got, _ := f.mergeMetric("m")
+	g, _ := got.MarshalBinary() // MarshalBinary never fails
 	w, _ := want.MarshalBinary()
 	if !bytes.Equal(g, w) {
 		t.Errorf("the cluster holds\n%x, want\n%x", g, w)
 	}
-	closeWell(t, c)
+	mustClose(t, c)
 }
 
 func TestHandle_HotPathEndsWithItsBucketAndWithClose(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
-		h := hot(c.Recorder("n", RecorderOptions{}).Metric("m"))
+		c, f, _ := newTestClient(t, Options{})
+		h := makeLockFree(c.Recorder("n", RecorderOptions{}).Metric("m"))
 		first := h.tally.Load()
 		for range 1000 {
 			h.AddInt(7)
 		}
-		if n := first.Count(); n != 999 { // the first made the place
+		if n := first.Count(); n != 999 { // the first add took the lock to widen the tally
 			t.Fatalf("%d values were counted without a lock, want 999", n)
 		}
 		const values = tallyThreshold + 2 + 1000
 		if n := c.Stats().Values; n != values {
 			t.Errorf("Stats().Values = %d, want %d", n, values)
 		}
-		time.Sleep(11 * time.Second) // the bucket ends
+		time.Sleep(11 * time.Second) // let the bucket end
 		synctest.Wait()
-		if n := f.sum("m"); n != values {
+		if n := f.valueCount("m"); n != values {
 			t.Errorf("%d values arrived, want %d", n, values)
 		}
 		if first.Add(7) {
-			t.Error("a value is taken for a bucket that was shipped")
+			t.Error("the tally of a sent bucket accepted a value")
 		}
 		if second := h.tally.Load(); second == nil || second == first || second.Add(7) {
-			t.Error("the next bucket has no tally of its own that is empty")
+			t.Error("the next bucket does not have a new, empty tally")
 		}
-		time.Sleep(10 * time.Second) // nothing came
+		time.Sleep(10 * time.Second) // let an idle bucket pass
 		synctest.Wait()
 		if h.tally.Load() != nil {
 			t.Error("a handle keeps its tally without values")
 		}
-		hot(h)
+		makeLockFree(h)
 		last := h.tally.Load()
-		closeWell(t, c)
+		mustClose(t, c)
 		if last.Add(7) {
-			t.Error("a value is taken after Close")
+			t.Error("the tally accepted a value after Close")
 		}
 		h.AddInt(7)
 		if n := c.Stats().Dropped; n != 1 {
 			t.Errorf("%d values refused after Close, want 1", n)
 		}
-		if n := f.sum("m"); n != values+tallyThreshold+2 {
+		if n := f.valueCount("m"); n != values+tallyThreshold+2 {
 			t.Errorf("%d values arrived, want %d", n, values+tallyThreshold+2)
 		}
 	})
@@ -115,7 +113,7 @@ func TestHandle_HotPathEndsWithItsBucketAndWithClose(t *testing.T) {
 func TestHandle_WeightedWithTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		rec := c.Recorder("n", RecorderOptions{})
 		at := time.Now().Add(-time.Hour).Truncate(10 * time.Second)
 		rec.AddIntNAt("m", at.Add(9*time.Second), 7, 1000)
@@ -128,19 +126,19 @@ func TestHandle_WeightedWithTime(t *testing.T) {
 		flush(t, rec)
 		want := sketch.New(f.precision)
 		want.AddIntN(7, 1000)
-		_, _ = want.AddN(0.5, 10), want.Add(1.5) // nil: finite
+		_, _ = want.AddN(0.5, 10), want.Add(1.5) // cannot fail for finite values
 		got := f.rows[row{"m", "n", at.Unix()}]
 		if len(f.rows) != 1 || got == nil {
 			t.Fatalf("buckets %v, want the one at %d", f.rows, at.Unix())
 		}
-		g, _ := got.MarshalBinary() // the errors are always nil
+		g, _ := got.MarshalBinary() // MarshalBinary never fails
 		w, _ := want.MarshalBinary()
 		if !bytes.Equal(g, w) {
 			t.Errorf("the bucket holds %x, want %x", g, w)
 		}
 
 		rec.AddIntNAt("m", at, 7, sketch.MaxCount+1)
-		for range 2 { // four of them would overflow a counter, and look like none
+		for range 2 { // unchecked, such counts could overflow a counter to zero
 			rec.AddIntNAt("m", at, 7, sketch.MaxCount)
 			rec.AddIntN("m", 7, sketch.MaxCount)
 		}
@@ -151,7 +149,7 @@ func TestHandle_WeightedWithTime(t *testing.T) {
 		if err := refusals[ReasonNotFinite]; err != ErrNotFinite {
 			t.Errorf("NaN: %v", err)
 		}
-		if err := refusals[ReasonRange]; !refusedFor(err, ReasonRange) {
+		if err := refusals[ReasonRange]; !isRefusedFor(err, ReasonRange) {
 			t.Errorf("time out of range: %v", err)
 		}
 		if s := c.Stats(); s.Refused[ReasonNotFinite] != 3 || s.Refused[ReasonRange] != 3*sketch.MaxCount+6 {

@@ -12,15 +12,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func TestLocal_ShipsEveryBucketOnce(t *testing.T) {
+func TestLocal_SendsEveryBucketOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, w := newTest(t, Options{})
+		c, f, w := newTestClient(t, Options{})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
 		l := h.Local()
 		first := bucketOf(time.Now())
-		time.Sleep(5 * time.Millisecond) // off the ends of buckets
-		const each = 1000                // no multiple of what a Local holds back
+		time.Sleep(5 * time.Millisecond) // stay clear of bucket boundaries
+		const each = 1000                // not a multiple of the Local's buffer size
 		for i := range 5 * each {
 			l.AddInt(int64(i))
 			time.Sleep(10 * time.Millisecond)
@@ -37,16 +37,16 @@ func TestLocal_ShipsEveryBucketOnce(t *testing.T) {
 				t.Errorf("bucket %d holds %v, want the %d values of its ten seconds", i, s, each)
 			}
 		}
-		// What came late joined its bucket before that was shipped.
-		if n := w.called("", "Ingest"); n > 5 || c.Stats().Sketches > 6 {
+		// Late values were merged into their bucket before it was sent.
+		if n := w.callCount("", "Ingest"); n > 5 || c.Stats().Sketches > 6 {
 			t.Errorf("%d requests with %d sketches for five buckets", n, c.Stats().Sketches)
 		}
-		closeWell(t, c)
+		mustClose(t, c)
 	})
 }
 
 func TestLocal_ManyGoroutinesCountExactly(t *testing.T) {
-	c, f, _ := newTest(t, Options{FlushEvery: 20 * time.Millisecond})
+	c, f, _ := newTestClient(t, Options{FlushEvery: 20 * time.Millisecond})
 	rec := c.Recorder("n1", RecorderOptions{})
 	want := sketch.New(7)
 	var mu sync.Mutex
@@ -72,8 +72,8 @@ func TestLocal_ManyGoroutinesCountExactly(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	closeWell(t, c)
-	got, _ := f.total("m")
+	mustClose(t, c)
+	got, _ := f.mergeMetric("m")
 	a, _ := got.MarshalBinary()
 	b, _ := want.MarshalBinary()
 	if string(a) != string(b) {
@@ -81,10 +81,10 @@ func TestLocal_ManyGoroutinesCountExactly(t *testing.T) {
 	}
 }
 
-func TestLocal_ClosedOrForgottenIsTold(t *testing.T) {
+func TestLocal_ReportsUseAfterCloseAndMissingClose(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
 		l, open := rec.Metric("m").Local(), rec.Metric("m").Local()
 		l.AddInt(1)
@@ -95,24 +95,24 @@ func TestLocal_ClosedOrForgottenIsTold(t *testing.T) {
 		for range 3 {
 			l.AddInt(3)
 		}
-		if err := rec.Err(); !refusedFor(err, ReasonClosed) || c.Stats().Dropped != 3 {
+		if err := rec.Err(); !isRefusedFor(err, ReasonClosed) || c.Stats().Dropped != 3 {
 			t.Errorf("Err after Close of the Local = %v, %d dropped; want 3", err, c.Stats().Dropped)
 		}
 		err := rec.Close(t.Context())
 		if err == nil || !strings.Contains(err.Error(), "1 Locals were not closed") {
 			t.Errorf("Close with an open Local = %v", err)
 		}
-		open.Close() // too late, and told
-		if n := c.Stats().Dropped; n != 4 || f.sum("m") != 1 {
-			t.Errorf("%d dropped, %d arrived; want 4, 1", n, f.sum("m"))
+		open.Close() // the recorder is closed, so the buffered value is reported as lost
+		if n := c.Stats().Dropped; n != 4 || f.valueCount("m") != 1 {
+			t.Errorf("%d dropped, %d arrived; want 4, 1", n, f.valueCount("m"))
 		}
 	})
 }
 
-func TestHandle_AddsCountsWhatIsFinite(t *testing.T) {
+func TestHandle_AddsSkipsNonFiniteValues(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, f, _ := newTest(t, Options{})
+		c, f, _ := newTestClient(t, Options{})
 		rec := c.Recorder("n1", RecorderOptions{})
 		if err := rec.Adds("m", []float64{0.5, 1, 2}); err != nil {
 			t.Error(err)
@@ -121,22 +121,22 @@ func TestHandle_AddsCountsWhatIsFinite(t *testing.T) {
 		if !errors.Is(err, ErrNotFinite) {
 			t.Errorf("Adds = %v, want ErrNotFinite", err)
 		}
-		if err := c.Flush(t.Context()); !refusedFor(err, ReasonNotFinite) {
+		if err := c.Flush(t.Context()); !isRefusedFor(err, ReasonNotFinite) {
 			t.Errorf("Flush = %v", err)
 		}
-		if n := f.sum("m"); n != 6 || c.Stats().Refused[ReasonNotFinite] != 3 {
+		if n := f.valueCount("m"); n != 6 || c.Stats().Refused[ReasonNotFinite] != 3 {
 			t.Errorf("%d values arrived, refused %v; want 6 and 3", n, c.Stats().Refused)
 		}
 		closeNow(t, c)
-		if err := rec.Adds("m", []float64{1, 2}); !refusedFor(err, ReasonClosed) || c.Stats().Dropped != 2 {
+		if err := rec.Adds("m", []float64{1, 2}); !isRefusedFor(err, ReasonClosed) || c.Stats().Dropped != 2 {
 			t.Errorf("Adds after Close = %v, %d dropped", err, c.Stats().Dropped)
 		}
 	})
 }
 
 func TestHotPath_AllocatesNothing(t *testing.T) {
-	c, _, _ := newTest(t, Options{})
-	rec := &Recorder{client: c, node: "n", handles: make(map[string]*Handle)} // no clock collects from it
+	c, _, _ := newTestClient(t, Options{})
+	rec := &Recorder{client: c, node: "n", handles: make(map[string]*Handle)} // not registered, so never drained
 	rec.account = account{sender: c.sender, source: rec}
 	h := rec.Metric("m")
 	l := h.Local()
@@ -150,10 +150,10 @@ func TestHotPath_AllocatesNothing(t *testing.T) {
 	}
 	now := time.Now()
 	h.AddIntAt(now, 1)
-	f := func(what string, add func()) {
+	f := func(name string, add func()) {
 		t.Helper()
 		if n := testing.AllocsPerRun(20, add); n != 0 {
-			t.Errorf("%s: %v allocations, want none", what, n)
+			t.Errorf("%s: %v allocations, want none", name, n)
 		}
 	}
 	f("Local.AddInt", func() {
@@ -162,7 +162,7 @@ func TestHotPath_AllocatesNothing(t *testing.T) {
 		}
 	})
 	f("AddInt", func() { h.AddInt(vs[1]) })
-	hot(h)
+	makeLockFree(h)
 	f("AddInt without the lock", func() {
 		for _, v := range vs {
 			h.AddInt(v)
@@ -170,7 +170,7 @@ func TestHotPath_AllocatesNothing(t *testing.T) {
 	})
 	f("AddIntNAt", func() { h.AddIntNAt(now, 1, 9) })
 	f("AddInts", func() { h.AddInts(vs) })
-	f("Adds", func() { _ = h.Adds(fs) }) // nil, as above
+	f("Adds", func() { _ = h.Adds(fs) }) // the same call succeeded above
 	f("AddIntN", func() { h.AddIntN(vs[1], 1000) })
 	f("AddIntAt", func() { h.AddIntAt(now, 1) })
 	f("by name", func() { rec.AddInt("m", vs[1]) })

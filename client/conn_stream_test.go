@@ -11,12 +11,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// However long a backup may take, a cluster that does not begin is not waited for.
-func TestBackup_GivesUpOnACluster(t *testing.T) {
+// A backup may take any time, but the wait for it to start is limited.
+func TestBackup_TimesOutIfItDoesNotStart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, _, w := newTest(t, Options{})
-		w.make(func(string, string) trouble { return lost })
+		c, _, w := newTestClient(t, Options{})
+		w.setFaults(func(string, string) fault { return lostRequest })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		began := time.Now()

@@ -12,9 +12,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Clients with one list of addresses spread over all members, and those of a member
-// that is lost over all others.
-func TestMembers_SpreadAFleet(t *testing.T) {
+// Clients with the same addresses spread evenly over the members. The clients of a failed member
+// spread evenly over the others.
+func TestMemberList_SpreadsClientsEvenly(t *testing.T) {
 	t.Parallel()
 	const clients = 3000
 	addrs := []string{"a:1", "b:1", "c:1", "d:1"}
@@ -29,7 +29,7 @@ func TestMembers_SpreadAFleet(t *testing.T) {
 		m.markFailed(preferred)
 		second[preferred.baseURL+" "+m.pick().baseURL]++
 	}
-	// Ten standard deviations are 240 and 150.
+	// The margins are about ten standard deviations, which are 240 and 150.
 	for where, n := range first {
 		if n < 500 || n > 1000 {
 			t.Errorf("%d of %d clients begin at %s, want a quarter", n, clients, where)
@@ -45,19 +45,19 @@ func TestMembers_SpreadAFleet(t *testing.T) {
 	}
 }
 
-// A client returns to the member that it was at before a restart, and from a leader
-// that it was sent to: else a fleet would gather in one place.
-func TestMembers_ReturnHome(t *testing.T) {
+// A client returns to its preferred endpoint after that member restarts, and after following a
+// leader hint. Otherwise all clients would end up on one member.
+func TestMemberList_ReturnsToPreferredEndpoint(t *testing.T) {
 	t.Parallel()
 	for _, cause := range []string{"restart", "leader"} {
 		synctest.Test(t, func(t *testing.T) {
-			c, f, w := newTest(t, Options{})
+			c, f, w := newTestClient(t, Options{})
 			ship := func(want string) {
 				t.Helper()
-				before := w.called(want, "Ingest")
+				before := w.callCount(want, "Ingest")
 				c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
 				flush(t, c)
-				if w.called(want, "Ingest") != before+1 {
+				if w.callCount(want, "Ingest") != before+1 {
 					t.Errorf("%s: a batch did not go to %s", cause, want)
 				}
 			}
@@ -66,22 +66,22 @@ func TestMembers_ReturnHome(t *testing.T) {
 				w.serve("a:1", follower{f, "c:1"})
 				ship("c:1")
 			} else {
-				w.make(func(host, _ string) trouble {
+				w.setFaults(func(host, _ string) fault {
 					if host == "a:1" {
-						return lost
+						return lostRequest
 					}
-					return none
+					return noFault
 				})
 				ship("b:1")
 			}
 			w.serve("a:1", f)
-			w.make(nil)
+			w.setFaults(nil)
 			time.Sleep(preferredRetryInterval - time.Second)
 			if _, err := c.Query(t.Context(), window.Query{Metric: "m"}); err != nil {
 				t.Error(err)
 			}
-			if n := w.called("a:1", "Query"); n != 0 {
-				t.Errorf("%s: %d questions went back to a:1 before a batch had", cause, n)
+			if n := w.callCount("a:1", "Query"); n != 0 {
+				t.Errorf("%s: %d queries returned to a:1 before any batch did", cause, n)
 			}
 			time.Sleep(time.Second)
 			ship("a:1")
@@ -90,19 +90,19 @@ func TestMembers_ReturnHome(t *testing.T) {
 	}
 }
 
-// Status is that of the first address, so that two calls show one member, and moves no
-// client from where it is.
-func TestStatus_AsksTheFirstAddress(t *testing.T) {
+// Status always queries the first address, so that repeated calls describe the same member. It does
+// not change the member in use.
+func TestStatus_QueriesTheFirstAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, _, w := newTest(t, Options{})
+		c, _, w := newTestClient(t, Options{})
 		beginWith(c, "c:1", "b:1", "a:1")
 		for range 2 {
 			if _, err := c.Status(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if n, all := w.called("a:1", "Status"), w.called("", "Status"); n != 2 || all != 2 {
+		if n, all := w.callCount("a:1", "Status"), w.callCount("", "Status"); n != 2 || all != 2 {
 			t.Errorf("%d of %d calls went to the first address, want 2 of 2", n, all)
 		}
 		if in := c.conn.members.pick().baseURL; in != "http://c:1" {
@@ -111,12 +111,12 @@ func TestStatus_AsksTheFirstAddress(t *testing.T) {
 	})
 }
 
-// A leader that only a member named is asked too, when the one address is silent.
-func TestStatus_OfALeaderThatNewWasNotGiven(t *testing.T) {
+// If the only configured address is down, Status also queries a leader that is known from a hint.
+func TestStatus_UsesDiscoveredLeader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		f := newFake()
-		w := newWire(f, "a:1", "c:1")
+		f := newFakeCluster()
+		w := newFakeNetwork(f, "a:1", "c:1")
 		w.serve("a:1", follower{f, "c:1"})
 		c, err := New([]string{"a:1"}, Options{HTTPClient: w})
 		if err != nil {
@@ -125,7 +125,7 @@ func TestStatus_OfALeaderThatNewWasNotGiven(t *testing.T) {
 		defer closeNow(t, c)
 		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
 		flush(t, c)
-		w.refuse = func(host string) error {
+		w.dialError = func(host string) error {
 			if host == "c:1" {
 				return nil
 			}
@@ -138,12 +138,12 @@ func TestStatus_OfALeaderThatNewWasNotGiven(t *testing.T) {
 	})
 }
 
-// A member that does not listen costs no wait, as long as another one does.
-func TestClient_PassesOverMembersThatDoNotListen(t *testing.T) {
+// A refused connection causes no back-off while another member is listening.
+func TestClient_SkipsMembersThatDoNotListen(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, _, w := newTest(t, Options{})
-		w.refuse = func(host string) error {
+		c, _, w := newTestClient(t, Options{})
+		w.dialError = func(host string) error {
 			if host == "c:1" {
 				return nil
 			}
@@ -155,13 +155,13 @@ func TestClient_PassesOverMembersThatDoNotListen(t *testing.T) {
 		if took := time.Since(began); took != 0 {
 			t.Errorf("two members that do not listen cost %v", took)
 		}
-		// Where nobody listens tries are spread over time.
-		w.refuse = func(string) error { return &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED} }
-		before := w.called("", "")
+		// If no member is listening, the client backs off.
+		w.dialError = func(string) error { return &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED} }
+		before := w.callCount("", "")
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		_, err := c.Query(ctx, window.Query{Metric: "m"})
-		if n := w.called("", "") - before; n < 30 || n > 150 {
+		if n := w.callCount("", "") - before; n < 30 || n > 150 {
 			t.Errorf("%d tries in 10 s: %v", n, fmt.Sprint(err))
 		}
 	})

@@ -23,26 +23,26 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func TestRecord_TakesTheLargestBatch(t *testing.T) {
+func TestRecord_FitsTheLargestBatch(t *testing.T) {
 	if record.MaxEntries < maxBatchEntries {
 		t.Errorf("a record holds %d entries, a batch %d", record.MaxEntries, maxBatchEntries)
 	}
 }
 
-// lives runs one process after the other against one fake cluster and one spool.
-type lives struct {
-	f   *fake
-	w   *wire
+// spoolFixture starts successive clients that share one fake cluster and one spool directory.
+type spoolFixture struct {
+	f   *fakeCluster
+	w   *fakeNetwork
 	dir string
 }
 
-func newLives(t *testing.T) *lives {
-	f := newFake()
+func newSpoolFixture(t *testing.T) *spoolFixture {
+	f := newFakeCluster()
 	t.Cleanup(func() { f.check(t) })
-	return &lives{f: f, w: newWire(f, "a:1", "b:1", "c:1"), dir: t.TempDir()}
+	return &spoolFixture{f: f, w: newFakeNetwork(f, "a:1", "b:1", "c:1"), dir: t.TempDir()}
 }
 
-func (l *lives) start(t *testing.T, o Options) *Client {
+func (l *spoolFixture) start(t *testing.T, o Options) *Client {
 	t.Helper()
 	o.HTTPClient, o.Spool = l.w, l.dir
 	c, err := New([]string{"a:1", "b:1", "c:1"}, o)
@@ -52,7 +52,7 @@ func (l *lives) start(t *testing.T, o Options) *Client {
 	return c
 }
 
-// kill ends a client as kill -9 would: nothing more is written or sent.
+// kill stops a client as kill -9 would, without any further write or request.
 func kill(c *Client) {
 	c.sender.mu.Lock()
 	c.sender.closed = true
@@ -60,46 +60,46 @@ func kill(c *Client) {
 	c.sender.mu.Unlock()
 	c.sender.wg.Wait()
 	if c.sender.spool != nil {
-		c.sender.spool.store.Close() // the system closes files, too
+		c.sender.spool.store.Close() // the OS would close the process's files
 	}
-	c.conn.transport.close() // and connections
+	c.conn.transport.close() // the OS would close its connections too
 }
 
 func TestSpool_SurvivesAKill(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newLives(t)
-		l.w.make(func(string, string) trouble { return lost })
+		l := newSpoolFixture(t)
+		l.w.setFaults(func(string, string) fault { return lostRequest })
 		for life := range 4 {
 			c := l.start(t, Options{})
 			rec := c.Recorder("n1", RecorderOptions{})
 			rec.AddInts("m", []int64{1, 2, 3})
-			c.MedianTracker("m").AddValue("n2", int64(life)) // shares the spool
+			c.MedianTracker("m").AddValue("n2", int64(life)) // the tracker shares the spool
 			if err := c.Sync(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			if life == 2 {
 				time.Sleep(3*time.Minute + time.Second)
 			}
-			rec.AddInt("m", 99) // in the open bucket: lost with the process
+			rec.AddInt("m", 99) // still in the open bucket, so lost by the kill
 			kill(c)
 		}
-		l.w.make(nil)
+		l.w.setFaults(nil)
 		c := l.start(t, Options{})
 		flush(t, c)
-		if n := l.f.sum("m"); n != 16 {
+		if n := l.f.valueCount("m"); n != 16 {
 			t.Errorf("%d values arrived, want 16", n)
 		}
 		if s := c.Stats(); s.Recovered != 16 || s.AckedValues != 16 || s.PendingBytes != 0 {
 			t.Errorf("Stats = %+v", s)
 		}
-		closeWell(t, c)
-		empty(t, l.dir)
+		mustClose(t, c)
+		checkSpoolEmpty(t, l.dir)
 	})
 }
 
-// empty fails the test if a spool holds anything.
-func empty(t *testing.T, dir string) {
+// checkSpoolEmpty fails the test if the spool holds any record or is corrupt.
+func checkSpoolEmpty(t *testing.T, dir string) {
 	t.Helper()
 	store, found, err := record.Open(dir)
 	if err != nil {
@@ -111,28 +111,28 @@ func empty(t *testing.T, dir string) {
 	}
 }
 
-// TestSpool_CountsExactlyOnce kills at random moments, in every kind of
-// trouble, and compares every bucket in the end.
-func TestSpool_CountsExactlyOnce(t *testing.T) {
+// Clients are killed at random times under all kinds of network fault. In the end, every bucket
+// must hold exactly the added values.
+func TestSpool_IngestsExactlyOnce(t *testing.T) {
 	t.Parallel()
 	seeds := uint64(testenv.Rounds(6, 25))
 	if testing.Short() {
 		seeds = min(seeds, 8)
 	}
 	for seed := range seeds {
-		synctest.Test(t, func(t *testing.T) { spoolHistory(t, seed) })
+		synctest.Test(t, func(t *testing.T) { runSpoolScenario(t, seed) })
 	}
 }
 
-func spoolHistory(t *testing.T, seed uint64) {
-	l := newLives(t)
+func runSpoolScenario(t *testing.T, seed uint64) {
+	l := newSpoolFixture(t)
 	rng, bad, busy := rand.New(rand.NewPCG(seed, 1)), rand.New(rand.NewPCG(seed, 2)), rand.New(rand.NewPCG(seed, 3))
-	badness := rng.IntN(100)
-	l.w.make(func(string, string) trouble {
-		if bad.IntN(100) < badness {
-			return trouble(1 + bad.IntN(int(repeated)))
+	faultPercent := rng.IntN(100)
+	l.w.setFaults(func(string, string) fault {
+		if bad.IntN(100) < faultPercent {
+			return fault(1 + bad.IntN(int(duplicateRequest)))
 		}
-		return none
+		return noFault
 	})
 	l.f.admit = func(b *dmtv1.Batch) error {
 		switch n := busy.IntN(12); {
@@ -168,7 +168,7 @@ func spoolHistory(t *testing.T, seed uint64) {
 		}
 		kill(c)
 	}
-	l.w.make(nil)
+	l.w.setFaults(nil)
 	l.f.admit = nil
 	c := l.start(t, Options{})
 	if err := c.Close(t.Context()); err != nil {
@@ -182,18 +182,18 @@ func spoolHistory(t *testing.T, seed uint64) {
 	if len(l.f.rows) != len(want) {
 		t.Errorf("seed %d: %d buckets, want %d", seed, len(l.f.rows), len(want))
 	}
-	empty(t, l.dir)
+	checkSpoolEmpty(t, l.dir)
 }
 
-func TestSpool_ABatchInDoubtKeepsItsName(t *testing.T) {
+func TestSpool_BatchInDoubtKeepsItsProducerID(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newLives(t)
-		l.w.make(func(_, procedure string) trouble {
+		l := newSpoolFixture(t)
+		l.w.setFaults(func(_, procedure string) fault {
 			if procedure == "Ingest" {
-				return mute // counted, and nobody learns
+				return lostResponse // the batch is ingested, but the response is lost
 			}
-			return none
+			return noFault
 		})
 		c := l.start(t, Options{})
 		c.Recorder("n1", RecorderOptions{}).AddInts("m", []int64{1, 2, 3})
@@ -201,26 +201,25 @@ func TestSpool_ABatchInDoubtKeepsItsName(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(15 * time.Second)
-		if n := l.f.sum("m"); n != 3 {
+		if n := l.f.valueCount("m"); n != 3 {
 			t.Fatalf("%d values counted before the kill, want 3", n)
 		}
 		kill(c)
-		l.w.make(nil)
+		l.w.setFaults(nil)
 		c = l.start(t, Options{})
 		flush(t, c)
-		if n := l.f.sum("m"); n != 3 || len(l.f.batches) != 1 {
+		if n := l.f.valueCount("m"); n != 3 || len(l.f.batches) != 1 {
 			t.Errorf("%d values of %d producers, want 3 of 1", n, len(l.f.batches))
 		}
 		closeNow(t, c)
 	})
 }
 
-// TestSpool_IsWrittenBeforeTheNetworkIsUsed looks into the file at the moment
-// at which the first request arrives.
+// Each batch must already be in the spool file when its request arrives.
 func TestSpool_IsWrittenBeforeTheNetworkIsUsed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newLives(t)
+		l := newSpoolFixture(t)
 		var c *Client
 		seen := 0
 		l.f.admit = func(b *dmtv1.Batch) error {
@@ -243,16 +242,16 @@ func TestSpool_IsWrittenBeforeTheNetworkIsUsed(t *testing.T) {
 	})
 }
 
-func TestSpool_ARefusedBatchIsSettledOverAKill(t *testing.T) {
+func TestSpool_RejectedBatchIsResolvedAfterKill(t *testing.T) {
 	t.Parallel()
-	for _, what := range []trouble{lost, mute} { // the empty batch, or its answer
+	for _, injected := range []fault{lostRequest, lostResponse} { // lose either the empty batch or its response
 		synctest.Test(t, func(t *testing.T) {
-			l := newLives(t)
+			l := newSpoolFixture(t)
 			refuse := true
 			l.f.admit = func(*dmtv1.Batch) error {
 				if refuse {
 					l.w.mu.Lock()
-					l.w.trouble = func(string, string) trouble { return what }
+					l.w.chooseFault = func(string, string) fault { return injected }
 					l.w.mu.Unlock()
 					return api.Error(connect.CodeInvalidArgument, api.ErrorDetail{Reason: api.ReasonPrecision, Field: "batches[0]"}, "no")
 				}
@@ -266,24 +265,24 @@ func TestSpool_ARefusedBatchIsSettledOverAKill(t *testing.T) {
 			time.Sleep(15 * time.Second)
 			kill(c)
 			refuse = false
-			l.w.make(nil)
+			l.w.setFaults(nil)
 			c = l.start(t, Options{})
 			flush(t, c)
-			if n := l.f.sum("m"); n != 2 || l.f.empties != 1 {
-				t.Errorf("%d values and %d empty batches, want 2 and 1", n, l.f.empties)
+			if n := l.f.valueCount("m"); n != 2 || l.f.emptyBatches != 1 {
+				t.Errorf("%d values and %d empty batches, want 2 and 1", n, l.f.emptyBatches)
 			}
-			closeWell(t, c)
-			empty(t, l.dir)
+			mustClose(t, c)
+			checkSpoolEmpty(t, l.dir)
 		})
 	}
 }
 
-func TestSpool_CloseSaysWhatIsKept(t *testing.T) {
+func TestSpool_CloseReportsSpooledValues(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newLives(t)
-		l.w.make(func(string, string) trouble { return lost })
-		c := l.start(t, Options{OnDrop: func(d Dropped) { t.Errorf("told of %+v", d) }})
+		l := newSpoolFixture(t)
+		l.w.setFaults(func(string, string) fault { return lostRequest })
+		c := l.start(t, Options{OnDrop: func(d Dropped) { t.Errorf("unexpected OnDrop(%+v)", d) }})
 		c.Recorder("n1", RecorderOptions{}).AddInts("m", []int64{1, 2, 3})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -295,19 +294,19 @@ func TestSpool_CloseSaysWhatIsKept(t *testing.T) {
 		if s := c.Stats(); s.Dropped != 0 {
 			t.Errorf("%d values dropped", s.Dropped)
 		}
-		l.w.make(nil)
+		l.w.setFaults(nil)
 		c = l.start(t, Options{})
-		closeWell(t, c)
-		if n := l.f.sum("m"); n != 3 {
+		mustClose(t, c)
+		if n := l.f.valueCount("m"); n != 3 {
 			t.Errorf("%d values arrived, want 3", n)
 		}
 	})
 }
 
-func TestSpool_OneOwnerAndOnePlace(t *testing.T) {
+func TestSpool_OneClientPerDirectory(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newLives(t)
+		l := newSpoolFixture(t)
 		c := l.start(t, Options{})
 		defer closeNow(t, c)
 		if _, err := New([]string{"a:1"}, Options{Spool: l.dir}); !errors.Is(err, spool.ErrLocked) {
@@ -320,9 +319,9 @@ func TestSpool_OneOwnerAndOnePlace(t *testing.T) {
 		if err := rec.Err(); err == nil || !strings.Contains(err.Error(), "one spool") {
 			t.Errorf("another spool: %v", err)
 		}
-		other, _, w := newTest(t, Options{})
+		other, _, w := newTestClient(t, Options{})
 		defer closeNow(t, other)
-		w.make(func(string, string) trouble { return lost })
+		w.setFaults(func(string, string) fault { return lostRequest })
 		bad := other.Recorder("n1", RecorderOptions{Spool: l.dir})
 		bad.AddInt("m", 1)
 		if err := bad.Err(); !errors.Is(err, spool.ErrLocked) {
@@ -331,7 +330,7 @@ func TestSpool_OneOwnerAndOnePlace(t *testing.T) {
 		if err := other.Sync(t.Context()); !errors.Is(err, ErrNoSpool) {
 			t.Errorf("Sync without a spool = %v", err)
 		}
-		// What came before the spool goes into it with the first that has one.
+		// Values recorded before the spool is opened are spooled too.
 		dir := t.TempDir()
 		good := other.Recorder("n2", RecorderOptions{Spool: dir})
 		if err := errors.Join(good.Err(), other.Sync(t.Context())); err != nil {
@@ -345,19 +344,19 @@ func TestSpool_OneOwnerAndOnePlace(t *testing.T) {
 	})
 }
 
-func TestSpool_ForgetsByAge(t *testing.T) {
+func TestSpool_DropsOldRecords(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newLives(t)
-		l.w.make(func(_, procedure string) trouble {
+		l := newSpoolFixture(t)
+		l.w.setFaults(func(_, procedure string) fault {
 			if procedure == "Ingest" {
-				return lost
+				return lostRequest
 			}
-			return none
+			return noFault
 		})
 		c := l.start(t, Options{SpoolAge: time.Hour, MaxInFlight: 1})
 		rec := c.Recorder("n1", RecorderOptions{})
-		for range 3 { // the first becomes a batch
+		for range 3 { // only the first delta gets into a batch
 			rec.AddInts("m", []int64{1, 2})
 			if err := c.Sync(t.Context()); err != nil {
 				t.Fatal(err)
@@ -365,37 +364,37 @@ func TestSpool_ForgetsByAge(t *testing.T) {
 			time.Sleep(20 * time.Minute)
 		}
 		time.Sleep(21 * time.Minute)
-		if s := c.Stats(); s.Dropped != 2 || !holds(rec.Err(), ReasonAge) && !refusedFor(rec.Err(), ReasonAge) {
+		if s := c.Stats(); s.Dropped != 2 || !containsReason(rec.Err(), ReasonAge) && !isRefusedFor(rec.Err(), ReasonAge) {
 			t.Errorf("%d values dropped, Err %v; want those of the second sketch", s.Dropped, rec.Err())
 		}
 		kill(c)
-		l.w.make(nil)
+		l.w.setFaults(nil)
 		c = l.start(t, Options{SpoolAge: time.Hour})
 		err := c.Flush(t.Context())
-		if !refusedFor(err, ReasonAge) || !strings.Contains(err.Error(), "may have been counted") {
+		if !isRefusedFor(err, ReasonAge) || !strings.Contains(err.Error(), "may have been counted") {
 			t.Errorf("Flush = %v, want the batch given up", err)
 		}
-		if n := l.f.sum("m"); n != 2 || c.Stats().Dropped != 2 {
+		if n := l.f.valueCount("m"); n != 2 || c.Stats().Dropped != 2 {
 			t.Errorf("%d values arrived, %d dropped; want 2, 2", n, c.Stats().Dropped)
 		}
 		closeNow(t, c)
 	})
 }
 
-// A machine was off for more than a week. Only what the cluster may have counted is given up.
-func TestSpool_KeepsWhatWasNeverSent(t *testing.T) {
+// After more than a week offline, only batches that may have been ingested are dropped.
+func TestSpool_KeepsOldUnsentDeltas(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newLives(t)
-		l.w.make(func(_, procedure string) trouble {
+		l := newSpoolFixture(t)
+		l.w.setFaults(func(_, procedure string) fault {
 			if procedure == "Ingest" {
-				return lost
+				return lostRequest
 			}
-			return none
+			return noFault
 		})
 		c := l.start(t, Options{MaxInFlight: 1})
 		rec := c.Recorder("n1", RecorderOptions{})
-		for _, values := range [][]int64{{1, 2}, {3, 4, 5}} { // the first become a batch
+		for _, values := range [][]int64{{1, 2}, {3, 4, 5}} { // only the first values get into a batch
 			rec.AddInts("m", values)
 			if err := c.Sync(t.Context()); err != nil {
 				t.Fatal(err)
@@ -404,12 +403,12 @@ func TestSpool_KeepsWhatWasNeverSent(t *testing.T) {
 		}
 		kill(c)
 		time.Sleep(8 * 24 * time.Hour)
-		l.w.make(nil)
+		l.w.setFaults(nil)
 		c = l.start(t, Options{})
-		if err := c.Flush(t.Context()); !refusedFor(err, ReasonAge) {
+		if err := c.Flush(t.Context()); !isRefusedFor(err, ReasonAge) {
 			t.Errorf("Flush = %v, want the batch given up", err)
 		}
-		if n := l.f.sum("m"); n != 3 || c.Stats().Dropped != 2 {
+		if n := l.f.valueCount("m"); n != 3 || c.Stats().Dropped != 2 {
 			t.Errorf("%d values arrived, %d dropped; want 3, 2", n, c.Stats().Dropped)
 		}
 		closeNow(t, c)
@@ -423,8 +422,8 @@ func TestSpool_KeepsAndMergesLayeredSketches(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		l := newLives(t)
-		l.w.make(func(string, string) trouble { return lost })
+		l := newSpoolFixture(t)
+		l.w.setFaults(func(string, string) fault { return lostRequest })
 		c := l.start(t, Options{MaxPendingBytes: 4 << 10})
 		h := c.Recorder("n1", RecorderOptions{}).Metric("m")
 		for range 100 {
@@ -438,9 +437,9 @@ func TestSpool_KeepsAndMergesLayeredSketches(t *testing.T) {
 			t.Fatalf("Sync = %v with %+v, want merged buckets", err, c.Stats())
 		}
 		kill(c)
-		l.w.make(nil)
-		closeWell(t, l.start(t, Options{}))
-		if n := l.f.sum("m"); n != 700 {
+		l.w.setFaults(nil)
+		mustClose(t, l.start(t, Options{}))
+		if n := l.f.valueCount("m"); n != 700 {
 			t.Errorf("%d values arrived, want 700", n)
 		}
 	})

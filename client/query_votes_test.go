@@ -11,7 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A busy node speaks for the fleet only as long as every value has a vote.
+// A busy node dominates the median only while every value has an equal vote.
 func TestVotes_ThroughACluster(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
