@@ -20,11 +20,12 @@ const (
 	// member that is just starting.
 	reachGracePeriod = time.Second
 
-	// hedgeDelay is how long one member may take to return its status before the others are queried
-	// too, and so the delay that a powered-off member causes. leaderWait is how long the others
-	// then have to name a leader after one member has responded without one. A member waits at most
-	// a second for its leader.
+	// hedgeDelay is how long one member may take to return its status before the others are
+	// queried too. A member that is powered off delays a command by this much.
 	hedgeDelay = 100 * time.Millisecond
+
+	// leaderWait is how long to wait for a status that names a leader, after one member has
+	// responded without one. It exceeds the second for which a member waits for its leader.
 	leaderWait = 1500 * time.Millisecond
 )
 

@@ -63,8 +63,8 @@ func attempt[R any](ctx context.Context, c *conn, p retryPolicy, f func(context.
 		attemptCtx, cancel := r.attemptContext(ctx, try)
 		res, err := f(attemptCtx, m)
 		cancel()
-		j := classify(err)
-		if r.denials > 0 && !p.foreground && (err == nil || j.outcome == outcomeRejected) {
+		decision := classify(err)
+		if r.denials > 0 && !p.foreground && (err == nil || decision.outcome == outcomeRejected) {
 			c.clearDenial()
 		}
 		if err == nil {
@@ -75,16 +75,16 @@ func attempt[R any](ctx context.Context, c *conn, p retryPolicy, f func(context.
 			return res, nil
 		}
 		if ctx.Err() != nil {
-			p.noteOutcome(j)
+			p.noteOutcome(decision)
 			return zero, gaveUpError(ctx, err)
 		}
 		last = err
-		if r.shouldStop(err, j) {
+		if r.shouldStop(err, decision) {
 			return zero, err
 		}
-		r.recordFailure(err, j)
-		if retryNow := r.failOver(m, err, j); !retryNow {
-			c.backOff(ctx, p, try, j)
+		r.recordFailure(err, decision)
+		if retryNow := r.failOver(m, err, decision); !retryNow {
+			c.backOff(ctx, p, try, decision)
 		}
 	}
 }
@@ -116,11 +116,11 @@ func (r *retrier) attemptContext(ctx context.Context, try int) (context.Context,
 }
 
 // shouldStop counts member-specific errors, and reports whether err is the final result of the call.
-func (r *retrier) shouldStop(err error, j retryDecision) bool {
-	final := j.outcome == outcomeRejected
+func (r *retrier) shouldStop(err error, decision retryDecision) bool {
+	final := decision.outcome == outcomeRejected
 	// A single member may belong to another cluster, run another version or hold a corrupt
 	// record. Such an error is final only after as many attempts as there are members.
-	if j.reason == api.ReasonClusterID || r.policy.foreground && isMemberSpecific(err) {
+	if decision.reason == api.ReasonClusterID || r.policy.foreground && isMemberSpecific(err) {
 		r.memberErrors++
 		final = r.memberErrors >= len(r.conn.members.list)
 	}
@@ -128,10 +128,10 @@ func (r *retrier) shouldStop(err error, j retryDecision) bool {
 }
 
 // recordFailure counts and reports a failed attempt that will be retried.
-func (r *retrier) recordFailure(err error, j retryDecision) {
-	r.policy.noteOutcome(j)
+func (r *retrier) recordFailure(err error, decision retryDecision) {
+	r.policy.noteOutcome(decision)
 	r.conn.recordFailure(err, r.policy)
-	if j.outcome == outcomeDenied {
+	if decision.outcome == outcomeDenied {
 		r.denials++
 		r.conn.reportDenial(err, r.policy, r.denials)
 	}
@@ -142,9 +142,9 @@ func (r *retrier) recordFailure(err error, j retryDecision) {
 
 // failOver chooses the member for the next attempt after one on m has failed. It reports whether
 // that attempt should start without a back-off.
-func (r *retrier) failOver(m *member, err error, j retryDecision) (retryNow bool) {
+func (r *retrier) failOver(m *member, err error, decision retryDecision) (retryNow bool) {
 	members := r.conn.members
-	if j.leader != "" && members.followLeader(m, j.leader) {
+	if decision.leader != "" && members.followLeader(m, decision.leader) {
 		// Back off after every third hint, in case members name each other as leader.
 		if r.redirects++; r.redirects <= 2 {
 			return true
@@ -152,7 +152,7 @@ func (r *retrier) failOver(m *member, err error, j retryDecision) (retryNow bool
 		r.redirects = 0
 		return false
 	}
-	if connect.CodeOf(err) == connect.CodeResourceExhausted && j.reason != api.ReasonTooMany {
+	if connect.CodeOf(err) == connect.CodeResourceExhausted && decision.reason != api.ReasonTooMany {
 		return false // the cluster is overloaded, so another member would not help
 	}
 	members.markFailed(m)
@@ -186,20 +186,20 @@ func isMemberSpecific(err error) bool {
 }
 
 // noteOutcome sets *p.maybeApplied if the failed attempt may have taken effect.
-func (p retryPolicy) noteOutcome(j retryDecision) {
-	if p.maybeApplied != nil && j.outcome == outcomeRetry {
+func (p retryPolicy) noteOutcome(decision retryDecision) {
+	if p.maybeApplied != nil && decision.outcome == outcomeRetry {
 		*p.maybeApplied = true
 	}
 }
 
 // backOff sleeps after the failed attempt number try, for at least the delay that the cluster
 // requested.
-func (c *conn) backOff(ctx context.Context, p retryPolicy, try int, j retryDecision) {
-	most, least := backoffMax, j.retryAfter
+func (c *conn) backOff(ctx context.Context, p retryPolicy, try int, decision retryDecision) {
+	most, least := backoffMax, decision.retryAfter
 	switch {
 	case p.foreground:
 		most = backoffMaxForeground
-	case j.outcome == outcomeDenied:
+	case decision.outcome == outcomeDenied:
 		most = backoffMaxDenied
 	}
 	bound := min(most, backoffMin<<min(try, 20))

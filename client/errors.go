@@ -139,8 +139,8 @@ func (e *NotLeaderError) Unwrap() error { return e.Err }
 
 // wrapNoLeader wraps err in a *NotLeaderError if its reason is that there is no leader.
 func wrapNoLeader(err error) error {
-	if j := classify(err); j.reason == api.ReasonNoLeader {
-		return &NotLeaderError{Leader: j.leader, Err: err}
+	if decision := classify(err); decision.reason == api.ReasonNoLeader {
+		return &NotLeaderError{Leader: decision.leader, Err: err}
 	}
 	return err
 }
@@ -187,23 +187,23 @@ type retryDecision struct {
 // rejection, the request may have taken effect: the response may have been lost, also between a
 // follower and the leader.
 func classify(err error) retryDecision {
-	var j retryDecision
+	var decision retryDecision
 	if d, ok := api.FromError(err); ok {
-		j.reason, j.field, j.limit, j.leader = d.GetReason(), d.GetField(), d.GetLimit(), d.GetLeader()
-		j.retryAfter = min(max(0, time.Duration(d.GetRetryAfterMs())*time.Millisecond), backoffMax)
+		decision.reason, decision.field, decision.limit, decision.leader = d.GetReason(), d.GetField(), d.GetLimit(), d.GetLeader()
+		decision.retryAfter = min(max(0, time.Duration(d.GetRetryAfterMs())*time.Millisecond), backoffMax)
 	}
 	switch connect.CodeOf(err) {
 	case connect.CodeInvalidArgument, connect.CodeOutOfRange, connect.CodeFailedPrecondition,
 		connect.CodeAlreadyExists, connect.CodeNotFound:
-		j.outcome = outcomeRejected
+		decision.outcome = outcomeRejected
 	case connect.CodeUnauthenticated, connect.CodePermissionDenied:
-		j.outcome = outcomeDenied
+		decision.outcome = outcomeDenied
 	case connect.CodeResourceExhausted:
 		// Overload is temporary, but a request that exceeds a size limit always will.
-		switch j.reason {
+		switch decision.reason {
 		case api.ReasonTooLarge, api.ReasonTooManyEntries, api.ReasonTotalOverflow, api.ReasonRange, api.ReasonTooLong:
-			j.outcome = outcomeRejected
+			decision.outcome = outcomeRejected
 		}
 	}
-	return j
+	return decision
 }

@@ -196,24 +196,24 @@ func toPublicError(err error) error {
 		}
 		return fmt.Errorf("%w: %w", ErrUnavailable, wrapNoLeader(err))
 	}
-	j := classify(err)
+	decision := classify(err)
 	message := err.Error()
 	if ce := (*connect.Error)(nil); errors.As(err, &ce) {
 		message = ce.Message()
 	}
-	switch j.reason {
+	switch decision.reason {
 	case api.ReasonUnknownMetric:
 		return fmt.Errorf("%w: %s", ErrUnknownMetric, strings.TrimSuffix(message, ": unknown metric"))
 	case api.ReasonNoData:
 		return ErrNoData
 	}
-	if j.reason == "" {
-		j.reason = connect.CodeOf(err).String()
+	if decision.reason == "" {
+		decision.reason = connect.CodeOf(err).String()
 		if connect.CodeOf(err) == connect.CodeUnimplemented {
 			message += ": the member is too old for this request, upgrade it first"
 		}
 	}
-	return &RefusedError{Reason: j.reason, Field: j.field, Limit: j.limit, Message: message}
+	return &RefusedError{Reason: decision.reason, Field: decision.field, Limit: decision.limit, Message: message}
 }
 
 // Outliers ranks nodes by how much they shift the overall median, and returns the median without

@@ -88,9 +88,9 @@ func watchRequest(q window.Query, o WatchOptions) (*dmtv1.WatchRequest, error) {
 
 // watch is the state of a Watch call that persists across reconnects.
 type watch struct {
-	request *dmtv1.WatchRequest // its AfterIndex is the position to resume from
+	request *dmtv1.WatchRequest // request.AfterIndex is the log index to resume after
 	last    *dmtv1.QueryResponse
-	gap     bool // results may have been skipped since last
+	gap     bool // results may have been skipped since the last update
 	publish func(Update)
 }
 
@@ -106,16 +106,16 @@ func (c *conn) runWatch(ctx context.Context, w *watch) error {
 		if received {
 			try, denials = 0, 0
 		}
-		j := classify(err)
-		if j.outcome == outcomeDenied {
+		decision := classify(err)
+		if decision.outcome == outcomeDenied {
 			denials++
 		}
-		if j.outcome == outcomeRejected || denials >= len(c.members.list) {
+		if decision.outcome == outcomeRejected || denials >= len(c.members.list) {
 			return toPublicError(err)
 		}
 		c.recordFailure(err, retryPolicy{foreground: true})
 		c.members.markFailed(m)
-		c.backOff(ctx, retryPolicy{foreground: true}, try, j)
+		c.backOff(ctx, retryPolicy{foreground: true}, try, decision)
 	}
 }
 

@@ -178,7 +178,7 @@ func (h *Handle) unlockAndReject(n uint64) error { return h.unlockAndRejectWith(
 
 func (h *Handle) unlockAndRejectWith(e *RefusedError, n uint64) error {
 	h.mu.Unlock()
-	h.recorder.recordRejected(*e, string(h.metric), h.recorder.node, n)
+	h.recorder.recordRejectedValues(*e, string(h.metric), h.recorder.node, n)
 	return e.callerError()
 }
 

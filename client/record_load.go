@@ -30,8 +30,8 @@ const (
 // LoadOptions configure a Load. The zero value suits most uses.
 type LoadOptions struct {
 	// Timeout bounds the time in which the cluster acknowledges no batch of the Load.
-	// A single batch may take longer while others get through. If a busy cluster asks
-	// for a retry delay, the longest such delay is added once. 0 is 30 s.
+	// A single batch may take longer while others get through. If a busy cluster requests
+	// a retry delay, the longest such delay is added once. The default is 30 s.
 	Timeout time.Duration
 
 	// OnWait, if not nil, is called at most once a second while a method of the Load waits for a
@@ -84,8 +84,8 @@ type Load struct {
 	stats    LoadStats
 	err      error
 
-	watchdog *loadWatchdog
-	reportAt time.Time // earliest time of the next OnWait
+	watchdog     *loadWatchdog
+	nextOnWaitAt time.Time // earliest time of the next OnWait
 }
 
 type loadRow struct {
@@ -120,7 +120,7 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 	}
 	width, err := window.ParseDuration(st.Tiers[0].Width)
 	if err != nil {
-		return nil, fmt.Errorf("width of the finest tier: %w", err)
+		return nil, fmt.Errorf("parse the width of the cluster's finest tier: %w", err)
 	}
 	l := &Load{
 		client: c, options: o, id: id, clusterID: st.ClusterID, precision: st.Precision,
@@ -372,7 +372,7 @@ func (l *Load) ingest(ctx context.Context, message *dmtv1.Batch) (*dmtv1.BatchRe
 	res, err := attempt(ctx, l.client.conn, retryPolicy{foreground: true}, func(ctx context.Context, m *member) (*connect.Response[dmtv1.IngestResponse], error) {
 		res, err := try(ctx, m)
 		if err != nil {
-			l.watchdog.recordFailedTry(err)
+			l.watchdog.recordFailedAttempt(err)
 		}
 		return res, err
 	})

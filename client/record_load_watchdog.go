@@ -53,19 +53,19 @@ type LoadWait struct {
 // and not a sum, so that a cluster that rejects everything still ends the load.
 type loadWatchdog struct {
 	timeout time.Duration
-	ctx     context.Context // ends when the load has failed; the cause is its error
+	ctx     context.Context // cancelled when the load fails, with the error as its cause
 	fail    context.CancelCauseFunc
 
-	mu           sync.Mutex
-	timer        *time.Timer // runs while inFlight > 0
-	inFlight     int
-	acknowledged uint64        // number of acknowledged values
-	progressAt   time.Time     // last acknowledgement, or start after a pause
-	extension    time.Duration // retry delay that is added to the timeout
-	retryAt      time.Time     // end of the last retry delay
-	lastErr      error         // error of the last failed attempt
-	lastErrAt    time.Time
-	abortErr     error // set once; the timer then runs out after loadDrainTime
+	mu          sync.Mutex
+	timer       *time.Timer // fires at the shared deadline; runs only while batches are in flight
+	inFlight    int
+	ackedValues uint64        // number of acknowledged values
+	progressAt  time.Time     // time of the last acknowledgement, or of the first batch after a pause
+	extension   time.Duration // retry delay that is added to the timeout
+	retryAt     time.Time     // end of the last retry delay
+	lastErr     error         // error of the last failed attempt
+	lastErrAt   time.Time
+	abortErr    error // first error passed to abort; fails the load after loadDrainTime
 }
 
 func newLoadWatchdog(timeout time.Duration) *loadWatchdog {
@@ -104,15 +104,15 @@ func (w *loadWatchdog) startBatch(ctx context.Context) (_ context.Context, done 
 func (w *loadWatchdog) recordAck(values uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.acknowledged += values
+	w.ackedValues += values
 	w.progressAt = time.Now()
 	w.extension = max(0, w.retryAt.Sub(w.progressAt)) // other batches may still be waiting
 	w.resetTimer()
 }
 
-// recordFailedTry stores the error of an attempt, and extends the deadline by the retry delay that
+// recordFailedAttempt stores the error of an attempt, and extends the deadline by the retry delay that
 // it requests.
-func (w *loadWatchdog) recordFailedTry(err error) {
+func (w *loadWatchdog) recordFailedAttempt(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.lastErr, w.lastErrAt = err, time.Now()
@@ -180,7 +180,7 @@ func (w *loadWatchdog) status() (wait LoadWait, delayed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := time.Now()
-	wait = LoadWait{Acknowledged: w.acknowledged, Stalled: now.Sub(w.progressAt)}
+	wait = LoadWait{Acknowledged: w.ackedValues, Stalled: now.Sub(w.progressAt)}
 	if wait.Err = w.errSince(now.Add(-max(wait.Stalled, loadReportEvery))); w.retryAt.After(now) {
 		wait.Err = w.lastErr
 	}
@@ -194,9 +194,9 @@ func (l *Load) waitFor(b *loadBatch) {
 		select {
 		case <-b.done:
 			return
-		case <-time.After(time.Until(l.reportAt)):
+		case <-time.After(time.Until(l.nextOnWaitAt)):
 		}
-		l.reportAt = time.Now().Add(loadReportEvery)
+		l.nextOnWaitAt = time.Now().Add(loadReportEvery)
 		if wait, delayed := l.watchdog.status(); delayed && l.err == nil {
 			l.options.OnWait(wait)
 		}

@@ -67,7 +67,7 @@ func (c *Client) Recorder(node string, o RecorderOptions) *Recorder {
 	}
 	o.FlushEvery = cmp.Or(o.FlushEvery, c.options.FlushEvery)
 	r.account = account{sender: c.sender, source: r, flushEvery: o.FlushEvery}
-	if !c.sender.register(&r.account) {
+	if !c.sender.registerAccount(&r.account) {
 		r.rejectNewValues()
 	}
 	return r
@@ -237,7 +237,7 @@ func (r *Recorder) Close(ctx context.Context) error {
 	defer cancel()
 	r.rejectNewValues()
 	err := r.sender.flush(ctx, []*account{&r.account})
-	r.sender.unregister(&r.account)
+	r.sender.unregisterAccount(&r.account)
 	err = joinErrors(err, r.unclosedLocalsError())
 	if err == nil && r.nodeErr != nil {
 		return r.nodeErr

@@ -67,7 +67,7 @@ func (c *Client) MedianTracker(metric string) *MedianTracker {
 	} else {
 		t.metric = name
 	}
-	if !c.sender.register(&t.account) {
+	if !c.sender.registerAccount(&t.account) {
 		t.rejectNewValues()
 	}
 	return t
@@ -247,13 +247,13 @@ func (t *MedianTracker) Close() error {
 		return t.client.Close(ctx)
 	}
 	err := t.sender.flush(ctx, []*account{&t.account})
-	t.sender.unregister(&t.account)
+	t.sender.unregisterAccount(&t.account)
 	return err
 }
 
 func (t *MedianTracker) rejectValue(e *RefusedError, nodeID string) {
 	if t.client != nil {
-		t.recordRejected(*e, string(t.metric), nodeID, 1)
+		t.recordRejectedValues(*e, string(t.metric), nodeID, 1)
 		return
 	}
 	one := *e

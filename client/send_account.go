@@ -93,8 +93,8 @@ func (s *sender) recordLoss(a *account, e RefusedError, d Dropped) {
 	}
 }
 
-// recordRejected records the loss of n values that were rejected before they reached a sketch.
-func (a *account) recordRejected(e RefusedError, metric, node string, n uint64) {
+// recordRejectedValues records the loss of n values that were rejected before they reached a sketch.
+func (a *account) recordRejectedValues(e RefusedError, metric, node string, n uint64) {
 	s := a.sender
 	s.mu.Lock()
 	s.recordLoss(a, e, Dropped{Metric: metric, Node: node, Values: n})

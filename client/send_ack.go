@@ -75,18 +75,18 @@ func (s *sender) recordPartialLoss(b *batch, n int) {
 // sequence numbers with an empty batch. The response to that also shows whether an earlier attempt
 // was ingested after all.
 func (s *sender) handleRejected(b *batch, cause error) {
-	j := classify(cause)
-	switch j.reason {
+	decision := classify(cause)
+	switch decision.reason {
 	case api.ReasonWindow, api.ReasonTooOldToDeduplicate, api.ReasonClusterID:
 		// The cluster no longer recognises this producer.
-		if j.reason == api.ReasonWindow && b.maybeIngested {
+		if decision.reason == api.ReasonWindow && b.maybeIngested {
 			s.resendUnderFallbackID(b, cause)
 			return
 		}
-		s.requeueUnderNewProducer(b, j, cause)
+		s.requeueUnderNewProducer(b, decision, cause)
 		return
 	case api.ReasonConflict:
-		s.dissolveBatch(b, b.deltas, j, cause)
+		s.dissolveBatch(b, b.deltas, decision, cause)
 		return
 	}
 	s.mu.Lock()
@@ -101,19 +101,19 @@ func (s *sender) handleRejected(b *batch, cause error) {
 		s.requeueOnClose(b)
 		return
 	}
-	s.sendVoid(b, j, cause)
+	s.sendVoid(b, decision, cause)
 }
 
 // sendVoid sends an empty batch under the sequence number of the rejected batch b. A nil cause
 // means that an earlier process got the rejection. The deltas are then requeued, so that the
 // cluster reports the reason again.
-func (s *sender) sendVoid(b *batch, j retryDecision, cause error) {
+func (s *sender) sendVoid(b *batch, decision retryDecision, cause error) {
 	_, err := s.send(b, b.emptyProto())
 	switch {
 	case err == nil && cause == nil:
-		s.dissolveBatch(b, nil, j, nil)
+		s.dissolveBatch(b, nil, decision, nil)
 	case err == nil:
-		s.requeueValid(b, j, cause)
+		s.requeueValid(b, decision, cause)
 	case errors.Is(err, errGaveUp):
 		s.requeueOnClose(b)
 	case classify(err).reason == api.ReasonConflict:
@@ -126,24 +126,24 @@ func (s *sender) sendVoid(b *batch, j retryDecision, cause error) {
 
 // requeueUnderNewProducer replaces the producer and requeues the deltas of b. If an attempt at b
 // may have been ingested, it reports them as lost instead, since resending could ingest them twice.
-func (s *sender) requeueUnderNewProducer(b *batch, j retryDecision, cause error) {
-	s.replaceProducer(b, j, cause)
+func (s *sender) requeueUnderNewProducer(b *batch, decision retryDecision, cause error) {
+	s.replaceProducer(b, decision, cause)
 	if b.maybeIngested || len(b.deltas) > 0 && b.deltas[0].sends >= maxSends {
-		s.dissolveBatch(b, b.deltas, j, cause)
+		s.dissolveBatch(b, b.deltas, decision, cause)
 	} else {
-		s.dissolveBatch(b, nil, j, nil)
+		s.dissolveBatch(b, nil, decision, nil)
 	}
 }
 
 // replaceProducer starts a new producer, unless the producer of b has already been replaced.
-func (s *sender) replaceProducer(b *batch, j retryDecision, cause error) {
+func (s *sender) replaceProducer(b *batch, decision retryDecision, cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.producer != b.producer {
 		return
 	}
 	s.producer = newProducer()
-	if j.reason == api.ReasonWindow {
+	if decision.reason == api.ReasonWindow {
 		s.producer = b.producer.nextIncarnation(b.cluster.id, time.Now())
 	}
 	s.cluster = clusterInfo{}
@@ -178,19 +178,19 @@ func (s *sender) resendUnderFallbackID(b *batch, cause error) {
 
 // requeueValid requeues the deltas of a rejected batch that did not cause the rejection, and
 // records the others as lost. It is called once it is certain that the batch was not ingested.
-func (s *sender) requeueValid(b *batch, j retryDecision, cause error) {
+func (s *sender) requeueValid(b *batch, decision retryDecision, cause error) {
 	rejected := b.deltas
 	if len(b.deltas) > 0 && b.deltas[0].sends < maxSends {
-		if i, ok := parseEntryIndex(j.field); ok && i < len(b.deltas) {
+		if i, ok := parseEntryIndex(decision.field); ok && i < len(b.deltas) {
 			rejected = b.deltas[i : i+1]
-		} else if j.isTooLarge(cause) && len(b.deltas) > 1 {
+		} else if decision.isTooLarge(cause) && len(b.deltas) > 1 {
 			rejected = nil
 			s.mu.Lock()
 			s.queue.batchLimit = max(maxBatchBytes/maxSplit, b.wireSize()/2)
 			s.mu.Unlock()
 		}
 	}
-	s.dissolveBatch(b, rejected, j, cause)
+	s.dissolveBatch(b, rejected, decision, cause)
 }
 
 // maxSplit is the largest factor by which the batch size limit shrinks when the cluster or a proxy
@@ -198,9 +198,9 @@ func (s *sender) requeueValid(b *batch, j retryDecision, cause error) {
 const maxSplit = 4096
 
 // isTooLarge reports whether the batch was rejected because of its size.
-func (j retryDecision) isTooLarge(err error) bool {
-	return j.reason == api.ReasonTooLarge || j.reason == api.ReasonTooManyEntries ||
-		j.reason == "" && connect.CodeOf(err) == connect.CodeResourceExhausted
+func (d retryDecision) isTooLarge(err error) bool {
+	return d.reason == api.ReasonTooLarge || d.reason == api.ReasonTooManyEntries ||
+		d.reason == "" && connect.CodeOf(err) == connect.CodeResourceExhausted
 }
 
 func (b *batch) wireSize() (n int64) {
@@ -223,7 +223,7 @@ func parseEntryIndex(field string) (int, bool) {
 
 // dissolveBatch resolves the sequence number of b and records the rejected deltas as lost. It puts
 // the other deltas at the front of the queue, to be sent in a new batch.
-func (s *sender) dissolveBatch(b *batch, rejected []*delta, j retryDecision, cause error) {
+func (s *sender) dissolveBatch(b *batch, rejected []*delta, decision retryDecision, cause error) {
 	message := ""
 	if cause != nil {
 		message = cause.Error()
@@ -247,7 +247,7 @@ func (s *sender) dissolveBatch(b *batch, rejected []*delta, j retryDecision, cau
 			continue
 		}
 		s.resolveDelta(d)
-		s.recordLoss(d.account, RefusedError{Reason: j.reason, Field: j.field, Limit: j.limit, Message: message, Sketches: 1}, d.asDropped())
+		s.recordLoss(d.account, RefusedError{Reason: decision.reason, Field: decision.field, Limit: decision.limit, Message: message, Sketches: 1}, d.asDropped())
 	}
 	s.queue.ready = append(requeued, s.queue.ready...)
 }

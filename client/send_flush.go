@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// register adds the account of a recorder or tracker, and starts the ticker goroutine on first use.
+// registerAccount adds the account of a recorder or tracker, and starts the ticker goroutine on first use.
 // It returns false if the client is closed.
-func (s *sender) register(a *account) bool {
+func (s *sender) registerAccount(a *account) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -31,9 +31,9 @@ func (s *sender) register(a *account) bool {
 	return true
 }
 
-// unregister marks the account of a closed recorder or tracker for removal once all its deltas are
+// unregisterAccount marks the account of a closed recorder or tracker for removal once all its deltas are
 // resolved.
-func (s *sender) unregister(a *account) {
+func (s *sender) unregisterAccount(a *account) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a.retired = true
@@ -113,7 +113,7 @@ func (s *sender) tick() time.Duration {
 	s.mu.Unlock()
 	for _, a := range due {
 		if a.flushEvery < bucketSeconds*time.Second {
-			s.drain(a, open)
+			s.drainAccount(a, open)
 		} else if r, ok := a.source.(*Recorder); ok {
 			// The ended bucket has been held here for the jitter delay. Merge in the values that
 			// Locals have flushed into it since.
@@ -161,13 +161,13 @@ func (s *sender) rotate(start int64) {
 		return
 	}
 	for _, a := range accounts {
-		s.drain(a, old)
+		s.drainAccount(a, old)
 	}
 }
 
-// drain encodes and queues a source's values: its current bucket, which begins at start, and its
+// drainAccount encodes and queues a source's values: its current bucket, which begins at start, and its
 // explicit-time buckets. The caller holds sender.drainMu.
-func (s *sender) drain(a *account, start int64) {
+func (s *sender) drainAccount(a *account, start int64) {
 	out := newDeltaList(a)
 	a.source.drain(start, out.emit)
 	s.enqueue(out)
@@ -203,7 +203,7 @@ func (s *sender) sendAndWait(ctx context.Context, accounts []*account) *UnsentEr
 	open := s.openBucket
 	s.mu.Unlock()
 	for _, a := range accounts {
-		s.drain(a, open)
+		s.drainAccount(a, open)
 	}
 	s.drainMu.Unlock()
 

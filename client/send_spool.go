@@ -75,7 +75,7 @@ func (s *sender) openSpool(dir string) error {
 		dirtyDeltas: make(map[*delta]struct{}), dirtyBatches: make(map[*batch]struct{}),
 	}
 	if len(found.Records) > 0 || len(found.Damage) > 0 {
-		s.register(&s.recovered)
+		s.registerAccount(&s.recovered)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -247,22 +247,22 @@ func (s *sender) commitSpool() error {
 	sp.commitMu.Lock()
 	defer sp.commitMu.Unlock()
 	s.mu.Lock()
-	j := sp.beginCommit()
+	commit := sp.beginCommit()
 	s.mu.Unlock()
-	if j.isEmpty() {
+	if commit.isEmpty() {
 		return nil
 	}
 	var err error
 	swapped := true
-	if j.rewrite {
-		swapped, err = sp.store.Rewrite(j.put)
+	if commit.rewrite {
+		swapped, err = sp.store.Rewrite(commit.put)
 	} else {
-		err = sp.store.Commit(j.put, j.remove)
+		err = sp.store.Commit(commit.put, commit.remove)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	was := sp.commitErr
-	sp.finishCommit(j, swapped, err)
+	sp.finishCommit(commit, swapped, err)
 	switch {
 	case err != nil && was == nil:
 		s.log.Error("spool cannot be written, new values are in memory only", "dir", sp.dir, "error", err)
@@ -307,7 +307,7 @@ func (s *sender) syncSpool(ctx context.Context) error {
 	}
 	s.drainMu.Lock()
 	for _, a := range accounts {
-		s.drain(a, open)
+		s.drainAccount(a, open)
 	}
 	s.drainMu.Unlock()
 	done := make(chan error, 1)
@@ -339,14 +339,14 @@ type spoolCommit struct {
 	removedBatches    []*batch
 }
 
-func (j *spoolCommit) isEmpty() bool { return !j.rewrite && len(j.put) == 0 && len(j.remove) == 0 }
+func (c *spoolCommit) isEmpty() bool { return !c.rewrite && len(c.put) == 0 && len(c.remove) == 0 }
 
 // beginCommit collects the changes since the last commit. It marks the records to write as stored
 // right away, because even a failed commit may have reached the file. The caller holds sender.mu.
 func (s *spooler) beginCommit() *spoolCommit {
-	j := &spoolCommit{rewrite: s.commitErr != nil}
+	commit := &spoolCommit{rewrite: s.commitErr != nil}
 	deltas, batches := s.dirtyDeltas, s.dirtyBatches
-	if j.rewrite {
+	if commit.rewrite {
 		for d := range s.deltas {
 			deltas[d] = struct{}{}
 		}
@@ -356,52 +356,52 @@ func (s *spooler) beginCommit() *spoolCommit {
 	}
 	for d := range deltas {
 		if _, ok := s.deltas[d]; ok {
-			j.deltas = append(j.deltas, d)
-			j.put = append(j.put, d.toRecord())
+			commit.deltas = append(commit.deltas, d)
+			commit.put = append(commit.put, d.toRecord())
 			if !d.stored {
-				j.newDeltas = append(j.newDeltas, d)
+				commit.newDeltas = append(commit.newDeltas, d)
 			}
 			d.stored = true
 		} else if d.stored {
-			j.removedDeltas = append(j.removedDeltas, d)
-			j.remove = append(j.remove, (&record.Delta{ID: d.id}).Key())
+			commit.removedDeltas = append(commit.removedDeltas, d)
+			commit.remove = append(commit.remove, (&record.Delta{ID: d.id}).Key())
 		}
 	}
 	for b := range batches {
 		if _, ok := s.batches[b]; ok {
-			j.batches = append(j.batches, b)
-			j.put = append(j.put, b.toRecord())
+			commit.batches = append(commit.batches, b)
+			commit.put = append(commit.put, b.toRecord())
 			b.stored = true
 		} else if b.stored {
-			j.removedBatches = append(j.removedBatches, b)
-			j.remove = append(j.remove, (&record.Batch{Producer: b.producer.id, Seq: b.seq}).Key())
+			commit.removedBatches = append(commit.removedBatches, b)
+			commit.remove = append(commit.remove, (&record.Batch{Producer: b.producer.id, Seq: b.seq}).Key())
 		}
 	}
 	clear(s.dirtyDeltas)
 	clear(s.dirtyBatches)
-	return j
+	return commit
 }
 
 // finishCommit records the result of a commit and wakes the goroutines that wait for it. The caller
 // holds sender.mu.
-func (s *spooler) finishCommit(j *spoolCommit, swapped bool, err error) {
+func (s *spooler) finishCommit(commit *spoolCommit, swapped bool, err error) {
 	if err != nil {
 		s.commitErr = err
 		s.retryDelay = min(max(spoolRetryMin, 2*s.retryDelay), spoolRetryMax)
 		if !swapped {
-			for _, d := range j.newDeltas {
+			for _, d := range commit.newDeltas {
 				d.stored = false // the old file is unchanged, so it cannot hold d
 			}
 		}
 	} else {
 		s.commitErr, s.retryDelay = nil, 0
-		for _, d := range j.removedDeltas {
+		for _, d := range commit.removedDeltas {
 			d.stored = false
 		}
-		for _, b := range j.removedBatches {
+		for _, b := range commit.removedBatches {
 			b.stored = false
 		}
-		for _, b := range j.batches {
+		for _, b := range commit.batches {
 			if _, again := s.dirtyBatches[b]; !again {
 				b.upToDate = true
 			}

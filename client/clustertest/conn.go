@@ -95,7 +95,7 @@ func (c *conn) awaitAcceptable() bool {
 
 // Write writes once the link is up.
 func (c *conn) Write(p []byte) (int, error) {
-	c.link.network.delay()
+	c.link.network.simulateLatency()
 	if err := c.awaitLinkUp(func() time.Time { return c.writeDeadline }); err != nil {
 		return 0, err
 	}

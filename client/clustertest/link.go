@@ -68,7 +68,7 @@ func (l *link) passToMember(c *conn) {
 	listener := l.active
 	l.mu.Unlock()
 	if listener == nil {
-		l.network.delay()
+		l.network.simulateLatency()
 		c.reset()
 		return
 	}

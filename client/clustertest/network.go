@@ -14,8 +14,8 @@ type network interface {
 	Listen(address string) (net.Listener, error)
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 
-	// delay is called before a member writes to or resets a connection.
-	delay()
+	// simulateLatency is called before a member writes to or resets a connection.
+	simulateLatency()
 }
 
 // loopback is the machine's real loopback network.
@@ -27,7 +27,7 @@ func (loopback) DialContext(ctx context.Context, network, address string) (net.C
 	return new(net.Dialer).DialContext(ctx, network, address)
 }
 
-func (loopback) delay() {}
+func (loopback) simulateLatency() {}
 
 // maxLatency bounds the delay of a message in fake time. A smaller value lets a
 // loop of requests do more work per fake second, a larger one approaches the
@@ -37,6 +37,6 @@ const maxLatency = 2 * time.Millisecond
 // inMemory is the network of a synctest bubble.
 type inMemory struct{ *memnet.Network }
 
-// delay makes every request take some fake time. Otherwise a loop of requests
+// simulateLatency makes every request take some fake time. Otherwise a loop of requests
 // would stop the clock, and no fault would ever hit a request in flight.
-func (inMemory) delay() { time.Sleep(rand.N(maxLatency)) }
+func (inMemory) simulateLatency() { time.Sleep(rand.N(maxLatency)) }

@@ -88,7 +88,7 @@ func (h *existingFile) readRecords(path string) (found record.Found) {
 			c := t.Cursor()
 			for k, v := c.First(); k != nil; k, v = c.Next() {
 				if bytes.Compare(k, last) <= 0 {
-					return errors.New("keys out of order")
+					return errors.New("record keys are out of order")
 				}
 				last = bytes.Clone(k)
 				r, err := record.Decode(k, v)
