@@ -154,7 +154,7 @@ func ExampleRecorder_Err() {
 	}
 	// Output:
 	// true
-	// refused 1 value: metric: " " after the name; a name is letters, digits, _ and : (bad_metric)
+	// refused 1 value: metric: unexpected " " after the name; a name consists of letters, digits, _ and : (bad_metric)
 	// refused 1 value: value: NaN is not a finite number (not_finite)
 	// closed
 }

@@ -2,94 +2,95 @@ package window
 
 import "github.com/distributed-median-tracker/dmt/window/sketch"
 
-// Answer is what a Query is answered with.
+// Answer is the response to a Query.
 type Answer struct {
-	// Metric is that of the question, canonical: a metric or a Selector.
+	// Metric is the query's metric or Selector, in canonical form.
 	Metric Metric
-	// Asked is the span of the question, resolved; Span.IsAll for all time.
+	// Asked is the requested span, resolved to absolute times. Span.IsAll reports all time.
 	Asked Span
-	// Span is what is really covered: Asked widened to whole buckets of the finest
-	// tier that is kept for each end, or for all time from the first bucket that
-	// was ever counted to the end of the last; in both without what no tier keeps.
-	// With Range it reaches back to where the first window begins. It is empty or the zero Span when that leaves nothing.
+	// Span is the span that the results cover. It is Asked, widened at each end to a whole bucket
+	// of the finest retained tier. For a query of all time, it reaches from the first ingested
+	// bucket to the end of the last. Expired time is excluded. With Range, Span starts where the
+	// first window starts. If nothing remains, it is empty or the zero Span.
 	Span Span
-	// Read is the freshness that was asked for and given.
+	// Read is the consistency level of the query.
 	Read Read
-	// Method is how quantiles between two values are answered.
+	// Method is the query's interpolation method for quantiles.
 	Method Method
-	// Vote and MaxShare are how nodes were weighed: Result.Votes has what came of it.
+	// Vote and MaxShare are the query's weighting of nodes. Result.Votes reports its effect.
 	Vote     Vote
 	MaxShare sketch.Billionths
-	// AppliedIndex is the log index whose state the answer shows.
+	// AppliedIndex is the Raft log index of the state that was read.
 	AppliedIndex uint64
-	// BucketsMerged counts the stored buckets that were read. It depends on what
-	// is flushed and rolled up; nothing else in an answer does.
+	// BucketsMerged is the number of stored rows that were read. It is the only field that depends
+	// on the progress of flushes and rollups.
 	BucketsMerged int
-	// Results are sorted by labels, in the order of GroupBy, then by node, then by
-	// time. None: no data.
+	// Results are sorted by labels in the order of GroupBy, then by node, then by time. The slice
+	// is empty if the span has no data.
 	Results []Result
-	// Completeness tells who is missing. Nil where Query.WindowBefore has no
-	// window, and where nothing of that is kept.
+	// Completeness describes the missing nodes. It is nil if Query.WindowBefore returns no window,
+	// or if that window has expired.
 	Completeness *Completeness
-	// Zone names the zone whose days the steps follow. It is empty for UTC, and for steps
+	// Zone is the name of the time zone that daily steps follow. It is empty for UTC, and for steps
 	// shorter than a day.
 	Zone string
-	// UTCUntil is up to when steps are days of UTC instead, in unix seconds: only buckets
-	// too wide for midnight in Zone are kept there. It is 0 where there are none.
+	// UTCUntil is the Unix time up to which steps follow UTC days instead, because the retained
+	// buckets are too wide to align with midnight in Zone. It is 0 if all steps follow Zone.
 	UTCUntil int64
-	// Quarantines is how many quarantines are in force that may leave values out of
-	// this answer. It is 0 for a question about what is quarantined.
+	// Quarantines is the number of active quarantines that may exclude values from this response.
+	// It is 0 for a query of quarantined values.
 	Quarantines int
-	// Units lists, sorted, the units of the metrics that were merged in one group
-	// although their units differ. It is nil unless a group mixes at least two.
+	// Units lists, in sorted order, the units of metrics that were merged into one group although
+	// their units differ. It is nil unless a group mixes at least two.
 	Units []string
 	// Unmatched lists the texts in Nodes and Exclude of the query that match no node of the
 	// metric. A cluster sets it; storage.DB.Query does not.
 	Unmatched []NodeMatch
 }
 
-// Result is the answer for one node, or for all of those asked for, over one
-// step, or over the whole span.
+// Result holds the estimates for one node or all selected nodes, over one step or the whole span.
 type Result struct {
-	// Labels are those of the group, as GroupBy names them. None without GroupBy.
+	// Labels are the group's values of the GroupBy labels. They are nil without GroupBy.
 	Labels []Label
 	// Node is AllNodes unless the query was by node.
 	Node string
 	Span Span
-	// Count is how many values Min, Max and Estimates speak for. It is not 0.
+	// Count is the number of values that the result summarises. It is never 0.
 	Count    uint64
 	Min, Max sketch.Number
 	// Extremes is nil if Min and Max are exact. Otherwise they are only bounds: the lower end
 	// of Extremes.Min and the upper end of Extremes.Max, which may be open.
 	Extremes *Extremes
-	// Nodes is how many nodes the result stands for.
+	// Nodes is the number of nodes that the result covers.
 	Nodes int
-	// Estimates are one per quantile, in the order they were asked for.
+	// Estimates has one element per requested quantile, in the order of the query.
 	Estimates []QuantileEstimate
-	// Counts and Stats are one per question, in the order they were asked.
+	// Counts and Stats have one element per requested range and statistic, in the order of the
+	// query.
 	Counts []RangeCount
 	Stats  []StatMeasure
-	// Histogram is nil unless it was asked for.
+	// Histogram is nil unless the query requested one.
 	Histogram *sketch.Histogram
 	// Closed is ClosedLeft or ClosedRight. With the latter, each bin of Histogram includes
 	// its upper edge instead of its lower one, and so do the counts of Histogram.Below.
 	Closed Closed
-	// Votes is nil unless the query weighs nodes.
+	// Votes is nil unless the query weights nodes.
 	Votes *Votes
-	// Resolutions explains a wide interval: how many values came in which resolution, finest
-	// first. It is nil unless coarse values make an interval of this result wider than three
+	// Resolutions explains a wide interval: it has the number of values at each resolution, finest
+	// first. It is nil unless coarse histograms make an interval of this result wider than three
 	// bins of the cluster's precision.
 	Resolutions []sketch.Resolution
 }
 
-// QuantileEstimate is the Q-quantile with the interval certain to hold it.
+// QuantileEstimate is the estimate of the Q-quantile, with its certified interval.
 type QuantileEstimate struct {
 	Q float64
 	sketch.Estimate
 }
 
-// Median returns the median of an answer that has exactly one result, so of a
-// query without ByNode and Step, which asked for the quantile 0.5.
+// Median returns the median of a response with exactly one result, as for a query without ByNode
+// and Step. It returns false for other responses, and if the query did not request the quantile
+// 0.5.
 func (a Answer) Median() (sketch.Estimate, bool) {
 	if len(a.Results) != 1 {
 		return sketch.Estimate{}, false
@@ -97,10 +98,10 @@ func (a Answer) Median() (sketch.Estimate, bool) {
 	return a.Results[0].Quantile(0.5)
 }
 
-// Weighed reports whether nodes were weighed, so that Result.Votes are set.
+// Weighed reports whether the query weighted nodes, in which case each Result.Votes is set.
 func (a Answer) Weighed() bool { return a.Vote != PerValue || a.MaxShare != 0 }
 
-// Count returns how many values all results together stand for.
+// Count returns the total number of values in all results.
 func (a Answer) Count() uint64 {
 	var n uint64
 	for _, r := range a.Results {
@@ -109,7 +110,7 @@ func (a Answer) Count() uint64 {
 	return n
 }
 
-// Quantile returns the estimate of quantile q, when the query asked for it.
+// Quantile returns the estimate of quantile q, or false if the query did not request it.
 func (r Result) Quantile(q float64) (sketch.Estimate, bool) {
 	for _, e := range r.Estimates {
 		if e.Q == q {

@@ -20,7 +20,7 @@ func (w Width) String() string { return FormatDuration(w.Duration()) }
 // Duration returns the width as a time.Duration.
 func (w Width) Duration() time.Duration { return time.Duration(w) * time.Second }
 
-// Floor returns the greatest multiple of w that is not after t, before 1970 too.
+// Floor returns the greatest multiple of w that is not after t. It also works for negative t.
 func (w Width) Floor(t int64) int64 {
 	rest := t % int64(w)
 	if rest < 0 { // Go truncates towards zero
@@ -38,11 +38,10 @@ func (w Width) Ceil(t int64) int64 {
 	return floor + int64(w)
 }
 
-// Bucket returns the bucket of width w that holds time t.
+// Bucket returns the bucket of width w that contains time t.
 func (w Width) Bucket(t int64) Bucket { return Bucket{Start: w.Floor(t), Width: w} }
 
-// Bucket is one cell of time, [Start, Start+Width), in unix seconds. Start is a
-// multiple of Width.
+// Bucket is the time interval [Start, Start+Width), in Unix seconds. Start is a multiple of Width.
 type Bucket struct {
 	Start int64
 	Width Width

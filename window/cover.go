@@ -1,28 +1,28 @@
 package window
 
-// Run is a row of stored buckets of one width, without gaps.
+// Run is a sequence of adjacent stored buckets of one width.
 type Run struct {
 	Width Width
-	Span  Span // whole buckets
+	Span  Span // aligned to Width
 }
 
-// Buckets returns how many buckets the run has.
+// Buckets returns the number of buckets in the run.
 func (r Run) Buckets() int64 { return r.Span.Seconds() / int64(r.Width) }
 
-// Cover returns the fewest stored buckets that tile s, as runs in time order,
-// no two neighbours of one width: at most 2*len(t)-1 runs. s is resolved and
-// aligned to the base width; what is not is widened outward.
+// Cover returns the fewest stored buckets that tile s, as runs in time order. Adjacent runs have
+// different widths, so there are at most 2*len(t)-1 runs. s must be resolved; it is widened to the
+// base width if it is not aligned.
 //
-// sealed[i] is a time: tier i has stored its buckets that end at or before it,
-// and no later ones. sealed[0] does not matter, the base tier has everything;
-// a tier without an entry has nothing.
+// sealed[i] is the time up to which tier i is rolled up: the tier has the buckets that end by then,
+// and no later ones. sealed[0] is ignored, because the base tier has all buckets. A tier without an
+// element in sealed has no buckets.
 func (t Tiers) Cover(s Span, sealed []int64) []Run { return t.CoverKept(s, sealed, nil) }
 
-// CoverKept is Cover for tiers that have dropped their oldest buckets: tier i
-// has none that starts before kept[i]. s is one that Kept has returned for the
-// same times, or for later ones; what no tier can tile is left out. Every
-// kept[i] is a whole number of buckets of tier i+1, at or before sealed[i+1];
-// nil keeps everything.
+// CoverKept is like Cover for tiers whose oldest buckets have expired. kept[i] is the retention
+// cutoff of tier i, which has no bucket that starts earlier. It must be aligned to tier i+1, and
+// not after sealed[i+1]. A nil kept means that nothing has expired.
+//
+// s must come from Kept, for the same cutoffs or later ones. Time that no tier retains is omitted.
 func (t Tiers) CoverKept(s Span, sealed, kept []int64) []Run {
 	if s.Empty() {
 		return nil
@@ -31,13 +31,14 @@ func (t Tiers) CoverKept(s Span, sealed, kept []int64) []Run {
 	return t.cover(nil, s.Outward(t.Base()), sealed, kept, usable-1)
 }
 
-// cover tiles s with tier i where it can and with finer ones at both ends.
-// Widths nest, so of two stored buckets either one holds the other or they are
-// apart. Hence the widest stored buckets inside s are disjoint, and as every
-// other tiling cuts them up, the fewest.
+// cover tiles the middle of s with tier i, and both ends with finer tiers.
+//
+// Widths nest, so two stored buckets are either disjoint or one contains the other. The widest
+// stored buckets inside s are therefore disjoint. Any other tiling subdivides them, so it has more
+// buckets.
 func (t Tiers) cover(runs []Run, s Span, sealed, kept []int64, i int) []Run {
 	if i < len(kept) {
-		// Wider buckets before kept were taken by the calls above.
+		// The callers have covered the time before this tier's cutoff with wider buckets.
 		s.From = max(s.From, t[i].Width.Floor(kept[i]))
 	}
 	if s.From >= s.To {
@@ -56,8 +57,8 @@ func (t Tiers) cover(runs []Run, s Span, sealed, kept []int64, i int) []Run {
 	return t.cover(runs, Span{From: inner.To, To: s.To}, sealed, kept, i-1)
 }
 
-// Finest returns the finest tier that has the time at, where tier i has none
-// before kept[i]. It is the last one for a time that none has.
+// Finest returns the index of the finest tier that retains the time at, given each tier's retention
+// cutoff in kept. If no tier retains it, Finest returns the last tier.
 func (t Tiers) Finest(at int64, kept []int64) int {
 	for i := range kept {
 		if at >= kept[i] {
@@ -67,9 +68,9 @@ func (t Tiers) Finest(at int64, kept []int64) int {
 	return max(len(kept)-1, 0)
 }
 
-// Kept returns the smallest span that holds what is left of s and can be tiled,
-// when tier i has no buckets before kept[i]: whole buckets of the finest tier
-// that has each end. It is empty when nothing is left. s is resolved.
+// Kept clips the resolved span s to the retained time, and widens each end to a whole bucket of the
+// finest tier that retains it. kept[i] is the retention cutoff of tier i. The result is empty if
+// all of s has expired.
 func (t Tiers) Kept(s Span, kept []int64) Span {
 	if len(kept) == 0 {
 		return s.Outward(t.Base())

@@ -9,42 +9,42 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// BinScale is how the automatic edges of a histogram are spaced.
+// BinScale selects the spacing of a histogram's automatic edges.
 type BinScale uint8
 
 const (
-	// AutoBins is LinearBins, but LogBins where more than half of the values would
-	// crowd into one bin and spread better so.
+	// AutoBins uses LinearBins, unless more than half of the values would fall into one bin and
+	// LogBins spreads them better.
 	AutoBins BinScale = iota
 	// LinearBins are equally wide.
 	LinearBins
-	// LogBins grow by about equal factors. Values of both signs have no place on
-	// them, and get LinearBins.
+	// LogBins grow by roughly equal factors. Values of both signs do not fit a logarithmic scale,
+	// and get LinearBins instead.
 	LogBins
 )
 
 var binScaleNames = [...]string{"auto", "linear", "log"}
 
 // String returns "auto", "linear" or "log".
-func (s BinScale) String() string { return name(binScaleNames[:], int(s)) }
+func (s BinScale) String() string { return enumName(binScaleNames[:], int(s)) }
 
-// ParseBinScale reads what String writes; the empty text is AutoBins.
+// ParseBinScale is the inverse of BinScale.String. The empty string is AutoBins.
 func ParseBinScale(s string) (BinScale, error) {
-	i, err := parseName("bin_scale", s, binScaleNames[:])
+	i, err := parseEnum("bin_scale", s, binScaleNames[:])
 	return BinScale(i), err
 }
 
-// checkBins checks what is asked of a histogram.
+// checkBins validates the histogram fields of the query.
 func (q Query) checkBins() error {
 	switch {
 	case len(q.Edges) > MaxEdges:
 		return tooLong("edges", ReasonTooMany, len(q.Edges), MaxEdges, "edges")
 	case q.BinScale > LogBins:
-		return badInput("bin_scale", ReasonUnknown, "%v is none of %q", q.BinScale, binScaleNames)
+		return badInput("bin_scale", ReasonUnknown, "%v is not one of %q", q.BinScale, binScaleNames)
 	case q.Bins != 0 && len(q.Edges) > 0:
-		return badInput("bins", ReasonConflict, "it excludes edges, which are %d", len(q.Edges))
+		return badInput("bins", ReasonConflict, "cannot be combined with edges (%d given)", len(q.Edges))
 	case q.BinScale != AutoBins && q.Bins == 0:
-		return badInput("bin_scale", ReasonConflict, "it needs bins")
+		return badInput("bin_scale", ReasonConflict, "requires bins")
 	case q.Bins != 0 && (q.Bins < MinBins || q.Bins > MaxEdges):
 		e := badInput("bins", ReasonRange, "%d is not in %d..%d", q.Bins, MinBins, MaxEdges)
 		e.Limit = fmt.Sprintf("%d to %d", MinBins, MaxEdges)
@@ -52,44 +52,44 @@ func (q Query) checkBins() error {
 	}
 	for i := 1; i < len(q.Edges); i++ {
 		if q.Edges[i-1].Cmp(q.Edges[i]) >= 0 {
-			return badInput(fmt.Sprintf("edges[%d]", i), ReasonRange, "%v is not above %v, the edge before", q.Edges[i], q.Edges[i-1])
+			return badInput(fmt.Sprintf("edges[%d]", i), ReasonRange, "%v is not above the previous edge %v", q.Edges[i], q.Edges[i-1])
 		}
 	}
 	return nil
 }
 
-// RoundEdges returns round edges that make at most so many bins, MinBins or
-// more, of all values: none lies outside, as long as there are round numbers
-// there. It returns none for an empty profile.
+// RoundEdges returns round edges that divide all values into at most bins bins, which must be at
+// least MinBins. No value lies outside the edges, unless it is beyond the largest round number. It
+// returns nil for an empty profile.
 func RoundEdges(p *sketch.Profile, bins int, scale BinScale) []sketch.Number {
 	if p.Count() == 0 {
 		return nil
 	}
 	low, high := p.Extent()
-	linear := numbersOf(linearEdges(low.Float64(), high.Float64(), bins, p.Integers()))
+	linear := edgeNumbers(linearEdges(low.Float64(), high.Float64(), bins, p.Integers()))
 	if scale == LinearBins || low.Cmp(sketch.Number{})*high.Cmp(sketch.Number{}) < 0 || p.Nearest() == (sketch.Number{}) {
 		return linear
 	}
-	log := numbersOf(logEdges(p, bins))
+	log := edgeNumbers(logEdges(p, bins))
 	if scale == LogBins {
 		return log
 	}
-	if crowd := fullest(p, linear); crowd <= p.Count()/2 || fullest(p, log) >= crowd {
+	if linearMax := maxBinCount(p, linear); linearMax <= p.Count()/2 || maxBinCount(p, log) >= linearMax {
 		return linear
 	}
 	return log
 }
 
-// fullest returns how many values the fullest bin has.
-func fullest(p *sketch.Profile, edges []sketch.Number) (most uint64) {
+// maxBinCount returns the number of values in the fullest bin between the edges.
+func maxBinCount(p *sketch.Profile, edges []sketch.Number) (most uint64) {
 	for _, c := range p.Histogram(edges).Counts {
 		most = max(most, c.Value)
 	}
 	return most
 }
 
-// numbersOf leaves out what rounding has made equal, and infinities.
-func numbersOf(edges []float64) []sketch.Number {
+// edgeNumbers converts edges to Numbers. It omits infinities, and duplicates caused by rounding.
+func edgeNumbers(edges []float64) []sketch.Number {
 	numbers := make([]sketch.Number, 0, len(edges))
 	for _, e := range edges {
 		n, err := sketch.Float(e)
@@ -100,8 +100,8 @@ func numbersOf(edges []float64) []sketch.Number {
 	return numbers
 }
 
-// linearEdges are multiples of 1, 2 or 5 times a power of ten: of integers, of 1
-// at least.
+// linearEdges returns equally spaced edges. Their step is 1, 2 or 5 times a power of ten, and at
+// least 1 for integer values.
 func linearEdges(low, high float64, bins int, integers bool) []float64 {
 	least := (high/2 - low/2) / float64(bins) * 2
 	// Edges closer than this to each other are the same float64.
@@ -111,14 +111,14 @@ func linearEdges(low, high float64, bins int, integers bool) []float64 {
 	}
 	for exponent := int(math.Floor(log10(least))) - 1; ; exponent++ {
 		for _, times := range []float64{1, 2, 5} {
-			step := decimal(times, exponent)
+			step := scaleByPow10(times, exponent)
 			if step < least*(1-1e-9) {
 				continue
 			}
-			if first, last := around(low, high, times, exponent); last-first <= float64(bins) || step == math.MaxFloat64 {
+			if first, last := enclosingMultiples(low, high, times, exponent); last-first <= float64(bins) || step == math.MaxFloat64 {
 				var edges []float64
 				for k := first; k <= last; k++ {
-					edges = append(edges, decimal(k*times, exponent))
+					edges = append(edges, scaleByPow10(k*times, exponent))
 				}
 				return edges
 			}
@@ -126,88 +126,87 @@ func linearEdges(low, high float64, bins int, integers bool) []float64 {
 	}
 }
 
-// around returns which multiples of times·10^exponent are next to low, at or
-// below it, and next above high.
-func around(low, high, times float64, exponent int) (first, last float64) {
-	step := decimal(times, exponent)
+// enclosingMultiples returns the factors of the nearest multiples of times·10^exponent that are at
+// or below low, and above high.
+func enclosingMultiples(low, high, times float64, exponent int) (first, last float64) {
+	step := scaleByPow10(times, exponent)
 	first, last = math.Floor(low/step), math.Floor(high/step)+1
-	// Quotients and edges are rounded.
-	for e := decimal(first*times, exponent); e > low; e = decimal(first*times, exponent) {
+	// The quotients and the edges are rounded, so the first guess may be off.
+	for e := scaleByPow10(first*times, exponent); e > low; e = scaleByPow10(first*times, exponent) {
 		first--
 	}
-	for e := decimal(last*times, exponent); e <= high && e < math.MaxFloat64; e = decimal(last*times, exponent) {
+	for e := scaleByPow10(last*times, exponent); e <= high && e < math.MaxFloat64; e = scaleByPow10(last*times, exponent) {
 		last++
 	}
 	return first, last
 }
 
-// log10 is math.Log10 for subnormals too, of which amd64 makes others.
+// log10 is like math.Log10, which returns wrong results for subnormals on amd64.
 func log10(x float64) float64 { return math.Log2(x) * (math.Ln2 / math.Ln10) }
 
-// decimal returns n·10^e, rounded once, and the largest number where that is
-// none.
-func decimal(n float64, e int) float64 {
+// scaleByPow10 returns n·10^e with a single rounding, clamped to the finite float64 range.
+func scaleByPow10(n float64, e int) float64 {
 	v := n * math.Pow10(e)
 	switch {
-	case e < -290: // 10^-e is no float64, or 10^e not the nearest
+	case e < -290: // 10^-e overflows, or math.Pow10(e) is not the nearest float64
 		v, _ = strconv.ParseFloat(strconv.FormatFloat(n, 'f', -1, 64)+"e"+strconv.Itoa(e), 64)
 	case e < 0:
-		v = n / math.Pow10(-e) // 3/10 is 0.3, 3·0.1 is not
+		v = n / math.Pow10(-e) // dividing is exact where multiplying is not: 3/10 is 0.3, but 3·0.1 is not
 	}
 	return min(max(v, -math.MaxFloat64), math.MaxFloat64)
 }
 
-// rungs are the steps of a decade, about equally far apart: preferred numbers.
-var rungs = [][]float64{
+// preferredNumbers are ways to divide a decade into roughly equal ratios, finest first.
+var preferredNumbers = [][]float64{
 	{1, 1.25, 1.6, 2, 2.5, 3.15, 4, 5, 6.3, 8},
 	{1, 2, 5},
 	{1},
 }
 
-// logEdges are rungs from near to far, mirrored for negative values. A bin
-// beside zero holds the zeros.
+// logEdges returns logarithmically spaced edges, mirrored for negative values. Zeros get a bin of
+// their own next to the others.
 func logEdges(p *sketch.Profile, bins int) []float64 {
 	least, greatest := p.Extent()
 	low, high, near := least.Float64(), greatest.Float64(), p.Nearest().Float64()
 	far := max(math.Abs(low), math.Abs(high))
-	room := bins
+	binsLeft := bins
 	if low == 0 || high == 0 {
-		room--
+		binsLeft--
 	}
 	if high <= 0 {
-		// Mirrored, a bin holds its end farther from zero and not the nearer.
+		// After mirroring, a bin includes the edge that is farther from zero, not the nearer one.
 		near, far = math.Nextafter(near, 0), math.Nextafter(far, 0)
 		near, far = max(near, math.SmallestNonzeroFloat64), max(far, math.SmallestNonzeroFloat64)
 	}
 	first, last := int(math.Floor(log10(near))), int(math.Floor(log10(far)))+1
-	ladder := ladder(near, far, first, last, max(room, 1))
+	edges := preferredEdges(near, far, first, last, max(binsLeft, 1))
 	if high <= 0 {
-		for i := range ladder {
-			ladder[i] = -ladder[i]
+		for i := range edges {
+			edges[i] = -edges[i]
 		}
-		slices.Reverse(ladder)
+		slices.Reverse(edges)
 		if high == 0 {
-			ladder = append(ladder, 0, -ladder[len(ladder)-1])
+			edges = append(edges, 0, -edges[len(edges)-1])
 		}
-		return ladder
+		return edges
 	}
 	if low == 0 {
-		ladder = append([]float64{0}, ladder...)
+		edges = append([]float64{0}, edges...)
 	}
-	return ladder
+	return edges
 }
 
-// ladder returns rungs from one at or below near to one above far, with at most
-// so many bins between them.
-func ladder(near, far float64, first, last, bins int) []float64 {
-	for _, steps := range rungs {
+// preferredEdges returns preferred numbers from at or below near to above far, with at most bins
+// bins between them. first and last are the decimal exponents that enclose the range.
+func preferredEdges(near, far float64, first, last, bins int) []float64 {
+	for _, steps := range preferredNumbers {
 		var all []float64
 		for d := first - 1; d <= last+1; d++ {
 			for _, s := range steps {
-				all = append(all, decimal(s*100, d-2))
+				all = append(all, scaleByPow10(s*100, d-2))
 			}
 		}
-		all = slices.Compact(all) // the greatest float64 stands for all beyond
+		all = slices.Compact(all) // overflowing edges were all clamped to MaxFloat64
 		from, _ := slices.BinarySearch(all, math.Nextafter(near, math.Inf(1)))
 		to, _ := slices.BinarySearch(all, math.Nextafter(far, math.Inf(1)))
 		to = min(to, len(all)-1)
@@ -216,14 +215,15 @@ func ladder(near, far float64, first, last, bins int) []float64 {
 			return all[from : to+1]
 		}
 	}
-	for decimal(1, first) > near {
+	for scaleByPow10(1, first) > near {
 		first-- // the logarithm was rounded up
 	}
-	// Ends with one bin at the latest, when every decade is in it.
+	// Put more and more decades into each bin. The loop ends at the latest when one bin holds them
+	// all.
 	for every := 2; ; every++ {
-		all := []float64{decimal(1, first)}
+		all := []float64{scaleByPow10(1, first)}
 		for d := first + every; all[len(all)-1] <= far && all[len(all)-1] < math.MaxFloat64; d += every {
-			all = append(all, decimal(1, d))
+			all = append(all, scaleByPow10(1, d))
 		}
 		if len(all)-1 <= bins {
 			return all

@@ -8,27 +8,27 @@ import (
 	"unicode/utf8"
 )
 
-// Limits of node patterns. More or longer ones cost a query time per node.
+// Limits of node patterns. Higher limits would make a query spend more time on each node.
 const (
 	MaxGlobs     = 100
 	MaxGlobBytes = 2 * MaxNodeBytes // an id with every byte escaped still fits
 )
 
-// NodeMatcher chooses nodes: those that match any of its patterns, less those
-// that are excluded. The zero value matches every node.
+// NodeMatcher selects the nodes that match any of its patterns and are not excluded. The zero value
+// matches every node.
 type NodeMatcher struct {
-	some    bool // at least one pattern, and none that matches everything
-	literal map[string]struct{}
-	globs   []glob
-	except  *NodeMatcher // who is left out, nil for nobody
+	restricted bool // there is at least one pattern, and none matches every node
+	literalIDs map[string]struct{}
+	globs      []glob
+	except     *NodeMatcher // excluded nodes; nil excludes none
 }
 
-// CompileNodes reads patterns over the whole id: * is any run of characters, ?
-// one character, [a-z] and [!a-z] a class, and \ takes the next character as it
-// is. Several patterns are a union; none matches every node.
+// CompileNodes compiles glob patterns that match a whole node ID: * matches any sequence of
+// characters, ? one character, [a-z] and [!a-z] a class, and \ escapes the next character. The
+// matcher selects the union of the patterns, or every node if there are no patterns.
 func CompileNodes(patterns []string) (NodeMatcher, error) { return compileNodes("nodes", patterns) }
 
-// compileNodes names field in its errors.
+// compileNodes is like CompileNodes, but its errors name the given field.
 func compileNodes(field string, patterns []string) (NodeMatcher, error) {
 	var m NodeMatcher
 	if len(patterns) > MaxGlobs {
@@ -41,34 +41,34 @@ func compileNodes(field string, patterns []string) (NodeMatcher, error) {
 			return NodeMatcher{}, InField(err, fmt.Sprintf("%s[%d]", field, i))
 		}
 		if text, ok := g.literal(); ok {
-			if m.literal == nil {
-				m.literal = make(map[string]struct{}, len(patterns))
+			if m.literalIDs == nil {
+				m.literalIDs = make(map[string]struct{}, len(patterns))
 			}
-			m.literal[text] = struct{}{}
+			m.literalIDs[text] = struct{}{}
 			continue
 		}
-		all = all || g.everything()
+		all = all || g.matchesAll()
 		m.globs = append(m.globs, g)
 	}
 	if all {
 		return NodeMatcher{}, nil
 	}
-	m.some = true
+	m.restricted = true
 	return m, nil
 }
 
 // All reports whether every node matches.
-func (m NodeMatcher) All() bool { return !m.some && m.except == nil }
+func (m NodeMatcher) All() bool { return !m.restricted && m.except == nil }
 
-// Match reports whether the node is chosen.
+// Match reports whether the node is selected.
 func (m NodeMatcher) Match(id string) bool {
 	if m.except != nil && m.except.Match(id) {
 		return false
 	}
-	if !m.some {
+	if !m.restricted {
 		return true
 	}
-	if _, ok := m.literal[id]; ok {
+	if _, ok := m.literalIDs[id]; ok {
 		return true
 	}
 	for _, g := range m.globs {
@@ -79,24 +79,24 @@ func (m NodeMatcher) Match(id string) bool {
 	return false
 }
 
-// Exact returns the chosen ids, sorted, when they are listed one by one and so
-// can be looked up instead of searched.
+// Exact returns the selected node IDs in sorted order if all patterns are literal, so that callers
+// can look them up instead of scanning. Otherwise it returns false.
 func (m NodeMatcher) Exact() ([]string, bool) {
-	if !m.some || len(m.globs) > 0 {
+	if !m.restricted || len(m.globs) > 0 {
 		return nil, false
 	}
-	ids := slices.Sorted(maps.Keys(m.literal))
+	ids := slices.Sorted(maps.Keys(m.literalIDs))
 	return slices.DeleteFunc(ids, func(id string) bool { return !m.Match(id) }), true
 }
 
-// A glob is a pattern as a list of steps.
-type glob []step
+// glob is a compiled node pattern: a sequence of steps that must all match.
+type glob []globStep
 
-type step struct {
-	kind   stepKind
-	r      rune
-	not    bool       // class: everything else
-	ranges []runeSpan // class
+type globStep struct {
+	kind    stepKind
+	r       rune
+	negated bool       // for stepClass: match the characters outside ranges
+	ranges  []runeSpan // for stepClass: the characters of the class
 }
 
 type runeSpan struct{ first, last rune }
@@ -104,13 +104,13 @@ type runeSpan struct{ first, last rune }
 type stepKind uint8
 
 const (
-	stepRune  stepKind = iota // exactly r
-	stepAny                   // one character
-	stepStar                  // any run of characters
-	stepClass                 // one character in ranges
+	stepRune  stepKind = iota // matches the character r
+	stepAny                   // matches any one character
+	stepStar                  // matches any sequence of characters
+	stepClass                 // matches one character in ranges
 )
 
-// compileGlob reads one pattern.
+// compileGlob parses one node pattern.
 func compileGlob(p string) (glob, error) {
 	switch {
 	case p == "":
@@ -118,7 +118,7 @@ func compileGlob(p string) (glob, error) {
 	case len(p) > MaxGlobBytes:
 		return nil, tooLong("nodes", ReasonTooLong, len(p), MaxGlobBytes, "bytes")
 	case !utf8.ValidString(p):
-		return nil, badInput("nodes", ReasonBadGlob, "not UTF-8")
+		return nil, badInput("nodes", ReasonBadGlob, "the pattern is not UTF-8")
 	}
 	var g glob
 	for rs := []rune(p); len(rs) > 0; {
@@ -128,37 +128,37 @@ func compileGlob(p string) (glob, error) {
 		}
 		rs = rs[n:]
 		if s.kind == stepStar && len(g) > 0 && g[len(g)-1].kind == stepStar {
-			continue // ** is *
+			continue // consecutive stars are equivalent to one
 		}
 		g = append(g, s)
 	}
 	return g, nil
 }
 
-// compileStep reads the step that rs starts with and its length.
-func compileStep(rs []rune) (step, int, error) {
+// compileStep parses the first step of the pattern rs, and returns it with its length in runes.
+func compileStep(rs []rune) (globStep, int, error) {
 	switch rs[0] {
 	case '*':
-		return step{kind: stepStar}, 1, nil
+		return globStep{kind: stepStar}, 1, nil
 	case '?':
-		return step{kind: stepAny}, 1, nil
+		return globStep{kind: stepAny}, 1, nil
 	case '[':
 		return compileClass(rs)
 	case '\\':
 		if len(rs) == 1 {
-			return step{}, 0, badInput("nodes", ReasonBadGlob, `ends in a single \`)
+			return globStep{}, 0, badInput("nodes", ReasonBadGlob, `the pattern ends in a single \`)
 		}
-		return step{r: rs[1]}, 2, nil
+		return globStep{r: rs[1]}, 2, nil
 	}
-	return step{r: rs[0]}, 1, nil
+	return globStep{r: rs[0]}, 1, nil
 }
 
-// compileClass reads [a-z] or [!a-z]; ^ may stand for !.
-func compileClass(rs []rune) (step, int, error) {
-	s := step{kind: stepClass}
+// compileClass parses a character class such as [a-z] or [!a-z]. ^ is accepted in place of !.
+func compileClass(rs []rune) (globStep, int, error) {
+	s := globStep{kind: stepClass}
 	i := 1
 	if i < len(rs) && (rs[i] == '!' || rs[i] == '^') {
-		s.not = true
+		s.negated = true
 		i++
 	}
 	bound := func() (rune, bool) {
@@ -184,21 +184,21 @@ func compileClass(rs []rune) (step, int, error) {
 			}
 		}
 		if last < first {
-			return step{}, 0, badInput("nodes", ReasonBadGlob, "the range %c-%c runs backwards", first, last)
+			return globStep{}, 0, badInput("nodes", ReasonBadGlob, "the range %c-%c runs backwards", first, last)
 		}
 		s.ranges = append(s.ranges, runeSpan{first, last})
 	}
 	if i >= len(rs) {
-		return step{}, 0, badInput("nodes", ReasonBadGlob, "[ without ]")
+		return globStep{}, 0, badInput("nodes", ReasonBadGlob, "[ without ]")
 	}
 	if len(s.ranges) == 0 {
-		return step{}, 0, badInput("nodes", ReasonBadGlob, "[] holds nothing")
+		return globStep{}, 0, badInput("nodes", ReasonBadGlob, "the character class [] is empty")
 	}
 	return s, i + 1, nil
 }
 
-// match remembers only the last star: when the rest does not fit, that star
-// takes one character more. The time is at most len(g) * len(id).
+// match reports whether id matches the pattern. On a mismatch it backtracks only to the last star,
+// which then consumes one more character. So it takes at most len(g) * len(id) steps.
 func (g glob) match(id string) bool {
 	at, pos := 0, 0
 	star, from := -1, 0
@@ -209,7 +209,7 @@ func (g glob) match(id string) bool {
 			continue
 		}
 		r, size := utf8.DecodeRuneInString(id[pos:])
-		if at < len(g) && g[at].takes(r) {
+		if at < len(g) && g[at].matches(r) {
 			at, pos = at+1, pos+size
 			continue
 		}
@@ -226,7 +226,7 @@ func (g glob) match(id string) bool {
 	return at == len(g)
 }
 
-func (s step) takes(r rune) bool {
+func (s globStep) matches(r rune) bool {
 	switch s.kind {
 	case stepAny:
 		return true
@@ -235,15 +235,15 @@ func (s step) takes(r rune) bool {
 	case stepClass:
 		for _, c := range s.ranges {
 			if c.first <= r && r <= c.last {
-				return !s.not
+				return !s.negated
 			}
 		}
-		return s.not
+		return s.negated
 	}
 	return false
 }
 
-// literal returns the one id that g matches, when it has no wildcard.
+// literal returns the only node ID that g matches, or false if g has a wildcard.
 func (g glob) literal() (string, bool) {
 	var b strings.Builder
 	for _, s := range g {
@@ -255,4 +255,4 @@ func (g glob) literal() (string, bool) {
 	return b.String(), true
 }
 
-func (g glob) everything() bool { return len(g) == 1 && g[0].kind == stepStar }
+func (g glob) matchesAll() bool { return len(g) == 1 && g[0].kind == stepStar }

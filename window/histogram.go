@@ -6,7 +6,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Closed says which of its two edges a bin of a histogram includes.
+// Closed selects which of its two edges a histogram bin includes.
 type Closed uint8
 
 const (
@@ -24,15 +24,15 @@ const (
 var closedNames = [...]string{"left", "right", "auto"}
 
 // String returns "left", "right" or "auto".
-func (c Closed) String() string { return name(closedNames[:], int(c)) }
+func (c Closed) String() string { return enumName(closedNames[:], int(c)) }
 
-// ParseClosed reads what String writes; the empty text is ClosedLeft.
+// ParseClosed is the inverse of Closed.String. The empty string is ClosedLeft.
 func ParseClosed(s string) (Closed, error) {
-	i, err := parseName("closed", s, closedNames[:])
+	i, err := parseEnum("closed", s, closedNames[:])
 	return Closed(i), err
 }
 
-// describeHistogram sets the histogram of r, if q asks for one. p is the profile of d.
+// describeHistogram sets the histogram of r, if q requests one. p is the profile of d.
 func (q Query) describeHistogram(r *Result, d Distribution, p *sketch.Profile) {
 	edges, closed := q.Edges, q.Closed
 	if len(edges) == 0 && q.Bins == 0 {
@@ -40,7 +40,7 @@ func (q Query) describeHistogram(r *Result, d Distribution, p *sketch.Profile) {
 	}
 	if closed == ClosedAuto {
 		closed = ClosedLeft
-		if full, ok := d.(detailed); ok && mostlyExplicit(full) {
+		if full, ok := d.(layeredDistribution); ok && isMostlyExplicit(full) {
 			closed = ClosedRight
 			if q.Bins > 0 && q.BinScale != LinearBins {
 				edges = sharedEdges(full, p, q.Bins)
@@ -53,19 +53,20 @@ func (q Query) describeHistogram(r *Result, d Distribution, p *sketch.Profile) {
 	switch {
 	case len(edges) == 0:
 	case closed == ClosedRight:
-		r.Histogram, r.Closed = rightClosed(p, edges), ClosedRight
+		r.Histogram, r.Closed = rightClosedHistogram(p, edges), ClosedRight
 	default:
 		h := p.Histogram(edges)
 		r.Histogram = &h
 	}
 }
 
-func mostlyExplicit(d detailed) bool {
+func isMostlyExplicit(d layeredDistribution) bool {
 	return slices.ContainsFunc(d.Resolutions(), func(r sketch.Resolution) bool { return r.Explicit && r.Count > d.Count()/2 })
 }
 
-// rightClosed is Profile.Histogram for ClosedRight. Below counts the values up to each edge.
-func rightClosed(p *sketch.Profile, edges []sketch.Number) *sketch.Histogram {
+// rightClosedHistogram is like Profile.Histogram for ClosedRight. Below counts the values up to and
+// including each edge.
+func rightClosedHistogram(p *sketch.Profile, edges []sketch.Number) *sketch.Histogram {
 	h := &sketch.Histogram{Edges: edges}
 	from := sketch.Inf(-1)
 	for _, e := range edges {
@@ -81,9 +82,9 @@ func rightClosed(p *sketch.Profile, edges []sketch.Number) *sketch.Histogram {
 // buckets; far more mean that fine sketches are mixed in, which share no edge.
 const maxBucketsWalked = 128
 
-// sharedEdges returns the ends of the filled buckets at which the count is exact, thinned
+// sharedEdges returns the edges of non-empty explicit buckets at which the count is exact, thinned
 // out to at most bins+1. It returns nil if they would separate the values poorly.
-func sharedEdges(d detailed, p *sketch.Profile, bins int) []sketch.Number {
+func sharedEdges(d layeredDistribution, p *sketch.Profile, bins int) []sketch.Number {
 	var edges []sketch.Number
 	add := func(e sketch.Number, open bool) {
 		if !open && (len(edges) == 0 || edges[len(edges)-1].Cmp(e) < 0) && p.AtMost(e.Real()).Exact() {
@@ -102,7 +103,7 @@ func sharedEdges(d detailed, p *sketch.Profile, bins int) []sketch.Number {
 		}
 		rank = max(rank+1, p.AtMost(e.Upper.Real()).Lower)
 	}
-	if len(edges) == 0 || 2*len(edges) < walked-2 { // exact extremes are two more steps
+	if len(edges) == 0 || 2*len(edges) < walked-2 { // an exact minimum and maximum add two iterations but no edges
 		return nil
 	}
 	every := (len(edges) + bins) / (bins + 1)

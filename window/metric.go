@@ -10,33 +10,34 @@ import (
 
 // Limits of a metric.
 const (
-	MaxMetricBytes     = 4096 // whole canonical text
-	MaxLabels          = 64   // without resource labels
-	MaxLabelValueBytes = 256  // unescaped
+	MaxMetricBytes     = 4096 // length of the whole canonical text
+	MaxLabels          = 64   // not counting resource labels
+	MaxLabelValueBytes = 256  // length before escaping
 )
 
-// Metric is what is measured, as canonical text: a name, or a name with labels
-// sorted by label name. The text is its identity:
+// Metric identifies a measured quantity. It is a name, optionally with labels sorted by label name,
+// in canonical text form:
 //
 //	latency_us
 //	latency_us{region="eu",route="/cart"}
 //
-// NewMetric makes one of values that come from outside, ParseMetric of a text. A
-// constant in source code may be written directly when it is canonical.
+// Two metrics are the same if their texts are equal. Use NewMetric for untrusted label values, and
+// ParseMetric for untrusted text. A constant in source code may be written directly if it is
+// canonical.
 type Metric string
 
 // Label is one label of a metric. Value is unescaped.
 type Label struct{ Name, Value string }
 
-// ParseMetric reads a metric and returns its canonical text. A name matches
-// [a-zA-Z_:][a-zA-Z0-9_:]*, a label name [a-zA-Z_][a-zA-Z0-9_]*. Label values
-// are quoted, printable UTF-8 with the escapes \" \\ \n. Labels may come in any
-// order and with blanks around them; a label given twice is refused.
+// ParseMetric parses a metric and returns its canonical text. A name matches
+// [a-zA-Z_:][a-zA-Z0-9_:]*, and a label name [a-zA-Z_][a-zA-Z0-9_]*. Label values are quoted,
+// printable UTF-8 with the escapes \" \\ \n. Labels may come in any order and with blanks around
+// them. A duplicate label is an error.
 func ParseMetric(s string) (Metric, error) {
 	switch {
 	case s == "":
 		return "", badInput("metric", ReasonEmpty, "a metric needs a name")
-	case len(s) > MaxMetricBytes: // bounds everything below
+	case len(s) > MaxMetricBytes: // checked first, to bound the work of parsing
 		return "", tooLong("metric", ReasonTooLong, len(s), MaxMetricBytes, "bytes")
 	case !utf8.ValidString(s):
 		return "", badInput("metric", ReasonBadMetric, "not UTF-8")
@@ -48,7 +49,7 @@ func ParseMetric(s string) (Metric, error) {
 	case rest == "":
 		return Metric(name), nil
 	case rest[0] != '{':
-		return "", badInput("metric", ReasonBadMetric, "%q after the name; a name is letters, digits, _ and :", firstRune(rest))
+		return "", badInput("metric", ReasonBadMetric, "unexpected %q after the name; a name consists of letters, digits, _ and :", firstRune(rest))
 	}
 	var buffer [typicalLabels]Label
 	labels, err := parseLabels(buffer[:0], rest[1:])
@@ -58,10 +59,10 @@ func ParseMetric(s string) (Metric, error) {
 	if isCanonical(s, name, labels) {
 		return Metric(s), nil
 	}
-	return canonical(name, labels)
+	return canonicalMetric(name, labels)
 }
 
-// typicalLabels is the number of labels that ParseMetric reads without allocating.
+// typicalLabels is the number of labels that ParseMetric parses without allocating.
 const typicalLabels = 16
 
 // isCanonical reports whether s, which was parsed into name and labels, is sorted and has
@@ -77,15 +78,15 @@ func isCanonical(s, name string, labels []Label) bool {
 	return size == len(s)
 }
 
-// NewMetric returns the metric of a name and labels, whose values may be any text.
-// What a value cannot hold is replaced: characters that do not print, and bytes
-// that are not UTF-8, by U+FFFD. A value that is too long ends in an ellipsis. An
-// error is about the names, which source code should have right, or their number.
+// NewMetric builds a metric from a name and labels whose values may be any text. Unprintable
+// characters and invalid UTF-8 in a value are replaced by U+FFFD, and an overlong value is
+// truncated with an ellipsis. It returns an error only for an invalid metric or label name, or too
+// many labels.
 //
 //	latency, err := window.NewMetric("latency_us", window.Label{Name: "route", Value: r.Pattern})
 //
-// Every new value begins a new series: let labels have tens of values, not
-// thousands. A route is a good label, a path with an id in it is none.
+// Every new label value starts a new series, so a label should have tens of values, not thousands.
+// A route is a good label; a path that contains an ID is not.
 func NewMetric(name string, labels ...Label) (Metric, error) {
 	printable := func(r rune) rune {
 		if r == '\n' || unicode.IsPrint(r) {
@@ -96,20 +97,20 @@ func NewMetric(name string, labels ...Label) (Metric, error) {
 	safe := make([]Label, len(labels))
 	for limit := MaxLabelValueBytes; ; limit /= 2 {
 		for i, l := range labels {
-			safe[i] = Label{l.Name, shorten(strings.Map(printable, l.Value), limit)}
+			safe[i] = Label{l.Name, truncateText(strings.Map(printable, l.Value), limit)}
 		}
-		text, err := canonical(name, safe)
+		text, err := canonicalMetric(name, safe)
 		if err != nil {
 			return "", err
 		}
 		if len(text) <= MaxMetricBytes || limit == 0 {
-			return ParseMetric(string(text)) // which checks the names
+			return ParseMetric(string(text)) // ParseMetric validates the names
 		}
 	}
 }
 
-// shorten cuts a text down to so many bytes, and marks it where there is room.
-func shorten(s string, limit int) string {
+// truncateText cuts s to at most limit bytes, ending in an ellipsis if that fits.
+func truncateText(s string, limit int) string {
 	const mark = "…"
 	if len(s) <= limit {
 		return s
@@ -130,8 +131,7 @@ func (m Metric) Name() string {
 	return name
 }
 
-// Labels returns the labels sorted by name, nil when there are none or m is not
-// canonical.
+// Labels returns the labels sorted by name. It returns nil if m has no labels or is not canonical.
 func (m Metric) Labels() []Label {
 	_, rest, found := strings.Cut(string(m), "{")
 	if !found {
@@ -139,13 +139,14 @@ func (m Metric) Labels() []Label {
 	}
 	var buffer [typicalLabels]Label
 	labels, err := parseLabels(buffer[:0], rest)
-	if err != nil { // only a Metric that ParseMetric did not make
+	if err != nil { // only possible if m did not come from ParseMetric
 		return nil
 	}
 	return append([]Label(nil), labels...)
 }
 
-// parseLabels reads what follows the opening brace into labels, which is empty.
+// parseLabels parses the text after the opening brace, and appends its labels to the empty slice
+// labels.
 func parseLabels(labels []Label, s string) ([]Label, error) {
 	resource := 0
 	s = trimBlank(s)
@@ -173,7 +174,7 @@ func parseLabels(labels []Label, s string) ([]Label, error) {
 		case strings.HasPrefix(s, ","):
 			s = trimBlank(s[1:])
 		case strings.HasPrefix(s, "}"):
-			return nil, badInput("metric", ReasonBadMetric, "%q after the closing brace", s[1:])
+			return nil, badInput("metric", ReasonBadMetric, "unexpected %q after the closing brace", s[1:])
 		default:
 			return nil, badInput("metric", ReasonBadMetric, "no comma or closing brace after label %q", label.Name)
 		}
@@ -184,11 +185,11 @@ func tooManyLabels(limit int, kind string) error {
 	return &InputError{Field: "metric", Reason: ReasonTooMany, Limit: strconv.Itoa(limit), Message: "more than " + strconv.Itoa(limit) + " " + kind}
 }
 
-// parseLabel reads one name="value" and returns what follows it.
+// parseLabel parses one name="value" pair, and returns the rest of s.
 func parseLabel(s string) (Label, string, error) {
 	end := nameEnd(s, false)
 	if end == 0 {
-		return Label{}, "", badInput("metric", ReasonBadMetric, "%q where a label name should start", firstRune(s))
+		return Label{}, "", badInput("metric", ReasonBadMetric, "expected a label name, found %q", firstRune(s))
 	}
 	name := s[:end]
 	s = trimBlank(s[end:])
@@ -202,7 +203,7 @@ func parseLabel(s string) (Label, string, error) {
 	return Label{name, value}, rest, err
 }
 
-// parseValue reads a label value of at most limit bytes up to its closing quote.
+// parseValue parses a label value of at most limit bytes, up to its closing quote.
 func parseValue(label, s string, limit int) (value, rest string, err error) {
 	plain := 0
 	for plain < len(s) && ' ' <= s[plain] && s[plain] <= '~' && s[plain] != '"' && s[plain] != '\\' {
@@ -237,7 +238,7 @@ func parseValue(label, s string, limit int) (value, rest string, err error) {
 	return "", "", badInput("metric", ReasonBadMetric, "the value of label %q has no closing quote", label)
 }
 
-// unescape returns the byte that the escape starting s stands for.
+// unescape returns the byte for the escape sequence at the start of s, which follows a backslash.
 func unescape(s string) (byte, bool) {
 	if s == "" {
 		return 0, false
@@ -253,9 +254,9 @@ func unescape(s string) (byte, bool) {
 
 var escaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
-// canonical sorts the labels and writes the one text of the metric. It is never
-// longer than the text the labels were read from.
-func canonical(name string, labels []Label) (Metric, error) {
+// canonicalMetric sorts the labels and returns the metric's canonical text. That is never longer
+// than the text from which the labels were parsed.
+func canonicalMetric(name string, labels []Label) (Metric, error) {
 	if len(labels) == 0 {
 		return Metric(name), nil
 	}
@@ -280,8 +281,8 @@ func canonical(name string, labels []Label) (Metric, error) {
 	return Metric(b.String()), nil
 }
 
-// nameEnd returns the length of the name that s starts with, 0 for none. Only
-// metric names may hold colons.
+// nameEnd returns the length of the name at the start of s, or 0 if there is none. Only metric
+// names may contain colons.
 func nameEnd(s string, colon bool) int {
 	for i := range len(s) {
 		c := s[i]

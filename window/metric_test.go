@@ -99,7 +99,7 @@ func TestParseMetric_OrderFreeAndIdempotent(t *testing.T) {
 		if err != nil {
 			t.Fatalf("ParseMetric(%q): %v", b.String(), err)
 		}
-		if want, _ := canonical(name, slices.Clone(labels)); got != want {
+		if want, _ := canonicalMetric(name, slices.Clone(labels)); got != want {
 			t.Fatalf("ParseMetric(%q) = %q, want %q", b.String(), got, want)
 		}
 		if again, err := ParseMetric(string(got)); err != nil || again != got {

@@ -5,17 +5,15 @@ import (
 	"unicode/utf8"
 )
 
-// MaxNodeBytes is the longest node id.
+// MaxNodeBytes is the maximum length of a node ID.
 const MaxNodeBytes = 256
 
-// AllNodes is the name under which answers show all the nodes asked for
-// together. It is no node id.
+// AllNodes is the Node of a result that merges all selected nodes. It is not a valid node ID.
 const AllNodes = "*"
 
-// CheckNode refuses what is no node id: 1 to 256 bytes of printable UTF-8, so
-// no control characters, NUL or marks that change the direction of text. Ids
-// are opaque keys and never part of a file name: "/" and ".." are allowed. "*"
-// alone is not, it names the fleet in answers.
+// CheckNode returns an *InputError unless id is 1 to 256 bytes of printable UTF-8. That excludes
+// control characters, NUL and bidirectional marks. IDs are opaque keys and never part of a file
+// name, so "/" and ".." are allowed. AllNodes is not.
 func CheckNode(id string) error {
 	switch {
 	case id == "":

@@ -18,36 +18,37 @@ const (
 	MaxOutliers     = 10_000
 )
 
-// OutliersQuery asks which nodes move the median of all the most.
+// OutliersQuery requests the nodes that shift the overall median the most.
 type OutliersQuery struct {
-	// Query names the metric, the window, the nodes that are all, and how fresh
-	// the answer must be. Nothing else of it may be set.
+	// Query selects the metric, the window, the nodes to compare, and the read level. Its other
+	// fields must be zero.
 	Query
-	// Top is how many nodes are told. Zero means DefaultOutliers.
+	// Top is the number of nodes to return. Zero means DefaultOutliers.
 	Top int
-	// MinCount leaves out nodes with fewer values: they are not ranked, and do
-	// not count for the spread of nodes. They stay part of all.
+	// MinCount excludes nodes with fewer values from the ranking, and from NodeMedian and MAD.
+	// Their values still count towards the overall median.
 	MinCount uint64
 }
 
-// Check is Query.Check, and names top, by, step, quantiles and vote too.
+// Check is like Query.Check. It also validates Top, and rejects the Query fields that do not apply
+// to outliers.
 func (q OutliersQuery) Check(now time.Time, base Width) (OutliersQuery, error) {
 	switch {
 	case q.ByNode:
-		return OutliersQuery{}, badInput("by", ReasonConflict, "outliers are nodes already")
+		return OutliersQuery{}, badInput("by", ReasonConflict, "does not apply to outliers, which are always by node")
 	case q.Step != 0:
-		return OutliersQuery{}, badInput("step", ReasonConflict, "outliers are those of one window")
+		return OutliersQuery{}, badInput("step", ReasonConflict, "does not apply to outliers, which cover a single window")
 	case len(q.GroupBy) > 0:
-		return OutliersQuery{}, badInput("group_by", ReasonConflict, "outliers are those of all metrics together")
+		return OutliersQuery{}, badInput("group_by", ReasonConflict, "does not apply to outliers, which merge all selected metrics")
 	case len(q.Quantiles)+len(q.Counts)+len(q.Stats)+len(q.Edges)+q.Bins > 0:
-		return OutliersQuery{}, badInput("quantiles", ReasonConflict, "outliers are those of the median and of nothing else")
+		return OutliersQuery{}, badInput("quantiles", ReasonConflict, "does not apply to outliers, which are ranked by the median only")
 	case q.Weighs():
-		return OutliersQuery{}, badInput("vote", ReasonConflict, "outliers are those of the median in which each value has one vote")
+		return OutliersQuery{}, badInput("vote", ReasonConflict, "does not apply to outliers, where each value has one vote")
 	case q.Top == 0:
 		q.Top = DefaultOutliers
 	}
 	if q.Top < 1 || q.Top > MaxOutliers {
-		e := badInput("top", ReasonRange, "%d is not from 1 to %d", q.Top, MaxOutliers)
+		e := badInput("top", ReasonRange, "%d is not between 1 and %d", q.Top, MaxOutliers)
 		e.Limit = fmt.Sprintf("1 to %d", MaxOutliers)
 		return OutliersQuery{}, e
 	}
@@ -57,82 +58,77 @@ func (q OutliersQuery) Check(now time.Time, base Width) (OutliersQuery, error) {
 	return q, err
 }
 
-// Outliers is what an OutliersQuery is answered with.
+// Outliers is the response to an OutliersQuery.
 type Outliers struct {
-	// Metric to BucketsMerged are as in an Answer.
+	// The fields from Metric to BucketsMerged have the same meaning as in Answer.
 	Metric        Metric
 	Asked, Span   Span
 	Read          Read
 	AppliedIndex  uint64
 	BucketsMerged int
 
-	// Nodes is how many nodes have values in the window, Ranked how many of them
-	// at least MinCount. Count is the number of values of all nodes. Nodes is 0
-	// where there is no data; nothing below is set then.
+	// Nodes is the number of nodes with values in the window, and Ranked the number with at least
+	// MinCount values. Count is the number of values of all nodes. If there is no data, Nodes is 0
+	// and the statistics below are unset.
 	Nodes, Ranked int
 	Count         uint64
-	// Median is that of the values of all nodes.
+	// Median is the overall median, of the values of all nodes.
 	Median sketch.Estimate
-	// NodeMedian is the median of the medians of the ranked nodes, each counted
-	// once, and MAD the median of their absolute distances from it: what a usual
-	// node is, and how far from it usual nodes are. Both are NaN where no node is
-	// ranked.
+	// NodeMedian is the median of the ranked nodes' medians. MAD is the median absolute deviation
+	// of those medians from NodeMedian. Both are NaN if no node is ranked.
 	NodeMedian, MAD Interval
-	// List is the ranked nodes that move Median the most, at most Top.
+	// List holds the at most Top ranked nodes that shift Median the most.
 	List []Outlier
-	// Resolutions is as in a Result, for the values of all nodes. The medians of the ranked
-	// nodes count as intervals of the answer.
+	// Resolutions explains wide intervals, as in Result, for the values of all nodes. It is also
+	// set if only the median of a ranked node has a wide interval.
 	Resolutions []sketch.Resolution
-	// Unmatched is as in an Answer. It is also set where there is no data.
+	// Unmatched has the same meaning as in Answer. It is set even if there is no data.
 	Unmatched []NodeMatch
 }
 
-// Outlier is a node, and what the median of all is without it.
+// Outlier describes one node and its effect on the overall median.
 type Outlier struct {
 	Node  string
 	Count uint64
-	// Share is Count by the count of all.
+	// Share is the node's fraction of all values.
 	Share float64
-	// Median is the node's own.
+	// Median is the median of this node's values.
 	Median sketch.Estimate
-	// Without is the median of all the others, computed from their stored
-	// sketches as if the node had never been. It is Empty when there are none.
+	// Without is the median of all other nodes' values, computed from their stored sketches. It is
+	// Empty if there are no other nodes.
 	Without sketch.Estimate
-	// Shift is the median of all minus Without: how far the node moves it. It is
-	// NaN when there are no others.
+	// Shift is the overall median minus Without. It is NaN if there are no other nodes.
 	Shift Interval
-	// Distance is |Median - NodeMedian| / MAD, from the values of the three: a
-	// score without bounds. It is 0 for a median equal to NodeMedian and +Inf for
-	// any other where MAD is 0.
+	// Distance is |Median - NodeMedian| / MAD, computed from the estimates; it has no certified
+	// interval. It is 0 if Median equals NodeMedian, and otherwise +Inf if MAD is 0.
 	Distance float64
 }
 
-// Interval is a number with the interval that is certain to hold it, rounded
-// outward: an end is infinite where it is open, and beyond the largest float64.
+// Interval is an estimate with its certified bounds, which are rounded outwards. A bound is
+// infinite if it is open or exceeds the float64 range.
 type Interval struct{ Value, Lower, Upper float64 }
 
-// noInterval stands for a number that is not defined.
-func noInterval() Interval { return Interval{math.NaN(), math.NaN(), math.NaN()} }
+// undefinedInterval returns the Interval of an undefined quantity, which is all NaN.
+func undefinedInterval() Interval { return Interval{math.NaN(), math.NaN(), math.NaN()} }
 
-// Defined reports whether there is a number.
+// Defined reports whether the value is not NaN.
 func (i Interval) Defined() bool { return !math.IsNaN(i.Value) }
 
-// Rounded writes the number and the ends of its interval for people, see
-// sketch.Number.Within.
+// Rounded formats the value and its lower and upper bound for display; see sketch.Number.Within.
 func (i Interval) Rounded() []string {
 	value, err1 := sketch.Float(i.Value)
 	lower, err2 := sketch.Float(i.Lower)
 	upper, err3 := sketch.Float(i.Upper)
-	if errors.Join(err1, err2, err3) != nil { // infinite
+	if errors.Join(err1, err2, err3) != nil { // one of the three is not finite
 		return []string{fmt.Sprint(i.Value), fmt.Sprint(i.Lower), fmt.Sprint(i.Upper)}
 	}
 	return []string{value.Within(lower, upper), lower.Rounded(-1), upper.Rounded(1)}
 }
 
-// minus returns a-b whatever the two are within their intervals.
-func minus(a, b sketch.Estimate) Interval {
+// subtractEstimates returns a-b, with bounds that hold for any a and b in their intervals.
+func subtractEstimates(a, b sketch.Estimate) Interval {
 	if a.Empty || b.Empty {
-		return noInterval()
+		return undefinedInterval()
 	}
 	value, _, _ := sketch.Difference(a.Value, b.Value)
 	_, lower, _ := sketch.Difference(a.Lower, b.Upper)
@@ -146,24 +142,24 @@ func minus(a, b sketch.Estimate) Interval {
 	return Interval{value, lower, upper}
 }
 
-// away returns |a-b| whatever the two are within their intervals.
-func away(a, b sketch.Estimate) Interval {
-	d := minus(a, b)
+// absDifference returns |a-b|, with bounds that hold for any a and b in their intervals.
+func absDifference(a, b sketch.Estimate) Interval {
+	d := subtractEstimates(a, b)
 	return Interval{math.Abs(d.Value), max(0, d.Lower, -d.Upper), max(-d.Lower, d.Upper)}
 }
 
-// FindOutliers ranks nodes by how far they move the median of all, given their
-// sketches of the given precision, which it does not change: by the value of
-// Shift without its sign, then by name. It fills in Nodes and what follows.
+// FindOutliers ranks nodes by the absolute value of their Shift, and then by name. parts holds each
+// node's sketch at the given precision, and is not modified. The result has Nodes and the fields
+// after it set.
 func FindOutliers(q OutliersQuery, precision int, nodes []string, parts []*sketch.Sketch) Outliers {
 	return RankOutliers(q, nodes, sketch.NewEnsemble(precision, parts))
 }
 
-// RankOutliers is FindOutliers for an ensemble with a part for each node. What it holds of
-// a node that is not listed is its median.
+// RankOutliers is like FindOutliers for an ensemble with one part per node. For nodes outside the
+// top of the list, it keeps only their medians in memory.
 func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) Outliers {
 	all := e.All()
-	o := Outliers{Nodes: len(nodes), Count: all.Count(), Median: all.Median(), NodeMedian: noInterval(), MAD: noInterval()}
+	o := Outliers{Nodes: len(nodes), Count: all.Count(), Median: all.Median(), NodeMedian: undefinedInterval(), MAD: undefinedInterval()}
 	if len(nodes) == 0 {
 		return o
 	}
@@ -176,25 +172,25 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) Outliers 
 			continue
 		}
 		n := Outlier{Node: node, Count: p.Count(), Share: float64(p.Count()) / float64(o.Count), Median: p.Median(), Without: others.Median()}
-		n.Shift = minus(o.Median, n.Without)
+		n.Shift = subtractEstimates(o.Median, n.Without)
 		medians = append(medians, n.Median)
 		if o.List = append(o.List, n); len(o.List)/2 >= q.Top {
-			o.cut(q.Top)
+			o.keepTop(q.Top)
 		}
 	}
 	o.Ranked = len(medians)
-	o.cut(q.Top)
+	o.keepTop(q.Top)
 	o.List = slices.Clone(o.List)
-	o.spread(medians)
-	if limit.exceededBy(o.Median) || slices.ContainsFunc(medians, limit.exceededBy) ||
-		slices.ContainsFunc(o.List, func(n Outlier) bool { return limit.exceededBy(n.Without) }) {
+	o.setSpread(medians)
+	if limit.isExceededBy(o.Median) || slices.ContainsFunc(medians, limit.isExceededBy) ||
+		slices.ContainsFunc(o.List, func(n Outlier) bool { return limit.isExceededBy(n.Without) }) {
 		o.Resolutions = resolutions
 	}
 	return o
 }
 
-// cut leaves so many nodes at most in the list, in order.
-func (o *Outliers) cut(top int) {
+// keepTop sorts the list by descending absolute shift, and truncates it to top nodes.
+func (o *Outliers) keepTop(top int) {
 	slices.SortFunc(o.List, func(a, b Outlier) int {
 		x, y := math.Abs(a.Shift.Value), math.Abs(b.Shift.Value)
 		return cmp.Or(cmp.Compare(y, x), strings.Compare(a.Node, b.Node))
@@ -202,21 +198,21 @@ func (o *Outliers) cut(top int) {
 	o.List = o.List[:min(len(o.List), top)]
 }
 
-// spread sets NodeMedian, MAD, and the distances of the nodes in the list.
-func (o *Outliers) spread(medians []sketch.Estimate) {
+// setSpread sets NodeMedian, MAD, and the Distance of each listed node.
+func (o *Outliers) setSpread(medians []sketch.Estimate) {
 	if len(medians) == 0 {
 		return
 	}
-	middle := middleOf(medians)
+	middle := medianOfEstimates(medians)
 	distances := make([]Interval, len(medians))
 	for i, m := range medians {
-		distances[i] = away(m, middle)
+		distances[i] = absDifference(m, middle)
 	}
-	o.NodeMedian = minus(middle, sketch.Estimate{})
-	o.MAD = middleInterval(distances)
+	o.NodeMedian = subtractEstimates(middle, sketch.Estimate{})
+	o.MAD = medianOfIntervals(distances)
 	for i := range o.List {
 		n := &o.List[i]
-		switch d := away(n.Median, middle).Value; {
+		switch d := absDifference(n.Median, middle).Value; {
 		case d == 0:
 		case o.MAD.Value == 0:
 			n.Distance = math.Inf(1)
@@ -226,9 +222,9 @@ func (o *Outliers) spread(medians []sketch.Estimate) {
 	}
 }
 
-// middleOf returns the median of numbers that are known by their intervals. The
-// median is monotone in each: the median of the lower ends is a lower bound.
-func middleOf(es []sketch.Estimate) sketch.Estimate {
+// medianOfEstimates returns the median of uncertain numbers. The median is monotone in each number,
+// so the median of the lower bounds is a lower bound, and likewise for the upper.
+func medianOfEstimates(es []sketch.Estimate) sketch.Estimate {
 	end := func(of func(sketch.Estimate) sketch.Number) sketch.Estimate {
 		s := make([]sketch.Number, len(es))
 		for i, e := range es {
@@ -251,13 +247,13 @@ func middleOf(es []sketch.Estimate) sketch.Estimate {
 			above++
 		}
 	}
-	// Open ends sort outermost, so they reach the middle if they are half of all.
+	// Open ends sort outermost, so they reach the middle if at least half of the ends are open.
 	e.OpenBelow, e.OpenAbove = 2*below >= len(es), 2*above >= len(es)
 	return e
 }
 
-// middleInterval is middleOf for intervals.
-func middleInterval(is []Interval) Interval {
+// medianOfIntervals is like medianOfEstimates for Intervals.
+func medianOfIntervals(is []Interval) Interval {
 	end := func(of func(Interval) float64) (low, high float64) {
 		s := make([]float64, len(is))
 		for i, x := range is {
@@ -272,7 +268,8 @@ func middleInterval(is []Interval) Interval {
 	if low, high = end(func(i Interval) float64 { return i.Lower }); low == high {
 		m.Lower = low
 	} else {
-		m.Lower = max(low, math.Nextafter(low/2+high/2, math.Inf(-1))) // two roundings of half an ulp at most
+		// covers two roundings of at most half an ulp each
+		m.Lower = max(low, math.Nextafter(low/2+high/2, math.Inf(-1)))
 	}
 	if low, high = end(func(i Interval) float64 { return i.Upper }); low == high {
 		m.Upper = low

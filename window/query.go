@@ -12,61 +12,61 @@ import (
 // Limits of a query.
 const (
 	MaxQuantiles = 1000
-	MaxPoints    = 11_000 // steps; as many as Prometheus answers
+	MaxPoints    = 11_000 // maximum number of steps, as in Prometheus
 )
 
-// Read is how fresh an answer must be.
+// Read is the consistency level of a query.
 type Read uint8
 
 const (
-	// Linearizable answers hold everything acknowledged before the question.
+	// Linearizable results include everything that was acknowledged before the query.
 	Linearizable Read = iota
-	// Leader asks the leader without checking that it still is one.
+	// Leader reads up to the leader's commit index, without confirming that it still leads.
 	Leader
-	// Stale asks the member that is called, whatever it has.
+	// Stale reads the local state of the member that receives the query.
 	Stale
 )
 
 var readNames = [...]string{"linearizable", "leader", "stale"}
 
 // String returns "linearizable", "leader" or "stale".
-func (r Read) String() string { return name(readNames[:], int(r)) }
+func (r Read) String() string { return enumName(readNames[:], int(r)) }
 
-// ParseRead reads what String writes; the empty text is Linearizable.
+// ParseRead is the inverse of Read.String. The empty string is Linearizable.
 func ParseRead(s string) (Read, error) {
-	i, err := parseName("read", s, readNames[:])
+	i, err := parseEnum("read", s, readNames[:])
 	return Read(i), err
 }
 
-// Align is what happens to spans that begin or end inside a bucket.
+// Align determines how a query treats a span that begins or ends inside a bucket.
 type Align uint8
 
 const (
-	// Outward widens the span to whole buckets; the answer says so.
+	// Outward widens the span to whole buckets. Answer.Span reports the widened span.
 	Outward Align = iota
-	// Strict refuses the span.
+	// Strict rejects a span that is not aligned.
 	Strict
 )
 
 var alignNames = [...]string{"outward", "strict"}
 
 // String returns "outward" or "strict".
-func (a Align) String() string { return name(alignNames[:], int(a)) }
+func (a Align) String() string { return enumName(alignNames[:], int(a)) }
 
-// ParseAlign reads what String writes; the empty text is Outward.
+// ParseAlign is the inverse of Align.String. The empty string is Outward.
 func ParseAlign(s string) (Align, error) {
-	i, err := parseName("align", s, alignNames[:])
+	i, err := parseEnum("align", s, alignNames[:])
 	return Align(i), err
 }
 
-func name(names []string, i int) string {
+func enumName(names []string, i int) string {
 	if i >= len(names) {
 		return fmt.Sprintf("unknown(%d)", i)
 	}
 	return names[i]
 }
 
-func parseName(field, s string, names []string) (int, error) {
+func parseEnum(field, s string, names []string) (int, error) {
 	if s == "" {
 		return 0, nil
 	}
@@ -75,92 +75,91 @@ func parseName(field, s string, names []string) (int, error) {
 			return i, nil
 		}
 	}
-	return 0, badInput(field, ReasonUnknown, "%.40q is none of %q", s, names)
+	return 0, badInput(field, ReasonUnknown, "%.40q is not one of %q", s, names)
 }
 
-// Query is a question. The zero value of every field but Metric is the default.
+// Query selects stored values and the estimates to compute from them. Only Metric is required; the
+// zero value of every other field is its default.
 type Query struct {
-	// Metric is what is asked about: one metric, or as the text of a Selector
-	// several. Check makes it canonical.
+	// Metric is one metric, or the text of a Selector that matches several. Check makes it
+	// canonical.
 	Metric Metric
-	// Span is the window. The zero Span is all time. One that would cut a bucket is
-	// widened, see Align, and Answer.Span says to what.
+	// Span is the window; the zero Span is all time. A span that cuts a bucket is widened according
+	// to Align, and Answer.Span reports the result.
 	Span Span
-	// Quantiles are each in [0, 1]. None means the median.
+	// Quantiles must each be in [0, 1]. The default is the median.
 	Quantiles []float64
-	// Nodes are names, or patterns as in CompileNodes. None means every node.
+	// Nodes are node names, or patterns as in CompileNodes. The default is all nodes.
 	Nodes []string
-	// Exclude are names or patterns of nodes that are left out of those. The result is
-	// the same, bit for bit, as if they had sent no values.
+	// Exclude are names or patterns of nodes to omit from Nodes. The result is identical to one
+	// where those nodes had sent no values.
 	Exclude []string
-	// NodeSyntax says which of Nodes and Exclude are names, and which are patterns.
+	// NodeSyntax determines which elements of Nodes and Exclude are names, and which are patterns.
 	NodeSyntax NodeSyntax
-	// ByNode asks for one result per node instead of one for all together.
+	// ByNode requests one result per node instead of one for all nodes together.
 	ByNode bool
-	// Vote says who has a vote: every value, or every node, so that none is heard more
-	// than another because it measured more. It is for quantiles, and excludes ByNode.
+	// Vote selects whether every value or every node has equal weight. With PerNode, a node does
+	// not gain influence by measuring more. It applies only to quantiles, and excludes ByNode.
 	Vote Vote
-	// MaxShare bounds the part of all votes that one node may have. Whoever has more
-	// by its values is held down to it, and its values share that. At or below one by
-	// the number of nodes every node has one vote. It is for quantiles, and excludes
-	// ByNode and PerNode. Zero is no bound.
+	// MaxShare caps the share of all votes that one node may have. The values of a node above the
+	// cap are weighted down equally. If the cap is at most 1 divided by the number of nodes, every
+	// node has one vote. It applies only to quantiles, and excludes ByNode and PerNode. Zero means
+	// no cap.
 	MaxShare sketch.Billionths
-	// GroupBy are label names: one result for each combination of values that the
-	// metrics have for them, instead of one for all metrics together. A metric
-	// without a label has the empty value for it.
+	// GroupBy lists label names. The query returns one result per combination of their values,
+	// instead of one for all metrics together. A missing label counts as the empty value.
 	GroupBy []string
-	// Step asks for one result per step, a multiple of the base width. Steps
-	// start at multiples of Step, in UTC. Zero asks for one over the span.
+	// Step requests one result per step, and must be a multiple of the base width. Steps start at
+	// multiples of Step, in UTC. Zero requests one result for the whole span.
 	Step time.Duration
-	// Zone is the zone whose days steps of a day or more follow, over changes of its
-	// clocks too. Where only buckets too wide for its midnight are kept, steps begin at
-	// midnight UTC, and Answer.UTCUntil says so.
+	// Zone is the time zone that steps of a day or more follow, including daylight saving changes.
+	// Where the retained buckets are too wide to align with its midnight, steps begin at midnight
+	// UTC; see Answer.UTCUntil.
 	Zone Zone
-	// Range makes windows of steps that overlap: the result of a step is over the
-	// window of this length that ends where the step does, or where the span does
-	// inside the last step. It is a multiple of the base width and needs Step.
-	// Zero is the step itself.
+	// Range requests sliding windows: each step's result covers a window of this length that ends
+	// with the step. The last window ends with the span. Range requires Step, and must be a
+	// multiple of the base width. Zero means that each result covers its own step.
 	Range time.Duration
-	// Offset moves the span this much into the past. Check applies it, before the
-	// span is aligned, and leaves 0.
+	// Offset moves the span into the past. Check applies it before aligning the span, and then
+	// resets it to 0.
 	Offset time.Duration
-	// Quarantined asks about what is quarantined of the metric, and nothing else.
+	// Quarantined selects only the quarantined values of the metric.
 	Quarantined bool
-	// Align says what happens to a span that cuts buckets.
+	// Align determines whether a span that cuts a bucket is widened or rejected.
 	Align Align
-	// Read is how fresh the answer must be.
+	// Read is the consistency level.
 	Read Read
-	// MaxStaleness bounds the age of a Stale answer. Zero accepts any.
+	// MaxStaleness limits the age of the state that a Stale query reads. Zero means no limit.
 	MaxStaleness time.Duration
 
-	// Method is how quantiles between two values are answered.
+	// Method selects how a quantile between two values is computed.
 	Method Method
-	// Counts asks how many values lie in each range.
+	// Counts requests the number of values in each range.
 	Counts []Range
-	// Stats asks for sums, means and the like.
+	// Stats requests statistics such as the sum and the mean.
 	Stats []Stat
-	// Edges asks for a histogram; they must ascend.
+	// Edges requests a histogram with these edges, which must ascend.
 	Edges []sketch.Number
-	// Bins asks for a histogram of at most so many bins with round edges, each
-	// result with its own. It excludes Edges.
+	// Bins requests a histogram of at most this many bins, with round edges that are chosen for
+	// each result. It excludes Edges.
 	Bins int
-	// BinScale is how those are spaced.
+	// BinScale selects the spacing of the edges for Bins.
 	BinScale BinScale
-	// Closed is which edge belongs to a bin of the histogram.
+	// Closed selects which edge belongs to a bin of the histogram.
 	Closed Closed
 }
 
-// Check returns the query with its span resolved at now, its metric canonical
-// and its defaults filled in, or an *InputError that names metric, from, to,
-// last, quantiles, nodes, exclude, node_syntax, vote, max_share, group_by, tz, step, range, offset,
-// align, read, max_staleness, method, between, stats, edges, bins, bin_scale or closed.
-// base is the finest width that is stored. The slices of q are not written to.
+// Check validates the query. It returns a copy with the span resolved at now, a canonical metric,
+// and defaults filled in; the slices of q are not modified. base is the width of the finest tier.
 //
-// Under AutoNodes a malformed pattern such as a[1 passes, because it may be a name. The
-// cluster refuses it if there is no such node. Use PatternNodes to have it refused here.
+// An error is an *InputError whose field is metric, from, to, last, quantiles, nodes, exclude,
+// node_syntax, vote, max_share, group_by, tz, step, range, offset, align, read, max_staleness,
+// method, between, stats, edges, bins, bin_scale or closed.
 //
-// MaxPoints is checked only for spans with two ends: how many steps all time
-// has depends on the data.
+// Under AutoNodes a malformed pattern such as a[1 passes, because it may be a name. The cluster
+// rejects it if there is no such node. Use PatternNodes to reject it here.
+//
+// MaxPoints is not checked for a query of all time, whose number of steps depends on the data.
 func (q Query) Check(now time.Time, base Width) (Query, error) {
 	selector, err := ParseSelector(string(q.Metric))
 	if err != nil {
@@ -171,7 +170,7 @@ func (q Query) Check(now time.Time, base Width) (Query, error) {
 		return Query{}, err
 	}
 	_, relative := q.Span.Relative()
-	if err = q.resolve(now); err != nil {
+	if err = q.resolveSpan(now); err != nil {
 		return Query{}, err
 	}
 	if q.Quantiles, err = checkQuantiles(q.Quantiles); err != nil {
@@ -246,7 +245,7 @@ func (q Query) checkStep(base Width) error {
 	if points := covered.Outward(step).Seconds() / int64(step); points > MaxPoints {
 		return &InputError{
 			Field: "step", Reason: ReasonTooMany, Limit: fmt.Sprint(MaxPoints),
-			Message: fmt.Sprintf("%s makes %d points of %s, at most %d are answered", FormatDuration(q.Step), points, q.Span, MaxPoints),
+			Message: fmt.Sprintf("%s makes %d points of %s, at most %d are allowed", FormatDuration(q.Step), points, q.Span, MaxPoints),
 		}
 	}
 	return nil
@@ -255,7 +254,7 @@ func (q Query) checkStep(base Width) error {
 func (q Query) checkAlign(base Width, relative bool) error {
 	switch {
 	case q.Align > Strict:
-		return badInput("align", ReasonUnknown, "%v is none of %q", q.Align, alignNames)
+		return badInput("align", ReasonUnknown, "%v is not one of %q", q.Align, alignNames)
 	case q.Align == Outward || q.Span.Aligned(base):
 		return nil
 	case relative:
@@ -271,17 +270,17 @@ func (q Query) checkAlign(base Width, relative bool) error {
 func (q Query) checkRead() error {
 	switch {
 	case q.Read > Stale:
-		return badInput("read", ReasonUnknown, "%v is none of %q", q.Read, readNames)
+		return badInput("read", ReasonUnknown, "%v is not one of %q", q.Read, readNames)
 	case q.MaxStaleness < 0:
 		return badInput("max_staleness", ReasonRange, "%s is negative", FormatDuration(q.MaxStaleness))
 	case q.MaxStaleness > 0 && q.Read != Stale:
-		return badInput("max_staleness", ReasonConflict, "it needs read stale, this is %s", q.Read)
+		return badInput("max_staleness", ReasonConflict, "requires read stale, but read is %s", q.Read)
 	}
 	return nil
 }
 
-// Point returns the step of a checked query that holds time t, clipped to the
-// covered span: the span of one result. Without Step that is the whole of it.
+// Point returns the span of the result that contains time t: its step, clipped to covered. Without
+// Step it returns covered. q must have passed Check.
 func (q Query) Point(t int64, covered Span) Span {
 	if q.Step == 0 {
 		return covered

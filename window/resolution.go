@@ -7,16 +7,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// wideBins is the number of bins of the cluster's precision that an interval must exceed
-// to be explained. A few coarse values among many fine ones shift ranks by a bin or two,
-// which a smaller number would report. A larger one would hide coarser scales.
+// wideBins is the width, in bins of the cluster's precision, above which an interval gets an
+// explanation. A few coarse values among many fine ones shift ranks by a bin or two, which a
+// smaller number would report. A larger one would hide coarser scales.
 const wideBins = 3
 
 // Extremes holds the least and the greatest value with their intervals.
 type Extremes struct{ Min, Max sketch.Estimate }
 
-// detailed is the part of *sketch.Sketch and *sketch.Accumulator that Distribution omits.
-type detailed interface {
+// layeredDistribution is a Distribution that also reports the resolutions of its values.
+// *sketch.Sketch and *sketch.Accumulator implement it.
+type layeredDistribution interface {
 	Distribution
 	Positions
 	ExactExtremes() bool
@@ -26,7 +27,7 @@ type detailed interface {
 // ExtremesOf returns the intervals of the least and the greatest value of d, or nil if
 // both are exact.
 func ExtremesOf(d Distribution) *Extremes {
-	if full, ok := d.(detailed); ok && full.ExactExtremes() {
+	if full, ok := d.(layeredDistribution); ok && full.ExactExtremes() {
 		return nil
 	}
 	least, greatest := d.Quantile(0), d.Quantile(1)
@@ -53,7 +54,7 @@ func coarseResolutions(values *sketch.Accumulator, precision int) []sketch.Resol
 	}
 	if len(all) == 1 && !all[0].Explicit && values.ExactExtremes() {
 		if s := values.Sketch(); !s.Layered() && s.Cap() == s.Precision() {
-			return nil // fine values that fill too many bins: no sender can improve them
+			return nil // the sketch ran out of bins, which no change at the senders would improve
 		}
 	}
 	return all
@@ -62,37 +63,37 @@ func coarseResolutions(values *sketch.Accumulator, precision int) []sketch.Resol
 // widthLimit is the relative width above which an interval is wide.
 type widthLimit float64
 
-// wideLimit approximates the width of a bin by ln 2/2^precision, which unlike a power is
-// the same on every machine.
+// wideLimit returns the widthLimit for a precision. It approximates the width of a bin by ln
+// 2/2^precision, which, unlike math.Pow, gives the same result on every machine.
 func wideLimit(precision int) widthLimit {
 	return widthLimit(math.Ldexp(wideBins*math.Ln2, -precision))
 }
 
-func (w widthLimit) exceeds(lower, upper float64) bool {
+func (w widthLimit) isExceededBetween(lower, upper float64) bool {
 	width := upper/2 - lower/2
 	return math.IsInf(width, 0) || width > float64(w)/2*max(math.Abs(lower), math.Abs(upper))
 }
 
-func (w widthLimit) exceededBy(e sketch.Estimate) bool {
-	return e.OpenBelow || e.OpenAbove || w.exceeds(e.Lower.Float64(), e.Upper.Float64())
+func (w widthLimit) isExceededBy(e sketch.Estimate) bool {
+	return e.OpenBelow || e.OpenAbove || w.isExceededBetween(e.Lower.Float64(), e.Upper.Float64())
 }
 
-// exceededAt reports whether the values that may lie on either side of a threshold, given
+// isExceededAtRank reports whether the values that may lie on either side of a threshold, given
 // its rank, span a wide interval.
-func (w widthLimit) exceededAt(rank sketch.Ranks, values Positions) bool {
+func (w widthLimit) isExceededAtRank(rank sketch.Ranks, values Positions) bool {
 	if rank.Exact() {
 		return false
 	}
 	first, last := values.AtHalf(2*rank.Lower), values.AtHalf(2*(rank.Upper-1))
-	return w.exceeds(first.Lower.Float64(), last.Upper.Float64())
+	return w.isExceededBetween(first.Lower.Float64(), last.Upper.Float64())
 }
 
 // hasWideInterval reports whether a quantile, statistic, count or bin of r is wide.
 func (r *Result) hasWideInterval(values *sketch.Accumulator, w widthLimit) bool {
 	switch {
-	case slices.ContainsFunc(r.Estimates, func(e QuantileEstimate) bool { return w.exceededBy(e.Estimate) }),
-		slices.ContainsFunc(r.Stats, func(s StatMeasure) bool { return w.exceeds(s.Lower.Float64(), s.Upper.Float64()) }),
-		r.Histogram != nil && slices.ContainsFunc(r.Histogram.Below, func(rank sketch.Ranks) bool { return w.exceededAt(rank, values) }):
+	case slices.ContainsFunc(r.Estimates, func(e QuantileEstimate) bool { return w.isExceededBy(e.Estimate) }),
+		slices.ContainsFunc(r.Stats, func(s StatMeasure) bool { return w.isExceededBetween(s.Lower.Float64(), s.Upper.Float64()) }),
+		r.Histogram != nil && slices.ContainsFunc(r.Histogram.Below, func(rank sketch.Ranks) bool { return w.isExceededAtRank(rank, values) }):
 		return true
 	case !slices.ContainsFunc(r.Counts, func(c RangeCount) bool { return !c.Exact() }):
 		return false
@@ -106,6 +107,6 @@ func (r *Result) hasWideInterval(values *sketch.Accumulator, w widthLimit) bool 
 		if c.OpenTo {
 			to = p.Below
 		}
-		return w.exceededAt(from(c.From), values) || w.exceededAt(to(c.To), values)
+		return w.isExceededAtRank(from(c.From), values) || w.isExceededAtRank(to(c.To), values)
 	})
 }

@@ -29,7 +29,7 @@ const (
 // IsResource reports whether l is a resource label.
 func (l Label) IsResource() bool { return strings.HasPrefix(l.Name, ResourcePrefix) }
 
-// mayHaveResource is false only for metrics without resource labels. It parses nothing.
+// mayHaveResource is a quick test without parsing. If it returns false, m has no resource labels.
 func (m Metric) mayHaveResource() bool { return strings.Contains(string(m), ResourcePrefix) }
 
 // Unit returns the unit that the sender has stated, or "".
@@ -37,7 +37,7 @@ func (m Metric) Unit() string {
 	if !m.mayHaveResource() {
 		return ""
 	}
-	return value(m.Labels(), UnitLabel)
+	return labelValue(m.Labels(), UnitLabel)
 }
 
 // WithoutResource returns m without its resource labels. As a selector, the result
@@ -49,8 +49,8 @@ func (m Metric) WithoutResource() Metric {
 	return m.withLabels(slices.DeleteFunc(m.Labels(), Label.IsResource))
 }
 
-// Short returns m as people write it: resource labels lose their prefix, unless an
-// ordinary label has that name. As a selector, the result selects m.
+// Short returns m for display: resource labels lose their prefix, unless an ordinary label has the
+// same name. As a selector, the result selects m.
 func (m Metric) Short() Metric {
 	if !m.mayHaveResource() {
 		return m
@@ -58,26 +58,26 @@ func (m Metric) Short() Metric {
 	labels := m.Labels()
 	for i, l := range labels {
 		name, ok := strings.CutPrefix(l.Name, ResourcePrefix)
-		if _, taken := lookUp(labels, name); ok && !taken && name != "" && nameEnd(name, false) == len(name) && l.Value != "" {
+		if _, taken := lookUpLabel(labels, name); ok && !taken && name != "" && nameEnd(name, false) == len(name) && l.Value != "" {
 			labels[i].Name = name
 		}
 	}
-	if countResource(labels) < len(labels)-MaxLabels {
-		return m // too many labels would look like ordinary ones
+	if countResourceLabels(labels) < len(labels)-MaxLabels {
+		return m // without their prefixes, the labels would exceed MaxLabels
 	}
 	return m.withLabels(labels)
 }
 
-// withLabels returns the metric of the same name with labels whose names are distinct.
+// withLabels returns the metric with m's name and the given labels, whose names must be distinct.
 func (m Metric) withLabels(labels []Label) Metric {
-	text, err := canonical(m.Name(), labels)
+	text, err := canonicalMetric(m.Name(), labels)
 	if err != nil { // m is not canonical
 		return m
 	}
 	return text
 }
 
-func countResource(labels []Label) (n int) {
+func countResourceLabels(labels []Label) (n int) {
 	for _, l := range labels {
 		if l.IsResource() {
 			n++
@@ -86,8 +86,8 @@ func countResource(labels []Label) (n int) {
 	return n
 }
 
-// lookUp returns the value of the label with exactly this stored name.
-func lookUp(labels []Label, name string) (string, bool) {
+// lookUpLabel returns the value of the label with exactly this stored name.
+func lookUpLabel(labels []Label, name string) (string, bool) {
 	for _, l := range labels {
 		if l.Name == name {
 			return l.Value, true
@@ -96,9 +96,10 @@ func lookUp(labels []Label, name string) (string, bool) {
 	return "", false
 }
 
-// resolve returns the value of the label that a selector means by name.
-func resolve(labels []Label, name string) (string, bool) {
-	if v, ok := lookUp(labels, name); ok {
+// resolveLabel returns the value of the ordinary label called name, or else of the resource label
+// with that name.
+func resolveLabel(labels []Label, name string) (string, bool) {
+	if v, ok := lookUpLabel(labels, name); ok {
 		return v, true
 	}
 	for _, l := range labels {
@@ -109,17 +110,17 @@ func resolve(labels []Label, name string) (string, bool) {
 	return "", false
 }
 
-// matchClosed reports whether a selector that lists all ordinary labels selects a metric
-// with the given labels. A resource label with its prefix and an empty value selects the
-// metrics that lack it.
-func matchClosed(want, labels []Label) bool {
+// matchExactLabels reports whether a selector that lists all ordinary labels, want, selects a
+// metric with the given labels. A prefixed resource label with an empty value selects the metrics
+// that lack it.
+func matchExactLabels(want, labels []Label) bool {
 	for _, l := range labels {
-		if _, mentioned := lookUp(want, l.Name); !mentioned && !l.IsResource() {
+		if _, mentioned := lookUpLabel(want, l.Name); !mentioned && !l.IsResource() {
 			return false
 		}
 	}
 	for _, w := range want {
-		if v, found := resolve(labels, w.Name); v != w.Value || !found && !w.IsResource() {
+		if v, found := resolveLabel(labels, w.Name); v != w.Value || !found && !w.IsResource() {
 			return false
 		}
 	}

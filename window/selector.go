@@ -10,14 +10,14 @@ import (
 	"unicode/utf8"
 )
 
-// Limits of selectors and of what is made of them.
+// Limits of selectors and grouping.
 const (
 	// MaxSelectorBytes bounds the whole text of a selector.
 	MaxSelectorBytes = 2 * MaxMetricBytes
 	// MaxMatchers bounds the conditions of a selector.
 	MaxMatchers = MaxLabels + MaxResourceLabels
-	// MaxPatternBytes bounds one regular expression, unescaped, and maxProgram
-	// the steps that it compiles to: matching takes up to so many for each byte.
+	// MaxPatternBytes limits the length of one regular expression before escaping. maxProgram
+	// limits its compiled instructions, which bound the cost of matching each byte.
 	MaxPatternBytes = 512
 	maxProgram      = 2048
 	// MaxSelected is a number of metrics that a query can always select.
@@ -28,33 +28,33 @@ const (
 	MaxGroups = 10_000
 )
 
-// Selector chooses metrics of one name by their labels. Its text is that of a
-// metric, and then it is the identity of that one, unless it says more:
+// Selector selects metrics of one name by their labels. The text of a metric is a selector for that
+// metric. A * or an operator other than = makes it open, so that it also matches metrics with
+// further labels:
 //
-//	latency_us                      the metric without labels, alone
-//	latency_us{route="/cart"}       the metric with just this label
+//	latency_us                      only the metric without labels
+//	latency_us{route="/cart"}       only the metric with exactly this label
 //	latency_us{*}                   every metric of the name
-//	latency_us{route="/cart",*}     those with the label, and any others
-//	latency_us{route=~"/c.*"}       likewise; a regular expression, of the whole value
+//	latency_us{route="/cart",*}     the metrics with this label and any others
+//	latency_us{route=~"/c.*"}       likewise, by a regular expression on the whole value
 //	latency_us{route!="/",env!~"t.*"}
 //
-// A label that a metric does not have matches as if its value were empty. Every form
-// merges over the resource labels that it does not mention: see ResourcePrefix. The
-// zero Selector chooses nothing.
+// A missing label matches as if its value were empty. Every form merges over the resource labels
+// that it does not mention; see ResourcePrefix. The zero Selector selects nothing.
 type Selector struct {
 	name     string
 	text     string
-	one      bool    // the identity of a metric
-	labels   []Label // of that metric
+	exact    bool    // the selector is the text of a single metric
+	labels   []Label // the labels of that metric, if exact is set
 	matchers []Condition
 }
 
-// Condition is what a Selector requires of one label.
+// Condition is a Selector's requirement on one label, like a matcher in PromQL.
 type Condition struct {
 	label string
 	op    matchOp
 	value string
-	re    *regexp.Regexp // for the operators with ~
+	re    *regexp.Regexp // set for the operators =~ and !~
 }
 
 type matchOp uint8
@@ -68,13 +68,12 @@ const (
 
 var opNames = [...]string{"=", "!=", "=~", "!~"}
 
-// ParseSelector reads a selector, or a metric. Errors are *InputErrors in the
-// field "metric".
+// ParseSelector parses a selector or a metric. Errors are *InputErrors with the field "metric".
 func ParseSelector(s string) (Selector, error) {
 	switch {
 	case s == "":
 		return Selector{}, badInput("metric", ReasonEmpty, "a metric needs a name")
-	case len(s) > MaxSelectorBytes: // bounds everything below
+	case len(s) > MaxSelectorBytes: // checked first, to bound the work of parsing
 		return Selector{}, tooLong("metric", ReasonTooLong, len(s), MaxSelectorBytes, "bytes")
 	case !utf8.ValidString(s):
 		return Selector{}, badInput("metric", ReasonBadMetric, "not UTF-8")
@@ -89,15 +88,15 @@ func ParseSelector(s string) (Selector, error) {
 		}
 	}
 	if !open {
-		m, err := ParseMetric(s) // which says what is wrong with all the rest
-		return Selector{name: m.Name(), text: string(m), one: err == nil, labels: m.Labels()}, err
+		m, err := ParseMetric(s) // ParseMetric also reports any syntax error in the name
+		return Selector{name: m.Name(), text: string(m), exact: err == nil, labels: m.Labels()}, err
 	}
-	sel.canonical()
+	sel.canonicalize()
 	return sel, nil
 }
 
-// parse reads what follows the opening brace. open says that it leaves labels
-// open, so that it is no metric.
+// parse parses the text after the opening brace. open reports that the selector allows further
+// labels, and so is not a single metric.
 func (sel *Selector) parse(s string) (open bool, err error) {
 	s = trimBlank(s)
 	if s == "}" {
@@ -106,7 +105,7 @@ func (sel *Selector) parse(s string) (open bool, err error) {
 	for {
 		if strings.HasPrefix(s, "*") {
 			if s = trimBlank(s[1:]); s != "}" {
-				return false, badInput("metric", ReasonBadMetric, "%q after *, which stands last: name{label=\"value\",*}", s)
+				return false, badInput("metric", ReasonBadMetric, "unexpected %q after *, which must come last: name{label=\"value\",*}", s)
 			}
 			return true, nil
 		}
@@ -125,29 +124,30 @@ func (sel *Selector) parse(s string) (open bool, err error) {
 		case strings.HasPrefix(s, ","):
 			s = trimBlank(s[1:])
 		case strings.HasPrefix(s, "}"):
-			return false, badInput("metric", ReasonBadMetric, "%q after the closing brace", s[1:])
+			return false, badInput("metric", ReasonBadMetric, "unexpected %q after the closing brace", s[1:])
 		default:
 			return false, badInput("metric", ReasonBadMetric, "no comma or closing brace after label %q", m.label)
 		}
 	}
 }
 
-// parseMatcher reads one condition and returns what follows it.
+// parseMatcher parses one label condition, and returns the rest of s.
 func parseMatcher(s string) (m Condition, rest string, err error) {
 	end := nameEnd(s, false)
 	if end == 0 {
-		return m, "", badInput("metric", ReasonBadMetric, "%q where a label name should start", firstRune(s))
+		return m, "", badInput("metric", ReasonBadMetric, "expected a label name, found %q", firstRune(s))
 	}
 	m.label, s = s[:end], trimBlank(s[end:])
 	found := false
-	for _, op := range []matchOp{opMatch, opNotMatch, opNotEqual, opEqual} { // longest first
+	// = comes last, because it is a prefix of =~
+	for _, op := range []matchOp{opMatch, opNotMatch, opNotEqual, opEqual} {
 		if s, found = strings.CutPrefix(s, opNames[op]); found {
 			m.op = op
 			break
 		}
 	}
 	if !found {
-		return m, "", badInput("metric", ReasonBadMetric, "none of = != =~ !~ after label %q", m.label)
+		return m, "", badInput("metric", ReasonBadMetric, "expected =, !=, =~ or !~ after label %q", m.label)
 	}
 	if s = trimBlank(s); !strings.HasPrefix(s, `"`) {
 		return m, "", badInput("metric", ReasonBadMetric, "the value of label %q is not quoted", m.label)
@@ -163,12 +163,13 @@ func parseMatcher(s string) (m Condition, rest string, err error) {
 	return m, rest, err
 }
 
-// compilePattern compiles an expression for whole values.
+// compilePattern compiles a regular expression that is anchored to the whole label value.
 func compilePattern(label, pattern string) (*regexp.Regexp, error) {
 	bad := func(err error) error {
 		return badInput("metric", ReasonBadPattern, "label %q: %v", label, err)
 	}
-	if _, err := syntax.Parse(pattern, syntax.Perl); err != nil { // alone: parentheses of its own
+	// unanchored first, so that unbalanced parentheses cannot escape the anchors
+	if _, err := syntax.Parse(pattern, syntax.Perl); err != nil {
 		return nil, bad(err)
 	}
 	whole := "^(?s:" + pattern + ")$"
@@ -190,9 +191,9 @@ func compilePattern(label, pattern string) (*regexp.Regexp, error) {
 	return re, nil
 }
 
-// canonical sorts the conditions, drops those given twice, and writes the text:
-// with a * only where nothing else tells it from a metric.
-func (sel *Selector) canonical() {
+// canonicalize sorts and deduplicates the conditions, and sets the text. It appends a * only if the
+// text would otherwise be that of a single metric.
+func (sel *Selector) canonicalize() {
 	order := func(a, b Condition) int {
 		return cmp.Or(strings.Compare(a.label, b.label), cmp.Compare(a.op, b.op), strings.Compare(a.value, b.value))
 	}
@@ -223,45 +224,44 @@ func (sel *Selector) canonical() {
 	sel.text = b.String()
 }
 
-// String returns the canonical text, which ParseSelector reads.
+// String returns the canonical text, which ParseSelector accepts.
 func (sel Selector) String() string { return sel.text }
 
 // Name returns the name of the metrics, without labels.
 func (sel Selector) Name() string { return sel.name }
 
-// Metric returns the metric that is named, when no ordinary label is left open. The
-// selector also chooses those that differ from it in resource labels alone.
-func (sel Selector) Metric() (Metric, bool) { return Metric(sel.text), sel.one }
+// Metric returns the metric that the selector names, or false if the selector is open. The selector
+// also matches metrics that differ from it only in resource labels.
+func (sel Selector) Metric() (Metric, bool) { return Metric(sel.text), sel.exact }
 
-// Match reports whether a metric, in canonical text, is chosen.
+// Match reports whether the selector matches m, which must be canonical.
 func (sel Selector) Match(m Metric) bool {
 	switch {
 	case sel.name == "" || m.Name() != sel.name:
 		return false
-	case sel.one && !m.mayHaveResource() && !Metric(sel.text).mayHaveResource():
+	case sel.exact && !m.mayHaveResource() && !Metric(sel.text).mayHaveResource():
 		return string(m) == sel.text
-	case sel.one:
-		return matchClosed(sel.labels, m.Labels())
+	case sel.exact:
+		return matchExactLabels(sel.labels, m.Labels())
 	}
 	labels := m.Labels()
 	for _, c := range sel.matchers {
-		if !c.Match(value(labels, c.label)) {
+		if !c.Match(labelValue(labels, c.label)) {
 			return false
 		}
 	}
 	return true
 }
 
-// Narrow returns, for a metric that sel selects, a metric text that selects it and
-// nothing that sel does not. The text requires the resource labels that sel mentions and m
-// lacks to be absent: lat{job!="cart"} narrows lat to lat{__res_job=""}. It fails if the
-// result exceeds the limits of a metric.
+// Narrow returns a metric text that selects m, and selects nothing outside sel. sel must match m.
+// The text requires the absence of resource labels that sel mentions and m lacks: lat{job!="cart"}
+// narrows lat to lat{__res_job=""}. It fails if the result exceeds the limits of a metric.
 func (sel Selector) Narrow(m Metric) (Metric, error) {
 	labels := m.Labels()
 	for _, c := range sel.matchers {
 		name := ResourcePrefix + strings.TrimPrefix(c.label, ResourcePrefix)
-		if _, found := resolve(labels, c.label); !found {
-			if _, added := lookUp(labels, name); !added {
+		if _, found := resolveLabel(labels, c.label); !found {
+			if _, added := lookUpLabel(labels, name); !added {
 				labels = append(labels, Label{Name: name})
 			}
 		}
@@ -269,18 +269,18 @@ func (sel Selector) Narrow(m Metric) (Metric, error) {
 	return ParseMetric(string(m.withLabels(labels)))
 }
 
-// Conditions returns the conditions of a selector that leaves labels open. Such a selector
-// matches the metrics of its name that meet all of them.
+// Conditions returns the conditions of an open selector. Such a selector matches the metrics of its
+// name that meet all of them.
 func (sel Selector) Conditions() []Condition { return slices.Clone(sel.matchers) }
 
-// Label returns the name of the label as the selector has it. It may stand for a resource
-// label: see ResourcePrefix.
+// Label returns the label name as written in the selector. It may refer to a resource label; see
+// ResourcePrefix.
 func (c Condition) Label() string { return c.label }
 
 // Equals returns the only value that matches, if the operator is =.
 func (c Condition) Equals() (string, bool) { return c.value, c.op == opEqual }
 
-// Match reports whether a value meets the condition. That of an absent label is empty.
+// Match reports whether a label value meets the condition. Pass "" for an absent label.
 func (c Condition) Match(value string) bool {
 	switch c.op {
 	case opEqual:
@@ -293,24 +293,24 @@ func (c Condition) Match(value string) bool {
 	return !c.re.MatchString(value)
 }
 
-// value returns the value of a label, the empty one where it is missing.
-func value(labels []Label, name string) string {
-	v, _ := resolve(labels, name)
+// labelValue returns the value of a label, or "" if it is absent.
+func labelValue(labels []Label, name string) string {
+	v, _ := resolveLabel(labels, name)
 	return v
 }
 
-// Group returns the values that the metric has for some label names, in their
-// order: empty where it has none.
+// Group returns the metric's labels with the given names, in that order. An absent label has the
+// empty value.
 func (m Metric) Group(names []string) []Label {
 	all := m.Labels()
 	group := make([]Label, len(names))
 	for i, n := range names {
-		group[i] = Label{n, value(all, n)}
+		group[i] = Label{n, labelValue(all, n)}
 	}
 	return group
 }
 
-// checkGroupBy refuses what are no label names.
+// checkGroupBy rejects invalid and duplicate label names in GroupBy.
 func (q Query) checkGroupBy() error {
 	if len(q.GroupBy) > MaxMatchers {
 		return tooLong("group_by", ReasonTooMany, len(q.GroupBy), MaxMatchers, "labels")
@@ -323,7 +323,7 @@ func (q Query) checkGroupBy() error {
 		case len(n) > MaxMetricBytes:
 			return tooLong(field, ReasonTooLong, len(n), MaxMetricBytes, "bytes")
 		case nameEnd(n, false) != len(n):
-			return badInput(field, ReasonBadMetric, "%.40q is no label name", n)
+			return badInput(field, ReasonBadMetric, "%.40q is not a valid label name", n)
 		case slices.Contains(q.GroupBy[:i], n):
 			return badInput(field, ReasonConflict, "label %q is given twice", n)
 		}

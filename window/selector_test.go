@@ -49,8 +49,8 @@ func TestParseSelector_NamesWhatIsWrong(t *testing.T) {
 	f("", ReasonEmpty, "needs a name")
 	f("{a=\"1\"}", ReasonBadMetric, "does not start with a letter")
 	f("m{*", ReasonBadMetric, "after *")
-	f(`m{*,a="1"}`, ReasonBadMetric, "stands last")
-	f(`m{a~"1"}`, ReasonBadMetric, "none of = != =~ !~")
+	f(`m{*,a="1"}`, ReasonBadMetric, "must come last")
+	f(`m{a~"1"}`, ReasonBadMetric, "expected =, !=, =~ or !~")
 	f(`m{a=1}`, ReasonBadMetric, "not quoted")
 	f(`m{a=~"("}`, ReasonBadPattern, "missing closing )")
 	f(`m{a=~"x)(y"}`, ReasonBadPattern, "unexpected )") // what stands around it does not mend it
@@ -130,7 +130,7 @@ func TestSelector_LawsOfTheText(t *testing.T) {
 			t.Fatalf("reading %s again gives %s, %v", sel, again, err)
 		}
 		labels := []Label{{"a", values.Draw(t, "a")}, {"b", values.Draw(t, "b")}}
-		m, err := canonical("m", labels)
+		m, err := canonicalMetric("m", labels)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,38 +7,39 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Limits of the questions about the shape of a distribution.
+// Limits of the counts, statistics and histograms in a query.
 const (
 	MaxCounts = 1000
-	MaxStats  = 32   // each goes through the whole distribution
-	MaxEdges  = 1000 // of a histogram
-	MinBins   = 2    // values of two signs need as many
+	MaxStats  = 32   // low, because each statistic scans the whole distribution
+	MaxEdges  = 1000 // maximum number of histogram edges
+	MinBins   = 2    // values of both signs need at least two bins
 )
 
-// Method is how a quantile that lies between two values is answered.
+// Method selects how a quantile that lies between two values is computed.
 type Method uint8
 
 const (
-	// Linear interpolates between the two, as numpy does: the value at
-	// (count-1)·q. So the median of an even count is the mean of the middle two.
+	// Linear interpolates between the two values, as NumPy does by default. The quantile is the
+	// value at position (count-1)·q, which is computed in float64. So the median of an even count
+	// is the mean of the middle two.
 	Linear Method = iota
-	// NearestRank takes the ⌈q·count⌉-th value: one that was added.
+	// NearestRank takes the ⌈q·count⌉-th smallest value, which is always a measured one.
 	NearestRank
 )
 
 var methodNames = [...]string{"linear", "nearest-rank"}
 
 // String returns "linear" or "nearest-rank".
-func (m Method) String() string { return name(methodNames[:], int(m)) }
+func (m Method) String() string { return enumName(methodNames[:], int(m)) }
 
-// ParseMethod reads what String writes; the empty text is Linear.
+// ParseMethod is the inverse of Method.String. The empty string is Linear.
 func ParseMethod(s string) (Method, error) {
-	i, err := parseName("method", s, methodNames[:])
+	i, err := parseEnum("method", s, methodNames[:])
 	return Method(i), err
 }
 
-// Range is a range of values, each end part of it or not. An infinite end is
-// never part of it.
+// Range is an interval of values. OpenFrom and OpenTo exclude the respective end. An infinite end
+// is always excluded.
 type Range struct {
 	From, To         sketch.Real
 	OpenFrom, OpenTo bool
@@ -54,15 +55,15 @@ func Below(x sketch.Real) Range {
 	return Range{From: sketch.Inf(-1), To: x, OpenFrom: true, OpenTo: true}
 }
 
-// ParseRange reads a range as mathematicians write it: a bracket at an end that
-// is part of it, a parenthesis at one that is not. "[10,20)" is 10 ≤ v < 20,
-// "(-inf,5]" is v ≤ 5. Errors are *InputErrors that name "range".
+// ParseRange parses interval notation, in which a bracket includes its end and a parenthesis
+// excludes it. "[10,20)" is 10 ≤ v < 20, and "(-inf,5]" is v ≤ 5. Errors are *InputErrors with the
+// field "range".
 func ParseRange(s string) (Range, error) {
 	text := strings.TrimSpace(s)
 	from, to, _ := strings.Cut(strings.Trim(text, "[]()"), ",")
 	if first, last := strings.HasPrefix(text, "["), strings.HasSuffix(text, "]"); !first && !strings.HasPrefix(text, "(") ||
 		!last && !strings.HasSuffix(text, ")") || text[1:len(text)-1] != from+","+to {
-		return Range{}, badInput("range", ReasonBadRange, "%.60q is no range; write [10,20) for 10 ≤ value < 20", s)
+		return Range{}, badInput("range", ReasonBadRange, "%.60q is not a range; write [10,20) for 10 ≤ value < 20", s)
 	}
 	var r Range
 	var err error
@@ -82,13 +83,13 @@ func (r Range) check() error {
 	case c > 0:
 		return badInput("range", ReasonRange, "%v begins above its end", r)
 	case c == 0 && (r.OpenFrom || r.OpenTo) && r.To.Infinite() == 0:
-		return badInput("range", ReasonRange, "%v holds no value; [%v,%v] holds one", r, r.From, r.To)
+		return badInput("range", ReasonRange, "%v is empty; write [%v,%v] for a single value", r, r.From, r.To)
 	}
 	return nil
 }
 
-// ParseThreshold reads what values are compared with: a decimal number, "inf" or
-// "-inf". Errors are *InputErrors that name "threshold".
+// ParseThreshold parses a bound to compare values with: a decimal number, "inf" or "-inf". Errors
+// are *InputErrors with the field "threshold".
 func ParseThreshold(s string) (sketch.Real, error) {
 	x, err := sketch.ParseReal(s)
 	if err != nil {
@@ -101,7 +102,7 @@ func ParseThreshold(s string) (sketch.Real, error) {
 	return x, nil
 }
 
-// String returns the one text of the range that ParseRange reads back.
+// String returns the canonical text of the range, which ParseRange accepts.
 func (r Range) String() string {
 	from, to := "[", "]"
 	if r.OpenFrom {
@@ -113,16 +114,16 @@ func (r Range) String() string {
 	return from + r.From.String() + "," + r.To.String() + to
 }
 
-// checkShape checks the questions about the shape of the distribution.
+// checkShape validates the method, counts, statistics and histogram of the query.
 func (q Query) checkShape() error {
 	if q.Method > NearestRank {
-		return badInput("method", ReasonUnknown, "%v is none of %q", q.Method, methodNames)
+		return badInput("method", ReasonUnknown, "%v is not one of %q", q.Method, methodNames)
 	}
 	if q.Closed > ClosedAuto {
-		return badInput("closed", ReasonUnknown, "%v is none of %q", q.Closed, closedNames)
+		return badInput("closed", ReasonUnknown, "%v is not one of %q", q.Closed, closedNames)
 	}
 	if q.Closed != ClosedLeft && q.Bins == 0 && len(q.Edges) == 0 {
-		return badInput("closed", ReasonConflict, "it needs bins or edges")
+		return badInput("closed", ReasonConflict, "requires bins or edges")
 	}
 	if len(q.Counts) > MaxCounts {
 		return tooLong("between", ReasonTooMany, len(q.Counts), MaxCounts, "ranges")

@@ -6,31 +6,30 @@ import (
 )
 
 const (
-	// zoneEnd is up to when the offsets of a zone are told, 2100-01-01. The last one
-	// goes on.
+	// zoneEnd is 2100-01-01, up to which a Zone lists its offsets. The last offset stays in effect
+	// after it.
 	zoneEnd int64 = 4102444800
 
-	// maxOffsets bounds the offsets of a zone. Those with the most have some 370.
+	// maxOffsets limits the offsets of a Zone. Real zones have at most about 370.
 	maxOffsets = 2000
 )
 
-// Zone is a time zone as far as its days matter: how much its clocks are ahead of
-// UTC, and from when on. The zero Zone is UTC. It is a value that can be sent, so
-// that all members cut the days of a question alike, whatever they know of zones.
+// Zone is a time zone, reduced to its UTC offsets and their start times. The zero Zone is UTC. It
+// is sent with a query, so that all members divide days alike even if their zone databases differ.
 type Zone struct {
-	// Name is shown to people. Days do not depend on it.
+	// Name is for display only; day boundaries depend on Offsets.
 	Name string
-	// Offsets ascend. The first one holds for all time before, too.
+	// Offsets are sorted by From. The first one also applies to all earlier time.
 	Offsets []Offset
 }
 
-// Offset is how many seconds clocks are ahead of UTC from a time on.
+// Offset is a zone's UTC offset, in seconds east of UTC, that takes effect at From.
 type Offset struct {
 	From    int64 // unix seconds
 	Seconds int32
 }
 
-// ZoneOf returns the zone of a location, nil being UTC.
+// ZoneOf converts a location to a Zone. A nil location is UTC.
 func ZoneOf(l *time.Location) Zone {
 	if l == nil || l == time.UTC {
 		return Zone{}
@@ -44,7 +43,7 @@ func ZoneOf(l *time.Location) Zone {
 		if end.IsZero() || end.Unix() >= zoneEnd {
 			break
 		}
-		if !end.After(t) { // Go says so of the last day of leap years after 2037
+		if !end.After(t) { // ZoneBounds does not advance on the last day of leap years after 2037
 			end = t.Add(24 * time.Hour)
 		}
 		t = end
@@ -55,7 +54,7 @@ func ZoneOf(l *time.Location) Zone {
 	return z
 }
 
-// IsUTC reports whether the days of the zone are those of UTC.
+// IsUTC reports whether the zone is always equal to UTC.
 func (z Zone) IsUTC() bool { return len(z.Offsets) == 0 }
 
 func (z Zone) check() error {
@@ -64,14 +63,14 @@ func (z Zone) check() error {
 	}
 	for i, o := range z.Offsets {
 		if o.From < MinTime || o.From >= MaxTime || i > 0 && o.From <= z.Offsets[i-1].From || o.Seconds <= -int32(Day) || o.Seconds >= int32(Day) {
-			return badInput("tz", ReasonRange, "%d seconds from %d on is no next offset of a zone", o.Seconds, o.From)
+			return badInput("tz", ReasonRange, "the offset of %d seconds starting at %d is out of range or out of order", o.Seconds, o.From)
 		}
 	}
 	return nil
 }
 
-// at returns which offset holds at a time.
-func (z Zone) at(t int64) int {
+// offsetIndex returns the index of the offset that is in effect at time t.
+func (z Zone) offsetIndex(t int64) int {
 	i, found := slices.BinarySearchFunc(z.Offsets, t, func(o Offset, t int64) int { return int(min(max(o.From-t, -1), 1)) })
 	if !found {
 		i--
@@ -79,18 +78,18 @@ func (z Zone) at(t int64) int {
 	return max(i, 0)
 }
 
-// ahead returns how many seconds the clocks are ahead of UTC at a time.
-func (z Zone) ahead(t int64) int64 {
+// offsetSeconds returns the zone's UTC offset at time t.
+func (z Zone) offsetSeconds(t int64) int64 {
 	if z.IsUTC() {
 		return 0
 	}
-	return int64(z.Offsets[z.at(t)].Seconds)
+	return int64(z.Offsets[z.offsetIndex(t)].Seconds)
 }
 
-// first returns when the clocks of the zone first show a wall time, or a later one
-// where they skip it. A wall time is the unix time of what they show, in UTC.
-func (z Zone) first(wall int64) int64 {
-	for i := z.at(wall - int64(Day)); ; i++ {
+// wallToUnix returns the first Unix time at which the zone's clocks show wall, or the end of the
+// gap if they skip it. wall is a local clock reading, expressed as Unix seconds as if it were UTC.
+func (z Zone) wallToUnix(wall int64) int64 {
+	for i := z.offsetIndex(wall - int64(Day)); ; i++ {
 		o := z.Offsets[i]
 		if i == len(z.Offsets)-1 || z.Offsets[i+1].From+int64(o.Seconds) > wall {
 			if t := wall - int64(o.Seconds); i == 0 || t > o.From {
@@ -101,81 +100,81 @@ func (z Zone) first(wall int64) int64 {
 	}
 }
 
-// in returns the offsets that hold within a span, and a day around it.
-func (z Zone) in(s Span) []Offset {
+// offsetsIn returns the offsets that are in effect during s or within a day of it.
+func (z Zone) offsetsIn(s Span) []Offset {
 	if z.IsUTC() || s.Empty() {
 		return nil
 	}
-	return z.Offsets[z.at(s.From-int64(Day)) : z.at(s.To+int64(Day))+1]
+	return z.Offsets[z.offsetIndex(s.From-int64(Day)) : z.offsetIndex(s.To+int64(Day))+1]
 }
 
-// Steps are the steps of a question: where its time is cut.
+// Steps divides time into the steps of a query.
 type Steps struct {
-	Zone   Zone // whose days they follow: UTC for steps shorter than a day
-	width  int64
-	inside func(int64) bool
+	Zone         Zone // the zone whose days the steps follow; UTC for steps shorter than a day
+	widthSeconds int64
+	cutsBucket   func(int64) bool
 }
 
-// Steps returns the steps of a query that has some. Steps of a day or more begin
-// at midnight in its zone, others at multiples of themselves in UTC. A midnight for
-// which inside is true cannot be told apart from the time around it, and that of UTC
-// stands for it; nil is never.
+// Steps returns the steps of a query that has a Step. Steps of a day or more begin at midnight in
+// its zone, and shorter ones at multiples of Step in UTC. inside reports whether a time falls
+// inside a retained bucket; midnight UTC then replaces such a local midnight. A nil inside means
+// that no time does.
 func (q Query) Steps(inside func(t int64) bool) Steps {
-	s := Steps{width: int64(q.Step / time.Second), inside: inside}
-	if s.width >= int64(Day) {
+	s := Steps{widthSeconds: int64(q.Step / time.Second), cutsBucket: inside}
+	if s.widthSeconds >= int64(Day) {
 		s.Zone = q.Zone
 	}
 	return s
 }
 
-// begin returns when a wall time comes that steps begin or end at.
-func (s Steps) begin(wall int64) int64 {
+// boundaryAt returns the Unix time of the step boundary at the local clock reading wall.
+func (s Steps) boundaryAt(wall int64) int64 {
 	if s.Zone.IsUTC() {
 		return wall
 	}
-	if t := s.Zone.first(wall); s.inside == nil || !s.inside(t) {
+	if t := s.Zone.wallToUnix(wall); s.cutsBucket == nil || !s.cutsBucket(t) {
 		return t
 	}
 	return wall
 }
 
-// Number returns the number of the step that holds a time: one more than that of the
-// step before.
+// Number returns the ordinal of the step that contains t. Consecutive steps have consecutive
+// ordinals.
 func (s Steps) Number(t int64) int64 {
 	if s.Zone.IsUTC() {
-		return Width(s.width).Floor(t) / s.width
+		return Width(s.widthSeconds).Floor(t) / s.widthSeconds
 	}
-	// Clocks are less than a day, so less than a step, from UTC.
-	wall := Width(s.width).Floor(t) + s.width
-	for s.begin(wall) > t {
-		wall -= s.width
+	// A UTC offset is less than a day, and so less than one step.
+	wall := Width(s.widthSeconds).Floor(t) + s.widthSeconds
+	for s.boundaryAt(wall) > t {
+		wall -= s.widthSeconds
 	}
-	return wall / s.width
+	return wall / s.widthSeconds
 }
 
-// At returns the step that holds a time.
+// At returns the step that contains t.
 func (s Steps) At(t int64) Span {
-	wall := s.Number(t) * s.width
-	return Span{From: s.begin(wall), To: s.begin(wall + s.width)}
+	wall := s.Number(t) * s.widthSeconds
+	return Span{From: s.boundaryAt(wall), To: s.boundaryAt(wall + s.widthSeconds)}
 }
 
-// Windows calls fn for the window of every step within a covered span, oldest first,
-// until fn returns false: of the length that ends where the step does, or where the
-// span does inside the last step. A length of a day or more is one of days of the
-// zone. A window reaches back to before the span, and not before MinTime.
+// Windows calls fn with the sliding window of each step in covered, oldest first, until fn returns
+// false. Each window has the given length and ends with its step, except that the last one ends
+// with covered. A length of a day or more is measured in the zone's days. A window may start before
+// covered, but not before MinTime.
 func (s Steps) Windows(covered Span, length time.Duration, fn func(Span) bool) {
 	if covered.Empty() {
 		return
 	}
 	seconds := int64(length / time.Second)
-	for wall := (s.Number(covered.From) + 1) * s.width; ; wall += s.width {
-		to, shown := s.begin(wall), wall
+	for wall := (s.Number(covered.From) + 1) * s.widthSeconds; ; wall += s.widthSeconds {
+		to, shown := s.boundaryAt(wall), wall
 		if to > covered.To {
-			to, shown = covered.To, covered.To+s.Zone.ahead(covered.To)
+			to, shown = covered.To, covered.To+s.Zone.offsetSeconds(covered.To)
 		}
 		from := to - seconds
 		if seconds >= int64(Day) {
-			from = s.begin(shown - seconds)
+			from = s.boundaryAt(shown - seconds)
 		}
 		if !fn(Span{From: max(MinTime, from), To: to}) || to == covered.To {
 			return
@@ -183,32 +182,31 @@ func (s Steps) Windows(covered Span, length time.Duration, fn func(Span) bool) {
 	}
 }
 
-// UTCUntil returns the end of the last step in a span that begins or ends at midnight
-// of UTC in place of the zone's. It is 0 without such a step.
+// UTCUntil returns the end of the last step in span that has midnight UTC as a boundary instead of
+// the zone's midnight. It returns 0 if there is no such step.
 func (s Steps) UTCUntil(span Span) int64 {
 	if s.Zone.IsUTC() || span.Empty() {
 		return 0
 	}
 	end := span.To
-	for wall := (s.Number(span.To-1) + 1) * s.width; ; wall -= s.width {
-		at := s.begin(wall)
+	for wall := (s.Number(span.To-1) + 1) * s.widthSeconds; ; wall -= s.widthSeconds {
+		at := s.boundaryAt(wall)
 		if at < span.From {
 			return 0
 		}
-		if at <= span.To && at != s.Zone.first(wall) {
+		if at <= span.To && at != s.Zone.wallToUnix(wall) {
 			return end
 		}
 		end = min(at, span.To)
 	}
 }
 
-// Fit reports whether buckets of a width, which divides the steps, are cut by none of
-// those in a span.
+// Fit reports whether all step boundaries in span are aligned to buckets of width w.
 func (s Steps) Fit(w Width, span Span) bool {
-	for i, o := range s.Zone.in(span) {
+	for i, o := range s.Zone.offsetsIn(span) {
 		if int64(o.Seconds)%int64(w) != 0 || i > 0 && o.From%int64(w) != 0 {
 			return false
 		}
 	}
-	return s.width%int64(w) == 0
+	return s.widthSeconds%int64(w) == 0
 }

@@ -57,12 +57,12 @@ func TestSteps_AgreeWithTheCalendar(t *testing.T) {
 			t.Fatalf("step of %d is %v, between %v and %v", at, step, steps.At(step.From-1), steps.At(step.To))
 		}
 		shown := time.Unix(step.From, 0).In(l)
-		if _, before := shown.Add(-time.Second).Zone(); shown.Hour()+shown.Minute()+shown.Second() != 0 && before == int(q.Zone.ahead(step.From)) {
+		if _, before := shown.Add(-time.Second).Zone(); shown.Hour()+shown.Minute()+shown.Second() != 0 && before == int(q.Zone.offsetSeconds(step.From)) {
 			t.Fatalf("step begins at %v", shown)
 		}
 		_, offset := shown.Zone()
-		if q.Zone.ahead(step.From) != int64(offset) {
-			t.Fatalf("%v is %d s ahead, want %d", shown, q.Zone.ahead(step.From), offset)
+		if q.Zone.offsetSeconds(step.From) != int64(offset) {
+			t.Fatalf("%v is %d s ahead, want %d", shown, q.Zone.offsetSeconds(step.From), offset)
 		}
 	})
 }

@@ -7,27 +7,27 @@ import (
 	"time"
 )
 
-// MaxFuture is how far beyond the log clock a bucket may start. Larger would
-// forgive worse clocks and let a wrong unit of time pass for the future.
+// MaxFuture is how far after the log clock a bucket may start. A larger value would tolerate worse
+// clocks, but also timestamps in a wrong unit.
 const MaxFuture = 10 * time.Minute
 
-// Limits of tiers. A keep time of a hundred years is for ever with an end.
+// Limits of tiers. The longest finite retention is a hundred years.
 const (
 	maxTiers     = 16
-	maxKeep      = 36500 * int64(Day)
+	maxRetention = 36500 * int64(Day)
 	maxTiersText = 4096
 )
 
 // Tier is a bucket width with its retention.
 type Tier struct {
 	Width Width
-	// KeepNode and KeepFleet are how many seconds the sketches of single
-	// nodes, and those of all nodes together, are kept; 0 is for ever.
+	// KeepNode and KeepFleet are the retention, in seconds, of node rows and of fleet rows, which
+	// merge all nodes. 0 means forever.
 	KeepNode, KeepFleet int64
 }
 
-// Tiers are the widths that are stored, finest first. Each width is a multiple
-// of the one before, and is kept at least as long.
+// Tiers lists the stored bucket widths, finest first. Each width is a multiple of the previous one,
+// and has at least its retention.
 type Tiers []Tier
 
 // StandardTiers returns the default retention.
@@ -42,20 +42,19 @@ func StandardTiers() Tiers {
 	}
 }
 
-// ForeverTiers returns the standard widths with nothing ever dropped.
+// ForeverTiers returns the standard widths with unlimited retention.
 func ForeverTiers() Tiers {
 	return Tiers{{Width: TenSeconds}, {Width: Minute}, {Width: TenMinutes}, {Width: Hour}, {Width: Day}}
 }
 
-// ParseTiers reads "standard", "forever", or one line per tier, finest first,
-// as String writes them:
+// ParseTiers parses "standard", "forever", or one line per tier, finest first, in the format of
+// String:
 //
-//	# width  sketches of single nodes  of all together
-//	10s      node=6h                   fleet=7d
-//	1m       node=2d                   fleet=forever
+//	# width  node rows  fleet rows
+//	10s      node=6h    fleet=7d
+//	1m       node=2d    fleet=forever
 //
-// The result has passed Check. Errors are *InputErrors in the field
-// "retention".
+// The result has passed Check. Errors are *InputErrors with the field "retention".
 func ParseTiers(text string) (Tiers, error) {
 	switch strings.TrimSpace(text) {
 	case "standard":
@@ -87,7 +86,7 @@ func ParseTiers(text string) (Tiers, error) {
 	return tiers, nil
 }
 
-// parseTier reads the words of one line.
+// parseTier parses the fields of one line of a retention file.
 func parseTier(words []string) (Tier, error) {
 	width, err := parseSeconds(words[0])
 	if err != nil {
@@ -109,7 +108,7 @@ func parseTier(words []string) (Tier, error) {
 			return Tier{}, fmt.Errorf("%s is given twice", key)
 		}
 		seen[key] = true
-		if *keep, err = parseKeep(text); err != nil {
+		if *keep, err = parseRetention(text); err != nil {
 			return Tier{}, fmt.Errorf("%s: %w", key, err)
 		}
 	}
@@ -119,14 +118,14 @@ func parseTier(words []string) (Tier, error) {
 	return t, nil
 }
 
-func parseKeep(s string) (int64, error) {
+func parseRetention(s string) (int64, error) {
 	if s == "forever" {
 		return 0, nil
 	}
 	return parseSeconds(s)
 }
 
-// parseSeconds reads a positive duration of whole seconds.
+// parseSeconds parses a positive duration of whole seconds.
 func parseSeconds(s string) (int64, error) {
 	d, err := ParseDuration(s)
 	switch {
@@ -138,7 +137,7 @@ func parseSeconds(s string) (int64, error) {
 	return int64(d / time.Second), nil
 }
 
-// String writes the tiers as ParseTiers reads them, one line each.
+// String formats the tiers for ParseTiers, one per line.
 func (t Tiers) String() string {
 	var b strings.Builder
 	for _, tier := range t {
@@ -147,8 +146,7 @@ func (t Tiers) String() string {
 	return b.String()
 }
 
-// FormatKeep writes a retention in seconds as ParseTiers reads it: "6h",
-// "730d", "forever".
+// FormatKeep formats a retention in seconds for ParseTiers: "6h", "730d" or "forever".
 func FormatKeep(seconds int64) string {
 	if seconds == 0 {
 		return "forever"
@@ -156,8 +154,8 @@ func FormatKeep(seconds int64) string {
 	return FormatDuration(time.Duration(seconds) * time.Second)
 }
 
-// Check refuses tiers that do not nest or whose retention shrinks. Errors are
-// *InputErrors in the field "retention".
+// Check rejects tiers whose widths do not nest, or whose retention decreases with the width. Errors
+// are *InputErrors with the field "retention".
 func (t Tiers) Check() error {
 	switch {
 	case len(t) == 0:
@@ -175,11 +173,11 @@ func (t Tiers) Check() error {
 		finer := t[i-1]
 		switch {
 		case tier.Width <= finer.Width || tier.Width%finer.Width != 0:
-			return badTier(tier, "the width is no multiple of %s before it", finer.Width)
-		case shorter(tier.KeepNode, finer.KeepNode):
-			return badTier(tier, "node=%s is shorter than that of %s", FormatKeep(tier.KeepNode), finer.Width)
-		case shorter(tier.KeepFleet, finer.KeepFleet):
-			return badTier(tier, "fleet=%s is shorter than that of %s", FormatKeep(tier.KeepFleet), finer.Width)
+			return badTier(tier, "the width is not a multiple of the previous width %s", finer.Width)
+		case isShorterRetention(tier.KeepNode, finer.KeepNode):
+			return badTier(tier, "node=%s is shorter than in the finer tier %s", FormatKeep(tier.KeepNode), finer.Width)
+		case isShorterRetention(tier.KeepFleet, finer.KeepFleet):
+			return badTier(tier, "fleet=%s is shorter than in the finer tier %s", FormatKeep(tier.KeepFleet), finer.Width)
 		}
 	}
 	return nil
@@ -187,13 +185,13 @@ func (t Tiers) Check() error {
 
 func (t Tier) check() error {
 	switch {
-	case t.Width <= 0 || int64(t.Width) > maxKeep:
+	case t.Width <= 0 || int64(t.Width) > maxRetention:
 		return badInput("retention", ReasonBadTiers, "a width of %d s is out of range", int64(t.Width))
-	case t.KeepNode < 0 || t.KeepNode > maxKeep || t.KeepFleet < 0 || t.KeepFleet > maxKeep:
-		return badTier(t, "a retention lies outside 0 to %s", FormatKeep(maxKeep))
-	case shorter(t.KeepNode, int64(t.Width)):
+	case t.KeepNode < 0 || t.KeepNode > maxRetention || t.KeepFleet < 0 || t.KeepFleet > maxRetention:
+		return badTier(t, "a retention lies outside 0 to %s", FormatKeep(maxRetention))
+	case isShorterRetention(t.KeepNode, int64(t.Width)):
 		return badTier(t, "node=%s is shorter than one bucket", FormatKeep(t.KeepNode))
-	case shorter(t.KeepFleet, t.KeepNode):
+	case isShorterRetention(t.KeepFleet, t.KeepNode):
 		return badTier(t, "fleet=%s is shorter than node=%s", FormatKeep(t.KeepFleet), FormatKeep(t.KeepNode))
 	}
 	return nil
@@ -203,34 +201,33 @@ func badTier(t Tier, format string, args ...any) *InputError {
 	return badInput("retention", ReasonBadTiers, "tier %s: %s", t.Width, fmt.Sprintf(format, args...))
 }
 
-// shorter compares retentions, of which 0 is the longest.
-func shorter(a, b int64) bool { return a != 0 && (b == 0 || a < b) }
+// isShorterRetention reports whether retention a is shorter than b, where 0 means forever.
+func isShorterRetention(a, b int64) bool { return a != 0 && (b == 0 || a < b) }
 
-// Base returns the finest width, in which values arrive.
+// Base returns the width of the finest tier, in which values normally arrive.
 func (t Tiers) Base() Width { return t[0].Width }
 
-// Horizon returns the first time that the tier keeps for single nodes at now:
-// buckets are dropped whole, once they end at or before now - KeepNode. It is
-// MinTime when nothing is dropped.
-func (t Tier) Horizon(now int64) int64 { return horizon(t.Width, t.KeepNode, now) }
+// Horizon returns the tier's retention cutoff for node rows at now. A bucket expires as a whole,
+// once it ends at or before now - KeepNode. The cutoff is MinTime if nothing expires.
+func (t Tier) Horizon(now int64) int64 { return retentionCutoff(t.Width, t.KeepNode, now) }
 
-// FleetHorizon is Horizon for the sketches of all nodes together.
-func (t Tier) FleetHorizon(now int64) int64 { return horizon(t.Width, t.KeepFleet, now) }
+// FleetHorizon is like Horizon for fleet rows.
+func (t Tier) FleetHorizon(now int64) int64 { return retentionCutoff(t.Width, t.KeepFleet, now) }
 
-func horizon(w Width, keep, now int64) int64 {
+func retentionCutoff(w Width, keep, now int64) int64 {
 	if keep == 0 {
 		return MinTime
 	}
 	return max(MinTime, w.Floor(now-keep))
 }
 
-// SealGrace is how long after its end a bucket is rolled up into the next tier.
-// Larger rolls up later and has fewer late values to merge twice.
+// SealGrace is the delay between the end of a bucket and its rollup. A longer delay leaves fewer
+// late values that must be merged into several tiers.
 const SealGrace = 30 * time.Second
 
-// Sealed returns for every tier up to when its buckets are rolled up at now: all
-// that end SealGrace before. The base tier's is that of a bucket which takes no
-// more values in time.
+// Sealed returns, for each tier, the time up to which its buckets are due for rollup at now. These
+// are the buckets that ended at least SealGrace ago. For the base tier, values before that time
+// count as late.
 func (t Tiers) Sealed(now int64) []int64 {
 	sealed := make([]int64, len(t))
 	for i := range t {
@@ -239,17 +236,16 @@ func (t Tiers) Sealed(now int64) []int64 {
 	return sealed
 }
 
-// Horizons returns for every tier from when on it has the sketches of single
-// nodes, and those of all nodes together, at now. A tier drops nothing that the
-// next one has not taken up, and only as much at a time as fills a bucket of the
-// next one: so every bucket is in a tier whole or not at all, and what lies
-// between two horizons is tiled by the coarser of the two tiers.
+// Horizons returns each tier's retention cutoffs for node rows and for fleet rows at now. A tier
+// keeps its buckets until the next tier has rolled them up, and its cutoff is aligned to the next
+// tier's width. So a tier has a wider bucket either completely or not at all, and the coarser tier
+// can tile the time between two cutoffs.
 func (t Tiers) Horizons(now int64) (node, fleet []int64) {
 	sealed := t.Sealed(now)
 	node, fleet = make([]int64, len(t)), make([]int64, len(t))
 	for i := range t {
 		node[i], fleet[i] = t[i].Horizon(now), t[i].FleetHorizon(now)
-		if i > 0 { // kept for less than the wait to be rolled up
+		if i > 0 { // a tier's retention may be shorter than the finer tier's wait for its rollup
 			node[i], fleet[i] = min(node[i], node[i-1]), min(fleet[i], fleet[i-1])
 		}
 		if i+1 < len(t) {
@@ -266,8 +262,8 @@ func (t Tiers) SameWidths(o Tiers) bool {
 	return slices.EqualFunc(t, o, func(a, b Tier) bool { return a.Width == b.Width })
 }
 
-// Landing returns the finest tier that at now still keeps a node's value
-// measured at start. None does when the value is too old.
+// Landing returns the finest tier that still retains node rows for time start at now. It returns
+// false if that time has expired in all tiers.
 func (t Tiers) Landing(start, now int64) (Tier, bool) {
 	for _, tier := range t {
 		if start >= tier.Horizon(now) {
@@ -277,8 +273,8 @@ func (t Tiers) Landing(start, now int64) (Tier, bool) {
 	return Tier{}, false
 }
 
-// MaxPast returns the oldest start that Landing accepts at now: MinTime when
-// some tier keeps nodes for ever.
+// MaxPast returns the oldest start that Landing accepts at now. It is MinTime if a tier keeps node
+// rows forever.
 func (t Tiers) MaxPast(now int64) int64 {
 	oldest := MaxTime
 	for _, tier := range t {

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// maxTimeText bounds the text of a time or duration; the longest that makes
-// sense has 35 bytes.
+// maxTimeText limits the length of a time or duration. The longest meaningful text has 35 bytes.
 const maxTimeText = 64
 
-// TimeForm is how a text says a time, and so what the time depends on.
+// TimeForm is the syntax in which a time was written. It tells whether the time depends on a zone
+// or on the present.
 type TimeForm uint8
 
 const (
@@ -18,13 +18,13 @@ const (
 	TimeZoned TimeForm = iota
 	// TimeLocal is a date with a time of day and no zone: "2026-11-23 10:00".
 	TimeLocal
-	// TimeDate is a date alone, which is the begin of that day: "2026-11-23".
+	// TimeDate is a date alone, meaning the start of that day: "2026-11-23".
 	TimeDate
-	// TimeDay is the begin of a day as seen from now: "today" or "yesterday".
+	// TimeDay is "today" or "yesterday", meaning the start of that day.
 	TimeDay
-	// TimeUnix is a number since 1970, of which the size tells the unit.
+	// TimeUnix is a Unix time, whose magnitude determines its unit.
 	TimeUnix
-	// TimeAge is "now", or an age before it: "90m".
+	// TimeAge is "now", or a duration before now: "90m".
 	TimeAge
 )
 
@@ -38,26 +38,24 @@ func ParseTime(s string, now time.Time) (int64, error) {
 	return t.Unix(), nil
 }
 
-// ReadTime reads a time the way people and programs write it, and says which way
-// that was:
+// ReadTime parses a time, and also returns its syntax. It accepts:
 //
-//   - RFC 3339, also with a space for the T, in lower case, without the seconds,
-//     with a fraction, with a zone like +0000, +00 or UTC behind it, or without a zone;
-//   - a date alone, "today" and "yesterday", each the begin of the day;
-//   - a number since 1970: seconds below 10^11, and above that milliseconds,
-//     microseconds or nanoseconds, whichever gives a year from 1973 to 5138;
-//   - "now", or an age before now: "90m", "2d".
+//   - RFC 3339, also with a space for the T, in lower case, without seconds, with a
+//     fraction, with a zone like +0000, +00 or UTC, or without a zone;
+//   - a date alone, "today" or "yesterday", meaning the start of that day;
+//   - a Unix time: seconds below 10^11, and above that milliseconds, microseconds or
+//     nanoseconds, whichever gives a year from 1973 to 5138;
+//   - "now", or a duration before now: "90m", "2d".
 //
-// What has no zone is in the one that is given; nil is UTC. A time that the clocks
-// there show twice, or skip, is refused. The error is an *InputError in the field
-// "time".
+// A time without a zone is in the given zone; nil is UTC. A local time that is ambiguous or skipped
+// because of daylight saving is rejected. Errors are *InputErrors with the field "time".
 func ReadTime(s string, now time.Time, zone *time.Location) (time.Time, TimeForm, error) {
 	if zone == nil {
 		zone = time.UTC
 	}
-	t, form, err := readTime(s, now, zone)
+	t, form, err := parseAnyTime(s, now, zone)
 	if err == nil {
-		_, err = inYears(t.Unix())
+		_, err = checkYearRange(t.Unix())
 	}
 	if err != nil {
 		return time.Time{}, form, err
@@ -65,16 +63,16 @@ func ReadTime(s string, now time.Time, zone *time.Location) (time.Time, TimeForm
 	return t, form, nil
 }
 
-func readTime(s string, now time.Time, zone *time.Location) (time.Time, TimeForm, error) {
+func parseAnyTime(s string, now time.Time, zone *time.Location) (time.Time, TimeForm, error) {
 	switch {
 	case s == "":
 		return now, 0, badInput("time", ReasonEmpty, "a time is needed")
 	case len(s) > maxTimeText:
 		return now, 0, tooLong("time", ReasonTooLong, len(s), maxTimeText, "bytes")
 	case len(s) > 4 && s[4] == '-' && s[0] != '-':
-		return readDate(s, zone)
+		return parseDate(s, zone)
 	}
-	if t, ok, err := readUnix(s); ok {
+	if t, ok, err := parseUnix(s); ok {
 		return t, TimeUnix, err
 	}
 	switch word := strings.ToLower(s); word {
@@ -85,21 +83,20 @@ func readTime(s string, now time.Time, zone *time.Location) (time.Time, TimeForm
 		if word == "yesterday" {
 			day--
 		}
-		return dayBegin(time.Date(year, month, day, 0, 0, 0, 0, time.UTC), zone), TimeDay, nil
+		return startOfDay(time.Date(year, month, day, 0, 0, 0, 0, time.UTC), zone), TimeDay, nil
 	}
 	if age, err := ParseDuration(s); err == nil {
 		return now.Add(-age), TimeAge, nil
 	}
-	return now, 0, noTime(s)
+	return now, 0, errNotATime(s)
 }
 
-func noTime(s string) error {
-	return badInput("time", ReasonBadTime, "%q is no time; use 2026-11-23T10:00Z, unix seconds, yesterday, or an age like 90m", s)
+func errNotATime(s string) error {
+	return badInput("time", ReasonBadTime, "%q is not a time; use 2026-11-23T10:00Z, unix seconds, yesterday, or an age like 90m", s)
 }
 
-// readUnix reads a number since 1970, with or without a fraction. It returns false
-// for what is no number.
-func readUnix(s string) (time.Time, bool, error) {
+// parseUnix parses a Unix time with an optional fraction. It returns false if s is not a number.
+func parseUnix(s string) (time.Time, bool, error) {
 	digits, negative := strings.CutPrefix(s, "-")
 	whole, fraction, point := strings.Cut(digits, ".")
 	if !allDigits(whole) || point && !allDigits(fraction) {
@@ -113,7 +110,7 @@ func readUnix(s string) (time.Time, bool, error) {
 	for most := int64(1e11); n >= most && perSecond < 1e9; most *= 1000 {
 		perSecond *= 1000
 	}
-	// Nine digits of the fraction, which is one of the unit.
+	// The fraction is of the detected unit. Keep nine digits of it.
 	nanos, _ := strconv.ParseInt((fraction + "000000000")[:9], 10, 64)
 	seconds, nanos := n/perSecond, n%perSecond*(1e9/perSecond)+nanos/perSecond
 	if negative {
@@ -124,27 +121,27 @@ func readUnix(s string) (time.Time, bool, error) {
 
 func allDigits(s string) bool { return s != "" && strings.Trim(s, "0123456789") == "" }
 
-// readDate reads a date, and what follows it of a time of day and a zone.
-func readDate(s string, zone *time.Location) (time.Time, TimeForm, error) {
+// parseDate parses a date, optionally followed by a time of day and a zone.
+func parseDate(s string, zone *time.Location) (time.Time, TimeForm, error) {
 	if len(s) <= len(time.DateOnly) {
 		day, err := time.Parse(time.DateOnly, s)
 		if err != nil {
-			return day, 0, noTime(s)
+			return day, 0, errNotATime(s)
 		}
-		return dayBegin(day, zone), TimeDate, nil
+		return startOfDay(day, zone), TimeDate, nil
 	}
 	date, clock := s[:len(time.DateOnly)], s[len(time.DateOnly):]
 	clock, own, ok := cutZone(clock)
 	if !ok || len(clock) < 2 || !strings.ContainsRune("Tt ", rune(clock[0])) {
-		return time.Time{}, 0, noTime(s)
+		return time.Time{}, 0, errNotATime(s)
 	}
-	layout := "2006-01-02T15:04:05" // reads fractions too
+	layout := "2006-01-02T15:04:05" // time.Parse also accepts a fraction after the seconds
 	if strings.Count(clock, ":") == 1 {
 		layout = "2006-01-02T15:04"
 	}
 	wall, err := time.Parse(layout, date+"T"+clock[1:])
 	if err != nil {
-		return wall, 0, noTime(s)
+		return wall, 0, errNotATime(s)
 	}
 	if own != nil {
 		_, offset := wall.In(own).Zone()
@@ -154,13 +151,13 @@ func readDate(s string, zone *time.Location) (time.Time, TimeForm, error) {
 	case 1:
 		return at[0], TimeLocal, nil
 	case 2:
-		return at[0], 0, badInput("time", ReasonBadTime, "%q comes twice in %s, where clocks are set back: write %s or %s",
+		return at[0], 0, badInput("time", ReasonBadTime, "%q occurs twice in %s, where clocks are set back: write %s or %s",
 			s, zone, at[0].Format(time.RFC3339), at[1].Format(time.RFC3339))
 	}
 	return wall, 0, badInput("time", ReasonBadTime, "%q does not exist in %s, where clocks skip it", s, zone)
 }
 
-// cutZone takes the zone off the end of a time of day; without one it is nil.
+// cutZone splits the zone off the end of a time of day. zone is nil if there is none.
 func cutZone(s string) (clock string, zone *time.Location, ok bool) {
 	upper := strings.ToUpper(s)
 	for _, name := range []string{"Z", "UTC", "GMT"} {
@@ -190,8 +187,8 @@ func cutZone(s string) (clock string, zone *time.Location, ok bool) {
 	return strings.TrimSuffix(s[:at], " "), time.FixedZone("", offset), true
 }
 
-// wallTimes returns when the clocks of a zone show what wall has in UTC: once as a
-// rule, never where they skip it, and twice where they are set back.
+// wallTimes returns the instants at which the zone's clocks show the date and time of wall. Usually
+// there is one. There are none in a daylight saving gap, and two when clocks are set back.
 func wallTimes(wall time.Time, zone *time.Location) []time.Time {
 	var found []time.Time
 	for _, near := range [...]time.Duration{-24 * time.Hour, 24 * time.Hour} {
@@ -204,30 +201,29 @@ func wallTimes(wall time.Time, zone *time.Location) []time.Time {
 	return found
 }
 
-// dayBegin returns when the day begins in a zone that has midnight in UTC.
-func dayBegin(midnight time.Time, zone *time.Location) time.Time {
+// startOfDay returns the start of a calendar day in zone. The day is given as its midnight in UTC.
+func startOfDay(midnight time.Time, zone *time.Location) time.Time {
 	if at := wallTimes(midnight, zone); len(at) > 0 {
 		return at[0]
 	}
-	// The clocks skip midnight: the day begins when they do.
+	// The clocks skip midnight, so the day starts at that transition.
 	_, before := midnight.Add(-24 * time.Hour).In(zone).Zone()
 	begin, _ := midnight.Add(-time.Duration(before) * time.Second).In(zone).ZoneBounds()
 	return begin
 }
 
-func inYears(unix int64) (int64, error) {
+func checkYearRange(unix int64) (int64, error) {
 	if unix < MinTime || unix >= MaxTime {
-		return 0, outsideYears("time", unix)
+		return 0, errOutsideYears("time", unix)
 	}
 	return unix, nil
 }
 
-// FormatTime writes unix seconds as RFC 3339 in UTC: "2026-11-23T10:00:00Z".
+// FormatTime formats Unix seconds as RFC 3339 in UTC: "2026-11-23T10:00:00Z".
 func FormatTime(unix int64) string { return time.Unix(unix, 0).UTC().Format(time.RFC3339) }
 
-// ParseDuration reads a duration of Go, with days and weeks in front: "90s",
-// "1h30m", "2d", "1w", "1d12h". It is never negative. The error is an
-// *InputError in the field "duration".
+// ParseDuration parses a Go duration, optionally preceded by weeks and days: "90s", "1h30m", "2d",
+// "1w", "1d12h". It rejects negative durations. Errors are *InputErrors with the field "duration".
 func ParseDuration(s string) (time.Duration, error) {
 	switch {
 	case s == "":
@@ -237,28 +233,28 @@ func ParseDuration(s string) (time.Duration, error) {
 	case s[0] == '-':
 		return 0, badInput("duration", ReasonRange, "%q is negative", s)
 	}
-	weeks, rest, ok1 := leading(s, 'w', 7*24*time.Hour)
-	days, rest, ok2 := leading(rest, 'd', 24*time.Hour)
+	weeks, rest, ok1 := cutLeadingUnit(s, 'w', 7*24*time.Hour)
+	days, rest, ok2 := cutLeadingUnit(rest, 'd', 24*time.Hour)
 	total, ok3 := addDuration(weeks, days)
 	if !ok1 || !ok2 || !ok3 {
-		return 0, longDuration(s)
+		return 0, errDurationTooLong(s)
 	}
 	if rest == "" {
 		return total, nil
 	}
 	d, err := time.ParseDuration(rest)
 	if err != nil || rest[0] == '+' || rest[0] == '-' {
-		return 0, badInput("duration", ReasonBadTime, "%q is no duration; use 90s, 15m, 1h30m, 2d or 1w", s)
+		return 0, badInput("duration", ReasonBadTime, "%q is not a duration; use 90s, 15m, 1h30m, 2d or 1w", s)
 	}
 	if total, ok1 = addDuration(total, d); !ok1 {
-		return 0, longDuration(s)
+		return 0, errDurationTooLong(s)
 	}
 	return total, nil
 }
 
-// leading takes one whole count of a unit from the front of s. Without one, it
-// takes nothing; ok is false when the count does not fit.
-func leading(s string, unit byte, size time.Duration) (d time.Duration, rest string, ok bool) {
+// cutLeadingUnit parses a whole number followed by unit at the start of s. If there is none, it
+// returns 0 and s. ok is false on overflow.
+func cutLeadingUnit(s string, unit byte, size time.Duration) (d time.Duration, rest string, ok bool) {
 	digits := 0
 	for digits < len(s) && '0' <= s[digits] && s[digits] <= '9' {
 		digits++
@@ -275,22 +271,21 @@ func leading(s string, unit byte, size time.Duration) (d time.Duration, rest str
 
 const maxDuration = time.Duration(1<<63 - 1)
 
-// addDuration adds two durations that are not negative.
+// addDuration adds two non-negative durations, and returns false on overflow.
 func addDuration(a, b time.Duration) (time.Duration, bool) { return a + b, b <= maxDuration-a }
 
-func longDuration(s string) *InputError {
+func errDurationTooLong(s string) *InputError {
 	return badInput("duration", ReasonRange, "%q is longer than 292 years", s)
 }
 
-// FormatDuration writes a duration so that ParseDuration reads it back: "0s",
-// "90s" as "1m30s", "1h30m", "2d", "730d". A negative one starts with a minus
-// and is only for showing.
+// FormatDuration formats a duration for ParseDuration: "0s", "1m30s", "1h30m", "2d", "730d". A
+// negative duration starts with a minus sign, and cannot be parsed back.
 func FormatDuration(d time.Duration) string {
 	if d == 0 {
 		return "0s"
 	}
 	if d < 0 {
-		if d == -d { // the least duration has no positive twin
+		if d == -d { // negating the minimum duration overflows
 			return d.String()
 		}
 		return "-" + FormatDuration(-d)

@@ -10,11 +10,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Vote is who has a vote when values are weighed against each other.
+// Vote selects how values are weighted in a quantile.
 type Vote uint8
 
 const (
-	// PerValue gives every value one vote: a node has as many as it has values.
+	// PerValue gives every value one vote, so a node's weight is its number of values.
 	PerValue Vote = iota
 	// PerNode gives every node one vote, which its values share.
 	PerNode
@@ -23,40 +23,39 @@ const (
 var voteNames = [...]string{"value", "node"}
 
 // String returns "value" or "node".
-func (v Vote) String() string { return name(voteNames[:], int(v)) }
+func (v Vote) String() string { return enumName(voteNames[:], int(v)) }
 
-// ParseVote reads what String writes; the empty text is PerValue.
+// ParseVote is the inverse of Vote.String. The empty string is PerValue.
 func ParseVote(s string) (Vote, error) {
-	i, err := parseName("vote", s, voteNames[:])
+	i, err := parseEnum("vote", s, voteNames[:])
 	return Vote(i), err
 }
 
-// ParseShare reads a part of a whole above 0 and up to 1, as "0.05" or "5%". Errors
-// are *InputErrors that name "share".
+// ParseShare parses a fraction above 0 and up to 1, such as "0.05" or "5%". Errors are *InputErrors
+// with the field "share".
 func ParseShare(s string) (sketch.Billionths, error) {
 	decimal := s
 	if percent, ok := strings.CutSuffix(s, "%"); ok {
 		whole, decimals, _ := strings.Cut(strings.TrimSpace(percent), ".")
 		if whole+decimals == "" {
-			decimals = "?" // no number, which is for others to say
+			decimals = "?" // not a number; ParseBillionths rejects it below
 		}
 		whole = strings.Repeat("0", max(0, 3-len(whole))) + whole
 		decimal = whole[:len(whole)-2] + "." + whole[len(whole)-2:] + decimals
 	}
 	share, err := sketch.ParseBillionths(decimal)
 	if err != nil || share == 0 {
-		e := badInput("share", ReasonRange, "%.40q is no part above 0 and up to 1, such as 0.05 or 5%%, with at most nine decimals", s)
+		e := badInput("share", ReasonRange, "%.40q is not a fraction above 0 and up to 1, such as 0.05 or 5%%, with at most nine decimals", s)
 		e.Limit = "0 to 1"
 		return 0, e
 	}
 	return share, nil
 }
 
-// Weighs reports whether the query weighs nodes: whether it may be that not every
-// value has one vote.
+// Weighs reports whether the query weights nodes, so that values may have unequal votes.
 func (q Query) Weighs() bool { return q.Vote != PerValue || q.MaxShare != 0 }
 
-// checkVote refuses what has no answer when nodes are weighed.
+// checkVote validates Vote and MaxShare, and rejects the fields that cannot be combined with them.
 func (q Query) checkVote() error {
 	field := "vote"
 	if q.MaxShare != 0 {
@@ -64,44 +63,44 @@ func (q Query) checkVote() error {
 	}
 	switch {
 	case q.Vote > PerNode:
-		return badInput("vote", ReasonUnknown, "%v is none of %q", q.Vote, voteNames)
+		return badInput("vote", ReasonUnknown, "%v is not one of %q", q.Vote, voteNames)
 	case q.MaxShare > sketch.Whole:
 		return badInput("max_share", ReasonRange, "%v is more than 1", q.MaxShare)
 	case !q.Weighs():
 		return nil
 	case q.Vote == PerNode && q.MaxShare != 0:
-		return badInput("max_share", ReasonConflict, "with one vote for each node all have the same share")
+		return badInput("max_share", ReasonConflict, "cannot be combined with one vote per node, which gives all nodes the same share")
 	case q.ByNode:
-		return badInput(field, ReasonConflict, "it weighs nodes against each other, and by node each is answered for alone")
+		return badInput(field, ReasonConflict, "cannot be combined with results by node, because it weights nodes against each other")
 	case len(q.Counts)+len(q.Stats)+len(q.Edges)+q.Bins > 0:
-		return badInput(field, ReasonConflict, "it is for quantiles; counts, statistics and histograms are of values that count once")
+		return badInput(field, ReasonConflict, "applies only to quantiles, and cannot be combined with counts, statistics or histograms")
 	}
 	return nil
 }
 
-// Votes tells how the nodes behind a result were weighed.
+// Votes describes how the nodes of a result were weighted.
 type Votes struct {
-	// Node has the most values, and no other has more votes. Of several it is the
-	// first by name.
+	// Node is the node with the most values, and so also with the most votes. Ties go to the first
+	// by name.
 	Node string
-	// ValueShare is its part of all values, and VoteShare its part of all votes.
+	// ValueShare is Node's fraction of all values, and VoteShare its fraction of all votes.
 	ValueShare, VoteShare float64
-	// Capped is how many nodes have fewer votes than values because of MaxShare, or
-	// because each has one: then it is all of them.
+	// Capped is the number of nodes that MaxShare weighted down. If every node has one vote, it is
+	// the number of nodes.
 	Capped int
-	// Pooled is what Estimates would be if each value had one vote.
+	// Pooled holds the estimates that would result if each value had one vote.
 	Pooled []QuantileEstimate
 }
 
-// Weigh sets what r says of nodes with these sketches, of the given precision: count,
-// extremes, estimates and votes. There is a node at least, and each has a value. It
-// returns the mixture that the estimates are of. The order of the nodes changes
-// nothing, and they are not changed.
+// Weigh sets the count, extremes, estimates and votes of r from the nodes' sketches, which have the
+// given precision. There must be at least one node, and each must have a value. It returns the
+// weighted mixture behind the estimates. The order of the nodes does not matter, and the sketches
+// are not modified.
 func (q Query) Weigh(r *Result, precision int, nodes []string, parts []*sketch.Sketch) *sketch.Mixture {
-	m, capped := q.mixture(precision, parts)
+	m, capped := q.buildMixture(precision, parts)
 	pooled := m.Pooled()
 	r.Count, r.Min, r.Max, r.Nodes = pooled.Count(), pooled.Min(), pooled.Max(), len(nodes)
-	r.Estimates, r.Extremes = q.estimates(m), ExtremesOf(pooled)
+	r.Estimates, r.Extremes = q.estimateQuantiles(m), ExtremesOf(pooled)
 	r.Explain(pooled, precision)
 	top := 0
 	for i, p := range parts {
@@ -109,7 +108,7 @@ func (q Query) Weigh(r *Result, precision int, nodes []string, parts []*sketch.S
 			top = i
 		}
 	}
-	v := &Votes{Node: nodes[top], Capped: capped, Pooled: q.estimates(pooled)}
+	v := &Votes{Node: nodes[top], Capped: capped, Pooled: q.estimateQuantiles(pooled)}
 	v.ValueShare = Fraction(parts[top].Count(), r.Count, big.ToNearestEven)
 	switch capped {
 	case 0:
@@ -123,18 +122,19 @@ func (q Query) Weigh(r *Result, precision int, nodes []string, parts []*sketch.S
 	return m
 }
 
-// mixture gives nodes their votes, and returns how many have fewer than values.
-func (q Query) mixture(precision int, parts []*sketch.Sketch) (m *sketch.Mixture, capped int) {
+// buildMixture weights the nodes' sketches, and returns the number of nodes that were weighted
+// down.
+func (q Query) buildMixture(precision int, parts []*sketch.Sketch) (m *sketch.Mixture, capped int) {
 	left := uint64(0)
 	if q.Vote == PerValue {
 		parts = slices.Clone(parts)
 		slices.SortFunc(parts, func(a, b *sketch.Sketch) int { return cmp.Compare(b.Count(), a.Count()) })
-		capped, left = holdDown(parts, uint64(q.MaxShare))
+		capped, left = countCapped(parts, uint64(q.MaxShare))
 	}
 	if left == 0 {
 		return sketch.NewMixture(precision, parts, slices.Repeat([]uint64{1}, len(parts))), len(parts)
 	}
-	// What is below the cap is pooled, and has the votes that the others leave.
+	// The nodes below the cap are merged, and share the remaining votes.
 	pool := sketch.NewAccumulator(precision)
 	for _, p := range parts[capped:] {
 		pool.Merge(p)
@@ -143,15 +143,14 @@ func (q Query) mixture(precision int, parts []*sketch.Sketch) (m *sketch.Mixture
 	return sketch.NewMixture(precision, append(parts[:capped:capped], pool.Sketch()), weights), capped
 }
 
-// holdDown finds how many of the nodes, of which those with the most values come
-// first, have to be held down to a share so that none has more, and what that leaves
-// for all others, in billionths too. It leaves nothing where not even one vote for
-// each node is as little.
+// countCapped returns how many nodes must be capped so that no node exceeds share, and the share
+// that remains for all others, in billionths. parts must be sorted by descending count. If even
+// equal votes would exceed share, nothing remains.
 //
-// If the first m have the share s each, then the others have 1-m·s together, and one
-// of them with n of their r values has (1-m·s)·n/r. So m is the first number for which
-// that is at most s for the largest of the others.
-func holdDown(parts []*sketch.Sketch, share uint64) (m int, left uint64) {
+// If the first m nodes have the share s each, the others have 1-m·s together. One of them with n of
+// their r values then has (1-m·s)·n/r. m is the smallest number for which that is at most s for the
+// largest of the others.
+func countCapped(parts []*sketch.Sketch, share uint64) (m int, left uint64) {
 	rest := uint64(0)
 	for _, p := range parts {
 		rest += p.Count()
@@ -163,7 +162,7 @@ func holdDown(parts []*sketch.Sketch, share uint64) (m int, left uint64) {
 		if h1 < h2 || h1 == h2 && l1 <= l2 {
 			return m, left
 		}
-		left, rest = left-share, rest-p.Count() // more is left than the share, else it would do
+		left, rest = left-share, rest-p.Count() // no underflow: the test above passes whenever left ≤ share
 	}
 	return len(parts), 0
 }

@@ -1,15 +1,13 @@
-// Package window holds the words that every other package speaks: metrics and
-// nodes, buckets of time and the tiers they come in, spans and the cover of a
-// span, a question and its answer.
+// Package window defines the types that all other packages share: metrics, selectors and nodes;
+// spans, buckets and tiers; queries and their results.
 //
-// It promises to be pure: no clock, no disk, no network, no goroutine, and no
-// shared state. What needs the present time is given it. Everything that reads
-// text from outside bounds it first and answers bad input with an *InputError
-// that names the field. Values of this package are safe for concurrent use as
-// long as nobody writes them.
+// A program builds a [Query], runs it with package client, and reads the [Answer]:
 //
-// It leaves storing and merging to package storage, and the bytes on the wire
-// to internal/api.
+//	q := window.Query{Metric: "latency_us", Span: window.Last(time.Hour), Quantiles: []float64{0.5, 0.99}}
+//
+// The package uses no clock, disk, network, goroutines or shared state. Functions that need the
+// current time take it as an argument. Parsers limit the length of their input, and report bad
+// input as an [*InputError] that names the field. All values are safe for concurrent reads.
 package window
 
 import (
@@ -17,53 +15,51 @@ import (
 	"fmt"
 )
 
-// ErrNoData says that a question was understood and nothing was measured in its
-// span.
+// ErrNoData reports that a valid query found no values in its span.
 var ErrNoData = errors.New("window: no data in the span")
 
-// ErrUnknownMetric says that no value of the metric was ever counted.
+// ErrUnknownMetric reports that the metric has never had a value.
 var ErrUnknownMetric = errors.New("window: unknown metric")
 
-// Reasons of an InputError: short words for machines.
+// The machine-readable reasons of an InputError.
 const (
-	ReasonEmpty      = "empty"       // nothing where something is needed
-	ReasonTooLong    = "too_long"    // more bytes than the limit
-	ReasonTooMany    = "too_many"    // more items than the limit
-	ReasonBadMetric  = "bad_metric"  // no metric: name{label="value"}
-	ReasonBadNode    = "bad_node"    // not printable UTF-8, or a reserved word
-	ReasonBadText    = "bad_text"    // not one line of UTF-8
+	ReasonEmpty      = "empty"       // a required value is empty
+	ReasonTooLong    = "too_long"    // a text exceeds its length limit
+	ReasonTooMany    = "too_many"    // a list exceeds its length limit
+	ReasonBadMetric  = "bad_metric"  // invalid syntax of a metric or selector
+	ReasonBadNode    = "bad_node"    // a node ID that is unprintable or reserved
+	ReasonBadText    = "bad_text"    // a text that is not one line of UTF-8
 	ReasonBadGlob    = "bad_glob"    // a node pattern that does not compile
 	ReasonBadPattern = "bad_pattern" // a regular expression that does not compile
-	ReasonBadTime    = "bad_time"    // no time, duration or age
-	ReasonBadTiers   = "bad_tiers"   // tiers that do not nest
-	ReasonBadNumber  = "bad_number"  // no decimal number
-	ReasonBadRange   = "bad_range"   // no range of values
+	ReasonBadTime    = "bad_time"    // an invalid time, duration or age
+	ReasonBadTiers   = "bad_tiers"   // an invalid list of tiers
+	ReasonBadNumber  = "bad_number"  // a text that is not a decimal number
+	ReasonBadRange   = "bad_range"   // invalid interval notation
 	ReasonRange      = "range"       // a number or time outside its range
 	ReasonConflict   = "conflict"    // two fields that exclude each other
-	ReasonUnknown    = "unknown"     // a word that is none of those listed
-	ReasonNotAligned = "not_aligned" // a time between two buckets
+	ReasonUnknown    = "unknown"     // a word that is not one of the allowed ones
+	ReasonNotAligned = "not_aligned" // a time that is not on a bucket boundary
 	ReasonNotFinite  = "not_finite"  // NaN or an infinity
 )
 
-// InputError is bad input. It is always used as a pointer.
+// InputError describes invalid input. It is always used as a pointer.
 type InputError struct {
-	// Field names what is wrong as the caller wrote it: "metric", "from",
-	// "quantiles[2]".
+	// Field names the invalid field, as the caller wrote it: "metric", "from", "quantiles[2]".
 	Field string
-	// Reason is one of the Reason words.
+	// Reason is one of the Reason constants.
 	Reason string
-	// Message says what is wrong, for people, without naming the field.
+	// Message describes the problem for people, without naming the field.
 	Message string
-	// Limit is what would have been accepted, where that is one value.
+	// Limit is the accepted limit or range, if there is one.
 	Limit string
 }
 
 // Error returns "field: message".
 func (e *InputError) Error() string { return e.Field + ": " + e.Message }
 
-// InField returns err with its field renamed when it is an *InputError, and err
-// itself otherwise. A parser that does not know where its text came from calls
-// it "time" or "duration"; its caller knows better.
+// InField returns a copy of an *InputError with its field replaced, and any other error unchanged.
+// Parsers use a generic field such as "time" or "duration", which callers replace with the real
+// one.
 func InField(err error, field string) error {
 	var in *InputError
 	if !errors.As(err, &in) {
@@ -79,7 +75,7 @@ func badInput(field, reason, format string, args ...any) *InputError {
 	return &InputError{Field: field, Reason: reason, Message: fmt.Sprintf(format, args...)}
 }
 
-// tooLong builds the InputError of a text or list that is over its limit.
+// tooLong builds the InputError for a text or list that exceeds its limit.
 func tooLong(field, reason string, have, limit int, unit string) *InputError {
 	return &InputError{
 		Field: field, Reason: reason, Limit: fmt.Sprint(limit),

@@ -27,7 +27,7 @@ func FuzzParseMetric(f *testing.F) {
 			t.Fatalf("ParseMetric(%q) = %q, %v, want itself", m, again, err)
 		}
 		labels := m.Labels()
-		built, err := canonical(m.Name(), slices.Clone(labels))
+		built, err := canonicalMetric(m.Name(), slices.Clone(labels))
 		if err != nil || built != m {
 			t.Fatalf("%q is made of %q and %q, which make %q, %v", m, m.Name(), labels, built, err)
 		}

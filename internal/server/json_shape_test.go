@@ -37,7 +37,7 @@ func TestJSON_Shape(t *testing.T) {
 		refused(`"edges":["5","2"]`, "edges[1]: 2 is not above 5")
 		refused(`"stats":["mode"]`, "stats[0]: ")
 		refused(`"bins":1`, "bins: 1 is not in 2..1000")
-		refused(`"bins":10,"edges":["1"]`, "bins: it excludes edges")
+		refused(`"bins":10,"edges":["1"]`, "bins: cannot be combined with edges")
 		refused(`"method":"exclusive"`, "method: ")
 		refused(`"stats":["mean"`+strings.Repeat(`,"mean"`, 32)+`]`, "stats: 33 statistics, at most 32 are allowed")
 	})

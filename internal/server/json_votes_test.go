@@ -26,7 +26,7 @@ func TestJSON_Votes(t *testing.T) {
 		f(`"max_share":"50%"`, 200, `"vote_share":0.5,"capped":1,"pooled":[{"q":0.5,"value":9,`)
 		f(`"vote":"node"`, 200, `"vote":"node"}`)
 		f(`"max_share":true`, 400, "max_share: true or false where a string is needed")
-		f(`"max_share":"0.5","by":"node"`, 400, "max_share: it weighs nodes")
-		f(`"vote":"node","bins":10`, 400, "vote: it is for quantiles")
+		f(`"max_share":"0.5","by":"node"`, 400, "max_share: cannot be combined with results by node")
+		f(`"vote":"node","bins":10`, 400, "vote: applies only to quantiles")
 	})
 }

@@ -132,7 +132,7 @@ func TestPrometheus_Answers(t *testing.T) {
 		bad("query", "query=lat", "lat cannot be answered from sketches: without a window it would be all values since the process started; use rate(lat[5m]) or increase")
 		bad("query_range", "query=1&start=5&end=6", `step: \"\" is neither seconds nor a duration like 1m`)
 		bad("query_range", "query=1&start=6&end=5&step=1", "step has to be more than 0, and start not after end")
-		bad("query_range", "query=1&start=0&end=1e6&step=1m&read=fast", `read: \"fast\" is none of [\"linearizable\" \"leader\" \"stale\"]`)
+		bad("query_range", "query=1&start=0&end=1e6&step=1m&read=fast", `read: \"fast\" is not one of [\"linearizable\" \"leader\" \"stale\"]`)
 		bad("series", "", "match[]: there is no selector")
 		bad("labels", "match[]=1%2B1", `\"1+1\" is no selector of series; write latency_us{route=\"/cart\"}`)
 		bad("query", "query=%zz", "parameters: invalid URL escape \\\"%zz\\\"")

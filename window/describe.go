@@ -6,8 +6,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Distribution is what results are computed from: a *sketch.Sketch or a
-// *sketch.Accumulator.
+// Distribution is the merged data from which a Result is computed. *sketch.Sketch and
+// *sketch.Accumulator implement it.
 type Distribution interface {
 	quantiler
 	Count() uint64
@@ -16,20 +16,19 @@ type Distribution interface {
 	Profile() *sketch.Profile
 }
 
-// quantiler answers quantiles by each Method: a Distribution or a *sketch.Mixture.
+// quantiler estimates quantiles by each Method. A Distribution and a *sketch.Mixture implement it.
 type quantiler interface {
 	Quantile(q float64) sketch.Estimate
 	NearestRank(q float64) sketch.Estimate
 }
 
-// RangeCount is how many values lie in a range, with certain bounds.
+// RangeCount is the number of values in a range, with certified bounds.
 type RangeCount struct {
 	Range
 	sketch.Ranks
 }
 
-// Fraction returns the part of n values that a count is, rounded as wanted:
-// towards zero, up, or to the nearest float64.
+// Fraction returns count/n as a float64, rounded in the given mode. It returns 0 if n is 0.
 func Fraction(count, n uint64, mode big.RoundingMode) float64 {
 	if n == 0 {
 		return 0
@@ -39,23 +38,23 @@ func Fraction(count, n uint64, mode big.RoundingMode) float64 {
 	return f
 }
 
-// StatMeasure is a statistic with the interval certain to hold it.
+// StatMeasure is the estimate of a statistic, with its certified interval.
 type StatMeasure struct {
 	Stat
 	sketch.Measure
 }
 
-// statCost is how many estimates a statistic takes the time of, at least.
+// statCost is the minimum cost of a statistic, in units of one quantile estimate.
 const statCost = 8
 
-// Estimates returns how many numbers with bounds each result of the query has,
-// a statistic counting for the many that it takes the time of.
+// Estimates returns the cost of one result of the query, as its number of estimates. A statistic
+// counts as several, because it takes longer to compute.
 func (q Query) Estimates() int {
 	n := len(q.Quantiles) + len(q.Counts) + statCost*len(q.Stats)
 	if q.Weighs() {
-		n += len(q.Quantiles) // the pooled ones beside them
+		n += len(q.Quantiles) // Votes.Pooled has a second estimate of each quantile
 	}
-	// Of a histogram each edge has one and each bin, one more.
+	// A histogram has one estimate per edge and one per bin, and one more bin than edges.
 	switch {
 	case len(q.Edges) > 0:
 		n += 2*len(q.Edges) + 1
@@ -65,11 +64,11 @@ func (q Query) Estimates() int {
 	return n
 }
 
-// Describe sets what r says of the values in d: count, extremes and the answer
-// to each question of q, in the order of the question.
+// Describe fills in r from the values in d: the count, the extremes, and every estimate that q
+// requests, in the order of the query.
 func (q Query) Describe(r *Result, d Distribution) {
 	r.Count, r.Min, r.Max, r.Extremes = d.Count(), d.Min(), d.Max(), ExtremesOf(d)
-	r.Estimates = q.estimates(d)
+	r.Estimates = q.estimateQuantiles(d)
 	if q.Estimates() == len(q.Quantiles) {
 		return
 	}
@@ -78,20 +77,20 @@ func (q Query) Describe(r *Result, d Distribution) {
 		r.Counts = append(r.Counts, RangeCount{c, p.Between(c.From, c.To, c.OpenFrom, c.OpenTo)})
 	}
 	for _, s := range q.Stats {
-		r.Stats = append(r.Stats, StatMeasure{s, s.of(p)})
+		r.Stats = append(r.Stats, StatMeasure{s, s.compute(p)})
 	}
 	q.describeHistogram(r, d, p)
 }
 
-// estimates answers the quantiles of q.
-func (q Query) estimates(d quantiler) []QuantileEstimate {
-	answer := d.Quantile
+// estimateQuantiles estimates the quantiles of q from d.
+func (q Query) estimateQuantiles(d quantiler) []QuantileEstimate {
+	estimate := d.Quantile
 	if q.Method == NearestRank {
-		answer = d.NearestRank
+		estimate = d.NearestRank
 	}
 	list := make([]QuantileEstimate, len(q.Quantiles))
 	for i, x := range q.Quantiles {
-		list[i] = QuantileEstimate{Q: x, Estimate: answer(x)}
+		list[i] = QuantileEstimate{Q: x, Estimate: estimate(x)}
 	}
 	return list
 }

@@ -4,8 +4,8 @@ import (
 	"time"
 )
 
-// NodeMatcher returns who the query is about: Nodes without Exclude. It does not know which
-// nodes exist, so under AutoNodes it reads patterns: see NodeSyntax.Patterns.
+// NodeMatcher returns a matcher for the query's Nodes without its Exclude. It cannot know which
+// nodes exist, so under AutoNodes it reads every text as a pattern; see NodeSyntax.Patterns.
 func (q Query) NodeMatcher() (NodeMatcher, error) {
 	m, err := compileNodes("nodes", q.NodeSyntax.Patterns(q.Nodes, nil))
 	if err != nil || len(q.Exclude) == 0 {
@@ -16,8 +16,8 @@ func (q Query) NodeMatcher() (NodeMatcher, error) {
 	return m, err
 }
 
-// resolve resolves the span at now and moves it by the offset.
-func (q *Query) resolve(now time.Time) error {
+// resolveSpan makes the span absolute at now, and applies the offset.
+func (q *Query) resolveSpan(now time.Time) error {
 	var err error
 	all := q.Span.IsAll()
 	if q.Span, err = q.Span.At(now); err != nil || q.Offset == 0 {
@@ -29,27 +29,27 @@ func (q *Query) resolve(now time.Time) error {
 	case q.Offset%time.Second != 0:
 		return badInput("offset", ReasonRange, "%s is not a whole number of seconds", FormatDuration(q.Offset))
 	case all:
-		return badInput("offset", ReasonConflict, "all time cannot be moved: it needs last, or from and to")
+		return badInput("offset", ReasonConflict, "cannot be applied to all time: it requires last, or from and to")
 	}
 	by := int64(q.Offset / time.Second)
-	if q.Span.From != MinTime { // a window that begins with time still does
+	if q.Span.From != MinTime { // a window without a start time keeps that
 		q.Span.From -= by
 	}
 	q.Span.To -= by
 	if q.Span.From < MinTime || q.Span.To <= q.Span.From {
-		return badInput("offset", ReasonRange, "%s before the window there is no time", FormatDuration(q.Offset))
+		return badInput("offset", ReasonRange, "%s moves the window to before the year 1", FormatDuration(q.Offset))
 	}
 	q.Offset = 0
 	return nil
 }
 
-// checkRange refuses windows that are not made of whole buckets.
+// checkRange rejects a Range without Step, or one that is not a whole number of buckets.
 func (q Query) checkRange(base Width) error {
 	switch {
 	case q.Range == 0:
 		return nil
 	case q.Step == 0:
-		return badInput("range", ReasonConflict, "it needs step: how often a window ends")
+		return badInput("range", ReasonConflict, "requires step, the time between the ends of two windows")
 	case q.Range < 0 || q.Range%base.Duration() != 0:
 		e := badInput("range", ReasonRange, "%s is not a positive multiple of %s, the finest bucket", FormatDuration(q.Range), base)
 		e.Limit = base.String()
@@ -58,16 +58,15 @@ func (q Query) checkRange(base Width) error {
 	return nil
 }
 
-// Rolls reports whether the windows of the steps may overlap or leave gaps.
+// Rolls reports whether the query has sliding windows, which may overlap or leave gaps.
 func (q Query) Rolls() bool { return q.Range != 0 }
 
-// Windows calls fn for the window of every step of a query with Range whose
-// covered span this is, oldest first, until fn returns false. A window reaches
-// back to before the span, and not before MinTime.
+// Windows calls fn with the sliding window of each step in covered, oldest first, until fn returns
+// false. q must have a Range. A window may start before covered, but not before MinTime.
 func (q Query) Windows(covered Span, fn func(Span) bool) { q.Steps(nil).Windows(covered, q.Range, fn) }
 
-// Reach returns how many seconds before a covered span the first window of a query
-// with Range may begin. Days of a zone may be longer than those of UTC.
+// Reach returns how many seconds before the covered span the first sliding window may start. It
+// allows for days in a time zone that are longer than UTC days.
 func (q Query) Reach() int64 {
 	seconds := int64(q.Range / time.Second)
 	if !q.Zone.IsUTC() {
