@@ -18,10 +18,10 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if db.readOnly {
 		return nil, ErrReadOnly
 	}
-	db.awaitRoom()
+	db.waitForHeadCapacity()
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	if err := db.usable(); err != nil {
+	if err := db.checkUsable(); err != nil {
 		return nil, err
 	}
 	if e.Index <= db.live.index {
@@ -32,8 +32,8 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	}
 	var outcomes []Outcome
 	db.live.advanceClock(e.ClockMs)
-	db.forgetProducers()
-	db.expire()
+	db.evictExpiredProducers()
+	db.advanceCutoffs()
 	db.evictInactive()
 	switch e.Kind {
 	case KindInit:
@@ -47,18 +47,18 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	case KindSetClock:
 		db.setClock(e.SetMs)
 	case KindCoarse:
-		db.live.coarse = db.live.coarse.with(e.Coarse, db.cluster.Tiers, db.live.kept)
-		db.current.important = true
+		db.live.coarse = db.live.coarse.withSpans(e.Coarse, db.cluster.Tiers, db.live.cutoffs)
+		db.current.needsFlush = true
 	case KindToken:
-		db.live.tokens = db.live.tokens.with(e.Token)
-		db.current.important = true
-		db.askFlush() // a member that restarts without a quorum authorizes by its file
+		db.live.tokens = db.live.tokens.withToken(e.Token)
+		db.current.needsFlush = true
+		db.requestFlush() // a member that restarts without a quorum authorizes by its file
 	case KindDelete:
-		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: db.remove(e.Deletion, e.Index)}}
-		db.names.touch(e.Deletion.Metric, e.Index)
+		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: db.applyDelete(e.Deletion, e.Index)}}
+		db.catalogue.markChanged(e.Deletion.Metric, e.Index)
 	case KindQuarantine:
-		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: db.quarantine(e.Quarantine, e.Index)}}
-		db.names.touch(e.Quarantine.Metric, e.Index)
+		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: db.applyQuarantine(e.Quarantine, e.Index)}}
+		db.catalogue.markChanged(e.Quarantine.Metric, e.Index)
 	case KindBatches:
 		outcomes = make([]Outcome, len(e.Batches))
 		for i := range e.Batches {
@@ -70,7 +70,7 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 			outcomes[i] = db.applyMarked(&e.Marked[i], e.Index)
 		}
 	}
-	db.advance(e.Index, e.Term)
+	db.setAppliedIndex(e.Index, e.Term)
 	return outcomes, nil
 }
 
@@ -120,20 +120,20 @@ func (db *DB) initialise(c *Cluster) {
 		return
 	}
 	db.cluster = Cluster{ID: c.ID, Precision: c.Precision, Tiers: slices.Clone(c.Tiers), Format: c.Format}
-	db.live.begin(len(c.Tiers))
-	db.names.active.base = c.Tiers.Base()
-	db.live.heldMs, db.live.expiryMs = 0, db.live.clockMs // nothing was there to expire before
-	db.current.important = true
-	db.expire()
+	db.live.initTiers(len(c.Tiers))
+	db.catalogue.active.base = c.Tiers.Base()
+	db.live.suspendedAtMs, db.live.expiryMs = 0, db.live.clockMs // nothing was there to expire before
+	db.current.needsFlush = true
+	db.advanceCutoffs()
 }
 
-// advance sets the applied index and wakes who waits for it.
-func (db *DB) advance(index, term uint64) {
+// setAppliedIndex sets the applied index and wakes who waits for it.
+func (db *DB) setAppliedIndex(index, term uint64) {
 	db.live.index, db.live.term = index, term
-	db.live.metrics, db.live.nodes = uint32(len(db.names.metrics)), db.names.nodes.len()
+	db.live.metrics, db.live.nodes = uint32(len(db.catalogue.metrics)), db.catalogue.nodes.len()
 	db.live.marks = uint32(db.marks.len())
-	db.live.totals = uint32(len(db.names.totals))
-	db.waiters = slices.DeleteFunc(db.waiters, func(w waiter) bool {
+	db.live.totals = uint32(len(db.catalogue.totals))
+	db.waiters = slices.DeleteFunc(db.waiters, func(w indexWaiter) bool {
 		if w.index > index {
 			return false
 		}
@@ -141,46 +141,46 @@ func (db *DB) advance(index, term uint64) {
 		return true
 	})
 	if db.current.bytes > db.headLimit && db.flushing == nil {
-		db.askFlush()
+		db.requestFlush()
 	}
 }
 
 func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
-	status, refused := db.producers.judge(b, db.live.expiryMs, db.live.horizonMs())
+	status, refused := db.producers.classifyBatch(b, db.live.expiryMs, db.live.dedupCutoffMs())
 	if status != Applied {
 		return Outcome{Status: status, Refused: refused, Index: index}
 	}
-	if !db.count(b.Deltas, index) {
+	if !db.ingestDeltas(b.Deltas, index) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
-	s := settlement{id: b.Producer, seq: b.Seq, lastMs: db.live.lastMs(b), expiryMs: db.live.expiryMs, record: record{b.Hash, b.Refused}}
+	s := resolvedBatch{id: b.Producer, seq: b.Seq, lastMs: db.live.producerActivityMs(b), expiryMs: db.live.expiryMs, batchRecord: batchRecord{b.Hash, b.Refused}}
 	if b.Producer.SharedByRequests() && db.producers[b.Producer] == nil {
-		db.shared++
+		db.sharedProducers++
 	}
-	db.producers.settle(s)
-	db.current.settled = push(db.current.settled, s)
+	db.producers.resolve(s)
+	db.current.resolved = appendDoubling(db.current.resolved, s)
 	db.current.bytes += deltaOverhead
 	for i := range b.Sums {
-		if db.shadowOf(b.Sums[i].Metric) != nil {
+		if db.quarantineRulesFor(b.Sums[i].Metric) != nil {
 			continue // some of it may have gone there
 		}
-		m, _ := db.names.metric(b.Sums[i].Metric)
+		m, _ := db.catalogue.ensureMetric(b.Sums[i].Metric)
 		db.current.addSum(m, db.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
 	}
 	return Outcome{Status: Applied, Refused: refused, Index: index}
 }
 
-// count adds values to the state, or none where there would be more than MaxTotal.
-func (db *DB) count(deltas []Delta, index uint64) bool {
-	total := db.live.total
+// ingestDeltas adds values to the state, or none where there would be more than MaxTotal.
+func (db *DB) ingestDeltas(deltas []Delta, index uint64) bool {
+	total := db.live.totalValues
 	for i := range deltas {
 		if deltas[i].Count > MaxTotal-total {
 			return false
 		}
 		total += deltas[i].Count
 	}
-	db.live.total = total
-	db.current.important = true
+	db.live.totalValues = total
+	db.current.needsFlush = true
 	var m *metric
 	for i := range deltas {
 		m = db.applyDelta(&deltas[i], m, index)
@@ -195,26 +195,26 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 		return m
 	}
 	start, name := db.cluster.Tiers.Base().Floor(d.Start), d.Metric
-	if w := db.shadowOf(name); w.matches(d.Node, start) {
-		name = w.name
+	if w := db.quarantineRulesFor(name); w.isQuarantined(d.Node, start) {
+		name = w.shadowName
 	}
 	if m == nil || m.name != name {
 		m = db.addMetric(name)
 	}
 	node := db.addNode(d.Node)
-	m.changed, db.names.changed = index, index
+	m.changedIndex, db.catalogue.changedIndex = index, index
 	m.extend(window.Span{From: start, To: start + 1})
-	db.names.addSeries(m, node)
-	db.names.nodeExtents.extend(node, start, start)
+	db.catalogue.addSeries(m, node)
+	db.catalogue.nodeExtents.extend(node, start, start)
 	db.applySignal(m, node, start, rows.SignalValue)
-	db.current.add(m.number, start, node, d, start < db.live.kept.fleet[0])
+	db.current.add(m.number, start, node, d, start < db.live.cutoffs.fleet[0])
 	db.current.addToTotals(m.totals, start)
 	return m
 }
 
 // addMetric returns the metric of a name, which it adds to the catalogue if needed.
 func (db *DB) addMetric(name string) *metric {
-	m, isNew := db.names.metric(name)
+	m, isNew := db.catalogue.ensureMetric(name)
 	if isNew {
 		db.current.bytes += int64(len(name))
 	}
@@ -223,10 +223,10 @@ func (db *DB) addMetric(name string) *metric {
 
 // addNode returns the number of a node, which it adds to the catalogue if needed.
 func (db *DB) addNode(id string) uint32 {
-	node, isNew := db.names.node(id)
+	node, isNew := db.catalogue.ensureNode(id)
 	if isNew {
 		db.current.bytes += int64(len(id))
-		db.names.active.metricsOf.begin(node, db.live.clockMs/60_000)
+		db.catalogue.active.metricsOf.addNode(node, db.live.clockMs/60_000)
 	}
 	return node
 }
@@ -237,15 +237,15 @@ func (db *DB) addNode(id string) uint32 {
 func (db *DB) SetConfiguration(index, term uint64, conf []byte) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	if db.usable() != nil {
+	if db.checkUsable() != nil {
 		return // nothing is stored any more, and Apply says why
 	}
 	if index > db.config.index {
-		db.config = configuration{index: index, bytes: slices.Clone(conf)}
-		db.current.important = true
+		db.config = raftConfiguration{index: index, bytes: slices.Clone(conf)}
+		db.current.needsFlush = true
 	}
 	if index > db.live.index {
-		db.advance(index, term)
+		db.setAppliedIndex(index, term)
 	}
 }
 
@@ -277,8 +277,8 @@ func (db *DB) Cluster() (Cluster, bool) {
 	return db.cluster, db.cluster.ID != ""
 }
 
-// waiter is closed when an index is reached.
-type waiter struct {
+// indexWaiter is closed when an index is reached.
+type indexWaiter struct {
 	index   uint64
 	reached chan struct{}
 }
@@ -286,22 +286,22 @@ type waiter struct {
 // WaitApplied returns once the entry at index is applied.
 func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
 	db.mu.Lock()
-	if err := db.usable(); err != nil || db.live.index >= index {
+	if err := db.checkUsable(); err != nil || db.live.index >= index {
 		db.mu.Unlock()
 		return err
 	}
-	w := waiter{index, make(chan struct{})}
+	w := indexWaiter{index, make(chan struct{})}
 	db.waiters = append(db.waiters, w)
 	db.mu.Unlock()
 	select {
 	case <-w.reached:
 		return nil
 	case <-db.done:
-		return db.stopped()
+		return db.stopReason()
 	case <-ctx.Done():
 		db.mu.Lock()
 		defer db.mu.Unlock()
-		db.waiters = slices.DeleteFunc(db.waiters, func(o waiter) bool { return o == w })
+		db.waiters = slices.DeleteFunc(db.waiters, func(o indexWaiter) bool { return o == w })
 		return ctx.Err()
 	}
 }

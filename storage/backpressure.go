@@ -7,14 +7,14 @@ package storage
 // machine stands still, the log is not acknowledged by this member any faster
 // than it can be stored, and what is applied does not change.
 const (
-	overloadedAt = 2
-	fullAt       = 4
+	overloadFactor = 2
+	blockingFactor = 4
 )
 
-// over reports whether the head is that many times over its limit while it cannot
+// headExceeds reports whether the head is that many times over its limit while it cannot
 // be flushed at once. DB.mu is held.
-func (db *DB) over(times int64) bool {
-	return (db.flushing != nil || db.rewriting || db.tidying) && db.current.bytes > times*db.headLimit
+func (db *DB) headExceeds(times int64) bool {
+	return (db.flushing != nil || db.compacting || db.maintaining) && db.current.bytes > times*db.headLimit
 }
 
 // Overloaded says that entries come faster than they can be flushed: the
@@ -23,21 +23,21 @@ func (db *DB) over(times int64) bool {
 func (db *DB) Overloaded() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.over(overloadedAt)
+	return db.headExceeds(overloadFactor)
 }
 
-// awaitRoom waits while the head is full. Only Apply calls it, without DB.mu.
-func (db *DB) awaitRoom() {
+// waitForHeadCapacity waits while the head is full. Only Apply calls it, without DB.mu.
+func (db *DB) waitForHeadCapacity() {
 	for {
 		db.mu.Lock()
-		if db.usable() != nil || !db.over(fullAt) {
+		if db.checkUsable() != nil || !db.headExceeds(blockingFactor) {
 			db.mu.Unlock()
 			return
 		}
-		if db.room == nil {
-			db.room = make(chan struct{})
+		if db.headDrained == nil {
+			db.headDrained = make(chan struct{})
 		}
-		room := db.room
+		room := db.headDrained
 		db.mu.Unlock()
 		select {
 		case <-room:
@@ -46,19 +46,19 @@ func (db *DB) awaitRoom() {
 	}
 }
 
-// makeRoom wakes Apply after a flush. DB.mu is held.
-func (db *DB) makeRoom() {
-	if db.room != nil {
-		close(db.room)
-		db.room = nil
+// wakeApply wakes Apply after a flush. DB.mu is held.
+func (db *DB) wakeApply() {
+	if db.headDrained != nil {
+		close(db.headDrained)
+		db.headDrained = nil
 	}
 }
 
-// setRewriting notes that flushes have to wait, or no longer.
-func (db *DB) setRewriting(on bool) {
+// setCompacting notes that flushes have to wait, or no longer.
+func (db *DB) setCompacting(on bool) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	if db.rewriting = on; !on {
-		db.makeRoom()
+	if db.compacting = on; !on {
+		db.wakeApply()
 	}
 }

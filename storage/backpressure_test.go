@@ -41,7 +41,7 @@ func TestApply_WaitsForTheFlushWhenTheHeadIsFull(t *testing.T) {
 		}
 	}()
 	untilApplyWaits(t, db)
-	if current, limit := db.HeadBytes(); current > (fullAt+1)*limit {
+	if current, limit := db.HeadBytes(); current > (blockingFactor+1)*limit {
 		t.Errorf("the head holds %d bytes at a limit of %d", current, limit)
 	}
 	if !db.Overloaded() {
@@ -67,7 +67,7 @@ func untilApplyWaits(t *testing.T, db *DB) {
 		select {
 		case <-tick.C:
 			db.mu.RLock()
-			waits := db.room != nil
+			waits := db.headDrained != nil
 			db.mu.RUnlock()
 			if waits {
 				return

@@ -16,7 +16,7 @@ func (db *DB) Books() *Books {
 	b := &Books{state: db.live, producers: make(producers, len(db.producers))}
 	for id, p := range db.producers {
 		own := *p
-		own.ahead = slices.Clone(p.ahead)
+		own.outOfOrder = slices.Clone(p.outOfOrder)
 		b.producers[id] = &own
 	}
 	return b
@@ -44,14 +44,14 @@ func (b *Books) Follow(e *Entry) []Status {
 	s.index = e.Index
 	s.advanceClock(e.ClockMs)
 	if e.Kind == KindAcceptClock {
-		s.heldMs, s.expiryMs = 0, s.clockMs
-		s.passPeaks()
+		s.suspendedAtMs, s.expiryMs = 0, s.clockMs
+		s.clearReachedPeaks()
 	}
 	statuses := make([]Status, len(e.Batches))
 	for i := range e.Batches {
 		x := &e.Batches[i]
-		if statuses[i], _ = b.producers.judge(x, s.expiryMs, s.horizonMs()); statuses[i] == Applied {
-			b.producers.settle(settlement{id: x.Producer, seq: x.Seq, lastMs: s.lastMs(x), expiryMs: s.expiryMs, record: record{x.Hash, x.Refused}})
+		if statuses[i], _ = b.producers.classifyBatch(x, s.expiryMs, s.dedupCutoffMs()); statuses[i] == Applied {
+			b.producers.resolve(resolvedBatch{id: x.Producer, seq: x.Seq, lastMs: s.producerActivityMs(x), expiryMs: s.expiryMs, batchRecord: batchRecord{x.Hash, x.Refused}})
 		}
 	}
 	return statuses

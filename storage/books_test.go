@@ -28,11 +28,11 @@ func TestBooks_SayWhatApplyDoes(t *testing.T) {
 			if r.IntN(50) == 0 {
 				seq += 70
 			}
-			told := clock - r.Int64N(60_000)
+			wantCompleteness := clock - r.Int64N(60_000)
 			if r.IntN(50) == 0 {
-				told -= SeenHorizon.Milliseconds()
+				wantCompleteness -= SeenHorizon.Milliseconds()
 			}
-			e.Batches = append(e.Batches, batch(p, uint64(seq), told, newDelta("m", "a", 0, int64(r.IntN(20)/19))))
+			e.Batches = append(e.Batches, batch(p, uint64(seq), wantCompleteness, newDelta("m", "a", 0, int64(r.IntN(20)/19))))
 		}
 		if index%500 == 0 {
 			e = &Entry{Index: index, Term: 1, ClockMs: clock + 3*24*3600_000, Kind: KindAcceptClock}

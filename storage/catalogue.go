@@ -12,34 +12,34 @@ import (
 // first names them. A number is never used again. The slices are only appended
 // to, so that a prefix of them is the catalogue at an earlier index.
 type catalogue struct {
-	metrics       []*metric
-	nodes         nodeIDs
-	metricNumbers map[string]*metric
-	families      map[string]*family // by name without labels
-	nodeIndex     keyIndex[string]
-	nodeExtents   nodeExtents
-	valuedNodes   rows.NodeSet // that have had a value; Open forgets those whose values are deleted
+	metrics         []*metric
+	nodes           nodeIDs
+	metricsByName   map[string]*metric
+	families        map[string]*metricFamily // by name without labels
+	nodeIndex       keyIndex[string]
+	nodeExtents     nodeExtents
+	nodesWithValues rows.NodeSet // that have had a value; Open forgets those whose values are deleted
 
 	// Totals are this member's own: see totals.go.
-	groupings []*grouping
-	totals    []*total
-	grown     []*family // since their totals were planned
+	groupings      []*grouping
+	totals         []*total
+	familiesToPlan []*metricFamily // since their totals were planned
 
 	active activeIndex
 
-	// since is the index that the state had when it was adopted, changed that of
+	// openedIndex is the index that the state had when it was adopted, changed that of
 	// the last batch that counted values, or since.
-	since, changed uint64
+	openedIndex, changedIndex uint64
 }
 
 // metric is a metric in the catalogue.
 type metric struct {
-	name   string
-	number uint32
-	shadow bool // holds what is quarantined of another one
+	name     string
+	number   uint32
+	isShadow bool // holds what is quarantined of another one
 
-	family   *family // nil for a total
-	position uint32  // in family.metrics
+	family   *metricFamily // nil for a total
+	position uint32        // in family.metrics
 
 	total  *total   // not nil if the metric is one
 	totals []*total // of which it is a member; DB.mu guards it
@@ -51,24 +51,24 @@ type metric struct {
 	// guards it.
 	extent window.Span
 
-	// live contains the live time of all its series. It only grows, like extent. DB.mu guards it.
-	live window.Span
+	// liveExtent contains the live time of all its series. It only grows, like extent. DB.mu guards it.
+	liveExtent window.Span
 
 	// coarsened says that the metric is in family.coarsened. DB.mu guards it.
 	coarsened bool
 
-	// changed is the index of the last entry since adopt that ChangedAt tells of.
+	// changedIndex is the index of the last entry since adopt that ChangedAt tells of.
 	// DB.mu guards it.
-	changed uint64
+	changedIndex uint64
 
-	// seen are the nodes that it ever had a value of. With unseenNodes, a view may have
+	// seenNodes are the nodes that it ever had a value of. With mayHaveOtherNodes, a view may have
 	// others too: rows were moved into the metric, or a delete has reset the set. DB.mu
 	// guards both.
-	seen        runSet
-	unseenNodes bool
+	seenNodes         runSet
+	mayHaveOtherNodes bool
 
-	// damagedSeries says that seen lacks nodes whose counters could not be read. DB.mu guards it.
-	damagedSeries bool
+	// hasCorruptSeries says that seen lacks nodes whose counters could not be read. DB.mu guards it.
+	hasCorruptSeries bool
 
 	// otherGroups are the node groups in which it may have liveness of a node that neither seen
 	// nor activity has: see addLivenessGroups. DB.mu guards it.
@@ -83,24 +83,24 @@ type metric struct {
 }
 
 func newCatalogue() *catalogue {
-	return &catalogue{metricNumbers: make(map[string]*metric), active: activeIndex{metricsOf: make(livenessIndex)}}
+	return &catalogue{metricsByName: make(map[string]*metric), active: activeIndex{metricsOf: make(livenessIndex)}}
 }
 
-// metric returns the metric of a name, a new one where needed. The name is
+// ensureMetric returns the metric of a name, a new one where needed. The name is
 // copied.
-func (c *catalogue) metric(name string) (m *metric, isNew bool) {
-	if m, ok := c.metricNumbers[name]; ok {
+func (c *catalogue) ensureMetric(name string) (m *metric, isNew bool) {
+	if m, ok := c.metricsByName[name]; ok {
 		return m, false
 	}
-	m = &metric{name: strings.Clone(name), number: uint32(len(c.metrics)), shadow: strings.HasPrefix(name, rows.ShadowMark)}
+	m = &metric{name: strings.Clone(name), number: uint32(len(c.metrics)), isShadow: strings.HasPrefix(name, rows.ShadowMark)}
 	c.metrics = append(c.metrics, m)
-	c.metricNumbers[m.name] = m
-	c.index(m)
+	c.metricsByName[m.name] = m
+	c.addToFamily(m)
 	return m, true
 }
 
-// node returns the number of a node, a new one where needed. The id is copied.
-func (c *catalogue) node(id string) (n uint32, isNew bool) {
+// ensureNode returns the number of a node, a new one where needed. The id is copied.
+func (c *catalogue) ensureNode(id string) (n uint32, isNew bool) {
 	if n, ok := c.nodeNumber(id); ok {
 		return n, false
 	}
@@ -122,23 +122,23 @@ func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) {
 func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if err := db.usable(); err != nil {
+	if err := db.checkUsable(); err != nil {
 		return 0, err
 	}
 	if metric == "" {
-		return db.names.changed, nil
+		return db.catalogue.changedIndex, nil
 	}
-	changed := db.names.since
-	for _, m := range db.names.variantsAndShadows(metric) {
-		changed = max(changed, m.changed)
+	changed := db.catalogue.openedIndex
+	for _, m := range db.catalogue.variantsAndShadows(metric) {
+		changed = max(changed, m.changedIndex)
 	}
 	return changed, nil
 }
 
-// touch says that the entry at index changes what is known of a metric.
-func (c *catalogue) touch(metric string, index uint64) {
+// markChanged says that the entry at index changes what is known of a metric.
+func (c *catalogue) markChanged(metric string, index uint64) {
 	for _, m := range c.variantsAndShadows(window.Metric(metric)) {
-		m.changed, c.changed = index, index
+		m.changedIndex, c.changedIndex = index, index
 	}
 }
 
@@ -154,32 +154,32 @@ func newNodeSet(nodes []uint32) *rows.NodeSet {
 // mayHaveAny is false only if no view has values of the metric for any of the nodes. DB.mu
 // is held.
 func (m *metric) mayHaveAny(nodes *rows.NodeSet) bool {
-	return m.unseenNodes || m.seen.meets(nodes)
+	return m.mayHaveOtherNodes || m.seenNodes.intersects(nodes)
 }
 
 // addSeries notes that a metric has values of a node.
 func (c *catalogue) addSeries(m *metric, node uint32) {
 	// The census finds a live series faster than seen does.
-	if s := m.activity.find(node); s != nil && s.hasValues || !m.seen.add(node) {
+	if s := m.activity.find(node); s != nil && s.hasValues || !m.seenNodes.add(node) {
 		return
 	}
-	c.valuedNodes.Add(node)
+	c.nodesWithValues.Add(node)
 	f := m.family
 	if f.series++; f.nodes.add(node) {
 		f.nodeCount++
 	}
-	c.noteGrown(f)
+	c.requestTotalsPlan(f)
 }
 
 // dropSeries notes that a metric has no values any more. Its number stays taken.
 func (c *catalogue) dropSeries(m *metric) {
-	if !m.shadow {
+	if !m.isShadow {
 		var groups rows.NodeSet
 		m.addLivenessGroups(&groups)
 		for _, group := range groups.AppendTo(nil) { // an older view still has their rows
 			m.otherGroups.add(group)
 		}
-		m.seen, m.unseenNodes, m.damagedSeries = runSet{}, true, false
+		m.seenNodes, m.mayHaveOtherNodes, m.hasCorruptSeries = runSet{}, true, false
 	}
 }
 
@@ -197,11 +197,11 @@ func (db *DB) KnowsProducer(id ProducerID) bool {
 func (db *DB) Knows(metricName, nodeID string) (metric, node, series bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	n, node := db.names.nodeNumber(nodeID)
-	node = node && db.names.valuedNodes.Has(n)
+	n, node := db.catalogue.nodeNumber(nodeID)
+	node = node && db.catalogue.nodesWithValues.Has(n)
 	for _, name := range []string{metricName, rows.ShadowMark + metricName} {
-		if m := db.names.metricNumbers[name]; m != nil && !m.seen.empty() {
-			metric, series = true, series || node && m.seen.has(n)
+		if m := db.catalogue.metricsByName[name]; m != nil && !m.seenNodes.empty() {
+			metric, series = true, series || node && m.seenNodes.has(n)
 		}
 	}
 	return metric, node, series

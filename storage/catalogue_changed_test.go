@@ -24,7 +24,7 @@ func TestChangedAt_TellsOfWhatIsCountedAndDeleted(t *testing.T) {
 	f("m", 5)
 	f("o", 6)
 	f("", 6)
-	mustApply(t, db, deletion(8, 2000, "m", everything, "a"))
+	mustApply(t, db, deletion(8, 2000, "m", allTime, "a"))
 	f("m", 8)
 	f("o", 6)
 	mustFlush(t, db)

@@ -14,7 +14,7 @@ func TestCatalogue_FindsNodesByIDAndNumber(t *testing.T) {
 		if got, ok := c.nodeNumber(fmt.Sprint("pod-", n)); ok {
 			t.Fatalf("nodeNumber(pod-%d) = %d before it was added", n, got)
 		}
-		if got, isNew := c.node(fmt.Sprint("pod-", n)); got != n || !isNew {
+		if got, isNew := c.ensureNode(fmt.Sprint("pod-", n)); got != n || !isNew {
 			t.Fatalf("node(pod-%d) = %d, %v, want %d, true", n, got, isNew, n)
 		}
 		copies = append(copies, c.nodes)
@@ -25,7 +25,7 @@ func TestCatalogue_FindsNodesByIDAndNumber(t *testing.T) {
 		}
 		for n := range ids.len() {
 			id := fmt.Sprint("pod-", n)
-			if got, isNew := c.node(id); ids.id(n) != id || got != n || isNew {
+			if got, isNew := c.ensureNode(id); ids.id(n) != id || got != n || isNew {
 				t.Fatalf("copy %d: id(%d) = %q, and node(%q) = %d, %v", last, n, ids.id(n), id, got, isNew)
 			}
 		}
@@ -38,7 +38,7 @@ func TestNodeExtents_ContainTheirTimes(t *testing.T) {
 		x.extend(130, at, at)
 		x.extend(131, at+1000, at+1000) // not below the limit
 		for from, want := range map[int64]int{at: 1, at + extentUnit + 1: 0} {
-			if got := x.selected(131, func(first, last int64) bool { return first <= from && from <= last }); got.Count != want || got.Has(130) != (want == 1) {
+			if got := x.selectNodes(131, func(first, last int64) bool { return first <= from && from <= last }); got.Count != want || got.Has(130) != (want == 1) {
 				t.Errorf("a value at %d: selected at %d = %v, want %d nodes", at, from, got.AppendTo(nil), want)
 			}
 		}

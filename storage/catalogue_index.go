@@ -16,16 +16,16 @@ import (
 // matched one by one.
 const maxAmbiguous = 5
 
-// family is the metrics of one name, or their shadows. Its slices are only appended to,
+// metricFamily is the metrics of one name, or their shadows. Its slices are only appended to,
 // so a copy that was taken under DB.mu can be read without the lock.
-type family struct {
+type metricFamily struct {
 	name    string
 	metrics []*metric // by number
 
 	// variants has the metrics with resource labels, by their text without these.
 	variants map[window.Metric][]*metric
-	// resources has the names of their resource labels, without the prefix.
-	resources map[string]bool
+	// resourceLabels has the names of their resource labels, without the prefix.
+	resourceLabels map[string]bool
 
 	// labels is the label index, by addressable name. It is nil below minIndexed metrics.
 	labels map[string]*labelIndex
@@ -38,8 +38,8 @@ type family struct {
 	liveGroups     runSet // node groups in which a metric may have a liveness row
 	trackedMetrics int    // see trackedCounts
 
-	groupings []*grouping // retired ones included
-	grown     bool        // it is in catalogue.grown
+	groupings       []*grouping // retired ones included
+	needsTotalsPlan bool        // it is in catalogue.grown
 
 	// The series and nodes that the metrics ever had decide about totals by node.
 	nodes             runSet
@@ -55,41 +55,41 @@ func byNumber(a, b *metric) int { return cmp.Compare(a.number, b.number) }
 
 func byText(a, b *metric) int { return strings.Compare(a.name, b.name) }
 
-// index adds a new metric to its family.
-func (c *catalogue) index(m *metric) {
+// addToFamily adds a new metric to its family.
+func (c *catalogue) addToFamily(m *metric) {
 	if c.families == nil {
-		c.families = make(map[string]*family)
+		c.families = make(map[string]*metricFamily)
 	}
 	name := window.Metric(m.name).Name()
 	f := c.families[name]
 	if f == nil {
-		f = &family{name: name}
+		f = &metricFamily{name: name}
 		c.families[name] = f
 	}
 	m.family, m.position = f, uint32(len(f.metrics))
 	f.metrics = append(f.metrics, m)
 	f.indexLabels()
 	c.addToTotals(m)
-	c.noteGrown(f)
+	c.requestTotalsPlan(f)
 	m.unit = m.text().Unit()
 	plain := m.text().WithoutResource()
 	if plain == m.text() {
 		return
 	}
 	if f.variants == nil {
-		f.variants, f.resources = make(map[window.Metric][]*metric), make(map[string]bool)
+		f.variants, f.resourceLabels = make(map[window.Metric][]*metric), make(map[string]bool)
 	}
 	f.variants[plain] = append(f.variants[plain], m)
 	for _, l := range m.text().Labels() {
 		if short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix); ok {
-			f.resources[short] = true
+			f.resourceLabels[short] = true
 		}
 	}
 }
 
-// named returns the metrics of a name, by number. The name of shadows begins with their
+// metricsNamed returns the metrics of a name, by number. The name of shadows begins with their
 // mark. DB.mu is held.
-func (c *catalogue) named(name string) []*metric {
+func (c *catalogue) metricsNamed(name string) []*metric {
 	if f := c.families[name]; f != nil {
 		return slices.Clip(f.metrics)
 	}
@@ -105,16 +105,16 @@ func (c *catalogue) variants(mark string, text window.Metric) []*metric {
 	}
 	var found []*metric
 	lookUp := func(plain window.Metric) {
-		if m := c.metricNumbers[mark+string(plain)]; m != nil {
+		if m := c.metricsByName[mark+string(plain)]; m != nil {
 			found = append(found, m)
 		}
 		found = append(found, f.variants[plain]...)
 	}
 	plain := text.WithoutResource()
 	var ambiguous []string
-	if len(f.resources) > 0 {
+	if len(f.resourceLabels) > 0 {
 		for _, l := range plain.Labels() {
-			if f.resources[l.Name] {
+			if f.resourceLabels[l.Name] {
 				ambiguous = append(ambiguous, l.Name)
 			}
 		}
@@ -165,14 +165,14 @@ func (m *metric) extend(s window.Span) {
 	if s.Empty() || m.extent.From <= s.From && s.To <= m.extent.To {
 		return
 	}
-	m.extent = hull(m.extent, s)
+	m.extent = enclosingSpan(m.extent, s)
 	for _, t := range m.totals {
 		t.extend(s)
 	}
 }
 
-// noteCoarsened notes that the metric has coarsened spans. DB.mu is held.
-func (m *metric) noteCoarsened() {
+// markCoarsened notes that the metric has coarsened spans. DB.mu is held.
+func (m *metric) markCoarsened() {
 	if !m.coarsened {
 		m.coarsened, m.family.coarsened = true, append(m.family.coarsened, m)
 	}
@@ -186,7 +186,7 @@ func (c *catalogue) readExtents(tx *bbolt.Tx) (series int) {
 	for _, m := range c.metrics {
 		row, err := readMetricRow(tx, m.number)
 		if err != nil || stateErr != nil {
-			m.extend(everything)
+			m.extend(allTime)
 			continue
 		}
 		series += int(row.Nodes)
@@ -199,11 +199,11 @@ func (c *catalogue) readExtents(tx *bbolt.Tx) (series int) {
 	}
 	// The counters do not include the rows that a quarantine or release has yet to move.
 	for _, r := range s.removals {
-		if r.moves && int(r.into) < len(c.metrics) {
+		if r.movesRows && int(r.targetMetric) < len(c.metrics) {
 			span := window.Span{From: r.span.From, To: min(r.span.To, r.until)}
-			c.metrics[r.into].extend(span)
-			c.metrics[r.into].unseenNodes = true
-			c.extendNodes(r.set, span)
+			c.metrics[r.targetMetric].extend(span)
+			c.metrics[r.targetMetric].mayHaveOtherNodes = true
+			c.extendNodes(r.nodeSet, span)
 		}
 	}
 	return series

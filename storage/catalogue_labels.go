@@ -62,7 +62,7 @@ func withShortNames(labels []window.Label) []window.Label {
 }
 
 // indexLabels adds the metrics that are not in the label index yet. DB.mu is held.
-func (f *family) indexLabels() {
+func (f *metricFamily) indexLabels() {
 	if len(f.metrics) < minIndexed {
 		return
 	}
@@ -106,29 +106,29 @@ func (x *labelIndex) add(value string, position uint32) {
 type labelFilter struct {
 	LabelCondition
 	index *labelIndex // nil if no metric has the label
-	// absent is the result for the metrics without the label, and exceptions are the
+	// matchesAbsent is the result for the metrics without the label, and exceptions are the
 	// numbers of the values with the opposite result, ascending.
-	absent     bool
-	exceptions []int
+	matchesAbsent bool
+	exceptions    []int
 }
 
 // accepts reports whether a value that was in the index when the filter was made meets the
 // condition. DB.mu is held.
 func (f *labelFilter) accepts(value string) bool {
 	if f.index == nil || value == "" {
-		return f.absent
+		return f.matchesAbsent
 	}
 	_, exception := slices.BinarySearch(f.exceptions, f.index.numbers[value])
-	return exception != f.absent
+	return exception != f.matchesAbsent
 }
 
 // filterLabels evaluates the conditions of an open selector on an indexed family. It omits
 // those that every metric meets, as the "All" of a dashboard variable does. The filters
 // hold for the metrics that the family had when the call began.
-func filterLabels(ctx context.Context, db *DB, f *family, conditions []LabelCondition) ([]labelFilter, error) {
+func filterLabels(ctx context.Context, db *DB, f *metricFamily, conditions []LabelCondition) ([]labelFilter, error) {
 	var filters []labelFilter
 	for _, c := range conditions {
-		filter := labelFilter{LabelCondition: c, absent: c.Match("")}
+		filter := labelFilter{LabelCondition: c, matchesAbsent: c.Match("")}
 		var values []string // to be matched without the lock: a pattern may be slow
 		var distinct int
 		var onAll bool
@@ -143,15 +143,15 @@ func filterLabels(ctx context.Context, db *DB, f *family, conditions []LabelCond
 		}
 		db.mu.RUnlock()
 		for n, value := range values {
-			if n%checkEvery == 0 && ctx.Err() != nil {
+			if n%contextCheckInterval == 0 && ctx.Err() != nil {
 				return nil, ctx.Err()
 			}
-			if c.Match(value) != filter.absent {
+			if c.Match(value) != filter.matchesAbsent {
 				filter.exceptions = append(filter.exceptions, n)
 			}
 		}
 		metByAll := len(filter.exceptions) == 0
-		if !filter.absent {
+		if !filter.matchesAbsent {
 			metByAll = onAll && len(filter.exceptions) == distinct
 		}
 		if !metByAll {
@@ -175,7 +175,7 @@ func matchingPositions(filters []labelFilter, n int) iter.Seq[int] {
 			}
 		}
 		for i, word := range listed {
-			if f.absent {
+			if f.matchesAbsent {
 				word = ^word
 			}
 			passed[i] &= word

@@ -28,9 +28,9 @@ var (
 
 func TestLabelIndex_SelectsWhatTheSelectorMatches(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		db := &DB{names: newCatalogue()}
+		db := &DB{catalogue: newCatalogue()}
 		for _, m := range rapid.SliceOfN(genLabelledMetric, minIndexed, 150).Draw(t, "metrics") {
-			db.names.metric(string(m))
+			db.catalogue.ensureMetric(string(m))
 		}
 		var conditions []string
 		for range rapid.IntRange(0, 3).Draw(t, "conditions") {
@@ -42,14 +42,14 @@ func TestLabelIndex_SelectsWhatTheSelectorMatches(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		v := &view{db: db, chosen: &selection{sel: sel, open: true}}
-		if v.chosen.lookUp(db.names); v.chosen.indexed {
-			if v.chosen.filters, err = filterLabels(ctx, db, v.chosen.family, v.chosen.conditions()); err != nil {
+		v := &view{db: db, selection: &selection{sel: sel, open: true}}
+		if v.selection.findCandidates(db.catalogue); v.selection.indexed {
+			if v.selection.filters, err = filterLabels(ctx, db, v.selection.family, v.selection.conditions()); err != nil {
 				t.Fatal(err)
 			}
 		}
-		want := slices.DeleteFunc(slices.Clone(db.names.metrics), func(m *metric) bool { return !sel.Match(m.text()) })
-		if got := v.matching(); !slices.Equal(got, want) {
+		want := slices.DeleteFunc(slices.Clone(db.catalogue.metrics), func(m *metric) bool { return !sel.Match(m.text()) })
+		if got := v.matchingMetrics(); !slices.Equal(got, want) {
 			t.Fatalf("%s selects %d metrics, want %d", sel, len(got), len(want))
 		}
 	})
@@ -60,13 +60,13 @@ func TestTotals_KnowWhichLabelsVary(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := newCatalogue()
 		for len(c.metrics) < minIndexed {
-			c.metric(string(genLabelledMetric.Draw(t, "metric")))
+			c.ensureMetric(string(genLabelledMetric.Draw(t, "metric")))
 		}
 		f := c.metrics[0].family
 		g := c.newGrouping(f, rapid.SampledFrom([]string{"", "a", "c"}).Draw(t, "label"), false)
 		c.activate(g)
 		for _, m := range rapid.SliceOfN(genLabelledMetric, 0, 5).Draw(t, "later") {
-			c.metric(string(m))
+			c.ensureMetric(string(m))
 		}
 		for _, label := range []string{"a", "b", "c", "__res_a", "__res_c"} {
 			values := make(map[*total]map[string]bool)

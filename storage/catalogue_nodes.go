@@ -40,9 +40,9 @@ func (x *nodeExtents) extend(node uint32, first, last int64) {
 	*end = max(*end, uint32((min(max(last, window.MinTime), window.MaxTime)-window.MinTime)/extentUnit+1))
 }
 
-// selected returns the nodes below limit whose bounds are accepted. accepts must accept all
+// selectNodes returns the nodes below limit whose bounds are accepted. accepts must accept all
 // bounds that contain accepted ones.
-func (x nodeExtents) selected(limit uint32, accepts func(first, last int64) bool) *rows.NodeSet {
+func (x nodeExtents) selectNodes(limit uint32, accepts func(first, last int64) bool) *rows.NodeSet {
 	nodes := new(rows.NodeSet)
 	for group, g := range x {
 		if g == nil || !accepts(g.first, g.last) {
@@ -65,7 +65,7 @@ func (c *catalogue) readSeries(tx *bbolt.Tx) {
 	series := (&rows.Reader{Tx: tx}).Series(c.nodes.len())
 	for _, m := range c.metrics {
 		for s, err := range series.Of(m.number) {
-			if m.damagedSeries = err != nil; err == nil {
+			if m.hasCorruptSeries = err != nil; err == nil {
 				c.addSeries(m, s.Node)
 				c.nodeExtents.extend(s.Node, s.First, s.Last)
 				missing--
@@ -73,9 +73,9 @@ func (c *catalogue) readSeries(tx *bbolt.Tx) {
 		}
 	}
 	if missing != 0 {
-		c.extendNodes(nil, everything)
+		c.extendNodes(nil, allTime)
 		for _, m := range c.metrics {
-			m.unseenNodes = true
+			m.mayHaveOtherNodes = true
 		}
 	}
 }

@@ -24,8 +24,8 @@ type numberRun struct{ first, last uint32 }
 // runChunk holds neighbouring runs in 64 bytes. A larger chunk would save little, and make
 // lookups slower.
 type runChunk struct {
-	least uint32 // first number of the lowest run
-	top   numberRun
+	lowest uint32 // first number of the lowest run
+	top    numberRun
 
 	// The last size bytes of lower are the other runs, descending. Each is
 	//
@@ -34,7 +34,7 @@ type runChunk struct {
 	lower [51]byte
 }
 
-func newRunChunk(r numberRun) runChunk { return runChunk{least: r.first, top: r} }
+func newRunChunk(r numberRun) runChunk { return runChunk{lowest: r.first, top: r} }
 
 // push adds a run that lies above all others, and reports whether it had room.
 func (c *runChunk) push(r numberRun) bool {
@@ -75,10 +75,10 @@ func (c *runChunk) runs() iter.Seq[numberRun] {
 
 // chunkOf returns the position of the last chunk that begins at n or below, or -1.
 func (s *runSet) chunkOf(n uint32) int {
-	if last := len(s.chunks) - 1; last < 0 || s.chunks[last].least <= n {
+	if last := len(s.chunks) - 1; last < 0 || s.chunks[last].lowest <= n {
 		return last
 	}
-	return sort.Search(len(s.chunks), func(i int) bool { return s.chunks[i].least > n }) - 1
+	return sort.Search(len(s.chunks), func(i int) bool { return s.chunks[i].lowest > n }) - 1
 }
 
 func (s *runSet) empty() bool { return len(s.chunks) == 0 }
@@ -161,24 +161,24 @@ func (s *runSet) addTo(other *rows.NodeSet) {
 	}
 }
 
-// meets reports whether the set has a number of another set.
-func (s *runSet) meets(other *rows.NodeSet) bool {
-	for range s.common(other) {
+// intersects reports whether the set has a number of another set.
+func (s *runSet) intersects(other *rows.NodeSet) bool {
+	for range s.intersection(other) {
 		return true
 	}
 	return false
 }
 
-// common yields the numbers that are also in another set, descending. It skips the chunks in
+// intersection yields the numbers that are also in another set, descending. It skips the chunks in
 // whose range that set has none.
-func (s *runSet) common(other *rows.NodeSet) iter.Seq[uint32] {
+func (s *runSet) intersection(other *rows.NodeSet) iter.Seq[uint32] {
 	return func(yield func(uint32) bool) {
 		if s.empty() {
 			return
 		}
 		// n is the greatest number of other that may still be common.
 		n := other.Floor(int64(s.chunks[len(s.chunks)-1].top.last))
-		for n >= int64(s.chunks[0].least) {
+		for n >= int64(s.chunks[0].lowest) {
 			c := &s.chunks[s.chunkOf(uint32(n))]
 			for r := range c.runs() {
 				if n > int64(r.last) {
@@ -189,7 +189,7 @@ func (s *runSet) common(other *rows.NodeSet) iter.Seq[uint32] {
 						return
 					}
 				}
-				if n < int64(c.least) {
+				if n < int64(c.lowest) {
 					break
 				}
 			}

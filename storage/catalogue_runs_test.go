@@ -58,7 +58,7 @@ func TestRunSet_AgreesWithMap(t *testing.T) {
 		other := newNodeSet(probes)
 		common := slices.DeleteFunc(other.AppendTo(nil), func(n uint32) bool { return !want[n] })
 		slices.Reverse(common)
-		if got := slices.Collect(set.common(other)); !slices.Equal(got, common) {
+		if got := slices.Collect(set.intersection(other)); !slices.Equal(got, common) {
 			t.Fatalf("seed %d: common = %v, want %v", seed, got, common)
 		}
 	}

@@ -86,7 +86,7 @@ func TestCensus_ForgetsDeletedMetrics(t *testing.T) {
 	if name, n := db.MostLabelled(); name != "p" || n != 2 {
 		t.Errorf("MostLabelled = %s, %d, want p, 2", name, n)
 	}
-	mustApply(t, db, deletion(3, 0, `p{a="1"}`, everything))
+	mustApply(t, db, deletion(3, 0, `p{a="1"}`, allTime))
 	f("deleted", Census{Producers: 1, Metrics: 2, Nodes: 1, Series: 2}, 1)
 	for range 3 {
 		mustFlush(t, db)

@@ -63,17 +63,17 @@ func (db *DB) census() Census { return db.censusAt(db.censusTime()) }
 
 // censusTime returns the data time that Census is for.
 func (db *DB) censusTime() int64 {
-	if b := db.names.active.backfill; b.minute != 0 && isRecent(b.minute, db.live.clockMs/60_000) {
+	if b := db.catalogue.active.backfill; b.minute != 0 && isRecent(b.minute, db.live.clockMs/60_000) {
 		return b.at
 	}
 	return window.MaxTime
 }
 
 func (db *DB) censusAt(t int64) Census {
-	a, from := &db.names.active, db.aliveFrom(t)
+	a, from := &db.catalogue.active, db.aliveFrom(t)
 	return Census{
-		Producers: len(db.producers) - db.shared,
-		Metrics:   a.metrics.since(from), Nodes: a.nodes.since(from), Series: a.series.since(from),
+		Producers: len(db.producers) - db.sharedProducers,
+		Metrics:   a.metrics.countSince(from), Nodes: a.nodes.countSince(from), Series: a.series.countSince(from),
 	}
 }
 
@@ -97,8 +97,8 @@ func (db *DB) Labelled(name string) int {
 func (db *DB) LabelledAt(name string, t int64) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if counts := db.names.active.byName[name]; counts != nil {
-		return counts.since(db.aliveFrom(t))
+	if counts := db.catalogue.active.byName[name]; counts != nil {
+		return counts.countSince(db.aliveFrom(t))
 	}
 	return 0
 }
@@ -108,8 +108,8 @@ func (db *DB) MostLabelled() (name string, metrics int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	from := db.aliveFrom(db.censusTime())
-	for n, counts := range db.names.active.byName {
-		if count := counts.since(from); count > metrics || count == metrics && n < name {
+	for n, counts := range db.catalogue.active.byName {
+		if count := counts.countSince(from); count > metrics || count == metrics && n < name {
 			name, metrics = n, count
 		}
 	}
@@ -169,7 +169,7 @@ type activeSeries struct {
 
 func (s *activeSeries) isTracked() bool { return s.Signal != rows.SignalEnd }
 
-func (s *activeSeries) counts() bool { return s.hasValues && s.isTracked() }
+func (s *activeSeries) isCounted() bool { return s.hasValues && s.isTracked() }
 
 // find returns the active series of a node, or nil.
 func (a *metricActivity) find(node uint32) *activeSeries {
@@ -207,17 +207,17 @@ func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute
 		x.metricsOf.add(node, m.number)
 	}
 	before, at := *s, span.Last
-	s.writtenMinute, s.hasValues = int32(minute), s.hasValues || m.seen.has(node)
+	s.writtenMinute, s.hasValues = int32(minute), s.hasValues || m.seenNodes.has(node)
 	if s.hasValues && !before.hasValues {
 		m.activity.valueless--
 	}
 	switch {
-	case at < s.First && joins(at, s.First, x.base):
+	case at < s.First && withinLiveGap(at, s.First, x.base):
 		s.First = at
 	case at == s.Last:
 		s.Signal = max(s.Signal, span.Signal)
 	case at < s.Last, span.Signal == rows.SignalEnd && s.Signal == rows.SignalEnd:
-	case joins(s.Last, at, x.base):
+	case withinLiveGap(s.Last, at, x.base):
 		s.Last, s.Signal = at, span.Signal
 	default:
 		s.LiveSpan = span
@@ -229,15 +229,15 @@ func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute
 		x.tracked.remove(m, node)
 	}
 	switch {
-	case before.counts() && s.counts():
+	case before.isCounted() && s.isCounted():
 		if s.Last != before.Last {
 			x.series.move(before.Last, s.Last)
-			x.raise(m, node, s.Last)
+			x.advanceLastSignal(m, node, s.Last)
 		}
-	case before.counts():
-		x.uncount(m, node, before.Last)
-	case s.counts():
-		x.count(m, node, s.Last)
+	case before.isCounted():
+		x.removeFromCounts(m, node, before.Last)
+	case s.isCounted():
+		x.addToCounts(m, node, s.Last)
 		if b := &x.backfill; s.Last < AliveFrom(minute*60) && (minute > b.minute || minute == b.minute && s.Last > b.at) {
 			b.minute, b.at = minute, s.Last
 		}
@@ -250,14 +250,14 @@ func (x *activeIndex) restore(m *metric, group uint32, row *rows.LivenessRow, no
 	for slot := range rows.Slots(row.Present) {
 		if s, node := &row.Series[slot], group*rows.GroupSize+uint32(slot); isRecent(s.WrittenMinute, now) {
 			x.observe(m, node, s.Spans[len(s.Spans)-1], s.WrittenMinute)
-		} else if !m.seen.has(node) {
+		} else if !m.seenNodes.has(node) {
 			m.otherGroups.add(group)
 		}
 	}
 }
 
-// count adds a series to the counts.
-func (x *activeIndex) count(m *metric, node uint32, last int64) {
+// addToCounts adds a series to the counts.
+func (x *activeIndex) addToCounts(m *metric, node uint32, last int64) {
 	x.series.add(last, 1)
 	group := node / rows.GroupSize
 	if more := int(group) + 1 - len(x.byNode); more > 0 {
@@ -282,7 +282,7 @@ func (x *activeIndex) count(m *metric, node uint32, last int64) {
 	}
 	x.node(node).series++
 	m.activity.series++
-	x.raise(m, node, last)
+	x.advanceLastSignal(m, node, last)
 }
 
 // node returns the activity of a node whose group has a counted series.
@@ -297,8 +297,8 @@ func (x *activeIndex) setName(name string, counts *timeCounts) {
 	x.byName[name] = counts
 }
 
-// raise advances the last signal of a counted metric and node.
-func (x *activeIndex) raise(m *metric, node uint32, last int64) {
+// advanceLastSignal advances the last signal of a counted metric and node.
+func (x *activeIndex) advanceLastSignal(m *metric, node uint32, last int64) {
 	if n := x.node(node); last > n.last {
 		x.nodes.move(n.last, last)
 		n.last = last
@@ -310,8 +310,8 @@ func (x *activeIndex) raise(m *metric, node uint32, last int64) {
 	}
 }
 
-// uncount takes a series out of the counts.
-func (x *activeIndex) uncount(m *metric, node uint32, last int64) {
+// removeFromCounts takes a series out of the counts.
+func (x *activeIndex) removeFromCounts(m *metric, node uint32, last int64) {
 	x.series.add(last, -1)
 	n, a := x.node(node), &m.activity
 	if n.series--; n.series == 0 {
@@ -331,8 +331,8 @@ func (x *activeIndex) uncount(m *metric, node uint32, last int64) {
 	a.name = nil
 }
 
-// forget removes the series in some slots of a node group.
-func (x *activeIndex) forget(m *metric, group uint32, mask uint64) {
+// removeSeries removes the series in some slots of a node group.
+func (x *activeIndex) removeSeries(m *metric, group uint32, mask uint64) {
 	g := m.activity.groups[group]
 	if g == nil || g.present&mask == 0 {
 		return
@@ -351,8 +351,8 @@ func (x *activeIndex) forget(m *metric, group uint32, mask uint64) {
 		if s.isTracked() {
 			x.tracked.remove(m, node)
 		}
-		if s.counts() {
-			x.uncount(m, node, s.Last)
+		if s.isCounted() {
+			x.removeFromCounts(m, node, s.Last)
 		}
 	}
 	if g.present, g.series = g.present&^mask, kept; g.present == 0 {
@@ -366,12 +366,12 @@ func (x *activeIndex) forget(m *metric, group uint32, mask uint64) {
 // evictInactive removes the series that were not written in the last hour, if a pass is due.
 // DB.mu is held.
 func (db *DB) evictInactive() {
-	x, now := &db.names.active, db.live.clockMs/60_000
+	x, now := &db.catalogue.active, db.live.clockMs/60_000
 	if since := now - x.evictedMinute; 0 <= since && since < evictMinutes {
 		return
 	}
 	x.evictedMinute = now
-	for _, m := range db.names.metrics {
+	for _, m := range db.catalogue.metrics {
 		for number, g := range m.activity.groups {
 			var old uint64
 			for slot := range rows.Slots(g.present) {
@@ -381,7 +381,7 @@ func (db *DB) evictInactive() {
 					old |= 1 << slot
 				}
 			}
-			x.forget(m, number, old)
+			x.removeSeries(m, number, old)
 		}
 	}
 	x.metricsOf.evict(now, x.tracked.hasNode)

@@ -35,7 +35,7 @@ func TestCensus_CountsWhatIsAlive(t *testing.T) {
 	db.values(`m{a="2"}`, "z", db.now)
 	db.wantCensus(window.MaxTime, 2, 2, 2)
 	db.wait(600)
-	db.apply(deletion(0, 0, `m{a="1"}`, everything, "x"))
+	db.apply(deletion(0, 0, `m{a="1"}`, allTime, "x"))
 	db.wantCensus(window.MaxTime, 1, 1, 1)
 }
 
@@ -78,16 +78,16 @@ func TestCensus_MatchesARecount(t *testing.T) {
 		case n < 99:
 			db.wait(r.Int64N(900))
 		default:
-			db.apply(deletion(0, 0, metric, everything, node[:1]+"*"))
+			db.apply(deletion(0, 0, metric, allTime, node[:1]+"*"))
 		}
 		series, metrics, nodes := 0, map[uint32]bool{}, map[uint32]bool{}
 		tracked, trackedMetrics, trackedNodes := 0, map[uint32]bool{}, map[uint32]bool{}
-		for _, m := range db.names.metrics {
-			for n := range db.names.nodes.len() {
+		for _, m := range db.catalogue.metrics {
+			for n := range db.catalogue.nodes.len() {
 				if s := m.activity.find(n); s != nil && s.isTracked() {
 					tracked, trackedMetrics[m.number], trackedNodes[n] = tracked+1, true, true
 				}
-				if s := m.activity.find(n); s != nil && s.counts() {
+				if s := m.activity.find(n); s != nil && s.isCounted() {
 					metrics[m.number], nodes[n] = true, true
 					if s.Last >= AliveFrom(at) {
 						series++

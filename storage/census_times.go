@@ -56,8 +56,8 @@ func (c *timeCounts) move(from, to int64) {
 	c.add(from, -1)
 }
 
-// since returns how many times are not before t.
-func (c *timeCounts) since(t int64) (n int) {
+// countSince returns how many times are not before t.
+func (c *timeCounts) countSince(t int64) (n int) {
 	for _, p := range slices.Backward(c.pages) {
 		if p.number > t>>pageBits {
 			n += p.total

@@ -15,7 +15,7 @@ type Tracked struct{ Metrics, Nodes, Series int }
 func (db *DB) Tracked() Tracked {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	t := &db.names.active.tracked
+	t := &db.catalogue.active.tracked
 	return Tracked{Metrics: t.metrics, Nodes: len(t.byNode), Series: t.series}
 }
 
@@ -23,7 +23,7 @@ func (db *DB) Tracked() Tracked {
 func (db *DB) TrackedLabelled(metric window.Metric) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if f := db.names.families[metric.Name()]; f != nil {
+	if f := db.catalogue.families[metric.Name()]; f != nil {
 		return f.trackedMetrics
 	}
 	return 0
@@ -34,14 +34,14 @@ func (db *DB) TrackedLabelled(metric window.Metric) int {
 func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	m := db.names.metricNumbers[metricName]
-	n, named := db.names.nodeNumber(nodeID)
+	m := db.catalogue.metricsByName[metricName]
+	n, named := db.catalogue.nodeNumber(nodeID)
 	if m != nil && named {
-		if s := m.activity.find(n); s != nil && s.isTracked() || m.seen.has(n) {
+		if s := m.activity.find(n); s != nil && s.isTracked() || m.seenNodes.has(n) {
 			return true, true, true
 		}
 	}
-	return m != nil && m.activity.tracked > 0, named && db.names.active.tracked.hasNode(n), false
+	return m != nil && m.activity.tracked > 0, named && db.catalogue.active.tracked.hasNode(n), false
 }
 
 // trackedCounts counts the tracked series. DB.mu guards it.

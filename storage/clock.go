@@ -26,12 +26,12 @@ import (
 // more than an hour holds expiry, so that it is within a day of the jump that
 // both can be told from each other.
 
-// maxPutBack is how far expiry may be ahead of the clock that it is put back to:
+// maxClockRewind is how far expiry may be ahead of the clock that it is put back to:
 // less than SeenHorizon by a day for clients that were told the time long ago.
-const maxPutBack = SeenHorizon - 24*time.Hour
+const maxClockRewind = SeenHorizon - 24*time.Hour
 
-// errForward refuses what is no way back.
-var errForward = errors.New("the log clock is not ahead of that: it follows the members' clocks by itself, and a jump is accepted, not set")
+// errClockNotAhead refuses what is no way back.
+var errClockNotAhead = errors.New("the log clock is not ahead of that: it follows the members' clocks by itself, and a jump is accepted, not set")
 
 // CheckSetClock says why the log clock cannot be put back to ms now, nil when it
 // can. KindSetClock has an effect when it returns nil at its index.
@@ -46,17 +46,17 @@ func (db *DB) CheckSetClock(ms int64) error {
 
 func (db *DB) checkSetClock(ms int64) error {
 	if ms >= db.live.clockMs {
-		return errForward
+		return errClockNotAhead
 	}
 	at := func(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 	expiryMs := db.live.expiryMs
 	if db.live.peakMs != 0 {
 		expiryMs = max(expiryMs, db.live.peakExpiryMs)
 	}
-	if expiryMs-ms > maxPutBack.Milliseconds() {
-		return fmt.Errorf("producers were forgotten by the clock up to %s, which is more than %v ahead of that: a new producer could not be told from a forgotten one", at(expiryMs), maxPutBack)
+	if expiryMs-ms > maxClockRewind.Milliseconds() {
+		return fmt.Errorf("producers were forgotten by the clock up to %s, which is more than %v ahead of that: a new producer could not be told from a forgotten one", at(expiryMs), maxClockRewind)
 	}
-	kept := db.live.kept
+	kept := db.live.cutoffs
 	if last := len(kept.node) - 1; max(kept.node[last], kept.fleet[last])*1000 >= ms {
 		return fmt.Errorf("everything before %s has expired by the clock, values of now would not be seen", at(max(kept.node[last], kept.fleet[last])*1000))
 	}
@@ -71,32 +71,32 @@ func (db *DB) setClock(ms int64) {
 	s := &db.live
 	// Who is forgotten by now stays so, on every member and in both tables: some
 	// have left memory and some have not.
-	gone := settlement{forget: true, expiryMs: s.expiryMs}
-	db.producers.dropForgotten(s.expiryMs)
-	db.shared = db.producers.shared()
-	db.current.settled = append(db.current.settled, gone)
-	db.dropMarks()
-	db.current.important = true
+	removedNodes := resolvedBatch{expireOnly: true, expiryMs: s.expiryMs}
+	db.producers.dropExpired(s.expiryMs)
+	db.sharedProducers = db.producers.countShared()
+	db.current.resolved = append(db.current.resolved, removedNodes)
+	db.dropExpiredMarks()
+	db.current.needsFlush = true
 	if s.peakMs == 0 {
 		s.peakMs, s.peakExpiryMs = s.clockMs, s.expiryMs
 	}
 	s.peakMs, s.peakExpiryMs = max(s.peakMs, s.clockMs), max(s.peakExpiryMs, s.expiryMs)
-	s.clockMs, s.expiryMs, s.heldMs = ms, ms, 0
-	db.forgottenMs = ms
-	db.lowerForgotten(ms)
-	db.expire()
+	s.clockMs, s.expiryMs, s.suspendedAtMs = ms, ms, 0
+	db.lastEvictionMs = ms
+	db.lowerWatermark(ms)
+	db.advanceCutoffs()
 }
 
-// passPeaks forgets the peaks that the clock has reached again.
-func (s *state) passPeaks() {
+// clearReachedPeaks forgets the peaks that the clock has reached again.
+func (s *state) clearReachedPeaks() {
 	if s.peakMs != 0 && s.clockMs >= s.peakMs && s.expiryMs >= s.peakExpiryMs {
 		s.peakMs, s.peakExpiryMs = 0, 0
 	}
 }
 
-// horizonMs is up to when a batch of an unknown producer may be a retry of one
+// dedupCutoffMs is up to when a batch of an unknown producer may be a retry of one
 // that was counted and is forgotten.
-func (s *state) horizonMs() int64 {
+func (s *state) dedupCutoffMs() int64 {
 	expiryMs := s.expiryMs
 	if s.peakMs != 0 {
 		expiryMs = max(expiryMs, s.peakExpiryMs)
@@ -104,9 +104,9 @@ func (s *state) horizonMs() int64 {
 	return expiryMs - SeenHorizon.Milliseconds()
 }
 
-// lastMs is what a producer is remembered by from a batch: the clock, or what the
+// producerActivityMs is what a producer is remembered by from a batch: the clock, or what the
 // batch was numbered by while that was ahead.
-func (s *state) lastMs(b *Batch) int64 {
+func (s *state) producerActivityMs(b *Batch) int64 {
 	if s.peakMs == 0 {
 		return s.clockMs
 	}
@@ -118,7 +118,7 @@ func (s *state) lastMs(b *Batch) int64 {
 func (db *DB) KeptFrom() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	kept := db.live.kept.node
+	kept := db.live.cutoffs.node
 	if len(kept) == 0 {
 		return window.MinTime
 	}

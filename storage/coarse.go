@@ -35,8 +35,8 @@ func (c *Coarse) Check() error {
 	return nil
 }
 
-// inside reports whether a time cuts one of the buckets.
-func (c *Coarse) inside(t int64) bool {
+// splitsBucket reports whether a time cuts one of the buckets.
+func (c *Coarse) splitsBucket(t int64) bool {
 	return c.Span.From < t && t < c.Span.To && c.Width.Floor(t) != t
 }
 
@@ -44,40 +44,40 @@ func (c *Coarse) inside(t int64) bool {
 // apart. It is replaced, never written to.
 type coarseList []Coarse
 
-// of returns those that a question about metrics of a name has to heed.
-func (l coarseList) of(name string) coarseList {
+// forName returns those that a question about metrics of a name has to heed.
+func (l coarseList) forName(name string) coarseList {
 	return slices.DeleteFunc(slices.Clone(l), func(c Coarse) bool { return c.Name != "" && c.Name != name })
 }
 
-// holds reports whether the list says all that c says.
-func (l coarseList) holds(c Coarse) bool {
+// covers reports whether the list says all that c says.
+func (l coarseList) covers(c Coarse) bool {
 	return slices.ContainsFunc(l, func(o Coarse) bool {
 		return (o.Name == "" || o.Name == c.Name) && o.Width == c.Width && o.Span.From <= c.Span.From && c.Span.To <= o.Span.To
 	})
 }
 
-// with returns the list with more, without what hides nothing: where the finest tier
+// withSpans returns the list with more, without what hides nothing: where the finest tier
 // that is left is as wide, it widens the windows.
-func (l coarseList) with(more []Coarse, tiers window.Tiers, kept horizons) coarseList {
+func (l coarseList) withSpans(more []Coarse, tiers window.Tiers, kept retentionCutoffs) coarseList {
 	l = slices.DeleteFunc(append(slices.Clone(l), more...), func(c Coarse) bool {
 		tier := slices.IndexFunc(tiers, func(t window.Tier) bool { return t.Width%c.Width == 0 })
 		return tier == 0 || tier > 0 && c.Span.To <= min(kept.node[tier-1], kept.fleet[tier-1])
-	}).joined(0)
+	}).coalesce(0)
 	if len(l) > maxCoarse {
 		for i := range l {
 			l[i].Name = ""
 		}
-		l = l.joined(0)
+		l = l.coalesce(0)
 	}
 	if len(l) > maxCoarse {
-		l = l.joined(window.MaxTime - window.MinTime)
+		l = l.coalesce(window.MaxTime - window.MinTime)
 	}
 	return l
 }
 
-// joined sorts a list and joins those of one name and width that are no further apart
+// coalesce sorts a list and joins those of one name and width that are no further apart
 // than gap.
-func (l coarseList) joined(gap int64) coarseList {
+func (l coarseList) coalesce(gap int64) coarseList {
 	slices.SortFunc(l, func(a, b Coarse) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Width, b.Width), cmp.Compare(a.Span.From, b.Span.From))
 	})
@@ -132,11 +132,11 @@ func (db *DB) News(list []Coarse) (news []Coarse) {
 	if len(list) == 0 {
 		return nil // as nearly always
 	}
-	joined := coarseList(slices.Clone(list)).joined(0)
+	joined := coarseList(slices.Clone(list)).coalesce(0)
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	for _, c := range joined {
-		if !db.live.coarse.holds(c) {
+		if !db.live.coarse.covers(c) {
 			news = append(news, c)
 		}
 	}

@@ -138,10 +138,10 @@ func TestCoarse_ListIsBounded(t *testing.T) {
 	const day = int64(window.Day)
 	tiers := window.StandardTiers()
 	_, fleet := tiers.Horizons(1000 * day)
-	kept := horizons{fleet, fleet}
+	kept := retentionCutoffs{fleet, fleet}
 	f := func(l coarseList, want ...Coarse) {
 		t.Helper()
-		if got := coarseList(nil).with(l, tiers, kept); !slices.Equal(got, want) {
+		if got := coarseList(nil).withSpans(l, tiers, kept); !slices.Equal(got, want) {
 			t.Errorf("%v is kept as %v, want %v", l, got, want)
 		}
 	}
@@ -156,9 +156,9 @@ func TestCoarse_ListIsBounded(t *testing.T) {
 	for i := range int64(2 * maxCoarse) {
 		many = append(many, at("m", 60, -600*i, -600*i+60))
 	}
-	l := coarseList(nil).with(many, tiers, horizons{make([]int64, 5), make([]int64, 5)})
+	l := coarseList(nil).withSpans(many, tiers, retentionCutoffs{make([]int64, 5), make([]int64, 5)})
 	for _, c := range many {
-		if len(l) > maxCoarse || !l.holds(c) {
+		if len(l) > maxCoarse || !l.covers(c) {
 			t.Fatalf("%d spans are kept, which do not say %v", len(l), c)
 		}
 	}

@@ -46,9 +46,9 @@ func liveCoarsened(coarsened []rows.Coarsened, kept []int64) []rows.Coarsened {
 	return slices.DeleteFunc(slices.Clone(coarsened), func(h rows.Coarsened) bool { return h.Span.To <= kept[h.Tier-1] })
 }
 
-// together returns the coarsened spans that are in any of two lists, with the
+// unionCoarsened returns the coarsened spans that are in any of two lists, with the
 // coarser tier where they meet.
-func together(a, b []rows.Coarsened) []rows.Coarsened {
+func unionCoarsened(a, b []rows.Coarsened) []rows.Coarsened {
 	if len(a) == 0 || len(b) == 0 {
 		return append(slices.Clone(a), b...)
 	}
@@ -72,41 +72,41 @@ func together(a, b []rows.Coarsened) []rows.Coarsened {
 	return both
 }
 
-// resolution knows which tier shows which time: the finest that is kept, or that a
+// tierResolver knows which tier shows which time: the finest that is kept, or that a
 // coarsened span leaves.
-type resolution struct {
+type tierResolver struct {
 	tiers     window.Tiers
-	kept      []int64
+	cutoffs   []int64
 	coarsened []rows.Coarsened
 	coarse    coarseList // which cuts no window, whatever tier shows it
 }
 
-// finest returns the tier that shows a time, the last one where none does.
-func (s *resolution) finest(t int64) int {
-	return max(s.tiers.Finest(t, s.kept), coarsenedTo(s.coarsened, t))
+// finestTier returns the tier that shows a time, the last one where none does.
+func (s *tierResolver) finestTier(t int64) int {
+	return max(s.tiers.Finest(t, s.cutoffs), coarsenedTo(s.coarsened, t))
 }
 
-// outward returns what is left of a span, widened to whole buckets of what shows its
+// alignOutward returns what is left of a span, widened to whole buckets of what shows its
 // ends. It is window.Tiers.Kept where there are no coarsened spans and nothing is
 // coarse.
-func (s *resolution) outward(span window.Span) window.Span {
-	kept := s.tiers.Kept(span, s.kept)
+func (s *tierResolver) alignOutward(span window.Span) window.Span {
+	kept := s.tiers.Kept(span, s.cutoffs)
 	if len(s.coarsened) == 0 && len(s.coarse) == 0 || kept.Empty() {
 		return kept
 	}
 	for {
-		from := max(span.From, s.kept[len(s.kept)-1])
+		from := max(span.From, s.cutoffs[len(s.cutoffs)-1])
 		out := window.Span{
-			From: s.tiers[s.finest(from)].Width.Floor(from),
-			To:   s.tiers[s.finest(span.To)].Width.Ceil(span.To),
+			From: s.tiers[s.finestTier(from)].Width.Floor(from),
+			To:   s.tiers[s.finestTier(span.To)].Width.Ceil(span.To),
 		}
 		span = out
 		for i := range s.coarse {
 			c := &s.coarse[i]
-			if c.inside(out.From) {
-				span.From = max(min(span.From, c.Width.Floor(out.From)), s.kept[len(s.kept)-1])
+			if c.splitsBucket(out.From) {
+				span.From = max(min(span.From, c.Width.Floor(out.From)), s.cutoffs[len(s.cutoffs)-1])
 			}
-			if c.inside(out.To) {
+			if c.splitsBucket(out.To) {
 				span.To = max(span.To, c.Width.Ceil(out.To))
 			}
 		}
@@ -116,43 +116,43 @@ func (s *resolution) outward(span window.Span) window.Span {
 	}
 }
 
-// inward returns the whole buckets within a span, given its outward. It returns the zero Span
+// alignInward returns the whole buckets within a span, given its outward. It returns the zero Span
 // if there are none.
-func (s *resolution) inward(span, outer window.Span) window.Span {
+func (s *tierResolver) alignInward(span, outer window.Span) window.Span {
 	inner := outer
 	if outer.From < span.From {
-		inner.From = s.outward(window.Span{From: span.From, To: span.From + 1}).To
+		inner.From = s.alignOutward(window.Span{From: span.From, To: span.From + 1}).To
 	}
 	if outer.To > span.To {
-		inner.To = s.outward(window.Span{From: span.To - 1, To: span.To}).From
+		inner.To = s.alignOutward(window.Span{From: span.To - 1, To: span.To}).From
 	}
-	if inner != outer && (inner.Empty() || s.outward(inner) != inner) {
+	if inner != outer && (inner.Empty() || s.alignOutward(inner) != inner) {
 		return window.Span{}
 	}
 	return inner
 }
 
-// inside reports whether a time lies inside a bucket that cannot be cut.
-func (s *resolution) inside(t int64) bool {
-	return s.tiers[s.finest(t)].Width.Floor(t) != t || slices.ContainsFunc(s.coarse, func(c Coarse) bool { return c.inside(t) })
+// splitsBucket reports whether a time lies inside a bucket that cannot be cut.
+func (s *tierResolver) splitsBucket(t int64) bool {
+	return s.tiers[s.finestTier(t)].Width.Floor(t) != t || slices.ContainsFunc(s.coarse, func(c Coarse) bool { return c.splitsBucket(t) })
 }
 
 // limitedSpan is a span in which one tier is the finest that is left by coarsened
 // spans.
 type limitedSpan struct {
-	span window.Span
-	low  int
+	span       window.Span
+	finestTier int
 }
 
-// cut cuts a span where coarsened spans begin and end. Before
+// splitAtCoarsened cuts a span where coarsened spans begin and end. Before
 // the time from which the next finer tier is kept, a coarsened span does not matter:
 // the buckets that are left there may be wider than the span, and must not be cut at
 // its ends. Without kept every coarsened span counts.
-func (s *resolution) cut(span window.Span) (list []limitedSpan) {
+func (s *tierResolver) splitAtCoarsened(span window.Span) (list []limitedSpan) {
 	for _, h := range s.coarsened {
 		in := window.Span{From: max(span.From, h.Span.From), To: min(span.To, h.Span.To)}
-		if len(s.kept) > 0 {
-			in.From = max(in.From, s.kept[h.Tier-1])
+		if len(s.cutoffs) > 0 {
+			in.From = max(in.From, s.cutoffs[h.Tier-1])
 		}
 		if in.From >= in.To {
 			continue
@@ -169,11 +169,11 @@ func (s *resolution) cut(span window.Span) (list []limitedSpan) {
 	return list
 }
 
-// above returns times from which tiers have rows in a limited span: those finer than
+// maskFinerTiers returns times from which tiers have rows in a limited span: those finer than
 // its own have none.
-func (s limitedSpan) above(from []int64) []int64 {
+func (s limitedSpan) maskFinerTiers(from []int64) []int64 {
 	from = slices.Clone(from)
-	for i := range s.low {
+	for i := range s.finestTier {
 		from[i] = window.MaxTime
 	}
 	return from
@@ -186,21 +186,21 @@ type tierSpan struct {
 }
 
 // tierSpans returns the parts of all time that are shown, oldest first.
-func (s *resolution) tierSpans() (list []tierSpan) {
-	for _, c := range s.cut(everything) {
-		kept := c.above(s.kept)
-		for tier := len(kept) - 1; tier >= c.low; tier-- {
+func (s *tierResolver) tierSpans() (list []tierSpan) {
+	for _, c := range s.splitAtCoarsened(allTime) {
+		kept := c.maskFinerTiers(s.cutoffs)
+		for tier := len(kept) - 1; tier >= c.finestTier; tier-- {
 			span := window.Span{From: max(c.span.From, kept[tier]), To: c.span.To}
-			if tier > c.low {
+			if tier > c.finestTier {
 				span.To = min(span.To, kept[tier-1])
 			}
 			if span.From < span.To {
-				list = append(list, tierSpan{limitedSpan{span, c.low}, tier})
+				list = append(list, tierSpan{limitedSpan{span, c.finestTier}, tier})
 			}
 		}
 	}
 	return list
 }
 
-// everything is all time.
-var everything = window.Span{From: window.MinTime, To: window.MaxTime}
+// allTime is all time.
+var allTime = window.Span{From: window.MinTime, To: window.MaxTime}

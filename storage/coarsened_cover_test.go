@@ -28,12 +28,12 @@ func genCoarsenedTiers(t *rapid.T) window.Tiers {
 }
 
 // forward moves horizons on, which never move back.
-func (h horizons) forward(tiers window.Tiers, now int64) horizons {
+func (h retentionCutoffs) forward(tiers window.Tiers, now int64) retentionCutoffs {
 	node, fleet := tiers.Horizons(now)
 	for i := range h.node {
 		node[i], fleet[i] = max(node[i], h.node[i]), max(fleet[i], h.fleet[i])
 	}
-	return horizons{node, fleet}
+	return retentionCutoffs{node, fleet}
 }
 
 // coarsenedCase is a file that lags behind what is shown, and the coarsened spans of
@@ -50,12 +50,12 @@ type coarsenedCase struct {
 // how far the file and the clock went on.
 func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 	c := &coarsenedCase{tiers: genCoarsenedTiers(t), coarsened: make([][]rows.Coarsened, rapid.IntRange(1, 3).Draw(t, "metrics")), now: 1_000_000}
-	c.file.begin(len(c.tiers))
-	kept := c.file.kept
+	c.file.initTiers(len(c.tiers))
+	kept := c.file.cutoffs
 	for range rapid.IntRange(1, 5).Draw(t, "deletes") {
 		c.now += rapid.Int64Range(0, 1500).Draw(t, "later")
 		kept = kept.forward(c.tiers, c.now)
-		for i := 1; i < len(c.tiers); i++ { // as catchUp
+		for i := 1; i < len(c.tiers); i++ { // as rollUpToCutoffs
 			c.file.rolledUp[i] = max(c.file.rolledUp[i], kept.node[i-1], kept.fleet[i-1])
 		}
 		tier := rapid.IntRange(1, len(c.tiers)-1).Draw(t, "tier")
@@ -73,7 +73,7 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 		c.coarsened[m] = withCoarsened(liveCoarsened(c.coarsened[m], kept.fleet), rows.Coarsened{Span: window.Span{From: from, To: to}, Tier: tier})
 	}
 	c.now += rapid.Int64Range(0, 5000).Draw(t, "flushed after")
-	c.file.kept = kept.forward(c.tiers, c.now)
+	c.file.cutoffs = kept.forward(c.tiers, c.now)
 	due := c.tiers.Sealed(c.now)
 	for i := 1; i < len(c.tiers); i++ {
 		w := c.tiers[i].Width
@@ -87,14 +87,14 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 		}
 	}
 	c.now += rapid.Int64Range(0, 5000).Draw(t, "shown after")
-	c.shown.kept = c.file.kept.forward(c.tiers, c.now)
+	c.shown.cutoffs = c.file.cutoffs.forward(c.tiers, c.now)
 	return c
 }
 
 // check holds a cover to what it must be: it tiles the span, by rows that the file
 // has for a metric with these coarsened spans.
 func (c *coarsenedCase) check(t *rapid.T, what string, span window.Span, runs []window.Run, coarsened []rows.Coarsened) {
-	dropped, at := c.file.dropped(true), span.From
+	dropped, at := c.file.dropCutoffs(true), span.From
 	for _, r := range runs {
 		tier := slices.IndexFunc(c.tiers, func(o window.Tier) bool { return o.Width == r.Width })
 		if r.Span.From != at || r.Width.Floor(at) != at || r.Width.Floor(r.Span.To) != r.Span.To || r.Span.From >= r.Span.To {
@@ -120,20 +120,20 @@ func (c *coarsenedCase) check(t *rapid.T, what string, span window.Span, runs []
 func TestCoarsened_CoversTileWhatIsLeft(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := genCoarsenedCase(t)
-		v := &view{cluster: Cluster{Tiers: c.tiers}, file: c.file, shown: &c.shown}
+		v := &view{cluster: Cluster{Tiers: c.tiers}, fileState: c.file, visibleState: &c.shown}
 		s := &search{view: v, fleet: true}
 		for _, list := range c.coarsened {
-			s.coarsened = together(s.coarsened, list)
+			s.coarsened = unionCoarsened(s.coarsened, list)
 		}
 		from := c.now - rapid.Int64Range(0, 12_000).Draw(t, "from")
-		s.span = s.resolution().outward(window.Span{From: from, To: from + rapid.Int64Range(1, 12_000).Draw(t, "length")})
+		s.span = s.resolver().alignOutward(window.Span{From: from, To: from + rapid.Int64Range(1, 12_000).Draw(t, "length")})
 		s.step = time.Duration(rapid.SampledFrom([]int64{0, 10, 70, 600}).Draw(t, "step")) * time.Second
-		if s.plan(); !s.span.Empty() {
+		if s.planCover(); !s.span.Empty() {
 			c.check(t, "together", s.span, s.runs, slices.Concat(c.coarsened...))
 		}
 		for _, list := range c.coarsened {
 			w := &walker{search: search{view: v, fleet: true, coarsened: list}}
-			at := c.shown.kept.fleet[len(c.tiers)-1]
+			at := c.shown.cutoffs.fleet[len(c.tiers)-1]
 			err := w.eachTier(func(tier int) error {
 				if w.span.From != at {
 					t.Fatalf("regions leave out %d to %d", at, w.span.From)

@@ -42,7 +42,7 @@ func (h coarsenedDB) count(clock int64, metric, node string, starts ...int64) {
 // so many spans.
 func (h coarsenedDB) remove(clock int64, metric, node string, lost int) {
 	h.t.Helper()
-	out := h.apply(deletion(0, epoch.UnixMilli()+clock*1000, metric, everything, node))
+	out := h.apply(deletion(0, epoch.UnixMilli()+clock*1000, metric, allTime, node))
 	removed, err := out[0].Removal.Wait(ctx)
 	if err != nil || removed.Values == 0 || len(removed.Lost) != lost {
 		h.t.Fatalf("delete of %s removed %+v, %v, want some, and %d coarser spans", metric, removed, err, lost)
@@ -87,11 +87,11 @@ func (h coarsenedDB) wantAll(clock int64, metric window.Metric, want uint64) {
 // ends.
 func TestCoarsened_EndsWhenFinerRowsExpire(t *testing.T) {
 	t.Parallel()
-	for name, work := range map[string]int{"rolled up at once": defaultWork, "rolled up in steps": 1} {
+	for name, work := range map[string]int{"rolled up at once": defaultRowsPerTx, "rolled up in steps": 1} {
 		for name2, every := range map[string]int64{"flushed often": 1, "flushed seldom": 7, "flushed at the deletes": 1 << 20} {
 			t.Run(name+", "+name2, func(t *testing.T) {
 				h := coarsenedDB{newClockDB(t, coarsenedTiers)}
-				h.work = work
+				h.rowsPerTx = work
 				h.count(30, "m", "stays", -20, 0, 10)
 				h.count(31, "m", "goes", 20)
 				h.tick(132)
@@ -124,7 +124,7 @@ func TestCoarsened_EndsWhenFinerRowsExpire(t *testing.T) {
 func TestCoarsened_EndsWhenAHeldClockIsAccepted(t *testing.T) {
 	t.Parallel()
 	h := coarsenedDB{newClockDB(t, coarsenedTiers)}
-	h.work = 0
+	h.rowsPerTx = 0
 	h.count(0, "m", "stays", -20, 0, 10)
 	h.count(1, "m", "goes", 20)
 	h.tick(31)

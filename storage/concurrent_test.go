@@ -173,7 +173,7 @@ func TestWaitApplied(t *testing.T) {
 func TestQuery_EndsWithItsContext(t *testing.T) {
 	db := newDB(t)
 	var ds []Delta
-	for n := range 2 * checkEvery {
+	for n := range 2 * contextCheckInterval {
 		ds = append(ds, newDelta("m", fmt.Sprint(n), 0, 1))
 	}
 	mustApply(t, db, batches(2, 0, batch(0, 1, 0, ds...)))
@@ -183,8 +183,8 @@ func TestQuery_EndsWithItsContext(t *testing.T) {
 	if _, err := db.Query(cancelled, ask(t, window.Query{Metric: "m", ByNode: true})); !errors.Is(err, context.Canceled) {
 		t.Errorf("Query = %v, want context.Canceled", err)
 	}
-	if db.gen.Readers() != 0 {
-		t.Errorf("%d readers are left", db.gen.Readers())
+	if db.file.Readers() != 0 {
+		t.Errorf("%d readers are left", db.file.Readers())
 	}
 }
 

@@ -10,55 +10,55 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// remove is Apply of a KindDelete: it says what the span is, and cuts the head, so
+// applyDelete is Apply of a KindDelete: it says what the span is, and cuts the head, so
 // that the flush finds what came before the delete and what came behind it.
 //
 // What is quarantined of the metric goes too: who deletes a node wants it gone. With
 // the whole metric its rulings end.
-func (db *DB) remove(d *Deletion, index uint64) *Removal {
-	result := db.align(d, d.Whole())
+func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
+	result := db.alignDeletion(d, d.Whole())
 	if result.Refused || db.cluster.ID == "" {
 		return result
 	}
-	if d.Whole() && db.live.rulings.count() > 0 {
-		db.setRulings(db.live.rulings.without(d.Metric, db.scopes(), index, db.live.clockMs))
+	if d.Whole() && db.live.quarantineRules.countActive() > 0 {
+		db.setQuarantineRules(db.live.quarantineRules.withoutMetric(d.Metric, db.newScopeResolver(), index, db.live.clockMs))
 	}
-	db.cutOut(db.affected(rows.ShadowMark, d.Metric), d, index, result.Aligned, &result.aside)
-	metrics := db.affected("", d.Metric)
+	db.queueRemovals(db.affectedMetrics(rows.ShadowMark, d.Metric), d, index, result.Aligned, &result.quarantined)
+	metrics := db.affectedMetrics("", d.Metric)
 	for _, m := range metrics {
 		db.deleteLiveness(m, d)
 	}
-	db.cutOut(metrics, d, index, result.Aligned, &result.counted)
+	db.queueRemovals(metrics, d, index, result.Aligned, &result.counted)
 	if d.Whole() {
 		for _, m := range metrics {
-			db.names.dropSeries(m)
+			db.catalogue.dropSeries(m)
 		}
 	}
 	return result
 }
 
-// affected returns, by number, the metrics that a delete or a quarantine of a metric text
+// affectedMetrics returns, by number, the metrics that a delete or a quarantine of a metric text
 // applies to. With mark rows.ShadowMark it returns their shadows. DB.mu is held.
-func (db *DB) affected(mark, text string) []*metric {
+func (db *DB) affectedMetrics(mark, text string) []*metric {
 	if db.cluster.Format >= ClusterFormat2 {
-		return db.names.variants(mark, window.Metric(text))
+		return db.catalogue.variants(mark, window.Metric(text))
 	}
-	if m := db.names.metricNumbers[mark+text]; m != nil {
+	if m := db.catalogue.metricsByName[mark+text]; m != nil {
 		return []*metric{m}
 	}
 	return nil
 }
 
-// align says which span a delete takes, or that it takes none.
-func (db *DB) align(d *Deletion, whole bool) *Removal {
+// alignDeletion says which span a delete takes, or that it takes none.
+func (db *DB) alignDeletion(d *Deletion, whole bool) *Removal {
 	result := &Removal{db: db}
 	if db.cluster.ID == "" {
 		return result
 	}
-	result.Aligned = db.deletable(d.Metric, d.Span)
+	result.Aligned = db.deletableSpan(d.Metric, d.Span)
 	switch {
 	case whole:
-		result.Aligned = everything
+		result.Aligned = allTime
 	case result.Aligned.Empty(),
 		d.Span.From != window.MinTime && result.Aligned.From != d.Span.From,
 		d.Span.To != window.MaxTime && result.Aligned.To != d.Span.To:
@@ -67,9 +67,9 @@ func (db *DB) align(d *Deletion, whole bool) *Removal {
 	return result
 }
 
-// cutOut cuts the head with one removal for each metric, and returns the removals. They
+// queueRemovals cuts the head with one removal for each metric, and returns the removals. They
 // delete, unless the caller makes them moves.
-func (db *DB) cutOut(metrics []*metric, d *Deletion, index uint64, span window.Span, results *removalResults) []*removal {
+func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span window.Span, results *removalResults) []*removal {
 	if len(metrics) == 0 {
 		return nil
 	}
@@ -77,16 +77,16 @@ func (db *DB) cutOut(metrics []*metric, d *Deletion, index uint64, span window.S
 	if !some {
 		return nil
 	}
-	kept, whole := db.live.kept, d.Whole()
+	kept, whole := db.live.cutoffs, d.Whole()
 	list := make([]*removal, len(metrics))
 	for i, m := range metrics {
-		list[i] = &removal{index: index, metric: m.number, span: span, set: set, kept: kept, nodesFrom: kept.node, whole: whole, result: results.add()}
-		m.changed, db.names.changed = index, index
-		db.current.cut(list[i])
+		list[i] = &removal{index: index, metric: m.number, span: span, nodeSet: set, cutoffs: kept, nodesFrom: kept.node, wholeMetric: whole, result: results.add()}
+		m.changedIndex, db.catalogue.changedIndex = index, index
+		db.current.splitAtRemoval(list[i])
 	}
-	db.current.important = true
+	db.current.needsFlush = true
 	if db.flushEvery > 0 {
-		db.askFlush()
+		db.requestFlush()
 	}
 	return list
 }
@@ -99,8 +99,8 @@ func (db *DB) nodeSetOf(patterns []string) (set []byte, some bool) {
 		return nil, err == nil
 	}
 	var chosen []uint32
-	for n := range db.names.nodes.len() {
-		if nodes.Match(db.names.nodes.id(n)) {
+	for n := range db.catalogue.nodes.len() {
+		if nodes.Match(db.catalogue.nodes.id(n)) {
 			chosen = append(chosen, n)
 		}
 	}
@@ -110,16 +110,16 @@ func (db *DB) nodeSetOf(patterns []string) (set []byte, some bool) {
 	return rows.AppendNodeSet(nil, chosen), true
 }
 
-// deletable returns the smallest span around s that can be deleted of a metric. What
+// deletableSpan returns the smallest span around s that can be deleted of a metric. What
 // reaches to the end of all time goes on doing so. DB.mu is held.
-func (db *DB) deletable(metric string, s window.Span) window.Span {
-	kept := db.live.kept.node
+func (db *DB) deletableSpan(metric string, s window.Span) window.Span {
+	kept := db.live.cutoffs.node
 	if len(kept) == 0 {
 		return s
 	}
-	resolution := resolution{tiers: db.cluster.Tiers, kept: kept, coarse: db.live.coarse.of(window.Metric(metric).Name())}
+	resolution := tierResolver{tiers: db.cluster.Tiers, cutoffs: kept, coarse: db.live.coarse.forName(window.Metric(metric).Name())}
 	from, to := s.From, s.To
-	if s = resolution.outward(s); s.Empty() {
+	if s = resolution.alignOutward(s); s.Empty() {
 		return s
 	}
 	if from == window.MinTime {
@@ -141,43 +141,43 @@ func (db *DB) Deletable(s window.Span) (window.Span, error) { return db.Deletabl
 func (db *DB) DeletableOf(metric string, s window.Span) (window.Span, error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if err := db.usable(); err != nil {
+	if err := db.checkUsable(); err != nil {
 		return window.Span{}, err
 	}
 	if db.cluster.ID == "" {
 		return window.Span{}, ErrNotInitialised
 	}
-	return db.deletable(metric, s), nil
+	return db.deletableSpan(metric, s), nil
 }
 
 // Removing returns how many deletes are not carried out in the file yet.
 func (db *DB) Removing() int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	n := len(db.stored.removals) + len(db.current.cuts)
+	n := len(db.stored.removals) + len(db.current.segments)
 	if db.flushing != nil {
-		n += len(db.flushing.cuts)
+		n += len(db.flushing.segments)
 	}
 	return n
 }
 
-// errRemoving says that a delete is under way which a reader has to wait for.
-var errRemoving = errors.New("a delete is under way")
+// errRemovalPending says that a delete is under way which a reader has to wait for.
+var errRemovalPending = errors.New("a delete is under way")
 
-// removing reports whether one of some metrics is under way; nil is any. DB.mu is
+// hasPendingRemoval reports whether one of some metrics is under way; nil is any. DB.mu is
 // held.
-func (db *DB) removing(concerns func(metric uint32) bool) bool {
+func (db *DB) hasPendingRemoval(concerns func(metric uint32) bool) bool {
 	for _, h := range []*head{db.flushing, db.current} {
 		if h == nil {
 			continue
 		}
-		for _, c := range h.cuts {
-			if c.removal.concerns(concerns) {
+		for _, c := range h.segments {
+			if c.removal.affects(concerns) {
 				return true
 			}
 		}
 	}
-	return concernsAny(db.stored.removals, concerns)
+	return anyRemovalAffects(db.stored.removals, concerns)
 }
 
 // waitForDeletes helps until no delete or quarantine of some metrics is under way;
@@ -185,7 +185,7 @@ func (db *DB) removing(concerns func(metric uint32) bool) bool {
 func (db *DB) waitForDeletes(ctx context.Context, concerns func(uint32) bool) error {
 	for {
 		db.mu.RLock()
-		busy, err := db.removing(concerns), db.usable()
+		busy, err := db.hasPendingRemoval(concerns), db.checkUsable()
 		db.mu.RUnlock()
 		if err != nil || !busy {
 			return err
@@ -201,7 +201,7 @@ func (db *DB) waitForDeletes(ctx context.Context, concerns func(uint32) bool) er
 func (db *DB) Settled(ctx context.Context, name window.Metric) error {
 	var numbers []uint32
 	db.mu.RLock()
-	for _, m := range db.names.variantsAndShadows(name) {
+	for _, m := range db.catalogue.variantsAndShadows(name) {
 		numbers = append(numbers, m.number)
 	}
 	db.mu.RUnlock()

@@ -9,24 +9,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// ends finds the first and the last bucket that series have left, where they lie
+// updateSeriesBounds finds the first and the last bucket that series have left, where they lie
 // in the span of the delete: as exactly as the fleet's rows still tell.
-func (t *subtraction) ends(left map[uint32]*rows.Counters) error {
+func (t *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) error {
 	span, base := t.r.span, int64(t.tiers.Base())
 	firsts, lasts := make(map[uint32]bool), make(map[uint32]bool)
 	for n, c := range left {
 		firsts[n] = c.Count > 0 && span.Contains(c.First)
 		lasts[n] = c.Count > 0 && span.Contains(c.Last)
 	}
-	shown := &resolution{tiers: t.tiers, kept: t.r.kept.fleet, coarsened: t.row.Coarsened}
+	shown := &tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleet, coarsened: t.row.Coarsened}
 	spans := shown.tierSpans()
-	err := t.find(firsts, spans, window.Span{From: span.To, To: window.MaxTime}, false, func(n uint32, b window.Bucket) {
+	err := t.findNearestBuckets(firsts, spans, window.Span{From: span.To, To: window.MaxTime}, false, func(n uint32, b window.Bucket) {
 		left[n].First = max(b.Start, span.To)
 	})
 	if err != nil {
 		return err
 	}
-	err = t.find(lasts, spans, window.Span{From: window.MinTime, To: span.From}, true, func(n uint32, b window.Bucket) {
+	err = t.findNearestBuckets(lasts, spans, window.Span{From: window.MinTime, To: span.From}, true, func(n uint32, b window.Bucket) {
 		left[n].Last = min(b.End(), span.From) - base
 	})
 	if err != nil {
@@ -34,7 +34,7 @@ func (t *subtraction) ends(left map[uint32]*rows.Counters) error {
 	}
 	for n, c := range left {
 		if lasts[n] { // all that is left has expired, who knows when
-			c.Last = max(c.First, min(span.From, t.r.kept.fleet[len(t.tiers)-1])-base)
+			c.Last = max(c.First, min(span.From, t.r.cutoffs.fleet[len(t.tiers)-1])-base)
 		}
 		if firsts[n] {
 			c.First = c.Last
@@ -44,9 +44,9 @@ func (t *subtraction) ends(left map[uint32]*rows.Counters) error {
 	return nil
 }
 
-// find looks for the nearest bucket of each wanted node in a span, from its start
+// findNearestBuckets looks for the nearest bucket of each wanted node in a span, from its start
 // or from its end, and crosses off those it finds.
-func (t *subtraction) find(want map[uint32]bool, spans []tierSpan, span window.Span, back bool, found func(uint32, window.Bucket)) error {
+func (t *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSpan, span window.Span, back bool, found func(uint32, window.Bucket)) error {
 	var nodes []uint32
 	for n, wanted := range want {
 		if wanted {
@@ -82,7 +82,7 @@ func (t *subtraction) find(want map[uint32]bool, spans []tierSpan, span window.S
 				return ok
 			})
 			if err != nil {
-				return t.damaged(c.tier, t.m, allNodes, row.Start, err)
+				return t.rowError(c.tier, t.m, allNodes, row.Start, err)
 			}
 			if len(nodes) == 0 {
 				return nil
@@ -92,20 +92,20 @@ func (t *subtraction) find(want map[uint32]bool, spans []tierSpan, span window.S
 	return nil
 }
 
-// metricEnds finds the first and last bucket of the metric, where they lie in the
+// updateMetricBounds finds the first and last bucket of the metric, where they lie in the
 // span, among those of its series.
-func (t *subtraction) metricEnds() error {
+func (t *removalPlanner) updateMetricBounds() error {
 	row, span := t.row, t.r.span
 	if row.Nodes == 0 && row.Count > 0 {
-		return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", t.m.name), errors.New("values of no node"))
+		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", t.m.name), errors.New("values of no node"))
 	}
 	if row.Count == 0 || !span.Contains(row.First) && !span.Contains(row.Last) {
 		return nil
 	}
 	first, last := window.MaxTime, window.MinTime
-	for s, err := range t.w.Series(t.h.end.nodes).Of(t.r.metric) {
+	for s, err := range t.w.Series(t.frozen.endState.nodes).Of(t.r.metric) {
 		if err != nil {
-			return t.damagedSeries(s.Node, err)
+			return t.seriesError(s.Node, err)
 		}
 		first, last = min(first, s.First), max(last, s.Last)
 	}

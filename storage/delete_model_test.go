@@ -28,7 +28,7 @@ type listing struct {
 }
 
 func (m *tierModel) finest(metric string, fleet bool) func(int64) int {
-	kept := m.kept.of(fleet)
+	kept := m.kept.forRows(fleet)
 	return func(t int64) int {
 		tier := len(kept) - 1
 		for i := range kept {
@@ -128,10 +128,10 @@ func (m *tierModel) takeVariants(d Deletion, span window.Span, from string, into
 // empty.
 func (m *tierModel) take(d Deletion, span window.Span, whole bool, into string) (removed Removed) {
 	match, _ := window.CompileNodes(d.Nodes)
-	var gone, left []fact
+	var removedNodes, left []fact
 	for _, f := range m.facts {
 		if f.metric == d.Metric && match.Match(f.node) && (whole || span.Contains(f.start)) {
-			gone = append(gone, f)
+			removedNodes = append(removedNodes, f)
 		} else {
 			left = append(left, f)
 		}
@@ -139,7 +139,7 @@ func (m *tierModel) take(d Deletion, span window.Span, whole bool, into string) 
 	m.facts = left
 	finest, rows, nodes := m.finest(d.Metric, false), make(map[string]bool), make(map[string]bool)
 	hulls := make(map[int]window.Span)
-	for _, f := range gone {
+	for _, f := range removedNodes {
 		removed.Values += uint64(len(f.values))
 		nodes[f.node] = true
 		if f.start < m.kept.node[len(m.tiers)-1] {
@@ -155,7 +155,7 @@ func (m *tierModel) take(d Deletion, span window.Span, whole bool, into string) 
 		hulls[tier] = window.Span{From: min(hull.From, b.Start), To: max(hull.To, b.End())}
 	}
 	removed.Rows, removed.Nodes = uint64(len(rows)), len(nodes)
-	m.unlist(d, gone, whole)
+	m.unlist(d, removedNodes, whole)
 	if whole {
 		delete(m.coarsened, d.Metric)
 		return removed
@@ -172,7 +172,7 @@ func (m *tierModel) take(d Deletion, span window.Span, whole bool, into string) 
 		}
 	}
 	if into != "" {
-		for _, f := range gone {
+		for _, f := range removedNodes {
 			f.metric = into
 			m.facts = append(m.facts, f)
 			m.list(f)
@@ -194,7 +194,7 @@ func (m *tierModel) coarsen(metric string, hull window.Span, tier int) {
 }
 
 // unlist takes deleted facts out of the listings.
-func (m *tierModel) unlist(d Deletion, gone []fact, whole bool) {
+func (m *tierModel) unlist(d Deletion, removedNodes []fact, whole bool) {
 	left := make(map[int64]bool) // base buckets of the metric that have values still
 	for _, f := range m.facts {
 		if f.metric == d.Metric {
@@ -202,7 +202,7 @@ func (m *tierModel) unlist(d Deletion, gone []fact, whole bool) {
 		}
 	}
 	touched := make(map[string]bool)
-	for _, f := range gone {
+	for _, f := range removedNodes {
 		series := m.lists[f.metric+"/"+f.node]
 		touched[f.metric], touched[f.metric+"/"+f.node] = true, true
 		for _, l := range []*listing{series, m.lists[f.metric]} {
@@ -244,7 +244,7 @@ func (m *tierMachine) drawDeletion() Deletion {
 	d := Deletion{
 		Metric: rapid.SampledFrom([]string{"m", "m", "n", "unknown", `m{job="x"}`, `m{__res_unit=""}`, `m{a="1"}`}).Draw(m.t, "metric"),
 		Nodes:  rapid.SampledFrom([][]string{{"a"}, {"a"}, {"b", "nobody"}, {"node-*"}, {"nobody"}, nil}).Draw(m.t, "nodes"),
-		Span:   everything,
+		Span:   allTime,
 	}
 	now := m.clockMs / 1000
 	if rapid.IntRange(0, 4).Draw(m.t, "bounded") > 0 {

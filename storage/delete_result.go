@@ -22,9 +22,9 @@ type Removal struct {
 	// it, or the release, was in force already.
 	Full, Known bool
 
-	db      *DB
-	counted removalResults // of the metrics, or of the shadows for a release
-	aside   removalResults // of the shadows, for a delete
+	db          *DB
+	counted     removalResults // of the metrics, or of the shadows for a release
+	quarantined removalResults // of the shadows, for a delete
 }
 
 // removalResults collects the results of an entry's removals, one for each metric. The
@@ -36,13 +36,13 @@ type removalResults struct {
 
 // removalResult is the result of one removal.
 type removalResult struct {
-	all     *removalResults
+	parent  *removalResults
 	done    chan struct{} // closed once removed is set
 	removed Removed
 }
 
 func (l *removalResults) add() *removalResult {
-	r := &removalResult{all: l, done: make(chan struct{})}
+	r := &removalResult{parent: l, done: make(chan struct{})}
 	l.list = append(l.list, r)
 	return r
 }
@@ -53,7 +53,7 @@ func (l *removalResults) sum() (sum Removed, err error) {
 		select {
 		case <-r.done:
 		default:
-			return Removed{}, errReplaced
+			return Removed{}, errStateReplaced
 		}
 		sum.Values += r.removed.Values
 		sum.Rows += r.removed.Rows
@@ -98,13 +98,13 @@ type LostResolution struct {
 	Width window.Width
 }
 
-// errReplaced says that another state was installed before a delete was carried
+// errStateReplaced says that another state was installed before a delete was carried
 // out in this one.
-var errReplaced = errors.New("storage: another state was installed meanwhile")
+var errStateReplaced = errors.New("storage: another state was installed meanwhile")
 
 // Wait returns what was deleted or moved, once that is in the file.
 func (r *Removal) Wait(ctx context.Context) (Removed, error) {
-	if len(r.counted.list)+len(r.aside.list) == 0 {
+	if len(r.counted.list)+len(r.quarantined.list) == 0 {
 		return Removed{}, nil
 	}
 	if err := r.db.Flush(ctx); err != nil {
@@ -114,7 +114,7 @@ func (r *Removal) Wait(ctx context.Context) (Removed, error) {
 	if err != nil {
 		return Removed{}, err
 	}
-	aside, err := r.aside.sum()
+	aside, err := r.quarantined.sum()
 	removed.Aside = aside.Values
 	return removed, err
 }

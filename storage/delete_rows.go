@@ -5,66 +5,66 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// carryOut carries the deletes that were taken up on through the rows, one after the
+// executeRemovals carries the deletes that were taken up on through the rows, one after the
 // other, until so many rows were looked at. A bucket is clean when the rows of its
 // deleted nodes are gone and its fleet row is the merge of the others'.
-func (f *flusher) carryOut(budget int) error {
-	for len(f.before.removals) > 0 {
-		r := &f.before.removals[0]
-		m := f.db.metricNumbered(r.metric)
+func (f *flusher) executeRemovals(budget int) error {
+	for len(f.fileState.removals) > 0 {
+		r := &f.fileState.removals[0]
+		m := f.db.metricByNumber(r.metric)
 		for r.tier < len(f.tiers) {
-			done, err := f.carryOutTier(r, m, budget)
+			done, err := f.executeRemovalInTier(r, m, budget)
 			if err != nil {
 				return err
 			}
 			if !done {
-				f.backlog = true
-				return f.moveRows()
+				f.hasBacklog = true
+				return f.writeMovedRows()
 			}
-			r.passed(r.tier+1, window.MinTime)
+			r.advanceTo(r.tier+1, window.MinTime)
 		}
-		if err := f.moveRows(); err != nil {
+		if err := f.writeMovedRows(); err != nil {
 			return err
 		}
-		f.before.removals = f.before.removals[1:]
+		f.fileState.removals = f.fileState.removals[1:]
 	}
 	return f.w.Err
 }
 
-// carryOutTier goes on with one tier, and reports whether it is done.
-func (f *flusher) carryOutTier(r *removal, m *metric, budget int) (done bool, err error) {
+// executeRemovalInTier goes on with one tier, and reports whether it is done.
+func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done bool, err error) {
 	w := f.tiers[r.tier].Width
 	record, err := f.metricRow(m)
 	if err != nil {
 		return false, err
 	}
-	span := window.Span{From: max(r.at, w.Floor(r.span.From)), To: min(r.until, r.span.To)}
+	span := window.Span{From: max(r.cleanBefore, w.Floor(r.span.From)), To: min(r.until, r.span.To)}
 	for row, err := range f.fleetOf(r.tier).Rows(r.metric, record.Ends[r.tier].Clip(span)) {
 		if err != nil {
-			return false, f.damaged(r.tier, m, allNodes, row.Start, err)
+			return false, f.rowError(r.tier, m, allNodes, row.Start, err)
 		}
 		if !r.isClean(r.tier, row.Start, w) {
-			if err := f.clean(r, m, r.tier, row.Start); err != nil {
+			if err := f.cleanBucket(r, m, r.tier, row.Start); err != nil {
 				return false, err
 			}
 		}
-		r.passed(r.tier, row.Start+int64(w))
-		if f.moved.rows >= handAtOnce {
-			if err := f.moveRows(); err != nil {
+		r.advanceTo(r.tier, row.Start+int64(w))
+		if f.moved.rows >= moveBatchRows {
+			if err := f.writeMovedRows(); err != nil {
 				return false, err
 			}
 		}
-		if f.swept++; f.swept >= budget {
+		if f.rowsScanned++; f.rowsScanned >= budget {
 			return false, f.w.Err
 		}
 	}
 	return true, nil
 }
 
-// cleanEnds cleans the buckets that the ends of the span cut, finest first: what
+// cleanEdgeBuckets cleans the buckets that the ends of the span cut, finest first: what
 // of them stays comes from finer rows, which are all there as long as this is done
 // when the delete is taken up.
-func (f *flusher) cleanEnds(r *removal, m *metric) error {
+func (f *flusher) cleanEdgeBuckets(r *removal, m *metric) error {
 	for tier := range f.tiers {
 		w := f.tiers[tier].Width
 		for _, edge := range []int64{r.span.From, r.span.To} {
@@ -72,41 +72,41 @@ func (f *flusher) cleanEnds(r *removal, m *metric) error {
 			if start == edge || r.isClean(tier, start, w) {
 				continue
 			}
-			if err := f.clean(r, m, tier, start); err != nil {
+			if err := f.cleanBucket(r, m, tier, start); err != nil {
 				return err
 			}
-			r.cleaned(tier, start)
+			r.markCleaned(tier, start)
 		}
 	}
 	return nil
 }
 
-// cleanParts cleans the buckets that something is about to be merged into: what
+// cleanBeforeWrite cleans the buckets that something is about to be merged into: what
 // comes behind a delete is not part of it. Where a quarantine hands rows over, base
 // buckets have to be there before late values are, which count for none.
-func (f *flusher) cleanParts(parts []part) error {
-	for i := range f.before.removals {
-		r := &f.before.removals[i]
+func (f *flusher) cleanBeforeWrite(parts []bucketWrite) error {
+	for i := range f.fileState.removals {
+		r := &f.fileState.removals[i]
 		for j := range parts {
 			p := &parts[j]
-			goes, comes := p.metric.number == r.metric, r.moves && p.metric.number == r.into && p.tier == 0
+			goes, comes := p.metric.number == r.metric, r.movesRows && p.metric.number == r.targetMetric && p.tier == 0
 			if !goes && !comes || r.isClean(p.tier, p.start, f.tiers[p.tier].Width) {
 				continue
 			}
-			if err := f.clean(r, f.db.metricNumbered(r.metric), p.tier, p.start); err != nil {
+			if err := f.cleanBucket(r, f.db.metricByNumber(r.metric), p.tier, p.start); err != nil {
 				return err
 			}
-			r.cleaned(p.tier, p.start)
+			r.markCleaned(p.tier, p.start)
 		}
-		if err := f.moveRows(); err != nil {
+		if err := f.writeMovedRows(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// clean carries a delete out in one bucket.
-func (f *flusher) clean(r *removal, m *metric, tier int, start int64) error {
+// cleanBucket carries a delete out in one bucket.
+func (f *flusher) cleanBucket(r *removal, m *metric, tier int, start int64) error {
 	w := f.tiers[tier].Width
 	row, err := f.fleetOf(tier).Get(m.number, start)
 	if err == nil && row.Sketch == nil {
@@ -114,16 +114,16 @@ func (f *flusher) clean(r *removal, m *metric, tier int, start int64) error {
 	}
 	var nodes []uint32
 	if err == nil {
-		nodes, err = rows.AppendNumbers(nil, row.Set, f.h.end.nodes)
+		nodes, err = rows.AppendNumbers(nil, row.Set, f.frozen.endState.nodes)
 	}
 	if err != nil {
-		return f.damaged(tier, m, allNodes, start, err)
+		return f.rowError(tier, m, allNodes, start, err)
 	}
-	f.swept += len(nodes)
+	f.rowsScanned += len(nodes)
 	inside := r.span.From <= start && start+int64(w) <= r.span.To
 	if start < r.nodesFrom[tier] {
 		stored, err := f.metricRow(m)
-		if err == nil && (r.all() && inside || coarsenedTo(stored.Coarsened, start) > tier) {
+		if err == nil && (r.allNodes() && inside || coarsenedTo(stored.Coarsened, start) > tier) {
 			err = f.deleteFleet(tier, m, start)
 		}
 		return err
@@ -149,13 +149,13 @@ func (f *flusher) clean(r *removal, m *metric, tier int, start int64) error {
 // the span, and returns the nodes that still have rows.
 func (f *flusher) cleanNodes(r *removal, m *metric, tier int, start int64, inside bool, nodes []uint32) (left []uint32, changed bool, err error) {
 	for _, n := range nodes {
-		gone := r.all()
-		if !gone {
-			if gone, err = rows.HasNumber(r.set, n); err != nil {
+		removedNodes := r.allNodes()
+		if !removedNodes {
+			if removedNodes, err = rows.HasNumber(r.nodeSet, n); err != nil {
 				return nil, false, err
 			}
 		}
-		if !gone {
+		if !removedNodes {
 			left = append(left, n)
 			continue
 		}
@@ -165,22 +165,22 @@ func (f *flusher) cleanNodes(r *removal, m *metric, tier int, start int64, insid
 		if err != nil {
 			return nil, false, err
 		}
-		if err := f.hand(r, tier, start, n, row); err != nil {
-			return nil, false, f.damaged(tier, m, n, start, err)
+		if err := f.queueMovedRow(r, tier, start, n, row); err != nil {
+			return nil, false, f.rowError(tier, m, n, start, err)
 		}
 		var outside [][]byte
 		if !inside {
-			if outside, err = f.outside(r, m, tier, start, n); err != nil {
+			if outside, err = f.rowsOutsideSpan(r, m, tier, start, n); err != nil {
 				return nil, false, err
 			}
 		}
 		if len(outside) == 0 {
 			f.nodeRows(tier).Delete(key)
-			f.gone++
+			f.rowsDropped++
 			continue
 		}
 		if err := f.rollUp(&f.merged, outside); err != nil {
-			return nil, false, f.damaged(tier, m, n, start, err)
+			return nil, false, f.rowError(tier, m, n, start, err)
 		}
 		f.nodeRows(tier).Put(key, f.merged)
 		left = append(left, n)
@@ -188,13 +188,13 @@ func (f *flusher) cleanNodes(r *removal, m *metric, tier int, start int64, insid
 	return left, changed, f.w.Err
 }
 
-// outside returns the rows of the next finer tier that a node still has in a
+// rowsOutsideSpan returns the rows of the next finer tier that a node still has in a
 // bucket.
-func (f *flusher) outside(r *removal, m *metric, tier int, start int64, node uint32) (sketches [][]byte, err error) {
+func (f *flusher) rowsOutsideSpan(r *removal, m *metric, tier int, start int64, node uint32) (sketches [][]byte, err error) {
 	w, finer := f.tiers[tier].Width, f.tiers[tier-1].Width
 	span := window.Span{From: start, To: start + int64(w)}
-	err = f.fleetRows(m, tier-1, span, func(row rows.FleetRowAt, nodes []uint32) error {
-		if _, ok := member(nodes, node); !ok {
+	err = f.eachFleetRow(m, tier-1, span, func(row rows.FleetRowAt, nodes []uint32) error {
+		if _, ok := seekNumber(nodes, node); !ok {
 			return nil
 		}
 		value, err := f.nodeRow(tier-1, m, node, row.Start)
@@ -216,7 +216,7 @@ func (f *flusher) mergeNodes(m *metric, tier int, start int64, nodes []uint32) e
 			return err
 		}
 		if err := f.acc.MergeCompact(value); err != nil {
-			return f.damaged(tier, m, n, start, err)
+			return f.rowError(tier, m, n, start, err)
 		}
 	}
 	f.fleet = f.acc.AppendCompact(f.fleet[:0])

@@ -52,7 +52,7 @@ func contentOf(t testing.TB, db *DB) []string {
 // or in the file.
 func TestDelete_AsIfItHadNeverBeen(t *testing.T) {
 	kept := []Delta{newDelta("m", "a", 0, 1), newDelta("m", "b", 10, 2, 3), newDelta("n", "x", 0, 9), newDelta("m", "x", 70, 4)}
-	gone := []Delta{newDelta("m", "x", 0, 7, 7), newDelta("m", "x", 10, 8), newDelta("m", "x", 50, 8)}
+	removedNodes := []Delta{newDelta("m", "x", 0, 7, 7), newDelta("m", "x", 10, 8), newDelta("m", "x", 50, 8)}
 	later := []Delta{newDelta("m", "x", 10, 5), newDelta("m", "a", 30, 6)}
 	never := newDB(t)
 	mustApply(t, never, batches(2, 1000, batch(1, 1, 0, kept...)))
@@ -62,7 +62,7 @@ func TestDelete_AsIfItHadNeverBeen(t *testing.T) {
 	for name, flushes := range map[string][2]bool{"one head": {}, "before": {true, false}, "behind": {false, true}, "each": {true, true}} {
 		for _, clockMs := range []int64{1000, 800_000} { // not rolled up, and rolled up in two tiers
 			db := newDB(t)
-			mustApply(t, db, batches(2, clockMs, batch(1, 1, 0, append(slices.Clone(gone), kept...)...)))
+			mustApply(t, db, batches(2, clockMs, batch(1, 1, 0, append(slices.Clone(removedNodes), kept...)...)))
 			if flushes[0] {
 				mustFlush(t, db)
 			}
@@ -95,7 +95,7 @@ func TestDelete_WholeMetricIsUnknownThen(t *testing.T) {
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1, 2), newDelta("n", "a", 0, 3))))
 	mustFlush(t, db)
 	mustApply(t, db, batches(3, 1000, batch(1, 2, 0, newDelta("m", "b", 10, 4))))
-	if got := mustDelete(t, db, deletion(4, 1000, "m", everything)); got.Values != 3 || got.Rows != 2 || got.Nodes != 2 {
+	if got := mustDelete(t, db, deletion(4, 1000, "m", allTime)); got.Values != 3 || got.Rows != 2 || got.Nodes != 2 {
 		t.Errorf("removed %+v, want 3 values in 2 rows of 2 nodes", got)
 	}
 	if _, err := db.Query(ctx, ask(t, window.Query{Metric: "m"})); !errors.Is(err, window.ErrUnknownMetric) {
@@ -110,7 +110,7 @@ func TestDelete_WholeMetricIsUnknownThen(t *testing.T) {
 	if infos, all, err := db.FirstMetrics(ctx, 1); err != nil || all["n"] != 1 || len(all) != 1 || len(infos) != 1 || infos[0].Metric != "n" {
 		t.Errorf("FirstMetrics = %v of %v, %v, want n alone", infos, all, err)
 	}
-	if got := mustDelete(t, db, deletion(5, 1000, "m", everything)); got.Values != 0 || got.Rows != 0 {
+	if got := mustDelete(t, db, deletion(5, 1000, "m", allTime)); got.Values != 0 || got.Rows != 0 {
 		t.Errorf("deleted again: %+v, want nothing", got)
 	}
 	// The batches are still known, and the name is free for new values.
@@ -135,7 +135,7 @@ func TestDelete_NothingThereIsNoError(t *testing.T) {
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1))))
 	before := contentOf(t, db)
 	for i, e := range []*Entry{
-		deletion(3, 1000, "unknown", everything), deletion(4, 1000, "m", everything, "nobody"),
+		deletion(3, 1000, "unknown", allTime), deletion(4, 1000, "m", allTime, "nobody"),
 		deletion(5, 1000, "m", window.Span{From: 500, To: 600}), deletion(6, 1000, "m", window.Span{From: 500, To: 600}, "a"),
 	} {
 		if got := mustDelete(t, db, e); got.Values != 0 || got.Rows != 0 || got.Nodes != 0 || got.Lost != nil {
@@ -207,8 +207,8 @@ func TestDelete_ViewsFromBeforeKeepTheirAnswer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer v.close()
-	m := v.matching()[0]
-	mustDelete(t, db, deletion(4, 1000, "m", everything))
+	m := v.matchingMetrics()[0]
+	mustDelete(t, db, deletion(4, 1000, "m", allTime))
 	row, err := v.metricRow(m)
 	if err != nil || row.Count != 3 || row.Nodes != 2 {
 		t.Errorf("a view from before counts %d values of %d nodes, %v, want 3 of 2", row.Count, row.Nodes, err)
@@ -216,7 +216,7 @@ func TestDelete_ViewsFromBeforeKeepTheirAnswer(t *testing.T) {
 	// One that is taken across the delete shows the state behind it.
 	mustApply(t, db, batches(5, 1000, batch(1, 3, 0, newDelta("m", "a", 0, 1, 1))))
 	mustFlush(t, db)
-	db.onView = once(func() { mustDelete(t, db, deletion(6, 1000, "m", everything, "a")) })
+	db.onView = once(func() { mustDelete(t, db, deletion(6, 1000, "m", allTime, "a")) })
 	_, err = db.Query(ctx, ask(t, window.Query{Metric: "m", ByNode: true}))
 	if !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("a question taken across a delete = %v", err)
@@ -232,8 +232,8 @@ func TestDelete_InSteps(t *testing.T) {
 	}
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, deltas...), batch(2, 1, 0, newDelta("n", "a", 0, 1))))
 	mustFlush(t, db)
-	db.work = 5
-	mustApply(t, db, deletion(3, 1000, "m", everything, "node-[0-5]"))
+	db.rowsPerTx = 5
+	mustApply(t, db, deletion(3, 1000, "m", allTime, "node-[0-5]"))
 	mustFlush(t, db)
 	if db.Removing() != 1 {
 		t.Fatalf("%d deletes under way after a flush of 5 rows, want 1", db.Removing())
@@ -243,7 +243,7 @@ func TestDelete_InSteps(t *testing.T) {
 		t.Errorf("in the middle: %v", err)
 	}
 	again := mustOpen(t, path, manual(t))
-	again.work = 5
+	again.rowsPerTx = 5
 	for name, db := range map[string]*DB{"here": db, "after a restart": again} {
 		// Another metric is answered at once.
 		if a := mustQuery(t, db, window.Query{Metric: "n"}); a.Count() != 1 || db.Removing() != 1 {
@@ -268,11 +268,11 @@ func TestDelete_RefusesWhatIsNoDeletion(t *testing.T) {
 			t.Errorf("Check(%+v) = %v, want an InputError in %s", d, err, field)
 		}
 	}
-	f("metric", Deletion{Span: everything})
-	f("metric", Deletion{Metric: `m{b="1",a="2"}`, Span: everything})
+	f("metric", Deletion{Span: allTime})
+	f("metric", Deletion{Metric: `m{b="1",a="2"}`, Span: allTime})
 	f("from", Deletion{Metric: "m", Span: window.Span{From: 10, To: 10}})
 	f("from", Deletion{Metric: "m", Span: window.Span{From: window.MinTime - 1, To: 10}})
-	f("nodes[1]", Deletion{Metric: "m", Span: everything, Nodes: []string{"a", "["}})
+	f("nodes[1]", Deletion{Metric: "m", Span: allTime, Nodes: []string{"a", "["}})
 	db := newDB(t)
 	if _, err := db.Apply(&Entry{Index: 2, Term: 1, Kind: KindDelete}); err == nil {
 		t.Error("a delete of nothing was applied")
@@ -281,7 +281,7 @@ func TestDelete_RefusesWhatIsNoDeletion(t *testing.T) {
 
 // The file of a version without deletes is read as it is: nothing in it changed.
 func TestDelete_FilesFromBefore(t *testing.T) {
-	s := state{index: 1, rolledUp: []int64{0}, progress: []rows.SeriesKey{{}}, kept: horizons{[]int64{0}, []int64{0}}}
+	s := state{index: 1, rolledUp: []int64{0}, rollupProgress: []rows.SeriesKey{{}}, cutoffs: retentionCutoffs{[]int64{0}, []int64{0}}}
 	old := s.append(nil)
 	if got, err := parseState(old); err != nil || got.removals != nil || !bytes.Equal(got.append(nil), old) {
 		t.Errorf("a state from before is read as %+v, %v", got, err)
@@ -304,7 +304,7 @@ func BenchmarkDelete(b *testing.B) {
 				index, _ := db.Applied()
 				b.StartTimer()
 				began := time.Now()
-				mustApply(b, db, deletion(index+1, db.ClockMs(), "latency_us", everything, nodes...))
+				mustApply(b, db, deletion(index+1, db.ClockMs(), "latency_us", allTime, nodes...))
 				apply = time.Since(began)
 				for db.Removing() > 0 {
 					one := time.Now()
@@ -324,22 +324,22 @@ func BenchmarkDelete(b *testing.B) {
 // delete some of them takes quadratic time, so it waits for the next transaction.
 func TestDelete_NotBesideALargeHead(t *testing.T) {
 	db := newDB(t)
-	deltas := make([]Delta, 2*besidesHead)
+	deltas := make([]Delta, 2*smallHeadRows)
 	for i := range deltas {
 		deltas[i] = newDelta("m", []string{"a", "b"}[i%2], int64(i/2*10), 1)
 	}
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, deltas...)))
-	mustApply(t, db, deletion(3, 1000, "m", everything, "a"))
-	h, gen, err := db.freeze()
+	mustApply(t, db, deletion(3, 1000, "m", allTime, "a"))
+	h, file, err := db.freezeHead()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer gen.Release()
+	defer file.Release()
 	f := newFlusher(db, h)
-	if err := f.run(gen); err != nil {
+	if err := f.run(file); err != nil {
 		t.Fatal(err)
 	}
-	if left := len(f.end.removals); left != 1 || f.gone > 1 {
-		t.Errorf("%d deletes are left after the transaction of the head, which has deleted %d rows; want 1 and at most 1", left, f.gone)
+	if left := len(f.newState.removals); left != 1 || f.rowsDropped > 1 {
+		t.Errorf("%d deletes are left after the transaction of the head, which has deleted %d rows; want 1 and at most 1", left, f.rowsDropped)
 	}
 }

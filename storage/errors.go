@@ -56,5 +56,7 @@ func (e *DamagedError) Error() string {
 // Unwrap returns the cause.
 func (e *DamagedError) Unwrap() error { return e.Err }
 
-// damagedAt returns the error for a record of a table.
-func damagedAt(table, key string, err error) *DamagedError { return &DamagedError{table, key, err} }
+// newDamagedError returns the error for a record of a table.
+func newDamagedError(table, key string, err error) *DamagedError {
+	return &DamagedError{table, key, err}
+}

@@ -34,7 +34,7 @@ func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
 		return g, nil
 	}
 	after, _ := into.SizeAndFree()
-	db.tally.compactions.Add(1)
+	db.counters.compactions.Add(1)
 	db.log.Info("compacted", "path", db.path, "before", before, "after", after, "took", time.Since(began))
 	return into, g.Close()
 }
@@ -44,17 +44,17 @@ func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
 // is synced before it takes the place of the file.
 func (db *DB) Compact(ctx context.Context) error {
 	select {
-	case db.turn <- struct{}{}:
-		defer func() { <-db.turn }()
+	case db.writeLock <- struct{}{}:
+		defer func() { <-db.writeLock }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err := db.stopped(); err != nil {
+	if err := db.stopReason(); err != nil {
 		return err
 	}
-	db.setRewriting(true)
-	defer db.setRewriting(false)
-	old := db.gen // only who has the turn replaces it
+	db.setCompacting(true)
+	defer db.setCompacting(false)
+	old := db.file // only who has the turn replaces it
 	before, _ := old.SizeAndFree()
 	into, err := old.Compacted(db.path, db.openFile)
 	switch {
@@ -64,11 +64,11 @@ func (db *DB) Compact(ctx context.Context) error {
 		return err
 	}
 	db.mu.Lock()
-	db.gen = into
+	db.file = into
 	db.mu.Unlock()
 	old.Retire()
 	after, _ := into.SizeAndFree()
-	db.tally.compactions.Add(1)
+	db.counters.compactions.Add(1)
 	db.log.Info("compacted", "path", db.path, "before", before, "after", after)
 	return nil
 }
@@ -86,37 +86,37 @@ func (db *DB) Replace(path string) error {
 	if err != nil {
 		return err
 	}
-	db.turn <- struct{}{}
-	defer func() { <-db.turn }()
-	if err := db.stopped(); err != nil {
+	db.writeLock <- struct{}{}
+	defer func() { <-db.writeLock }()
+	if err := db.stopReason(); err != nil {
 		return err
 	}
-	if own, ok := db.Cluster(); ok && !own.same(f.Cluster) {
+	if own, ok := db.Cluster(); ok && !own.sameIdentity(f.Cluster) {
 		return fmt.Errorf("%w: %q (precision %d), this is %q (precision %d), or the widths of their tiers differ",
 			ErrCluster, f.Cluster.ID, f.Cluster.Precision, own.ID, own.Precision)
 	}
-	gen, err := boltfile.Open(path, db.openFile)
+	file, err := boltfile.Open(path, db.openFile)
 	if err != nil {
 		return err
 	}
-	l, err := loadFile(gen)
+	l, err := loadFile(file)
 	if err == nil {
-		err = gen.Disk.Sync()
+		err = file.Disk.Sync()
 	}
 	if err == nil {
 		err = os.Rename(path, db.path)
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("replace %s: %w", db.path, err), gen.Close())
+		return errors.Join(fmt.Errorf("replace %s: %w", db.path, err), file.Close())
 	}
 	if err := fileops.SyncDir(filepath.Dir(db.path)); err != nil {
 		// Which file a restart would find is not known.
-		return errors.Join(db.fail(err), gen.Close())
+		return errors.Join(db.fail(err), file.Close())
 	}
 	db.mu.Lock()
-	old := db.gen
-	db.adopt(gen, l)
-	db.advance(l.state.index, l.state.term)
+	old := db.file
+	db.installFile(file, l)
+	db.setAppliedIndex(l.state.index, l.state.term)
 	db.mu.Unlock()
 	old.Retire()
 	db.log.Info("state replaced", "path", db.path, "index", f.Index)
@@ -142,7 +142,7 @@ func (db *DB) CoveredBy(path string) error {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	for id, p := range db.producers {
-		if missing := p.missingIn(later.producers[id]); missing > 0 && !p.forgotten(clockMs) {
+		if missing := p.countMissingIn(later.producers[id]); missing > 0 && !p.isExpired(clockMs) {
 			return fmt.Errorf("%w: %d of producer %s, among others", ErrForgotten, missing, id)
 		}
 	}

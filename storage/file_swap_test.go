@@ -38,7 +38,7 @@ func expired(t *testing.T) *DB {
 func TestExpiry_FreedPagesAreUsedAgain(t *testing.T) {
 	t.Parallel()
 	db := expired(t)
-	size, _ := db.gen.SizeAndFree()
+	size, _ := db.file.SizeAndFree()
 	if rows := int64(12 * 3600 / 10 * 80); size > rows*15 {
 		t.Errorf("%d bytes for %d rows that have come and mostly gone", size, rows)
 	}
@@ -57,7 +57,7 @@ func TestOpen_CompactsWhatIsMostlyEmpty(t *testing.T) {
 	mustApply(t, db, &Entry{Index: 1 << 20, Term: 1, ClockMs: 100 * 3600_000, Kind: KindAcceptClock})
 	mustFlush(t, db)
 	want := hashOf(t, db)
-	before, _ := db.gen.SizeAndFree()
+	before, _ := db.file.SizeAndFree()
 	path := db.path
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
@@ -69,7 +69,7 @@ func TestOpen_CompactsWhatIsMostlyEmpty(t *testing.T) {
 	o := manual(t)
 	o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	again := mustOpen(t, path, o)
-	if size, _ := again.gen.SizeAndFree(); size*2 > before || !strings.Contains(log.String(), "msg=compacted") {
+	if size, _ := again.file.SizeAndFree(); size*2 > before || !strings.Contains(log.String(), "msg=compacted") {
 		t.Errorf("%d bytes after Open, %d before; log %q", size, before, &log)
 	}
 	if got := hashOf(t, again); got != want {
@@ -94,15 +94,15 @@ func TestCompact_WhileReadersGoOn(t *testing.T) {
 	t.Parallel()
 	db := expired(t)
 	want := hashOf(t, db)
-	v, err := db.begin(ctx, nil) // a reader of the old file
+	v, err := db.openView(ctx, nil) // a reader of the old file
 	if err != nil {
 		t.Fatal(err)
 	}
-	before, _ := db.gen.SizeAndFree()
+	before, _ := db.file.SizeAndFree()
 	if err := db.Compact(ctx); err != nil {
 		t.Fatalf("Compact = %v", err)
 	}
-	if size, _ := db.gen.SizeAndFree(); size >= before {
+	if size, _ := db.file.SizeAndFree(); size >= before {
 		t.Errorf("%d bytes after Compact, %d before", size, before)
 	}
 	rows := 0

@@ -21,127 +21,127 @@ func (db *DB) Flush(ctx context.Context) error {
 		return ErrReadOnly
 	}
 	select {
-	case db.turn <- struct{}{}:
-		defer func() { <-db.turn }()
+	case db.writeLock <- struct{}{}:
+		defer func() { <-db.writeLock }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	h, gen, err := db.freeze()
+	h, file, err := db.freezeHead()
 	if err != nil || h == nil {
 		return err
 	}
-	defer gen.Release()
+	defer file.Release()
 	if db.onFrozen != nil {
 		db.onFrozen()
 	}
 	began := time.Now()
 	f := newFlusher(db, h)
-	if err := fileops.Guard(func() error { return f.run(gen) }); err != nil {
+	if err := fileops.Guard(func() error { return f.run(file) }); err != nil {
 		return db.fail(err)
 	}
 	db.mu.Lock()
-	db.flushing, db.rollUpFrom, db.stored = nil, f.rollUpFrom, f.end
-	db.makeRoom()
+	db.flushing, db.nextRollupAt, db.stored = nil, f.nextRollupAt, f.newState
+	db.wakeApply()
 	db.mu.Unlock()
-	f.report()
-	info := FlushInfo{Took: time.Since(began), Bytes: h.bytes, RowsWritten: f.rows, RowsRolledUp: f.rolledUp, RowsDropped: f.gone}
-	if err := fileops.Guard(func() error { return db.tidy(gen, f, &info) }); err != nil {
+	f.reportRemovals()
+	info := FlushInfo{Took: time.Since(began), Bytes: h.bytes, RowsWritten: f.rowsWritten, RowsRolledUp: f.rowsRolledUp, RowsDropped: f.rowsDropped}
+	if err := fileops.Guard(func() error { return db.runMaintenance(file, f, &info) }); err != nil {
 		return db.fail(err)
 	}
-	db.releaseMapped(gen)
-	db.tally.flushed(info)
+	db.releaseMapped(file)
+	db.counters.recordFlush(info)
 	if db.onFlush != nil {
 		db.onFlush(info)
 	}
 	db.mu.Lock()
-	again := db.durable.backlog && db.flushEvery > 0 && !db.crowded() || db.current.bytes > db.headLimit
+	again := db.durable.hasBacklog && db.flushEvery > 0 && !db.isHeadFillingUp() || db.current.bytes > db.headLimit
 	db.mu.Unlock()
 	if again {
-		db.askFlush()
+		db.requestFlush()
 	}
-	db.log.Debug("flushed", "index", h.end.index, "bytes", h.bytes, "rows", f.rows, "rolled_up", info.RowsRolledUp,
+	db.log.Debug("flushed", "index", h.endState.index, "bytes", h.bytes, "rows", f.rowsWritten, "rolled_up", info.RowsRolledUp,
 		"dropped", info.RowsDropped, "took", info.Took)
 	return nil
 }
 
-// freeze makes the current head the flushing one, with the state as of its last
+// freezeHead makes the current head the flushing one, with the state as of its last
 // entry. It returns nil when the file holds everything already. turn is held.
-func (db *DB) freeze() (*head, *boltfile.File, error) {
+func (db *DB) freezeHead() (*head, *boltfile.File, error) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	if err := db.usable(); err != nil {
+	if err := db.checkUsable(); err != nil {
 		return nil, nil, err
 	}
 	groupings := db.planTotals()
-	if len(groupings) == 0 && db.live.index == db.durable.state.index && db.config.index == db.durable.config && !db.durable.backlog && len(db.current.cuts) == 0 {
+	if len(groupings) == 0 && db.live.index == db.durable.state.index && db.config.index == db.durable.configIndex && !db.durable.hasBacklog && len(db.current.segments) == 0 {
 		return nil, nil, nil
 	}
-	if !db.gen.Acquire() {
+	if !db.file.Acquire() {
 		return nil, nil, ErrClosed
 	}
 	h := db.current
-	h.end, h.cluster, h.config, h.groupings = db.live, db.cluster, db.config, groupings
-	db.current, db.flushing, db.idleFrom = newHead(), h, h.end.index
+	h.endState, h.cluster, h.config, h.groupings = db.live, db.cluster, db.config, groupings
+	db.current, db.flushing, db.lastFlushIndex = newHead(), h, h.endState.index
 	db.current.serial = h.serial + 1
-	return h, db.gen, nil
+	return h, db.file, nil
 }
 
 // flusher is one transaction: it writes a frozen head, which may be an empty one,
 // rolls up due buckets, packs closed spans, and drops expired rows.
 type flusher struct {
-	db        *DB
-	h         *head
-	tidying   bool // the head is none: only what is stored is rolled up or dropped
-	tiers     window.Tiers
-	precision int
+	db            *DB
+	frozen        *head
+	isMaintenance bool // the head is none: only what is stored is rolled up or dropped
+	tiers         window.Tiers
+	precision     int
 
 	acc     *sketch.Accumulator
 	w       *rows.Writer
 	slab    rows.Slab // of what bbolt keeps until the commit, and of merges for the next tier
 	yielder yielder
 
-	before    state // of the file, with rolledUp and progress as this flush has moved them
-	end       state // to be stored
-	changes   map[*metric]*rows.MetricRow
-	series    []seriesChange
-	groupings map[uint32]*storedGrouping // that have changed, by number
+	fileState  state // of the file, with rolledUp and progress as this flush has moved them
+	newState   state // to be stored
+	metricRows map[*metric]*rows.MetricRow
+	series     []seriesChange
+	groupings  map[uint32]*storedGrouping // that have changed, by number
 
-	allowance            int // rows that may be read to roll up, and dropped, until the next flush
-	work                 int // as many of them in this transaction
-	rows, rolledUp, gone int // put, read to roll up, and dropped
-	packed               int // fleet rows moved to their chunks
-	swept                int // looked at to carry out deletes
-	begun                []begunDelete
-	moved                movedRows
-	backlog              bool  // there is more to roll up or to drop
-	rollUpFrom           int64 // as DB.rollUpFrom
+	totalBudget                            int // rows that may be read to roll up, and dropped, until the next flush
+	txBudget                               int // as many of them in this transaction
+	rowsWritten, rowsRolledUp, rowsDropped int // put, read to roll up, and dropped
+	rowsPacked                             int // fleet rows moved to their chunks
+	rowsScanned                            int // looked at to carry out deletes
+	plannedRemovals                        []plannedRemoval
+	moved                                  movedRows
+	hasBacklog                             bool  // there is more to roll up or to drop
+	nextRollupAt                           int64 // as DB.nextRollupAt
 
 	// scratch
-	key, front, row, fleet, merged []byte
-	set                            rows.NodeSet
-	numbers                        []uint32
-	sketches                       [][]byte
+	key, encodedSet, row, fleet, merged []byte
+	set                                 rows.NodeSet
+	numbers                             []uint32
+	sketches                            [][]byte
 }
 
 // seriesChange is what a flush adds to the counters of a series.
 type seriesChange struct {
 	rows.SeriesKey
-	start  int64
-	count  uint64
-	stored bool // not a new bucket
+	start        int64
+	count        uint64
+	bucketExists bool // not a new bucket
 }
 
 func newFlusher(db *DB, h *head) *flusher {
 	return &flusher{
-		db: db, h: h, before: db.durable.state, end: h.end, changes: make(map[*metric]*rows.MetricRow), rollUpFrom: math.MaxInt64,
+		db: db, frozen: h, fileState: db.durable.state, newState: h.endState, metricRows: make(map[*metric]*rows.MetricRow), nextRollupAt: math.MaxInt64,
 		groupings: make(map[uint32]*storedGrouping),
 	}
 }
 
 // run writes the head in one transaction. Everything it stores is as of the
 // head's last entry, although the next head is being filled meanwhile.
-func (f *flusher) run(gen *boltfile.File) error {
-	tx, err := gen.Begin(true)
+func (f *flusher) run(file *boltfile.File) error {
+	tx, err := file.Begin(true)
 	if err != nil {
 		return err
 	}
@@ -151,20 +151,20 @@ func (f *flusher) run(gen *boltfile.File) error {
 	if err := f.write(); err != nil {
 		return err
 	}
-	if f.db.onCommit != nil && !f.tidying {
+	if f.db.onCommit != nil && !f.isMaintenance {
 		f.db.onCommit()
 	}
 	if err := tx.Commit(); err != nil {
 		return err
 	}
 	d := &f.db.durable
-	d.state, d.config, d.cluster, d.backlog = f.end, f.h.config.index, f.h.cluster, f.backlog
-	f.db.groupingsStored(f.groupings)
+	d.state, d.configIndex, d.cluster, d.hasBacklog = f.newState, f.frozen.config.index, f.frozen.cluster, f.hasBacklog
+	f.db.commitGroupings(f.groupings)
 	return nil
 }
 
 func (f *flusher) write() error {
-	if f.h.cluster.ID != "" {
+	if f.frozen.cluster.ID != "" {
 		if err := f.writeTiers(); err != nil {
 			return err
 		}

@@ -12,13 +12,13 @@ import (
 // metricRow returns the counters of a metric as they are to be stored, those of
 // the file to begin with.
 func (f *flusher) metricRow(m *metric) (*rows.MetricRow, error) {
-	if row := f.changes[m]; row != nil {
+	if row := f.metricRows[m]; row != nil {
 		return row, nil
 	}
 	if m.total != nil {
 		row, err := f.totalRow(m.total)
 		if err == nil {
-			f.changes[m] = row
+			f.metricRows[m] = row
 		}
 		return row, err
 	}
@@ -33,9 +33,9 @@ func (f *flusher) metricRow(m *metric) (*rows.MetricRow, error) {
 		}
 	}
 	if err != nil {
-		return nil, damagedAt(rows.TableMetrics, fmt.Sprintf("metric %q", m.name), err)
+		return nil, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %q", m.name), err)
 	}
-	f.changes[m] = row
+	f.metricRows[m] = row
 	return row, nil
 }
 
@@ -44,14 +44,14 @@ func (f *flusher) writeCounters() error {
 	slices.SortFunc(f.series, func(a, b seriesChange) int {
 		return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Node, b.Node))
 	})
-	metrics := make([]*metric, 0, len(f.changes))
-	for m := range f.changes {
+	metrics := make([]*metric, 0, len(f.metricRows))
+	for m := range f.metricRows {
 		metrics = append(metrics, m)
 	}
 	slices.SortFunc(metrics, func(a, b *metric) int { return cmp.Compare(a.number, b.number) })
 	rest := f.series
 	for _, m := range metrics {
-		row := f.changes[m]
+		row := f.metricRows[m]
 		if t := m.total; t != nil {
 			record := rows.TotalRow{Grouping: t.grouping.number, Value: t.value, Ends: row.Ends}
 			f.w.Put(rows.TableTotals, rows.NumberKey(nil, m.number), record.Append(nil))
@@ -81,14 +81,14 @@ func (f *flusher) writeCounters() error {
 // had none.
 func (f *flusher) writeSeries(changes []seriesChange) (isNew bool, err error) {
 	k := changes[0].SeriesKey
-	series := f.w.Series(f.h.end.nodes)
+	series := f.w.Series(f.frozen.endState.nodes)
 	c, err := series.Get(k)
 	if err != nil {
-		return false, damagedAt(rows.TableSeries, fmt.Sprintf("metric %d, node %d", k.Metric, k.Node), err)
+		return false, newDamagedError(rows.TableSeries, fmt.Sprintf("metric %d, node %d", k.Metric, k.Node), err)
 	}
 	isNew = c.Count == 0
 	for _, change := range changes {
-		c.Add(change.count, change.start, change.stored)
+		c.Add(change.count, change.start, change.bucketExists)
 	}
 	series.Put(k, c)
 	return isNew, f.w.Err
@@ -98,28 +98,28 @@ func (f *flusher) writeSeries(changes []seriesChange) (isNew bool, err error) {
 // only reported. The others were stored with their counters.
 func (f *flusher) writeNames() {
 	f.db.mu.RLock()
-	metrics, names := f.db.names.metrics, f.db.names.nodes
+	metrics, names := f.db.catalogue.metrics, f.db.catalogue.nodes
 	f.db.mu.RUnlock()
-	for n := f.db.durable.state.metrics; n < f.h.end.metrics; n++ {
-		if m := metrics[n]; f.changes[m] == nil {
-			row := rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(f.h.cluster.Tiers))}
+	for n := f.db.durable.state.metrics; n < f.frozen.endState.metrics; n++ {
+		if m := metrics[n]; f.metricRows[m] == nil {
+			row := rows.MetricRow{Name: m.name, Ends: make([]rows.Ends, len(f.frozen.cluster.Tiers))}
 			f.w.Put(rows.TableMetrics, rows.NumberKey(nil, n), row.Append(nil))
 		}
 	}
-	for n := f.db.durable.state.nodes; n < f.h.end.nodes; n++ {
+	for n := f.db.durable.state.nodes; n < f.frozen.endState.nodes; n++ {
 		f.w.Put(rows.TableNodes, rows.NumberKey(nil, n), []byte(names.id(n)))
 	}
 }
 
 func (f *flusher) writeMeta() {
 	d := &f.db.durable
-	f.w.Put(rows.TableMeta, []byte(metaState), f.end.append(nil))
-	if f.h.cluster.ID != "" && !f.h.cluster.equal(d.cluster) {
-		f.w.Put(rows.TableMeta, []byte(metaCluster), f.h.cluster.append(nil))
-		f.w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, f.h.cluster.Format))
+	f.w.Put(rows.TableMeta, []byte(metaState), f.newState.append(nil))
+	if f.frozen.cluster.ID != "" && !f.frozen.cluster.equal(d.cluster) {
+		f.w.Put(rows.TableMeta, []byte(metaCluster), f.frozen.cluster.append(nil))
+		f.w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, f.frozen.cluster.Format))
 	}
-	if f.h.config.index != d.config {
-		f.w.Put(rows.TableMeta, []byte(metaConfiguration), f.h.config.append(nil))
+	if f.frozen.config.index != d.configIndex {
+		f.w.Put(rows.TableMeta, []byte(metaConfiguration), f.frozen.config.append(nil))
 	}
 }
 
@@ -127,20 +127,20 @@ func (f *flusher) writeMeta() {
 // false for a file that no flush has written.
 func (db *DB) FlushedState() (FlushedState, bool) {
 	db.mu.RLock()
-	gen := db.gen
-	ok := db.usable() == nil && gen.Acquire()
+	file := db.file
+	ok := db.checkUsable() == nil && file.Acquire()
 	db.mu.RUnlock()
 	if !ok {
 		return FlushedState{}, false
 	}
-	defer gen.Release()
+	defer file.Release()
 	var f FlushedState
 	err := fileops.Guard(func() error {
-		tx, err := gen.Begin(false)
+		tx, err := file.Begin(false)
 		if err != nil {
 			return err
 		}
-		f, err = flushed(tx)
+		f, err = readFlushedState(tx)
 		// A read transaction that ends twice is the only error there is.
 		_ = tx.Rollback()
 		return err

@@ -8,23 +8,23 @@ import (
 )
 
 // writeFleet merges a part into its fleet row, and sets p.stored and p.isNew.
-func (f *flusher) writeFleet(p *part) error {
+func (f *flusher) writeFleet(p *bucketWrite) error {
 	old, err := f.fleetOf(p.tier).Get(p.metric.number, p.start)
 	if p.isNew = old.Sketch == nil; !p.isNew {
-		p.stored, err = rows.AppendNumbers(nil, old.Set, f.h.end.nodes)
+		p.storedNodes, err = rows.AppendNumbers(nil, old.Set, f.frozen.endState.nodes)
 	}
 	if err == nil {
 		err = f.mergeFleet(p, old.Sketch)
 	}
 	if err != nil {
-		return f.damaged(p.tier, p.metric, allNodes, p.start, err)
+		return f.rowError(p.tier, p.metric, allNodes, p.start, err)
 	}
 	f.set.Reset()
-	for _, n := range p.stored {
+	for _, n := range p.storedNodes {
 		f.set.Add(n)
 	}
 	for i := range p.cells {
-		for _, d := range p.cells[i].sorted {
+		for _, d := range p.cells[i].deltas {
 			f.set.Add(d.node)
 		}
 	}
@@ -40,16 +40,16 @@ func (f *flusher) putFleet(tier int, m *metric, start int64) error {
 	// Once it is not the last row any more, nothing would reveal its loss; see rows.Ends.Skipped.
 	// A block that cannot be read goes on reporting that.
 	ends := &record.Ends[tier]
-	if ends.Some && ends.Last < start && ends.Last >= f.before.droppedAt(tier, true) {
+	if ends.Some && ends.Last < start && ends.Last >= f.fileState.dropCutoff(tier, true) {
 		if last, err := f.fleetOf(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
-			return f.damaged(tier, m, allNodes, ends.Last, rows.ErrMissing)
+			return f.rowError(tier, m, allNodes, ends.Last, rows.ErrMissing)
 		}
 	}
 	ends.Extend(start)
 	f.numbers = f.set.AppendTo(f.numbers[:0])
-	f.front = rows.AppendNodeSet(f.front[:0], f.numbers)
-	f.fleetOf(tier).Put(m.number, start, rows.FleetRow{Set: f.front, Sketch: f.fleet})
-	f.rows++
+	f.encodedSet = rows.AppendNodeSet(f.encodedSet[:0], f.numbers)
+	f.fleetOf(tier).Put(m.number, start, rows.FleetRow{Set: f.encodedSet, Sketch: f.fleet})
+	f.rowsWritten++
 	return f.w.Err
 }
 
@@ -62,7 +62,7 @@ func (f *flusher) deleteFleet(tier int, m *metric, start int64) error {
 	}
 	fleet, ends := f.fleetOf(tier), &record.Ends[tier]
 	fleet.Delete(m.number, start)
-	f.gone++
+	f.rowsDropped++
 	end, rest := &ends.Last, fleet.RowsBackward(m.number, window.Span{From: ends.First, To: start})
 	switch start {
 	case ends.Last:
@@ -73,7 +73,7 @@ func (f *flusher) deleteFleet(tier int, m *metric, start int64) error {
 	}
 	for row, err := range rest {
 		if err != nil {
-			return f.damaged(tier, m, allNodes, row.Start, err)
+			return f.rowError(tier, m, allNodes, row.Start, err)
 		}
 		*end = row.Start
 		return f.w.Err
@@ -82,9 +82,9 @@ func (f *flusher) deleteFleet(tier int, m *metric, start int64) error {
 	return f.w.Err
 }
 
-// fleetRows calls fn for the fleet rows of a tier that start in a span, oldest first, with their
+// eachFleetRow calls fn for the fleet rows of a tier that start in a span, oldest first, with their
 // nodes. fn may change the rows that it was given.
-func (f *flusher) fleetRows(m *metric, tier int, span window.Span, fn func(row rows.FleetRowAt, nodes []uint32) error) error {
+func (f *flusher) eachFleetRow(m *metric, tier int, span window.Span, fn func(row rows.FleetRowAt, nodes []uint32) error) error {
 	record, err := f.metricRow(m)
 	if err != nil {
 		return err
@@ -100,10 +100,10 @@ func (f *flusher) fleetRows(m *metric, tier int, span window.Span, fn func(row r
 			break
 		}
 		if err == nil {
-			numbers, err = rows.AppendNumbers(numbers[:0], row.Set, f.h.end.nodes)
+			numbers, err = rows.AppendNumbers(numbers[:0], row.Set, f.frozen.endState.nodes)
 		}
 		if err != nil {
-			return f.damaged(tier, m, allNodes, row.Start, err)
+			return f.rowError(tier, m, allNodes, row.Start, err)
 		}
 		span.From = row.Start + 1
 		if err := fn(row, numbers); err != nil {
@@ -115,7 +115,7 @@ func (f *flusher) fleetRows(m *metric, tier int, span window.Span, fn func(row r
 
 // checkSkipped is rows.Ends.Skipped for any span. With an error it sets the start of row.
 func (f *flusher) checkSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
-	span.From = max(span.From, f.before.droppedAt(tier, true))
+	span.From = max(span.From, f.fileState.dropCutoff(tier, true))
 	if start, ok := ends.Skipped(span, *row); ok {
 		row.Start = start
 		return rows.ErrMissing
@@ -125,7 +125,7 @@ func (f *flusher) checkSkipped(tier int, ends rows.Ends, span window.Span, row *
 
 // mergeFleet sets f.fleet to the fleet sketches of the part's cells merged with
 // what is stored, and leaves the merge of the cells in the first of them.
-func (f *flusher) mergeFleet(p *part, stored []byte) error {
+func (f *flusher) mergeFleet(p *bucketWrite, stored []byte) error {
 	f.sketches = f.sketches[:0]
 	for i := range p.cells {
 		fleet, err := f.cellFleet(&p.cells[i])
@@ -134,12 +134,12 @@ func (f *flusher) mergeFleet(p *part, stored []byte) error {
 		}
 		f.sketches = append(f.sketches, fleet)
 	}
-	merged, row, err := f.combine(stored, f.sketches)
+	merged, row, err := f.mergeWithStored(stored, f.sketches)
 	p.cells[0].fleet, f.fleet = merged, append(f.fleet[:0], row...)
 	return err
 }
 
-func (f *flusher) cellFleet(c *cell) ([]byte, error) {
+func (f *flusher) cellFleet(c *flushCell) ([]byte, error) {
 	b := c.bucket
 	switch {
 	case c.fleet != nil:
@@ -149,13 +149,13 @@ func (f *flusher) cellFleet(c *cell) ([]byte, error) {
 	}
 	c.metric.fleetMu.Lock()
 	defer c.metric.fleetMu.Unlock()
-	merged, err := b.mergeOf(b.deltas, 0, f.acc, f.precision, &f.yielder)
+	merged, err := b.mergePrefix(b.deltas, 0, f.acc, f.precision, &f.yielder)
 	return merged.sketch, err
 }
 
-// combine merges sketches, which are to be merged again for the next tier, and what is
+// mergeWithStored merges sketches, which are to be merged again for the next tier, and what is
 // stored to a row, which is valid until the next call. One alone is canonical as it is.
-func (f *flusher) combine(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
+func (f *flusher) mergeWithStored(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
 	if merged = sketches[0]; len(sketches) > 1 {
 		if err := f.merge(&f.merged, sketches...); err != nil {
 			return nil, nil, err

@@ -10,31 +10,31 @@ import (
 // chunk, which rewrites it and leaves its page less full. A longer delay would cost queries more seeks.
 const maxPackDelay = 2 * 3600
 
-// pack moves the recent fleet rows of closed spans to their chunks, as many as a flush is
+// packClosedSpans moves the recent fleet rows of closed spans to their chunks, as many as a flush is
 // allowed. A damaged block stays where it is, and so do the rows behind it.
-func (f *flusher) pack() {
+func (f *flusher) packClosedSpans() {
 	d := &f.db.durable
-	if !f.tidying || d.oldestRecent == nil {
+	if !f.isMaintenance || d.oldestRecent == nil {
 		d.oldestRecent = make([]int64, len(f.tiers))
 		for tier := range f.tiers {
 			d.oldestRecent[tier] = f.fleetOf(tier).OldestRecent
 		}
 	}
 	for tier, t := range f.tiers {
-		closed := f.end.closed(tier)
+		closed := f.newState.closedBefore(tier)
 		abandoned := closed - maxPackDelay
-		moved, done, err := f.fleetOf(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestRecent[tier])), f.work-f.packed)
-		f.packed += moved
+		moved, done, err := f.fleetOf(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestRecent[tier])), f.txBudget-f.rowsPacked)
+		f.rowsPacked += moved
 		if err != nil {
-			f.db.noteDamage(damagedAt(rows.RecentTable(t.Width), "rows to be packed", err))
+			f.db.logCorruptionOnce(newDamagedError(rows.RecentTable(t.Width), "rows to be packed", err))
 		} else if !done {
-			f.backlog = true
+			f.hasBacklog = true
 		}
 	}
 }
 
-// closed returns the time before which a tier gets only late values.
-func (s *state) closed(tier int) int64 {
+// closedBefore returns the time before which a tier gets only late values.
+func (s *state) closedBefore(tier int) int64 {
 	if tier > 0 {
 		return s.rolledUp[tier]
 	}

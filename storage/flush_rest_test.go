@@ -35,11 +35,11 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 	f := func(what string, rolledUp bool) {
 		t.Helper()
 		mustFlush(t, db)
-		for db.durable.backlog && !db.crowdedNow() {
+		for db.durable.hasBacklog && !db.crowdedNow() {
 			mustFlush(t, db)
 		}
-		if got := db.durable.state.rolledUp[1] >= 60; got != rolledUp || db.durable.backlog == rolledUp {
-			t.Errorf("%s: rolled up %v, backlog %v, want rolled up %v", what, got, db.durable.backlog, rolledUp)
+		if got := db.durable.state.rolledUp[1] >= 60; got != rolledUp || db.durable.hasBacklog == rolledUp {
+			t.Errorf("%s: rolled up %v, backlog %v, want rolled up %v", what, got, db.durable.hasBacklog, rolledUp)
 		}
 		if got := mustQuery(t, db, window.Query{Metric: "m3", Span: window.Span{From: 0, To: 60}}).Count(); got != 6*nodes {
 			t.Errorf("%s: %d values, want %d", what, got, 6*nodes)
@@ -59,7 +59,7 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 		apply(60+bucket*10, 120_000, metrics, nodes)
 	}
 	db.onFrozen = crowd
-	tick(t, db, 60+30+rollUpLag+60)
+	tick(t, db, 60+30+maxRollupLag+60)
 	index, _ = db.Applied()
 	mustFlush(t, db)
 	if got := db.durable.state.rolledUp[1]; got < 120 {
@@ -70,5 +70,5 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 func (db *DB) crowdedNow() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.crowded()
+	return db.isHeadFillingUp()
 }

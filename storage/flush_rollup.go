@@ -19,44 +19,44 @@ import (
 func (f *flusher) rollUpDue() error {
 	for tier := 1; tier < len(f.tiers); tier++ {
 		w := f.tiers[tier].Width
-		for target := f.target(tier); f.before.rolledUp[tier] < target; {
-			if f.rolledUp >= f.work {
-				f.backlog = true
+		for target := f.rollupTarget(tier); f.fileState.rolledUp[tier] < target; {
+			if f.rowsRolledUp >= f.txBudget {
+				f.hasBacklog = true
 				return nil
 			}
-			if err := f.rollUpNext(tier, target, f.work-f.rolledUp); err != nil {
-				return f.tolerateDamage(err)
+			if err := f.rollUpNext(tier, target, f.txBudget-f.rowsRolledUp); err != nil {
+				return f.tolerateCorruption(err)
 			}
 		}
-		start, ok, err := f.nextStart(tier-1, f.before.rolledUp[tier])
+		start, ok, err := f.nextStart(tier-1, f.fileState.rolledUp[tier])
 		if err != nil {
-			return f.tolerateDamage(err)
+			return f.tolerateCorruption(err)
 		}
 		if ok {
-			f.rollUpFrom = min(f.rollUpFrom, w.Floor(start)+int64(w)+int64(window.SealGrace.Seconds()))
+			f.nextRollupAt = min(f.nextRollupAt, w.Floor(start)+int64(w)+int64(window.SealGrace.Seconds()))
 		}
 	}
 	return f.w.Err
 }
 
-// tolerateDamage logs a *DamagedError, and returns any other error.
-func (f *flusher) tolerateDamage(err error) error {
+// tolerateCorruption logs a *DamagedError, and returns any other error.
+func (f *flusher) tolerateCorruption(err error) error {
 	if !errors.As(err, new(*DamagedError)) {
 		return err
 	}
-	f.db.noteDamage(err)
+	f.db.logCorruptionOnce(err)
 	return f.w.Err
 }
 
-// target returns up to when a tier is to be rolled up.
-func (f *flusher) target(tier int) int64 {
-	target := f.tiers.Sealed(f.end.clockMs / 1000)[tier]
-	if w := f.tiers[tier].Width; f.before.progress[tier] != (rows.SeriesKey{}) {
+// rollupTarget returns up to when a tier is to be rolled up.
+func (f *flusher) rollupTarget(tier int) int64 {
+	target := f.tiers.Sealed(f.newState.clockMs / 1000)[tier]
+	if w := f.tiers[tier].Width; f.fileState.rollupProgress[tier] != (rows.SeriesKey{}) {
 		// A bucket that was begun is finished even if the clock was put back: totals wait for it.
-		target = max(target, w.Floor(f.before.rolledUp[tier])+int64(w))
+		target = max(target, w.Floor(f.fileState.rolledUp[tier])+int64(w))
 	}
 	if tier > 1 {
-		target = min(target, f.tiers[tier].Width.Floor(f.before.rolledUp[tier-1]))
+		target = min(target, f.tiers[tier].Width.Floor(f.fileState.rolledUp[tier-1]))
 	}
 	return target
 }
@@ -65,7 +65,7 @@ func (f *flusher) target(tier int) int64 {
 // take so many rows, or goes on to the next bucket that has rows.
 func (f *flusher) rollUpNext(tier int, target int64, budget int) error {
 	w := f.tiers[tier].Width
-	rolledUp, progress := &f.before.rolledUp[tier], &f.before.progress[tier]
+	rolledUp, progress := &f.fileState.rolledUp[tier], &f.fileState.rollupProgress[tier]
 	start := w.Floor(*rolledUp)
 	end := start + int64(w)
 	number, ok, err := f.nextMetric(tier-1, start, end, progress.Metric)
@@ -76,13 +76,13 @@ func (f *flusher) rollUpNext(tier int, target int64, budget int) error {
 		number, ok = f.nextTotal(tier-1, start, end, progress.Metric)
 	}
 	if ok {
-		if !f.h.end.hasRecord(number) {
-			return damagedAt(rows.NodeTable(f.tiers[tier-1].Width), "a key that names nothing", rows.ErrNodeSet)
+		if !f.frozen.endState.hasRecord(number) {
+			return newDamagedError(rows.NodeTable(f.tiers[tier-1].Width), "a key that names nothing", rows.ErrNodeSet)
 		}
 		if number > progress.Metric {
 			*progress = rows.SeriesKey{Metric: number, Node: 0}
 		}
-		return f.rollUpMetric(tier, start, f.db.metricNumbered(number), budget)
+		return f.rollUpMetric(tier, start, f.db.metricByNumber(number), budget)
 	}
 	next, ok, err := f.nextStart(tier-1, end)
 	if err != nil {
@@ -107,7 +107,7 @@ func (f *flusher) nextStart(tier int, from int64) (int64, bool, error) {
 func (f *flusher) firstNodeRow(tier int, from rows.Key, end int64) (rows.Record, error) {
 	r, err := f.nodeRows(tier).First(from, end)
 	if err != nil {
-		return r, damagedAt(rows.NodeTable(f.tiers[tier].Width), "key "+rows.KeyText(r.Append(nil)), err)
+		return r, newDamagedError(rows.NodeTable(f.tiers[tier].Width), "key "+rows.KeyText(r.Append(nil)), err)
 	}
 	return r, nil
 }
@@ -133,23 +133,23 @@ func (f *flusher) nextMetric(tier int, start, end int64, from uint32) (least uin
 // nextTotal is nextMetric for totals. It goes by fleet rows, because some have no others.
 // It also returns a total that may have lost a row there, which rolling up then reports.
 func (f *flusher) nextTotal(tier int, start, end int64, from uint32) (uint32, bool) {
-	for n := max(from, rows.FirstTotal); f.h.end.hasRecord(n); n++ {
-		m := f.db.metricNumbered(n)
-		_, changed := f.changes[m]
-		if f.fleetRows(m, tier, window.Span{From: start, To: end}, func(rows.FleetRowAt, []uint32) error { return errFound }) != nil {
+	for n := max(from, rows.FirstTotal); f.frozen.endState.hasRecord(n); n++ {
+		m := f.db.metricByNumber(n)
+		_, changed := f.metricRows[m]
+		if f.eachFleetRow(m, tier, window.Span{From: start, To: end}, func(rows.FleetRowAt, []uint32) error { return errFound }) != nil {
 			return n, true
 		}
 		if !changed { // its record was only read
-			delete(f.changes, m)
+			delete(f.metricRows, m)
 		}
 	}
 	return 0, false
 }
 
-// noteDamage tells the operator of a damaged row once.
-func (db *DB) noteDamage(err error) {
-	if !db.durable.damaged {
-		db.durable.damaged = true
+// logCorruptionOnce tells the operator of a damaged row once.
+func (db *DB) logCorruptionOnce(err error) {
+	if !db.durable.corruptionLogged {
+		db.durable.corruptionLogged = true
 		db.log.Error("a damaged row cannot be rolled up or packed; this member needs another snapshot", "path", db.path, "error", err)
 	}
 }
@@ -164,13 +164,13 @@ type finerBucket struct {
 // come: its node rows, as many as take so many finer ones, and with the last of them
 // its fleet row. All that is needed is read before the first row is written.
 func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) error {
-	progress := &f.before.progress[tier]
+	progress := &f.fileState.rollupProgress[tier]
 	finer, fleets, err := f.finerBuckets(tier, start, m, progress.Node)
 	if err != nil {
 		return err
 	}
 	if len(finer) == 0 {
-		return f.damaged(tier-1, m, allNodes, start, rows.ErrMissing)
+		return f.rowError(tier-1, m, allNodes, start, rows.ErrMissing)
 	}
 	var nodes []uint32
 	if m.hasNodeRows() {
@@ -193,7 +193,7 @@ func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) err
 		f.yielder.yield(i, yieldDeltas)
 		f.nodeRows(tier).Put(rows.Key{Start: start, Metric: m.number, Node: nodes[first+i]}, row)
 	}
-	f.rows += len(merged)
+	f.rowsWritten += len(merged)
 	return f.w.Err
 }
 
@@ -220,11 +220,11 @@ func (f *flusher) rollUpNodes(tier int, start int64, m *metric, finer []finerBuc
 			b.numbers, sketches = b.numbers[1:], append(sketches, value)
 		}
 		if err := f.rollUp(&f.merged, sketches); err != nil {
-			return nil, f.damaged(tier-1, m, node, start, err)
+			return nil, f.rowError(tier-1, m, node, start, err)
 		}
 		rows = append(rows, f.slab.Copy(f.merged))
 		budget -= len(sketches)
-		f.rolledUp += len(sketches)
+		f.rowsRolledUp += len(sketches)
 	}
 	return rows, nil
 }
@@ -232,21 +232,21 @@ func (f *flusher) rollUpNodes(tier int, start int64, m *metric, finer []finerBuc
 // rollUpFleet writes the fleet row of a bucket, for the nodes in f.set.
 func (f *flusher) rollUpFleet(tier int, start int64, m *metric, finer [][]byte) error {
 	if err := f.rollUp(&f.fleet, finer); err != nil {
-		return f.damaged(tier-1, m, allNodes, start, err)
+		return f.rowError(tier-1, m, allNodes, start, err)
 	}
-	f.rolledUp += len(finer)
+	f.rowsRolledUp += len(finer)
 	return f.putFleet(tier, m, start)
 }
 
-// unrollNodes deletes the rows of buckets that are rolled up for some of the nodes only,
+// undoPartialRollups deletes the rows of buckets that are rolled up for some of the nodes only,
 // since a delete knows of none without a fleet row.
-func (f *flusher) unrollNodes() error {
-	for tier := range f.before.progress {
-		p := &f.before.progress[tier]
+func (f *flusher) undoPartialRollups() error {
+	for tier := range f.fileState.rollupProgress {
+		p := &f.fileState.rollupProgress[tier]
 		if p.Node == 0 {
 			continue
 		}
-		from := rows.Key{Start: f.tiers[tier].Width.Floor(f.before.rolledUp[tier]), Metric: p.Metric}
+		from := rows.Key{Start: f.tiers[tier].Width.Floor(f.fileState.rolledUp[tier]), Metric: p.Metric}
 		for {
 			r, err := f.firstNodeRow(tier, from, from.Start+1)
 			if err = cmp.Or(err, f.w.Err); err != nil {
@@ -268,7 +268,7 @@ func (f *flusher) unrollNodes() error {
 func (f *flusher) finerBuckets(tier int, start int64, m *metric, from uint32) (finer []finerBucket, fleets [][]byte, err error) {
 	f.set.Reset()
 	span := window.Span{From: start, To: start + int64(f.tiers[tier].Width)}
-	err = f.fleetRows(m, tier-1, span, func(row rows.FleetRowAt, numbers []uint32) error {
+	err = f.eachFleetRow(m, tier-1, span, func(row rows.FleetRowAt, numbers []uint32) error {
 		for _, n := range numbers {
 			f.set.Add(n)
 		}

@@ -18,7 +18,7 @@ import (
 func rowsOf(t testing.TB, db *DB) map[string]int {
 	t.Helper()
 	counts := make(map[string]int)
-	err := db.gen.View(func(tx *bbolt.Tx) error {
+	err := db.file.View(func(tx *bbolt.Tx) error {
 		r := rows.Reader{Tx: tx}
 		for _, tier := range db.cluster.Tiers {
 			w := tier.Width
@@ -76,8 +76,8 @@ func TestRollUp_WhenTheGraceIsOver(t *testing.T) {
 	}
 	mustFlush(t, db)
 	wantRows(t, db, map[string]int{"nodes/10s": 5, "fleet/10s": 5, "nodes/1m": 5, "fleet/1m": 3, "nodes/10m": 4, "fleet/10m": 2, "nodes/1h": 4, "fleet/1h": 2, "nodes/1d": 4, "fleet/1d": 2})
-	if db.rollUpFrom != math.MaxInt64 || db.worthFlushing() {
-		t.Errorf("there is still something to seal at %d", db.rollUpFrom)
+	if db.nextRollupAt != math.MaxInt64 || db.worthFlushing() {
+		t.Errorf("there is still something to seal at %d", db.nextRollupAt)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestRollUp_WhenTheGraceIsOver(t *testing.T) {
 // them: every flush does its share, and answers are right in between.
 func TestRollUp_InBoundedSteps(t *testing.T) {
 	db := newDB(t)
-	db.work = 10
+	db.rowsPerTx = 10
 	var ds []Delta
 	for minute := range int64(300) {
 		ds = append(ds, newDelta("m", "a", minute*60, minute), newDelta("n", "b", minute*60+10, minute))
@@ -99,7 +99,7 @@ func TestRollUp_InBoundedSteps(t *testing.T) {
 		if n := countOf(t, db); n != 300 {
 			t.Fatalf("%d values after %d flushes, want 300", n, steps)
 		}
-		ok = db.durable.backlog
+		ok = db.durable.hasBacklog
 	}
 	wantRows(t, db, map[string]int{"nodes/10s": 600, "fleet/10s": 600, "nodes/1m": 600, "fleet/1m": 600, "nodes/10m": 60, "fleet/10m": 60, "nodes/1h": 10, "fleet/1h": 10, "nodes/1d": 2, "fleet/1d": 2})
 	if steps < 20 {
@@ -159,7 +159,7 @@ func TestQuery_StrictRefusesWhatIsNotKept(t *testing.T) {
 // and a restart goes on.
 func TestRollUp_SomeNodesAtATime(t *testing.T) {
 	db := newDB(t)
-	db.work = 4
+	db.rowsPerTx = 4
 	index, seq := uint64(1), uint64(0)
 	apply := func(ds ...Delta) {
 		t.Helper()
@@ -178,7 +178,7 @@ func TestRollUp_SomeNodesAtATime(t *testing.T) {
 	half := func() rows.SeriesKey {
 		t.Helper()
 		for range 100 {
-			if p := db.durable.state.progress[1]; p.Node > 3 && p.Metric == db.names.metricNumbers["m"].number {
+			if p := db.durable.state.rollupProgress[1]; p.Node > 3 && p.Metric == db.catalogue.metricsByName["m"].number {
 				return p
 			}
 			mustFlush(t, db)
@@ -190,9 +190,9 @@ func TestRollUp_SomeNodesAtATime(t *testing.T) {
 	index++
 	p := half()
 	apply(newDelta("m", "node-1", 20, 100), newDelta("m", "node-2", 30, 100), newDelta("m", "node-39", 40, 100))
-	db.work = 0
+	db.rowsPerTx = 0
 	mustFlush(t, db)
-	if got := db.durable.state.progress[1]; got.Metric == p.Metric && got.Node < p.Node {
+	if got := db.durable.state.rollupProgress[1]; got.Metric == p.Metric && got.Node < p.Node {
 		t.Errorf("from %+v back to %+v", p, got)
 	}
 	path := streamTo(t, db)
@@ -202,7 +202,7 @@ func TestRollUp_SomeNodesAtATime(t *testing.T) {
 	again := mustOpen(t, path, manual(t))
 	finish := func(db *DB, values uint64, rows int) {
 		t.Helper()
-		for db.durable.backlog {
+		for db.durable.hasBacklog {
 			mustFlush(t, db)
 		}
 		if got := mustQuery(t, db, window.Query{Metric: "m", Span: window.Span{From: 0, To: 60}}); got.Count() != values || got.BucketsMerged != 1 {
@@ -212,14 +212,14 @@ func TestRollUp_SomeNodesAtATime(t *testing.T) {
 			t.Errorf("%d rows of single nodes in the minute, want %d", got, rows)
 		}
 	}
-	again.work = 1 << 16
+	again.rowsPerTx = 1 << 16
 	tick(t, again, 91)
 	mustFlush(t, again)
 	finish(again, 81, 80)
 
 	index++
-	mustApply(t, db, &Entry{Index: index, Term: 1, Kind: KindDelete, Deletion: &Deletion{Metric: "m", Nodes: []string{"node-2"}, Span: everything}})
-	db.work = 1 << 16
+	mustApply(t, db, &Entry{Index: index, Term: 1, Kind: KindDelete, Deletion: &Deletion{Metric: "m", Nodes: []string{"node-2"}, Span: allTime}})
+	db.rowsPerTx = 1 << 16
 	mustFlush(t, db)
 	finish(db, 78, 79)
 }

@@ -11,8 +11,8 @@ import (
 
 // useTiers prepares for writing rows, and returns the function that ends it.
 func (f *flusher) useTiers() (done func()) {
-	f.tiers, f.precision = f.h.cluster.Tiers, f.h.cluster.Precision
-	f.acc = f.db.accumulator(f.precision)
+	f.tiers, f.precision = f.frozen.cluster.Tiers, f.frozen.cluster.Precision
+	f.acc = f.db.getAccumulator(f.precision)
 	return func() { f.db.accumulators.Put(f.acc) }
 }
 
@@ -26,7 +26,7 @@ func (f *flusher) fleetOf(tier int) *rows.Fleet { return f.w.Fleet(f.tiers[tier]
 func (f *flusher) nodeRow(tier int, m *metric, node uint32, start int64) ([]byte, error) {
 	value, err := f.nodeRows(tier).Need(rows.Key{Start: start, Metric: m.number, Node: node})
 	if err != nil {
-		return nil, f.damaged(tier, m, node, start, err)
+		return nil, f.rowError(tier, m, node, start, err)
 	}
 	return value, nil
 }
@@ -38,46 +38,46 @@ func (f *flusher) writeTiers() error {
 	if err := f.beginTotals(); err != nil {
 		return err
 	}
-	if len(f.before.rolledUp) == 0 { // the file was not initialised
-		f.before.begin(len(f.tiers))
+	if len(f.fileState.rolledUp) == 0 { // the file was not initialised
+		f.fileState.initTiers(len(f.tiers))
 		for _, t := range f.tiers {
 			f.w.CreateTier(t.Width)
 		}
 	}
-	f.before.removals = cloneRemovals(f.before.removals)
-	f.before.rolledUp, f.before.progress = slices.Clone(f.before.rolledUp), slices.Clone(f.before.progress)
-	for _, c := range f.h.cuts {
+	f.fileState.removals = cloneRemovals(f.fileState.removals)
+	f.fileState.rolledUp, f.fileState.rollupProgress = slices.Clone(f.fileState.rolledUp), slices.Clone(f.fileState.rollupProgress)
+	for _, c := range f.frozen.segments {
 		if err := f.writeRows(c.metrics); err != nil {
 			return err
 		}
-		if err := f.beginDelete(c.removal); err != nil {
+		if err := f.planRemoval(c.removal); err != nil {
 			return err
 		}
 	}
-	if err := f.writeRows(f.h.metrics); err != nil {
+	if err := f.writeRows(f.frozen.metrics); err != nil {
 		return err
 	}
-	if !f.tidying {
-		f.allowance = f.db.work + 2*f.rows
-		if f.rows <= besidesHead {
-			f.work = min(f.allowance, besidesHead)
+	if !f.isMaintenance {
+		f.totalBudget = f.db.rowsPerTx + 2*f.rowsWritten
+		if f.rowsWritten <= smallHeadRows {
+			f.txBudget = min(f.totalBudget, smallHeadRows)
 		}
 	}
 	// Not beside a large head: what a transaction has put lies in pages that are
 	// not split yet, and to delete a row from one moves all that are behind it.
-	if err := f.carryOut(f.work); err != nil {
+	if err := f.executeRemovals(f.txBudget); err != nil {
 		return err
 	}
-	settled := len(f.before.removals) == 0
+	settled := len(f.fileState.removals) == 0
 	if settled { // else rows would be rolled up that are to go, and such be dropped as are needed
 		if err := f.rollUpDue(); err != nil {
 			return err
 		}
 	}
-	f.end.rolledUp, f.end.progress, f.end.removals = f.before.rolledUp, f.before.progress, f.before.removals
+	f.newState.rolledUp, f.newState.rollupProgress, f.newState.removals = f.fileState.rolledUp, f.fileState.rollupProgress, f.fileState.removals
 	if settled {
-		f.pack()
-		f.drop()
+		f.packClosedSpans()
+		f.dropExpired()
 	}
 	return f.writeCounters()
 }
@@ -85,19 +85,19 @@ func (f *flusher) writeTiers() error {
 // writeRows writes a part of the head tier by tier, and in each fleet rows and
 // node rows in the order of their keys.
 func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
-	cells := f.cells(metrics)
-	parts := make([]part, 0, len(cells))
+	cells := f.collectCells(metrics)
+	parts := make([]bucketWrite, 0, len(cells))
 	for tier := range f.tiers {
 		var err error
-		parts, err = f.parts(parts[:0], tier, cells)
+		parts, err = f.groupCells(parts[:0], tier, cells)
 		if err == nil {
-			err = f.cleanParts(parts)
+			err = f.cleanBeforeWrite(parts)
 		}
 		if err != nil {
 			return err
 		}
 		for i := range parts {
-			if parts[i].upTo > 0 {
+			if parts[i].nodeLimit > 0 {
 				continue
 			}
 			if err := f.writeFleet(&parts[i]); err != nil {
@@ -105,45 +105,45 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 			}
 		}
 		if tier == 0 {
-			if err := f.count(cells, parts); err != nil {
+			if err := f.updateCounters(cells, parts); err != nil {
 				return err
 			}
 		}
-		slices.SortFunc(parts, func(a, b part) int {
+		slices.SortFunc(parts, func(a, b bucketWrite) int {
 			return cmp.Or(cmp.Compare(a.start, b.start), cmp.Compare(a.metric.number, b.metric.number))
 		})
-		from := f.before.dropped(false)[tier]
+		from := f.fileState.dropCutoffs(false)[tier]
 		for i := range parts {
 			p := &parts[i]
-			p.join()
+			p.joinCells()
 			if p.cells[0].start < from || !p.metric.hasNodeRows() {
 				continue
 			}
 			if err := f.writeNodes(p); err != nil {
 				return err
 			}
-			if p.upTo > 0 {
-				p.cells[0] = cell{} // no coarser tier has rows of it
+			if p.nodeLimit > 0 {
+				p.cells[0] = flushCell{} // no coarser tier has rows of it
 			}
 		}
-		cells = slices.DeleteFunc(cells, func(c cell) bool { return c.metric == nil })
+		cells = slices.DeleteFunc(cells, func(c flushCell) bool { return c.metric == nil })
 	}
 	return nil
 }
 
-// cell is what the head has of a metric in one bucket, on its way into the file. What
+// flushCell is what the head has of a metric in one bucket, on its way into the file. What
 // was merged for the rows of a tier is one cell for the next: each delta is merged
 // once, and not again for every tier.
-type cell struct {
+type flushCell struct {
 	metric *metric
 	start  int64       // of the first base bucket
-	sorted []delta     // by node, if it has node rows; those of the cells behind it follow in memory
+	deltas []delta     // by node, if it has node rows; those of the cells behind it follow in memory
 	bucket *headBucket // what the fleet sketch is made of
 	fleet  []byte      // nil until it is needed
 }
 
-// cells returns buckets of the head by metric and start.
-func (f *flusher) cells(metrics map[uint32]map[int64]*headBucket) []cell {
+// collectCells returns buckets of the head by metric and start.
+func (f *flusher) collectCells(metrics map[uint32]map[int64]*headBucket) []flushCell {
 	buckets, deltas := 0, 0
 	for _, m := range metrics {
 		buckets += len(m)
@@ -151,13 +151,13 @@ func (f *flusher) cells(metrics map[uint32]map[int64]*headBucket) []cell {
 			deltas += len(b.deltas)
 		}
 	}
-	cells, all := make([]cell, 0, buckets), make([]delta, 0, deltas)
+	cells, all := make([]flushCell, 0, buckets), make([]delta, 0, deltas)
 	for _, number := range slices.Sorted(maps.Keys(metrics)) {
-		m := f.db.metricNumbered(number)
+		m := f.db.metricByNumber(number)
 		for _, start := range slices.Sorted(maps.Keys(metrics[number])) {
 			b, first := metrics[number][start], len(all)
 			all = append(all, b.deltas...)
-			cells = append(cells, cell{metric: m, start: start, sorted: all[first:], bucket: b})
+			cells = append(cells, flushCell{metric: m, start: start, deltas: all[first:], bucket: b})
 			if m.hasNodeRows() {
 				sortByNode(all[first:])
 			}
@@ -166,50 +166,50 @@ func (f *flusher) cells(metrics map[uint32]map[int64]*headBucket) []cell {
 	return cells
 }
 
-func (db *DB) metricNumbered(number uint32) *metric {
+func (db *DB) metricByNumber(number uint32) *metric {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.names.numbered(number)
+	return db.catalogue.byNumber(number)
 }
 
-// part is the cells of one bucket of a tier on their way into its rows.
-type part struct {
-	metric *metric
-	tier   int
-	start  int64 // of the tier's bucket
-	cells  []cell
-	stored []uint32 // the nodes that the file's fleet row had
-	isNew  bool     // the file had no fleet row
+// bucketWrite is the cells of one bucket of a tier on their way into its rows.
+type bucketWrite struct {
+	metric      *metric
+	tier        int
+	start       int64 // of the tier's bucket
+	cells       []flushCell
+	storedNodes []uint32 // the nodes that the file's fleet row had
+	isNew       bool     // the file had no fleet row
 
 	// upTo, unless it is 0, says that the bucket is rolled up for nodes below it only,
 	// and has no fleet row.
-	upTo uint32
+	nodeLimit uint32
 }
 
-// join makes the cells of a part one, but for their fleet sketches.
-func (p *part) join() {
+// joinCells makes the cells of a part one, but for their fleet sketches.
+func (p *bucketWrite) joinCells() {
 	first := &p.cells[0]
 	if len(p.cells) == 1 {
 		return
 	}
 	for i := 1; i < len(p.cells); i++ {
 		// It moves towards the front, over nothing that is still to come.
-		first.sorted = append(first.sorted, p.cells[i].sorted...)
-		p.cells[i] = cell{}
+		first.deltas = append(first.deltas, p.cells[i].deltas...)
+		p.cells[i] = flushCell{}
 	}
 	p.cells = p.cells[:1]
 	if p.metric.hasNodeRows() {
-		sortByNode(first.sorted)
+		sortByNode(first.deltas)
 	}
 }
 
-// parts groups cells by the buckets of a tier, as far as the file has rows for
+// groupCells groups cells by the buckets of a tier, as far as the file has rows for
 // them: the base tier all that are not dropped, the others those that are rolled
 // up already. What is not will find the deltas in the finer rows.
-func (f *flusher) parts(parts []part, tier int, cells []cell) ([]part, error) {
+func (f *flusher) groupCells(parts []bucketWrite, tier int, cells []flushCell) ([]bucketWrite, error) {
 	var row *rows.MetricRow
 	w := f.tiers[tier].Width
-	from := f.before.dropped(true)[tier]
+	from := f.fileState.dropCutoffs(true)[tier]
 	for i := range cells {
 		c := &cells[i]
 		start := w.Floor(c.start)
@@ -228,7 +228,7 @@ func (f *flusher) parts(parts []part, tier int, cells []cell) ([]part, error) {
 			p.cells = p.cells[:len(p.cells)+1] // neighbours: no cell between is left out
 			continue
 		}
-		parts = append(parts, part{metric: c.metric, tier: tier, start: start, cells: cells[i : i+1], upTo: upTo})
+		parts = append(parts, bucketWrite{metric: c.metric, tier: tier, start: start, cells: cells[i : i+1], nodeLimit: upTo})
 	}
 	return parts, nil
 }
@@ -236,7 +236,7 @@ func (f *flusher) parts(parts []part, tier int, cells []cell) ([]part, error) {
 // isRolledUp reports whether the bucket of a tier at start has rows, as those of the
 // base tier always have, and if these are of nodes below some number only, which.
 func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upTo uint32) {
-	w, rolledUp, progress := f.tiers[tier].Width, f.before.rolledUp[tier], f.before.progress[tier]
+	w, rolledUp, progress := f.tiers[tier].Width, f.fileState.rolledUp[tier], f.fileState.rollupProgress[tier]
 	switch {
 	case tier == 0 || start+int64(w) <= rolledUp:
 		return true, 0
@@ -246,14 +246,14 @@ func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upT
 	return start == w.Floor(rolledUp) && metric < progress.Metric, 0
 }
 
-// count adds the cells to the counters. parts are those of the base tier.
-func (f *flusher) count(cells []cell, parts []part) error {
-	if n := slices.IndexFunc(cells, func(c cell) bool { return c.metric.total != nil }); n >= 0 {
+// updateCounters adds the cells to the counters. parts are those of the base tier.
+func (f *flusher) updateCounters(cells []flushCell, parts []bucketWrite) error {
+	if n := slices.IndexFunc(cells, func(c flushCell) bool { return c.metric.total != nil }); n >= 0 {
 		cells = cells[:n] // totals come last, and have no counters
 	}
 	most := 0
 	for i := range cells {
-		most += len(cells[i].sorted)
+		most += len(cells[i].deltas)
 	}
 	f.series = slices.Grow(f.series, most)
 	for i := range cells {
@@ -263,14 +263,14 @@ func (f *flusher) count(cells []cell, parts []part) error {
 			return err
 		}
 		var stored []uint32
-		isNew, inHole := false, coarsenedTo(row.Coarsened, c.start) > 0
+		isNew, inCoarsened := false, coarsenedTo(row.Coarsened, c.start) > 0
 		if len(parts) > 0 && parts[0].metric == c.metric && parts[0].start == c.start {
-			stored, isNew = parts[0].stored, parts[0].isNew
+			stored, isNew = parts[0].storedNodes, parts[0].isNew
 			parts = parts[1:]
 		}
 		var count uint64
 		inTime := false
-		for deltas := c.sorted; len(deltas) > 0; {
+		for deltas := c.deltas; len(deltas) > 0; {
 			change := seriesChange{SeriesKey: rows.SeriesKey{Metric: c.metric.number, Node: deltas[0].node}, start: c.start}
 			late := true
 			for len(deltas) > 0 && deltas[0].node == change.Node {
@@ -279,8 +279,8 @@ func (f *flusher) count(cells []cell, parts []part) error {
 				deltas = deltas[1:]
 			}
 			var had bool
-			stored, had = member(stored, change.Node)
-			change.stored = had || late || inHole
+			stored, had = seekNumber(stored, change.Node)
+			change.bucketExists = had || late || inCoarsened
 			inTime = inTime || !late
 			count += change.count
 			f.series = append(f.series, change)
@@ -290,9 +290,9 @@ func (f *flusher) count(cells []cell, parts []part) error {
 	return nil
 }
 
-// member looks for a number in an ascending set, and returns what of the set
+// seekNumber looks for a number in an ascending set, and returns what of the set
 // comes behind it.
-func member(set []uint32, n uint32) (rest []uint32, ok bool) {
+func seekNumber(set []uint32, n uint32) (rest []uint32, ok bool) {
 	for len(set) > 0 && set[0] < n {
 		set = set[1:]
 	}
@@ -302,13 +302,13 @@ func member(set []uint32, n uint32) (rest []uint32, ok bool) {
 // allNodes stands for the fleet where a node number is asked for.
 const allNodes = ^uint32(0)
 
-func (f *flusher) damaged(tier int, m *metric, node uint32, start int64, err error) error {
+func (f *flusher) rowError(tier int, m *metric, node uint32, start int64, err error) error {
 	w := f.tiers[tier].Width
 	id, table := window.AllNodes, rows.FleetTable(w)
 	if node != allNodes {
 		f.db.mu.RLock()
-		id, table = f.db.names.nodes.id(node), rows.NodeTable(w)
+		id, table = f.db.catalogue.nodes.id(node), rows.NodeTable(w)
 		f.db.mu.RUnlock()
 	}
-	return damagedAt(table, rowName(m.name, id, window.Bucket{Start: start, Width: w}), err)
+	return newDamagedError(table, rowName(m.name, id, window.Bucket{Start: start, Width: w}), err)
 }

@@ -16,11 +16,11 @@ func (db *DB) flushLoop() {
 	}
 	onTick := func() {
 		if db.deferFlush() {
-			db.mergeAhead()
+			db.premergeLargeBuckets()
 		} else if db.worthFlushing() {
 			_ = db.Flush(context.Background()) // an error has stopped the DB and was reported by fail
 		}
-		buildUntil = db.builds.Load() + buildsPerTick
+		buildUntil = db.builderTxCount.Load() + buildsPerTick
 	}
 	for {
 		select {
@@ -28,7 +28,7 @@ func (db *DB) flushLoop() {
 			return
 		case <-db.done:
 			return
-		case <-db.wantFlush:
+		case <-db.flushRequests:
 			_ = db.Flush(context.Background()) // as in onTick
 		case <-staggered:
 			tick = time.Tick(db.flushEvery)
@@ -36,35 +36,35 @@ func (db *DB) flushLoop() {
 		case <-tick:
 			onTick()
 		}
-		_ = db.buildTotals(int(buildUntil - db.builds.Load())) // likewise
+		_ = db.buildTotals(int(buildUntil - db.builderTxCount.Load())) // likewise
 	}
 }
 
-// askFlush asks the background for a flush.
-func (db *DB) askFlush() {
+// requestFlush asks the background for a flush.
+func (db *DB) requestFlush() {
 	select {
-	case db.wantFlush <- struct{}{}:
+	case db.flushRequests <- struct{}{}:
 	default: // it knows
 	}
 }
 
-// idleEntries is how many entries without content wait in the log before they
+// maxIdleEntries is how many entries without content wait in the log before they
 // are worth two fsyncs.
-const idleEntries = 100
+const maxIdleEntries = 100
 
 func (db *DB) worthFlushing() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.current.important || db.totalsToPlan() || len(db.stored.removals) > 0 || db.live.index > db.idleFrom+idleEntries ||
-		db.live.index > db.idleFrom && db.cluster.ID != "" && db.live.clockMs/1000 >= db.rollUpFrom
+	return db.current.needsFlush || db.hasTotalsToPlan() || len(db.stored.removals) > 0 || db.live.index > db.lastFlushIndex+maxIdleEntries ||
+		db.live.index > db.lastFlushIndex && db.cluster.ID != "" && db.live.clockMs/1000 >= db.nextRollupAt
 }
 
 // A stream's checkpoint and counters are many times the size of a point, and a flush writes them
 // once however often they have changed. So a head with many streams waits for more points of each.
 // The log keeps it safe meanwhile.
 const (
-	// manyMarks is the number of changed marks that fill about a page.
-	manyMarks = 64
+	// minMarksToDefer is the number of changed marks that fill about a page.
+	minMarksToDefer = 64
 
 	// pointsPerMark is how many points the head must have for each. More writes less, and makes
 	// the head and the replay after a crash longer.
@@ -79,33 +79,33 @@ func (db *DB) deferFlush() bool {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	h := db.current
-	points := max(h.markChanges, int(h.deltas)) // a request with many points of a stream changes its mark once
-	if len(h.marks) < manyMarks || points >= pointsPerMark*len(h.marks) || h.deferred >= maxDeferredTicks || len(db.stored.removals) > 0 {
+	points := max(h.markChanges, int(h.deltaCount)) // a request with many points of a stream changes its mark once
+	if len(h.marks) < minMarksToDefer || points >= pointsPerMark*len(h.marks) || h.deferredTicks >= maxDeferredTicks || len(db.stored.removals) > 0 {
 		return false
 	}
-	h.deferred++
+	h.deferredTicks++
 	return true
 }
 
-// mergeAhead merges the large buckets of the current head, so that a query finds no more
+// premergeLargeBuckets merges the large buckets of the current head, so that a query finds no more
 // unmerged deltas than it would after a flush. The flush goes on from these merges.
-func (db *DB) mergeAhead() {
+func (db *DB) premergeLargeBuckets() {
 	db.mu.RLock()
-	h, names, precision := db.current, db.names, db.cluster.Precision
-	large := slices.Clip(h.large)
+	h, names, precision := db.current, db.catalogue, db.cluster.Precision
+	large := slices.Clip(h.largeBuckets)
 	db.mu.RUnlock()
 	if len(large) == 0 {
 		return
 	}
-	acc := db.accumulator(precision)
+	acc := db.getAccumulator(precision)
 	defer db.accumulators.Put(acc)
 	var y yielder
 	for _, b := range large {
 		db.mu.RLock()
-		m, deltas := names.numbered(b.metric), b.deltas
+		m, deltas := names.byNumber(b.metric), b.deltas
 		db.mu.RUnlock()
 		m.fleetMu.Lock()
-		_, _ = b.mergeOf(deltas, mergeNow, acc, precision, &y) // the flush meets the same error, and reports it
+		_, _ = b.mergePrefix(deltas, maxUnmergedDeltas, acc, precision, &y) // the flush meets the same error, and reports it
 		m.fleetMu.Unlock()
 	}
 }

@@ -14,9 +14,9 @@ import (
 // pagesWritten returns how many pages a flush allocates, and so writes.
 func pagesWritten(t *testing.T, db *DB) int64 {
 	t.Helper()
-	before := db.gen.Stats()
+	before := db.file.Stats()
 	mustFlush(t, db)
-	after := db.gen.Stats()
+	after := db.file.Stats()
 	return after.TxStats.GetPageCount() - before.TxStats.GetPageCount()
 }
 
@@ -34,7 +34,7 @@ func TestFlush_WritesNoPageForEachLabelSet(t *testing.T) {
 		index, _ := db.Applied()
 		mustApply(t, db, batches(index+1, to*1000, Batch{Producer: producerID(0), Seq: index, Deltas: deltas}))
 	}
-	for scrape(0, history); db.worthFlushing() || db.durable.backlog; {
+	for scrape(0, history); db.worthFlushing() || db.durable.hasBacklog; {
 		mustFlush(t, db)
 	}
 	var pages int64
@@ -61,7 +61,7 @@ func TestFlush_WritesOnlyChangedProducers(t *testing.T) {
 		t.Errorf("two producers cost %d pages, all of them %d", pages, whole)
 	}
 	rows := len(db.durable.producers.rows)
-	later := 1000 + forgetAfter.Milliseconds()
+	later := 1000 + producerTTL.Milliseconds()
 	mustApply(t, db, &Entry{Index: 4, Term: 1, ClockMs: later, Kind: KindAcceptClock})
 	mustFlush(t, db)
 	mustApply(t, db, batches(5, later, batch(many+1, 1, later)))
@@ -76,10 +76,10 @@ func TestFlush_WaitsForMorePointsOfManyStreams(t *testing.T) {
 		streams     int
 		every, want time.Duration
 	}{
-		{manyMarks - 1, 15 * time.Second, 5 * time.Second},
-		{manyMarks, time.Second, 5 * time.Second},
-		{manyMarks, 7 * time.Second, 25 * time.Second},
-		{manyMarks, time.Hour, time.Minute},
+		{minMarksToDefer - 1, 15 * time.Second, 5 * time.Second},
+		{minMarksToDefer, time.Second, 5 * time.Second},
+		{minMarksToDefer, 7 * time.Second, 25 * time.Second},
+		{minMarksToDefer, time.Hour, time.Minute},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), Options{})
@@ -107,7 +107,7 @@ func TestFlush_WaitsForMorePointsOfManyStreams(t *testing.T) {
 func TestFlush_DoesNotWaitWithABacklogOfEachStream(t *testing.T) {
 	db := newDB(t)
 	var list []Marked
-	for i := range manyMarks {
+	for i := range minMarksToDefer {
 		m := Marked{Marks: []Mark{{Key: MarkKey{1, byte(i)}, Value: []byte{1}}}}
 		for point := range int64(pointsPerMark) {
 			m.Deltas = append(m.Deltas, newDelta("m", fmt.Sprint("pod-", i), 10*point, 1))
@@ -135,7 +135,7 @@ func scrapeStreams(t *testing.T, db *DB, streams, round int) {
 
 func wantMergedAhead(t *testing.T, db *DB, deltas int) {
 	t.Helper()
-	if merges := db.current.bucket(0, 0).merges; len(merges) != 1 || merges[0].deltas != deltas {
+	if merges := db.current.bucket(0, 0).merges; len(merges) != 1 || merges[0].deltaCount != deltas {
 		t.Errorf("the bucket has %d merges after a deferred flush, want one of %d deltas", len(merges), deltas)
 	}
 	if n := mustQuery(t, db, window.Query{Metric: "m"}).Count(); n != uint64(deltas) {

@@ -61,10 +61,10 @@ func (db *DB) enableFormat(f ClusterFormat) {
 		if db.cluster.Format < ClusterFormat2 && f >= ClusterFormat2 {
 			db.live.livenessSince = max(1, db.live.clockMs/1000)
 		}
-		db.dropMarks() // from format 2 on, an expired mark that has stayed would exist again
+		db.dropExpiredMarks() // from format 2 on, an expired mark that has stayed would exist again
 		db.cluster.Format = f
-		db.current.important = true
-		db.askFlush() // so that the format holds after a restart without a quorum
+		db.current.needsFlush = true
+		db.requestFlush() // so that the format holds after a restart without a quorum
 	}
 }
 
@@ -115,7 +115,7 @@ func parseFormat(b []byte) (fileFormat, error) {
 }
 
 func readFormat(tx *bbolt.Tx) (fileFormat, error) {
-	b, err := get(tx, rows.TableMeta, []byte(metaFormat))
+	b, err := readChecksummed(tx, rows.TableMeta, []byte(metaFormat))
 	if err != nil {
 		return fileFormat{}, err
 	}

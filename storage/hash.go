@@ -33,7 +33,7 @@ type Pin struct{ v *view }
 // no longer than a query takes to begin, beside the encoding of the producers,
 // unless a delete is under way, which is carried out first.
 func (db *DB) Pin(ctx context.Context) (*Pin, error) {
-	v, err := db.beginWithProducers(ctx)
+	v, err := db.openViewWithProducers(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -56,35 +56,35 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	if v.cluster.Format > 0 { // at format 0, the hash must match that of older members
 		d.number(uint64(v.cluster.Format))
 	}
-	d.number(uint64(v.live.clockMs))
-	d.number(uint64(v.live.expiryMs))
-	d.number(uint64(v.live.heldMs))
-	if v.live.peakMs != 0 {
-		d.number(uint64(v.live.peakMs))
-		d.number(uint64(v.live.peakExpiryMs))
+	d.number(uint64(v.liveState.clockMs))
+	d.number(uint64(v.liveState.expiryMs))
+	d.number(uint64(v.liveState.suspendedAtMs))
+	if v.liveState.peakMs != 0 {
+		d.number(uint64(v.liveState.peakMs))
+		d.number(uint64(v.liveState.peakExpiryMs))
 	}
-	for i := range v.live.kept.node {
-		d.number(uint64(v.live.kept.node[i]))
-		d.number(uint64(v.live.kept.fleet[i]))
+	for i := range v.liveState.cutoffs.node {
+		d.number(uint64(v.liveState.cutoffs.node[i]))
+		d.number(uint64(v.liveState.cutoffs.fleet[i]))
 	}
-	d.number(v.live.total)
-	d.number(uint64(v.live.metrics))
-	for _, m := range v.metrics[:v.live.metrics] {
+	d.number(v.liveState.totalValues)
+	d.number(uint64(v.liveState.metrics))
+	for _, m := range v.metrics[:v.liveState.metrics] {
 		d.bytes([]byte(m.name))
 	}
-	d.number(uint64(v.live.nodes))
-	for n := range v.live.nodes {
+	d.number(uint64(v.liveState.nodes))
+	for n := range v.liveState.nodes {
 		d.bytes([]byte(v.nodes.id(n)))
 	}
 	d.bytes(v.producers)
-	for i := range v.live.rulings {
-		d.bytes(v.live.rulings[i].append(nil))
+	for i := range v.liveState.quarantineRules {
+		d.bytes(v.liveState.quarantineRules[i].append(nil))
 	}
-	for i := range v.live.coarse {
-		d.bytes(v.live.coarse[i].append(nil))
+	for i := range v.liveState.coarse {
+		d.bytes(v.liveState.coarse[i].append(nil))
 	}
-	for i := range v.live.tokens {
-		d.bytes(v.live.tokens[i].AppendBinary(nil))
+	for i := range v.liveState.tokens {
+		d.bytes(v.liveState.tokens[i].AppendBinary(nil))
 	}
 	slices.SortFunc(v.marks, func(a, b markRecord) int { return compareMarks(a.key, b.key) })
 	for _, m := range v.marks {

@@ -16,15 +16,15 @@ type delta struct {
 	serial uint32 // how many the head had before it
 	late   bool   // came when the fleet's base bucket was not kept any more
 
-	// sum is the merge of this one and those behind it that came with it, nil where
+	// batchMerge is the merge of this one and those behind it that came with it, nil where
 	// there is none.
-	sum *sum
+	batchMerge *mergedDeltas
 }
 
-// sum is the encoded merge of consecutive deltas.
-type sum struct {
-	sketch []byte
-	deltas int
+// mergedDeltas is the encoded merge of consecutive deltas.
+type mergedDeltas struct {
+	sketch     []byte
+	deltaCount int
 }
 
 // headBucket holds the deltas of one metric and base bucket. deltas is only
@@ -35,44 +35,44 @@ type headBucket struct {
 
 	// merges are the latest merges of the first deltas, shortest first. Older ones serve
 	// the views that were taken before the last was made. metric.fleetMu guards them.
-	merges []sum
+	merges []mergedDeltas
 }
 
 const (
-	// mergeNow is how many deltas of a bucket a query merges by itself. With more, it adds
+	// maxUnmergedDeltas is how many deltas of a bucket a query merges by itself. With more, it adds
 	// a merge to the bucket, for other queries and the flush.
-	mergeNow = 16
+	maxUnmergedDeltas = 16
 
-	// keptMerges bounds headBucket.merges. With fewer, concurrent queries merge all deltas
+	// maxCachedMerges bounds headBucket.merges. With fewer, concurrent queries merge all deltas
 	// again more often.
-	keptMerges = 4
+	maxCachedMerges = 4
 )
 
 // head is what was applied and is not in the file yet. DB.mu guards it while it
 // is the current one; once frozen it does not change.
 type head struct {
-	metrics    map[uint32]map[int64]*headBucket
-	cuts       []cut       // what came before metrics
-	last       *headBucket // the one that add was asked for last, of lastMetric
-	lastMetric uint32
-	serial     uint64 // of the heads since the file was opened
-	slab       rows.Slab
-	scratch    []byte
-	large      []largeBucket // those with more than mergeNow deltas; only appended to
-	deltas     uint32        // so far; a view of the head is this number
-	bytes      int64         // of deltas and new names, with what holding them costs
+	metrics      map[uint32]map[int64]*headBucket
+	segments     []headSegment // what came before metrics
+	lastBucket   *headBucket   // the one that add was asked for last, of lastMetric
+	lastMetric   uint32
+	serial       uint64 // of the heads since the file was opened
+	slab         rows.Slab
+	scratch      []byte
+	largeBuckets []largeBucket // those with more than maxUnmergedDeltas deltas; only appended to
+	deltaCount   uint32        // so far; a view of the head is this number
+	bytes        int64         // of deltas and new names, with what holding them costs
 
-	marks       map[MarkKey][]byte // payloads of the rows that have changed; nil for one that goes
-	markChanges int                // how often they have
-	deferred    int                // ticks at which its flush was put off
-	liveness    livenessLog
-	settled     []settlement
-	important   bool // holds more than ticks
+	marks         map[MarkKey][]byte // payloads of the rows that have changed; nil for one that goes
+	markChanges   int                // how often they have
+	deferredTicks int                // ticks at which its flush was put off
+	liveness      livenessLog
+	resolved      []resolvedBatch
+	needsFlush    bool // holds more than ticks
 
-	// end is what the state machine was when the head was frozen.
-	end     state
-	cluster Cluster
-	config  configuration
+	// endState is what the state machine was when the head was frozen.
+	endState state
+	cluster  Cluster
+	config   raftConfiguration
 	// groupings were activated or retired at that moment.
 	groupings []*grouping
 }
@@ -87,16 +87,16 @@ type largeBucket struct {
 // settling of a batch occupies.
 const deltaOverhead = 64
 
-// cut is what a head got up to a delete, and the delete.
-type cut struct {
+// headSegment is what a head got up to a delete, and the delete.
+type headSegment struct {
 	metrics map[uint32]map[int64]*headBucket
 	removal *removal
 }
 
-// cut begins a new part of the head behind a delete.
-func (h *head) cut(r *removal) {
-	h.cuts = append(h.cuts, cut{h.metrics, r})
-	h.metrics, h.last = make(map[uint32]map[int64]*headBucket), nil
+// splitAtRemoval begins a new part of the head behind a delete.
+func (h *head) splitAtRemoval(r *removal) {
+	h.segments = append(h.segments, headSegment{h.metrics, r})
+	h.metrics, h.lastBucket = make(map[uint32]map[int64]*headBucket), nil
 }
 
 func newHead() *head {
@@ -106,20 +106,20 @@ func newHead() *head {
 // add appends a delta. The sketch is copied: it may alias a log entry of many
 // times its size.
 func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool) {
-	b := h.last
+	b := h.lastBucket
 	if b == nil || b.start != start || h.lastMetric != metric {
 		b = h.bucket(metric, start)
-		h.last, h.lastMetric = b, metric
+		h.lastBucket, h.lastMetric = b, metric
 	}
-	kept := h.keep(d.Sketch)
-	h.push(metric, b, delta{sketch: kept, count: d.Count, node: node, serial: h.deltas, late: late})
-	h.deltas++
+	kept := h.copyCompact(d.Sketch)
+	h.appendDelta(metric, b, delta{sketch: kept, count: d.Count, node: node, serial: h.deltaCount, late: late})
+	h.deltaCount++
 	h.bytes += int64(len(kept))
 }
 
-// keep returns a compact copy of a sketch. One that cannot be read is copied as it is: Apply
+// copyCompact returns a compact copy of a sketch. One that cannot be read is copied as it is: Apply
 // cannot fail, and the first merge of it reports the error.
-func (h *head) keep(encoded []byte) []byte {
+func (h *head) copyCompact(encoded []byte) []byte {
 	compact, err := sketch.AppendCompact(h.scratch[:0], encoded)
 	if err != nil {
 		return h.slab.Copy(encoded)
@@ -128,24 +128,24 @@ func (h *head) keep(encoded []byte) []byte {
 	return h.slab.Copy(compact)
 }
 
-func (h *head) push(metric uint32, b *headBucket, d delta) {
-	b.deltas = push(b.deltas, d)
+func (h *head) appendDelta(metric uint32, b *headBucket, d delta) {
+	b.deltas = appendDoubling(b.deltas, d)
 	h.bytes += deltaOverhead
-	if len(b.deltas) == mergeNow+1 {
-		h.large = append(h.large, largeBucket{metric, b})
+	if len(b.deltas) == maxUnmergedDeltas+1 {
+		h.largeBuckets = append(h.largeBuckets, largeBucket{metric, b})
 	}
 }
 
 // addToTotals appends the delta that was added last to totals. They share its sketch.
 func (h *head) addToTotals(totals []*total, start int64) {
 	for _, t := range totals {
-		h.push(t.number, h.bucket(t.number, start), h.last.deltas[len(h.last.deltas)-1])
+		h.appendDelta(t.number, h.bucket(t.number, start), h.lastBucket.deltas[len(h.lastBucket.deltas)-1])
 	}
 }
 
-// push appends to a list that grows for as long as its head does. append makes a
+// appendDoubling appends to a list that grows for as long as its head does. append makes a
 // long one a quarter longer at a time, and so takes five times the memory that stays.
-func push[T any](list []T, v T) []T {
+func appendDoubling[T any](list []T, v T) []T {
 	if len(list) == cap(list) {
 		list = slices.Grow(list, len(list)+1)
 	}
@@ -161,12 +161,12 @@ func (h *head) addSum(m *metric, start int64, s *Sum) {
 		return
 	}
 	first := &b.deltas[from]
-	first.sum = &sum{h.keep(s.Sketch), s.Deltas}
+	first.batchMerge = &mergedDeltas{h.copyCompact(s.Sketch), s.Deltas}
 	h.bytes += int64(len(s.Sketch)) + deltaOverhead
 	for _, t := range m.totals {
 		deltas := h.bucket(t.number, start).deltas
 		if from := len(deltas) - s.Deltas; from >= 0 && deltas[from].serial == first.serial {
-			deltas[from].sum = first.sum
+			deltas[from].batchMerge = first.batchMerge
 		}
 	}
 }
@@ -193,9 +193,9 @@ type bucketView struct {
 	deltas []delta
 }
 
-// view appends the buckets of a metric, in no order, as they were when the head had so many
+// appendBucketViews appends the buckets of a metric, in no order, as they were when the head had so many
 // deltas.
-func (h *head) view(dst []bucketView, metric, deltas uint32) []bucketView {
+func (h *head) appendBucketViews(dst []bucketView, metric, deltas uint32) []bucketView {
 	add := func(buckets map[int64]*headBucket) {
 		for start, b := range buckets {
 			n, _ := slices.BinarySearchFunc(b.deltas, deltas, func(d delta, serial uint32) int { return cmp.Compare(d.serial, serial) })
@@ -204,7 +204,7 @@ func (h *head) view(dst []bucketView, metric, deltas uint32) []bucketView {
 			}
 		}
 	}
-	for _, c := range h.cuts {
+	for _, c := range h.segments {
 		add(c.metrics[metric])
 	}
 	add(h.metrics[metric])
@@ -215,8 +215,8 @@ func sortByNode(deltas []delta) {
 	slices.SortFunc(deltas, func(a, b delta) int { return cmp.Compare(a.node, b.node) })
 }
 
-// accumulator returns an empty one from the pool.
-func (db *DB) accumulator(precision int) *sketch.Accumulator {
+// getAccumulator returns an empty one from the pool.
+func (db *DB) getAccumulator(precision int) *sketch.Accumulator {
 	a, ok := db.accumulators.Get().(*sketch.Accumulator)
 	if !ok {
 		return sketch.NewAccumulator(precision)
@@ -225,40 +225,40 @@ func (db *DB) accumulator(precision int) *sketch.Accumulator {
 	return a
 }
 
-// mergeOf returns a merge of the first of the deltas of a view, which leaves at most slack
+// mergePrefix returns a merge of the first of the deltas of a view, which leaves at most slack
 // of them out. It is empty if that allows for none. metric.fleetMu is held.
-func (b *headBucket) mergeOf(deltas []delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (sum, error) {
+func (b *headBucket) mergePrefix(deltas []delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (mergedDeltas, error) {
 	at := len(b.merges)
-	for at > 0 && b.merges[at-1].deltas > len(deltas) {
+	for at > 0 && b.merges[at-1].deltaCount > len(deltas) {
 		at--
 	}
-	var begun sum
+	var begun mergedDeltas
 	if at > 0 {
 		begun = b.merges[at-1]
 	}
-	if len(deltas)-begun.deltas <= slack {
+	if len(deltas)-begun.deltaCount <= slack {
 		return begun, nil
 	}
 	acc.Reset(precision)
-	if begun.deltas > 0 {
+	if begun.deltaCount > 0 {
 		if err := acc.MergeCompact(begun.sketch); err != nil {
-			return sum{}, err
+			return mergedDeltas{}, err
 		}
 	}
-	rest := deltas[begun.deltas:]
+	rest := deltas[begun.deltaCount:]
 	for i := 0; len(rest) > 0; i++ {
 		y.yield(i, yieldDeltas)
 		next, n := rest[0].sketch, 1
-		if s := rest[0].sum; s != nil && s.deltas <= len(rest) {
-			next, n = s.sketch, s.deltas
+		if s := rest[0].batchMerge; s != nil && s.deltaCount <= len(rest) {
+			next, n = s.sketch, s.deltaCount
 		}
 		if err := acc.MergeCompact(next); err != nil {
-			return sum{}, err
+			return mergedDeltas{}, err
 		}
 		rest = rest[n:]
 	}
-	merged := sum{acc.AppendCompact(nil), len(deltas)}
+	merged := mergedDeltas{acc.AppendCompact(nil), len(deltas)}
 	b.merges = slices.Insert(b.merges, at, merged)
-	b.merges = slices.Delete(b.merges, 0, max(0, len(b.merges)-keptMerges))
+	b.merges = slices.Delete(b.merges, 0, max(0, len(b.merges)-maxCachedMerges))
 	return merged, nil
 }

@@ -8,12 +8,12 @@ import (
 )
 
 const (
-	// A log clock that advances by more than maxStep in one entry may be wrong,
+	// A log clock that advances by more than maxClockStep in one entry may be wrong,
 	// and what expires by it is gone: it is held until it is accepted, or until it
-	// has gone on for proofTime in smaller steps. A larger step forgives longer
+	// has gone on for clockProbation in smaller steps. A larger step forgives longer
 	// standstills and believes worse clocks.
-	maxStep   = time.Hour
-	proofTime = 24 * time.Hour
+	maxClockStep   = time.Hour
+	clockProbation = 24 * time.Hour
 )
 
 // advanceClock takes the clock of an entry.
@@ -21,23 +21,23 @@ func (s *state) advanceClock(ms int64) {
 	before := s.clockMs
 	s.clockMs = max(before, ms)
 	switch {
-	case before != 0 && s.clockMs-before > maxStep.Milliseconds(): // 0: there was no clock yet
-		s.heldMs = s.clockMs
-	case s.clockMs-s.heldMs >= proofTime.Milliseconds():
-		s.heldMs = 0
+	case before != 0 && s.clockMs-before > maxClockStep.Milliseconds(): // 0: there was no clock yet
+		s.suspendedAtMs = s.clockMs
+	case s.clockMs-s.suspendedAtMs >= clockProbation.Milliseconds():
+		s.suspendedAtMs = 0
 	}
-	if s.heldMs == 0 {
+	if s.suspendedAtMs == 0 {
 		s.expiryMs = s.clockMs
 	}
-	s.passPeaks()
+	s.clearReachedPeaks()
 }
 
 // acceptClock lets expiry go on after a jump of the log clock.
 func (db *DB) acceptClock() {
-	db.live.heldMs, db.live.expiryMs = 0, db.live.clockMs
-	db.live.passPeaks()
-	db.forgetProducers()
-	db.expire()
+	db.live.suspendedAtMs, db.live.expiryMs = 0, db.live.clockMs
+	db.live.clearReachedPeaks()
+	db.evictExpiredProducers()
+	db.advanceCutoffs()
 }
 
 // changeRetention replaces how long tiers are kept.
@@ -46,33 +46,33 @@ func (db *DB) changeRetention(tiers window.Tiers) {
 		return
 	}
 	db.cluster.Tiers = slices.Clone(tiers)
-	db.current.important = true
-	db.expire()
+	db.current.needsFlush = true
+	db.advanceCutoffs()
 }
 
-// expire moves the horizons on to the expiry clock. They never move back: what
+// advanceCutoffs moves the horizons on to the expiry clock. They never move back: what
 // lies before them may be dropped already.
-func (db *DB) expire() {
+func (db *DB) advanceCutoffs() {
 	if db.cluster.ID == "" {
 		return
 	}
-	kept, moved := db.live.kept, db.live.horizons(db.cluster.Tiers)
+	kept, moved := db.live.cutoffs, db.live.cutoffsFor(db.cluster.Tiers)
 	if !slices.Equal(moved.node, kept.node) || !slices.Equal(moved.fleet, kept.fleet) {
-		db.live.kept = moved
+		db.live.cutoffs = moved
 	}
 }
 
-// horizons are those of tiers at the expiry clock, or where they are already.
-func (s *state) horizons(tiers window.Tiers) horizons {
+// cutoffsFor are those of tiers at the expiry clock, or where they are already.
+func (s *state) cutoffsFor(tiers window.Tiers) retentionCutoffs {
 	now := s.expiryMs / 1000
 	if s.expiryMs%1000 < 0 {
 		now--
 	}
 	node, fleet := tiers.Horizons(now)
 	for i := range node {
-		node[i], fleet[i] = max(node[i], s.kept.node[i]), max(fleet[i], s.kept.fleet[i])
+		node[i], fleet[i] = max(node[i], s.cutoffs.node[i]), max(fleet[i], s.cutoffs.fleet[i])
 	}
-	return horizons{node, fleet}
+	return retentionCutoffs{node, fleet}
 }
 
 // ClockHeld reports whether the log clock has jumped and expiry waits for
@@ -80,7 +80,7 @@ func (s *state) horizons(tiers window.Tiers) horizons {
 func (db *DB) ClockHeld() (expiryMs int64, held bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.live.expiryMs, db.live.heldMs != 0
+	return db.live.expiryMs, db.live.suspendedAtMs != 0
 }
 
 // Kept says from when on a tier has buckets, in unix seconds, for single nodes and
@@ -108,7 +108,7 @@ func (db *DB) Retention(other window.Tiers) (tiers window.Tiers, now, then []Kep
 			Message: "the widths of the tiers are fixed when the cluster is formed, those of this one are:\n" + db.cluster.Tiers.String(),
 		}
 	}
-	kept, moved := db.live.kept, db.live.horizons(other)
+	kept, moved := db.live.cutoffs, db.live.cutoffsFor(other)
 	for i := range db.cluster.Tiers {
 		now = append(now, Kept{kept.node[i], kept.fleet[i]})
 		then = append(then, Kept{moved.node[i], moved.fleet[i]})

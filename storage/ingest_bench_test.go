@@ -19,7 +19,7 @@ func BenchmarkIngest(b *testing.B) {
 			for b.Loop() {
 				db := newDB(b)
 				f := newFeed(nodes)
-				before := db.gen.Stats().TxStats
+				before := db.file.Stats().TxStats
 				var entries []*Entry
 				for i := range buckets {
 					start := int64(i) * 10
@@ -51,7 +51,7 @@ func BenchmarkIngest(b *testing.B) {
 					cpu += cpuTime() - began
 					entries = entries[:0]
 				}
-				after := db.gen.Stats().TxStats
+				after := db.file.Stats().TxStats
 				pages += after.GetPageAlloc() - before.GetPageAlloc()
 				_ = db.Kill()
 			}

@@ -18,21 +18,21 @@ func TestLayout_IsPinned(t *testing.T) {
 			t.Errorf("%s = %x, want %s", name, got, want)
 		}
 	}
-	s := state{index: 300, term: 2, clockMs: 1000, total: 5, metrics: 1, nodes: 2, rolledUp: []int64{0, -1}}
+	s := state{index: 300, term: 2, clockMs: 1000, totalValues: 5, metrics: 1, nodes: 2, rolledUp: []int64{0, -1}}
 	f("state", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01")
-	s.progress, s.kept, s.expiryMs, s.heldMs = []rows.SeriesKey{{}, {Metric: 7, Node: 3}}, horizons{[]int64{60, 0}, []int64{0, -600}}, 900, 1000
+	s.rollupProgress, s.cutoffs, s.expiryMs, s.suspendedAtMs = []rows.SeriesKey{{}, {Metric: 7, Node: 3}}, retentionCutoffs{[]int64{60, 0}, []int64{0, -600}}, 900, 1000
 	f("state with tiers", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f")
 	s.peakMs, s.peakExpiryMs = 2000, 1500
 	f("state with peaks", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817")
 	s.removals = []removal{{
-		index: 300, metric: 0, span: window.Span{From: -10, To: 50}, until: 20, tier: 1, at: 60, set: rows.AppendNodeSet(nil, []uint32{1}),
-		nodesFrom: []int64{60, 0}, ahead: []tierBucket{{1, 120}},
+		index: 300, metric: 0, span: window.Span{From: -10, To: 50}, until: 20, tier: 1, cleanBefore: 60, nodeSet: rows.AppendNodeSet(nil, []uint32{1}),
+		nodesFrom: []int64{60, 0}, cleanedEarly: []tierBucket{{1, 120}},
 	}}
 	f("state with a delete", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817"+
 		"01"+"ac02"+"00"+"13"+"3c"+"28"+"01"+"78"+"020001"+"02"+"7800"+"01"+"01f001")
 	withDelete := s.append(nil)
-	s.removals[0].moves, s.removals[0].into, s.removals[0].kept = true, 0, horizons{[]int64{60, 0}, []int64{0, -600}}
-	s.rulings = rulings{{
+	s.removals[0].movesRows, s.removals[0].targetMetric, s.removals[0].cutoffs = true, 0, retentionCutoffs{[]int64{60, 0}, []int64{0, -600}}
+	s.quarantineRules = ruleList{{
 		Quarantine: Quarantine{Deletion: Deletion{Metric: "m", Nodes: []string{"a*"}, Span: window.Span{From: -10, To: 50}}, Release: true, Reason: "why", By: "me"},
 		Index:      300, AtMs: 1000, Ended: 301, EndedMs: 1500,
 	}}
@@ -47,11 +47,11 @@ func TestLayout_IsPinned(t *testing.T) {
 	}
 	c := Cluster{ID: "ab", Precision: 7, Tiers: window.Tiers{{Width: 10, KeepNode: 60}, {Width: 60}}}
 	f("cluster", c.append(nil), "026162"+"07"+"02"+"0a3c00"+"3c0000")
-	conf := configuration{300, []byte("xy")}
+	conf := raftConfiguration{300, []byte("xy")}
 	f("configuration", conf.append(nil), "ac02"+"7879")
 	table := producers{}
 	for i, seq := range []uint64{1, 2, 4} {
-		table.settle(settlement{id: ProducerID{15: 9}, seq: seq, lastMs: 1000, record: record{uint64(i) + 1, 300}})
+		table.resolve(resolvedBatch{id: ProducerID{15: 9}, seq: seq, lastMs: 1000, batchRecord: batchRecord{uint64(i) + 1, 300}})
 	}
 	f("producers", table.append(nil, 1000), "01"+"00000000000000000000000000000009"+"02"+"d00f"+"01"+
 		"0100000000000000ac02"+"0200000000000000ac02"+"01"+"0300000000000000ac02")
@@ -60,7 +60,7 @@ func TestLayout_IsPinned(t *testing.T) {
 func FuzzProducers(f *testing.F) {
 	table := producers{}
 	for seq := range uint64(12) {
-		table.settle(settlement{id: ProducerID{1}, seq: seq*seq + 1, lastMs: 1000, record: record{seq, 1}})
+		table.resolve(resolvedBatch{id: ProducerID{1}, seq: seq*seq + 1, lastMs: 1000, batchRecord: batchRecord{seq, 1}})
 	}
 	f.Add(table.append(nil, 1000))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -69,7 +69,7 @@ func FuzzProducers(f *testing.F) {
 			return
 		}
 		for _, p := range table {
-			if p.forgotten(math.MinInt64 / 2) {
+			if p.isExpired(math.MinInt64 / 2) {
 				return // so far back that no clock knows it
 			}
 		}
@@ -87,7 +87,7 @@ func FuzzMeta(f *testing.F) {
 	f.Add(count.Append(nil))
 	m := rows.MetricRow{Name: "m", Nodes: 2, Counters: count}
 	f.Add(m.Append(nil))
-	s.begin(1)
+	s.initTiers(1)
 	f.Add(s.append(nil))
 	s.peakMs, s.peakExpiryMs = 2000, 1500
 	f.Add(s.append(nil))
@@ -96,16 +96,16 @@ func FuzzMeta(f *testing.F) {
 	m.Coarsened = []rows.Coarsened{{Span: window.Span{From: -600, To: 600}, Tier: 1}}
 	f.Add(m.Append(nil))
 	s.metrics, s.nodes = 1, 2
-	s.removals = []removal{{span: window.Span{From: -10, To: 50}, set: rows.AppendNodeSet(nil, []uint32{1}), nodesFrom: []int64{60}, ahead: []tierBucket{{0, 120}}}}
+	s.removals = []removal{{span: window.Span{From: -10, To: 50}, nodeSet: rows.AppendNodeSet(nil, []uint32{1}), nodesFrom: []int64{60}, cleanedEarly: []tierBucket{{0, 120}}}}
 	f.Add(s.append(nil))
-	s.removals[0].moves, s.removals[0].kept.fleet = true, []int64{60}
+	s.removals[0].movesRows, s.removals[0].cutoffs.fleet = true, []int64{60}
 	f.Add(s.append(nil))
 	s.removals, s.peakMs = nil, 0
-	s.rulings = rulings{{Quarantine: Quarantine{Deletion: Deletion{Metric: "m", Span: everything}, Reason: "why"}, Index: 9}}
+	s.quarantineRules = ruleList{{Quarantine: Quarantine{Deletion: Deletion{Metric: "m", Span: allTime}, Reason: "why"}, Index: 9}}
 	f.Add(s.append(nil))
 	s.coarse = coarseList{{"m", window.Hour, window.Span{From: -3600, To: 7200}}}
 	f.Add(s.append(nil))
-	s.rulings = nil
+	s.quarantineRules = nil
 	f.Add(s.append(nil))
 	s.tokens = tokenList{{Name: "ci", Role: "write", Metrics: []string{"lat*"}, Secrets: []Secret{{ExpiresMs: 7}}}}
 	f.Add(s.append(nil))

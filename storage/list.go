@@ -32,7 +32,7 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 	}
 	return db.listMetrics(ctx, f, func(l *lister) ([]*metric, error) {
 		db.mu.RLock()
-		metrics := l.names.variants("", text)
+		metrics := l.catalogue.variants("", text)
 		db.mu.RUnlock()
 		slices.SortFunc(metrics, byText)
 		return slices.DeleteFunc(metrics, func(m *metric) bool { return !l.visible.includes(m) }), nil
@@ -45,9 +45,9 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
 	var metrics []*metric // those that have values
 	db.mu.RLock()
-	kept := db.live.retained(true)
-	for _, m := range db.names.metrics {
-		if (!m.seen.empty() || m.damagedSeries) && !m.shadow && m.extent.Overlaps(kept) {
+	kept := db.live.retainedSpan(true)
+	for _, m := range db.catalogue.metrics {
+		if (!m.seenNodes.empty() || m.hasCorruptSeries) && !m.isShadow && m.extent.Overlaps(kept) {
 			metrics = append(metrics, m)
 		}
 	}
@@ -71,7 +71,7 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 		db.mu.RLock()
 		defer db.mu.RUnlock()
 		for _, name := range chosen {
-			if m := l.names.metricNumbers[name]; m != nil { // a snapshot may have replaced the catalogue
+			if m := l.catalogue.metricsByName[name]; m != nil { // a snapshot may have replaced the catalogue
 				metrics = append(metrics, m)
 			}
 		}
@@ -82,21 +82,21 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 
 // listMetrics returns the counters of those of the chosen metrics that have unexpired rows.
 func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*lister) ([]*metric, error)) (infos []MetricInfo, index uint64, err error) {
-	err = db.list(ctx, f, func(l *lister) error {
+	err = db.withLister(ctx, f, func(l *lister) error {
 		index = l.index
 		metrics, err := choose(l)
 		if err != nil {
 			return err
 		}
 		for _, m := range metrics {
-			if err := l.alive(ctx); err != nil {
+			if err := l.checkAborted(ctx); err != nil {
 				return err
 			}
 			row, err := l.metricRow(m)
 			if err != nil {
 				return err
 			}
-			if row.Count == 0 || row.Last < l.shown.oldestKept(true) {
+			if row.Count == 0 || row.Last < l.visibleState.oldestKept(true) {
 				continue // deleted, expired, or named by an entry after this view
 			}
 			infos = append(infos, MetricInfo{
@@ -118,22 +118,22 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 	if err != nil {
 		return row, err
 	}
-	cells := v.cells(m.number)
+	cells := v.headBuckets(m.number)
 	if len(cells) == 0 {
 		return row, nil
 	}
 	record := row // as in the file
 	var fresh rows.NodeSet
 	for len(cells) > 0 {
-		n := sameStart(cells)
+		n := countSameStart(cells)
 		fleet, err := v.baseRow(m, &record, cells[0].start)
 		if err != nil {
 			return row, err
 		}
-		stored, inHole := fleet.Sketch != nil, coarsenedTo(row.Coarsened, cells[0].start) > 0
+		stored, inCoarsened := fleet.Sketch != nil, coarsenedTo(row.Coarsened, cells[0].start) > 0
 		for _, c := range cells[:n] {
 			for _, d := range c.deltas {
-				row.Add(d.count, c.start, stored || d.late || inHole)
+				row.Add(d.count, c.start, stored || d.late || inCoarsened)
 				stored = stored || !d.late
 				fresh.Add(d.node)
 			}
@@ -143,7 +143,7 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 	for _, node := range fresh.AppendTo(nil) {
 		c, err := v.storedSeries().Get(rows.SeriesKey{Metric: m.number, Node: node})
 		if err != nil {
-			return row, damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
+			return row, newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
 		}
 		if c.Count == 0 {
 			row.Nodes++
@@ -172,14 +172,14 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 	var all []nodeCounters
 	known := false
 	err = fileops.Guard(func() error {
-		for _, m := range v.selectIn(everything, nil) {
+		for _, m := range v.selectIn(allTime, nil) {
 			series, err := v.series(ctx, m)
 			if err != nil {
 				return err
 			}
 			for _, c := range series {
-				known = known || expired || c.Last >= v.shown.oldestKept(true)
-				if expired || c.Last >= v.shown.oldestKept(false) {
+				known = known || expired || c.Last >= v.visibleState.oldestKept(true)
+				if expired || c.Last >= v.visibleState.oldestKept(false) {
 					all = append(all, c)
 				}
 			}
@@ -239,18 +239,18 @@ type nodeCounters struct {
 // seriesList is the counters of many nodes: those of the file by number, and behind them
 // those that only the head has.
 type seriesList struct {
-	list  []nodeCounters
-	filed int
-	fresh map[uint32]int // by node, where in the list it is
+	list        []nodeCounters
+	storedCount int
+	headOnly    map[uint32]int // by node, where in the list it is
 }
 
 // of returns the counters of a node, which may be new.
 func (s *seriesList) of(node uint32) *rows.Counters {
-	at, ok := slices.BinarySearchFunc(s.list[:s.filed], node, func(c nodeCounters, n uint32) int { return cmp.Compare(c.node, n) })
+	at, ok := slices.BinarySearchFunc(s.list[:s.storedCount], node, func(c nodeCounters, n uint32) int { return cmp.Compare(c.node, n) })
 	if !ok {
-		if at, ok = s.fresh[node]; !ok {
+		if at, ok = s.headOnly[node]; !ok {
 			at = len(s.list)
-			s.fresh[node] = at
+			s.headOnly[node] = at
 			s.list = append(s.list, nodeCounters{node: node})
 		}
 	}
@@ -263,19 +263,19 @@ func (v *view) series(ctx context.Context, m *metric) ([]nodeCounters, error) {
 	if err != nil {
 		return nil, err
 	}
-	series := &seriesList{list: make([]nodeCounters, 0, min(row.Nodes, v.nodes.len())), fresh: make(map[uint32]int)}
+	series := &seriesList{list: make([]nodeCounters, 0, min(row.Nodes, v.nodes.len())), headOnly: make(map[uint32]int)}
 	err = v.eachSeries(ctx, m, func(node uint32, c rows.Counters) { series.list = append(series.list, nodeCounters{node, c}) })
 	if err != nil {
 		return nil, err
 	}
-	series.filed = len(series.list)
-	cells := v.cells(m.number)
+	series.storedCount = len(series.list)
+	cells := v.headBuckets(m.number)
 	for len(cells) > 0 {
-		if err := v.alive(ctx); err != nil {
+		if err := v.checkAborted(ctx); err != nil {
 			return nil, err
 		}
-		n := sameStart(cells)
-		if err := v.addCells(series, m, &row, cells[:n]); err != nil {
+		n := countSameStart(cells)
+		if err := v.addHeadBuckets(series, m, &row, cells[:n]); err != nil {
 			return nil, err
 		}
 		cells = cells[n:]
@@ -286,7 +286,7 @@ func (v *view) series(ctx context.Context, m *metric) ([]nodeCounters, error) {
 // eachSeries calls fn for every node of a metric in the file, and knows from the
 // metric's counters how many there must be.
 func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.Counters)) error {
-	if m.number >= v.file.metrics {
+	if m.number >= v.fileState.metrics {
 		return nil
 	}
 	row, err := readMetricRow(v.tx, m.number)
@@ -296,23 +296,23 @@ func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.C
 	n := uint32(0)
 	for series, err := range v.storedSeries().Of(m.number) {
 		if err != nil {
-			return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
+			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
 		}
 		fn(series.Node, series.Counters)
-		if n++; n%checkEvery == 0 {
-			if err := v.alive(ctx); err != nil {
+		if n++; n%contextCheckInterval == 0 {
+			if err := v.checkAborted(ctx); err != nil {
 				return err
 			}
 		}
 	}
 	if n != row.Nodes {
-		return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q", m.name), fmt.Errorf("%d nodes, %d are right", n, row.Nodes))
+		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), fmt.Errorf("%d nodes, %d are right", n, row.Nodes))
 	}
 	return nil
 }
 
-// addCells adds the head's deltas of one bucket to the counters of its nodes.
-func (v *view) addCells(series *seriesList, m *metric, row *rows.MetricRow, cells []bucketView) error {
+// addHeadBuckets adds the head's deltas of one bucket to the counters of its nodes.
+func (v *view) addHeadBuckets(series *seriesList, m *metric, row *rows.MetricRow, cells []bucketView) error {
 	start := cells[0].start
 	stored, err := v.storedNodes(m, row, start)
 	if err != nil {
@@ -335,7 +335,7 @@ func (v *view) storedNodes(m *metric, row *rows.MetricRow, start int64) (*rows.N
 	}
 	if err := nodes.Union(fleet.Set, v.nodes.len()); err != nil {
 		bucket := v.cluster.Tiers.Base().Bucket(start)
-		return nil, damagedAt(rows.FleetTable(bucket.Width), rowName(m.name, window.AllNodes, bucket), err)
+		return nil, newDamagedError(rows.FleetTable(bucket.Width), rowName(m.name, window.AllNodes, bucket), err)
 	}
 	return nodes, nil
 }

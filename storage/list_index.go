@@ -61,7 +61,7 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 		err := l.collect(l.valuePostings(window.UnitLabel), units)
 		listed := len(units) > 0
 		if err == nil && !listed {
-			listed, err = l.hasWitness(len(l.metrics), func(i int) int { return i })
+			listed, err = l.anySelected(len(l.metrics), func(i int) int { return i })
 		}
 		if delete(units, ""); listed {
 			names[nameOf(l.metrics[0])] = slices.Sorted(maps.Keys(units))
@@ -77,13 +77,13 @@ func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) 
 // LabelNames returns the sorted names of the labels of the selected metrics. Resource
 // labels have their prefix.
 func (db *DB) LabelNames(ctx context.Context, f Filter) ([]string, error) {
-	return db.distinct(ctx, f, (*familyLister).namePostings)
+	return db.distinctKeys(ctx, f, (*familyLister).namePostings)
 }
 
 // LabelValues returns the sorted values of a label in the selected metrics that have it.
 // As in a selector, the label may stand for a resource label.
 func (db *DB) LabelValues(ctx context.Context, f Filter, label string) ([]string, error) {
-	return db.distinct(ctx, f, func(l *familyLister) []posting { return l.valuePostings(label) })
+	return db.distinctKeys(ctx, f, func(l *familyLister) []posting { return l.valuePostings(label) })
 }
 
 // NodeIDs returns the sorted ids of the selected nodes that have unexpired rows of a
@@ -127,7 +127,7 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 // metric and node, and at most limit of them.
 func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, error) {
 	var series []Series
-	err := db.list(ctx, f, func(l *lister) error {
+	err := db.withLister(ctx, f, func(l *lister) error {
 		metrics, err := l.matchingMetrics()
 		if err != nil {
 			return err
@@ -157,8 +157,8 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 	return series, nil
 }
 
-// distinct returns the sorted keys of the postings that have a witness.
-func (db *DB) distinct(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
+// distinctKeys returns the sorted keys of the postings that have a witness.
+func (db *DB) distinctKeys(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
 	found := make(map[string]bool)
 	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collect(postings(l), found) }); err != nil {
 		return nil, err
@@ -180,34 +180,34 @@ type lister struct {
 	scratch      []uint32      // see countersOf
 
 	// These serve eachLiveSeries, and are made on first use.
-	events  *eventIndex
-	fold    *livenessFold
-	shadows *shadows
+	events           *eventIndex
+	fold             *livenessFold
+	quarantineRouter *quarantineRouter
 }
 
-// tick counts a step of the work, and returns now and then whether the listing has to stop.
-func (l *lister) tick() error {
-	if l.steps++; l.steps%checkEvery != 0 {
+// countStep counts a step of the work, and returns now and then whether the listing has to stop.
+func (l *lister) countStep() error {
+	if l.steps++; l.steps%contextCheckInterval != 0 {
 		return nil
 	}
-	return l.alive(l.ctx)
+	return l.checkAborted(l.ctx)
 }
 
-// list calls fn with a lister for a new view.
-func (db *DB) list(ctx context.Context, f Filter, fn func(*lister) error) error {
+// withLister calls fn with a lister for a new view.
+func (db *DB) withLister(ctx context.Context, f Filter, fn func(*lister) error) error {
 	var concerned *selection
 	if len(f.Names) == 1 { // so that deletes of other names do not hold it up
 		if sel, err := window.ParseSelector(f.Names[0] + "{*}"); err == nil {
 			concerned = &selection{sel: sel, open: true}
 		}
 	}
-	v, err := db.begin(ctx, concerned)
+	v, err := db.openView(ctx, concerned)
 	if err != nil {
 		return err
 	}
 	defer v.close()
 	if f.Span.IsAll() {
-		f.Span = everything
+		f.Span = allTime
 	}
 	l := &lister{view: v, ctx: ctx, filter: f, visible: visibilityOf(ctx)}
 	return fileops.Guard(func() error { return fn(l) })
@@ -215,14 +215,14 @@ func (db *DB) list(ctx context.Context, f Filter, fn func(*lister) error) error 
 
 // eachFamily is lister.eachFamily for a new view.
 func (db *DB) eachFamily(ctx context.Context, f Filter, fn func(*familyLister) error) error {
-	return db.list(ctx, f, func(l *lister) error { return l.eachFamily(fn) })
+	return db.withLister(ctx, f, func(l *lister) error { return l.eachFamily(fn) })
 }
 
 // selects reports whether the filter selects a first and a last bucket, given by their
 // starts, of rows of the fleet or of a node.
 func (l *lister) selects(first, last int64, fleet bool) bool {
 	span := l.filter.Span
-	return first < span.To && last+int64(l.cluster.Tiers.Base()) > span.From && last >= l.shown.oldestKept(fleet)
+	return first < span.To && last+int64(l.cluster.Tiers.Base()) > span.From && last >= l.visibleState.oldestKept(fleet)
 }
 
 // maySelect is false only if the extent of a metric rules it out. DB.mu is held.
@@ -230,8 +230,8 @@ func (l *lister) maySelect(m *metric) bool {
 	return !m.extent.Empty() && l.selects(m.extent.From, m.extent.To-1, true)
 }
 
-// confirm reports whether the counters of a metric meet the span and the node condition.
-func (l *lister) confirm(m *metric) (bool, error) {
+// confirmByCounters reports whether the counters of a metric meet the span and the node condition.
+func (l *lister) confirmByCounters(m *metric) (bool, error) {
 	if l.filter.Node != nil {
 		nodes, err := l.nodesWithValues(m)
 		return len(nodes) > 0, err
@@ -242,11 +242,11 @@ func (l *lister) confirm(m *metric) (bool, error) {
 	}
 	c := row.Counters
 	if c.Count == 0 || !l.selects(c.First, c.Last, true) { // the head can only widen them
-		for _, cell := range l.cells(m.number) {
+		for _, cell := range l.headBuckets(m.number) {
 			c.Add(1, cell.start, true)
 		}
 	}
-	return c.Count > 0 && l.selects(c.First, c.Last, true), l.tick()
+	return c.Count > 0 && l.selects(c.First, c.Last, true), l.countStep()
 }
 
 // wantedNodes returns the nodes that may still be listed: at first those whose extent does
@@ -258,7 +258,7 @@ func (l *lister) wantedNodes() *rows.NodeSet {
 	widest := l.cluster.Tiers[len(l.cluster.Tiers)-1].Width
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
-	l.wanted = l.names.nodeExtents.selected(l.nodes.len(), func(first, last int64) bool {
+	l.wanted = l.catalogue.nodeExtents.selectNodes(l.nodes.len(), func(first, last int64) bool {
 		// A quarantine moves a row with the start of its bucket, in any tier.
 		return l.selects(first-int64(widest), last, false)
 	})
@@ -309,14 +309,14 @@ func (l *lister) countersOf(m *metric) (map[uint32]rows.Counters, error) {
 	wanted := l.wantedNodes()
 	var nodes []uint32
 	l.db.mu.RLock()
-	selectable, unseen := l.maySelect(m), m.unseenNodes
+	selectable, unseen := l.maySelect(m), m.mayHaveOtherNodes
 	if selectable && !unseen {
-		nodes = slices.AppendSeq(l.scratch[:0], m.seen.common(wanted))
+		nodes = slices.AppendSeq(l.scratch[:0], m.seenNodes.intersection(wanted))
 		l.scratch = nodes
 	}
 	l.db.mu.RUnlock()
 	nodes = slices.DeleteFunc(nodes, func(n uint32) bool { return !l.wants(n) })
-	if err := l.tick(); err != nil || !selectable || !unseen && len(nodes) == 0 {
+	if err := l.countStep(); err != nil || !selectable || !unseen && len(nodes) == 0 {
 		return nil, err
 	}
 	counters := make(map[uint32]rows.Counters, len(nodes))
@@ -330,12 +330,12 @@ func (l *lister) countersOf(m *metric) (map[uint32]rows.Counters, error) {
 		err = l.eachSeries(l.ctx, m, add)
 	} else {
 		slices.Sort(nodes)
-		err = l.extentOfFew(&target{metric: m}, nodes, add)
+		err = l.lookUpSeries(&queryTarget{metric: m}, nodes, add)
 	}
 	if err != nil {
 		return nil, err
 	}
-	for _, cell := range l.cells(m.number) {
+	for _, cell := range l.headBuckets(m.number) {
 		for _, d := range cell.deltas {
 			if l.wants(d.node) {
 				c := counters[d.node]
@@ -362,7 +362,7 @@ func (l *lister) matchingMetrics() ([]*metric, error) {
 // familyLister is a lister for the metrics of one name.
 type familyLister struct {
 	*lister
-	family  *family
+	family  *metricFamily
 	metrics []*metric // of the family when the view was taken, or later
 	indexed bool      // whether it had a label index then
 
@@ -371,31 +371,31 @@ type familyLister struct {
 	passed []uint64
 	// confirmed holds the results of confirm, by position.
 	confirmed map[int]bool
-	// nodesTested says that testNodes has run.
+	// nodesTested says that applyNodeFilter has run.
 	nodesTested bool
 }
 
 // eachFamily calls fn for the families that have a name of the filter, in no order.
 func (l *lister) eachFamily(fn func(*familyLister) error) error {
 	var families []familyLister
-	add := func(f *family) {
-		if f != nil && !f.metrics[0].shadow {
+	add := func(f *metricFamily) {
+		if f != nil && !f.metrics[0].isShadow {
 			families = append(families, familyLister{lister: l, family: f, metrics: slices.Clip(f.metrics), indexed: f.labels != nil})
 		}
 	}
 	names := slices.Compact(slices.Sorted(slices.Values(l.filter.Names)))
 	l.db.mu.RLock()
 	if l.filter.Names == nil {
-		for _, f := range l.names.families {
+		for _, f := range l.catalogue.families {
 			add(f)
 		}
 	}
 	for _, name := range names {
-		add(l.names.families[name])
+		add(l.catalogue.families[name])
 	}
 	l.db.mu.RUnlock()
 	for _, f := range families {
-		if err := l.tick(); err != nil {
+		if err := l.countStep(); err != nil {
 			return err
 		}
 		if l.visible.byName && !l.visible.includes(f.metrics[0]) {
@@ -468,7 +468,7 @@ func (l *familyLister) matchingInFamily() []*metric {
 	var metrics []*metric
 	for p, m := range l.metrics {
 		if l.matches(p) {
-			metrics = push(metrics, m)
+			metrics = appendDoubling(metrics, m)
 		}
 	}
 	return metrics
@@ -526,7 +526,7 @@ func (l *familyLister) collect(postings []posting, found map[string]bool) error 
 		if found[p.key] {
 			continue
 		}
-		ok, err := l.hasWitness(len(p.positions), func(i int) int { return int(p.positions[i]) })
+		ok, err := l.anySelected(len(p.positions), func(i int) int { return int(p.positions[i]) })
 		if err != nil {
 			return err
 		}
@@ -537,8 +537,8 @@ func (l *familyLister) collect(postings []posting, found map[string]bool) error 
 	return nil
 }
 
-// hasWitness reports whether the filter selects the metric at one of n ascending positions.
-func (l *familyLister) hasWitness(n int, position func(int) int) (bool, error) {
+// anySelected reports whether the filter selects the metric at one of n ascending positions.
+func (l *familyLister) anySelected(n int, position func(int) int) (bool, error) {
 	mayBeLive := false
 	for i := n - 1; i >= 0; i-- {
 		l.db.mu.RLock()
@@ -559,7 +559,7 @@ func (l *familyLister) hasWitness(n int, position func(int) int) (bool, error) {
 		ok, known := l.confirmed[p]
 		if !known {
 			var err error
-			if ok, err = l.confirm(l.metrics[p]); err != nil {
+			if ok, err = l.confirmByCounters(l.metrics[p]); err != nil {
 				return false, err
 			}
 			if l.confirmed == nil {
@@ -574,5 +574,5 @@ func (l *familyLister) hasWitness(n int, position func(int) int) (bool, error) {
 	if !mayBeLive {
 		return false, nil
 	}
-	return l.hasLiveWitness(n, position)
+	return l.anyLive(n, position)
 }

@@ -200,7 +200,7 @@ func TestListings_EqualBruteForce(t *testing.T) {
 			now += random.Int64N(400)
 			index++
 			old := written[len(written)-1-random.IntN(min(len(written), 100))]
-			span := []window.Span{everything, window.Width(600).Bucket(window.Width(600).Floor(old.Start)).Span()}[random.IntN(2)]
+			span := []window.Span{allTime, window.Width(600).Bucket(window.Width(600).Floor(old.Start)).Span()}[random.IntN(2)]
 			nodes := [][]string{nil, {old.Node}}[random.IntN(2)]
 			switch random.IntN(10) {
 			case 8, 9:
@@ -228,7 +228,7 @@ func TestListings_EqualBruteForce(t *testing.T) {
 				mustApply(t, db, batches(index, now*1000, batch(step, 1, now*1000, deltas...)))
 			}
 			if n := random.IntN(10); n < 2 {
-				db.work = []int{3, 1 << 16}[random.IntN(2)] // may leave rows of a quarantine unmoved
+				db.rowsPerTx = []int{3, 1 << 16}[random.IntN(2)] // may leave rows of a quarantine unmoved
 				mustFlush(t, db)
 				if n == 0 {
 					if err := db.Kill(); err != nil {

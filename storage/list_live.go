@@ -12,18 +12,18 @@ import (
 // are cheaper to read than liveness, so the listings turn to the functions in this file only
 // for what the counters have left open.
 
-// witnessBatch is how many metrics are scanned together for a live witness. A larger value
+// liveScanBatch is how many metrics are scanned together for a live witness. A larger value
 // seeks less often, and plans more rows that are not needed.
-const witnessBatch = 32
+const liveScanBatch = 32
 
-// hasLiveWitness reports whether a matching metric at one of n ascending positions has a
+// anyLive reports whether a matching metric at one of n ascending positions has a
 // selected series that was live in the span.
-func (l *familyLister) hasLiveWitness(n int, position func(int) int) (bool, error) {
-	l.testNodes()
-	var room [witnessBatch]*metric
+func (l *familyLister) anyLive(n int, position func(int) int) (bool, error) {
+	l.applyNodeFilter()
+	var room [liveScanBatch]*metric
 	for i := n - 1; i >= 0; {
 		batch := room[:0]
-		for ; i >= 0 && len(batch) < witnessBatch; i-- {
+		for ; i >= 0 && len(batch) < liveScanBatch; i-- {
 			if p := position(i); l.matches(p) {
 				batch = append(batch, l.metrics[p])
 			}
@@ -43,7 +43,7 @@ func (l *familyLister) hasLiveWitness(n int, position func(int) int) (bool, erro
 // appendLiveIDs appends the ids of the wanted nodes that were live in a matching metric, and
 // removes them from the wanted ones.
 func (l *familyLister) appendLiveIDs(ids []string) ([]string, error) {
-	if l.testNodes(); l.wantedNodes().Count == 0 {
+	if l.applyNodeFilter(); l.wantedNodes().Count == 0 {
 		return ids, nil
 	}
 	err := l.eachLiveSeries(l.matchingInFamily(), func(_ *metric, node uint32, _ []window.Span) error {
@@ -71,9 +71,9 @@ func (l *lister) appendLiveNodes(nodes []uint32, m *metric) ([]uint32, error) {
 	return nodes, err
 }
 
-// testNodes evaluates the node condition for the wanted nodes that the family may have, so that
+// applyNodeFilter evaluates the node condition for the wanted nodes that the family may have, so that
 // no row is read for the others.
-func (l *familyLister) testNodes() {
+func (l *familyLister) applyNodeFilter() {
 	if l.filter.Node == nil || l.nodesTested {
 		return
 	}

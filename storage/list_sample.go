@@ -36,7 +36,7 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 		defer db.mu.RUnlock()
 		for _, m := range metrics {
 			if !m.extent.Empty() {
-				first = min(first, max(m.extent.From, l.shown.oldestKept(true)))
+				first = min(first, max(m.extent.From, l.visibleState.oldestKept(true)))
 			}
 		}
 		return nil

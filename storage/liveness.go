@@ -15,15 +15,15 @@ import (
 //
 // The constants are rules of ClusterFormat2. Changing one needs a new format.
 const (
-	// reportCover is how many seconds beyond its bucket a report keeps a series live.
+	// reportCoverSeconds is how many seconds beyond its bucket a report keeps a series live.
 	// Further reports in that time stay out of the log. A larger value saves log entries
 	// and notices a silent series later.
-	reportCover = 30
+	reportCoverSeconds = 30
 
-	// maxLiveGap is the longest silence within one span, in seconds: a scrape interval of
-	// two minutes, plus reportCover. A larger value hides longer outages. A smaller one
+	// maxLiveGapSeconds is the longest silence within one span, in seconds: a scrape interval of
+	// two minutes, plus reportCoverSeconds. A larger value hides longer outages. A smaller one
 	// splits the spans of slow senders.
-	maxLiveGap = 120 + reportCover
+	maxLiveGapSeconds = 120 + reportCoverSeconds
 )
 
 // SeriesReport says that a series was live at some time without new values, or that it
@@ -64,8 +64,8 @@ type livenessStamp struct{ minute, horizon int64 }
 // as the rows of single nodes.
 func (s *state) livenessStamp() livenessStamp {
 	stamp := livenessStamp{minute: s.clockMs / 60_000, horizon: window.MinTime}
-	if n := len(s.kept.node); n > 0 {
-		stamp.horizon = s.kept.node[n-1]
+	if n := len(s.cutoffs.node); n > 0 {
+		stamp.horizon = s.cutoffs.node[n-1]
 	}
 	return stamp
 }
@@ -81,17 +81,17 @@ func (db *DB) logLiveness(e livenessEvent) {
 		l.stamps = append(l.stamps, stamp)
 	}
 	e.stamp = uint32(len(l.stamps) - 1)
-	l.events = push(l.events, e)
+	l.events = appendDoubling(l.events, e)
 	h.bytes += livenessEventBytes
-	h.important = true
+	h.needsFlush = true
 }
 
 // applySignal records a signal of a series in the base bucket that starts at the given time.
 // DB.mu is held.
 func (db *DB) applySignal(m *metric, node uint32, at int64, signal rows.Signal) {
-	if m.shadow {
+	if m.isShadow {
 		// A quarantined node still reports.
-		if m = db.names.metricNumbers[m.name[len(rows.ShadowMark):]]; m == nil {
+		if m = db.catalogue.metricsByName[m.name[len(rows.ShadowMark):]]; m == nil {
 			return
 		}
 	}
@@ -99,8 +99,8 @@ func (db *DB) applySignal(m *metric, node uint32, at int64, signal rows.Signal) 
 		return
 	}
 	span := rows.LiveSpan{First: at, Last: at, Signal: signal}
-	db.names.extendLive(m, node, span)
-	db.names.active.observe(m, node, span, db.live.clockMs/60_000)
+	db.catalogue.extendLive(m, node, span)
+	db.catalogue.active.observe(m, node, span, db.live.clockMs/60_000)
 	key := rows.LivenessKey{Group: node / rows.GroupSize, Metric: m.number}
 	db.logLiveness(livenessEvent{key: key, at: at, slot: uint8(node % rows.GroupSize), signal: signal})
 }
@@ -115,8 +115,8 @@ func (db *DB) applyReports(list []SeriesReport) {
 			db.addMetric(r.Metric)
 			db.addNode(r.Node)
 		}
-		m := db.names.metricNumbers[r.Metric]
-		node, ok := db.names.nodeNumber(r.Node)
+		m := db.catalogue.metricsByName[r.Metric]
+		node, ok := db.catalogue.nodeNumber(r.Node)
 		if m == nil || !ok {
 			continue
 		}
@@ -142,13 +142,13 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 	for _, group := range groups.AppendTo(nil) {
 		var mask uint64
 		first := group * rows.GroupSize
-		for slot := range min(db.names.nodes.len()-first, rows.GroupSize) {
-			if nodes.Match(db.names.nodes.id(first + slot)) {
+		for slot := range min(db.catalogue.nodes.len()-first, rows.GroupSize) {
+			if nodes.Match(db.catalogue.nodes.id(first + slot)) {
 				mask |= 1 << slot
 			}
 		}
 		if mask != 0 {
-			db.names.active.forget(m, group, mask)
+			db.catalogue.active.removeSeries(m, group, mask)
 			db.logLiveness(livenessEvent{key: rows.LivenessKey{Group: group, Metric: m.number}, at: int64(mask), delete: true})
 		}
 	}
@@ -157,7 +157,7 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 // extendLive adds the live time of a span to the extents of its metric and node. DB.mu is held.
 func (c *catalogue) extendLive(m *metric, node uint32, s rows.LiveSpan) {
 	span := liveTime(s, c.active.base)
-	m.live = hull(m.live, span)
+	m.liveExtent = enclosingSpan(m.liveExtent, span)
 	c.nodeExtents.extend(node, span.From, span.To-1)
 }
 
@@ -165,7 +165,7 @@ func (c *catalogue) extendLive(m *metric, node uint32, s rows.LiveSpan) {
 // metric to a set. Nearly all follow from the nodes that had values. The others have series
 // that were only reported, quarantined or deleted. DB.mu is held.
 func (m *metric) addLivenessGroups(groups *rows.NodeSet) {
-	for r := range m.seen.runs() {
+	for r := range m.seenNodes.runs() {
 		for group := r.first / rows.GroupSize; group <= r.last/rows.GroupSize; group++ {
 			groups.Add(group)
 		}
@@ -180,14 +180,14 @@ func (m *metric) addLivenessGroups(groups *rows.NodeSet) {
 func liveTime(s rows.LiveSpan, base window.Width) window.Span {
 	span := window.Span{From: s.First, To: s.Last + int64(base)}
 	if s.Signal == rows.SignalReport {
-		span.To += reportCover
+		span.To += reportCoverSeconds
 	}
 	return span
 }
 
-// joins reports whether signals in the buckets at earlier and later belong to one span.
-func joins(earlier, later int64, base window.Width) bool {
-	return later-earlier-int64(base) <= maxLiveGap
+// withinLiveGap reports whether signals in the buckets at earlier and later belong to one span.
+func withinLiveGap(earlier, later int64, base window.Width) bool {
+	return later-earlier-int64(base) <= maxLiveGapSeconds
 }
 
 // addSignal adds a signal to the spans of a series, in place.
@@ -202,14 +202,14 @@ func addSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base window.
 		spans[i].Signal = max(spans[i].Signal, signal)
 	case i >= 0 && signal == rows.SignalEnd && spans[i].Signal == rows.SignalEnd:
 		return spans // a repeated end must not keep the series live
-	case i >= 0 && joins(spans[i].Last, at, base):
+	case i >= 0 && withinLiveGap(spans[i].Last, at, base):
 		spans[i].Last, spans[i].Signal = at, signal
 	default:
 		i++
 		spans = slices.Insert(spans, i, rows.LiveSpan{First: at, Last: at, Signal: signal})
 	}
 	spans[i].Reported = spans[i].Reported || signal == rows.SignalReport
-	if i+1 < len(spans) && joins(at, spans[i+1].First, base) {
+	if i+1 < len(spans) && withinLiveGap(at, spans[i+1].First, base) {
 		return joinSpans(spans, i)
 	}
 	if len(spans) <= rows.MaxLiveSpans {
@@ -285,7 +285,7 @@ type livenessRun struct {
 	from, to int
 }
 
-func (r livenessRun) in(logs []livenessLog) livenessLog {
+func (r livenessRun) eventsIn(logs []livenessLog) livenessLog {
 	return livenessLog{events: logs[r.log].events[r.from:r.to], stamps: logs[r.log].stamps}
 }
 
@@ -302,7 +302,7 @@ func livenessRuns(logs []livenessLog, want func(*livenessEvent) bool) []liveness
 			if last := len(runs) - 1; last >= 0 && runs[last].key == e.key && runs[last].log == n && runs[last].to == i {
 				runs[last].to++
 			} else {
-				runs = push(runs, livenessRun{e.key, n, i, i + 1})
+				runs = appendDoubling(runs, livenessRun{e.key, n, i, i + 1})
 			}
 		}
 	}

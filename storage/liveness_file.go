@@ -36,25 +36,25 @@ func (f *livenessFold) load(key, value []byte) error {
 		err = f.Parse(payload)
 	}
 	if err != nil {
-		return damagedLiveness(key, err)
+		return livenessRowError(key, err)
 	}
 	return nil
 }
 
-func damagedLiveness(key []byte, err error) error {
-	return damagedAt(rows.TableLiveness, "key "+rows.KeyText(key), err)
+func livenessRowError(key []byte, err error) error {
+	return newDamagedError(rows.TableLiveness, "key "+rows.KeyText(key), err)
 }
 
 // writeLiveness folds the signals of the head into the file, and removes some expired spans.
 func (f *flusher) writeLiveness() error {
-	f.end.livenessRows = f.db.durable.state.livenessRows
-	logs := []livenessLog{f.h.liveness}
+	f.newState.livenessRows = f.db.durable.state.livenessRows
+	logs := []livenessLog{f.frozen.liveness}
 	runs := livenessRuns(logs, nil)
-	if len(runs) == 0 && f.end.livenessRows == 0 {
+	if len(runs) == 0 && f.newState.livenessRows == 0 {
 		return nil
 	}
-	fold := &livenessFold{base: f.h.cluster.Tiers.Base()}
-	horizon := f.h.end.livenessStamp().horizon
+	fold := &livenessFold{base: f.frozen.cluster.Tiers.Base()}
+	horizon := f.frozen.endState.livenessStamp().horizon
 	for i := 0; len(runs) > 0; i++ {
 		f.yielder.yield(i, yieldLivenessRows)
 		key := runs[0].key
@@ -67,7 +67,7 @@ func (f *flusher) writeLiveness() error {
 			return err
 		}
 		for ; len(runs) > 0 && runs[0].key == key; runs = runs[1:] {
-			fold.apply(runs[0].in(logs))
+			fold.apply(runs[0].eventsIn(logs))
 		}
 		fold.expire(horizon)
 		f.putLiveness(f.key, fold, value != nil)
@@ -75,7 +75,7 @@ func (f *flusher) writeLiveness() error {
 	if err := f.sweepLiveness(fold, horizon); err != nil {
 		return err
 	}
-	if f.end.livenessRows == 0 && f.w.Err == nil {
+	if f.newState.livenessRows == 0 && f.w.Err == nil {
 		return f.w.Tx.DeleteBucket([]byte(rows.TableLiveness))
 	}
 	return f.w.Err
@@ -88,11 +88,11 @@ func (f *flusher) putLiveness(key []byte, fold *livenessFold, stored bool) {
 		f.row = rows.Seal(rows.TableLiveness, key, fold.Append(f.row[:0]))
 		f.w.PutSealed(rows.TableLiveness, key, f.slab.Copy(f.row))
 		if !stored {
-			f.end.livenessRows++
+			f.newState.livenessRows++
 		}
 	case stored:
 		f.w.Delete(rows.TableLiveness, key)
-		f.end.livenessRows--
+		f.newState.livenessRows--
 	}
 }
 
@@ -127,11 +127,11 @@ func (f *flusher) sweepLiveness(fold *livenessFold, horizon int64) error {
 }
 
 // readLiveness checks all liveness rows, and rebuilds the indexes of active series and recent nodes.
-func (l *loaded) readLiveness(tx *bbolt.Tx) error {
+func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 	if l.cluster.ID == "" {
 		return nil
 	}
-	active := &l.names.active
+	active := &l.catalogue.active
 	active.base = l.cluster.Tiers.Base()
 	var fold livenessFold
 	var n uint64
@@ -140,23 +140,23 @@ func (l *loaded) readLiveness(tx *bbolt.Tx) error {
 		err := table.ForEach(func(key, value []byte) error {
 			k, err := rows.ParseLivenessKey(key)
 			if err != nil {
-				return damagedLiveness(key, err)
+				return livenessRowError(key, err)
 			}
 			if err := fold.load(key, value); err != nil {
 				return err
 			}
 			nodes := uint64(k.Group)*rows.GroupSize + uint64(bits.Len64(fold.Present))
 			if fold.Present == 0 || k.Metric >= l.state.metrics || nodes > uint64(l.state.nodes) {
-				return damagedLiveness(key, errors.New("the series is not in the catalogue"))
+				return livenessRowError(key, errors.New("the series is not in the catalogue"))
 			}
 			n++
 			indexer.addRow(k, &fold.LivenessRow)
 			for slot := range rows.Slots(fold.Present) {
 				for _, s := range fold.Series[slot].Spans {
-					l.names.extendLive(l.names.metrics[k.Metric], k.Group*rows.GroupSize+uint32(slot), s)
+					l.catalogue.extendLive(l.catalogue.metrics[k.Metric], k.Group*rows.GroupSize+uint32(slot), s)
 				}
 			}
-			active.restore(l.names.metrics[k.Metric], k.Group, &fold.LivenessRow, l.state.clockMs/60_000)
+			active.restore(l.catalogue.metrics[k.Metric], k.Group, &fold.LivenessRow, l.state.clockMs/60_000)
 			return nil
 		})
 		if err != nil {
@@ -165,7 +165,7 @@ func (l *loaded) readLiveness(tx *bbolt.Tx) error {
 	}
 	indexer.finishGroup()
 	if n != l.state.livenessRows {
-		return damagedAt(rows.TableLiveness, "all", fmt.Errorf("%d records, %d are right", n, l.state.livenessRows))
+		return newDamagedError(rows.TableLiveness, "all", fmt.Errorf("%d records, %d are right", n, l.state.livenessRows))
 	}
 	if l.cluster.Format < ClusterFormat2 || l.state.livenessSince != 0 {
 		l.restoreFromCounters(tx)
@@ -176,12 +176,12 @@ func (l *loaded) readLiveness(tx *bbolt.Tx) error {
 // restoreFromCounters adds the active series that have no liveness record, because they were
 // last written before ClusterFormat2. The time of their last value stands in for that of
 // the write. Damaged counters are left to the readers of their metric.
-func (l *loaded) restoreFromCounters(tx *bbolt.Tx) {
-	active, now := &l.names.active, l.state.clockMs/60_000
+func (l *loadedFile) restoreFromCounters(tx *bbolt.Tx) {
+	active, now := &l.catalogue.active, l.state.clockMs/60_000
 	series := (&rows.Reader{Tx: tx}).Series(l.state.nodes)
-	for _, m := range l.names.metrics {
+	for _, m := range l.catalogue.metrics {
 		for s, err := range series.Of(m.number) {
-			if err == nil && isRecent(s.Last/60, now) && !m.shadow && m.activity.find(s.Node) == nil {
+			if err == nil && isRecent(s.Last/60, now) && !m.isShadow && m.activity.find(s.Node) == nil {
 				active.observe(m, s.Node, rows.LiveSpan{First: s.Last, Last: s.Last}, min(s.Last/60, now))
 			}
 		}

@@ -51,7 +51,7 @@ type liveGrouper struct {
 
 func (g *liveGrouper) addFamily(l *familyLister) error {
 	metrics := l.matchingInFamily()
-	l.testNodes()
+	l.applyNodeFilter()
 	classes, count := l.classify(g.groupBy)
 	labelSets := make([]uint32, count) // by class: position in g.labelSets, plus 1
 	add := func(m *metric, node uint32, spans []window.Span) error {
@@ -74,7 +74,7 @@ func (g *liveGrouper) labelSetOf(m *metric) uint32 {
 	set, ok := g.byValues[key]
 	if !ok {
 		set = uint32(len(g.labelSets))
-		g.byValues[key], g.labelSets = set, push(g.labelSets, labels)
+		g.byValues[key], g.labelSets = set, appendDoubling(g.labelSets, labels)
 	}
 	return set
 }
@@ -96,7 +96,7 @@ func (g *liveGrouper) add(l *lister, set, node uint32, spans []window.Span) erro
 				Message: fmt.Sprintf("more than %d groups of series were live: narrow the selector, group by fewer labels, or ask for a shorter span", g.limit),
 			}
 		}
-		g.groups = push(g.groups, LiveGroup{Labels: g.labelSets[set], Node: id})
+		g.groups = appendDoubling(g.groups, LiveGroup{Labels: g.labelSets[set], Node: id})
 	}
 	for _, s := range spans {
 		g.groups[at].Spans = addSpan(g.groups[at].Spans, s)
@@ -144,7 +144,7 @@ func (l *familyLister) classify(labels []string) (classes []uint32, count uint32
 // The counters stand in for them.
 func (l *lister) eachEarlySeries(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
 	within := l.liveSpan()
-	switch since := l.shown.livenessSince; {
+	switch since := l.visibleState.livenessSince; {
 	case since != 0:
 		within.To = min(within.To, since)
 	case l.cluster.Format >= ClusterFormat2:

@@ -25,7 +25,7 @@ func sortLiveGroups(groups []LiveGroup) []LiveGroup {
 // allLiveSeries returns the live time of each series from a scan of all rows.
 func allLiveSeries(t testing.TB, db *DB) map[seriesName][]window.Span {
 	t.Helper()
-	v, err := db.begin(ctx, nil)
+	v, err := db.openView(ctx, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +39,7 @@ func allLiveSeries(t testing.TB, db *DB) map[seriesName][]window.Span {
 		for slot := range rows.Slots(row.Present) {
 			s := seriesName{v.metrics[k.Metric].name, v.nodes.id(k.Group*rows.GroupSize + uint32(slot))}
 			for _, span := range row.Series[slot].Spans {
-				series[s] = append(series[s], unquarantined(db, s, liveTime(span, v.cluster.Tiers.Base()).Intersect(v.shown.retained(false)))...)
+				series[s] = append(series[s], unquarantined(db, s, liveTime(span, v.cluster.Tiers.Base()).Intersect(v.visibleState.retainedSpan(false)))...)
 			}
 		}
 	})
@@ -109,7 +109,7 @@ func TestLiveGroups_LeavesOutQuarantinedTime(t *testing.T) {
 	db.wantLive(Filter{}, "a 100-200 b 100-510")
 	db.apply(quarantine(0, 0, true, "m", spanOf(300, 400), "a"))
 	db.wantLive(Filter{}, "a 100-200 300-400 b 100-510")
-	db.apply(quarantine(0, 0, true, "m", everything))
+	db.apply(quarantine(0, 0, true, "m", allTime))
 	db.wantLive(Filter{}, "a 100-610 b 100-510")
 }
 

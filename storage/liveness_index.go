@@ -30,8 +30,8 @@ type indexedNode struct {
 	liveMinute int64  // log clock at which the node was last seen alive
 }
 
-// begin gives a node an entry without metrics.
-func (x livenessIndex) begin(node uint32, liveMinute int64) {
+// addNode gives a node an entry without metrics.
+func (x livenessIndex) addNode(node uint32, liveMinute int64) {
 	g := x[node/rows.GroupSize]
 	if g == nil {
 		g = new(indexedGroup)
@@ -110,7 +110,7 @@ func (b *livenessIndexer) addRow(k rows.LivenessKey, row *rows.LivenessRow) {
 	for slot := range rows.Slots(row.Present &^ b.recent) {
 		if written := row.Series[slot].WrittenMinute; b.now-written <= indexedMinutes {
 			b.recent |= 1 << slot
-			b.index.begin(k.Group*rows.GroupSize+uint32(slot), written)
+			b.index.addNode(k.Group*rows.GroupSize+uint32(slot), written)
 		}
 	}
 }

@@ -35,18 +35,18 @@ func TestLivenessIndex_FindsEverySeries(t *testing.T) {
 		case n < 194:
 			db.wait(r.Int64N(12 * 3600))
 		case n < 198:
-			db.apply(deletion(0, 0, metric, everything, node[:1]+"*"))
+			db.apply(deletion(0, 0, metric, allTime, node[:1]+"*"))
 		default:
 			db.restart()
 		}
-		v, err := db.begin(ctx, nil)
+		v, err := db.openView(ctx, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if count := v.nodes.len(); count > 0 {
 			nodes := newNodeSet([]uint32{r.Uint32N(count), count - 1 - r.Uint32N(min(count, 10))})
 			for _, n := range nodes.AppendTo(nil) {
-				indexed[db.names.active.metricsOf.find(n) != nil]++
+				indexed[db.catalogue.active.metricsOf.find(n) != nil]++
 			}
 			if got, want := seriesSpans(t, v, nodes, nodes), seriesSpans(t, v, nil, nodes); !reflect.DeepEqual(got, want) {
 				t.Fatalf("step %d: series of %v = %v, want %v", step, nodes.AppendTo(nil), got, want)
@@ -60,10 +60,10 @@ func TestLivenessIndex_FindsEverySeries(t *testing.T) {
 }
 
 // seriesSpans returns the spans that eachLiveness gives for the kept nodes when asked for some.
-func seriesSpans(t *testing.T, v *view, asked, kept *rows.NodeSet) map[rows.SeriesKey][]rows.LiveSpan {
+func seriesSpans(t *testing.T, v *view, requested, kept *rows.NodeSet) map[rows.SeriesKey][]rows.LiveSpan {
 	t.Helper()
 	spans := make(map[rows.SeriesKey][]rows.LiveSpan)
-	err := v.eachLiveness(ctx, []uint32{0, 1, 2}, asked, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
+	err := v.eachLiveness(ctx, []uint32{0, 1, 2}, requested, func(*metric) bool { return true }, func(k rows.LivenessKey, row *rows.LivenessRow) {
 		for slot := range rows.Slots(row.Present & kept.Word(k.Group)) {
 			spans[rows.SeriesKey{Metric: k.Metric, Node: k.Group*rows.GroupSize + uint32(slot)}] = slices.Clone(row.Series[slot].Spans)
 		}

@@ -152,8 +152,8 @@ func (m *tierMachine) report() {
 	}
 	metrics, nodes := make(map[string]bool), make(map[string]bool)
 	for _, r := range list {
-		metrics[r.Metric] = m.db.names.metricNumbers[r.Metric] != nil
-		_, nodes[r.Node] = m.db.names.nodeNumber(r.Node)
+		metrics[r.Metric] = m.db.catalogue.metricsByName[r.Metric] != nil
+		_, nodes[r.Node] = m.db.catalogue.nodeNumber(r.Node)
 	}
 	m.append(&Entry{Kind: KindMarked, Marked: []Marked{{Reports: list}}}, 1000)
 	for _, r := range list {
@@ -190,9 +190,9 @@ func unquarantined(db *DB, s seriesName, span window.Span) (parts []window.Span)
 		cuts = append(cuts, r.Span.From, r.Span.To)
 	}
 	slices.Sort(cuts)
-	w := rulings(list).shadows().of(s.metric, ClusterFormat2)
+	w := ruleList(list).compile().rulesFor(s.metric, ClusterFormat2)
 	for i, at := range cuts[:len(cuts)-1] {
-		if span.Contains(at) && at < cuts[i+1] && !w.matches(s.node, at) {
+		if span.Contains(at) && at < cuts[i+1] && !w.isQuarantined(s.node, at) {
 			parts = append(parts, window.Span{From: at, To: cuts[i+1]})
 		}
 	}

@@ -24,10 +24,10 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.No
 		return wanted.Has(e.key.Group) && want(v.metrics[e.key.Metric])
 	})
 	fold := &livenessFold{base: v.cluster.Tiers.Base()}
-	horizon := v.shown.livenessStamp().horizon
+	horizon := v.visibleState.livenessStamp().horizon
 	emit := func(k rows.LivenessKey) {
 		for ; len(runs) > 0 && runs[0].key == k; runs = runs[1:] {
-			fold.apply(runs[0].in(logs))
+			fold.apply(runs[0].eventsIn(logs))
 		}
 		if fold.expire(horizon); fold.Present != 0 {
 			fn(k, &fold.LivenessRow)
@@ -40,7 +40,7 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.No
 		}
 	}
 	for _, group := range groups {
-		if err := v.alive(ctx); err != nil {
+		if err := v.checkAborted(ctx); err != nil {
 			return err
 		}
 		err := v.eachStoredLiveness(group, nodes, func(k rows.LivenessKey, key, value []byte) error {
@@ -74,19 +74,19 @@ func storedSeries(key, value []byte) (present uint64, err error) {
 		present, err = rows.PresentIn(payload)
 	}
 	if err != nil {
-		return 0, damagedLiveness(key, err)
+		return 0, livenessRowError(key, err)
 	}
 	return present, nil
 }
 
 // livenessCursor returns a cursor on the liveness rows of the file, or nil if it has none.
 func (v *view) livenessCursor() (*bbolt.Cursor, error) {
-	if v.file.livenessRows == 0 {
+	if v.fileState.livenessRows == 0 {
 		return nil, nil
 	}
 	table := v.tx.Bucket([]byte(rows.TableLiveness))
 	if table == nil {
-		return nil, damagedAt(rows.TableLiveness, "all", rows.ErrNoTable)
+		return nil, newDamagedError(rows.TableLiveness, "all", rows.ErrNoTable)
 	}
 	return table.Cursor(), nil
 }
@@ -101,7 +101,7 @@ func (v *view) eachStoredLiveness(group uint32, nodes *rows.NodeSet, fn func(k r
 	if nodes != nil {
 		var metrics rows.NodeSet
 		v.db.mu.RLock()
-		indexed := v.names.active.metricsOf.addMetrics(&metrics, group, nodes.Word(group))
+		indexed := v.catalogue.active.metricsOf.addMetrics(&metrics, group, nodes.Word(group))
 		v.db.mu.RUnlock()
 		if indexed {
 			return seekLiveness(cursor, group, metrics.AppendTo(nil), fn)
@@ -111,9 +111,9 @@ func (v *view) eachStoredLiveness(group uint32, nodes *rows.NodeSet, fn func(k r
 		k, err := rows.ParseLivenessKey(key)
 		switch {
 		case err != nil:
-			return damagedLiveness(key, err)
-		case k.Metric >= v.file.metrics:
-			return damagedLiveness(key, fmt.Errorf("metric %d of %d", k.Metric, v.file.metrics))
+			return livenessRowError(key, err)
+		case k.Metric >= v.fileState.metrics:
+			return livenessRowError(key, fmt.Errorf("metric %d of %d", k.Metric, v.fileState.metrics))
 		case k.Group != group:
 			return nil
 		}
@@ -176,8 +176,8 @@ func (v *view) hashLiveness(ctx context.Context, d digest) error {
 	if v.cluster.Format < ClusterFormat2 {
 		return nil
 	}
-	d.number(uint64(v.live.livenessSince))
-	groups := make([]uint32, v.live.nodes/rows.GroupSize+1)
+	d.number(uint64(v.liveState.livenessSince))
+	groups := make([]uint32, v.liveState.nodes/rows.GroupSize+1)
 	for i := range groups {
 		groups[i] = uint32(i)
 	}

@@ -17,8 +17,8 @@ func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 	}
 	base := db.cluster.Tiers.Base()
 	return slices.DeleteFunc(list, func(r SeriesReport) bool {
-		m := db.names.metricNumbers[r.Metric]
-		node, ok := db.names.nodeNumber(r.Node)
+		m := db.catalogue.metricsByName[r.Metric]
+		node, ok := db.catalogue.nodeNumber(r.Node)
 		if m == nil || !ok {
 			// An end adds no name, but the series may begin in the same request.
 			return !r.Ended && db.cluster.Format < ClusterFormat6

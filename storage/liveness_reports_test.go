@@ -13,8 +13,8 @@ func TestReports_AddNamesFromFormat6(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat5, window.ForeverTiers())
 	db.report("m", "early", false, 100)
 	db.wantLive(Filter{}, "")
-	if n := db.names.nodes.len(); n != 0 || len(db.names.metrics) != 0 {
-		t.Errorf("format 5 has %d nodes and %d metrics, want none", n, len(db.names.metrics))
+	if n := db.catalogue.nodes.len(); n != 0 || len(db.catalogue.metrics) != 0 {
+		t.Errorf("format 5 has %d nodes and %d metrics, want none", n, len(db.catalogue.metrics))
 	}
 	db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat6})
 	db.report("m", "idle", false, 1000, 1040)
@@ -55,7 +55,7 @@ func TestReports_ShowNoSeriesWithoutValues(t *testing.T) {
 		if got, want := db.Tracked(), (Tracked{Metrics: 33, Nodes: 2, Series: 34}); got != want {
 			t.Errorf("Tracked = %+v, want %+v", got, want)
 		}
-		if n := len(db.names.groupings); n != 0 {
+		if n := len(db.catalogue.groupings); n != 0 {
 			t.Errorf("%d groupings of totals, want none", n)
 		}
 	})

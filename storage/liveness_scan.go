@@ -16,7 +16,7 @@ import (
 
 // liveSpan returns the part of the filter's span for which liveness is kept.
 func (l *lister) liveSpan() window.Span {
-	return window.Span{From: max(l.filter.Span.From, l.shown.livenessStamp().horizon), To: l.filter.Span.To}
+	return window.Span{From: max(l.filter.Span.From, l.visibleState.livenessStamp().horizon), To: l.filter.Span.To}
 }
 
 // eventIndex chains the liveness events of a view by metric, in log order. Events are numbered
@@ -80,39 +80,39 @@ func (p *scanPlan) add(group, metric uint32) {
 		(*p)[group] = g
 	}
 	if n := len(g.metrics); n == 0 || g.metrics[n-1] != metric {
-		g.metrics = push(g.metrics, metric)
+		g.metrics = appendDoubling(g.metrics, metric)
 	}
 }
 
 // mayBeLive is false only if the live extent of a metric rules it out. DB.mu is held.
-func (l *lister) mayBeLive(m *metric) bool { return m.live.Overlaps(l.liveSpan()) }
+func (l *lister) mayBeLive(m *metric) bool { return m.liveExtent.Overlaps(l.liveSpan()) }
 
 // planRows returns the rows in which the metrics may have a live series of a wanted node.
 func (l *lister) planRows(metrics []*metric) scanPlan {
 	var plan scanPlan
 	wanted := l.wantedNodes()
-	for chunk := range slices.Chunk(metrics, checkEvery) {
+	for chunk := range slices.Chunk(metrics, contextCheckInterval) {
 		l.db.mu.RLock()
 		// In a listing, the nodes that are left often belong to other names.
-		withValues := len(chunk) == 1 || chunk[0].family.nodes.meets(wanted)
+		withValues := len(chunk) == 1 || chunk[0].family.nodes.intersects(wanted)
 		for _, m := range chunk {
 			if !l.mayBeLive(m) {
 				continue
 			}
 			if withValues {
-				l.planSeen(&plan, m)
+				l.planNodesWithValues(&plan, m)
 			}
-			l.planUnseen(&plan, m)
+			l.planOtherNodes(&plan, m)
 		}
 		l.db.mu.RUnlock()
 	}
 	return plan
 }
 
-// planSeen plans the rows of a metric for the nodes that had values of it. DB.mu is held.
-func (l *lister) planSeen(plan *scanPlan, m *metric) {
+// planNodesWithValues plans the rows of a metric for the nodes that had values of it. DB.mu is held.
+func (l *lister) planNodesWithValues(plan *scanPlan, m *metric) {
 	last := ^uint32(0)
-	for node := range m.seen.common(l.wanted) {
+	for node := range m.seenNodes.intersection(l.wanted) {
 		if group := node / rows.GroupSize; group != last {
 			last = group
 			plan.add(group, m.number)
@@ -120,8 +120,8 @@ func (l *lister) planSeen(plan *scanPlan, m *metric) {
 	}
 }
 
-// planUnseen plans the rows of a metric for the other nodes. DB.mu is held.
-func (l *lister) planUnseen(plan *scanPlan, m *metric) {
+// planOtherNodes plans the rows of a metric for the other nodes. DB.mu is held.
+func (l *lister) planOtherNodes(plan *scanPlan, m *metric) {
 	if m.activity.valueless > 0 {
 		for group, g := range m.activity.groups {
 			if g.present&l.wanted.Word(group) != 0 {
@@ -129,7 +129,7 @@ func (l *lister) planUnseen(plan *scanPlan, m *metric) {
 			}
 		}
 	}
-	for group := range m.otherGroups.common(&l.wantedGroups) {
+	for group := range m.otherGroups.intersection(&l.wantedGroups) {
 		if l.wanted.Word(group) != 0 {
 			plan.add(group, m.number)
 		}
@@ -152,7 +152,7 @@ func (l *lister) planEvents(plan scanPlan, metrics []*metric) {
 				g, slots = plan[group], l.wanted.Word(group)
 			}
 			if g != nil && (e.delete || slots&(1<<e.slot) != 0) {
-				g.events = push(g.events, n)
+				g.events = appendDoubling(g.events, n)
 			}
 		}
 	}
@@ -177,7 +177,7 @@ func (l *lister) eachLiveSeries(metrics []*metric, fn func(m *metric, node uint3
 			for i, s := range row.Series[slot].Spans {
 				live := liveTime(s, base)
 				if since := l.filter.PendingSince; since != 0 && s.Last >= since && s.Signal != rows.SignalEnd && i == len(row.Series[slot].Spans)-1 {
-					live.To = s.Last + int64(base) + maxLiveGap
+					live.To = s.Last + int64(base) + maxLiveGapSeconds
 				}
 				spans = addSpan(spans, live.Intersect(within))
 			}
@@ -191,7 +191,7 @@ func (l *lister) eachLiveSeries(metrics []*metric, fn func(m *metric, node uint3
 				}
 			}
 		}
-		return l.tick()
+		return l.countStep()
 	}
 	for _, group := range slices.Sorted(maps.Keys(plan)) {
 		if err := l.scanGroup(group, plan[group], visit); err != nil {
@@ -250,14 +250,14 @@ func (l *lister) scanGroup(group uint32, plan *groupPlan, visit func(rows.Livene
 }
 
 // rulesOf returns the rulings in force about a metric, in the order of the log.
-func (l *lister) rulesOf(m *metric) []rule {
-	if len(l.shown.rulings) == 0 {
+func (l *lister) rulesOf(m *metric) []compiledRule {
+	if len(l.visibleState.quarantineRules) == 0 {
 		return nil
 	}
-	if l.shadows == nil {
-		l.shadows = l.shown.rulings.shadows()
+	if l.quarantineRouter == nil {
+		l.quarantineRouter = l.visibleState.quarantineRules.compile()
 	}
-	if w := l.shadows.of(m.name, l.cluster.Format); w != nil {
+	if w := l.quarantineRouter.rulesFor(m.name, l.cluster.Format); w != nil {
 		return w.rules
 	}
 	return nil
@@ -265,7 +265,7 @@ func (l *lister) rulesOf(m *metric) []rule {
 
 // outsideQuarantine returns the parts of spans in which the rules let the values of a node
 // count. It does not change spans, but may return them.
-func (l *lister) outsideQuarantine(rules []rule, node uint32, spans []window.Span) []window.Span {
+func (l *lister) outsideQuarantine(rules []compiledRule, node uint32, spans []window.Span) []window.Span {
 	live := spans
 	for i := range rules {
 		r := &rules[i]
@@ -302,7 +302,7 @@ func addSpan(spans []window.Span, s window.Span) []window.Span {
 	from, _ := slices.BinarySearchFunc(spans, s.From, func(o window.Span, t int64) int { return cmp.Compare(o.To, t) })
 	to := from
 	for ; to < n && spans[to].From <= s.To; to++ {
-		s = hull(s, spans[to])
+		s = enclosingSpan(s, spans[to])
 	}
 	return slices.Replace(spans, from, to, s)
 }

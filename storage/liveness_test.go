@@ -109,7 +109,7 @@ func TestLiveness_Spans(t *testing.T) {
 	db.wantLive(Filter{Span: spanOf(200, 300), Node: func(id string) bool { return id != "gaps" }}, "idle 200-300")
 
 	db.report("m", "ended", false, 200)
-	db.apply(deletion(0, 0, "m", everything, "gaps", "valueless"))
+	db.apply(deletion(0, 0, "m", allTime, "gaps", "valueless"))
 	db.apply(deletion(0, 0, "m", spanOf(100, 110), "idle"))
 	db.wantLive(Filter{}, "ended 100-240 idle 100-340")
 }
@@ -190,7 +190,7 @@ func TestLiveness_DamageIsFound(t *testing.T) {
 
 func TestLiveness_StateIsPinned(t *testing.T) {
 	s := state{index: 1, term: 1, livenessRows: 3, livenessSince: 4}
-	s.begin(1)
+	s.initTiers(1)
 	const want = "0000000000" + "0308" // no peak, removals, rulings, ... and marks; rows, start
 	b := s.append(nil)
 	got, err := parseState(b)

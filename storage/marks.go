@@ -92,10 +92,10 @@ func (db *DB) markClockMs() int64 {
 }
 
 func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
-	if !db.marks.permits(m, db.markClockMs()) {
+	if !db.marks.preconditionsHold(m, db.markClockMs()) {
 		return Outcome{Status: Moved, Index: index}
 	}
-	if !db.count(m.Deltas, index) {
+	if !db.ingestDeltas(m.Deltas, index) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
 	db.applyReports(m.Reports)
@@ -107,7 +107,7 @@ func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
 		old := db.marks.get(key)
 		db.setMark(key, m.Marks[i].Value)
 		if m.Forget && old.hash != 0 {
-			db.raiseForgotten(old)
+			db.raiseWatermark(old)
 		}
 		if old.sender != 0 && db.marks.senders[old.sender] == 0 {
 			db.setMark(metricstream.SenderKey(old.sender), nil)
@@ -119,7 +119,7 @@ func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
 // setMark replaces a mark in memory, and its row with the next flush.
 func (db *DB) setMark(key MarkKey, value []byte) {
 	h := db.current
-	h.important = true
+	h.needsFlush = true
 	h.markChanges++
 	h.bytes += int64(len(value)) + deltaOverhead
 	db.marks.set(key, value, db.live.clockMs)
@@ -130,8 +130,8 @@ func (db *DB) setMark(key MarkKey, value []byte) {
 	h.marks[key] = appendMark(make([]byte, 0, binary.MaxVarintLen64+len(value)), db.live.clockMs, value)
 }
 
-// dropMarks drops those that have expired.
-func (db *DB) dropMarks() {
+// dropExpiredMarks drops those that have expired.
+func (db *DB) dropExpiredMarks() {
 	clockMs := db.markClockMs()
 	if clockMs == 0 {
 		return
@@ -161,17 +161,17 @@ func parseMark(b []byte) (changedMs int64, value []byte, err error) {
 
 // writeMarks writes those that have changed since the last flush.
 func (f *flusher) writeMarks() {
-	keys := slices.SortedFunc(maps.Keys(f.h.marks), compareMarks)
+	keys := slices.SortedFunc(maps.Keys(f.frozen.marks), compareMarks)
 	for i, key := range keys {
 		f.yielder.yield(i, yieldDeltas)
-		if row := f.h.marks[key]; row != nil {
+		if row := f.frozen.marks[key]; row != nil {
 			f.w.Put(rows.TableMarks, key[:], row)
 		} else {
 			f.w.Delete(rows.TableMarks, key[:])
 		}
 	}
-	f.rows += len(keys)
-	if len(keys) > 0 && f.end.marks == 0 && f.w.Err == nil { // a program that knows no marks may read the file again
+	f.rowsWritten += len(keys)
+	if len(keys) > 0 && f.newState.marks == 0 && f.w.Err == nil { // a program that knows no marks may read the file again
 		f.w.Err = f.w.Tx.DeleteBucket([]byte(rows.TableMarks))
 	}
 }
@@ -179,7 +179,7 @@ func (f *flusher) writeMarks() {
 func compareMarks(a, b MarkKey) int { return bytes.Compare(a[:], b[:]) }
 
 // readMarks reads the marks of a file, of which there must be n.
-func readMarks(tx *bbolt.Tx, n uint32) (*marks, error) {
+func readMarks(tx *bbolt.Tx, n uint32) (*markIndex, error) {
 	list := newMarks()
 	if t := tx.Bucket([]byte(rows.TableMarks)); t != nil {
 		if err := t.ForEach(func(key, value []byte) error {
@@ -192,7 +192,7 @@ func readMarks(tx *bbolt.Tx, n uint32) (*marks, error) {
 				changedMs, payload, err = parseMark(payload)
 			}
 			if err != nil {
-				return damagedAt(rows.TableMarks, "key "+rows.KeyText(key), err)
+				return newDamagedError(rows.TableMarks, "key "+rows.KeyText(key), err)
 			}
 			list.set(MarkKey(key), payload, changedMs)
 			return nil
@@ -201,13 +201,13 @@ func readMarks(tx *bbolt.Tx, n uint32) (*marks, error) {
 		}
 	}
 	if list.len() != int(n) {
-		return nil, damagedAt(rows.TableMarks, "all", fmt.Errorf("%d records, %d are right", list.len(), n))
+		return nil, newDamagedError(rows.TableMarks, "all", fmt.Errorf("%d records, %d are right", list.len(), n))
 	}
 	return list, nil
 }
 
-// errMoved says that a flush has replaced the value that was looked for.
-var errMoved = errors.New("moved")
+// errMarkReplaced says that a flush has replaced the value that was looked for.
+var errMarkReplaced = errors.New("moved")
 
 // Marks returns the values under some keys as they are at one applied index, nil for
 // none.
@@ -227,8 +227,8 @@ func (db *DB) Marks(ctx context.Context, keys [][16]byte) ([][]byte, error) {
 // Value. The caller must not change the bytes of a Value.
 func (db *DB) CurrentMarks(ctx context.Context, keys []MarkKey) ([]Mark, error) {
 	for {
-		list, err := db.tryMarks(keys)
-		if !errors.Is(err, errMoved) {
+		list, err := db.tryReadMarks(keys)
+		if !errors.Is(err, errMarkReplaced) {
 			return list, err
 		}
 		if err := ctx.Err(); err != nil {
@@ -243,12 +243,12 @@ type storedMark struct {
 	checksum uint32
 }
 
-// tryMarks takes the marks in the heads and the checksums of the others, and looks those up
+// tryReadMarks takes the marks in the heads and the checksums of the others, and looks those up
 // in the file. The checksums reveal a flush in between.
-func (db *DB) tryMarks(keys []MarkKey) ([]Mark, error) {
+func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	list, stored := make([]Mark, len(keys)), make([]storedMark, 0, len(keys))
 	db.mu.RLock()
-	err, gen, index := db.usable(), db.gen, db.live.index
+	err, file, index := db.checkUsable(), db.file, db.live.index
 	for i, key := range keys {
 		list[i].Key = key
 		m := db.marks.get(key)
@@ -266,14 +266,14 @@ func (db *DB) tryMarks(keys []MarkKey) ([]Mark, error) {
 		_, value, _ := parseMark(row) // it is as appendMark made it
 		list[i].Value = slices.Clip(value)
 	}
-	if err == nil && !gen.Acquire() {
+	if err == nil && !file.Acquire() {
 		err = ErrClosed
 	}
 	db.mu.RUnlock()
 	if err != nil {
 		return nil, err
 	}
-	defer gen.Release()
+	defer file.Release()
 	if db.onView != nil {
 		db.onView()
 	}
@@ -281,13 +281,13 @@ func (db *DB) tryMarks(keys []MarkKey) ([]Mark, error) {
 		return list, nil
 	}
 	return list, fileops.Guard(func() error {
-		return gen.View(func(tx *bbolt.Tx) error {
+		return file.View(func(tx *bbolt.Tx) error {
 			err := readStoredMarks(tx, stored)
 			if err == nil {
 				return nil
 			}
 			if s, err := readState(tx); err != nil || s.index > index {
-				return cmp.Or(err, errMoved)
+				return cmp.Or(err, errMarkReplaced)
 			}
 			return err
 		})
@@ -298,7 +298,7 @@ func (db *DB) tryMarks(keys []MarkKey) ([]Mark, error) {
 func readStoredMarks(tx *bbolt.Tx, stored []storedMark) error {
 	table := tx.Bucket([]byte(rows.TableMarks))
 	if table == nil {
-		return damagedAt(rows.TableMarks, "all", rows.ErrNoTable)
+		return newDamagedError(rows.TableMarks, "all", rows.ErrNoTable)
 	}
 	cursor := table.Cursor()
 	for _, m := range stored {
@@ -314,7 +314,7 @@ func readStoredMarks(tx *bbolt.Tx, stored []storedMark) error {
 			err = errors.New("not the value that was written")
 		}
 		if err != nil {
-			return damagedAt(rows.TableMarks, "key "+rows.KeyText(m.Key[:]), err)
+			return newDamagedError(rows.TableMarks, "key "+rows.KeyText(m.Key[:]), err)
 		}
 		m.Value = bytes.Clone(value)
 	}

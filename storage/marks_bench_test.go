@@ -80,7 +80,7 @@ func BenchmarkMarked(b *testing.B) {
 				b.ReportMetric(float64(took.Milliseconds())/float64(b.N), "ms/flush")
 				b.ReportMetric(float64(written)/float64(b.N)/1e6, "MB/flush")
 				b.ReportMetric(float64(after.HeapAlloc-before.HeapAlloc)/float64(streams)-8, "B/mark")
-				size, free := db.gen.SizeAndFree()
+				size, free := db.file.SizeAndFree()
 				b.ReportMetric(float64(size-free)/float64(streams), "stored-B/mark")
 			})
 		}

@@ -40,22 +40,22 @@ func parseWatermark(b []byte) watermark {
 	return watermark{r.Varint("point time"), r.Varint("log clock")}
 }
 
-// raiseForgotten includes a forgotten stream in the watermark.
-func (db *DB) raiseForgotten(m mark) {
-	w := db.marks.forgotten
-	db.setForgotten(watermark{max(w.lastMs, m.lastMs), max(w.changedMs, m.changedMs)})
+// raiseWatermark includes a forgotten stream in the watermark.
+func (db *DB) raiseWatermark(m markHeader) {
+	w := db.marks.watermark
+	db.setWatermark(watermark{max(w.lastMs, m.lastMs), max(w.changedMs, m.changedMs)})
 }
 
-// lowerForgotten follows a log clock that is set back. A watermark in the future would
+// lowerWatermark follows a log clock that is set back. A watermark in the future would
 // make every new stream look like a replay.
-func (db *DB) lowerForgotten(clockMs int64) {
-	if w := db.marks.forgotten; w != (watermark{}) {
-		db.setForgotten(watermark{min(w.lastMs, clockMs), w.changedMs})
+func (db *DB) lowerWatermark(clockMs int64) {
+	if w := db.marks.watermark; w != (watermark{}) {
+		db.setWatermark(watermark{min(w.lastMs, clockMs), w.changedMs})
 	}
 }
 
-func (db *DB) setForgotten(w watermark) {
-	if w != db.marks.forgotten {
+func (db *DB) setWatermark(w watermark) {
+	if w != db.marks.watermark {
 		db.setMark(watermarkKey, w.encode())
 	}
 }
@@ -65,7 +65,7 @@ func (db *DB) setForgotten(w watermark) {
 func (db *DB) ForgottenMs() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.marks.forgotten.lastMs
+	return db.marks.watermark.lastMs
 }
 
 // MarksKnownFrom returns the log clock, in unix milliseconds, after which no mark was set that
@@ -73,7 +73,7 @@ func (db *DB) ForgottenMs() int64 {
 func (db *DB) MarksKnownFrom() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return max(db.marks.forgotten.changedMs, db.live.horizonMs()+(SeenHorizon-MarkMemory).Milliseconds())
+	return max(db.marks.watermark.changedMs, db.live.dedupCutoffMs()+(SeenHorizon-MarkMemory).Milliseconds())
 }
 
 // LiveStreams returns how many streams cannot make room for new ones: they have not ended,
@@ -84,13 +84,13 @@ func (db *DB) LiveStreams() int {
 	if db.cluster.Format < ClusterFormat2 {
 		return db.marks.streams
 	}
-	return db.marks.activeSince(silentBefore(db.live.clockMs))
+	return db.marks.countActiveSince(firstActiveSlot(db.live.clockMs))
 }
 
-// silentBefore returns the first slot of the streams that are not silent at a time.
-func silentBefore(ms int64) int64 { return (ms - StreamSilence.Milliseconds()) / activeSlotMs }
+// firstActiveSlot returns the first slot of the streams that are not silent at a time.
+func firstActiveSlot(ms int64) int64 { return (ms - StreamSilence.Milliseconds()) / activeSlotMs }
 
-func (t *marks) activeSince(slot int64) (n int) {
+func (t *markIndex) countActiveSince(slot int64) (n int) {
 	for s, count := range t.active {
 		if s >= slot {
 			n += count
@@ -112,23 +112,23 @@ type IdleStream struct {
 func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 	db.mu.RLock()
 	atMs = min(atMs, db.live.clockMs)
-	slot := silentBefore(atMs)
-	none := db.marks.activeSince(slot) == db.marks.streams
+	slot := firstActiveSlot(atMs)
+	none := db.marks.countActiveSince(slot) == db.marks.streams
 	db.mu.RUnlock()
 	if none { // spares a cluster at its limit the scan
 		return nil
 	}
-	return db.idleStreams(limit, func(m *mark) bool { return m.slot() < slot || m.ended && m.lastMs < atMs })
+	return db.idleStreams(limit, func(m *markHeader) bool { return m.activitySlot() < slot || m.ended && m.lastMs < atMs })
 }
 
 // ExpiredStreams returns up to limit streams that have not changed for MarkMemory, oldest
 // first.
 func (db *DB) ExpiredStreams(limit int) []IdleStream {
-	return db.idleStreams(limit, func(m *mark) bool { return m.expired(db.live.expiryMs) })
+	return db.idleStreams(limit, func(m *markHeader) bool { return m.expired(db.live.expiryMs) })
 }
 
 // idleStreams calls match while it holds DB.mu.
-func (db *DB) idleStreams(limit int, match func(*mark) bool) []IdleStream {
+func (db *DB) idleStreams(limit int, match func(*markHeader) bool) []IdleStream {
 	var list []IdleStream
 	db.mu.RLock()
 	if db.cluster.Format >= ClusterFormat2 {

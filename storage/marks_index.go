@@ -12,8 +12,8 @@ import (
 // forgotten streams. Values are in the heads and the file. Memory holds a hash and the
 // header of each, and indexes that are derived from the headers.
 
-// mark is the part of a mark that stays in memory. The zero value is none.
-type mark struct {
+// markHeader is the part of a mark that stays in memory. The zero value is none.
+type markHeader struct {
 	key       MarkKey
 	hash      uint64
 	changedMs int64 // log clock
@@ -35,13 +35,15 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 func markChecksum(value []byte) uint32 { return crc32.Checksum(value, castagnoli) }
 
 // expired reports whether a mark has outlived MarkMemory at a log clock.
-func (m *mark) expired(clockMs int64) bool { return m.changedMs <= clockMs-MarkMemory.Milliseconds() }
+func (m *markHeader) expired(clockMs int64) bool {
+	return m.changedMs <= clockMs-MarkMemory.Milliseconds()
+}
 
 // activeSlotMs is the resolution at which streams count as silent. A finer one makes
 // LiveStreams slower.
 const activeSlotMs = int64(time.Minute / time.Millisecond)
 
-func (m *mark) slot() int64 { return m.lastMs / activeSlotMs }
+func (m *markHeader) activitySlot() int64 { return m.lastMs / activeSlotMs }
 
 // groupKey names a group of streams.
 type groupKey struct {
@@ -53,11 +55,11 @@ type groupKey struct {
 // small cluster, and a smaller one needs more allocations.
 const marksPerChunk = 512
 
-// marks holds all marks. Each has a number, its place in chunks. Numbers and the order within a
+// markIndex holds all marks. Each has a number, its place in chunks. Numbers and the order within a
 // list differ between members, so Apply may depend on the length of a list only.
-type marks struct {
+type markIndex struct {
 	numbers keyIndex[MarkKey]
-	chunks  []*[marksPerChunk]mark
+	chunks  []*[marksPerChunk]markHeader
 	free    []uint32 // numbers of removed marks
 
 	streams  int            // checkpoints among the marks
@@ -66,33 +68,35 @@ type marks struct {
 	groups   map[groupKey][]uint32
 	families map[uint64][]uint32
 
-	forgotten watermark
+	watermark watermark
 }
 
-func newMarks() *marks {
-	return &marks{
+func newMarks() *markIndex {
+	return &markIndex{
 		active: make(map[int64]int), senders: make(map[uint64]int),
 		groups: make(map[groupKey][]uint32), families: make(map[uint64][]uint32),
 	}
 }
 
-func (t *marks) len() int { return t.numbers.count }
+func (t *markIndex) len() int { return t.numbers.count }
 
-func (t *marks) at(number uint32) *mark { return &t.chunks[number/marksPerChunk][number%marksPerChunk] }
+func (t *markIndex) at(number uint32) *markHeader {
+	return &t.chunks[number/marksPerChunk][number%marksPerChunk]
+}
 
-func (t *marks) keyAt(number uint32) MarkKey { return t.at(number).key }
+func (t *markIndex) keyAt(number uint32) MarkKey { return t.at(number).key }
 
 // get returns a copy of a mark, or the zero mark.
-func (t *marks) get(key MarkKey) mark {
+func (t *markIndex) get(key MarkKey) markHeader {
 	if number, ok := t.numbers.find(key, t.keyAt); ok {
 		return *t.at(number)
 	}
-	return mark{}
+	return markHeader{}
 }
 
 // all yields the marks in no order. The current one may be removed meanwhile.
-func (t *marks) all() iter.Seq[*mark] {
-	return func(yield func(*mark) bool) {
+func (t *markIndex) all() iter.Seq[*markHeader] {
+	return func(yield func(*markHeader) bool) {
 		for _, chunk := range t.chunks {
 			for i := range chunk {
 				if chunk[i].hash != 0 && !yield(&chunk[i]) {
@@ -104,12 +108,12 @@ func (t *marks) all() iter.Seq[*mark] {
 }
 
 // allocate returns the number for a new key.
-func (t *marks) allocate(key MarkKey) uint32 {
+func (t *markIndex) allocate(key MarkKey) uint32 {
 	number := uint32(t.numbers.count)
 	if last := len(t.free) - 1; last >= 0 {
 		number, t.free = t.free[last], t.free[:last]
 	} else if int(number) == len(t.chunks)*marksPerChunk {
-		t.chunks = append(t.chunks, new([marksPerChunk]mark))
+		t.chunks = append(t.chunks, new([marksPerChunk]markHeader))
 	}
 	t.numbers.add(key, number, t.keyAt)
 	return number
@@ -119,16 +123,16 @@ func (t *marks) allocate(key MarkKey) uint32 {
 func IsStreamKey(key MarkKey) bool { return key != watermarkKey && !metricstream.IsSenderKey(key) }
 
 // hash returns that of a mark at a log clock, 0 if there is none. That a mark has expired
-// is a function of the clock alone: dropMarks only gives memory back.
-func (t *marks) hash(key MarkKey, clockMs int64) uint64 {
+// is a function of the clock alone: dropExpiredMarks only gives memory back.
+func (t *markIndex) hash(key MarkKey, clockMs int64) uint64 {
 	if m := t.get(key); !m.expired(clockMs) {
 		return m.hash
 	}
 	return 0
 }
 
-// permits reports whether all conditions of m hold.
-func (t *marks) permits(m *Marked, clockMs int64) bool {
+// preconditionsHold reports whether all conditions of m hold.
+func (t *markIndex) preconditionsHold(m *Marked, clockMs int64) bool {
 	for i := range m.Marks {
 		if t.hash(m.Marks[i].Key, clockMs) != m.Marks[i].Before {
 			return false
@@ -143,15 +147,15 @@ func (t *marks) permits(m *Marked, clockMs int64) bool {
 }
 
 // set replaces a mark. An empty value removes it.
-func (t *marks) set(key MarkKey, value []byte, changedMs int64) {
+func (t *markIndex) set(key MarkKey, value []byte, changedMs int64) {
 	if key == watermarkKey {
-		t.forgotten = parseWatermark(value)
+		t.watermark = parseWatermark(value)
 	}
 	number, exists := t.numbers.find(key, t.keyAt)
-	var m mark
+	var m markHeader
 	switch {
 	case len(value) > 0:
-		if m = describeMark(key, value, changedMs); !exists {
+		if m = newMarkHeader(key, value, changedMs); !exists {
 			number = t.allocate(key)
 		}
 	case exists:
@@ -166,8 +170,8 @@ func (t *marks) set(key MarkKey, value []byte, changedMs int64) {
 	*t.at(number) = m
 }
 
-func describeMark(key MarkKey, value []byte, changedMs int64) mark {
-	m := mark{key: key, hash: MarkHash(value), checksum: markChecksum(value), changedMs: changedMs}
+func newMarkHeader(key MarkKey, value []byte, changedMs int64) markHeader {
+	m := markHeader{key: key, hash: MarkHash(value), checksum: markChecksum(value), changedMs: changedMs}
 	if IsStreamKey(key) {
 		h, _ := metricstream.Split(value)
 		if m.lastMs, m.sender, m.family, m.group, m.ended = h.LastMs, h.Sender, h.Family, h.Group, h.EndedMs != 0; m.sender == 0 {
@@ -178,10 +182,10 @@ func describeMark(key MarkKey, value []byte, changedMs int64) mark {
 }
 
 // reindex updates the indexes for a checkpoint that is about to be replaced by m.
-func (t *marks) reindex(number uint32, m *mark) {
+func (t *markIndex) reindex(number uint32, m *markHeader) {
 	old := t.at(number)
-	t.count(old, -1)
-	t.count(m, 1)
+	t.adjustStreamCounts(old, -1)
+	t.adjustStreamCounts(m, 1)
 	if old.sender != m.sender {
 		if old.sender != 0 {
 			addTo(t.senders, old.sender, -1)
@@ -193,7 +197,7 @@ func (t *marks) reindex(number uint32, m *mark) {
 	m.inGroup, m.inFamily = old.inGroup, old.inFamily
 	if from, to := (groupKey{old.sender, old.group}), (groupKey{m.sender, m.group}); from != to {
 		if from.group != 0 {
-			t.at(unlist(t.groups, from, old.inGroup)).inGroup = old.inGroup
+			t.at(swapRemove(t.groups, from, old.inGroup)).inGroup = old.inGroup
 		}
 		if to.group != 0 {
 			m.inGroup, t.groups[to] = uint32(len(t.groups[to])), append(t.groups[to], number)
@@ -201,7 +205,7 @@ func (t *marks) reindex(number uint32, m *mark) {
 	}
 	if old.family != m.family {
 		if old.family != 0 {
-			t.at(unlist(t.families, old.family, old.inFamily)).inFamily = old.inFamily
+			t.at(swapRemove(t.families, old.family, old.inFamily)).inFamily = old.inFamily
 		}
 		if m.family != 0 {
 			m.inFamily, t.families[m.family] = uint32(len(t.families[m.family])), append(t.families[m.family], number)
@@ -209,13 +213,13 @@ func (t *marks) reindex(number uint32, m *mark) {
 	}
 }
 
-// count adds n to the counters of streams for a checkpoint, if it exists.
-func (t *marks) count(m *mark, n int) {
+// adjustStreamCounts adds n to the counters of streams for a checkpoint, if it exists.
+func (t *markIndex) adjustStreamCounts(m *markHeader, n int) {
 	if m.hash == 0 {
 		return
 	}
 	if t.streams += n; !m.ended {
-		addTo(t.active, m.slot(), n)
+		addTo(t.active, m.activitySlot(), n)
 	}
 }
 
@@ -227,8 +231,8 @@ func addTo[K comparable](counts map[K]int, key K, n int) {
 	}
 }
 
-// unlist removes position at from a list by moving the last number there, which it returns.
-func unlist[K comparable](lists map[K][]uint32, name K, at uint32) (moved uint32) {
+// swapRemove removes position at from a list by moving the last number there, which it returns.
+func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved uint32) {
 	list := lists[name]
 	last := len(list) - 1
 	if list[at] = list[last]; last == 0 {
@@ -240,7 +244,7 @@ func unlist[K comparable](lists map[K][]uint32, name K, at uint32) (moved uint32
 }
 
 // members returns the last limit streams of a list, which are mostly the newest.
-func (t *marks) members(list []uint32, limit int) (members []metricstream.Member, total int) {
+func (t *markIndex) members(list []uint32, limit int) (members []metricstream.Member, total int) {
 	for _, number := range list[max(0, len(list)-limit):] {
 		m := t.at(number)
 		members = append(members, metricstream.Member{Key: m.key, Sender: m.sender})
@@ -256,7 +260,7 @@ type markRecord struct {
 }
 
 // list returns the marks that have not expired at a log clock, in no order.
-func (t *marks) list(clockMs int64) []markRecord {
+func (t *markIndex) list(clockMs int64) []markRecord {
 	list := make([]markRecord, 0, t.len())
 	for m := range t.all() {
 		if !m.expired(clockMs) {

@@ -115,7 +115,7 @@ func TestMarks_LeaveNothingBehind(t *testing.T) {
 	if after := db.stored.append(nil); string(after[1:]) != string(before[1:]) { // all but the index
 		t.Errorf("state = %x, want %x", after, before)
 	}
-	if err := db.gen.View(func(tx *bbolt.Tx) error {
+	if err := db.file.View(func(tx *bbolt.Tx) error {
 		if tx.Bucket([]byte(rows.TableMarks)) != nil {
 			t.Error("the table is left")
 		}

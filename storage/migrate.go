@@ -58,7 +58,7 @@ func Migrate(ctx context.Context, path string, log *slog.Logger) error {
 	}
 	g, err := boltfile.Open(path, os.OpenFile)
 	if err == nil {
-		g, err = migrated(ctx, g, os.OpenFile, log)
+		g, err = migrateIfNeeded(ctx, g, os.OpenFile, log)
 	}
 	if err != nil {
 		return err
@@ -66,9 +66,9 @@ func Migrate(ctx context.Context, path string, log *slog.Logger) error {
 	return g.Close()
 }
 
-// migrated returns g if it has the current layout, and otherwise the file that has replaced it.
+// migrateIfNeeded returns g if it has the current layout, and otherwise the file that has replaced it.
 // It closes g unless it returns it.
-func migrated(ctx context.Context, g *boltfile.File, open boltfile.OpenFunc, log *slog.Logger) (*boltfile.File, error) {
+func migrateIfNeeded(ctx context.Context, g *boltfile.File, open boltfile.OpenFunc, log *slog.Logger) (*boltfile.File, error) {
 	path := g.Path()
 	if err := removeCopies(path); err != nil {
 		log.Warn("the copy of an interrupted migration cannot be removed", "path", path, "error", err)
@@ -85,7 +85,7 @@ func migrated(ctx context.Context, g *boltfile.File, open boltfile.OpenFunc, log
 		}
 	}
 	var into *boltfile.File
-	err := checkRoom(filepath.Dir(path), c.usedBytes)
+	err := checkFreeSpace(filepath.Dir(path), c.usedBytes)
 	if err == nil {
 		log.Info("migrating the state file; earlier releases cannot open it once this is done", "path", path, "bytes", c.usedBytes)
 		into, err = boltfile.Rewrite(path, path+migrationSuffix, open, c.run)
@@ -143,8 +143,8 @@ const mebibyte = 1 << 20
 // shrink, and may fill their pages a little less.
 func copyBytes(usedBytes int64) int64 { return usedBytes + usedBytes/10 + mebibyte }
 
-// checkRoom returns ErrNoRoom unless a directory has room for the converted copy of so many bytes.
-func checkRoom(dir string, usedBytes int64) error {
+// checkFreeSpace returns ErrNoRoom unless a directory has room for the converted copy of so many bytes.
+func checkFreeSpace(dir string, usedBytes int64) error {
 	need := copyBytes(usedBytes)
 	if free := freeDisk(dir); free >= 0 && free < need {
 		return fmt.Errorf("%w: a converted copy needs up to %d MiB in %s, and %d MiB are free; the file is unchanged: free some space or enlarge the volume",
@@ -159,7 +159,7 @@ func temporaryCopy(c *conversion) (path string, err error) {
 	var file *os.File
 	var refusals []error
 	for _, dir := range []string{filepath.Dir(c.from.Path()), os.TempDir()} {
-		if err = checkRoom(dir, c.usedBytes); err == nil {
+		if err = checkFreeSpace(dir, c.usedBytes); err == nil {
 			file, err = os.CreateTemp(dir, filepath.Base(c.from.Path())+".*"+migrationSuffix)
 		}
 		if refusals = append(refusals, err); err == nil {

@@ -21,11 +21,11 @@ import (
 // encodes anew, and that no fleet row is missing: new checksums must not vouch for old damage.
 // Other records keep their checksums.
 type conversion struct {
-	ctx      context.Context
-	from     *boltfile.File
-	progress func()                    // called now and then
-	damaged  func(*DamagedError) error // the record is left out if it returns nil
-	txBytes  int64                     // read for each transaction of the copy
+	ctx       context.Context
+	from      *boltfile.File
+	progress  func()                    // called now and then
+	onCorrupt func(*DamagedError) error // the record is left out if it returns nil
+	txBytes   int64                     // read for each transaction of the copy
 
 	usedBytes, readBytes int64 // of the old file
 	records              uint64
@@ -46,7 +46,7 @@ func newConversion(ctx context.Context, from *boltfile.File) *conversion {
 	size, free := from.SizeAndFree()
 	return &conversion{
 		ctx: ctx, from: from, usedBytes: size - free, txBytes: conversionTxBytes,
-		progress: func() {}, damaged: func(d *DamagedError) error { return d },
+		progress: func() {}, onCorrupt: func(d *DamagedError) error { return d },
 	}
 }
 
@@ -58,7 +58,7 @@ func (c *conversion) run(into *boltfile.File) error {
 		c.old, c.into, c.table = tx, into, "pages"
 		alive := func() error { c.progress(); return c.ctx.Err() }
 		if err := boltfile.CheckPages(tx, c.from.Disk, true, alive); err != nil {
-			return cmp.Or(c.ctx.Err(), error(damagedAt("all", "pages", err)))
+			return cmp.Or(c.ctx.Err(), error(newDamagedError("all", "pages", err)))
 		}
 		if err := c.begin(); err != nil {
 			return err
@@ -106,23 +106,23 @@ func (c *conversion) advance(key, value []byte) error {
 	return c.begin()
 }
 
-// each calls fn for the values of a table. An error of fn is damage.
-func (c *conversion) each(table string, fn func(key, value []byte) error) error {
+// eachValue calls fn for the values of a table. An error of fn is damage.
+func (c *conversion) eachValue(table string, fn func(key, value []byte) error) error {
 	t := c.old.Bucket([]byte(table))
 	if c.table = table; t == nil {
 		return nil
 	}
 	return t.ForEach(func(key, value []byte) error {
-		return cmp.Or(c.report(key, fn(key, value)), c.advance(key, value))
+		return cmp.Or(c.reportRecord(key, fn(key, value)), c.advance(key, value))
 	})
 }
 
-// report hands over an error about a record of the table at hand, if there is one.
-func (c *conversion) report(key []byte, err error) error {
+// reportRecord hands over an error about a record of the table at hand, if there is one.
+func (c *conversion) reportRecord(key []byte, err error) error {
 	if c.records++; err == nil {
 		return nil
 	}
-	return c.damaged(damagedAt(c.table, "key "+rows.KeyText(key), err))
+	return c.onCorrupt(newDamagedError(c.table, "key "+rows.KeyText(key), err))
 }
 
 func (c *conversion) convert() (err error) {
@@ -135,11 +135,11 @@ func (c *conversion) convert() (err error) {
 	}
 	for _, table := range []string{rows.TableMetrics, rows.TableSeries} {
 		if c.old.Bucket([]byte(table)) == nil {
-			return damagedAt(table, "all", rows.ErrNoTable)
+			return newDamagedError(table, "all", rows.ErrNoTable)
 		}
 	}
 	if len(c.state.rolledUp) != len(cluster.Tiers) {
-		return damagedAt(rows.TableMeta, metaState, errors.New("not the tiers of the cluster"))
+		return newDamagedError(rows.TableMeta, metaState, errors.New("not the tiers of the cluster"))
 	}
 	converted := []string{rows.TableSeries, rows.TableProducers}
 	for _, t := range cluster.Tiers {
@@ -173,12 +173,12 @@ func (c *conversion) copyOthers(converted []string) error {
 		table := string(name)
 		switch {
 		case t == nil:
-			return damagedAt(table, "all", rows.ErrNoTable)
+			return newDamagedError(table, "all", rows.ErrNoTable)
 		case slices.Contains(converted, table):
 			return nil
 		}
 		c.w.Table(table)
-		return c.each(table, func(key, value []byte) error {
+		return c.eachValue(table, func(key, value []byte) error {
 			c.w.PutSealed(table, key, value) // the old file does not grow, so its mapping stays
 			return nil
 		})
@@ -186,19 +186,19 @@ func (c *conversion) copyOthers(converted []string) error {
 }
 
 func (c *conversion) convertProducers() error {
-	b, err := get(c.old, rows.TableProducers, layout1.ProducersKey)
+	b, err := readChecksummed(c.old, rows.TableProducers, layout1.ProducersKey)
 	if err != nil {
 		return err
 	}
 	t := newStoredProducers()
 	if t.producers, err = parseProducers(b); err != nil {
-		return damagedAt(rows.TableProducers, string(layout1.ProducersKey), err)
+		return newDamagedError(rows.TableProducers, string(layout1.ProducersKey), err)
 	}
 	byAge := func(a, b ProducerID) int {
 		return cmp.Or(cmp.Compare(t.producers[a].lastMs, t.producers[b].lastMs), bytes.Compare(a[:], b[:]))
 	}
 	for _, id := range slices.SortedFunc(maps.Keys(t.producers), byAge) { // so that the live ones share rows
-		t.touch(id)
+		t.markDirty(id)
 	}
 	t.write(c.w)
 	return c.advance(nil, b)
@@ -207,7 +207,7 @@ func (c *conversion) convertProducers() error {
 // eachInBlocks calls fn for the records of a table of blocks, which must ascend.
 func (c *conversion) eachInBlocks(table string, fn func(key, value []byte) error) error {
 	var before []byte
-	return c.each(table, func(key, value []byte) error {
+	return c.eachValue(table, func(key, value []byte) error {
 		return layout1.EachRecord(table, key, value, func(key, value []byte) error {
 			if bytes.Compare(before, key) >= 0 {
 				return rows.ErrOrder

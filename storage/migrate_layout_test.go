@@ -39,7 +39,7 @@ func toLayout1(t failer, path string) {
 }
 
 func writeLayout1(tx *bbolt.Tx, w *rows.Writer) error {
-	var l loaded
+	var l loadedFile
 	if err := l.read(tx); err != nil {
 		return err
 	}

@@ -44,7 +44,7 @@ func (m *model) expect(b Batch) Status {
 	}
 	if old, ok := settled[b.Seq]; ok {
 		switch {
-		case b.Seq+keptRecords <= low:
+		case b.Seq+recentRecords <= low:
 			return TooOldToDeduplicate
 		case old.Hash != b.Hash:
 			return Conflict

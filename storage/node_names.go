@@ -28,13 +28,13 @@ func (db *DB) NodePatterns(ctx context.Context, syntax window.NodeSyntax, texts 
 func (db *DB) nodeExists(visible visibility, id string) bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	n, ok := db.names.nodeNumber(id)
+	n, ok := db.catalogue.nodeNumber(id)
 	if !ok || visible.match == nil {
 		return ok
 	}
-	for _, f := range db.names.families {
+	for _, f := range db.catalogue.families {
 		if f.nodes.has(n) && slices.ContainsFunc(f.metrics, func(m *metric) bool {
-			return visible.includes(m) && (visible.byName || m.seen.has(n))
+			return visible.includes(m) && (visible.byName || m.seenNodes.has(n))
 		}) {
 			return true
 		}
@@ -107,30 +107,30 @@ func (db *DB) MatchNodes(ctx context.Context, sel window.Selector, syntax window
 	return db.nodesOfSelector(sel).matchAll(syntax, texts, patterns)
 }
 
-// knownNodes is a copy of the nodes of some metrics. It is read without DB.mu.
-type knownNodes struct {
+// nodeSnapshot is a copy of the nodes of some metrics. It is read without DB.mu.
+type nodeSnapshot struct {
 	db    *DB
 	names *catalogue
 	ids   nodeIDs
 	sets  []runSet // they may overlap
 }
 
-func (k *knownNodes) add(s *runSet) {
+func (k *nodeSnapshot) add(s *runSet) {
 	k.sets = append(k.sets, runSet{slices.Clone(s.chunks)})
 }
 
 // nodesOfName returns the nodes of the visible metrics of a name, and of their shadows.
-func (db *DB) nodesOfName(visible visibility, name string) *knownNodes {
+func (db *DB) nodesOfName(visible visibility, name string) *nodeSnapshot {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	k := &knownNodes{db: db, names: db.names, ids: db.names.nodes}
+	k := &nodeSnapshot{db: db, names: db.catalogue, ids: db.catalogue.nodes}
 	for _, mark := range []string{"", rows.ShadowMark} {
-		switch f := db.names.families[mark+name]; {
+		switch f := db.catalogue.families[mark+name]; {
 		case f == nil:
 		case !visible.byName:
 			for _, m := range f.metrics {
 				if visible.includes(m) {
-					k.add(&m.seen)
+					k.add(&m.seenNodes)
 				}
 			}
 		case visible.includes(f.metrics[0]):
@@ -142,20 +142,20 @@ func (db *DB) nodesOfName(visible visibility, name string) *knownNodes {
 
 // nodesOfSelector returns the nodes of the metrics that a delete or quarantine applies to,
 // and of their shadows.
-func (db *DB) nodesOfSelector(sel window.Selector) *knownNodes {
+func (db *DB) nodesOfSelector(sel window.Selector) *nodeSnapshot {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	k := &knownNodes{db: db, names: db.names, ids: db.names.nodes}
+	k := &nodeSnapshot{db: db, names: db.catalogue, ids: db.catalogue.nodes}
 	for _, mark := range []string{"", rows.ShadowMark} {
 		if text, closed := sel.Metric(); closed {
-			for _, m := range db.affected(mark, string(text)) {
-				k.add(&m.seen)
+			for _, m := range db.affectedMetrics(mark, string(text)) {
+				k.add(&m.seenNodes)
 			}
 			continue
 		}
-		for _, m := range db.names.named(mark + sel.Name()) {
+		for _, m := range db.catalogue.metricsNamed(mark + sel.Name()) {
 			if sel.Match(window.Metric(strings.TrimPrefix(m.name, mark))) {
-				k.add(&m.seen)
+				k.add(&m.seenNodes)
 			}
 		}
 	}
@@ -163,7 +163,7 @@ func (db *DB) nodesOfSelector(sel window.Selector) *knownNodes {
 }
 
 // has reports whether a node is one of them.
-func (k *knownNodes) has(id string) bool {
+func (k *nodeSnapshot) has(id string) bool {
 	k.db.mu.RLock()
 	n, ok := k.names.nodeNumber(id)
 	k.db.mu.RUnlock()
@@ -171,7 +171,7 @@ func (k *knownNodes) has(id string) bool {
 }
 
 // numbers yields the nodes of each set, newest first.
-func (k *knownNodes) numbers(yield func(uint32) bool) {
+func (k *nodeSnapshot) numbers(yield func(uint32) bool) {
 	for i := range k.sets {
 		for r := range k.sets[i].runs() {
 			for n := int64(r.last); n >= int64(r.first); n-- {
@@ -184,7 +184,7 @@ func (k *knownNodes) numbers(yield func(uint32) bool) {
 }
 
 // matchAll returns a match for each text and the pattern to which it was resolved.
-func (k *knownNodes) matchAll(syntax window.NodeSyntax, texts, patterns []string) ([]window.NodeMatch, error) {
+func (k *nodeSnapshot) matchAll(syntax window.NodeSyntax, texts, patterns []string) ([]window.NodeMatch, error) {
 	matches := make([]window.NodeMatch, len(texts))
 	for i, text := range texts {
 		var err error
@@ -197,7 +197,7 @@ func (k *knownNodes) matchAll(syntax window.NodeSyntax, texts, patterns []string
 
 // match returns the nodes that match the pattern to which a text was resolved. With
 // firstOnly it stops at the first one.
-func (k *knownNodes) match(syntax window.NodeSyntax, text, pattern string, firstOnly bool) (window.NodeMatch, error) {
+func (k *nodeSnapshot) match(syntax window.NodeSyntax, text, pattern string, firstOnly bool) (window.NodeMatch, error) {
 	matcher, err := window.CompileNodes([]string{pattern})
 	if err != nil {
 		return window.NodeMatch{}, err

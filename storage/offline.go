@@ -38,13 +38,13 @@ func SetClusterID(path, id string) error {
 	}
 	err = fileops.Guard(func() error {
 		return g.Update(func(tx *bbolt.Tx) error {
-			b, err := get(tx, rows.TableMeta, []byte(metaCluster))
+			b, err := readChecksummed(tx, rows.TableMeta, []byte(metaCluster))
 			if err != nil {
 				return err
 			}
 			c, err := parseCluster(b)
 			if err != nil {
-				return damagedAt(rows.TableMeta, metaCluster, err)
+				return newDamagedError(rows.TableMeta, metaCluster, err)
 			}
 			if c.ID = id; c.check() != nil {
 				return c.check()
@@ -68,5 +68,5 @@ func CheckPages(path string) error {
 	if err == nil || errors.Is(err, ErrLocked) || errors.As(err, new(*fs.PathError)) {
 		return err
 	}
-	return damagedAt(filepath.Base(path), "pages", err)
+	return newDamagedError(filepath.Base(path), "pages", err)
 }

@@ -16,95 +16,97 @@ const (
 	// more than that above the oldest one missing is refused.
 	WindowSize = 64
 
-	// keptRecords is for how many settled numbers at the end of the window hash
+	// recentRecords is for how many settled numbers at the end of the window hash
 	// and refusals are kept, so that a retry gets its outcome back; older ones are
 	// refused. More would answer later retries, at 12 bytes per producer and flush
 	// each. Our clients number no further ahead than this.
-	keptRecords = 8
+	recentRecords = 8
 
 	// SeenHorizon is how long ago a batch may have been numbered when its producer is
 	// unknown: an older one is refused as too old to deduplicate. A producer is
-	// forgotten forgetAfter its last batch. Whatever was applied was numbered no later than
+	// forgotten producerTTL its last batch. Whatever was applied was numbered no later than
 	// that, so who could still be answered is still known; the hour between
 	// forgives a client that was told the clock late.
 	SeenHorizon = 7 * 24 * time.Hour
-	forgetAfter = SeenHorizon + time.Hour
+	producerTTL = SeenHorizon + time.Hour
 )
 
-// record is what is kept of a settled batch.
-type record struct {
-	hash    uint64
-	refused uint32
+// batchRecord is what is kept of a settled batch.
+type batchRecord struct {
+	hash     uint64
+	rejected uint32
 }
 
-// aheadRecord is one that is settled above the first missing one.
-type aheadRecord struct {
+// outOfOrderRecord is one that is settled above the first missing one.
+type outOfOrderRecord struct {
 	seq uint64
-	record
+	batchRecord
 }
 
 // producer is the window of one producer.
 type producer struct {
-	low    uint64 // all batches up to this one are settled
-	lastMs int64  // greatest log clock at which a batch was applied, or numbered, see clock.go
-	recent [keptRecords]record
-	ahead  []aheadRecord // above low+1, ascending
+	low        uint64 // all batches up to this one are settled
+	lastMs     int64  // greatest log clock at which a batch was applied, or numbered, see clock.go
+	recent     [recentRecords]batchRecord
+	outOfOrder []outOfOrderRecord // above low+1, ascending
 }
 
-// kept returns the records of the last numbers up to low, ascending.
-func (p *producer) kept() []record { return p.recent[keptRecords-min(keptRecords, p.low):] }
+// recentBatches returns the records of the last numbers up to low, ascending.
+func (p *producer) recentBatches() []batchRecord {
+	return p.recent[recentRecords-min(recentRecords, p.low):]
+}
 
 // find returns the record of a settled number. known is false for numbers so
 // far below low that only their settling is known.
-func (p *producer) find(seq uint64) (r record, settled, known bool) {
+func (p *producer) find(seq uint64) (r batchRecord, settled, known bool) {
 	if seq <= p.low {
 		back := p.low - seq
-		if back >= keptRecords {
-			return record{}, true, false
+		if back >= recentRecords {
+			return batchRecord{}, true, false
 		}
-		return p.recent[keptRecords-1-back], true, true
+		return p.recent[recentRecords-1-back], true, true
 	}
-	for _, a := range p.ahead {
+	for _, a := range p.outOfOrder {
 		if a.seq == seq {
-			return a.record, true, true
+			return a.batchRecord, true, true
 		}
 	}
-	return record{}, false, false
+	return batchRecord{}, false, false
 }
 
-// settle records a number that is not settled yet.
-func (p *producer) settle(seq uint64, r record) {
+// resolve records a number that is not settled yet.
+func (p *producer) resolve(seq uint64, r batchRecord) {
 	if seq > p.low+1 {
-		at, _ := slices.BinarySearchFunc(p.ahead, seq, func(a aheadRecord, seq uint64) int {
+		at, _ := slices.BinarySearchFunc(p.outOfOrder, seq, func(a outOfOrderRecord, seq uint64) int {
 			if a.seq < seq {
 				return -1
 			}
 			return 1
 		})
-		p.ahead = slices.Insert(p.ahead, at, aheadRecord{seq, r})
+		p.outOfOrder = slices.Insert(p.outOfOrder, at, outOfOrderRecord{seq, r})
 		return
 	}
-	p.push(r)
-	for len(p.ahead) > 0 && p.ahead[0].seq == p.low+1 {
-		p.push(p.ahead[0].record)
-		p.ahead = p.ahead[1:]
+	p.advanceLow(r)
+	for len(p.outOfOrder) > 0 && p.outOfOrder[0].seq == p.low+1 {
+		p.advanceLow(p.outOfOrder[0].batchRecord)
+		p.outOfOrder = p.outOfOrder[1:]
 	}
-	if len(p.ahead) == 0 {
-		p.ahead = nil // it may hold the memory of a long window
+	if len(p.outOfOrder) == 0 {
+		p.outOfOrder = nil // it may hold the memory of a long window
 	}
 }
 
-func (p *producer) push(r record) {
+func (p *producer) advanceLow(r batchRecord) {
 	copy(p.recent[:], p.recent[1:])
-	p.recent[keptRecords-1] = r
+	p.recent[recentRecords-1] = r
 	p.low++
 }
 
-// missingIn returns how many numbers that are settled here are not in another table's
+// countMissingIn returns how many numbers that are settled here are not in another table's
 // record of the producer, which is nil where it has none.
-func (p *producer) missingIn(o *producer) (missing uint64) {
+func (p *producer) countMissingIn(o *producer) (missing uint64) {
 	if o == nil {
-		return p.low + uint64(len(p.ahead))
+		return p.low + uint64(len(p.outOfOrder))
 	}
 	unknown := func(seq uint64) uint64 {
 		if _, settled, _ := o.find(seq); settled {
@@ -118,7 +120,7 @@ func (p *producer) missingIn(o *producer) (missing uint64) {
 	if p.low > o.low+WindowSize {
 		missing += p.low - o.low - WindowSize
 	}
-	for _, a := range p.ahead {
+	for _, a := range p.outOfOrder {
 		missing += unknown(a.seq)
 	}
 	return missing
@@ -126,7 +128,7 @@ func (p *producer) missingIn(o *producer) (missing uint64) {
 
 func (p *producer) state() ProducerState {
 	s := ProducerState{Low: p.low, LastMs: p.lastMs}
-	for _, a := range p.ahead {
+	for _, a := range p.outOfOrder {
 		s.Ahead, s.Hashes = append(s.Ahead, a.seq), append(s.Hashes, a.hash)
 	}
 	return s
@@ -138,20 +140,20 @@ func (p *producer) state() ProducerState {
 // the flushed index for duplicates, and lose them.
 type producers map[ProducerID]*producer
 
-// forgotten says whether a producer is unknown at a log clock. It is a function
-// of the clock alone: dropForgotten only gives memory back.
-func (p *producer) forgotten(clockMs int64) bool {
-	return p.lastMs <= clockMs-forgetAfter.Milliseconds()
+// isExpired says whether a producer is unknown at a log clock. It is a function
+// of the clock alone: dropExpired only gives memory back.
+func (p *producer) isExpired(clockMs int64) bool {
+	return p.lastMs <= clockMs-producerTTL.Milliseconds()
 }
 
-// judge says what is to become of a batch at a log clock, and changes nothing. What
+// classifyBatch says what is to become of a batch at a log clock, and changes nothing. What
 // an unknown producer numbered before the horizon may be a retry.
-func (t producers) judge(b *Batch, clockMs, horizonMs int64) (Status, uint32) {
+func (t producers) classifyBatch(b *Batch, clockMs, horizonMs int64) (Status, uint32) {
 	if b.Seq == 0 { // numbers start at 1: nothing can have been settled under it
 		return TooOldToDeduplicate, 0
 	}
 	p := t[b.Producer]
-	if p == nil || p.forgotten(clockMs) {
+	if p == nil || p.isExpired(clockMs) {
 		if b.SeenMs < horizonMs {
 			return TooOldToDeduplicate, 0
 		}
@@ -166,40 +168,40 @@ func (t producers) judge(b *Batch, clockMs, horizonMs int64) (Status, uint32) {
 		// number, cannot be told any more.
 		return TooOldToDeduplicate, 0
 	case settled:
-		return Duplicate, r.refused
+		return Duplicate, r.rejected
 	case b.Seq-p.low > WindowSize:
 		return SeqWindow, 0
 	}
 	return Applied, b.Refused
 }
 
-// settlement is a batch that was applied, as the table that follows needs it.
-type settlement struct {
+// resolvedBatch is a batch that was applied, as the table that follows needs it.
+type resolvedBatch struct {
 	id     ProducerID
 	seq    uint64
 	lastMs int64
 	// expiryMs is the clock that the producer was judged by.
 	expiryMs int64
-	record
+	batchRecord
 
-	// forget stands for no batch: who is forgotten at expiryMs leaves the table.
-	forget bool
+	// expireOnly stands for no batch: who is forgotten at expiryMs leaves the table.
+	expireOnly bool
 }
 
-// settle records a batch that judge said is to be applied.
-func (t producers) settle(s settlement) {
+// resolve records a batch that judge said is to be applied.
+func (t producers) resolve(s resolvedBatch) {
 	p := t[s.id]
-	if p == nil || p.forgotten(s.expiryMs) {
+	if p == nil || p.isExpired(s.expiryMs) {
 		p = new(producer)
 		t[s.id] = p
 	}
-	p.settle(s.seq, s.record)
+	p.resolve(s.seq, s.batchRecord)
 	p.lastMs = max(p.lastMs, s.lastMs)
 }
 
-func (t producers) dropForgotten(clockMs int64) {
+func (t producers) dropExpired(clockMs int64) {
 	for id, p := range t {
-		if p.forgotten(clockMs) {
+		if p.isExpired(clockMs) {
 			delete(t, id)
 		}
 	}
@@ -221,15 +223,15 @@ func (t producers) dropForgotten(clockMs int64) {
 func (t producers) append(b []byte, clockMs int64) []byte {
 	ids := make([]ProducerID, 0, len(t))
 	for id, p := range t {
-		if !p.forgotten(clockMs) {
+		if !p.isExpired(clockMs) {
 			ids = append(ids, id)
 		}
 	}
-	return t.appendSome(b, ids)
+	return t.appendByID(b, ids)
 }
 
-// appendSome is append for the producers of some ids, which it sorts.
-func (t producers) appendSome(b []byte, ids []ProducerID) []byte {
+// appendByID is append for the producers of some ids, which it sorts.
+func (t producers) appendByID(b []byte, ids []ProducerID) []byte {
 	slices.SortFunc(ids, func(a, b ProducerID) int { return bytes.Compare(a[:], b[:]) })
 	b = binary.AppendUvarint(b, uint64(len(ids)))
 	for _, id := range ids {
@@ -237,27 +239,27 @@ func (t producers) appendSome(b []byte, ids []ProducerID) []byte {
 		b = append(b, id[:]...)
 		b = binary.AppendUvarint(b, p.low)
 		b = binary.AppendVarint(b, p.lastMs)
-		b = binary.AppendUvarint(b, uint64(len(p.ahead)))
-		for _, r := range p.kept() {
+		b = binary.AppendUvarint(b, uint64(len(p.outOfOrder)))
+		for _, r := range p.recentBatches() {
 			b = r.append(b)
 		}
-		for _, a := range p.ahead {
+		for _, a := range p.outOfOrder {
 			b = a.append(binary.AppendUvarint(b, a.seq-p.low-1))
 		}
 	}
 	return b
 }
 
-func (r record) append(b []byte) []byte {
-	return binary.AppendUvarint(binary.LittleEndian.AppendUint64(b, r.hash), uint64(r.refused))
+func (r batchRecord) append(b []byte) []byte {
+	return binary.AppendUvarint(binary.LittleEndian.AppendUint64(b, r.hash), uint64(r.rejected))
 }
 
-func readBatchRecord(r *binread.Reader) record {
+func readBatchRecord(r *binread.Reader) batchRecord {
 	hash := r.Next("hash", 8)
 	if r.Err != nil {
-		return record{}
+		return batchRecord{}
 	}
-	return record{binary.LittleEndian.Uint64(hash), uint32(r.Number("refused", math.MaxUint32))}
+	return batchRecord{binary.LittleEndian.Uint64(hash), uint32(r.Number("refused", math.MaxUint32))}
 }
 
 func parseProducers(b []byte) (producers, error) {
@@ -286,7 +288,7 @@ func readProducer(r *binread.Reader) *producer {
 	if p.low == 0 && ahead == 0 {
 		r.Fail("a producer without batches")
 	}
-	kept := p.kept()
+	kept := p.recentBatches()
 	for i := range kept {
 		kept[i] = readBatchRecord(r)
 	}
@@ -298,19 +300,19 @@ func readProducer(r *binread.Reader) *producer {
 			return p
 		}
 		above = gap
-		p.ahead = append(p.ahead, aheadRecord{p.low + 1 + gap, readBatchRecord(r)})
+		p.outOfOrder = append(p.outOfOrder, outOfOrderRecord{p.low + 1 + gap, readBatchRecord(r)})
 	}
 	return p
 }
 
-// forgetEvery is how often, on the log clock, forgotten producers leave memory.
-const forgetEvery = time.Hour
+// producerEvictionInterval is how often, on the log clock, forgotten producers leave memory.
+const producerEvictionInterval = time.Hour
 
-func (db *DB) forgetProducers() {
-	if db.live.expiryMs >= db.forgottenMs+forgetEvery.Milliseconds() {
-		db.producers.dropForgotten(db.live.expiryMs)
-		db.shared = db.producers.shared()
-		db.dropMarks()
-		db.forgottenMs = db.live.expiryMs
+func (db *DB) evictExpiredProducers() {
+	if db.live.expiryMs >= db.lastEvictionMs+producerEvictionInterval.Milliseconds() {
+		db.producers.dropExpired(db.live.expiryMs)
+		db.sharedProducers = db.producers.countShared()
+		db.dropExpiredMarks()
+		db.lastEvictionMs = db.live.expiryMs
 	}
 }

@@ -29,42 +29,42 @@ var producerRowsKey = []byte("rows")
 // storedProducers is the table of producers that follows the flushed head, with their rows.
 type storedProducers struct {
 	producers
-	rows     [][]ProducerID
-	rowOf    map[ProducerID]uint32
-	full     int             // the rows before it have no room
-	changed  map[uint32]bool // rows that are to be written
-	fileRows int             // how many rows the file has; -1 if it has no record of that
+	rows         [][]ProducerID
+	rowOf        map[ProducerID]uint32
+	firstFreeRow int             // the rows before it have no room
+	dirtyRows    map[uint32]bool // rows that are to be written
+	fileRows     int             // how many rows the file has; -1 if it has no record of that
 }
 
 func newStoredProducers() *storedProducers {
-	return &storedProducers{producers: producers{}, rowOf: make(map[ProducerID]uint32), changed: make(map[uint32]bool), fileRows: -1}
+	return &storedProducers{producers: producers{}, rowOf: make(map[ProducerID]uint32), dirtyRows: make(map[uint32]bool), fileRows: -1}
 }
 
-// touch notes that a producer has changed, and gives it a row if it has none.
-func (t *storedProducers) touch(id ProducerID) {
+// markDirty notes that a producer has changed, and gives it a row if it has none.
+func (t *storedProducers) markDirty(id ProducerID) {
 	row, ok := t.rowOf[id]
 	if !ok {
-		for t.full < len(t.rows) && len(t.rows[t.full]) >= producersPerRow {
-			t.full++
+		for t.firstFreeRow < len(t.rows) && len(t.rows[t.firstFreeRow]) >= producersPerRow {
+			t.firstFreeRow++
 		}
-		if t.full == len(t.rows) {
+		if t.firstFreeRow == len(t.rows) {
 			t.rows = append(t.rows, make([]ProducerID, 0, producersPerRow))
 		}
-		row = uint32(t.full)
+		row = uint32(t.firstFreeRow)
 		t.rows[row], t.rowOf[id] = append(t.rows[row], id), row
 	}
-	t.changed[row] = true
+	t.dirtyRows[row] = true
 }
 
-// forget removes the producers that are forgotten at a log clock.
-func (t *storedProducers) forget(clockMs int64) {
+// dropExpiredFromRows removes the producers that are forgotten at a log clock.
+func (t *storedProducers) dropExpiredFromRows(clockMs int64) {
 	for id, p := range t.producers {
-		if !p.forgotten(clockMs) {
+		if !p.isExpired(clockMs) {
 			continue
 		}
 		row := t.rowOf[id]
 		t.rows[row] = slices.DeleteFunc(t.rows[row], func(o ProducerID) bool { return o == id })
-		t.full, t.changed[row] = min(t.full, int(row)), true
+		t.firstFreeRow, t.dirtyRows[row] = min(t.firstFreeRow, int(row)), true
 		delete(t.rowOf, id)
 		delete(t.producers, id)
 	}
@@ -73,11 +73,11 @@ func (t *storedProducers) forget(clockMs int64) {
 // write stores the rows that have changed.
 func (t *storedProducers) write(w *rows.Writer) {
 	var scratch []byte
-	for _, row := range slices.Sorted(maps.Keys(t.changed)) {
-		scratch = t.appendSome(scratch[:0], t.rows[row])
+	for _, row := range slices.Sorted(maps.Keys(t.dirtyRows)) {
+		scratch = t.appendByID(scratch[:0], t.rows[row])
 		w.Put(rows.TableProducers, rows.NumberKey(nil, row), append(make([]byte, 0, len(scratch)+4), scratch...))
 	}
-	clear(t.changed)
+	clear(t.dirtyRows)
 	if t.fileRows != len(t.rows) {
 		t.fileRows = len(t.rows)
 		w.Put(rows.TableProducers, producerRowsKey, binary.AppendUvarint(nil, uint64(t.fileRows)))
@@ -86,38 +86,38 @@ func (t *storedProducers) write(w *rows.Writer) {
 
 // writeProducers brings the second table to the head's last entry, and stores the changes.
 func (f *flusher) writeProducers() {
-	if f.tidying {
+	if f.isMaintenance {
 		return
 	}
 	t := f.db.durable.producers
-	for _, s := range f.h.settled {
-		if s.forget {
-			t.forget(s.expiryMs)
+	for _, s := range f.frozen.resolved {
+		if s.expireOnly {
+			t.dropExpiredFromRows(s.expiryMs)
 			continue
 		}
-		t.settle(s)
-		t.touch(s.id)
+		t.resolve(s)
+		t.markDirty(s.id)
 	}
-	t.forget(f.h.end.expiryMs)
+	t.dropExpiredFromRows(f.frozen.endState.expiryMs)
 	t.write(f.w)
 }
 
 func readProducers(tx *bbolt.Tx) (*storedProducers, error) {
-	b, err := get(tx, rows.TableProducers, producerRowsKey)
+	b, err := readChecksummed(tx, rows.TableProducers, producerRowsKey)
 	if err != nil {
 		return nil, err
 	}
 	r, t := binread.Reader{Rest: b}, newStoredProducers()
 	if t.fileRows = int(r.Number("rows", math.MaxInt32)); r.Done() != nil {
-		return nil, damagedAt(rows.TableProducers, string(producerRowsKey), r.Err)
+		return nil, newDamagedError(rows.TableProducers, string(producerRowsKey), r.Err)
 	}
 	for row := range uint32(t.fileRows) {
-		b, err := get(tx, rows.TableProducers, rows.NumberKey(nil, row))
+		b, err := readChecksummed(tx, rows.TableProducers, rows.NumberKey(nil, row))
 		if err != nil {
 			return nil, err
 		}
 		if err := t.addRow(b); err != nil {
-			return nil, damagedAt(rows.TableProducers, fmt.Sprintf("row %d", row), err)
+			return nil, newDamagedError(rows.TableProducers, fmt.Sprintf("row %d", row), err)
 		}
 	}
 	return t, nil
@@ -144,7 +144,7 @@ func (t producers) clone() producers {
 	c := make(producers, len(t))
 	for id, p := range t {
 		twin := *p
-		twin.ahead = slices.Clone(p.ahead)
+		twin.outOfOrder = slices.Clone(p.outOfOrder)
 		c[id] = &twin
 	}
 	return c

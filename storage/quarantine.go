@@ -17,36 +17,36 @@ import (
 // What arrives later is judged by the rulings in force, of which the last one that
 // is about a value decides.
 
-// setRulings replaces the rulings. DB.mu is held.
-func (db *DB) setRulings(l rulings) {
-	db.live.rulings, db.shadows = l, l.shadows()
-	db.current.important = true
+// setQuarantineRules replaces the rulings. DB.mu is held.
+func (db *DB) setQuarantineRules(l ruleList) {
+	db.live.quarantineRules, db.quarantineRouter = l, l.compile()
+	db.current.needsFlush = true
 }
 
-// quarantine is Apply of a KindQuarantine. The head is cut as by a delete, so that
+// applyQuarantine is Apply of a KindQuarantine. The head is cut as by a delete, so that
 // the flush moves what came before it.
-func (db *DB) quarantine(q *Quarantine, index uint64) *Removal {
-	result := db.align(&q.Deletion, false)
+func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
+	result := db.alignDeletion(&q.Deletion, false)
 	if result.Refused || db.cluster.ID == "" {
 		return result
 	}
-	next, known, err := db.live.rulings.with(q, db.scopes(), index, db.live.clockMs)
+	next, known, err := db.live.quarantineRules.withRule(q, db.newScopeResolver(), index, db.live.clockMs)
 	if err != nil {
 		result.Refused, result.Full = true, true
 		return result
 	}
 	if result.Known = known; !known {
-		db.setRulings(next)
+		db.setQuarantineRules(next)
 	}
 	from, into := "", rows.ShadowMark
 	if q.Release {
 		from, into = into, from
 	}
-	for _, r := range db.cutOut(db.affected(from, q.Metric), &q.Deletion, index, result.Aligned, &result.counted) {
-		source := db.names.metrics[r.metric]
-		target, _ := db.names.metric(into + string(source.text()))
-		r.moves, r.whole, r.into, target.changed = true, false, target.number, index
-		target.unseenNodes = true
+	for _, r := range db.queueRemovals(db.affectedMetrics(from, q.Metric), &q.Deletion, index, result.Aligned, &result.counted) {
+		source := db.catalogue.metrics[r.metric]
+		target, _ := db.catalogue.ensureMetric(into + string(source.text()))
+		r.movesRows, r.wholeMetric, r.targetMetric, target.changedIndex = true, false, target.number, index
+		target.mayHaveOtherNodes = true
 		if !source.extent.Empty() { // a row moves with the start of its bucket, in any tier
 			target.extend(source.extent.Outward(db.cluster.Tiers[len(db.cluster.Tiers)-1].Width).Intersect(r.span))
 		}
@@ -60,5 +60,5 @@ func (db *DB) quarantine(q *Quarantine, index uint64) *Removal {
 func (db *DB) Rulings() ([]Ruling, uint64) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return slices.Clone(db.live.rulings), db.live.index
+	return slices.Clone(db.live.quarantineRules), db.live.index
 }

@@ -33,7 +33,7 @@ func TestQuarantine_RealData(t *testing.T) {
 				}
 				a, err := c.db.Query(ctx, checked)
 				if errors.Is(err, window.ErrUnknownMetric) {
-					a, err = window.Answer{Span: everything}, nil // then there must be no values at all
+					a, err = window.Answer{Span: allTime}, nil // then there must be no values at all
 				}
 				if err != nil {
 					t.Fatalf("%+v: %v", q, err)
@@ -62,7 +62,7 @@ func TestQuarantine_RealData(t *testing.T) {
 			}
 		}
 		check(groupBySeries(aside), groupBySeries(rest))
-		order(true, everything)
+		order(true, allTime)
 		check(nil, groupBySeries(all))
 	})
 }
@@ -79,7 +79,7 @@ func BenchmarkQuarantine(b *testing.B) {
 		b.StartTimer()
 		for i, release := range []bool{false, true} {
 			began := time.Now()
-			mustApply(b, db, quarantine(index+1+uint64(i), db.ClockMs(), release, "latency_us", everything, "node-000007"))
+			mustApply(b, db, quarantine(index+1+uint64(i), db.ClockMs(), release, "latency_us", allTime, "node-000007"))
 			for db.Removing() > 0 {
 				one := time.Now()
 				mustFlush(b, db)

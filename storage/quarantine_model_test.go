@@ -76,7 +76,7 @@ func (m *tierMachine) checkQuarantines(q window.Query, got *window.Answer) {
 // eachCounters calls check for the counters of every metric and series, including
 // quarantined and expired ones.
 func (m *tierMachine) eachCounters(check func(id, metric string, count, buckets uint64, span window.Span)) {
-	v, err := m.db.begin(ctx, nil)
+	v, err := m.db.openView(ctx, nil)
 	if err != nil {
 		m.t.Fatalf("begin: %v", err)
 	}

@@ -16,9 +16,9 @@ import (
 // either metric, and values that arrive for the other one meanwhile are merged
 // behind what is handed over to their base bucket.
 
-// handAtOnce is how many rows are gathered before they are merged into the other
+// moveBatchRows is how many rows are gathered before they are merged into the other
 // metric. More merges less often into the same coarse rows, and takes more memory.
-const handAtOnce = 1 << 14
+const moveBatchRows = 1 << 14
 
 // movedRows is what was taken from one metric and is not merged into another yet.
 type movedRows struct {
@@ -27,10 +27,10 @@ type movedRows struct {
 	rows    int
 }
 
-// hand takes the row of a node that is about to be deleted along, if it is the
+// queueMovedRow takes the row of a node that is about to be deleted along, if it is the
 // finest of its time.
-func (f *flusher) hand(r *removal, tier int, start int64, node uint32, row []byte) error {
-	if !r.moves || f.tiers.Finest(start, r.kept.node) != tier {
+func (f *flusher) queueMovedRow(r *removal, tier int, start int64, node uint32, row []byte) error {
+	if !r.movesRows || f.tiers.Finest(start, r.cutoffs.node) != tier {
 		return nil
 	}
 	count, err := sketch.CompactCount(row)
@@ -40,18 +40,18 @@ func (f *flusher) hand(r *removal, tier int, start int64, node uint32, row []byt
 	if f.moved.head == nil {
 		f.moved = movedRows{head: newHead(), removal: r}
 	}
-	f.moved.add(r.into, start, node, &Delta{Sketch: row, Count: count}, start < r.kept.fleet[0])
+	f.moved.add(r.targetMetric, start, node, &Delta{Sketch: row, Count: count}, start < r.cutoffs.fleet[0])
 	f.moved.rows++
 	return nil
 }
 
-// moveRows merges what was taken along into the metric that it goes to.
-func (f *flusher) moveRows() error {
+// writeMovedRows merges what was taken along into the metric that it goes to.
+func (f *flusher) writeMovedRows() error {
 	if f.moved.rows == 0 {
 		return nil
 	}
-	metrics, kept := f.moved.metrics, f.before.kept
-	f.before.kept, f.moved = f.moved.removal.kept, movedRows{}
-	defer func() { f.before.kept = kept }()
+	metrics, kept := f.moved.metrics, f.fileState.cutoffs
+	f.fileState.cutoffs, f.moved = f.moved.removal.cutoffs, movedRows{}
+	defer func() { f.fileState.cutoffs = kept }()
 	return f.writeRows(metrics)
 }

@@ -24,10 +24,10 @@ func TestQuarantine_ByTheHorizonsOfItsEntry(t *testing.T) {
 			mustApply(t, db, &Entry{Index: 3, Term: 1, ClockMs: 2900_000, Kind: KindTick})
 		}
 		mustFlush(t, db)
-		db.work = work
-		mustApply(t, db, quarantine(4, 3000_000, false, "m", everything, "x"))
+		db.rowsPerTx = work
+		mustApply(t, db, quarantine(4, 3000_000, false, "m", allTime, "x"))
 		mustFlush(t, db)
-		if under := db.Removing(); (under == 0) != (work == defaultWork) {
+		if under := db.Removing(); (under == 0) != (work == defaultRowsPerTx) {
 			t.Fatalf("work %d: %d moves under way after one flush", work, under)
 		}
 		mustApply(t, db, &Entry{Index: 5, Term: 1, ClockMs: 6000_000, Kind: KindTick})
@@ -39,19 +39,19 @@ func TestQuarantine_ByTheHorizonsOfItsEntry(t *testing.T) {
 			mustFlush(t, db)
 		}
 		hash = hashOf(t, db)
-		v, err := db.begin(ctx, nil)
+		v, err := db.openView(ctx, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer v.close()
-		row, err := v.metricRow(db.names.metricNumbers[rows.ShadowMark+"m"])
+		row, err := v.metricRow(db.catalogue.metricsByName[rows.ShadowMark+"m"])
 		if err != nil {
 			t.Fatal(err)
 		}
 		return hash, row.Counters
 	}
 	for _, rolledUp := range []bool{false, true} {
-		hash, counted := run(rolledUp, defaultWork)
+		hash, counted := run(rolledUp, defaultRowsPerTx)
 		if want := (rows.Counters{Count: 22, Buckets: 21, First: 600, Last: 3000}); counted != want {
 			t.Errorf("rolled up %v: counted %+v, want %+v", rolledUp, counted, want)
 		}

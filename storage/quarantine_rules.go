@@ -15,7 +15,7 @@ const (
 	// written by every flush.
 	MaxQuarantines = 100
 
-	maxEndedRulings = 50 // that are remembered
+	maxEndedRules = 50 // that are remembered
 )
 
 // Ruling is a quarantine or a release that was ordered.
@@ -58,10 +58,10 @@ func (q *Quarantine) covers(o *Quarantine) bool {
 	return len(o.Nodes) > 0 && !slices.ContainsFunc(o.Nodes, missing)
 }
 
-// mayMeet reports whether a ruling in force and another one may share a node and a
+// mayOverlap reports whether a ruling in force and another one may share a node and a
 // time. Two patterns may always, since nobody knows which nodes there will be. It
 // ignores the metrics.
-func (r *Ruling) mayMeet(q *Quarantine) bool {
+func (r *Ruling) mayOverlap(q *Quarantine) bool {
 	if !r.inForce() || r.Span.From >= q.Span.To || q.Span.From >= r.Span.To {
 		return false
 	}
@@ -80,16 +80,16 @@ func (r *Ruling) mayMeet(q *Quarantine) bool {
 	return slices.ContainsFunc(ids, b.Match)
 }
 
-// rulings are in the order of the log.
-type rulings []Ruling
+// ruleList are in the order of the log.
+type ruleList []Ruling
 
-// errTooManyRulings refuses what would not fit.
-var errTooManyRulings = errors.New("too many rulings are in force")
+// errTooManyRules refuses what would not fit.
+var errTooManyRules = errors.New("too many rulings are in force")
 
-// with returns the rulings with one more, and leaves l as it is. known says that
+// withRule returns the rulings with one more, and leaves l as it is. known says that
 // nothing changes by it.
-func (l rulings) with(q *Quarantine, s *scopes, index uint64, clockMs int64) (next rulings, known bool, err error) {
-	if l.decided(q, s) {
+func (l ruleList) withRule(q *Quarantine, s *scopeResolver, index uint64, clockMs int64) (next ruleList, known bool, err error) {
+	if l.implies(q, s) {
 		return l, true, nil
 	}
 	next = append(slices.Clone(l), Ruling{Quarantine: *q, Index: index, AtMs: clockMs})
@@ -102,18 +102,18 @@ func (l rulings) with(q *Quarantine, s *scopes, index uint64, clockMs int64) (ne
 			r.end(index, clockMs)
 		}
 	}
-	next = next.tidy(s, index, clockMs)
-	if n := next.count(); n > MaxQuarantines && n > l.count() {
-		return l, false, errTooManyRulings
+	next = next.prune(s, index, clockMs)
+	if n := next.countActive(); n > MaxQuarantines && n > l.countActive() {
+		return l, false, errTooManyRules
 	}
 	return next, false, nil
 }
 
-// decided reports whether the rulings in force say already what q says.
-func (l rulings) decided(q *Quarantine, s *scopes) bool {
+// implies reports whether the rulings in force say already what q says.
+func (l ruleList) implies(q *Quarantine, s *scopeResolver) bool {
 	for i := len(l) - 1; i >= 0; i-- {
 		switch r := &l[i]; {
-		case !s.meet(r.Metric, q.Metric) || !r.mayMeet(q):
+		case !s.mayIntersect(r.Metric, q.Metric) || !r.mayOverlap(q):
 		case r.Release != q.Release:
 			return false
 		case r.covers(q) && s.covers(r.Metric, q.Metric):
@@ -123,29 +123,31 @@ func (l rulings) decided(q *Quarantine, s *scopes) bool {
 	return q.Release
 }
 
-// without returns the rulings after a metric was deleted: the quarantines that are about
+// withoutMetric returns the rulings after a metric was deleted: the quarantines that are about
 // nothing else end. A release stays while it is an exception from a wider quarantine.
-func (l rulings) without(metric string, s *scopes, index uint64, clockMs int64) rulings {
+func (l ruleList) withoutMetric(metric string, s *scopeResolver, index uint64, clockMs int64) ruleList {
 	next := slices.Clone(l)
 	for i := range next {
 		if r := &next[i]; r.inForce() && !r.Release && s.coversStored(metric, r.Metric) {
 			r.end(index, clockMs)
 		}
 	}
-	return next.tidy(s, index, clockMs)
+	return next.prune(s, index, clockMs)
 }
 
-// tidy ends releases that nothing is left to except from, and forgets the oldest
+// prune ends releases that nothing is left to except from, and forgets the oldest
 // rulings that ended.
-func (l rulings) tidy(s *scopes, index uint64, clockMs int64) rulings {
+func (l ruleList) prune(s *scopeResolver, index uint64, clockMs int64) ruleList {
 	for i := range l {
 		r := &l[i]
-		excepted := func(o Ruling) bool { return !o.Release && s.meet(o.Metric, r.Metric) && o.mayMeet(&r.Quarantine) }
+		excepted := func(o Ruling) bool {
+			return !o.Release && s.mayIntersect(o.Metric, r.Metric) && o.mayOverlap(&r.Quarantine)
+		}
 		if r.Release && r.inForce() && !slices.ContainsFunc(l[:i], excepted) {
 			r.end(index, clockMs)
 		}
 	}
-	forget := len(l) - l.count() - maxEndedRulings
+	forget := len(l) - l.countActive() - maxEndedRules
 	return slices.DeleteFunc(l, func(r Ruling) bool {
 		if r.inForce() || forget <= 0 {
 			return false
@@ -155,8 +157,8 @@ func (l rulings) tidy(s *scopes, index uint64, clockMs int64) rulings {
 	})
 }
 
-// count returns how many are in force.
-func (l rulings) count() (n int) {
+// countActive returns how many are in force.
+func (l ruleList) countActive() (n int) {
 	for i := range l {
 		if l[i].inForce() {
 			n++
@@ -192,7 +194,7 @@ func (r *Ruling) append(b []byte) []byte {
 	return binary.AppendVarint(b, r.EndedMs)
 }
 
-func readRuling(r *binread.Reader) (l Ruling) {
+func readRule(r *binread.Reader) (l Ruling) {
 	l.Metric = string(r.Bytes("metric", window.MaxMetricBytes))
 	l.Span.From = r.Varint("quarantined from")
 	l.Span.To = l.Span.From + int64(r.Number("quarantined to", rows.MaxSeconds))

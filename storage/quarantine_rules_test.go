@@ -11,13 +11,13 @@ import (
 // Each line is a ruling: release or not, from, to, nodes; whether it was in force
 // already, and the numbers of those that are then.
 func TestRulings_TheLastOneDecides(t *testing.T) {
-	var l rulings
+	var l ruleList
 	index := uint64(0)
 	f := func(release bool, from, to int64, nodes string, wantKnown bool, want ...uint64) {
 		t.Helper()
 		index++
 		q := &Quarantine{Deletion: Deletion{Metric: "m", Nodes: strings.Fields(nodes), Span: window.Span{From: from, To: to}}, Release: release}
-		next, known, err := l.with(q, nil, index, 0)
+		next, known, err := l.withRule(q, nil, index, 0)
 		if err != nil || known != wantKnown {
 			t.Fatalf("ruling %d: known = %v, %v, want %v", index, known, err, wantKnown)
 		}
@@ -47,9 +47,9 @@ func TestRulings_TheLastOneDecides(t *testing.T) {
 	f(true, 0, 300, "a", true, 12)             // another time
 	f(true, 300, 400, "a", false, 12, 14)      //
 	f(false, 350, 360, "a", false, 12, 14, 15) //
-	w := l.shadows().of("m", 0)
+	w := l.compile().rulesFor("m", 0)
 	for at, want := range map[int64]bool{299: false, 300: false, 350: true, 359: true, 360: false, 400: false} {
-		if w.matches("a", at) != want || !w.matches("b", 300) || w.matches("b", 400) {
+		if w.isQuarantined("a", at) != want || !w.isQuarantined("b", 300) || w.isQuarantined("b", 400) {
 			t.Errorf("a at %d is aside: %v, want %v", at, !want, want)
 		}
 	}

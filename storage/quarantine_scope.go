@@ -8,7 +8,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// scopes compares the sets of metrics that the texts of rulings select. It serves one
+// scopeResolver compares the sets of metrics that the texts of rulings select. It serves one
 // entry. A nil *scopes has the rule before ClusterFormat2: a text is one metric.
 //
 // A label without the prefix is ambiguous. lat{job="cart"} selects the metric with this
@@ -16,33 +16,33 @@ import (
 // does. So the catalogue decides: a label is of the kinds that it has in the stored
 // metrics that the text selects, and of either kind if there are none. The catalogue is a
 // function of the log, so all members decide alike.
-type scopes struct {
-	names *catalogue
-	known map[string]*scope
+type scopeResolver struct {
+	catalogue *catalogue
+	cache     map[string]*ruleScope
 }
 
-// scope is a metric text with the kinds of its labels.
-type scope struct {
+// ruleScope is a metric text with the kinds of its labels.
+type ruleScope struct {
 	labels []window.Label
 	// The labels without the prefix that some selected metric has as an ordinary label,
 	// and as a resource label.
 	ordinary, resource map[string]bool
 }
 
-// scopes returns the rule of the cluster format in force. DB.mu is held.
-func (db *DB) scopes() *scopes {
+// newScopeResolver returns the rule of the cluster format in force. DB.mu is held.
+func (db *DB) newScopeResolver() *scopeResolver {
 	if db.cluster.Format < ClusterFormat2 {
 		return nil
 	}
-	return &scopes{names: db.names, known: make(map[string]*scope)}
+	return &scopeResolver{catalogue: db.catalogue, cache: make(map[string]*ruleScope)}
 }
 
-func (s *scopes) of(text string) *scope {
-	if sc := s.known[text]; sc != nil {
+func (s *scopeResolver) resolve(text string) *ruleScope {
+	if sc := s.cache[text]; sc != nil {
 		return sc
 	}
-	sc := &scope{labels: window.Metric(text).Labels(), ordinary: make(map[string]bool), resource: make(map[string]bool)}
-	for _, m := range s.names.variantsAndShadows(window.Metric(text)) {
+	sc := &ruleScope{labels: window.Metric(text).Labels(), ordinary: make(map[string]bool), resource: make(map[string]bool)}
+	for _, m := range s.catalogue.variantsAndShadows(window.Metric(text)) {
 		stored := m.text().Labels()
 		for _, l := range sc.labels {
 			switch {
@@ -54,7 +54,7 @@ func (s *scopes) of(text string) *scope {
 			}
 		}
 	}
-	s.known[text] = sc
+	s.cache[text] = sc
 	return sc
 }
 
@@ -63,12 +63,12 @@ func hasLabel(labels []window.Label, name string) bool {
 }
 
 // mayOverlap reports whether two different texts can select the same metric at all.
-func (s *scopes) mayOverlap(a, b string) bool {
+func (s *scopeResolver) mayOverlap(a, b string) bool {
 	return s != nil && window.Metric(a).Name() == window.Metric(b).Name()
 }
 
 // covers reports whether a selects every metric that b can ever select.
-func (s *scopes) covers(a, b string) bool {
+func (s *scopeResolver) covers(a, b string) bool {
 	if a == b || !s.mayOverlap(a, b) {
 		return a == b
 	}
@@ -80,11 +80,11 @@ func (s *scopes) covers(a, b string) bool {
 
 // coversStored is covers, given that labels of b which are stored only as resource labels
 // stay so.
-func (s *scopes) coversStored(a, b string) bool {
+func (s *scopeResolver) coversStored(a, b string) bool {
 	if covers := s.covers(a, b); covers || !s.mayOverlap(a, b) {
 		return covers
 	}
-	sc := s.of(b)
+	sc := s.resolve(b)
 	labels := slices.Clone(sc.labels)
 	for i, l := range labels {
 		if sc.resource[l.Name] && !sc.ordinary[l.Name] {
@@ -95,13 +95,13 @@ func (s *scopes) coversStored(a, b string) bool {
 	return err == nil && s.covers(a, string(stored))
 }
 
-// meet reports whether a and b may select the same metric.
-func (s *scopes) meet(a, b string) bool {
+// mayIntersect reports whether a and b may select the same metric.
+func (s *scopeResolver) mayIntersect(a, b string) bool {
 	if a == b || !s.mayOverlap(a, b) {
 		return a == b
 	}
 	both := make(map[string]string) // the labels that such a metric must have
-	agrees := func(sc, other *scope) bool {
+	agrees := func(sc, other *ruleScope) bool {
 		for _, l := range sc.labels {
 			if !l.IsResource() && !hasLabel(other.labels, l.Name) {
 				// The other text selects no metric with this ordinary label.
@@ -117,36 +117,36 @@ func (s *scopes) meet(a, b string) bool {
 		}
 		return true
 	}
-	return agrees(s.of(a), s.of(b)) && agrees(s.of(b), s.of(a))
+	return agrees(s.resolve(a), s.resolve(b)) && agrees(s.resolve(b), s.resolve(a))
 }
 
-// shadows finds the rulings in force about the metric of an arriving value. DB.mu guards
+// quarantineRouter finds the rulings in force about the metric of an arriving value. DB.mu guards
 // it, and must be held for writing.
-type shadows struct {
-	rules map[string][]rule // by name without labels, in the order of the log
+type quarantineRouter struct {
+	rules map[string][]compiledRule // by name without labels, in the order of the log
 
-	// found caches lookups of metrics whose name has rules. It is valid for one format.
-	found  map[string]*shadow
+	// cache caches lookups of metrics whose name has rules. It is valid for one format.
+	cache  map[string]*metricRules
 	format ClusterFormat
 }
 
-// shadow judges the values that arrive for one metric.
-type shadow struct {
-	name  string
-	rules []rule
+// metricRules judges the values that arrive for one metric.
+type metricRules struct {
+	shadowName string
+	rules      []compiledRule
 }
 
-// rule is a ruling in force, compiled.
-type rule struct {
+// compiledRule is a ruling in force, compiled.
+type compiledRule struct {
 	metrics window.Selector
 	span    window.Span
 	nodes   window.NodeMatcher
 	release bool
 }
 
-// shadows compiles the rulings in force.
-func (l rulings) shadows() *shadows {
-	s := &shadows{rules: make(map[string][]rule), found: make(map[string]*shadow)}
+// compile compiles the rulings in force.
+func (l ruleList) compile() *quarantineRouter {
+	s := &quarantineRouter{rules: make(map[string][]compiledRule), cache: make(map[string]*metricRules)}
 	for i := range l {
 		r := &l[i]
 		nodes, err := window.CompileNodes(r.Nodes)
@@ -154,13 +154,13 @@ func (l rulings) shadows() *shadows {
 			continue
 		}
 		sel := selectorOf(window.Metric(r.Metric))
-		s.rules[sel.Name()] = append(s.rules[sel.Name()], rule{sel, r.Span, nodes, r.Release})
+		s.rules[sel.Name()] = append(s.rules[sel.Name()], compiledRule{sel, r.Span, nodes, r.Release})
 	}
 	return s
 }
 
-// of returns the shadow of a metric, or nil if no ruling in force is about it.
-func (s *shadows) of(metric string, format ClusterFormat) *shadow {
+// rulesFor returns the shadow of a metric, or nil if no ruling in force is about it.
+func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metricRules {
 	if len(s.rules) == 0 {
 		return nil
 	}
@@ -169,10 +169,10 @@ func (s *shadows) of(metric string, format ClusterFormat) *shadow {
 		return nil
 	}
 	if format != s.format {
-		clear(s.found)
+		clear(s.cache)
 		s.format = format
 	}
-	w, ok := s.found[metric]
+	w, ok := s.cache[metric]
 	if ok {
 		return w
 	}
@@ -181,20 +181,22 @@ func (s *shadows) of(metric string, format ClusterFormat) *shadow {
 			continue
 		}
 		if w == nil {
-			w = &shadow{name: rows.ShadowMark + metric}
+			w = &metricRules{shadowName: rows.ShadowMark + metric}
 		}
 		w.rules = append(w.rules, r)
 	}
-	s.found[strings.Clone(metric)] = w // the text may alias a log entry
+	s.cache[strings.Clone(metric)] = w // the text may alias a log entry
 	return w
 }
 
-// shadowOf returns the shadow of a metric, or nil if no ruling in force is about it.
+// quarantineRulesFor returns the shadow of a metric, or nil if no ruling in force is about it.
 // DB.mu is held for writing.
-func (db *DB) shadowOf(metric string) *shadow { return db.shadows.of(metric, db.cluster.Format) }
+func (db *DB) quarantineRulesFor(metric string) *metricRules {
+	return db.quarantineRouter.rulesFor(metric, db.cluster.Format)
+}
 
-// matches reports whether a value of a node goes to the shadow. There is none for nil.
-func (w *shadow) matches(node string, start int64) bool {
+// isQuarantined reports whether a value of a node goes to the shadow. There is none for nil.
+func (w *metricRules) isQuarantined(node string, start int64) bool {
 	if w == nil {
 		return false
 	}

@@ -82,7 +82,7 @@ func TestQuarantine_AsIfItHadNeverBeen(t *testing.T) {
 			if _, err := VerifyFile(streamTo(t, db)); err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
-			out = apply(quarantine(5, clockMs, true, "m", everything))
+			out = apply(quarantine(5, clockMs, true, "m", allTime))
 			if gotAside, got = asideOf(t, db); !slices.Equal(got, all) || len(gotAside) > 0 {
 				t.Fatalf("%s, released: rows\n%s\naside\n%s\nwant\n%s", name, strings.Join(got, "\n"), strings.Join(gotAside, "\n"), strings.Join(all, "\n"))
 			}
@@ -102,8 +102,8 @@ func TestQuarantine_ShadowsAreHidden(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta(`m{a="1"}`, "x", 0, 1, 2), newDelta(`m{a="1"}`, "y", 0, 5), newDelta(`m{a="2"}`, "x", 0, 3))))
 	before := db.Census()
-	mustApply(t, db, quarantine(3, 1000, false, `m{a="1"}`, everything, "x"))
-	mustApply(t, db, quarantine(4, 1000, false, `m{a="2"}`, everything))
+	mustApply(t, db, quarantine(3, 1000, false, `m{a="1"}`, allTime, "x"))
+	mustApply(t, db, quarantine(4, 1000, false, `m{a="2"}`, allTime))
 	if got := db.Census(); got != before {
 		t.Errorf("Census = %+v, want %+v", got, before)
 	}
@@ -123,7 +123,7 @@ func TestQuarantine_ShadowsAreHidden(t *testing.T) {
 	f(window.Query{Metric: `m{a="1"}`, Quarantined: true}, 2, 0)
 	f(window.Query{Metric: `m{a="1"}`, Quarantined: true, Nodes: []string{"y"}}, 0, 0)
 	// Deleting takes what is aside too, and the whole metric its quarantines.
-	if got := mustDelete(t, db, deletion(5, 1000, `m{a="1"}`, everything)); got.Values != 1 || got.Aside != 2 {
+	if got := mustDelete(t, db, deletion(5, 1000, `m{a="1"}`, allTime)); got.Values != 1 || got.Aside != 2 {
 		t.Errorf("deleted %+v, want 1 value and 2 aside", got)
 	}
 	mustApply(t, db, batches(6, 1000, batch(1, 2, 0, newDelta(`m{a="1"}`, "x", 0, 8), newDelta(`m{a="2"}`, "new", 10, 8))))
@@ -150,8 +150,8 @@ func TestQuarantine_InSteps(t *testing.T) {
 	}
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, deltas...)))
 	mustFlush(t, db)
-	db.work = 5
-	mustApply(t, db, quarantine(3, 1000, false, "m", everything, "node-[0-5]"))
+	db.rowsPerTx = 5
+	mustApply(t, db, quarantine(3, 1000, false, "m", allTime, "node-[0-5]"))
 	mustFlush(t, db)
 	if db.Removing() != 1 {
 		t.Fatalf("%d moves under way after a flush of 5 rows, want 1", db.Removing())
@@ -159,7 +159,7 @@ func TestQuarantine_InSteps(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "again.db")
 	copyFile(t, streamTo(t, db), path)
 	again := mustOpen(t, path, manual(t))
-	again.work = 5
+	again.rowsPerTx = 5
 	for name, db := range map[string]*DB{"here": db, "after a restart": again} {
 		mustApply(t, db, batches(4, 1000, batch(1, 2, 0, newDelta("m", "node-1", 200, 5), newDelta("m", "node-1", 0, 6), newDelta("m", "node-6", 200, 6))))
 		mustFlush(t, db)
@@ -184,7 +184,7 @@ func TestQuarantine_Limits(t *testing.T) {
 	order := func(release bool, node string) *Removal {
 		t.Helper()
 		index++
-		return mustApply(t, db, quarantine(index, 1000, release, "m", everything, node))[0].Removal
+		return mustApply(t, db, quarantine(index, 1000, release, "m", allTime, node))[0].Removal
 	}
 	for i := range MaxQuarantines {
 		if r := order(false, fmt.Sprintf("n%d", i)); r.Refused || r.Known {
@@ -200,8 +200,8 @@ func TestQuarantine_Limits(t *testing.T) {
 	for i := range MaxQuarantines {
 		order(true, fmt.Sprintf("n%d", i))
 	}
-	if list, _ := db.Rulings(); len(list) != maxEndedRulings {
-		t.Errorf("%d rulings are remembered after all were released, want %d", len(list), maxEndedRulings)
+	if list, _ := db.Rulings(); len(list) != maxEndedRules {
+		t.Errorf("%d rulings are remembered after all were released, want %d", len(list), maxEndedRules)
 	}
 	f := func(field string, q Quarantine) {
 		t.Helper()
@@ -210,7 +210,7 @@ func TestQuarantine_Limits(t *testing.T) {
 			t.Errorf("Check(%+v) = %v, want an InputError in %s", q, err, field)
 		}
 	}
-	d := Deletion{Metric: "m", Span: everything}
+	d := Deletion{Metric: "m", Span: allTime}
 	f("metric", Quarantine{})
 	f("reason", Quarantine{Deletion: d, Reason: strings.Repeat("x", MaxReasonBytes+1)})
 	f("reason", Quarantine{Deletion: d, Reason: "two\nlines"})
@@ -242,7 +242,7 @@ func TestQuarantine_LosesResolutionWhereNodesHadLess(t *testing.T) {
 	if r := out[0].Removal; !r.Refused || r.Aligned != (window.Span{From: 600, To: 1200}) {
 		t.Errorf("a span that cuts buckets: %+v, want 600 to 1200", r)
 	}
-	out = mustApply(t, db, quarantine(11, 12_000_000, true, "m", everything, "b"))
+	out = mustApply(t, db, quarantine(11, 12_000_000, true, "m", allTime, "b"))
 	removed, err := out[0].Removal.Wait(ctx)
 	if want := []LostResolution{{window.Span{From: 600, To: 1200}, 600}}; err != nil || removed.Values != 1 || !slices.Equal(removed.Lost, want) {
 		t.Errorf("released %+v, %v, want 1 value and %v lost", removed, err, want)
@@ -266,7 +266,7 @@ func TestQuarantine_NoMetricIsNamedLikeAShadow(t *testing.T) {
 	}
 	long := "m" + strings.Repeat("x", window.MaxMetricBytes-1)
 	db := newDB(t)
-	mustApply(t, db, quarantine(2, 1000, false, long, everything))
+	mustApply(t, db, quarantine(2, 1000, false, long, allTime))
 	mustApply(t, db, batches(3, 1000, batch(1, 1, 0, newDelta(long, "a", 0, 1))))
 	mustFlush(t, db)
 	again := mustOpen(t, streamTo(t, db), manual(t))

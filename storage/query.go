@@ -18,24 +18,24 @@ import (
 //
 // Memory is bounded by the answer, not by the rows that are read.
 func (db *DB) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	return db.answer(ctx, &search{query: q})
+	return db.runSearch(ctx, &search{query: q})
 }
 
-// answer evaluates the query of a new search.
-func (db *DB) answer(ctx context.Context, s *search) (window.Answer, error) {
+// runSearch evaluates the query of a new search.
+func (db *DB) runSearch(ctx context.Context, s *search) (window.Answer, error) {
 	if err := s.begin(ctx, db); err != nil {
 		return window.Answer{}, err
 	}
 	defer s.close()
 	s.fleet = s.matcher.All() && !s.query.ByNode && !s.query.Weighs() && s.acceptsAllNodes()
 	s.maxRows = db.limits.rows
-	if s.held != nil {
-		s.held.precision = s.cluster.Precision
+	if s.rankedNodes != nil {
+		s.rankedNodes.precision = s.cluster.Precision
 	}
 	if err := fileops.Guard(s.run); err != nil {
 		return window.Answer{}, err
 	}
-	return s.answer(), nil
+	return s.buildAnswer(), nil
 }
 
 // begin takes the view for the query, which the caller closes.
@@ -56,10 +56,10 @@ func (s *search) begin(ctx context.Context, db *DB) error {
 	if s.view, err = db.viewOfSelector(ctx, sel, s.query.Quarantined, conditions...); err != nil {
 		return err
 	}
-	s.ctx, s.coarse = ctx, s.shown.coarse.of(sel.Name())
+	s.ctx, s.coarse = ctx, s.visibleState.coarse.forName(sel.Name())
 	if ids, ok := s.matcher.Exact(); ok {
-		s.listed = slices.DeleteFunc(s.lookUp(ids), func(n uint32) bool { return !s.isChosen(n) })
-		s.listedSet = newNodeSet(s.listed)
+		s.namedNodes = slices.DeleteFunc(s.lookUpNodes(ids), func(n uint32) bool { return !s.isSelected(n) })
+		s.namedNodeSet = newNodeSet(s.namedNodes)
 	}
 	return nil
 }
@@ -73,9 +73,9 @@ func (s *search) resolveSpan() error {
 	switch {
 	case err != nil:
 	case s.query.Span.IsAll():
-		err = s.narrow()
+		err = s.narrowAllTime()
 	default:
-		s.span = s.resolution().outward(s.query.Span)
+		s.span = s.resolver().alignOutward(s.query.Span)
 		err = s.checkAlign()
 	}
 	s.covered = s.span
@@ -101,11 +101,11 @@ func (s *search) run() error {
 	}
 	read := merged
 	if before, ok := s.query.WindowBefore(s.covered); ok {
-		if before = s.resolution().outward(before); !before.Empty() {
+		if before = s.resolver().alignOutward(before); !before.Empty() {
 			read.From = before.From
 		}
 	}
-	targets, err := s.chooseTargets(read, s.listedSet)
+	targets, err := s.chooseTargets(read, s.namedNodeSet)
 	if err != nil {
 		return err
 	}
@@ -121,12 +121,12 @@ func (s *search) run() error {
 	if err := s.findUnits(groups); err != nil {
 		return err
 	}
-	if err := s.announce(groups); err != nil {
+	if err := s.sendHeader(groups); err != nil {
 		return err
 	}
 	for i := range groups {
-		err := s.answerGroup(&groups[i])
-		if err == nil && s.explicit != nil && len(s.results)*s.query.Estimates() >= s.db.pace.part {
+		err := s.evaluateGroup(&groups[i])
+		if err == nil && s.explicit != nil && len(s.results)*s.query.Estimates() >= s.db.batching.partEstimates {
 			err = s.sendWindows()
 		}
 		if err != nil {
@@ -136,60 +136,60 @@ func (s *search) run() error {
 	return nil
 }
 
-// answerGroup answers for one group of metrics.
-func (s *search) answerGroup(g *group) error {
+// evaluateGroup answers for one group of metrics.
+func (s *search) evaluateGroup(g *resultGroup) error {
 	s.group = g
 	switch {
 	case s.query.ByNode:
-		return s.byNode()
+		return s.evaluateByNode()
 	case s.query.Weighs():
-		return s.weighed()
+		return s.evaluateWeighted()
 	}
-	return s.together()
+	return s.evaluateMerged()
 }
 
 // checkAlign refuses a strict query whose span cuts a bucket of the finest tier
 // that is kept, or reaches beyond all of them: the check of the query knew only
 // the base width.
 func (s *search) checkAlign() error {
-	asked := s.query.Span
-	if s.query.Align != window.Strict || s.span == asked {
+	requested := s.query.Span
+	if s.query.Align != window.Strict || s.span == requested {
 		return nil
 	}
 	e := &window.InputError{Field: "from", Reason: window.ReasonNotAligned}
-	t := asked.From
+	t := requested.From
 	if !s.span.Empty() && s.span.From == t {
-		e.Field, t = "to", asked.To
+		e.Field, t = "to", requested.To
 	}
-	tiers, kept := s.cluster.Tiers, s.kept()
+	tiers, kept := s.cluster.Tiers, s.cutoffs()
 	if t < kept[len(kept)-1] {
 		e.Message = fmt.Sprintf("%s is not kept any more, the oldest kept is %s", window.FormatTime(t), window.FormatTime(kept[len(kept)-1]))
 		return e
 	}
-	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, the finest kept for that time", window.FormatTime(t), tiers[s.resolution().finest(t)].Width)
+	e.Message = fmt.Sprintf("%s lies inside a bucket of %s, the finest kept for that time", window.FormatTime(t), tiers[s.resolver().finestTier(t)].Width)
 	for _, c := range s.coarse {
-		if c.inside(t) {
+		if c.splitsBucket(t) {
 			e.Message = fmt.Sprintf("%s lies inside a bucket of %s, and of some values nothing finer is known", window.FormatTime(t), c.Width)
 		}
 	}
 	return e
 }
 
-// answer returns the results with what they stand for.
-func (s *search) answer() window.Answer {
+// buildAnswer returns the results with what they stand for.
+func (s *search) buildAnswer() window.Answer {
 	span := s.covered
 	if !span.Empty() && s.explicit == nil {
-		span.From = s.reached()
+		span.From = s.firstWindowStart()
 	}
-	merged := s.merged
-	if s.supply != nil {
-		merged = s.supply.merged
+	merged := s.rowsMerged
+	if s.streamer != nil {
+		merged = s.streamer.merged
 	}
-	steps := s.query.Steps(s.resolution().inside)
+	steps := s.query.Steps(s.resolver().splitsBucket)
 	return window.Answer{
 		Metric: s.query.Metric, Asked: s.query.Span, Span: span, Read: s.query.Read,
 		Method: s.query.Method, Vote: s.query.Vote, MaxShare: s.query.MaxShare,
 		AppliedIndex: s.index, BucketsMerged: merged, Results: s.results, Completeness: s.completeness,
-		Quarantines: s.quarantines(span), Units: s.units, Zone: steps.Zone.Name, UTCUntil: steps.UTCUntil(s.covered),
+		Quarantines: s.countQuarantines(span), Units: s.units, Zone: steps.Zone.Name, UTCUntil: steps.UTCUntil(s.covered),
 	}
 }

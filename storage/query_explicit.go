@@ -52,7 +52,7 @@ type WindowsPart struct {
 type windowsSearch struct {
 	WindowsQuery
 	stored []StoredWindow
-	take   func(WindowsPart) error
+	onPart func(WindowsPart) error
 }
 
 // QueryWindows passes the answer to take in at least one part, with the errors of Query.
@@ -61,15 +61,15 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, take func(Window
 	if len(q.Windows) == 0 {
 		return take(WindowsPart{})
 	}
-	s := &search{query: q.Query, brief: true, countOnly: q.Query.Estimates() == 0}
-	s.explicit = &windowsSearch{WindowsQuery: q, take: take}
+	s := &search{query: q.Query, briefCompleteness: true, countOnly: q.Query.Estimates() == 0}
+	s.explicit = &windowsSearch{WindowsQuery: q, onPart: take}
 	s.query.Metric, s.query.Span, s.query.Step, s.query.Range = window.Metric(q.Name+"{*}"), q.Windows[0], 0, 0
 	for _, w := range q.Windows {
 		s.query.Span.From, s.query.Span.To = min(s.query.Span.From, w.From), max(s.query.Span.To, w.To)
 	}
 	cluster, ok := db.Cluster()
 	if !ok {
-		return unknown(q.Name, false)
+		return unknownMetricError(q.Name, false)
 	}
 	base := cluster.Tiers.Base()
 	var err error
@@ -82,7 +82,7 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, take func(Window
 	if slices.ContainsFunc(q.Windows, func(w window.Span) bool { return w != q.Windows[0] }) {
 		s.query.Step, s.query.Range = base.Duration(), base.Duration() // only their presence matters
 	}
-	a, err := db.answer(ctx, s)
+	a, err := db.runSearch(ctx, s)
 	if err != nil {
 		return err
 	}
@@ -91,14 +91,14 @@ func (db *DB) QueryWindows(ctx context.Context, q WindowsQuery, take func(Window
 
 // resolveWindows maps the requested windows to buckets.
 func (s *search) resolveWindows() {
-	x, resolution, oldest := s.explicit, s.resolution(), s.shown.oldestKept(s.fleet)
-	expired := s.query.Span.From < oldest && len(s.selectIn(window.Span{From: s.query.Span.From, To: oldest}, s.listedSet)) > 0
+	x, resolution, oldest := s.explicit, s.resolver(), s.visibleState.oldestKept(s.fleet)
+	expired := s.query.Span.From < oldest && len(s.selectIn(window.Span{From: s.query.Span.From, To: oldest}, s.namedNodeSet)) > 0
 	x.stored = make([]StoredWindow, len(x.Windows))
 	for i, w := range x.Windows {
 		stored := &x.stored[i]
 		stored.Expired = expired && w.From < oldest
-		if outer := resolution.outward(w); !outer.Empty() {
-			stored.Outer, stored.Inner = outer, resolution.inward(w, outer)
+		if outer := resolution.alignOutward(w); !outer.Empty() {
+			stored.Outer, stored.Inner = outer, resolution.alignInward(w, outer)
 		}
 	}
 }
@@ -128,8 +128,8 @@ func (s *search) sendWindows() error {
 	if len(s.results) == 0 {
 		return nil
 	}
-	part := WindowsPart{s.answer(), s.explicit.stored}
-	err := fileops.Unguarded(func() error { return s.explicit.take(part) })
+	part := WindowsPart{s.buildAnswer(), s.explicit.stored}
+	err := fileops.Unguarded(func() error { return s.explicit.onPart(part) })
 	s.results = s.results[:0]
 	return err
 }
@@ -142,19 +142,19 @@ func (s *search) acceptsAllNodes() bool {
 		return true
 	}
 	// Beyond the retention of node rows, the fleet has values of unknown nodes.
-	span := (&resolution{tiers: s.cluster.Tiers, kept: s.shown.kept.of(false), coarse: s.coarse}).outward(s.query.Span)
+	span := (&tierResolver{tiers: s.cluster.Tiers, cutoffs: s.visibleState.cutoffs.forRows(false), coarse: s.coarse}).alignOutward(s.query.Span)
 	if span.Empty() || span.From > s.query.Span.From {
 		return false
 	}
 	widest := int64(s.cluster.Tiers[len(s.cluster.Tiers)-1].Width)
 	s.db.mu.RLock()
 	// A quarantine moves a row with the start of its bucket, in any tier.
-	nodes := s.names.nodeExtents.selected(s.nodes.len(), func(first, last int64) bool { return first-widest < span.To && last >= span.From })
-	coarsened := len(s.chosen.family.coarsened) > 0
+	nodes := s.catalogue.nodeExtents.selectNodes(s.nodes.len(), func(first, last int64) bool { return first-widest < span.To && last >= span.From })
+	coarsened := len(s.selection.family.coarsened) > 0
 	s.db.mu.RUnlock()
 	var rejected rows.NodeSet
 	for _, n := range nodes.AppendTo(nil) {
-		if !s.isChosen(n) {
+		if !s.isSelected(n) {
 			rejected.Add(n)
 		}
 	}

@@ -39,7 +39,7 @@ func tooManyRows(limit int) error {
 // maxEstimates bounds an answer: results times the numbers asked of each.
 const maxEstimates = 1 << 19
 
-func tooMuch(field string, limit int, unit string) error {
+func limitExceeded(field string, limit int, unit string) error {
 	return &window.InputError{
 		Field: field, Reason: window.ReasonTooMany, Limit: fmt.Sprint(limit),
 		Message: fmt.Sprintf("the answer has more than %d %s: ask for a shorter span, fewer nodes or a longer step", limit, unit),

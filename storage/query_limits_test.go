@@ -66,7 +66,7 @@ func (c *countdown) Done() <-chan struct{} {
 
 func TestQuery_StopsWhenItsCallerHasGone(t *testing.T) {
 	db := newFleetDB(t, manual(t), ClusterFormat3, 30)
-	db.pace.worker = 1 << 30 // countdown is for one goroutine
+	db.batching.bytesPerWorker = 1 << 30 // countdown is for one goroutine
 	q := ask(t, window.Query{Metric: "lat{*}", Span: spanOf(0, 300), Step: 10 * time.Second, Range: time.Minute})
 	for _, q.ByNode = range []bool{false, true} {
 		for _, checks := range []int{1, 10, 30} {

@@ -13,49 +13,49 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// pace is how much is done at a time. Tests make it small.
-type pace struct {
-	// gather is how many rows are gathered before they are merged. Each takes 64 bytes beside
+// queryBatching is how much is done at a time. Tests make it small.
+type queryBatching struct {
+	// gatherRows is how many rows are gathered before they are merged. Each takes 64 bytes beside
 	// its sketch, which mostly lies in a block. More means fewer partial sketches of nodes, and
 	// more memory.
-	gather int
+	gatherRows int
 
-	// merge is how many rows of one result are gathered before they are merged:
+	// mergeRows is how many rows of one result are gathered before they are merged:
 	// enough work for every core.
-	merge int
+	mergeRows int
 
-	// worker is how many bytes of rows each goroutine needs. With fewer, moving the rows to
+	// bytesPerWorker is how many bytes of rows each goroutine needs. With fewer, moving the rows to
 	// the cache of another core costs as much as that core saves.
-	worker int
+	bytesPerWorker int
 
-	// first is how many nodes a streamed answer begins with. Each of its parts is of
-	// twice as many, up to nodesAtOnce: so the first results come early.
-	first int
+	// firstPartNodes is how many nodes a streamed answer begins with. Each of its parts is of
+	// twice as many, up to maxNodesPerScan: so the first results come early.
+	firstPartNodes int
 
-	// part is how many numbers of a streamed answer are made at a time, unless one
+	// partEstimates is how many numbers of a streamed answer are made at a time, unless one
 	// node has more. As many are ready and wait for the reader: 4 MiB each.
-	part int
+	partEstimates int
 
-	// slices is maxWindowSlices.
-	slices int
+	// windowSlices is maxWindowSlices.
+	windowSlices int
 }
 
-var defaultPace = pace{gather: 1 << 17, merge: 1 << 12, worker: 1 << 16, first: 1 << 6, part: 1 << 15, slices: maxWindowSlices}
+var defaultQueryBatching = queryBatching{gatherRows: 1 << 17, mergeRows: 1 << 12, bytesPerWorker: 1 << 16, firstPartNodes: 1 << 6, partEstimates: 1 << 15, windowSlices: maxWindowSlices}
 
-// gathered is a row whose sketch is to be merged.
-type gathered struct {
+// gatheredRow is a row whose sketch is to be merged.
+type gatheredRow struct {
 	sketch []byte
 	metric *metric
 	window.Bucket
-	node uint32 // whose row it is; allNodes for the fleet's
-	head bool   // it comes from the head
-	next int32  // of the same result; -1 ends
+	node     uint32 // whose row it is; allNodes for the fleet's
+	fromHead bool   // it comes from the head
+	next     int32  // of the same result; -1 ends
 }
 
 // pendingResult is the rows of one result that are not merged yet.
 type pendingResult struct {
 	node  string
-	at    window.Span
+	span  window.Span
 	nodes int
 	rowList
 	partial *sketch.Sketch // what was merged before; nil for nothing
@@ -81,24 +81,24 @@ func (p *pendingResult) empty() bool { return p.first < 0 && p.partial == nil }
 // result by result, on several cores where there are enough.
 type merger struct {
 	*search
-	rows    []gathered
-	ready   []pendingResult // results that have all their rows
-	workers []worker
-	then    func(*sketch.Accumulator) error // called with what each result was made of
-	steps   []slideStep                     // of windows that overlap, since the last merge
+	rows     []gatheredRow
+	ready    []pendingResult // results that have all their rows
+	workers  []mergeWorker
+	onMerged func(*sketch.Accumulator) error // called with what each result was made of
+	steps    []slideStep                     // of windows that overlap, since the last merge
 
-	added, addedBytes int // all rows so far
+	rowsAdded, addedBytes int // all rows so far
 }
 
-// worker is what one goroutine merges with.
-type worker struct {
+// mergeWorker is what one goroutine merges with.
+type mergeWorker struct {
 	acc   *sketch.Accumulator
 	back  *sketch.Accumulator // see slidingWindow; nil until it is needed
 	zeros *sketch.Sketch      // see mergeCount; likewise
 	rows  int                 // since the last look at the context
 }
 
-func (s *search) merger() *merger { return &merger{search: s} }
+func (s *search) newMerger() *merger { return &merger{search: s} }
 
 // close gives the workers back.
 func (m *merger) close() {
@@ -111,9 +111,9 @@ func (m *merger) close() {
 }
 
 // add puts a row on a pending result.
-func (m *merger) add(p *pendingResult, g gathered) {
+func (m *merger) add(p *pendingResult, g gatheredRow) {
 	g.next = -1
-	m.added, m.addedBytes = m.added+1, m.addedBytes+len(g.sketch)
+	m.rowsAdded, m.addedBytes = m.rowsAdded+1, m.addedBytes+len(g.sketch)
 	at := int32(len(m.rows))
 	m.rows = append(m.rows, g)
 	if p.first < 0 {
@@ -127,7 +127,7 @@ func (m *merger) add(p *pendingResult, g gathered) {
 
 // merge merges what a pending result has into an accumulator, and empties the
 // pending result.
-func (m *merger) merge(t *worker, p *pendingResult) error {
+func (m *merger) merge(t *mergeWorker, p *pendingResult) error {
 	if p.partial != nil {
 		t.acc.Merge(p.partial)
 		p.partial = nil
@@ -142,7 +142,7 @@ func (m *merger) merge(t *worker, p *pendingResult) error {
 }
 
 // mergeCount merges as many zeros as an encoded sketch has values, without decoding its bins.
-func (t *worker) mergeCount(encoded []byte, precision int) error {
+func (t *mergeWorker) mergeCount(encoded []byte, precision int) error {
 	count, err := sketch.CompactCount(encoded)
 	if err != nil {
 		return err
@@ -156,7 +156,7 @@ func (t *worker) mergeCount(encoded []byte, precision int) error {
 	return nil
 }
 
-func (m *merger) mergeRow(t *worker, g *gathered) error {
+func (m *merger) mergeRow(t *mergeWorker, g *gatheredRow) error {
 	var err error
 	if m.countOnly {
 		err = t.mergeCount(g.sketch, m.cluster.Precision)
@@ -170,21 +170,21 @@ func (m *merger) mergeRow(t *worker, g *gathered) error {
 		} else {
 			node = m.nodes.id(g.node)
 		}
-		if g.head {
+		if g.fromHead {
 			table = "head"
 		}
-		return m.damaged(g.metric, table, node, g.Bucket, err)
+		return m.rowError(g.metric, table, node, g.Bucket, err)
 	}
-	if t.rows++; t.rows%checkEvery == 0 {
-		return m.alive(m.ctx)
+	if t.rows++; t.rows%contextCheckInterval == 0 {
+		return m.checkAborted(m.ctx)
 	}
 	return nil
 }
 
-// finishWith makes a result of the one pending result that is ready, if one is, and
+// finishAndCall makes a result of the one pending result that is ready, if one is, and
 // then calls fn with what was merged.
-func (m *merger) finishWith(fn func(*sketch.Accumulator) error) error {
-	m.then = fn
+func (m *merger) finishAndCall(fn func(*sketch.Accumulator) error) error {
+	m.onMerged = fn
 	if len(m.ready) == 0 {
 		m.ready = append(m.ready, pendingResult{rowList: noRows})
 	}
@@ -199,14 +199,14 @@ func (m *merger) finish() error {
 	}
 	first := len(m.results)
 	if (first+len(m.ready))*m.query.Estimates() > maxEstimates {
-		return tooMuch("nodes", maxEstimates, "estimates")
+		return limitExceeded("nodes", maxEstimates, "estimates")
 	}
 	m.results = append(m.results, make([]window.Result, len(m.ready))...)
 	results := m.results[first:]
-	err := m.mergeReady(size, func(t *worker, i int) error {
-		err := m.describe(&results[i], t.acc, &m.ready[i])
-		if err == nil && m.then != nil {
-			err = m.then(t.acc)
+	err := m.mergeReady(size, func(t *mergeWorker, i int) error {
+		err := m.fillResult(&results[i], t.acc, &m.ready[i])
+		if err == nil && m.onMerged != nil {
+			err = m.onMerged(t.acc)
 		}
 		t.acc.Reset(m.cluster.Precision)
 		return err
@@ -216,21 +216,21 @@ func (m *merger) finish() error {
 	return err
 }
 
-// describe makes the result of a pending result from what it is made of.
-func (m *merger) describe(r *window.Result, acc *sketch.Accumulator, p *pendingResult) error {
+// fillResult makes the result of a pending result from what it is made of.
+func (m *merger) fillResult(r *window.Result, acc *sketch.Accumulator, p *pendingResult) error {
 	// Statistics take longer than a row does.
 	if len(m.query.Stats) > 0 {
-		if err := m.alive(m.ctx); err != nil {
+		if err := m.checkAborted(m.ctx); err != nil {
 			return err
 		}
 	}
 	*r = m.result(acc, p)
-	return m.held.collect(p.node, acc)
+	return m.rankedNodes.collect(p.node, acc)
 }
 
 // dropEmpty drops the results without values, from the first of the new ones on.
 func (m *merger) dropEmpty(first int) {
-	if m.held != nil { // it is what is asked for
+	if m.rankedNodes != nil { // it is what is asked for
 		m.results = m.results[:first]
 	}
 	fresh := slices.DeleteFunc(m.results[first:], func(r window.Result) bool { return r.Count == 0 })
@@ -241,9 +241,9 @@ func (m *merger) dropEmpty(first int) {
 // done with the worker that has what pending result i was made of. The cores share
 // the pending results, or the rows of each pending result where there are fewer
 // pending results than cores.
-func (m *merger) mergeReady(size int, done func(t *worker, i int) error) error {
+func (m *merger) mergeReady(size int, done func(t *mergeWorker, i int) error) error {
 	if len(m.ready) >= m.workersFor(size) {
-		return m.each(len(m.ready), size, func(t *worker, i int) error {
+		return m.parallelFor(len(m.ready), size, func(t *mergeWorker, i int) error {
 			if err := m.merge(t, &m.ready[i]); err != nil {
 				return err
 			}
@@ -251,7 +251,7 @@ func (m *merger) mergeReady(size int, done func(t *worker, i int) error) error {
 		})
 	}
 	for i := range m.ready {
-		if err := m.mergeShares(&m.ready[i]); err != nil {
+		if err := m.mergeInParallel(&m.ready[i]); err != nil {
 			return err
 		}
 		if err := done(&m.workers[0], i); err != nil {
@@ -270,21 +270,21 @@ func (m *merger) flush(pending []pendingResult) error {
 	if len(m.steps) > 0 {
 		return m.mergeWindows(pending)
 	}
-	return m.fold(pending)
+	return m.mergePartial(pending)
 }
 
-// fold merges pending results that are to get more rows into their partial sketches.
+// mergePartial merges pending results that are to get more rows into their partial sketches.
 // No pending result that is ready has rows.
-func (m *merger) fold(pending []pendingResult) error {
+func (m *merger) mergePartial(pending []pendingResult) error {
 	defer func() { m.rows = m.rows[:0] }()
 	if len(pending) == 1 {
-		return m.foldOne(&pending[0])
+		return m.mergePartialOne(&pending[0])
 	}
 	size := 0
 	for i := range pending {
 		size += pending[i].size
 	}
-	return m.each(len(pending), size, func(t *worker, i int) error {
+	return m.parallelFor(len(pending), size, func(t *mergeWorker, i int) error {
 		p := &pending[i]
 		if p.size == 0 {
 			return nil
@@ -298,12 +298,12 @@ func (m *merger) fold(pending []pendingResult) error {
 	})
 }
 
-// foldOne merges one pending result, which may be large, into its partial sketch.
-func (m *merger) foldOne(p *pendingResult) error {
+// mergePartialOne merges one pending result, which may be large, into its partial sketch.
+func (m *merger) mergePartialOne(p *pendingResult) error {
 	if p.size == 0 {
 		return nil
 	}
-	if err := m.mergeShares(p); err != nil {
+	if err := m.mergeInParallel(p); err != nil {
 		return err
 	}
 	p.partial = m.workers[0].acc.Sketch()
@@ -311,10 +311,10 @@ func (m *merger) foldOne(p *pendingResult) error {
 	return nil
 }
 
-// mergeShares merges what one pending result has into the accumulator of the first
+// mergeInParallel merges what one pending result has into the accumulator of the first
 // worker, a share of the rows with each worker that they are worth, and empties the
 // pending result.
-func (m *merger) mergeShares(p *pendingResult) error {
+func (m *merger) mergeInParallel(p *pendingResult) error {
 	shares := make([]pendingResult, m.workersFor(p.size))
 	for i := range shares {
 		shares[i].rowList = noRows
@@ -332,7 +332,7 @@ func (m *merger) mergeShares(p *pendingResult) error {
 		at = next
 	}
 	shares[0].partial = p.partial
-	err := m.each(len(shares), p.size, func(t *worker, i int) error { return m.merge(t, &shares[i]) })
+	err := m.parallelFor(len(shares), p.size, func(t *mergeWorker, i int) error { return m.merge(t, &shares[i]) })
 	if err != nil {
 		return err
 	}
@@ -348,19 +348,19 @@ func (m *merger) mergeShares(p *pendingResult) error {
 
 // workersFor returns how many goroutines so many rows of the average size are worth.
 func (m *merger) workersFor(rows int) int {
-	return max(1, min(runtime.GOMAXPROCS(0), rows*(m.addedBytes/max(1, m.added))/m.db.pace.worker))
+	return max(1, min(runtime.GOMAXPROCS(0), rows*(m.addedBytes/max(1, m.rowsAdded))/m.db.batching.bytesPerWorker))
 }
 
-// each calls fn for 0 to n-1, in no order, from as many goroutines as so many rows
+// parallelFor calls fn for 0 to n-1, in no order, from as many goroutines as so many rows
 // are worth, each with a worker of its own. It returns when all of them have ended,
 // with the first error.
-func (m *merger) each(n, rows int, fn func(t *worker, i int) error) error {
+func (m *merger) parallelFor(n, rows int, fn func(t *mergeWorker, i int) error) error {
 	workers := min(m.workersFor(rows), max(1, n))
 	for len(m.workers) < workers {
-		m.workers = append(m.workers, worker{acc: m.db.accumulator(m.cluster.Precision)})
+		m.workers = append(m.workers, mergeWorker{acc: m.db.getAccumulator(m.cluster.Precision)})
 	}
 	var next atomic.Int64
-	work := func(t *worker) error {
+	work := func(t *mergeWorker) error {
 		for {
 			i := int(next.Add(1)) - 1
 			if i >= n {

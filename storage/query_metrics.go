@@ -16,13 +16,13 @@ import (
 // appended, and extents and node sets are extended. So a later selection includes
 // every metric with values in the view.
 type selection struct {
-	sel     window.Selector
-	extra   []LabelCondition // beyond those of sel, which is then open
-	mark    string           // rows.ShadowMark if it selects shadows
-	open    bool             // the selector leaves ordinary labels open
-	visible visibility
+	sel          window.Selector
+	extra        []LabelCondition // beyond those of sel, which is then open
+	shadowPrefix string           // rows.ShadowMark if it selects shadows
+	open         bool             // the selector leaves ordinary labels open
+	visible      visibility
 
-	family *family // nil for an unknown name
+	family *metricFamily // nil for an unknown name
 	// candidates are the metrics on which the result depends, by number. For an open
 	// selector these are all metrics of its name: if none of the selected ones has a
 	// value, the result says whether another one has.
@@ -38,9 +38,9 @@ func (db *DB) viewOfSelector(ctx context.Context, sel window.Selector, shadows b
 	_, closed := sel.Metric()
 	c := &selection{sel: sel, extra: extra, open: !closed, visible: visibilityOf(ctx)}
 	if shadows {
-		c.mark = rows.ShadowMark
+		c.shadowPrefix = rows.ShadowMark
 	}
-	v, err := db.begin(ctx, c)
+	v, err := db.openView(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -54,31 +54,31 @@ func (db *DB) viewOfSelector(ctx context.Context, sel window.Selector, shadows b
 	return v, nil
 }
 
-// lookUp finds the candidates. DB.mu is held.
-func (c *selection) lookUp(names *catalogue) {
-	name := c.mark + c.sel.Name()
+// findCandidates finds the candidates. DB.mu is held.
+func (c *selection) findCandidates(names *catalogue) {
+	name := c.shadowPrefix + c.sel.Name()
 	c.family = names.families[name]
 	if text, closed := c.sel.Metric(); closed {
-		c.candidates = names.variants(c.mark, text)
+		c.candidates = names.variants(c.shadowPrefix, text)
 		return
 	}
-	c.candidates = names.named(name)
+	c.candidates = names.metricsNamed(name)
 	c.indexed = c.family != nil && c.family.labels != nil
 }
 
 // checkVisible returns window.ErrUnknownMetric if no candidate is in the caller's scope.
 func (v *view) checkVisible() error {
-	c := v.chosen
-	sel, shadows := c.sel, c.mark != ""
+	c := v.selection
+	sel, shadows := c.sel, c.shadowPrefix != ""
 	switch {
 	case slices.ContainsFunc(c.candidates, c.visible.includes):
 		return nil
 	case c.open:
-		return unknown(sel.Name(), shadows)
+		return unknownMetricError(sel.Name(), shadows)
 	}
 	v.db.mu.RLock()
 	var named []*metric // without those that were only reported
-	for _, m := range v.names.named(sel.Name()) {
+	for _, m := range v.catalogue.metricsNamed(sel.Name()) {
 		if !m.extent.Empty() {
 			named = append(named, m)
 		}
@@ -87,11 +87,11 @@ func (v *view) checkVisible() error {
 	if !shadows && sel.String() == sel.Name() && slices.ContainsFunc(named, c.visible.includes) {
 		return fmt.Errorf(`%q is counted with labels only, a question about "%s{*}" has all of them: %w`, sel, sel, window.ErrUnknownMetric)
 	}
-	return unknown(sel.String(), shadows)
+	return unknownMetricError(sel.String(), shadows)
 }
 
-// unknown says that there is nothing of a name, or nothing aside.
-func unknown(name string, shadows bool) error {
+// unknownMetricError says that there is nothing of a name, or nothing aside.
+func unknownMetricError(name string, shadows bool) error {
 	if shadows {
 		return fmt.Errorf("nothing of %q is quarantined: %w", name, window.ErrUnknownMetric)
 	}
@@ -112,16 +112,16 @@ func (c *selection) matches(m *metric) bool {
 	return c.sel.Match(m.text()) && (len(c.extra) == 0 || meetsAll(m.text(), c.extra))
 }
 
-// concerns reports whether the result depends on a metric.
-func (c *selection) concerns(number uint32) bool {
+// dependsOn reports whether the result depends on a metric.
+func (c *selection) dependsOn(number uint32) bool {
 	_, ok := slices.BinarySearchFunc(c.candidates, number, func(m *metric, n uint32) int { return cmp.Compare(m.number, n) })
 	return ok
 }
 
-// matching returns, by number, the metrics that the selector matches and that are in the
+// matchingMetrics returns, by number, the metrics that the selector matches and that are in the
 // caller's scope. The caller owns the slice.
-func (v *view) matching() []*metric {
-	c := v.chosen
+func (v *view) matchingMetrics() []*metric {
+	c := v.selection
 	var found []*metric
 	if c.indexed {
 		v.db.mu.RLock()
@@ -142,7 +142,7 @@ func (v *view) matching() []*metric {
 // selectIn returns those of the matching metrics that may have values in a span, of one of
 // the nodes unless these are nil.
 func (v *view) selectIn(span window.Span, nodes *rows.NodeSet) []*metric {
-	found := v.matching()
+	found := v.matchingMetrics()
 	v.db.mu.RLock()
 	defer v.db.mu.RUnlock()
 	return slices.DeleteFunc(found, func(m *metric) bool {
@@ -152,12 +152,12 @@ func (v *view) selectIn(span window.Span, nodes *rows.NodeSet) []*metric {
 
 // coarsenedSpans returns the coarsened spans of all selected metrics together.
 func (s *search) coarsenedSpans() (spans []rows.Coarsened, err error) {
-	c := s.chosen
+	c := s.selection
 	s.db.mu.RLock()
 	metrics := slices.Clip(c.family.coarsened)
 	s.db.mu.RUnlock()
 	for _, m := range metrics {
-		if err := s.tick(); err != nil {
+		if err := s.countRow(); err != nil {
 			return nil, err
 		}
 		if !c.matches(m) || !c.visible.includes(m) {
@@ -168,7 +168,7 @@ func (s *search) coarsenedSpans() (spans []rows.Coarsened, err error) {
 			return nil, err
 		}
 		if t.hasValues() {
-			spans = together(spans, t.row.Coarsened)
+			spans = unionCoarsened(spans, t.row.Coarsened)
 		}
 	}
 	return spans, nil
@@ -176,9 +176,9 @@ func (s *search) coarsenedSpans() (spans []rows.Coarsened, err error) {
 
 // checkKnown returns window.ErrUnknownMetric when no candidate has a value, at any time.
 func (s *search) checkKnown() error {
-	c := s.chosen
+	c := s.selection
 	for _, m := range slices.Backward(c.candidates) { // the newest are the least likely to be deleted
-		if err := s.tick(); err != nil {
+		if err := s.countRow(); err != nil {
 			return err
 		}
 		if !c.visible.includes(m) {
@@ -188,21 +188,21 @@ func (s *search) checkKnown() error {
 			return err
 		}
 	}
-	if s.quarantines(everything) > 0 {
+	if s.countQuarantines(allTime) > 0 {
 		return fmt.Errorf("%q: nothing is left of it beside what is quarantined: %w", c.sel, window.ErrUnknownMetric)
 	}
-	return unknown(c.sel.String(), s.query.Quarantined)
+	return unknownMetricError(c.sel.String(), s.query.Quarantined)
 }
 
-// retained is the time of which some tier keeps rows of the fleet, or of single nodes.
-func (s *state) retained(fleet bool) window.Span {
+// retainedSpan is the time of which some tier keeps rows of the fleet, or of single nodes.
+func (s *state) retainedSpan(fleet bool) window.Span {
 	return window.Span{From: s.oldestKept(fleet), To: window.MaxTime}
 }
 
 // oldestKept returns the time before which all rows of the fleet, or of single nodes,
 // have expired.
 func (s *state) oldestKept(fleet bool) int64 {
-	kept := s.kept.of(fleet)
+	kept := s.cutoffs.forRows(fleet)
 	if len(kept) == 0 {
 		return window.MinTime
 	}

@@ -12,48 +12,48 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxCounted is how many missing nodes are counted one by one in the window
+// maxSampledMissing is how many missing nodes are counted one by one in the window
 // before. More makes the estimate better and the answer slower, half a
 // microsecond per node and row.
-const maxCounted = 256
+const maxSampledMissing = 256
 
-// beside returns a search of the same view and group over another span.
-func (s *search) beside(span window.Span, fleet bool) *search {
+// subSearch returns a search of the same view and group over another span.
+func (s *search) subSearch(span window.Span, fleet bool) *search {
 	o := &search{view: s.view, ctx: s.ctx, query: s.query, fleet: fleet, group: s.group, coarsened: s.coarsened, coarse: s.coarse}
-	o.span = o.resolution().outward(span)
-	o.plan()
+	o.span = o.resolver().alignOutward(span)
+	o.planCover()
 	return o
 }
 
 // eachSource calls fn for every bucket of every metric of the group.
-func (s *search) eachSource(fn func(source) error) error {
+func (s *search) eachSource(fn func(bucketSource) error) error {
 	for _, t := range s.group.targets {
-		s.target = t
-		if err := s.sources(fn); err != nil {
+		s.queryTarget = t
+		if err := s.eachTargetSource(fn); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// complete sets the answer's completeness while what was merged is still there: who
+// computeCompleteness sets the answer's completeness while what was merged is still there: who
 // of those seen in the window before, which is the span, is missing, and what they
 // could do to the median, which bound knows.
 //
 // It reads the node sets of fleet rows, no sketch, and where nodes are missing
 // their liveness and the headers of some of their rows.
-func (s *search) complete(span window.Span, bound func(*window.Completeness)) error {
-	before := s.beside(span, s.fleet)
+func (s *search) computeCompleteness(span window.Span, bound func(*window.Completeness)) error {
+	before := s.subSearch(span, s.fleet)
 	if before.span.Empty() {
 		return nil // nobody knows who was there
 	}
-	if err := before.unite(); err != nil {
+	if err := before.collectNodes(); err != nil {
 		return err
 	}
 	expected := before.nodeSet.AppendTo(nil)
-	expected = slices.DeleteFunc(expected, func(n uint32) bool { return !s.isChosen(n) })
+	expected = slices.DeleteFunc(expected, func(n uint32) bool { return !s.isSelected(n) })
 	c := &window.Completeness{Before: before.span, Reported: s.nodeSet.Count, Expected: len(expected)}
-	missing, err := s.onlySilent(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
+	missing, err := s.filterSilent(slices.DeleteFunc(expected, s.nodeSet.Has), before.span)
 	if err != nil {
 		return err
 	}
@@ -61,7 +61,7 @@ func (s *search) complete(span window.Span, bound func(*window.Completeness)) er
 	if err := s.countMissing(c, span, missing); err != nil {
 		return err
 	}
-	if err := s.nameMissing(c, missing); err != nil {
+	if err := s.listMissing(c, missing); err != nil {
 		return err
 	}
 	bound(c)
@@ -69,20 +69,20 @@ func (s *search) complete(span window.Span, bound func(*window.Completeness)) er
 	return nil
 }
 
-// unite collects the nodes of the span.
-func (s *search) unite() error {
-	return s.eachSource(func(src source) error {
+// collectNodes collects the nodes of the span.
+func (s *search) collectNodes() error {
+	return s.eachSource(func(src bucketSource) error {
 		if src.row.Sketch != nil {
 			if err := s.nodeSet.Union(src.row.Set, s.nodes.len()); err != nil {
-				return s.damaged(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
+				return s.rowError(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 			}
 		}
-		for _, c := range src.cells {
+		for _, c := range src.headBuckets {
 			for _, d := range c.deltas {
 				s.nodeSet.Add(d.node)
 			}
 		}
-		return s.tick()
+		return s.countRow()
 	})
 }
 
@@ -90,44 +90,44 @@ func (s *search) unite() error {
 // what they had in the span. What is kept of single nodes may be wider, or
 // shorter.
 func (s *search) countMissing(c *window.Completeness, span window.Span, missing []uint32) error {
-	if len(missing) == 0 || s.brief {
+	if len(missing) == 0 || s.briefCompleteness {
 		return nil
 	}
-	before := s.beside(span, false)
+	before := s.subSearch(span, false)
 	if c.Unknown = before.span.Empty(); c.Unknown {
 		return nil
 	}
 	some := missing
-	if len(missing) > maxCounted { // spread over all of them
-		some = make([]uint32, maxCounted)
+	if len(missing) > maxSampledMissing { // spread over all of them
+		some = make([]uint32, maxSampledMissing)
 		for i := range some {
-			some[i] = missing[i*len(missing)/maxCounted]
+			some[i] = missing[i*len(missing)/maxSampledMissing]
 		}
 	}
 	targets, err := before.chooseTargets(before.span, newNodeSet(some))
 	if err != nil {
 		return err
 	}
-	before.group = &group{targets: targets}
+	before.group = &resultGroup{targets: targets}
 	var count uint64
-	g := before.gatherer(some, func(_ int, g gathered) error {
+	g := before.newGatherer(some, func(_ int, g gatheredRow) error {
 		n, err := sketch.CompactCount(g.sketch)
 		if err != nil {
-			return s.damaged(g.metric, rows.NodeTable(g.Width), s.nodes.id(g.node), g.Bucket, err)
+			return s.rowError(g.metric, rows.NodeTable(g.Width), s.nodes.id(g.node), g.Bucket, err)
 		}
 		count += n
 		return nil
 	})
-	if err := before.eachSource(g.bucket); err != nil {
+	if err := before.eachSource(g.gatherBucket); err != nil {
 		return err
 	}
 	share := big.NewRat(s.covered.Seconds(), before.span.Seconds())
-	c.Estimated = scaled(count, share.Mul(share, big.NewRat(int64(len(missing)), int64(len(some)))))
+	c.Estimated = scaleCount(count, share.Mul(share, big.NewRat(int64(len(missing)), int64(len(some)))))
 	return nil
 }
 
-// scaled returns count times a positive share, rounded up, at most MaxInt64.
-func scaled(count uint64, share *big.Rat) uint64 {
+// scaleCount returns count times a positive share, rounded up, at most MaxInt64.
+func scaleCount(count uint64, share *big.Rat) uint64 {
 	n := new(big.Int).SetUint64(count)
 	n.Mul(n, share.Num()).Add(n, share.Denom()).Sub(n, big.NewInt(1)).Quo(n, share.Denom())
 	if !n.IsInt64() {
@@ -136,8 +136,8 @@ func scaled(count uint64, share *big.Rat) uint64 {
 	return n.Uint64()
 }
 
-// nameMissing names the first missing nodes by name.
-func (s *search) nameMissing(c *window.Completeness, missing []uint32) error {
+// listMissing names the first missing nodes by name.
+func (s *search) listMissing(c *window.Completeness, missing []uint32) error {
 	if len(missing) == 0 {
 		return nil
 	}
@@ -146,7 +146,7 @@ func (s *search) nameMissing(c *window.Completeness, missing []uint32) error {
 	for _, node := range missing {
 		c.MissingNodes = append(c.MissingNodes, window.MissingNode{Node: s.nodes.id(node)})
 	}
-	if s.brief {
+	if s.briefCompleteness {
 		return nil
 	}
 	last := make(map[uint32]int64, len(missing))
@@ -158,16 +158,16 @@ func (s *search) nameMissing(c *window.Completeness, missing []uint32) error {
 	for _, m := range s.selectIn(since, newNodeSet(missing)) {
 		t, err := s.view.target(m)
 		if err == nil {
-			err = s.extentOfFew(t, missing, func(node uint32, c rows.Counters) {
+			err = s.lookUpSeries(t, missing, func(node uint32, c rows.Counters) {
 				if c.Count > 0 {
 					last[node] = max(last[node], c.Last)
 				}
 			})
 		}
-		if err = cmp.Or(err, s.tick()); err != nil {
+		if err = cmp.Or(err, s.countRow()); err != nil {
 			return err
 		}
-		for _, cell := range t.cells {
+		for _, cell := range t.headBuckets {
 			for _, d := range cell.deltas {
 				if at, ok := last[d.node]; ok {
 					last[d.node] = max(at, cell.start)

@@ -17,7 +17,7 @@ import (
 )
 
 // completeness is what must be said about the answer to q, from all deltas. It
-// knows fewer than maxCounted nodes, so every missing one is counted.
+// knows fewer than maxSampledMissing nodes, so every missing one is counted.
 func (m *tierModel) completeness(q window.Query, covered window.Span, match window.NodeMatcher) *window.Completeness {
 	length := covered.To - covered.From
 	if q.Span.IsAll() || q.ByNode || q.MaxShare != 0 || len(q.GroupBy) > 0 || q.Step != 0 || covered.Empty() || covered.From-length < window.MinTime {
@@ -30,7 +30,7 @@ func (m *tierModel) completeness(q window.Query, covered window.Span, match wind
 	about := func(f fact) bool { return selects(sel, q, f.metric) && match.Match(f.node) }
 	fleet := match.All() && !q.Weighs()
 	before := window.Span{From: covered.From - length, To: covered.From}
-	seen, counted := m.outward(before, m.kept.of(fleet), m.finestOf(q, fleet)), m.tiers.Kept(before, m.kept.node)
+	seen, counted := m.outward(before, m.kept.forRows(fleet), m.finestOf(q, fleet)), m.tiers.Kept(before, m.kept.node)
 	if seen.Empty() {
 		return nil
 	}
@@ -166,7 +166,7 @@ func TestCompleteness_NamesWhoIsMissing(t *testing.T) {
 func TestCompleteness_ManyMissing(t *testing.T) {
 	db := newDB(t)
 	b := batch(1, 1, 0, newDelta("m", "here", 110, 1, 2, 3))
-	const n = 3 * maxCounted
+	const n = 3 * maxSampledMissing
 	for i := range n {
 		b.Deltas = append(b.Deltas, newDelta("m", fmt.Sprintf("node-%04d", n-i), 100, 7, 8))
 	}
@@ -220,7 +220,7 @@ func bigOf(n sketch.Number) *big.Float {
 func TestScaled(t *testing.T) {
 	f := func(count uint64, a, b int64, want uint64) {
 		t.Helper()
-		if got := scaled(count, big.NewRat(a, b)); got != want {
+		if got := scaleCount(count, big.NewRat(a, b)); got != want {
 			t.Errorf("scaled(%d, %d/%d) = %d, want %d", count, a, b, got, want)
 		}
 	}

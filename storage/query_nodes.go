@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	// nodesAtOnce is how many nodes are gathered in one walk over the span. More
+	// maxNodesPerScan is how many nodes are gathered in one walk over the span. More
 	// means fewer walks and more memory.
-	nodesAtOnce = 2048
+	maxNodesPerScan = 2048
 
-	// fewNodes are looked up one by one, without a list of all nodes of a metric or bucket.
-	fewNodes = 8
+	// maxPointLookups are looked up one by one, without a list of all nodes of a metric or bucket.
+	maxPointLookups = 8
 
 	// Node rows of up to maxCopiedRow bytes are copied when they are gathered. Each would
 	// otherwise keep a whole decompressed block in memory.
@@ -25,36 +25,36 @@ const (
 
 // chooseNodes finds the chosen nodes that may have values of the group in a span; none for
 // the fleet, whose rows stand for all. Nodes that had stopped by then cost nothing.
-func (s *search) chooseNodes(g *group, span window.Span) error {
-	if s.fleet || s.listedSet != nil {
-		g.nodes = s.listed
+func (s *search) chooseNodes(g *resultGroup, span window.Span) error {
+	if s.fleet || s.namedNodeSet != nil {
+		g.nodes = s.namedNodes
 		return nil
 	}
 	s.group = g
-	all := s.beside(span, false)
-	if err := all.unite(); err != nil {
+	all := s.subSearch(span, false)
+	if err := all.collectNodes(); err != nil {
 		return err
 	}
-	g.nodes = slices.DeleteFunc(all.nodeSet.AppendTo(nil), func(n uint32) bool { return !s.isChosen(n) })
+	g.nodes = slices.DeleteFunc(all.nodeSet.AppendTo(nil), func(n uint32) bool { return !s.isSelected(n) })
 	return nil
 }
 
-// isChosen reports whether the query is about a node.
-func (s *search) isChosen(node uint32) bool {
+// isSelected reports whether the query is about a node.
+func (s *search) isSelected(node uint32) bool {
 	filtered := s.explicit != nil && s.explicit.Node != nil
 	if s.matcher.All() && !filtered {
 		return true
 	}
-	if s.tested.Add(node) {
+	if s.testedNodes.Add(node) {
 		if id := s.nodes.id(node); s.matcher.Match(id) && (!filtered || s.explicit.Node(id)) {
-			s.matched.Add(node)
+			s.matchedNodes.Add(node)
 		}
 	}
-	return s.matched.Has(node)
+	return s.matchedNodes.Has(node)
 }
 
 // withAnyNode returns the targets that may have values of one of the nodes.
-func (s *search) withAnyNode(targets []*target, nodes []uint32) (some []*target) {
+func (s *search) withAnyNode(targets []*queryTarget, nodes []uint32) (some []*queryTarget) {
 	set := newNodeSet(nodes)
 	s.db.mu.RLock()
 	defer s.db.mu.RUnlock()
@@ -66,13 +66,13 @@ func (s *search) withAnyNode(targets []*target, nodes []uint32) (some []*target)
 	return some
 }
 
-// lookUp returns the numbers of ids, without those that this view does not have.
-func (s *search) lookUp(ids []string) []uint32 {
+// lookUpNodes returns the numbers of ids, without those that this view does not have.
+func (s *search) lookUpNodes(ids []string) []uint32 {
 	var numbers []uint32
 	s.db.mu.RLock()
 	defer s.db.mu.RUnlock()
 	for _, id := range ids {
-		if n, ok := s.names.nodeNumber(id); ok && n < s.nodes.len() {
+		if n, ok := s.catalogue.nodeNumber(id); ok && n < s.nodes.len() {
 			numbers = append(numbers, n)
 		}
 	}
@@ -80,17 +80,17 @@ func (s *search) lookUp(ids []string) []uint32 {
 	return slices.Compact(numbers)
 }
 
-// extent adds up the counters of a metric: the fleet's, or those of the chosen nodes.
-func (s *search) extent(t *target, all *rows.Counters) error {
-	for _, c := range t.cells {
+// addCounters adds up the counters of a metric: the fleet's, or those of the chosen nodes.
+func (s *search) addCounters(t *queryTarget, all *rows.Counters) error {
+	for _, c := range t.headBuckets {
 		for _, d := range c.deltas {
-			if s.isChosen(d.node) {
+			if s.isSelected(d.node) {
 				all.Add(d.count, c.start, false)
 			}
 		}
 	}
 	add := func(node uint32, c rows.Counters) {
-		if c.Count > 0 && s.isChosen(node) {
+		if c.Count > 0 && s.isSelected(node) {
 			all.Add(c.Count, c.First, true)
 			all.Add(0, c.Last, true)
 		}
@@ -99,18 +99,18 @@ func (s *search) extent(t *target, all *rows.Counters) error {
 	case s.fleet:
 		add(allNodes, t.row.Counters)
 		return nil
-	case s.listedSet != nil && len(s.listed) <= fewNodes:
-		return s.extentOfFew(t, s.listed, add)
+	case s.namedNodeSet != nil && len(s.namedNodes) <= maxPointLookups:
+		return s.lookUpSeries(t, s.namedNodes, add)
 	}
 	return s.eachSeries(s.ctx, t.metric, add)
 }
 
-// extentOfFew looks the chosen nodes up one by one.
-func (v *view) extentOfFew(t *target, chosen []uint32, add func(uint32, rows.Counters)) error {
+// lookUpSeries looks the chosen nodes up one by one.
+func (v *view) lookUpSeries(t *queryTarget, chosen []uint32, add func(uint32, rows.Counters)) error {
 	for _, node := range chosen {
 		c, err := v.storedSeries().Get(rows.SeriesKey{Metric: t.metric.number, Node: node})
 		if err != nil {
-			return damagedAt(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes.id(node)), err)
+			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes.id(node)), err)
 		}
 		if c.Count > 0 {
 			add(node, c)
@@ -119,43 +119,43 @@ func (v *view) extentOfFew(t *target, chosen []uint32, add func(uint32, rows.Cou
 	return nil
 }
 
-// gatherer finds the rows of some nodes, bucket by bucket.
-type gatherer struct {
+// rowGatherer finds the rows of some nodes, bucket by bucket.
+type rowGatherer struct {
 	*search
-	chosen []uint32
-	take   func(at int, g gathered) error
-	blind  bool // tells which rows there are, and does not look at those of the file
+	selectedNodes []uint32
+	onRow         func(at int, g gatheredRow) error
+	skipSketches  bool // tells which rows there are, and does not look at those of the file
 
-	stored    []uint32
-	positions []int
-	seen      []int64 // by node: serial of the bucket that was counted last
-	serial    int64
-	slab      rows.Slab
+	stored      []uint32
+	positions   []int
+	lastCounted []int64 // by node: serial of the bucket that was counted last
+	serial      int64
+	slab        rows.Slab
 }
 
-// gatherer returns one that hands over rows with the position of their node among
+// newGatherer returns one that hands over rows with the position of their node among
 // the chosen.
-func (s *search) gatherer(chosen []uint32, take func(at int, g gathered) error) *gatherer {
-	return &gatherer{search: s, chosen: chosen, take: take, seen: make([]int64, len(chosen))}
+func (s *search) newGatherer(chosen []uint32, take func(at int, g gatheredRow) error) *rowGatherer {
+	return &rowGatherer{search: s, selectedNodes: chosen, onRow: take, lastCounted: make([]int64, len(chosen))}
 }
 
-// bucket takes the rows of one bucket: from the file those of its node set that
+// gatherBucket takes the rows of one bucket: from the file those of its node set that
 // are chosen, each of which must be there, then the head's.
-func (g *gatherer) bucket(src source) error {
+func (g *rowGatherer) gatherBucket(src bucketSource) error {
 	g.serial++
-	if err := g.tick(); err != nil {
+	if err := g.countRow(); err != nil {
 		return err
 	}
 	if src.row.Sketch != nil {
-		if err := g.fromFile(src); err != nil {
+		if err := g.gatherFromFile(src); err != nil {
 			return err
 		}
 	}
-	for _, c := range src.cells {
+	for _, c := range src.headBuckets {
 		for _, d := range c.deltas {
-			if at, ok := slices.BinarySearch(g.chosen, d.node); ok {
-				row := gathered{sketch: d.sketch, metric: g.metric, Bucket: src.Bucket, node: d.node, head: true}
-				if err := g.found(at, row); err != nil {
+			if at, ok := slices.BinarySearch(g.selectedNodes, d.node); ok {
+				row := gatheredRow{sketch: d.sketch, metric: g.metric, Bucket: src.Bucket, node: d.node, fromHead: true}
+				if err := g.emitRow(at, row); err != nil {
 					return err
 				}
 			}
@@ -164,24 +164,24 @@ func (g *gatherer) bucket(src source) error {
 	return nil
 }
 
-// found takes a sketch, and counts its row the first time.
-func (g *gatherer) found(at int, row gathered) error {
-	if g.seen[at] != g.serial {
-		g.seen[at] = g.serial
-		g.merged++
+// emitRow takes a sketch, and counts its row the first time.
+func (g *rowGatherer) emitRow(at int, row gatheredRow) error {
+	if g.lastCounted[at] != g.serial {
+		g.lastCounted[at] = g.serial
+		g.rowsMerged++
 	}
-	if err := g.tick(); err != nil {
+	if err := g.countRow(); err != nil {
 		return err
 	}
-	return g.take(at, row)
+	return g.onRow(at, row)
 }
 
 // storedPositions returns the positions of the chosen nodes that are in an encoded set. The
 // work is bounded by the smaller of both.
-func (g *gatherer) storedPositions(set []byte) ([]int, error) {
+func (g *rowGatherer) storedPositions(set []byte) ([]int, error) {
 	g.positions = g.positions[:0]
-	if len(g.chosen) <= fewNodes || rows.IsBitmap(set) && len(g.chosen) < 8*len(set) {
-		for at, node := range g.chosen {
+	if len(g.selectedNodes) <= maxPointLookups || rows.IsBitmap(set) && len(g.selectedNodes) < 8*len(set) {
+		for at, node := range g.selectedNodes {
 			ok, err := rows.HasNumber(set, node)
 			if err != nil {
 				return nil, err
@@ -197,13 +197,13 @@ func (g *gatherer) storedPositions(set []byte) ([]int, error) {
 		return nil, err
 	}
 	stored := g.stored
-	for at := 0; at < len(g.chosen) && len(stored) > 0; {
-		switch node := g.chosen[at]; {
+	for at := 0; at < len(g.selectedNodes) && len(stored) > 0; {
+		switch node := g.selectedNodes[at]; {
 		case node == stored[0]:
 			g.positions = append(g.positions, at)
 			at, stored = at+1, stored[1:]
 		case node < stored[0]:
-			n, _ := slices.BinarySearch(g.chosen[at:], stored[0])
+			n, _ := slices.BinarySearch(g.selectedNodes[at:], stored[0])
 			at += n
 		default:
 			n, _ := slices.BinarySearch(stored, node)
@@ -213,48 +213,48 @@ func (g *gatherer) storedPositions(set []byte) ([]int, error) {
 	return g.positions, nil
 }
 
-func (g *gatherer) fromFile(src source) error {
+func (g *rowGatherer) gatherFromFile(src bucketSource) error {
 	positions, err := g.storedPositions(src.row.Set)
 	if err != nil {
-		return g.damaged(g.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
+		return g.rowError(g.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 	}
 	table := g.view.rows.Nodes(src.Width)
 	for _, at := range positions {
-		row := gathered{metric: g.metric, Bucket: src.Bucket, node: g.chosen[at]}
-		if !g.blind {
+		row := gatheredRow{metric: g.metric, Bucket: src.Bucket, node: g.selectedNodes[at]}
+		if !g.skipSketches {
 			if row.sketch, err = table.Need(rows.Key{Start: src.Start, Metric: g.metric.number, Node: row.node}); err != nil {
-				return g.damaged(g.metric, rows.NodeTable(src.Width), g.nodes.id(row.node), src.Bucket, err)
+				return g.rowError(g.metric, rows.NodeTable(src.Width), g.nodes.id(row.node), src.Bucket, err)
 			}
 			if len(row.sketch) <= maxCopiedRow {
 				row.sketch = g.slab.Copy(row.sketch)
 			}
 		}
-		if err := g.found(at, row); err != nil {
+		if err := g.emitRow(at, row); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// byNode answers for each chosen node, in the order of their ids.
-func (s *search) byNode() error {
-	m := s.merger()
+// evaluateByNode answers for each chosen node, in the order of their ids.
+func (s *search) evaluateByNode() error {
+	m := s.newMerger()
 	defer m.close()
 	sorted := slices.Clone(s.group.nodes)
-	if s.held == nil { // else nobody sees the order
+	if s.rankedNodes == nil { // else nobody sees the order
 		slices.SortFunc(sorted, func(a, b uint32) int { return strings.Compare(s.nodes.id(a), s.nodes.id(b)) })
 	}
 	for len(sorted) > 0 {
-		n := min(s.nodesNow(), len(sorted))
+		n := min(s.nextNodeBatchSize(), len(sorted))
 		chunk := sorted[:n:n]
 		sorted = sorted[n:]
 		slices.Sort(chunk) // as they are stored
 		first := len(s.results)
-		if err := s.eachNode(m, chunk); err != nil {
+		if err := s.evaluateNodes(m, chunk); err != nil {
 			return err
 		}
 		sortResults(s.results[first:])
-		if err := s.send(); err != nil {
+		if err := s.sendResults(); err != nil {
 			return err
 		}
 	}
@@ -294,20 +294,20 @@ func sortResults(results []window.Result) {
 	}
 }
 
-// eachNode answers for each node of a chunk.
-func (s *search) eachNode(m *merger, chunk []uint32) error {
+// evaluateNodes answers for each node of a chunk.
+func (s *search) evaluateNodes(m *merger, chunk []uint32) error {
 	pending := make([]pendingResult, len(chunk))
 	for i, n := range chunk {
 		pending[i] = newPending(s.nodes.id(n))
 	}
-	rows := s.gatherer(chunk, func(at int, g gathered) error {
+	rows := s.newGatherer(chunk, func(at int, g gatheredRow) error {
 		m.add(&pending[at], g)
-		if len(m.rows) < s.db.pace.gather {
+		if len(m.rows) < s.db.batching.gatherRows {
 			return nil
 		}
 		return m.flush(pending)
 	})
-	if err := s.eachPointOf(chunk, rows.bucket, m.collector(pending)); err != nil {
+	if err := s.eachPointOf(chunk, rows.gatherBucket, m.collector(pending)); err != nil {
 		return err
 	}
 	return m.flush(pending)

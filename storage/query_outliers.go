@@ -14,17 +14,17 @@ import (
 // 16 bytes each, so 128 MiB, which is 40,000 nodes of 200 bins.
 const maxHeldBins = 1 << 23
 
-// heldNodes are nodes with the merge of what each has in a span, in no order.
-type heldNodes struct {
+// nodeSketches are nodes with the merge of what each has in a span, in no order.
+type nodeSketches struct {
 	mu        sync.Mutex // guards the rest: nodes are merged on several cores
 	precision int
 	ids       []string
-	parts     []*sketch.Sketch
+	sketches  []*sketch.Sketch
 	bins      int
 }
 
 // collect holds what an accumulator holds.
-func (h *heldNodes) collect(id string, acc *sketch.Accumulator) error {
+func (h *nodeSketches) collect(id string, acc *sketch.Accumulator) error {
 	if acc.Count() == 0 {
 		return nil
 	}
@@ -32,29 +32,29 @@ func (h *heldNodes) collect(id string, acc *sketch.Accumulator) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.bins += part.NumBins(); h.bins > maxHeldBins {
-		return tooMuch("nodes", maxHeldBins, "bins in the sketches of its nodes")
+		return limitExceeded("nodes", maxHeldBins, "bins in the sketches of its nodes")
 	}
-	h.ids, h.parts = append(h.ids, id), append(h.parts, part)
+	h.ids, h.sketches = append(h.ids, id), append(h.sketches, part)
 	return nil
 }
 
-// maxPacked bounds the encoded sketches of the nodes that are ranked against each other:
+// maxEncodedBytes bounds the encoded sketches of the nodes that are ranked against each other:
 // a million nodes of a few values, or 400,000 of a thousand.
-const maxPacked = 128 << 20
+const maxEncodedBytes = 128 << 20
 
-// packedNodes are nodes with the merge of what each has in a span, encoded, in no order.
+// encodedNodeSketches are nodes with the merge of what each has in a span, encoded, in no order.
 // Nothing is held by nil.
-type packedNodes struct {
+type encodedNodeSketches struct {
 	mu        sync.Mutex // guards the rest: nodes are merged on several cores
 	precision int
 	ids       []string
-	parts     [][]byte
+	sketches  [][]byte
 	size      int
 	slab      rows.Slab
 }
 
 // collect holds what an accumulator holds.
-func (p *packedNodes) collect(id string, acc *sketch.Accumulator) error {
+func (p *encodedNodeSketches) collect(id string, acc *sketch.Accumulator) error {
 	if p == nil || acc.Count() == 0 {
 		return nil
 	}
@@ -65,19 +65,19 @@ func (p *packedNodes) collect(id string, acc *sketch.Accumulator) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.size += len(part); p.size > maxPacked {
-		return tooMuch("nodes", maxPacked, "bytes in the sketches of its nodes")
+	if p.size += len(part); p.size > maxEncodedBytes {
+		return limitExceeded("nodes", maxEncodedBytes, "bytes in the sketches of its nodes")
 	}
-	p.ids, p.parts = append(p.ids, id), append(p.parts, p.slab.Copy(part))
+	p.ids, p.sketches = append(p.ids, id), append(p.sketches, p.slab.Copy(part))
 	return nil
 }
 
 // rank ranks the nodes.
-func (p *packedNodes) rank(q window.OutliersQuery) (window.Outliers, error) {
+func (p *encodedNodeSketches) rank(q window.OutliersQuery) (window.Outliers, error) {
 	var err error
 	part := new(sketch.Sketch)
-	e := sketch.EnsembleOf(p.precision, len(p.parts), func(i int) *sketch.Sketch {
-		err = cmp.Or(err, part.UnmarshalBinary(p.parts[i]))
+	e := sketch.EnsembleOf(p.precision, len(p.sketches), func(i int) *sketch.Sketch {
+		err = cmp.Or(err, part.UnmarshalBinary(p.sketches[i]))
 		return part
 	})
 	return window.RankOutliers(q, p.ids, e), err
@@ -89,10 +89,10 @@ func (p *packedNodes) rank(q window.OutliersQuery) (window.Outliers, error) {
 //
 // Memory is bounded by the sketches of the nodes, and those are bounded too.
 func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
-	var held packedNodes
+	var held encodedNodeSketches
 	byNode := q.Query
 	byNode.ByNode = true
-	a, err := db.answer(ctx, &search{query: byNode, held: &held})
+	a, err := db.runSearch(ctx, &search{query: byNode, rankedNodes: &held})
 	if err != nil {
 		return window.Outliers{}, err
 	}

@@ -149,9 +149,9 @@ func TestHeldNodes_AreBounded(t *testing.T) {
 			t.Errorf("held %v", *ids)
 		}
 	}
-	held := heldNodes{bins: maxHeldBins - s.NumBins()}
+	held := nodeSketches{bins: maxHeldBins - s.NumBins()}
 	f(held.collect, &held.ids)
-	packed := packedNodes{size: maxPacked - len(encoded)}
+	packed := encodedNodeSketches{size: maxEncodedBytes - len(encoded)}
 	f(packed.collect, &packed.ids)
 }
 

@@ -22,8 +22,8 @@ const (
 // since those that are widened to the same buckets are one point.
 const maxWindows = 10 * window.MaxPoints
 
-// collector assigns the rows that were read to results and slices.
-type collector struct {
+// resultCollector assigns the rows that were read to results and slices.
+type resultCollector struct {
 	// done says that the rows since the last call are all of a result, which has so many
 	// nodes. Its span is search.at.
 	done func(nodes int) error
@@ -35,7 +35,7 @@ type collector struct {
 	window func(slices, nodes int) error
 }
 
-// pass is consecutive windows whose rows are read in one scan. Neither end of a window
+// windowPass is consecutive windows whose rows are read in one scan. Neither end of a window
 // lies before that of the previous one.
 //
 // The ends of all windows cut time into slices, so that each window is a row of whole
@@ -45,7 +45,7 @@ type collector struct {
 //	            [-----------)
 //	               [-----------)
 //	slices   [--|--|-----|--|--)
-type pass struct {
+type windowPass struct {
 	windows []window.Span
 	slices  []window.Span // without the gaps between windows
 	counts  []int         // by window: its slices
@@ -53,12 +53,12 @@ type pass struct {
 }
 
 // overlaps reports whether a slice belongs to several windows.
-func (p *pass) overlaps() bool { return slices.Max(p.counts) > 1 }
+func (p *windowPass) overlaps() bool { return slices.Max(p.counts) > 1 }
 
 // eachWindow goes through the windows of the steps, each of them widened to the
 // buckets that are kept, as it would be if it were asked for alone. Neighbours
 // that are widened to the same are one result.
-func (s *search) eachWindow(row func(source) error, t collector) error {
+func (s *search) eachWindow(row func(bucketSource) error, t resultCollector) error {
 	for i := range s.passes {
 		p := &s.passes[i]
 		if t.window != nil || !p.overlaps() {
@@ -78,9 +78,9 @@ func (s *search) eachWindow(row func(source) error, t collector) error {
 }
 
 // readPass hands over the rows of a pass, slice by slice.
-func (s *search) readPass(p *pass, row func(source) error, t collector) error {
+func (s *search) readPass(p *windowPass, row func(bucketSource) error, t resultCollector) error {
 	s.runs = p.runs
-	scans, err := s.scans()
+	scans, err := s.newScans()
 	if err != nil {
 		return err
 	}
@@ -98,8 +98,8 @@ func (s *search) readPass(p *pass, row func(source) error, t collector) error {
 			}
 		}
 		for ; next < len(p.windows) && p.windows[next].To == slice.To; next++ {
-			s.at = p.windows[next]
-			nodes := recent.inLast(p.counts[next])
+			s.resultSpan = p.windows[next]
+			nodes := recent.countInLast(p.counts[next])
 			if nodes > 0 {
 				s.points++
 			}
@@ -128,7 +128,7 @@ func (s *search) planWindows() error {
 			n++
 		}
 		p := newPass(windows[:n])
-		if most := s.db.pace.slices; slices.Max(p.counts) > most {
+		if most := s.db.batching.windowSlices; slices.Max(p.counts) > most {
 			n = max(1, most/2) // each window adds two ends
 			p = newPass(windows[:n])
 		}
@@ -142,14 +142,14 @@ func (s *search) planWindows() error {
 }
 
 // newPass cuts windows into slices.
-func newPass(windows []window.Span) pass {
+func newPass(windows []window.Span) windowPass {
 	ends := make([]int64, 0, 2*len(windows))
 	for _, w := range windows {
 		ends = append(ends, w.From, w.To)
 	}
 	slices.Sort(ends)
 	ends = slices.Compact(ends)
-	p := pass{windows: windows, counts: make([]int, len(windows))}
+	p := windowPass{windows: windows, counts: make([]int, len(windows))}
 	for i, w := range windows {
 		first, _ := slices.BinarySearch(ends, w.From)
 		last, _ := slices.BinarySearch(ends, w.To)
@@ -173,34 +173,34 @@ func (s *search) windows() ([]window.Span, error) {
 	}
 	step := window.Width(s.query.Step / time.Second)
 	if s.covered.Outward(step).Seconds()/int64(step) > maxWindows {
-		return nil, tooMuch("step", window.MaxPoints, "points")
+		return nil, limitExceeded("step", window.MaxPoints, "points")
 	}
 	var list []window.Span
-	resolution := s.resolution()
-	s.query.Steps(resolution.inside).Windows(s.covered, s.query.Range, func(w window.Span) bool {
-		w = resolution.outward(w)
+	resolution := s.resolver()
+	s.query.Steps(resolution.splitsBucket).Windows(s.covered, s.query.Range, func(w window.Span) bool {
+		w = resolution.alignOutward(w)
 		if !w.Empty() && (len(list) == 0 || w != list[len(list)-1]) {
 			list = append(list, w)
 		}
 		return len(list) <= window.MaxPoints
 	})
 	if len(list) > window.MaxPoints {
-		return nil, tooMuch("step", window.MaxPoints, "points")
+		return nil, limitExceeded("step", window.MaxPoints, "points")
 	}
 	return list, nil
 }
 
-// nodesNow returns for how many nodes of the group at hand to answer next.
-func (s *search) nodesNow() int {
-	most := nodesAtOnce
+// nextNodeBatchSize returns for how many nodes of the group at hand to answer next.
+func (s *search) nextNodeBatchSize() int {
+	most := maxNodesPerScan
 	for i := range s.passes {
 		most = min(most, rollingNodes, maxHeldSlices/slices.Max(s.passes[i].counts))
 	}
 	if s.explicit != nil {
-		most = min(most, s.db.pace.part/(len(s.explicit.stored)*s.query.Estimates()))
+		most = min(most, s.db.batching.partEstimates/(len(s.explicit.stored)*s.query.Estimates()))
 	}
-	if s.supply != nil {
-		most = s.supply.nodesNow(most, s.group.points*s.query.Estimates())
+	if s.streamer != nil {
+		most = s.streamer.nextNodeBatchSize(most, s.group.points*s.query.Estimates())
 	}
 	return max(1, most)
 }

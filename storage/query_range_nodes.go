@@ -55,8 +55,8 @@ func (r *recentNodes) entries(word uint32) *[]lastSeen {
 	return &r.pages[word/64][word%64]
 }
 
-// inLast returns the number of nodes in the last n slices, and forgets the earlier ones.
-func (r *recentNodes) inLast(n int) int {
+// countInLast returns the number of nodes in the last n slices, and forgets the earlier ones.
+func (r *recentNodes) countInLast(n int) int {
 	for ; r.first < len(r.bySlice)-n; r.first++ {
 		r.count -= r.bySlice[r.first]
 	}

@@ -131,7 +131,7 @@ func TestSelect_UnknownOnceItsNameIsDeleted(t *testing.T) {
 	if a, err := db.Query(ctx, q); err != nil || len(a.Results) != 0 {
 		t.Errorf("a name with values: %+v, %v", a, err)
 	}
-	mustApply(t, db, deletion(3, 0, "m", everything, "b")) // and no flush takes it up
+	mustApply(t, db, deletion(3, 0, "m", allTime, "b")) // and no flush takes it up
 	if a, err := db.Query(ctx, q); !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("a name without values: %+v, %v, want unknown metric", a, err)
 	}
@@ -367,7 +367,7 @@ func (c *selected) complete(q window.Query, a window.Answer) {
 		}
 	}
 	got := *a.Completeness
-	if want.Missing > maxCounted { // an estimate, from some of them
+	if want.Missing > maxSampledMissing { // an estimate, from some of them
 		want.Estimated = got.Estimated
 	}
 	want.Bounded, want.Lower, want.Upper = want.Estimated < uint64(len(there)), got.Lower, got.Upper

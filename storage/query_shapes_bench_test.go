@@ -109,7 +109,7 @@ func sparseDB(b *testing.B, nodes int, span window.Span, every int) *DB {
 		}
 	}
 	tick(until*1000 + 31_000)
-	for db.durable.state.clockMs < db.ClockMs() || db.durable.backlog {
+	for db.durable.state.clockMs < db.ClockMs() || db.durable.hasBacklog {
 		mustFlush(b, db)
 	}
 	return db

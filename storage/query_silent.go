@@ -8,42 +8,42 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// absence is what liveness says about a node that has no values in the window.
-type absence struct {
+// nodeAbsence is what liveness says about a node that has no values in the window.
+type nodeAbsence struct {
 	live     bool     // a selected series was live in the window
 	ended    bool     // a selected series of the window before has ended
 	silent   bool     // one has stopped without an end
 	services []string // of those that have stopped
 }
 
-// onlySilent returns those of the absent nodes that are silent without having ended. They
+// filterSilent returns those of the absent nodes that are silent without having ended. They
 // ascend, and have values in before but none in the window. It reuses absent.
 //
 // A node is not silent if one of its selected series was reported in the window, or if another
 // label set of the same name and service was live. Without liveness records, which begin with
 // ClusterFormat2 and do not cover quarantined values, every absent node is silent.
-func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, error) {
+func (s *search) filterSilent(absent []uint32, before window.Span) ([]uint32, error) {
 	if len(absent) == 0 || s.query.Quarantined {
 		return absent, nil
 	}
-	named := func(m *metric) bool { return m.family == s.chosen.family && s.chosen.visible.includes(m) }
+	named := func(m *metric) bool { return m.family == s.selection.family && s.selection.visible.includes(m) }
 	// A selected series may be live although its metric has no values near the window, so
 	// the targets of the search are not enough.
 	matches := make(map[*metric]bool)
-	all := s.chosen.indexed && len(s.chosen.filters) == 0
+	all := s.selection.indexed && len(s.selection.filters) == 0
 	selected := func(m *metric) bool {
 		if all {
 			return named(m)
 		}
 		match, ok := matches[m]
 		if !ok && named(m) {
-			match = s.chosen.matches(m)
+			match = s.selection.matches(m)
 			matches[m] = match
 		}
 		return match
 	}
 	base, services := s.cluster.Tiers.Base(), make(serviceCache)
-	found := make([]absence, len(absent))
+	found := make([]nodeAbsence, len(absent))
 	err := s.eachSeriesOf(absent, selected, func(i int, m *metric, spans []rows.LiveSpan) {
 		a := &found[i]
 		last, ok := lastSpanBefore(spans, s.covered.To)
@@ -82,7 +82,7 @@ func (s *search) onlySilent(absent []uint32, before window.Span) ([]uint32, erro
 }
 
 // dropAccountedFor removes the nodes that were live or have ended from both lists.
-func dropAccountedFor(nodes []uint32, found []absence) ([]uint32, []absence) {
+func dropAccountedFor(nodes []uint32, found []nodeAbsence) ([]uint32, []nodeAbsence) {
 	n := 0
 	for i, a := range found {
 		if !a.live && (a.silent || !a.ended) {

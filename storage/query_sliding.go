@@ -81,14 +81,14 @@ func (w *slidingWindow) mergeLast(n int, acc, back *sketch.Accumulator, precisio
 
 // collector makes results of pending results: of one for all nodes, or of one for
 // each. Those that are ready wait for finish.
-func (m *merger) collector(pending []pendingResult) collector {
+func (m *merger) collector(pending []pendingResult) resultCollector {
 	step := func(e slideStep) error {
 		if m.steps = append(m.steps, e); len(m.steps)*len(pending) < maxSlideSteps {
 			return nil
 		}
 		return m.flush(pending)
 	}
-	return collector{
+	return resultCollector{
 		done: func(nodes int) error {
 			if len(m.steps) > 0 { // of an earlier pass, whose results come first
 				if err := m.flush(pending); err != nil {
@@ -97,7 +97,7 @@ func (m *merger) collector(pending []pendingResult) collector {
 			}
 			for i := range pending {
 				if p := &pending[i]; !p.empty() {
-					p.at, p.nodes = m.at, max(1, nodes) // a node that is asked for alone is in no set
+					p.span, p.nodes = m.resultSpan, max(1, nodes) // a node that is asked for alone is in no set
 					m.ready = append(m.ready, *p)
 					*p = newPending(p.node)
 				}
@@ -112,7 +112,7 @@ func (m *merger) collector(pending []pendingResult) collector {
 			return step(slideStep{})
 		},
 		window: func(slices, nodes int) error {
-			return step(slideStep{slices: slices, at: m.at, nodes: max(1, nodes)})
+			return step(slideStep{slices: slices, at: m.resultSpan, nodes: max(1, nodes)})
 		},
 	}
 }
@@ -134,25 +134,25 @@ func (m *merger) mergeWindows(pending []pendingResult) error {
 	clear(m.results[first:])
 	merge := m.merge
 	if len(pending) == 1 {
-		merge = func(_ *worker, p *pendingResult) error { return m.mergeShares(p) } // with the first worker, which is this one
+		merge = func(_ *mergeWorker, p *pendingResult) error { return m.mergeInParallel(p) } // with the first worker, which is this one
 	}
-	err := m.each(len(pending), len(m.rows), func(t *worker, i int) error {
+	err := m.parallelFor(len(pending), len(m.rows), func(t *mergeWorker, i int) error {
 		return m.slide(t, merge, &pending[i], m.results[first+i*complete:][:complete])
 	})
 	m.steps, m.rows = m.steps[:0], m.rows[:0]
 	m.dropEmpty(first)
 	if len(m.results)*m.query.Estimates() > maxEstimates {
-		return tooMuch("nodes", maxEstimates, "estimates")
+		return limitExceeded("nodes", maxEstimates, "estimates")
 	}
 	return err
 }
 
 // slide moves the window of a pending result through m.steps, and folds the rows of the
 // slice that is still being read.
-func (m *merger) slide(t *worker, merge func(*worker, *pendingResult) error, p *pendingResult, results []window.Result) error {
+func (m *merger) slide(t *mergeWorker, merge func(*mergeWorker, *pendingResult) error, p *pendingResult, results []window.Result) error {
 	precision := m.cluster.Precision
 	if t.back == nil {
-		t.back = m.db.accumulator(precision)
+		t.back = m.db.getAccumulator(precision)
 	}
 	if p.window == nil {
 		p.window = new(slidingWindow)
@@ -173,7 +173,7 @@ func (m *merger) slide(t *worker, merge func(*worker, *pendingResult) error, p *
 			continue
 		}
 		if w.mergeLast(e.slices, t.acc, t.back, precision); t.acc.Count() > 0 {
-			if err := m.describe(&results[0], t.acc, &pendingResult{node: p.node, at: e.at, nodes: e.nodes}); err != nil {
+			if err := m.fillResult(&results[0], t.acc, &pendingResult{node: p.node, span: e.at, nodes: e.nodes}); err != nil {
 				return err
 			}
 			t.acc.Reset(precision)

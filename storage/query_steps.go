@@ -5,7 +5,7 @@ import "github.com/distributed-median-tracker/dmt/window"
 // eachPoint goes through the rows of the group's metrics, result after result: row
 // takes the buckets of one result, metric by metric, and t ends it. What is in
 // memory is one bucket of each metric and what row keeps.
-func (s *search) eachPoint(row func(source) error, t collector) error {
+func (s *search) eachPoint(row func(bucketSource) error, t resultCollector) error {
 	s.points = 0
 	if s.query.Rolls() {
 		return s.eachWindow(row, t)
@@ -15,7 +15,7 @@ func (s *search) eachPoint(row func(source) error, t collector) error {
 }
 
 // eachPointOf is eachPoint for a reader of some nodes. It skips the metrics that lack them.
-func (s *search) eachPointOf(nodes []uint32, row func(source) error, t collector) error {
+func (s *search) eachPointOf(nodes []uint32, row func(bucketSource) error, t resultCollector) error {
 	all := s.group.targets
 	defer func() { s.group.targets = all }()
 	s.group.targets = s.withAnyNode(all, nodes)
@@ -23,9 +23,9 @@ func (s *search) eachPointOf(nodes []uint32, row func(source) error, t collector
 }
 
 // eachStep goes through the steps of the span at hand.
-func (s *search) eachStep(row func(source) error, done func(nodes int) error) error {
-	s.plan()
-	scans, err := s.scans()
+func (s *search) eachStep(row func(bucketSource) error, done func(nodes int) error) error {
+	s.planCover()
+	scans, err := s.newScans()
 	if err != nil {
 		return err
 	}
@@ -34,12 +34,12 @@ func (s *search) eachStep(row func(source) error, done func(nodes int) error) er
 		if !ok {
 			return nil
 		}
-		s.at = s.interval(t)
+		s.resultSpan = s.resultSpanAt(t)
 		if err := s.countPoint(); err != nil {
 			return err
 		}
 		s.nodeSet.Reset()
-		if err := s.readUntil(s.at.To, scans, row); err != nil {
+		if err := s.readUntil(s.resultSpan.To, scans, row); err != nil {
 			return err
 		}
 		if err := done(s.nodeSet.Count); err != nil {
@@ -48,13 +48,13 @@ func (s *search) eachStep(row func(source) error, done func(nodes int) error) er
 	}
 }
 
-// scans returns scans of all metrics of the group through s.runs.
-func (s *search) scans() ([]scan, error) {
-	scans := make([]scan, 0, len(s.group.targets))
+// newScans returns scans of all metrics of the group through s.runs.
+func (s *search) newScans() ([]bucketScan, error) {
+	scans := make([]bucketScan, 0, len(s.group.targets))
 	for _, t := range s.group.targets {
-		c, err := s.scan(t)
+		c, err := s.newScan(t)
 		if err == nil {
-			err = s.tick()
+			err = s.countRow()
 		}
 		if err != nil {
 			return nil, err
@@ -67,12 +67,12 @@ func (s *search) scans() ([]scan, error) {
 }
 
 // readUntil hands over the buckets that start before a time.
-func (s *search) readUntil(to int64, scans []scan, row func(source) error) error {
+func (s *search) readUntil(to int64, scans []bucketScan, row func(bucketSource) error) error {
 	for i := range scans {
 		c := &scans[i]
-		s.target = c.target
+		s.queryTarget = c.target
 		for c.ok && c.Start < to {
-			if err := row(c.source); err != nil {
+			if err := row(c.bucketSource); err != nil {
 				return err
 			}
 			if err := c.next(); err != nil {
@@ -80,11 +80,11 @@ func (s *search) readUntil(to int64, scans []scan, row func(source) error) error
 			}
 		}
 	}
-	return s.alive(s.ctx)
+	return s.checkAborted(s.ctx)
 }
 
 // earliest returns the least start of the buckets that scans are at.
-func earliest(scans []scan) (int64, bool) {
+func earliest(scans []bucketScan) (int64, bool) {
 	least, some := window.MaxTime, false
 	for i := range scans {
 		if scans[i].ok {
@@ -94,13 +94,13 @@ func earliest(scans []scan) (int64, bool) {
 	return least, some
 }
 
-// reached returns where the first window of a step begins, or the span without
+// firstWindowStart returns where the first window of a step begins, or the span without
 // any.
-func (s *search) reached() int64 {
+func (s *search) firstWindowStart() int64 {
 	from := s.covered.From
 	if s.query.Rolls() {
-		s.query.Steps(s.resolution().inside).Windows(s.covered, s.query.Range, func(w window.Span) bool {
-			first := s.resolution().outward(w)
+		s.query.Steps(s.resolver().splitsBucket).Windows(s.covered, s.query.Range, func(w window.Span) bool {
+			first := s.resolver().alignOutward(w)
 			if !first.Empty() {
 				from = first.From
 			}

@@ -9,15 +9,15 @@ import (
 )
 
 const (
-	// maxStreamed bounds a streamed answer as maxEstimates does one that is held:
+	// maxStreamedEstimates bounds a streamed answer as maxEstimates does one that is held:
 	// 10,000 nodes with 838 numbers each. It bounds the time and not the memory.
-	maxStreamed = 1 << 23
+	maxStreamedEstimates = 1 << 23
 
 	// An answer keeps the pages and the deltas of its moment. Its reader may let it
-	// wait for readerPatience in all, and for readerPace more with each number that he
+	// wait for initialWaitBudget in all, and for waitPerEstimate more with each number that he
 	// has taken, which is some 2 MB/s on the wire.
-	readerPatience = 30 * time.Second
-	readerPace     = 50 * time.Microsecond
+	initialWaitBudget = 30 * time.Second
+	waitPerEstimate   = 50 * time.Microsecond
 )
 
 // QueryStream answers a checked query as Query does, and with the same errors, but
@@ -31,18 +31,18 @@ const (
 // neither Close nor writers, and the state that is read is let go of before.
 func (db *DB) QueryStream(ctx context.Context, q window.Query, take func(window.Answer) error) error {
 	if !q.ByNode { // one or a few results for each point, which Query bounds
-		return db.queryAtOnce(ctx, q, take)
+		return db.queryUnstreamed(ctx, q, take)
 	}
-	return handOver(ctx, db, take, func(ctx context.Context, to *reader[window.Answer]) error {
-		_, err := db.answer(ctx, &search{query: q, supply: &supply{reader: to}})
+	return streamParts(ctx, db, take, func(ctx context.Context, to *partSender[window.Answer]) error {
+		_, err := db.runSearch(ctx, &search{query: q, streamer: &answerStreamer{partSender: to}})
 		return err
 	})
 }
 
-// handOver runs give, which hands over parts, while take takes them.
-func handOver[T any](ctx context.Context, db *DB, take func(T) error, give func(context.Context, *reader[T]) error) error {
+// streamParts runs give, which hands over parts, while take takes them.
+func streamParts[T any](ctx context.Context, db *DB, take func(T) error, give func(context.Context, *partSender[T]) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	r := &reader[T]{ctx: ctx, db: db, ready: make(chan T), patience: readerPatience}
+	r := &partSender[T]{ctx: ctx, db: db, ready: make(chan T), waitBudget: initialWaitBudget}
 	var given error
 	var giving sync.WaitGroup
 	giving.Go(func() {
@@ -59,7 +59,7 @@ func handOver[T any](ctx context.Context, db *DB, take func(T) error, give func(
 	return given
 }
 
-func (db *DB) queryAtOnce(ctx context.Context, q window.Query, take func(window.Answer) error) error {
+func (db *DB) queryUnstreamed(ctx context.Context, q window.Query, take func(window.Answer) error) error {
 	a, err := db.Query(ctx, q)
 	if err != nil {
 		return err
@@ -72,20 +72,20 @@ func (db *DB) queryAtOnce(ctx context.Context, q window.Query, take func(window.
 	return take(a)
 }
 
-// reader takes parts on another goroutine, so that whoever reads the file never runs
+// partSender takes parts on another goroutine, so that whoever reads the file never runs
 // his code.
-type reader[T any] struct {
-	ctx      context.Context // of the answer
-	db       *DB
-	ready    chan T
-	patience time.Duration // that is left
+type partSender[T any] struct {
+	ctx        context.Context // of the answer
+	db         *DB
+	ready      chan T
+	waitBudget time.Duration // that is left
 }
 
-// give waits until the reader has taken a part. He may then let the next ones wait for
+// send waits until the reader has taken a part. He may then let the next ones wait for
 // more.
-func (r *reader[T]) give(part T, more time.Duration) error {
+func (r *partSender[T]) send(part T, more time.Duration) error {
 	began := time.Now()
-	late := time.NewTimer(r.patience)
+	late := time.NewTimer(r.waitBudget)
 	defer late.Stop()
 	select {
 	case r.ready <- part:
@@ -94,48 +94,48 @@ func (r *reader[T]) give(part T, more time.Duration) error {
 	case <-r.ctx.Done():
 		return r.ctx.Err()
 	case <-r.db.done:
-		return r.db.stopped()
+		return r.db.stopReason()
 	}
-	r.patience += more - time.Since(began)
+	r.waitBudget += more - time.Since(began)
 	return nil
 }
 
-// supply hands over the parts of an answer. An answer that is held has none.
-type supply struct {
-	*reader[window.Answer]
+// answerStreamer hands over the parts of an answer. An answer that is held has none.
+type answerStreamer struct {
+	*partSender[window.Answer]
 
 	merged int // rows that the whole answer will have read
 	nodes  int // that were answered for last at once
 }
 
-// announce hands over the part without results.
-func (s *search) announce(groups []group) error {
-	if s.supply == nil {
+// sendHeader hands over the part without results.
+func (s *search) sendHeader(groups []resultGroup) error {
+	if s.streamer == nil {
 		return nil
 	}
-	if err := s.foresee(groups); err != nil {
+	if err := s.precount(groups); err != nil {
 		return err
 	}
-	return s.supply.give(s.answer(), 0)
+	return s.streamer.send(s.buildAnswer(), 0)
 }
 
-// foresee counts the rows and results of an answer by node, without a look at the
+// precount counts the rows and results of an answer by node, without a look at the
 // rows themselves: the sets of nodes tell. So what is too much is refused before
 // anything was handed over.
-func (s *search) foresee(groups []group) error {
+func (s *search) precount(groups []resultGroup) error {
 	results := 0
 	for i := range groups {
 		g := &groups[i]
 		s.group = g
-		rows := s.gatherer(g.nodes, func(at int, _ gathered) error { s.nodeSet.Add(uint32(at)); return nil })
-		rows.blind = true
+		rows := s.newGatherer(g.nodes, func(at int, _ gatheredRow) error { s.nodeSet.Add(uint32(at)); return nil })
+		rows.skipSketches = true
 		count := func(nodes int) error {
-			if results += nodes; results*s.query.Estimates() > maxStreamed {
-				return tooMuch("nodes", maxStreamed, "estimates")
+			if results += nodes; results*s.query.Estimates() > maxStreamedEstimates {
+				return limitExceeded("nodes", maxStreamedEstimates, "estimates")
 			}
 			return nil
 		}
-		err := s.eachPoint(rows.bucket, collector{
+		err := s.eachPoint(rows.gatherBucket, resultCollector{
 			done: count, slice: func() error { return nil }, window: func(_, nodes int) error { return count(nodes) },
 		})
 		if err != nil {
@@ -143,29 +143,29 @@ func (s *search) foresee(groups []group) error {
 		}
 		g.points = s.points
 		if s.points*s.query.Estimates() > maxEstimates {
-			return tooMuch("step", maxEstimates, "estimates of one node")
+			return limitExceeded("step", maxEstimates, "estimates of one node")
 		}
 	}
-	s.supply.merged, s.merged, s.rows = s.merged, 0, 0
+	s.streamer.merged, s.rowsMerged, s.rows = s.rowsMerged, 0, 0
 	return nil
 }
 
-// nodesNow returns for how many nodes to answer next, of each of which there are so
+// nextNodeBatchSize returns for how many nodes to answer next, of each of which there are so
 // many numbers.
-func (s *supply) nodesNow(most, numbers int) int {
-	s.nodes = min(max(s.db.pace.first, 2*s.nodes), s.db.pace.part/max(1, numbers), most)
+func (s *answerStreamer) nextNodeBatchSize(most, numbers int) int {
+	s.nodes = min(max(s.db.batching.firstPartNodes, 2*s.nodes), s.db.batching.partEstimates/max(1, numbers), most)
 	return s.nodes
 }
 
-// send gives the results so far to who waits for them.
-func (s *search) send() error {
+// sendResults gives the results so far to who waits for them.
+func (s *search) sendResults() error {
 	if s.explicit != nil {
 		return s.sendWindows()
 	}
-	if s.supply == nil || len(s.results) == 0 {
+	if s.streamer == nil || len(s.results) == 0 {
 		return nil
 	}
-	part := s.answer()
+	part := s.buildAnswer()
 	s.results = nil // they are his
-	return s.supply.give(part, time.Duration(len(part.Results)*s.query.Estimates())*readerPace)
+	return s.streamer.send(part, time.Duration(len(part.Results)*s.query.Estimates())*waitPerEstimate)
 }

@@ -139,7 +139,7 @@ func TestQueryStream_SlowReaderKeepsNothing(t *testing.T) {
 		}
 		mustApply(t, db, batches(3, 0, batch(0, 2, 0, newDelta("m", "n", 0, 1))))
 		mustFlush(t, db)
-		time.Sleep(readerPatience)
+		time.Sleep(initialWaitBudget)
 		synctest.Wait()
 		if s := db.Stats(); s.Views != 0 {
 			t.Errorf("%d transactions are open for a reader that hangs", s.Views)
@@ -159,7 +159,7 @@ func TestQueryStream_CloseWaitsForNoReader(t *testing.T) {
 			if err := db.Close(); err != nil {
 				t.Errorf("Close: %v", err)
 			}
-			if took := time.Since(began); took >= closeWait {
+			if took := time.Since(began); took >= closeTimeout {
 				t.Errorf("Close took %v", took)
 			}
 			return nil

@@ -6,37 +6,37 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// together answers for all chosen nodes as one.
-func (s *search) together() error {
-	m := s.merger()
+// evaluateMerged answers for all chosen nodes as one.
+func (s *search) evaluateMerged() error {
+	m := s.newMerger()
 	defer m.close()
 	s.nodeSet.Reset()
-	before, told := s.query.WindowBefore(s.covered)
+	before, wantCompleteness := s.query.WindowBefore(s.covered)
 	all := []pendingResult{newPending(window.AllNodes)}
-	add := func(g gathered) error {
+	add := func(g gatheredRow) error {
 		m.add(&all[0], g)
-		if len(m.rows) < s.db.pace.merge {
+		if len(m.rows) < s.db.batching.mergeRows {
 			return nil
 		}
 		return m.flush(all)
 	}
 	var err error
 	if s.fleet {
-		err = s.eachPoint(func(src source) error { return s.fleetRows(src, add) }, m.collector(all))
+		err = s.eachPoint(func(src bucketSource) error { return s.gatherFleetRows(src, add) }, m.collector(all))
 	} else {
-		nodes := s.gatherer(s.group.nodes, func(_ int, g gathered) error {
+		nodes := s.newGatherer(s.group.nodes, func(_ int, g gatheredRow) error {
 			s.nodeSet.Add(g.node)
 			return add(g)
 		})
-		err = s.eachPointOf(s.group.nodes, nodes.bucket, m.collector(all))
+		err = s.eachPointOf(s.group.nodes, nodes.gatherBucket, m.collector(all))
 	}
 	if err != nil {
 		return err
 	}
-	if told {
-		return m.finishWith(func(acc *sketch.Accumulator) error {
-			return s.complete(before, func(c *window.Completeness) {
-				if !s.brief {
+	if wantCompleteness {
+		return m.finishAndCall(func(acc *sketch.Accumulator) error {
+			return s.computeCompleteness(before, func(c *window.Completeness) {
+				if !s.briefCompleteness {
 					c.Bound(acc)
 				}
 			})
@@ -48,27 +48,27 @@ func (s *search) together() error {
 	return m.finish()
 }
 
-// fleetRows hands over the fleet row of a bucket and what the head has of it.
-func (s *search) fleetRows(src source, add func(gathered) error) error {
-	s.merged++
-	g := gathered{metric: s.metric, Bucket: src.Bucket, node: allNodes}
+// gatherFleetRows hands over the fleet row of a bucket and what the head has of it.
+func (s *search) gatherFleetRows(src bucketSource, add func(gatheredRow) error) error {
+	s.rowsMerged++
+	g := gatheredRow{metric: s.metric, Bucket: src.Bucket, node: allNodes}
 	if src.row.Sketch != nil {
 		if err := s.nodeSet.Union(src.row.Set, s.nodes.len()); err != nil {
-			return s.damaged(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
+			return s.rowError(s.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 		}
 		g.sketch = src.row.Sketch
 		if err := add(g); err != nil {
 			return err
 		}
 	}
-	g.head = true
-	for _, c := range src.cells {
+	g.fromHead = true
+	for _, c := range src.headBuckets {
 		g.Bucket = s.cluster.Tiers.Base().Bucket(c.start)
-		merged, err := s.mergeOfCell(c)
+		merged, err := s.mergeHeadBucket(c)
 		if err != nil {
-			return s.damaged(s.metric, "head", window.AllNodes, g.Bucket, err)
+			return s.rowError(s.metric, "head", window.AllNodes, g.Bucket, err)
 		}
-		if merged.deltas > 0 {
+		if merged.deltaCount > 0 {
 			g.node, g.sketch = allNodes, merged.sketch
 			if err := add(g); err != nil {
 				return err
@@ -76,7 +76,7 @@ func (s *search) fleetRows(src source, add func(gathered) error) error {
 		}
 		for i, d := range c.deltas {
 			s.nodeSet.Add(d.node)
-			if i < merged.deltas {
+			if i < merged.deltaCount {
 				continue
 			}
 			g.node, g.sketch = d.node, d.sketch
@@ -85,18 +85,18 @@ func (s *search) fleetRows(src source, add func(gathered) error) error {
 			}
 		}
 	}
-	return s.tick()
+	return s.countRow()
 }
 
-// mergeOfCell returns a merge of most deltas of a head bucket. It is shared, so that a delta
+// mergeHeadBucket returns a merge of most deltas of a head bucket. It is shared, so that a delta
 // is decoded for the fleet once, by a query or by the flush.
-func (s *search) mergeOfCell(c bucketView) (sum, error) {
-	if len(c.deltas) <= mergeNow {
-		return sum{}, nil
+func (s *search) mergeHeadBucket(c bucketView) (mergedDeltas, error) {
+	if len(c.deltas) <= maxUnmergedDeltas {
+		return mergedDeltas{}, nil
 	}
-	acc := s.db.accumulator(s.cluster.Precision)
+	acc := s.db.getAccumulator(s.cluster.Precision)
 	defer s.db.accumulators.Put(acc)
 	s.metric.fleetMu.Lock()
 	defer s.metric.fleetMu.Unlock()
-	return c.bucket.mergeOf(c.deltas, mergeNow, acc, s.cluster.Precision, new(yielder))
+	return c.bucket.mergePrefix(c.deltas, maxUnmergedDeltas, acc, s.cluster.Precision, new(yielder))
 }

@@ -9,14 +9,14 @@ import (
 
 // totalsPlan is totals of one grouping that hold exactly the selected metrics.
 type totalsPlan struct {
-	grouping *grouping
-	totals   []*total
-	like     []*metric // by total: a member, whose labels stand for all in this query
+	grouping        *grouping
+	totals          []*total
+	representatives []*metric // by total: a member, whose labels stand for all in this query
 }
 
 // totalTargets returns the totals that answer the query in a span. It returns false if the
 // metrics have to be read.
-func (s *search) totalTargets(span window.Span) ([]*target, bool, error) {
+func (s *search) totalTargets(span window.Span) ([]*queryTarget, bool, error) {
 	for _, p := range s.totalsPlans(span) {
 		record, err := readGrouping(s.tx, p.grouping.number)
 		if err != nil {
@@ -25,12 +25,12 @@ func (s *search) totalTargets(span window.Span) ([]*target, bool, error) {
 		if record.Retired || record.Unbuilt.Overlaps(span) {
 			continue
 		}
-		targets := make([]*target, len(p.totals))
+		targets := make([]*queryTarget, len(p.totals))
 		for i, t := range p.totals {
 			if targets[i], err = s.view.target(&t.metric); err != nil {
 				return nil, false, err
 			}
-			targets[i].like = p.like[i]
+			targets[i].representative = p.representatives[i]
 		}
 		return targets, true, nil
 	}
@@ -39,7 +39,7 @@ func (s *search) totalTargets(span window.Span) ([]*target, bool, error) {
 
 // totalsPlans returns the plans for a span, the cheapest first.
 func (s *search) totalsPlans(span window.Span) (plans []totalsPlan) {
-	c := s.chosen
+	c := s.selection
 	if !c.indexed || !c.visible.byName {
 		return nil
 	}
@@ -51,7 +51,7 @@ func (s *search) totalsPlans(span window.Span) (plans []totalsPlan) {
 		distinct = append(slices.Clip(distinct), window.UnitLabel)
 	}
 	for _, g := range c.family.groupings {
-		if g.retired || g.number >= s.file.groupings || !s.fleet && !g.byNode || !s.headsFeed(g) {
+		if g.retired || g.number >= s.fileState.groupings || !s.fleet && !g.byNode || !s.headsInclude(g) {
 			continue
 		}
 		// With so many, only the metrics can tell whether there are too many groups.
@@ -63,9 +63,9 @@ func (s *search) totalsPlans(span window.Span) (plans []totalsPlan) {
 	return plans
 }
 
-// headsFeed reports whether the heads of the view have the deltas of a grouping's totals.
+// headsInclude reports whether the heads of the view have the deltas of a grouping's totals.
 // DB.mu is held.
-func (v *view) headsFeed(g *grouping) bool {
+func (v *view) headsInclude(g *grouping) bool {
 	return !slices.ContainsFunc(v.heads[:], func(h headView) bool { return h.deltas > 0 && h.head.serial < g.firstHead })
 }
 
@@ -84,7 +84,7 @@ func (g *grouping) plan(filters []labelFilter, distinct []string, span window.Sp
 			slices.ContainsFunc(distinct, func(label string) bool { return t.varying[label] }) {
 			return totalsPlan{}, false
 		}
-		p.totals, p.like = append(p.totals, t), append(p.like, t.members[0])
+		p.totals, p.representatives = append(p.totals, t), append(p.representatives, t.members[0])
 	}
 	return p, true
 }

@@ -10,7 +10,7 @@ import (
 // findUnits sets s.units to the units that meet in a group. Only metrics with values of
 // the chosen nodes in the covered span count, so a change of unit stops being reported
 // once it has left the window.
-func (s *search) findUnits(groups []group) error {
+func (s *search) findUnits(groups []resultGroup) error {
 	for i := range groups {
 		units, err := s.unitsOf(&groups[i])
 		if err != nil {
@@ -27,22 +27,22 @@ func (s *search) findUnits(groups []group) error {
 
 // unitsOf returns the units that a group merges. It reads nothing and returns nil unless
 // its metrics state at least two.
-func (s *search) unitsOf(g *group) (units []string, err error) {
+func (s *search) unitsOf(g *resultGroup) (units []string, err error) {
 	if len(g.targets) < 2 || s.covered.Empty() {
 		return nil, nil
 	}
-	byUnit := make(map[string][]*target)
+	byUnit := make(map[string][]*queryTarget)
 	for _, t := range g.targets {
-		if t.like.unit != "" {
-			byUnit[t.like.unit] = append(byUnit[t.like.unit], t)
+		if t.representative.unit != "" {
+			byUnit[t.representative.unit] = append(byUnit[t.representative.unit], t)
 		}
 	}
 	if len(byUnit) < 2 {
 		return nil, nil
 	}
 	probe := &search{view: s.view, ctx: s.ctx, query: s.query, fleet: s.fleet, group: g, coarsened: s.coarsened, coarse: s.coarse}
-	probe.span = window.Span{From: s.reached(), To: s.covered.To}
-	probe.plan()
+	probe.span = window.Span{From: s.firstWindowStart(), To: s.covered.To}
+	probe.planCover()
 	for unit, targets := range byUnit {
 		if some, err := probe.hasValues(targets); err != nil {
 			return nil, err
@@ -57,15 +57,15 @@ func (s *search) unitsOf(g *group) (units []string, err error) {
 var errFound = errors.New("found")
 
 // hasValues reports whether a target has a row of the chosen nodes in the planned span.
-func (s *search) hasValues(targets []*target) (bool, error) {
-	visit := func(source) error { return errFound }
+func (s *search) hasValues(targets []*queryTarget) (bool, error) {
+	visit := func(bucketSource) error { return errFound }
 	if !s.fleet {
-		g := s.gatherer(s.group.nodes, func(int, gathered) error { return errFound })
-		g.blind = true
-		visit = g.bucket
+		g := s.newGatherer(s.group.nodes, func(int, gatheredRow) error { return errFound })
+		g.skipSketches = true
+		visit = g.gatherBucket
 	}
-	for _, s.target = range targets {
-		if err := s.sources(visit); errors.Is(err, errFound) {
+	for _, s.queryTarget = range targets {
+		if err := s.eachTargetSource(visit); errors.Is(err, errFound) {
 			return true, nil
 		} else if err != nil {
 			return false, err

@@ -5,71 +5,71 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxWeighed bounds nodes times quantiles of one result. Where each quantile is a tie
+// maxWeighted bounds nodes times quantiles of one result. Where each quantile is a tie
 // of nodes whose counts share no factor, so many take 12 s of CPU
 // (TestMixture_ManyDenominators has such), which nothing interrupts.
-const maxWeighed = 1 << 22
+const maxWeighted = 1 << 22
 
-// weighed answers for all chosen nodes together, weighed against each other. It reads
+// evaluateWeighted answers for all chosen nodes together, weighed against each other. It reads
 // the rows that an answer by node does, and holds the sketches of the nodes for one
 // result at a time.
-func (s *search) weighed() error {
-	m := s.merger()
+func (s *search) evaluateWeighted() error {
+	m := s.newMerger()
 	defer m.close()
 	pending := make([]pendingResult, len(s.group.nodes))
 	for i, n := range s.group.nodes {
 		pending[i] = newPending(s.nodes.id(n))
 	}
-	rows := s.gatherer(s.group.nodes, func(at int, g gathered) error {
+	rows := s.newGatherer(s.group.nodes, func(at int, g gatheredRow) error {
 		m.add(&pending[at], g)
-		if len(m.rows) < s.db.pace.gather {
+		if len(m.rows) < s.db.batching.gatherRows {
 			return nil
 		}
-		err := m.fold(pending)
+		err := m.mergePartial(pending)
 		m.rows = m.rows[:0]
 		return err
 	})
-	before, told := s.query.WindowBefore(s.covered)
+	before, wantCompleteness := s.query.WindowBefore(s.covered)
 	s.nodeSet.Reset()
-	err := s.eachPoint(rows.bucket, collector{done: func(int) error {
-		mixture, err := m.weigh(pending)
-		if err != nil || !told {
+	err := s.eachPoint(rows.gatherBucket, resultCollector{done: func(int) error {
+		mixture, err := m.weighNodes(pending)
+		if err != nil || !wantCompleteness {
 			return err
 		}
-		told = false // the only result
-		return s.complete(before, func(c *window.Completeness) { c.BoundVotes(mixture) })
+		wantCompleteness = false // the only result
+		return s.computeCompleteness(before, func(c *window.Completeness) { c.BoundVotes(mixture) })
 	}})
-	if err == nil && told { // nobody reported
-		err = s.complete(before, func(*window.Completeness) {})
+	if err == nil && wantCompleteness { // nobody reported
+		err = s.computeCompleteness(before, func(*window.Completeness) {})
 	}
 	return err
 }
 
-// weigh makes a result of what the pending results have, one of each node, and
+// weighNodes makes a result of what the pending results have, one of each node, and
 // empties them. It returns the mixture that the result is of, nil where they have
 // nothing.
-func (m *merger) weigh(pending []pendingResult) (*sketch.Mixture, error) {
-	held := heldNodes{precision: m.cluster.Precision}
-	if err := m.hold(&held, pending); err != nil || len(held.parts) == 0 {
+func (m *merger) weighNodes(pending []pendingResult) (*sketch.Mixture, error) {
+	held := nodeSketches{precision: m.cluster.Precision}
+	if err := m.mergePerNode(&held, pending); err != nil || len(held.sketches) == 0 {
 		return nil, err
 	}
 	switch {
 	case (len(m.results)+1)*m.query.Estimates() > maxEstimates:
-		return nil, tooMuch("step", maxEstimates, "estimates")
-	case len(held.parts)*len(m.query.Quantiles) > maxWeighed:
-		return nil, tooMuch("quantiles", maxWeighed, "quantiles times nodes that are weighed")
+		return nil, limitExceeded("step", maxEstimates, "estimates")
+	case len(held.sketches)*len(m.query.Quantiles) > maxWeighted:
+		return nil, limitExceeded("quantiles", maxWeighted, "quantiles times nodes that are weighed")
 	}
-	if err := m.alive(m.ctx); err != nil {
+	if err := m.checkAborted(m.ctx); err != nil {
 		return nil, err
 	}
-	r := window.Result{Labels: m.group.labels, Node: window.AllNodes, Span: m.at}
-	mixture := m.query.Weigh(&r, held.precision, held.ids, held.parts)
+	r := window.Result{Labels: m.group.labels, Node: window.AllNodes, Span: m.resultSpan}
+	mixture := m.query.Weigh(&r, held.precision, held.ids, held.sketches)
 	m.results = append(m.results, r)
 	return mixture, nil
 }
 
-// hold merges what the pending results have, and empties them.
-func (m *merger) hold(held *heldNodes, pending []pendingResult) error {
+// mergePerNode merges what the pending results have, and empties them.
+func (m *merger) mergePerNode(held *nodeSketches, pending []pendingResult) error {
 	size := 0
 	for i := range pending {
 		p := &pending[i]
@@ -81,7 +81,7 @@ func (m *merger) hold(held *heldNodes, pending []pendingResult) error {
 		size += p.size
 		*p = newPending(p.node)
 	}
-	err := m.mergeReady(size, func(t *worker, i int) error {
+	err := m.mergeReady(size, func(t *mergeWorker, i int) error {
 		err := held.collect(m.ready[i].node, t.acc)
 		t.acc.Reset(m.cluster.Precision)
 		return err

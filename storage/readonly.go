@@ -30,8 +30,8 @@ func OpenReadOnly(path string) (*DB, error) {
 		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), g.Close(), removeConverted(converted))
 	}
 	db := emptyDB(path, Options{FlushEvery: -1}, os.OpenFile)
-	db.readOnly, db.converted = true, converted
-	db.adopt(g, l)
+	db.readOnly, db.convertedPath = true, converted
+	db.installFile(g, l)
 	return db, nil
 }
 

@@ -18,7 +18,7 @@ func TestOpenReadOnly_AnswersAndChangesNothing(t *testing.T) {
 		mustApply(t, db, batches(uint64(2+i), 1000, batch(1, uint64(i)+1, 0, newDelta("m", "a", 10*i, i), newDelta("n", "b", 10*i, i, -i))))
 	}
 	mustFlush(t, db)
-	mustApply(t, db, deletion(500, 1000, "n", everything))
+	mustApply(t, db, deletion(500, 1000, "n", allTime))
 	mustFlush(t, db)
 	path := streamTo(t, db)
 	if err := os.Chmod(path, 0o400); err != nil {

@@ -37,15 +37,15 @@ const (
 
 	// MaxRequests is how many ids are remembered at most. Each takes some 50 bytes of
 	// memory, and 11 of each flush.
-	MaxRequests = requestRings * (requestRing - 1) * requestPlaces
+	MaxRequests = requestRings * (producersPerRing - 1) * slotsPerProducer
 
-	requestRings  = 2048
-	requestRing   = 32 // producers in it; one stays empty, which tells the old end from the new
-	requestPlaces = WindowSize - 1
+	requestRings     = 2048
+	producersPerRing = 32 // producers in it; one stays empty, which tells the old end from the new
+	slotsPerProducer = WindowSize - 1
 
-	// requestsKept is how many full producers of a ring are kept however old: some
+	// minFullProducers is how many full producers of a ring are kept however old: some
 	// 250,000 ids in all, so that those of before an outage are known after it.
-	requestsKept = 2
+	minFullProducers = 2
 )
 
 // RequestName tells requests apart. Ring and ID are of a hash over what names the
@@ -80,18 +80,18 @@ type RequestPlace struct {
 func (db *DB) PlaceRequest(r RequestName) RequestPlace {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.producers.place(r, db.live.clockMs, db.live.expiryMs)
+	return db.producers.findRequestSlot(r, db.live.clockMs, db.live.expiryMs)
 }
 
-func (t producers) place(r RequestName, clockMs, expiryMs int64) RequestPlace {
-	var ring [requestRing]*producer
+func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) RequestPlace {
+	var ring [producersPerRing]*producer
 	filledMs := int64(math.MaxInt64)
 	for i := range ring {
 		p := t[requestProducer(r.Ring, i)]
-		if p == nil || p.forgotten(expiryMs) {
+		if p == nil || p.isExpired(expiryMs) {
 			p = &producer{}
 		}
-		for _, a := range p.ahead {
+		for _, a := range p.outOfOrder {
 			switch {
 			case a.hash == r.hash():
 				return RequestPlace{Status: Duplicate}
@@ -100,30 +100,30 @@ func (t producers) place(r RequestName, clockMs, expiryMs int64) RequestPlace {
 			}
 		}
 		ring[i] = p
-		if len(p.ahead) == requestPlaces {
+		if len(p.outOfOrder) == slotsPerProducer {
 			// Later ones were filled later, whatever was done to the clock: the least
 			// time is not before the oldest one was full.
 			filledMs = min(filledMs, p.lastMs)
 		}
 	}
-	open := openProducer(&ring)
-	oldest, full := open, requestRing
+	open := producerWithNextSlot(&ring)
+	oldest, full := open, producersPerRing
 	for {
-		oldest, full = (oldest+1)%requestRing, full-1
-		if oldest == open || len(ring[oldest].ahead) > 0 {
+		oldest, full = (oldest+1)%producersPerRing, full-1
+		if oldest == open || len(ring[oldest].outOfOrder) > 0 {
 			break
 		}
 	}
 	var place RequestPlace
-	mustForget := len(ring[open].ahead) == 0 && full == requestRing-1
+	mustForget := len(ring[open].outOfOrder) == 0 && full == producersPerRing-1
 	switch mayForget := full > 0 && clockMs-filledMs >= RequestMemory.Milliseconds(); {
 	case mustForget && !mayForget:
 		return RequestPlace{Status: SeqWindow}
-	case mayForget && full > requestsKept:
+	case mayForget && full > minFullProducers:
 		place.Settle = append(place.Settle, Batch{Producer: requestProducer(r.Ring, oldest), Seq: ring[oldest].low + 1, SeenMs: clockMs})
 	}
 	seq := ring[open].low + 2
-	for _, a := range ring[open].ahead {
+	for _, a := range ring[open].outOfOrder {
 		if a.seq == seq {
 			seq++
 		}
@@ -132,24 +132,24 @@ func (t producers) place(r RequestName, clockMs, expiryMs int64) RequestPlace {
 	return place
 }
 
-// openProducer returns which one has the next place: the one that is partly filled, else
+// producerWithNextSlot returns which one has the next place: the one that is partly filled, else
 // the empty one behind the full ones.
-func openProducer(ring *[requestRing]*producer) int {
+func producerWithNextSlot(ring *[producersPerRing]*producer) int {
 	open := 0
 	for i := range ring {
-		switch n := len(ring[i].ahead); {
-		case n > 0 && n < requestPlaces:
+		switch n := len(ring[i].outOfOrder); {
+		case n > 0 && n < slotsPerProducer:
 			return i
-		case n > 0 && len(ring[(i+1)%requestRing].ahead) == 0:
-			open = (i + 1) % requestRing
+		case n > 0 && len(ring[(i+1)%producersPerRing].outOfOrder) == 0:
+			open = (i + 1) % producersPerRing
 		}
 	}
 	return open
 }
 
-// requestMark begins the names of producers that requests share. Those of clients are
+// sharedProducerPrefix begins the names of producers that requests share. Those of clients are
 // random.
-const requestMark = "dmt requests"
+const sharedProducerPrefix = "dmt requests"
 
 // requestProducer names a producer of a ring:
 //
@@ -158,7 +158,7 @@ const requestMark = "dmt requests"
 //	| dmt requests | ring   | number |
 //	+--------------+--------+--------+
 func requestProducer(ring uint16, i int) (id ProducerID) {
-	copy(id[:], requestMark)
+	copy(id[:], sharedProducerPrefix)
 	binary.BigEndian.PutUint16(id[12:], ring)
 	binary.BigEndian.PutUint16(id[14:], uint16(i))
 	return id
@@ -167,11 +167,11 @@ func requestProducer(ring uint16, i int) (id ProducerID) {
 // SharedByRequests reports whether a producer is one that requests share. There are
 // 65,536, which no limit of producers counts.
 func (p ProducerID) SharedByRequests() bool {
-	return string(p[:12]) == requestMark && binary.BigEndian.Uint16(p[12:]) < requestRings && binary.BigEndian.Uint16(p[14:]) < requestRing
+	return string(p[:12]) == sharedProducerPrefix && binary.BigEndian.Uint16(p[12:]) < requestRings && binary.BigEndian.Uint16(p[14:]) < producersPerRing
 }
 
-// shared counts those that requests share.
-func (t producers) shared() (n int) {
+// countShared counts those that requests share.
+func (t producers) countShared() (n int) {
 	for id := range t {
 		if id.SharedByRequests() {
 			n++

@@ -6,14 +6,14 @@ import "testing"
 func BenchmarkPlaceRequest_FullRing(b *testing.B) {
 	table, clockMs := make(producers), int64(1e12)
 	for id := uint64(0); ; id++ {
-		p := table.place(RequestName{ID: id}, clockMs, clockMs)
+		p := table.findRequestSlot(RequestName{ID: id}, clockMs, clockMs)
 		if p.Status != Applied {
 			break
 		}
 		table.settleAll(p.Settle, clockMs)
 	}
 	for b.Loop() {
-		if p := table.place(RequestName{ID: 1 << 47}, clockMs, clockMs); p.Status != SeqWindow {
+		if p := table.findRequestSlot(RequestName{ID: 1 << 47}, clockMs, clockMs); p.Status != SeqWindow {
 			b.Fatal(p.Status)
 		}
 	}

@@ -11,9 +11,9 @@ import (
 func (t producers) settleAll(batches []Batch, clockMs int64) (last Status) {
 	for i := range batches {
 		b := &batches[i]
-		last, _ = t.judge(b, clockMs, clockMs-SeenHorizon.Milliseconds())
+		last, _ = t.classifyBatch(b, clockMs, clockMs-SeenHorizon.Milliseconds())
 		if last == Applied {
-			t.settle(settlement{id: b.Producer, seq: b.Seq, lastMs: clockMs, expiryMs: clockMs, record: record{hash: b.Hash}})
+			t.resolve(resolvedBatch{id: b.Producer, seq: b.Seq, lastMs: clockMs, expiryMs: clockMs, batchRecord: batchRecord{hash: b.Hash}})
 		}
 	}
 	return last
@@ -41,7 +41,7 @@ func TestPlaceRequest_CountsOnceWhateverIsLate(t *testing.T) {
 	clockMs := int64(1e12)
 	full := 0
 	try := func(tick int, id uint64) {
-		switch p := table.place(RequestName{ID: id}, clockMs, clockMs); p.Status {
+		switch p := table.findRequestSlot(RequestName{ID: id}, clockMs, clockMs); p.Status {
 		case Applied:
 			at := tick + 1
 			if r.IntN(50) == 0 {
@@ -85,7 +85,7 @@ func TestPlaceRequest_CountsOnceWhateverIsLate(t *testing.T) {
 	for _, p := range table {
 		emptied += p.low / WindowSize
 	}
-	if emptied < 3*requestRing || len(table) > requestRing {
+	if emptied < 3*producersPerRing || len(table) > producersPerRing {
 		t.Errorf("seed %d: emptied producers %d times, %d producers, %d times full: the test does not go round the ring", seed, emptied, len(table), full)
 	}
 }
@@ -96,7 +96,7 @@ func TestPlaceRequest_RefusesRatherThanForgetsEarly(t *testing.T) {
 	fill := func(want int) {
 		t.Helper()
 		for n := 0; ; n++ {
-			p := table.place(RequestName{ID: id}, clockMs, clockMs)
+			p := table.findRequestSlot(RequestName{ID: id}, clockMs, clockMs)
 			if p.Status != Applied {
 				if n != want || p.Status != SeqWindow {
 					t.Errorf("%d more requests, then %v; want %d", n, p.Status, want)
@@ -111,11 +111,11 @@ func TestPlaceRequest_RefusesRatherThanForgetsEarly(t *testing.T) {
 	}
 	f := func(id uint64, content uint16, want Status) {
 		t.Helper()
-		if got := table.place(RequestName{ID: id, Content: content}, clockMs, clockMs).Status; got != want {
+		if got := table.findRequestSlot(RequestName{ID: id, Content: content}, clockMs, clockMs).Status; got != want {
 			t.Errorf("request %d = %v, want %v", id, got, want)
 		}
 	}
-	fill((requestRing - 1) * requestPlaces)
+	fill((producersPerRing - 1) * slotsPerProducer)
 	f(0, 0, Duplicate)
 	f(0, 1, Conflict)
 	clockMs += RequestMemory.Milliseconds() - 1
@@ -123,7 +123,7 @@ func TestPlaceRequest_RefusesRatherThanForgetsEarly(t *testing.T) {
 	f(0, 0, Duplicate)
 	clockMs++
 	f(0, 0, Duplicate) // until there is need of its place
-	if p := table.place(RequestName{ID: id}, clockMs, clockMs); p.Status != Applied || len(p.Settle) != 2 {
+	if p := table.findRequestSlot(RequestName{ID: id}, clockMs, clockMs); p.Status != Applied || len(p.Settle) != 2 {
 		t.Errorf("a request after %v = %+v", RequestMemory, p)
 	}
 }

@@ -13,21 +13,21 @@ import (
 )
 
 const (
-	// sketchesPart is about how many bytes of sketches are handed over together.
-	sketchesPart = 256 << 10
+	// exportPartBytes is about how many bytes of sketches are handed over together.
+	exportPartBytes = 256 << 10
 
-	// sketchesNodes is of how many nodes the rows of a bucket are gathered together. An
+	// exportBatchNodes is of how many nodes the rows of a bucket are gathered together. An
 	// hour may be there in 360 buckets of ten seconds: 15 MiB. More means fewer looks at
 	// the sets of nodes.
-	sketchesNodes = 512
+	exportBatchNodes = 512
 
-	// sketchPace is how much longer a reader may let us wait for each sketch that he
+	// waitPerSketch is how much longer a reader may let us wait for each sketch that he
 	// has taken. Who writes text of it, through a compressor, takes some 0.1 ms.
-	sketchPace = time.Millisecond
+	waitPerSketch = time.Millisecond
 
-	// sketchesSilence is after which time a part is handed over, be it empty: the
+	// exportKeepAlive is after which time a part is handed over, be it empty: the
 	// reader sees that work goes on.
-	sketchesSilence = 5 * time.Second
+	exportKeepAlive = 5 * time.Second
 )
 
 // Sketches hands over what is stored of the metrics, nodes and time of a checked query,
@@ -39,13 +39,13 @@ const (
 // Errors are those of Query. A reader who lets the rows wait gets ErrSlowReader once
 // take returns. The rows are his.
 func (db *DB) Sketches(ctx context.Context, q window.Query, take func([]Row) error) (index uint64, err error) {
-	err = handOver(ctx, db, take, func(ctx context.Context, to *reader[[]Row]) error {
-		e := &exporter{search: search{query: q}, to: to, handed: time.Now()}
+	err = streamParts(ctx, db, take, func(ctx context.Context, to *partSender[[]Row]) error {
+		e := &exporter{search: search{query: q}, sender: to, lastSent: time.Now()}
 		if err := e.begin(ctx, db); err != nil {
 			return err
 		}
 		defer e.close()
-		index, e.acc = e.index, db.accumulator(e.cluster.Precision)
+		index, e.acc = e.index, db.getAccumulator(e.cluster.Precision)
 		defer db.accumulators.Put(e.acc)
 		return fileops.Guard(e.run)
 	})
@@ -55,54 +55,54 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, take func([]Row) err
 // exporter hands over node rows.
 type exporter struct {
 	search
-	to   *reader[[]Row]
-	acc  *sketch.Accumulator
-	some []*nodesPart // the nodes of the metric at hand
+	sender      *partSender[[]Row]
+	acc         *sketch.Accumulator
+	nodeBatches []*nodeBatch // the nodes of the metric at hand
 
-	part   []Row
-	bytes  int // of the sketches in part
-	handed time.Time
+	part     []Row
+	bytes    int // of the sketches in part
+	lastSent time.Time
 }
 
-// nodesPart is some nodes whose rows are gathered together.
-type nodesPart struct {
-	*gatherer
+// nodeBatch is some nodes whose rows are gathered together.
+type nodeBatch struct {
+	*rowGatherer
 	sorted []int // positions in gatherer.chosen, by the ids of the nodes
-	pieces [][]gathered
+	pieces [][]gatheredRow
 }
 
 func (e *exporter) run() error {
 	if err := e.resolveSpan(); err != nil {
 		return err
 	}
-	metrics := e.selectIn(e.covered, e.listedSet)
+	metrics := e.selectIn(e.covered, e.namedNodeSet)
 	slices.SortFunc(metrics, func(a, b *metric) int { return strings.Compare(a.name, b.name) })
 	for _, m := range metrics {
 		t, err := e.view.target(m)
 		if err != nil {
 			return err
 		}
-		if err := e.eachRow(t); err != nil {
+		if err := e.exportMetric(t); err != nil {
 			return err
 		}
 	}
-	return e.hand()
+	return e.sendPart()
 }
 
-// eachRow hands over the rows of one metric.
-func (e *exporter) eachRow(t *target) error {
-	g := group{targets: []*target{t}}
+// exportMetric hands over the rows of one metric.
+func (e *exporter) exportMetric(t *queryTarget) error {
+	g := resultGroup{targets: []*queryTarget{t}}
 	if err := e.chooseNodes(&g, e.covered); err != nil {
 		return err
 	}
-	e.target = t
-	e.some = e.nodeParts(slices.Clone(g.nodes))
-	for _, r := range e.resolution().tierSpans() {
+	e.queryTarget = t
+	e.nodeBatches = e.batchNodes(slices.Clone(g.nodes))
+	for _, r := range e.resolver().tierSpans() {
 		if e.span = r.span.Intersect(e.covered); e.span.Empty() {
 			continue
 		}
-		rolledUp := e.file.rolledUp[:min(r.tier+1, len(e.file.rolledUp))]
-		e.runs = e.cluster.Tiers.CoverKept(e.span, rolledUp, r.above(e.file.dropped(false)))
+		rolledUp := e.fileState.rolledUp[:min(r.tier+1, len(e.fileState.rolledUp))]
+		e.runs = e.cluster.Tiers.CoverKept(e.span, rolledUp, r.maskFinerTiers(e.fileState.dropCutoffs(false)))
 		if err := e.eachBucket(e.cluster.Tiers[r.tier].Width); err != nil {
 			return err
 		}
@@ -110,18 +110,18 @@ func (e *exporter) eachRow(t *target) error {
 	return nil
 }
 
-// nodeParts divides nodes, by their ids, into parts whose rows fit into memory.
-func (e *exporter) nodeParts(numbers []uint32) (parts []*nodesPart) {
+// batchNodes divides nodes, by their ids, into parts whose rows fit into memory.
+func (e *exporter) batchNodes(numbers []uint32) (parts []*nodeBatch) {
 	byID := func(a, b uint32) int { return strings.Compare(e.nodes.id(a), e.nodes.id(b)) }
 	slices.SortFunc(numbers, byID)
-	for chosen := range slices.Chunk(numbers, sketchesNodes) {
-		p := &nodesPart{sorted: make([]int, len(chosen)), pieces: make([][]gathered, len(chosen))}
+	for chosen := range slices.Chunk(numbers, exportBatchNodes) {
+		p := &nodeBatch{sorted: make([]int, len(chosen)), pieces: make([][]gatheredRow, len(chosen))}
 		slices.Sort(chosen)
 		for i := range chosen {
 			p.sorted[i] = i
 		}
 		slices.SortFunc(p.sorted, func(a, b int) int { return byID(chosen[a], chosen[b]) })
-		p.gatherer = e.gatherer(chosen, func(at int, g gathered) error {
+		p.rowGatherer = e.newGatherer(chosen, func(at int, g gatheredRow) error {
 			p.pieces[at] = append(p.pieces[at], g)
 			return nil
 		})
@@ -134,10 +134,10 @@ func (e *exporter) nodeParts(numbers []uint32) (parts []*nodesPart) {
 // may have them in several finer ones, which are merged.
 func (e *exporter) eachBucket(width window.Width) error {
 	var at window.Bucket
-	var finer []source
-	err := e.sources(func(src source) error {
+	var finer []bucketSource
+	err := e.eachTargetSource(func(src bucketSource) error {
 		if b := width.Bucket(src.Start); b != at {
-			if err := e.bucket(at, finer); err != nil {
+			if err := e.exportBucket(at, finer); err != nil {
 				return err
 			}
 			at, finer = b, finer[:0]
@@ -148,14 +148,14 @@ func (e *exporter) eachBucket(width window.Width) error {
 	if err != nil {
 		return err
 	}
-	return e.bucket(at, finer)
+	return e.exportBucket(at, finer)
 }
 
-// bucket hands over the rows of one bucket.
-func (e *exporter) bucket(b window.Bucket, finer []source) error {
-	for _, p := range e.some {
+// exportBucket hands over the rows of one bucket.
+func (e *exporter) exportBucket(b window.Bucket, finer []bucketSource) error {
+	for _, p := range e.nodeBatches {
 		for _, src := range finer {
-			if err := p.gatherer.bucket(src); err != nil {
+			if err := p.rowGatherer.gatherBucket(src); err != nil {
 				return err
 			}
 		}
@@ -163,24 +163,24 @@ func (e *exporter) bucket(b window.Bucket, finer []source) error {
 			if len(p.pieces[at]) == 0 {
 				continue
 			}
-			if err := e.row(b, p.pieces[at]); err != nil {
+			if err := e.exportRow(b, p.pieces[at]); err != nil {
 				return err
 			}
 			p.pieces[at] = p.pieces[at][:0]
 		}
 	}
-	if time.Since(e.handed) < sketchesSilence {
+	if time.Since(e.lastSent) < exportKeepAlive {
 		return nil
 	}
-	return e.hand()
+	return e.sendPart()
 }
 
-// row hands over what a bucket has of one node.
-func (e *exporter) row(b window.Bucket, pieces []gathered) error {
+// exportRow hands over what a bucket has of one node.
+func (e *exporter) exportRow(b window.Bucket, pieces []gatheredRow) error {
 	e.acc.Reset(e.cluster.Precision)
 	for _, p := range pieces {
 		if err := e.acc.MergeCompact(p.sketch); err != nil {
-			return e.damaged(p.metric, rows.NodeTable(p.Width), e.nodes.id(p.node), p.Bucket, err)
+			return e.rowError(p.metric, rows.NodeTable(p.Width), e.nodes.id(p.node), p.Bucket, err)
 		}
 	}
 	encoded, err := e.acc.AppendBinary(nil)
@@ -194,17 +194,17 @@ func (e *exporter) row(b window.Bucket, pieces []gathered) error {
 		}
 	}
 	e.part = append(e.part, e.metric.row(e.nodes.id(pieces[0].node), b, encoded))
-	if e.bytes += len(encoded); e.bytes < sketchesPart {
+	if e.bytes += len(encoded); e.bytes < exportPartBytes {
 		return nil
 	}
-	return e.hand()
+	return e.sendPart()
 }
 
-// hand hands over the rows so far.
-func (e *exporter) hand() error {
+// sendPart hands over the rows so far.
+func (e *exporter) sendPart() error {
 	part := e.part
 	e.part, e.bytes = nil, 0
-	err := e.to.give(part, time.Duration(len(part))*sketchPace)
-	e.handed = time.Now()
+	err := e.sender.send(part, time.Duration(len(part))*waitPerSketch)
+	e.lastSent = time.Now()
 	return err
 }

@@ -54,30 +54,30 @@ const (
 type state struct {
 	index, term    uint64
 	clockMs        int64
-	total          uint64 // of all values ever counted, at most MaxTotal
+	totalValues    uint64 // of all values ever counted, at most MaxTotal
 	metrics, nodes uint32
 	// rolledUp says per tier up to when its buckets are in the file. The base tier's
 	// is not looked at. Nothing is rolled up: window.MinTime. It follows the log clock
 	// as fast as flushes can roll up, and no answer depends on it.
 	rolledUp []int64
-	// progress says per tier that the bucket which begins at rolledUp is in the file
+	// rollupProgress says per tier that the bucket which begins at rolledUp is in the file
 	// too, for series below that one. The metric of it has no fleet row there yet.
-	progress []rows.SeriesKey
-	// kept is from when on the rows of each tier are seen. The slices are
+	rollupProgress []rows.SeriesKey
+	// cutoffs is from when on the rows of each tier are seen. The slices are
 	// replaced, never written to.
-	kept horizons
+	cutoffs retentionCutoffs
 	// expiryMs is the log clock that expiry goes by: it stands still while the
 	// log clock is held, since the jump to heldMs. 0: not held.
-	expiryMs, heldMs int64
+	expiryMs, suspendedAtMs int64
 	// peakMs and peakExpiryMs are the greatest that clockMs and expiryMs were before
 	// the clock was put back. peakMs 0: it has reached them again, or never was.
 	peakMs, peakExpiryMs int64
 	// removals are the deletes that are not carried out in all rows yet, in the
 	// order of the log. No answer depends on them: readers wait.
 	removals []removal
-	// rulings say what is quarantined, and what was. They are replaced, never written
+	// quarantineRules say what is quarantined, and what was. They are replaced, never written
 	// to.
-	rulings rulings
+	quarantineRules ruleList
 	// coarse says of which values the time is not known as well as it is for others.
 	coarse coarseList
 	// tokens say who may do what. Without any, everybody may do everything.
@@ -98,77 +98,77 @@ func (s *state) hasLiveness() bool {
 	return s.livenessRows > 0 || s.livenessSince != 0 || s.groupings > 0
 }
 
-// horizons are times per tier, for the sketches of single nodes and for those of
+// retentionCutoffs are times per tier, for the sketches of single nodes and for those of
 // all together.
-type horizons struct{ node, fleet []int64 }
+type retentionCutoffs struct{ node, fleet []int64 }
 
-func (h horizons) of(fleet bool) []int64 {
+func (h retentionCutoffs) forRows(fleet bool) []int64 {
 	if fleet {
 		return h.fleet
 	}
 	return h.node
 }
 
-// dropped returns from when on the file has the rows of each tier: what the next
+// dropCutoffs returns from when on the file has the rows of each tier: what the next
 // tier has not taken up yet is there, though it may be hidden already.
-func (s *state) dropped(fleet bool) []int64 {
-	dropped := make([]int64, len(s.kept.of(fleet)))
+func (s *state) dropCutoffs(fleet bool) []int64 {
+	dropped := make([]int64, len(s.cutoffs.forRows(fleet)))
 	for tier := range dropped {
-		dropped[tier] = s.droppedAt(tier, fleet)
+		dropped[tier] = s.dropCutoff(tier, fleet)
 	}
 	return dropped
 }
 
-// droppedAt is dropped for one tier.
-func (s *state) droppedAt(tier int, fleet bool) int64 {
-	kept := s.kept.of(fleet)
+// dropCutoff is dropped for one tier.
+func (s *state) dropCutoff(tier int, fleet bool) int64 {
+	kept := s.cutoffs.forRows(fleet)
 	if tier == len(kept)-1 {
 		return kept[tier]
 	}
 	return min(kept[tier], s.rolledUp[tier+1])
 }
 
-// isHalf reports whether a node row is one of a bucket that is rolled up for some of
+// inPartialRollup reports whether a node row is one of a bucket that is rolled up for some of
 // the nodes, so that it has no fleet row yet.
-func (s *state) isHalf(tier int, w window.Width, k rows.Key) bool {
-	p := s.progress[tier]
+func (s *state) inPartialRollup(tier int, w window.Width, k rows.Key) bool {
+	p := s.rollupProgress[tier]
 	return k.Metric == p.Metric && k.Node < p.Node && k.Start == w.Floor(s.rolledUp[tier])
 }
 
-// begin sets the tiers of a state to nothing rolled up and everything kept.
-func (s *state) begin(tiers int) {
+// initTiers sets the tiers of a state to nothing rolled up and everything kept.
+func (s *state) initTiers(tiers int) {
 	s.rolledUp = slices.Repeat([]int64{window.MinTime}, tiers)
-	s.progress = make([]rows.SeriesKey, tiers)
-	s.kept = horizons{slices.Clone(s.rolledUp), slices.Clone(s.rolledUp)}
+	s.rollupProgress = make([]rows.SeriesKey, tiers)
+	s.cutoffs = retentionCutoffs{slices.Clone(s.rolledUp), slices.Clone(s.rolledUp)}
 }
 
 func (s *state) append(b []byte) []byte {
 	b = binary.AppendUvarint(b, s.index)
 	b = binary.AppendUvarint(b, s.term)
 	b = binary.AppendVarint(b, s.clockMs)
-	b = binary.AppendUvarint(b, s.total)
+	b = binary.AppendUvarint(b, s.totalValues)
 	b = binary.AppendUvarint(b, uint64(s.metrics))
 	b = binary.AppendUvarint(b, uint64(s.nodes))
 	b = binary.AppendUvarint(b, uint64(len(s.rolledUp)))
 	for _, t := range s.rolledUp {
 		b = binary.AppendVarint(b, t)
 	}
-	if len(s.kept.node) == 0 {
+	if len(s.cutoffs.node) == 0 {
 		return b
 	}
 	for i := range s.rolledUp {
-		b = binary.AppendUvarint(b, uint64(s.progress[i].Metric))
-		b = binary.AppendUvarint(b, uint64(s.progress[i].Node))
-		b = binary.AppendVarint(b, s.kept.node[i])
-		b = binary.AppendVarint(b, s.kept.fleet[i])
+		b = binary.AppendUvarint(b, uint64(s.rollupProgress[i].Metric))
+		b = binary.AppendUvarint(b, uint64(s.rollupProgress[i].Node))
+		b = binary.AppendVarint(b, s.cutoffs.node[i])
+		b = binary.AppendVarint(b, s.cutoffs.fleet[i])
 	}
 	b = binary.AppendVarint(b, s.expiryMs)
-	b = binary.AppendVarint(b, s.heldMs)
+	b = binary.AppendVarint(b, s.suspendedAtMs)
 	if s.peakMs != 0 {
 		b = binary.AppendVarint(b, s.peakMs)
 		b = binary.AppendVarint(b, s.peakExpiryMs)
 	}
-	rest := s.appendRest(nil)
+	rest := s.appendOptional(nil)
 	if len(s.removals) == 0 && len(rest) == 0 {
 		return b
 	}
@@ -182,18 +182,18 @@ func (s *state) append(b []byte) []byte {
 	return append(b, rest...)
 }
 
-// appendRest appends what a state has behind its removals.
-func (s *state) appendRest(b []byte) []byte {
+// appendOptional appends what a state has behind its removals.
+func (s *state) appendOptional(b []byte) []byte {
 	marks := s.marks > 0 || s.hasLiveness()
-	if len(s.coarse) == 0 && len(s.tokens) == 0 && !marks && len(s.rulings) == 0 && !slices.ContainsFunc(s.removals, func(r removal) bool { return r.moves }) {
+	if len(s.coarse) == 0 && len(s.tokens) == 0 && !marks && len(s.quarantineRules) == 0 && !slices.ContainsFunc(s.removals, func(r removal) bool { return r.movesRows }) {
 		return b
 	}
 	for i := range s.removals {
 		b = s.removals[i].appendMove(b)
 	}
-	b = binary.AppendUvarint(b, uint64(len(s.rulings)))
-	for i := range s.rulings {
-		b = s.rulings[i].append(b)
+	b = binary.AppendUvarint(b, uint64(len(s.quarantineRules)))
+	for i := range s.quarantineRules {
+		b = s.quarantineRules[i].append(b)
 	}
 	if len(s.coarse) > 0 || len(s.tokens) > 0 || marks {
 		b = s.coarse.append(b)
@@ -217,9 +217,9 @@ func parseState(b []byte) (state, error) {
 	r := binread.Reader{Rest: b}
 	s := state{
 		index: r.Uvarint("index"), term: r.Uvarint("term"), clockMs: r.Varint("clock"),
-		total:   r.Number("total", MaxTotal),
-		metrics: uint32(r.Number("metrics", math.MaxUint32)),
-		nodes:   uint32(r.Number("nodes", math.MaxUint32)),
+		totalValues: r.Number("total", MaxTotal),
+		metrics:     uint32(r.Number("metrics", math.MaxUint32)),
+		nodes:       uint32(r.Number("nodes", math.MaxUint32)),
 	}
 	for range r.Number("tiers", rows.MaxTiers) {
 		s.rolledUp = append(s.rolledUp, r.Varint("sealed"))
@@ -234,11 +234,11 @@ func parseState(b []byte) (state, error) {
 		return s, r.Done()
 	}
 	for range s.rolledUp {
-		s.progress = append(s.progress, rows.SeriesKey{Metric: uint32(r.Number("progress", math.MaxUint32)), Node: uint32(r.Number("progress", math.MaxUint32))})
-		s.kept.node = append(s.kept.node, r.Varint("kept from"))
-		s.kept.fleet = append(s.kept.fleet, r.Varint("kept from"))
+		s.rollupProgress = append(s.rollupProgress, rows.SeriesKey{Metric: uint32(r.Number("progress", math.MaxUint32)), Node: uint32(r.Number("progress", math.MaxUint32))})
+		s.cutoffs.node = append(s.cutoffs.node, r.Varint("kept from"))
+		s.cutoffs.fleet = append(s.cutoffs.fleet, r.Varint("kept from"))
 	}
-	s.expiryMs, s.heldMs = r.Varint("expiry clock"), r.Varint("held at")
+	s.expiryMs, s.suspendedAtMs = r.Varint("expiry clock"), r.Varint("held at")
 	if r.Err != nil || len(r.Rest) == 0 {
 		return s, r.Done()
 	}
@@ -259,21 +259,21 @@ func parseState(b []byte) (state, error) {
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
-		readRest(&r, &s)
+		readOptional(&r, &s)
 	}
 	return s, r.Done()
 }
 
 // rest reads what a state has behind its removals.
-func readRest(r *binread.Reader, s *state) {
+func readOptional(r *binread.Reader, s *state) {
 	some := false
 	for i := range s.removals {
 		readMove(r, &s.removals[i], s.metrics)
-		some = some || s.removals[i].moves
+		some = some || s.removals[i].movesRows
 	}
 	n := r.Number("rulings", uint64(len(r.Rest)))
 	for range n {
-		s.rulings = append(s.rulings, readRuling(r))
+		s.quarantineRules = append(s.quarantineRules, readRule(r))
 		if r.Err != nil {
 			return
 		}
@@ -310,19 +310,19 @@ func readRest(r *binread.Reader, s *state) {
 	}
 }
 
-// configuration is that of the consensus above, opaque here.
-type configuration struct {
+// raftConfiguration is that of the consensus above, opaque here.
+type raftConfiguration struct {
 	index uint64
 	bytes []byte
 }
 
-func (c *configuration) append(b []byte) []byte {
+func (c *raftConfiguration) append(b []byte) []byte {
 	return append(binary.AppendUvarint(b, c.index), c.bytes...)
 }
 
-func parseConfiguration(b []byte) (configuration, error) {
+func parseConfiguration(b []byte) (raftConfiguration, error) {
 	r := binread.Reader{Rest: b}
-	c := configuration{index: r.Uvarint("configuration index")}
+	c := raftConfiguration{index: r.Uvarint("configuration index")}
 	c.bytes = r.Next("configuration", min(len(r.Rest), maxConfiguration+1))
 	if len(c.bytes) > maxConfiguration {
 		r.Fail("configuration of more than %d bytes", maxConfiguration)

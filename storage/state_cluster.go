@@ -57,9 +57,9 @@ func (c *Cluster) check() error {
 	return c.Tiers.Check()
 }
 
-// same reports whether two states can be of one cluster: retention and format may have
+// sameIdentity reports whether two states can be of one cluster: retention and format may have
 // changed between them.
-func (c Cluster) same(o Cluster) bool {
+func (c Cluster) sameIdentity(o Cluster) bool {
 	return c.ID == o.ID && c.Precision == o.Precision && c.Tiers.SameWidths(o.Tiers)
 }
 

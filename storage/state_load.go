@@ -11,21 +11,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// loaded is what Open reads into memory.
-type loaded struct {
-	state     state
-	cluster   Cluster
-	config    configuration
-	names     *catalogue
-	producers producers
-	durable   *storedProducers // a second table of the same content
-	marks     *marks
-	groupings []storedGrouping
+// loadedFile is what Open reads into memory.
+type loadedFile struct {
+	state           state
+	cluster         Cluster
+	config          raftConfiguration
+	catalogue       *catalogue
+	producers       producers
+	storedProducers *storedProducers // a second table of the same content
+	marks           *markIndex
+	groupings       []storedGrouping
 }
 
 // loadFile reads a file, after it has made an empty one into one of ours.
-func loadFile(g *boltfile.File) (*loaded, error) {
-	l := new(loaded)
+func loadFile(g *boltfile.File) (*loadedFile, error) {
+	l := new(loadedFile)
 	err := fileops.Guard(func() error {
 		empty := false
 		if err := g.View(func(tx *bbolt.Tx) error {
@@ -62,21 +62,21 @@ func createTables(tx *bbolt.Tx) error {
 	return w.Err
 }
 
-// get reads a sealed value of the file.
-func get(tx *bbolt.Tx, table string, key []byte) ([]byte, error) {
+// readChecksummed reads a sealed value of the file.
+func readChecksummed(tx *bbolt.Tx, table string, key []byte) ([]byte, error) {
 	t := tx.Bucket([]byte(table))
 	if t == nil {
-		return nil, damagedAt(table, fmt.Sprintf("%q", key), rows.ErrNoTable)
+		return nil, newDamagedError(table, fmt.Sprintf("%q", key), rows.ErrNoTable)
 	}
 	payload, err := rows.Unseal(table, key, t.Get(key))
 	if err != nil {
-		return nil, damagedAt(table, fmt.Sprintf("%q", key), err)
+		return nil, newDamagedError(table, fmt.Sprintf("%q", key), err)
 	}
 	return payload, nil
 }
 
 // read reads everything but rows and counters.
-func (l *loaded) read(tx *bbolt.Tx) error {
+func (l *loadedFile) read(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(rows.TableMeta)) == nil {
 		return errors.New("not a state file: it has no table meta")
 	}
@@ -91,13 +91,13 @@ func (l *loaded) read(tx *bbolt.Tx) error {
 		return err
 	}
 	if n := len(l.state.rolledUp); n != len(l.cluster.Tiers) {
-		return damagedAt(rows.TableMeta, metaState, fmt.Errorf("%d tiers of %d", n, len(l.cluster.Tiers)))
+		return newDamagedError(rows.TableMeta, metaState, fmt.Errorf("%d tiers of %d", n, len(l.cluster.Tiers)))
 	}
 	if l.config, err = readConfiguration(tx); err != nil {
 		return err
 	}
 	l.config.bytes = append([]byte(nil), l.config.bytes...)
-	if l.names, err = readCatalogue(tx, l.state); err != nil {
+	if l.catalogue, err = readCatalogue(tx, l.state); err != nil {
 		return err
 	}
 	if err := l.readTotals(tx); err != nil {
@@ -106,52 +106,52 @@ func (l *loaded) read(tx *bbolt.Tx) error {
 	if err := l.readLiveness(tx); err != nil {
 		return err
 	}
-	if l.durable, err = readProducers(tx); err != nil {
+	if l.storedProducers, err = readProducers(tx); err != nil {
 		return err
 	}
-	l.producers = l.durable.clone()
+	l.producers = l.storedProducers.clone()
 	l.marks, err = readMarks(tx, l.state.marks)
 	return err
 }
 
 func readState(tx *bbolt.Tx) (state, error) {
-	b, err := get(tx, rows.TableMeta, []byte(metaState))
+	b, err := readChecksummed(tx, rows.TableMeta, []byte(metaState))
 	if err != nil {
 		return state{}, err
 	}
 	s, err := parseState(b)
 	if err != nil {
-		return state{}, damagedAt(rows.TableMeta, metaState, err)
+		return state{}, newDamagedError(rows.TableMeta, metaState, err)
 	}
-	if s.kept.node == nil { // a file from before there were tiers
-		s.begin(len(s.rolledUp))
+	if s.cutoffs.node == nil { // a file from before there were tiers
+		s.initTiers(len(s.rolledUp))
 	}
 	return s, nil
 }
 
 // readCluster returns the zero Cluster for a file that is not initialised.
 func readCluster(tx *bbolt.Tx) (Cluster, error) {
-	b, err := get(tx, rows.TableMeta, []byte(metaCluster))
+	b, err := readChecksummed(tx, rows.TableMeta, []byte(metaCluster))
 	if err != nil || len(b) == 0 {
 		return Cluster{}, err
 	}
 	c, err := parseCluster(b)
 	if err != nil {
-		return Cluster{}, damagedAt(rows.TableMeta, metaCluster, err)
+		return Cluster{}, newDamagedError(rows.TableMeta, metaCluster, err)
 	}
 	format, err := readFormat(tx)
 	c.Format = format.cluster
 	return c, err
 }
 
-func readConfiguration(tx *bbolt.Tx) (configuration, error) {
-	b, err := get(tx, rows.TableMeta, []byte(metaConfiguration))
+func readConfiguration(tx *bbolt.Tx) (raftConfiguration, error) {
+	b, err := readChecksummed(tx, rows.TableMeta, []byte(metaConfiguration))
 	if err != nil || len(b) == 0 {
-		return configuration{}, err
+		return raftConfiguration{}, err
 	}
 	c, err := parseConfiguration(b)
 	if err != nil {
-		return configuration{}, damagedAt(rows.TableMeta, metaConfiguration, err)
+		return raftConfiguration{}, newDamagedError(rows.TableMeta, metaConfiguration, err)
 	}
 	return c, nil
 }
@@ -161,7 +161,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 	c := newCatalogue()
 	for _, table := range []string{rows.TableMetrics, rows.TableNodes, rows.TableSeries, rows.TableProducers} {
 		if tx.Bucket([]byte(table)) == nil {
-			return nil, damagedAt(table, "all", rows.ErrNoTable)
+			return nil, newDamagedError(table, "all", rows.ErrNoTable)
 		}
 	}
 	var key []byte
@@ -170,12 +170,12 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 		if err != nil {
 			return nil, err
 		}
-		m, isNew := c.metric(row.Name)
+		m, isNew := c.ensureMetric(row.Name)
 		if len(row.Coarsened) > 0 {
-			m.noteCoarsened()
+			m.markCoarsened()
 		}
 		if !isNew {
-			return nil, damagedAt(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("%q has two numbers", row.Name))
+			return nil, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("%q has two numbers", row.Name))
 		}
 	}
 	for n := range s.nodes {
@@ -186,10 +186,10 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 			id, err = rows.ParseNodeRow(b)
 		}
 		if err != nil {
-			return nil, damagedAt(rows.TableNodes, fmt.Sprintf("node %d", n), err)
+			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), err)
 		}
-		if _, isNew := c.node(id); !isNew {
-			return nil, damagedAt(rows.TableNodes, fmt.Sprintf("node %d", n), fmt.Errorf("%q has two numbers", id))
+		if _, isNew := c.ensureNode(id); !isNew {
+			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), fmt.Errorf("%q has two numbers", id))
 		}
 	}
 	c.readSeries(tx)
@@ -209,13 +209,13 @@ func readMetricRow(tx *bbolt.Tx, n uint32) (rows.MetricRow, error) {
 		row, err = rows.ParseMetricRow(b)
 	}
 	if err != nil {
-		return rows.MetricRow{}, damagedAt(rows.TableMetrics, fmt.Sprintf("metric %d", n), err)
+		return rows.MetricRow{}, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), err)
 	}
 	return row, nil
 }
 
-// flushed is the file's own account of itself.
-func flushed(tx *bbolt.Tx) (FlushedState, error) {
+// readFlushedState is the file's own account of itself.
+func readFlushedState(tx *bbolt.Tx) (FlushedState, error) {
 	s, err := readState(tx)
 	if err != nil {
 		return FlushedState{}, err
@@ -234,5 +234,5 @@ func flushed(tx *bbolt.Tx) (FlushedState, error) {
 
 // newWriter returns a writer for which damaged blocks are *DamagedErrors.
 func newWriter(tx *bbolt.Tx) *rows.Writer {
-	return rows.NewWriter(tx, func(table, key string, err error) error { return damagedAt(table, key, err) })
+	return rows.NewWriter(tx, func(table, key string, err error) error { return newDamagedError(table, key, err) })
 }

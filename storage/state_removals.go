@@ -24,10 +24,10 @@ import (
 //	uvarint tiers . per tier: zigzag kept from (s)
 //	uvarint ahead . per bucket, by tier and start: uvarint tier . zigzag start (s)
 type removal struct {
-	index  uint64
-	metric uint32
-	span   window.Span
-	set    []byte // the nodes; empty: all
+	index   uint64
+	metric  uint32
+	span    window.Span
+	nodeSet []byte // the nodes; empty: all
 	// nodesFrom is from when on each tier has node rows. Nothing is dropped before
 	// the removal is done.
 	nodesFrom []int64
@@ -36,25 +36,25 @@ type removal struct {
 	until int64
 	// It is done in all tiers before tier, in that one before at, and in the
 	// buckets ahead, which had to be clean before something was merged into them.
-	tier  int
-	at    int64
-	ahead []tierBucket
+	tier         int
+	cleanBefore  int64
+	cleanedEarly []tierBucket
 
-	// moves says that what goes is counted for the metric into, as if it had been
+	// movesRows says that what goes is counted for the metric into, as if it had been
 	// from the start. kept are the horizons at index, which a delete only needs in
 	// memory, until it is taken up.
-	moves bool
-	into  uint32
-	kept  horizons
+	movesRows    bool
+	targetMetric uint32
+	cutoffs      retentionCutoffs
 
 	// In memory, until it is taken up.
-	whole  bool
-	result *removalResult
+	wholeMetric bool
+	result      *removalResult
 }
 
-// concerns reports whether one of some metrics changes by it; nil is any.
-func (r *removal) concerns(chosen func(metric uint32) bool) bool {
-	return chosen == nil || chosen(r.metric) || r.moves && chosen(r.into)
+// affects reports whether one of some metrics changes by it; nil is any.
+func (r *removal) affects(chosen func(metric uint32) bool) bool {
+	return chosen == nil || chosen(r.metric) || r.movesRows && chosen(r.targetMetric)
 }
 
 // tierBucket names a bucket of a tier.
@@ -76,46 +76,46 @@ func compareBuckets(a, b tierBucket) int {
 	return 0
 }
 
-// all reports whether every node goes.
-func (r *removal) all() bool { return len(r.set) == 0 }
+// allNodes reports whether every node goes.
+func (r *removal) allNodes() bool { return len(r.nodeSet) == 0 }
 
 // isClean reports whether it is carried out in a bucket of a tier.
 func (r *removal) isClean(tier int, start int64, w window.Width) bool {
 	switch {
 	case start >= r.until, start >= r.span.To, start+int64(w) <= r.span.From:
 		return true
-	case tier < r.tier, tier == r.tier && start < r.at:
+	case tier < r.tier, tier == r.tier && start < r.cleanBefore:
 		return true
 	}
-	_, ok := slices.BinarySearchFunc(r.ahead, tierBucket{tier, start}, compareBuckets)
+	_, ok := slices.BinarySearchFunc(r.cleanedEarly, tierBucket{tier, start}, compareBuckets)
 	return ok
 }
 
-// cleaned notes that it is carried out in a bucket ahead of its turn.
-func (r *removal) cleaned(tier int, start int64) {
+// markCleaned notes that it is carried out in a bucket ahead of its turn.
+func (r *removal) markCleaned(tier int, start int64) {
 	b := tierBucket{tier, start}
-	if at, ok := slices.BinarySearchFunc(r.ahead, b, compareBuckets); !ok {
-		r.ahead = slices.Insert(r.ahead, at, b)
+	if at, ok := slices.BinarySearchFunc(r.cleanedEarly, b, compareBuckets); !ok {
+		r.cleanedEarly = slices.Insert(r.cleanedEarly, at, b)
 	}
 }
 
-// passed moves its turn on, and forgets the buckets ahead that it has passed.
-func (r *removal) passed(tier int, at int64) {
-	r.tier, r.at = tier, at
-	n, _ := slices.BinarySearchFunc(r.ahead, tierBucket{tier, at}, compareBuckets)
-	r.ahead = r.ahead[n:]
+// advanceTo moves its turn on, and forgets the buckets ahead that it has passed.
+func (r *removal) advanceTo(tier int, at int64) {
+	r.tier, r.cleanBefore = tier, at
+	n, _ := slices.BinarySearchFunc(r.cleanedEarly, tierBucket{tier, at}, compareBuckets)
+	r.cleanedEarly = r.cleanedEarly[n:]
 }
 
 func cloneRemovals(list []removal) []removal {
 	list = slices.Clone(list)
 	for i := range list {
-		list[i].ahead = slices.Clone(list[i].ahead)
+		list[i].cleanedEarly = slices.Clone(list[i].cleanedEarly)
 	}
 	return list
 }
 
-func concernsAny(list []removal, concerns func(metric uint32) bool) bool {
-	return slices.ContainsFunc(list, func(r removal) bool { return r.concerns(concerns) })
+func anyRemovalAffects(list []removal, concerns func(metric uint32) bool) bool {
+	return slices.ContainsFunc(list, func(r removal) bool { return r.affects(concerns) })
 }
 
 func (r *removal) append(b []byte) []byte {
@@ -125,14 +125,14 @@ func (r *removal) append(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(r.span.To-r.span.From))
 	b = binary.AppendVarint(b, r.until)
 	b = binary.AppendUvarint(b, uint64(r.tier))
-	b = binary.AppendVarint(b, r.at)
-	b = rows.AppendBytes(b, r.set)
+	b = binary.AppendVarint(b, r.cleanBefore)
+	b = rows.AppendBytes(b, r.nodeSet)
 	b = binary.AppendUvarint(b, uint64(len(r.nodesFrom)))
 	for _, t := range r.nodesFrom {
 		b = binary.AppendVarint(b, t)
 	}
-	b = binary.AppendUvarint(b, uint64(len(r.ahead)))
-	for _, a := range r.ahead {
+	b = binary.AppendUvarint(b, uint64(len(r.cleanedEarly)))
+	for _, a := range r.cleanedEarly {
 		b = binary.AppendVarint(binary.AppendUvarint(b, uint64(a.tier)), a.start)
 	}
 	return b
@@ -142,11 +142,11 @@ func (r *removal) append(b []byte) []byte {
 //
 //	uvarint (into + 1), 0 for a delete . per tier: zigzag fleet kept from (s)
 func (r *removal) appendMove(b []byte) []byte {
-	if !r.moves {
+	if !r.movesRows {
 		return append(b, 0)
 	}
-	b = binary.AppendUvarint(b, uint64(r.into)+1)
-	for _, t := range r.kept.fleet {
+	b = binary.AppendUvarint(b, uint64(r.targetMetric)+1)
+	for _, t := range r.cutoffs.fleet {
 		b = binary.AppendVarint(b, t)
 	}
 	return b
@@ -159,8 +159,8 @@ func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 	m.span.To = m.span.From + int64(r.Number("deleted to", rows.MaxSeconds))
 	m.until = r.Varint("deleted until")
 	m.tier = int(r.Number("tier", rows.MaxTiers))
-	m.at = r.Varint("deleted up to")
-	m.set = slices.Clone(r.Bytes("deleted nodes", len(r.Rest)))
+	m.cleanBefore = r.Varint("deleted up to")
+	m.nodeSet = slices.Clone(r.Bytes("deleted nodes", len(r.Rest)))
 	if n := r.Number("tiers", rows.MaxTiers); n != uint64(tiers) {
 		r.Fail("delete: %d tiers of %d", n, tiers)
 	}
@@ -170,17 +170,17 @@ func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 	if r.Err == nil && (m.metric >= metrics || m.tier >= tiers) {
 		r.Fail("delete: metric %d of %d, tier %d of %d", m.metric, metrics, m.tier, tiers)
 	}
-	if r.Err == nil && len(m.set) > 0 {
-		if _, err := rows.CheckNodeSet(m.set, nodes); err != nil {
+	if r.Err == nil && len(m.nodeSet) > 0 {
+		if _, err := rows.CheckNodeSet(m.nodeSet, nodes); err != nil {
 			r.Fail("deleted nodes: %w", err)
 		}
 	}
 	for range r.Number("buckets ahead", uint64(len(r.Rest))) {
 		b := tierBucket{int(r.Number("tier", uint64(tiers))), r.Varint("start")}
-		if n := len(m.ahead); n > 0 && compareBuckets(m.ahead[n-1], b) >= 0 {
+		if n := len(m.cleanedEarly); n > 0 && compareBuckets(m.cleanedEarly[n-1], b) >= 0 {
 			r.Fail("buckets ahead: out of order")
 		}
-		m.ahead = append(m.ahead, b)
+		m.cleanedEarly = append(m.cleanedEarly, b)
 	}
 	return m
 }
@@ -190,8 +190,8 @@ func readMove(r *binread.Reader, m *removal, metrics uint32) {
 	if r.Err != nil || into == 0 {
 		return
 	}
-	m.moves, m.into, m.kept.node = true, uint32(into-1), m.nodesFrom
+	m.movesRows, m.targetMetric, m.cutoffs.node = true, uint32(into-1), m.nodesFrom
 	for range m.nodesFrom {
-		m.kept.fleet = append(m.kept.fleet, r.Varint("kept from"))
+		m.cutoffs.fleet = append(m.cutoffs.fleet, r.Varint("kept from"))
 	}
 }

@@ -60,12 +60,12 @@ type FlushInfo struct {
 	RowsWritten, RowsRolledUp, RowsDropped int
 }
 
-// tally counts what was done since Open.
-type tally struct {
+// flushCounters counts what was done since Open.
+type flushCounters struct {
 	flushes, bytes, written, rolledUp, dropped, compactions atomic.Uint64
 }
 
-func (t *tally) flushed(i FlushInfo) {
+func (t *flushCounters) recordFlush(i FlushInfo) {
 	t.flushes.Add(1)
 	t.bytes.Add(uint64(i.Bytes))
 	t.written.Add(uint64(i.RowsWritten))
@@ -75,50 +75,50 @@ func (t *tally) flushed(i FlushInfo) {
 
 // openViews knows the read transactions of queries.
 type openViews struct {
-	mu    sync.Mutex
-	since map[*view]time.Time
+	mu       sync.Mutex
+	openedAt map[*view]time.Time
 }
 
 func (o *openViews) add(v *view) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.since == nil {
-		o.since = make(map[*view]time.Time)
+	if o.openedAt == nil {
+		o.openedAt = make(map[*view]time.Time)
 	}
-	o.since[v] = time.Now()
+	o.openedAt[v] = time.Now()
 }
 
 func (o *openViews) remove(v *view) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	delete(o.since, v)
+	delete(o.openedAt, v)
 }
 
-func (o *openViews) figures() (n int, oldest time.Duration) {
+func (o *openViews) stats() (n int, oldest time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for _, since := range o.since {
+	for _, since := range o.openedAt {
 		oldest = max(oldest, time.Since(since))
 	}
-	return len(o.since), oldest
+	return len(o.openedAt), oldest
 }
 
 // Stats returns the figures of now. It waits for no disk and no flush.
 func (db *DB) Stats() Stats {
 	s := Stats{
 		FileBytes: db.SizeBytes(), FreeBytes: db.FreeBytes(), HeadLimit: db.headLimit,
-		Flushes: db.tally.flushes.Load(), FlushedBytes: db.tally.bytes.Load(),
-		RowsWritten: db.tally.written.Load(), RowsRolledUp: db.tally.rolledUp.Load(), RowsDropped: db.tally.dropped.Load(),
-		Compactions: db.tally.compactions.Load(),
+		Flushes: db.counters.flushes.Load(), FlushedBytes: db.counters.bytes.Load(),
+		RowsWritten: db.counters.written.Load(), RowsRolledUp: db.counters.rolledUp.Load(), RowsDropped: db.counters.dropped.Load(),
+		Compactions: db.counters.compactions.Load(),
 	}
-	s.Views, s.OldestView = db.views.figures()
+	s.Views, s.OldestView = db.views.stats()
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	s.Index, s.FlushedIndex = db.live.index, db.stored.index
-	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.live.clockMs, db.live.expiryMs, db.live.heldMs != 0
-	s.Values, s.Census, s.Streams = db.live.total, db.census(), len(db.streams)
-	s.Quarantines, s.Marks = db.live.rulings.count(), db.marks.streams
-	s.Totals, s.UnbuiltTotals = len(db.names.totals), int(db.unbuiltGroupings.Load())
+	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.live.clockMs, db.live.expiryMs, db.live.suspendedAtMs != 0
+	s.Values, s.Census, s.Streams = db.live.totalValues, db.census(), len(db.streams)
+	s.Quarantines, s.Marks = db.live.quarantineRules.countActive(), db.marks.streams
+	s.Totals, s.UnbuiltTotals = len(db.catalogue.totals), int(db.unbuiltGroupings.Load())
 	s.HeadBytes, s.Flushing = db.current.bytes, db.flushing != nil
 	for i := 1; i < len(db.stored.rolledUp) && i < len(db.cluster.Tiers); i++ {
 		s.Sealed = append(s.Sealed, SealedTier{db.cluster.Tiers[i].Width.String(), db.stored.rolledUp[i]})

@@ -120,62 +120,62 @@ type ProducerState struct {
 // DB is one member's state. Its methods are safe for concurrent use, except
 // that Apply and SetConfiguration are to be called in the order of the log.
 type DB struct {
-	path       string
-	log        *slog.Logger
-	headLimit  int64
-	flushEvery time.Duration
-	stagger    time.Duration
-	onFlush    func(FlushInfo)
-	onFatal    func(error)
-	diskLow    func() bool
-	openFile   boltfile.OpenFunc
-	readOnly   bool   // see OpenReadOnly
-	converted  string // path of a temporary copy that Close removes
-	work       int    // defaultWork; a test sets less
-	pace       pace   // defaultPace; a test sets less
-	limits     queryLimits
+	path          string
+	log           *slog.Logger
+	headLimit     int64
+	flushEvery    time.Duration
+	stagger       time.Duration
+	onFlush       func(FlushInfo)
+	onFatal       func(error)
+	diskLow       func() bool
+	openFile      boltfile.OpenFunc
+	readOnly      bool          // see OpenReadOnly
+	convertedPath string        // path of a temporary copy that Close removes
+	rowsPerTx     int           // defaultRowsPerTx; a test sets less
+	batching      queryBatching // defaultQueryBatching; a test sets less
+	limits        queryLimits
 
 	totalsPolicy     totalsPolicy
 	unbuiltGroupings atomic.Int64
-	builds           atomic.Int64 // transactions of the builder
+	builderTxCount   atomic.Int64 // transactions of the builder
 
-	tally tally
-	views openViews
+	counters flushCounters
+	views    openViews
 
-	turn    chan struct{} // holds one token: to flush, swap or close
-	durable durable       // guarded by turn
+	writeLock chan struct{} // holds one token: to flush, swap or close
+	durable   durableState  // guarded by turn
 
-	mu          sync.RWMutex // guards what follows
-	gen         *boltfile.File
-	names       *catalogue
-	live        state
-	stored      state // as the last flush left it in the file
-	cluster     Cluster
-	config      configuration
-	producers   producers
-	shared      int // of them, by requests
-	marks       *marks
-	shadows     *shadows // the rulings in force, compiled
-	forgottenMs int64    // log clock when forgotten producers left memory
-	idleFrom    uint64   // index of the last flush or swap
-	rollUpFrom  int64    // log clock, in seconds, when a bucket of the file can be rolled up
-	current     *head
-	flushing    *head         // frozen, being written; else nil
-	tidying     bool          // the next flush has to wait for rows that are being rolled up
-	rewriting   bool          // the file is being compacted: flushes wait
-	room        chan struct{} // closed when Apply may look again whether there is room; nil while nobody waits
-	waiters     []waiter
-	streams     map[*stream]struct{}
-	closed      bool
-	failed      error
+	mu               sync.RWMutex // guards what follows
+	file             *boltfile.File
+	catalogue        *catalogue
+	live             state
+	stored           state // as the last flush left it in the file
+	cluster          Cluster
+	config           raftConfiguration
+	producers        producers
+	sharedProducers  int // of them, by requests
+	marks            *markIndex
+	quarantineRouter *quarantineRouter // the rulings in force, compiled
+	lastEvictionMs   int64             // log clock when forgotten producers left memory
+	lastFlushIndex   uint64            // index of the last flush or swap
+	nextRollupAt     int64             // log clock, in seconds, when a bucket of the file can be rolled up
+	current          *head
+	flushing         *head         // frozen, being written; else nil
+	maintaining      bool          // the next flush has to wait for rows that are being rolled up
+	compacting       bool          // the file is being compacted: flushes wait
+	headDrained      chan struct{} // closed when Apply may look again whether there is room; nil while nobody waits
+	waiters          []indexWaiter
+	streams          map[*snapshotReader]struct{}
+	closed           bool
+	failed           error
 
-	wantFlush    chan struct{} // holds a token when the head is over its limit
-	done         chan struct{} // closed by Close and by the first failure
-	quit         chan struct{} // ends the background goroutine
-	background   sync.WaitGroup
-	closeOnce    sync.Once
-	closeErr     error
-	accumulators sync.Pool // of *sketch.Accumulator
+	flushRequests chan struct{} // holds a token when the head is over its limit
+	done          chan struct{} // closed by Close and by the first failure
+	quit          chan struct{} // ends the background goroutine
+	background    sync.WaitGroup
+	closeOnce     sync.Once
+	closeErr      error
+	accumulators  sync.Pool // of *sketch.Accumulator
 
 	// onFrozen, when a test sets it, is called by a flush between freezing the
 	// head and writing it.
@@ -186,17 +186,17 @@ type DB struct {
 	onView, onCommit func()
 }
 
-// durable is what the file holds, as far as the next flush needs to know it.
-type durable struct {
-	state        state
-	config       uint64 // index of the stored configuration
-	cluster      Cluster
-	backlog      bool    // the last flush left something to roll up or to drop
-	damaged      bool    // a damaged row was found and reported
-	oldestRecent []int64 // by tier, of the last flush; see rows.Fleet
-	producers    *storedProducers
-	sweep        livenessSweep
-	groupings    []storedGrouping // by number
+// durableState is what the file holds, as far as the next flush needs to know it.
+type durableState struct {
+	state            state
+	configIndex      uint64 // index of the stored configuration
+	cluster          Cluster
+	hasBacklog       bool    // the last flush left something to roll up or to drop
+	corruptionLogged bool    // a damaged row was found and reported
+	oldestRecent     []int64 // by tier, of the last flush; see rows.Fleet
+	producers        *storedProducers
+	sweep            livenessSweep
+	groupings        []storedGrouping // by number
 }
 
 // Open opens the state in a file, or creates it, empty and not initialised. It migrates
@@ -205,24 +205,24 @@ func Open(path string, o Options) (*DB, error) { return openWith(path, o, os.Ope
 
 func openWith(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
 	db := emptyDB(path, o, open)
-	gen, err := boltfile.Open(path, open)
+	file, err := boltfile.Open(path, open)
 	if err == nil {
-		gen, err = migrated(context.Background(), gen, open, db.log)
+		file, err = migrateIfNeeded(context.Background(), file, open, db.log)
 	}
 	if err == nil {
-		gen, err = db.compactAtOpen(gen)
+		file, err = db.compactAtOpen(file)
 	}
 	if err != nil {
 		return nil, err
 	}
-	l, err := loadFile(gen)
+	l, err := loadFile(file)
 	if err == nil {
 		err = fileops.SyncDir(filepath.Dir(path))
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), gen.Close())
+		return nil, errors.Join(fmt.Errorf("open %s: %w", path, err), file.Close())
 	}
-	db.adopt(gen, l)
+	db.installFile(file, l)
 	db.background.Go(db.flushLoop)
 	return db, nil
 }
@@ -231,10 +231,10 @@ func openWith(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
 func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
 	db := &DB{
 		path: path, log: o.Logger, headLimit: o.HeadLimit, flushEvery: o.FlushEvery, stagger: o.Stagger,
-		onFlush: o.OnFlush, onFatal: o.OnFatal, diskLow: o.DiskLow, openFile: open, work: defaultWork, pace: defaultPace, limits: defaultQueryLimits,
+		onFlush: o.OnFlush, onFatal: o.OnFatal, diskLow: o.DiskLow, openFile: open, rowsPerTx: defaultRowsPerTx, batching: defaultQueryBatching, limits: defaultQueryLimits,
 		totalsPolicy: defaultTotalsPolicy,
-		turn:         make(chan struct{}, 1), streams: make(map[*stream]struct{}),
-		wantFlush: make(chan struct{}, 1), done: make(chan struct{}), quit: make(chan struct{}),
+		writeLock:    make(chan struct{}, 1), streams: make(map[*snapshotReader]struct{}),
+		flushRequests: make(chan struct{}, 1), done: make(chan struct{}), quit: make(chan struct{}),
 	}
 	if db.log == nil {
 		db.log = slog.New(slog.DiscardHandler)
@@ -254,26 +254,26 @@ func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
 	return db
 }
 
-// adopt makes the content of a file the state. DB.mu and turn are held, or
+// installFile makes the content of a file the state. DB.mu and turn are held, or
 // nobody else knows db yet.
-func (db *DB) adopt(gen *boltfile.File, l *loaded) {
-	db.gen, db.names, db.live, db.cluster, db.config = gen, l.names, l.state, l.cluster, l.config
-	db.names.since, db.names.changed = l.state.index, l.state.index
-	db.producers, db.shared = l.producers, l.producers.shared()
+func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
+	db.file, db.catalogue, db.live, db.cluster, db.config = file, l.catalogue, l.state, l.cluster, l.config
+	db.catalogue.openedIndex, db.catalogue.changedIndex = l.state.index, l.state.index
+	db.producers, db.sharedProducers = l.producers, l.producers.countShared()
 	db.marks = l.marks
-	db.current, db.flushing, db.idleFrom, db.rollUpFrom = newHead(), nil, l.state.index, 0
-	db.stored, db.shadows = l.state, l.state.rulings.shadows()
-	db.durable = durable{state: l.state, config: l.config.index, cluster: l.cluster, producers: l.durable, backlog: len(l.state.removals) > 0, groupings: l.groupings}
-	db.groupingsStored(nil)
+	db.current, db.flushing, db.lastFlushIndex, db.nextRollupAt = newHead(), nil, l.state.index, 0
+	db.stored, db.quarantineRouter = l.state, l.state.quarantineRules.compile()
+	db.durable = durableState{state: l.state, configIndex: l.config.index, cluster: l.cluster, producers: l.storedProducers, hasBacklog: len(l.state.removals) > 0, groupings: l.groupings}
+	db.commitGroupings(nil)
 }
 
 const (
 	defaultHeadLimit  = 64 << 20
 	defaultFlushEvery = 5 * time.Second
 
-	// closeWait is how long Close waits for queries to notice. A reader that
+	// closeTimeout is how long Close waits for queries to notice. A reader that
 	// hangs in its caller's code keeps the file open after that, not Close.
-	closeWait = 2 * time.Second
+	closeTimeout = 2 * time.Second
 )
 
 // Close flushes, cuts streams and queries short, and closes the file. What
@@ -296,31 +296,31 @@ func (db *DB) close(flush bool) error {
 	if flush {
 		err = db.Flush(context.Background())
 	}
-	db.turn <- struct{}{} // nobody flushes or swaps from here on
-	defer func() { <-db.turn }()
+	db.writeLock <- struct{}{} // nobody flushes or swaps from here on
+	defer func() { <-db.writeLock }()
 	db.mu.Lock()
 	db.closed = true
 	if db.failed == nil {
 		close(db.done)
 	}
-	gen, streams := db.gen, db.streams
+	file, streams := db.file, db.streams
 	db.streams = nil
 	db.mu.Unlock()
 	for s := range streams {
-		s.cut(ErrClosed)
+		s.abort(ErrClosed)
 	}
-	gen.Retire()
+	file.Retire()
 	select {
-	case <-gen.Closed:
-		return errors.Join(err, gen.CloseErr, removeConverted(db.converted))
-	case <-time.After(closeWait):
+	case <-file.Closed:
+		return errors.Join(err, file.CloseErr, removeConverted(db.convertedPath))
+	case <-time.After(closeTimeout):
 		db.log.Warn("a reader keeps the file open after close", "path", db.path)
 		return err
 	}
 }
 
-// usable returns why nothing can be done any more. DB.mu is held.
-func (db *DB) usable() error {
+// checkUsable returns why nothing can be done any more. DB.mu is held.
+func (db *DB) checkUsable() error {
 	switch {
 	case db.failed != nil:
 		return fmt.Errorf("%w: %w", ErrFailed, db.failed)
@@ -330,11 +330,11 @@ func (db *DB) usable() error {
 	return nil
 }
 
-// stopped returns why done is closed.
-func (db *DB) stopped() error {
+// stopReason returns why done is closed.
+func (db *DB) stopReason() error {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.usable()
+	return db.checkUsable()
 }
 
 // fail stops everything after a failed write: what the disk holds is not known,
@@ -351,7 +351,7 @@ func (db *DB) fail(err error) error {
 		// On its own, so that it may close this DB. It is meant to end the process.
 		go db.onFatal(err)
 	}
-	return db.usable()
+	return db.checkUsable()
 }
 
 // SizeBytes returns the size of the file.
@@ -375,12 +375,12 @@ func (db *DB) FreeBytes() int64 {
 
 func (db *DB) fileBytes(read func(*boltfile.File) int64) int64 {
 	db.mu.RLock()
-	gen := db.gen
-	ok := db.usable() == nil && gen.Acquire()
+	file := db.file
+	ok := db.checkUsable() == nil && file.Acquire()
 	db.mu.RUnlock()
 	if !ok {
 		return 0
 	}
-	defer gen.Release()
-	return read(gen)
+	defer file.Release()
+	return read(file)
 }

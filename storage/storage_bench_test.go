@@ -244,17 +244,17 @@ func BenchmarkDirectAgainstHead(b *testing.B) {
 
 func benchDirect(b *testing.B, size int) {
 	const nodes = 10_000
-	gen, err := boltfile.Open(filepath.Join(b.TempDir(), "direct.db"), os.OpenFile)
+	file, err := boltfile.Open(filepath.Join(b.TempDir(), "direct.db"), os.OpenFile)
 	if err != nil {
 		b.Fatal(err)
 	}
-	defer gen.Retire()
+	defer file.Retire()
 	f := newFeed(nodes)
 	f.size = size
 	n, start := 0, int64(0)
 	for b.Loop() {
 		for _, e := range f.bucket(start) {
-			err := gen.Update(func(tx *bbolt.Tx) error {
+			err := file.Update(func(tx *bbolt.Tx) error {
 				w := newWriter(tx)
 				for _, d := range e.Batches[0].Deltas {
 					k := rows.Key{Start: d.Start, Metric: 0, Node: uint32(n % nodes)}

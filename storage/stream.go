@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// stuckTime is how long a stream may stand still before it is cut: it keeps pages of
+	// streamStallTimeout is how long a stream may stand still before it is cut: it keeps pages of
 	// the file from being used again.
-	stuckTime = 30 * time.Second
+	streamStallTimeout = 30 * time.Second
 
 	streamBuffer = 1 << 20
 )
@@ -42,12 +42,12 @@ type onlyReader struct{ io.Reader }
 // takes nothing for 30 s and BoundStreams cut it: Read then returns ErrClosed, the
 // error of ctx, or ErrSlow.
 func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int64, error) {
-	s := &stream{db: db}
+	s := &snapshotReader{db: db}
 	db.mu.Lock()
-	err := db.usable()
+	err := db.checkUsable()
 	if err == nil {
-		s.gen = db.gen
-		s.gen.Acquire() // the current generation is not retired
+		s.file = db.file
+		s.file.Acquire() // the current generation is not retired
 		db.streams[s] = struct{}{}
 	}
 	db.mu.Unlock()
@@ -61,73 +61,73 @@ func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int6
 			return s.err // cut already
 		}
 		var err error
-		if s.tx, err = s.gen.Begin(false); err != nil {
+		if s.tx, err = s.file.Begin(false); err != nil {
 			return err
 		}
 		s.size = s.tx.Size()
-		s.front, err = boltfile.MetaPages(s.tx, 2*s.gen.Info().PageSize)
+		s.metaPages, err = boltfile.MetaPages(s.tx, 2*s.file.Info().PageSize)
 		if err == nil {
-			f, err = flushed(s.tx)
+			f, err = readFlushedState(s.tx)
 		}
 		return err
 	})
-	s.watchdog = time.AfterFunc(stuckTime, s.watch)
-	s.uncancel = context.AfterFunc(ctx, func() { s.cut(ctx.Err()) })
+	s.watchdog = time.AfterFunc(streamStallTimeout, s.checkProgress)
+	s.stopContextWatch = context.AfterFunc(ctx, func() { s.abort(ctx.Err()) })
 	s.mu.Unlock()
 	if err != nil {
-		s.cut(err)
+		s.abort(err)
 		return nil, FlushedState{}, 0, errors.Join(err, s.Close())
 	}
 	return s, f, s.size, nil
 }
 
-// stream reads the pages of one transaction. No lock is held while its reader
+// snapshotReader reads the pages of one transaction. No lock is held while its reader
 // does something else, so that it can be cut at any time.
-type stream struct {
-	db       *DB
-	uncancel func() bool
-	watchdog *time.Timer
+type snapshotReader struct {
+	db               *DB
+	stopContextWatch func() bool
+	watchdog         *time.Timer
 
-	mu    sync.Mutex // guards what follows
-	gen   *boltfile.File
-	tx    *bbolt.Tx
-	ended bool // tx and gen are given back
-	front []byte
-	size  int64
-	at    int64
-	moved int64 // at when the watchdog last looked
-	err   error
+	mu                sync.Mutex // guards what follows
+	file              *boltfile.File
+	tx                *bbolt.Tx
+	ended             bool // tx and gen are given back
+	metaPages         []byte
+	size              int64
+	offset            int64
+	lastCheckedOffset int64 // at when the watchdog last looked
+	err               error
 }
 
 // Read reads the next bytes of the file.
-func (s *stream) Read(p []byte) (int, error) {
+func (s *snapshotReader) Read(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.err != nil {
 		return 0, s.err
 	}
 	n, err := 0, error(nil)
-	if s.at < int64(len(s.front)) {
-		n = copy(p, s.front[s.at:])
+	if s.offset < int64(len(s.metaPages)) {
+		n = copy(p, s.metaPages[s.offset:])
 	} else {
-		p = p[:min(int64(len(p)), s.size-s.at)]
-		n, err = s.gen.Disk.ReadAt(p, s.at)
+		p = p[:min(int64(len(p)), s.size-s.offset)]
+		n, err = s.file.Disk.ReadAt(p, s.offset)
 	}
-	s.at += int64(n)
+	s.offset += int64(n)
 	switch {
 	case errors.Is(err, io.EOF):
 		err = io.ErrUnexpectedEOF // the file is shorter than its pages
-	case err == nil && s.at == s.size:
+	case err == nil && s.offset == s.size:
 		s.err = io.EOF
-		s.end()
+		s.release()
 	}
 	return n, err
 }
 
 // Close gives back what the stream holds.
-func (s *stream) Close() error {
-	s.cut(ErrClosed)
-	s.uncancel()
+func (s *snapshotReader) Close() error {
+	s.abort(ErrClosed)
+	s.stopContextWatch()
 	s.watchdog.Stop()
 	s.db.mu.Lock()
 	delete(s.db.streams, s)
@@ -135,17 +135,17 @@ func (s *stream) Close() error {
 	return nil
 }
 
-// cut ends the stream: its reader gets err.
-func (s *stream) cut(err error) {
+// abort ends the stream: its reader gets err.
+func (s *snapshotReader) abort(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.err == nil {
 		s.err = err
 	}
-	s.end()
+	s.release()
 }
 
-func (s *stream) end() {
+func (s *snapshotReader) release() {
 	if s.ended {
 		return
 	}
@@ -154,21 +154,21 @@ func (s *stream) end() {
 		// A read transaction that ends twice is the only error there is.
 		_ = s.tx.Rollback()
 	}
-	s.gen.Release()
+	s.file.Release()
 }
 
-func (s *stream) watch() {
+func (s *snapshotReader) checkProgress() {
 	s.mu.Lock()
-	stuck, ended := s.at == s.moved, s.ended
-	s.moved = s.at
+	stuck, ended := s.offset == s.lastCheckedOffset, s.ended
+	s.lastCheckedOffset = s.offset
 	s.mu.Unlock()
 	switch {
 	case ended:
 	case stuck:
-		s.db.log.Warn("stream cut: it does not move", "at", s.moved, "size", s.size)
-		s.cut(ErrSlow)
+		s.db.log.Warn("stream cut: it does not move", "at", s.lastCheckedOffset, "size", s.size)
+		s.abort(ErrSlow)
 	default:
-		s.watchdog.Reset(stuckTime)
+		s.watchdog.Reset(streamStallTimeout)
 	}
 }
 
@@ -179,18 +179,18 @@ func (db *DB) BoundStreams(most int64) {
 		return int64(g.Stats().PendingPageN) * int64(g.Info().PageSize)
 	})
 	db.mu.RLock()
-	gen, streams := db.gen, slices.Collect(maps.Keys(db.streams))
+	file, streams := db.file, slices.Collect(maps.Keys(db.streams))
 	db.mu.RUnlock()
 	for _, s := range streams {
 		s.mu.Lock()
 		held, ended := pages, s.ended
-		if s.gen != gen {
+		if s.file != file {
 			held = s.size
 		}
 		s.mu.Unlock()
 		if held > most && !ended {
 			db.log.Warn("stream cut: it keeps too much of the disk", "held_bytes", held, "most", most)
-			s.cut(ErrSlow)
+			s.abort(ErrSlow)
 		}
 	}
 }

@@ -97,7 +97,7 @@ func closeBesideReaders(t *testing.T) {
 	if err := db.Close(); err != nil {
 		t.Errorf("Close = %v", err)
 	}
-	if took := time.Since(began); took > closeWait {
+	if took := time.Since(began); took > closeTimeout {
 		t.Errorf("Close took %v", took)
 	}
 	if _, err := r.Read(make([]byte, 10)); !errors.Is(err, ErrClosed) {
@@ -110,7 +110,7 @@ func closeBesideReaders(t *testing.T) {
 	if err := <-left; !errors.Is(err, ErrClosed) {
 		t.Errorf("Walk = %v, want ErrClosed", err)
 	}
-	<-db.gen.Closed // the last reader closed the file
+	<-db.file.Closed // the last reader closed the file
 	if err := db.Close(); err != nil {
 		t.Errorf("second Close = %v", err)
 	}
@@ -124,7 +124,7 @@ func TestStream_CutWhenSlowOrCancelled(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(stuckTime + time.Second) // the bubble's clock
+		time.Sleep(streamStallTimeout + time.Second) // the bubble's clock
 		synctest.Wait()
 		if _, err := r.Read(make([]byte, 10)); !errors.Is(err, ErrSlow) {
 			t.Errorf("Read = %v, want ErrSlow", err)
@@ -145,8 +145,8 @@ func TestStream_CutWhenSlowOrCancelled(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	if db.gen.Readers() != 0 || len(db.streams) != 0 {
-		t.Errorf("%d references and %d streams are left", db.gen.Readers(), len(db.streams))
+	if db.file.Readers() != 0 || len(db.streams) != 0 {
+		t.Errorf("%d references and %d streams are left", db.file.Readers(), len(db.streams))
 	}
 }
 
@@ -161,7 +161,7 @@ func TestStream_MayTakeItsTimeAndSomeOfTheDisk(t *testing.T) {
 		}
 		defer r.Close()
 		for range 10 {
-			time.Sleep(stuckTime - time.Second)
+			time.Sleep(streamStallTimeout - time.Second)
 			if _, err := r.Read(make([]byte, 10)); err != nil {
 				t.Fatalf("Read = %v", err)
 			}
@@ -188,7 +188,7 @@ func TestReplace_ReadersKeepTheOldFile(t *testing.T) {
 	path := streamTo(t, db)
 	mustApply(t, db, batches(3, 0, batch(0, 2, 0, newDelta("m", "a", 0, 2, 3))))
 	mustFlush(t, db)
-	old := db.gen
+	old := db.file
 	r, _, size, err := db.OpenStream(ctx)
 	if err != nil {
 		t.Fatal(err)
@@ -264,7 +264,7 @@ func TestOpenStream_FailedLeavesNothingBehind(t *testing.T) {
 	edit := func(tx *bbolt.Tx) error {
 		return tx.Bucket([]byte(rows.TableMeta)).Put([]byte(metaState), []byte("damaged"))
 	}
-	if err := db.gen.Update(edit); err != nil {
+	if err := db.file.Update(edit); err != nil {
 		t.Fatal(err)
 	}
 	var damaged *DamagedError

@@ -30,7 +30,7 @@ type tierModel struct {
 	expiryMs int64
 	heldMs   int64
 	peakMs   int64 // greatest expiryMs that there was
-	kept     horizons
+	kept     retentionCutoffs
 	index    uint64
 	entries  []*Entry
 	seq      uint64
@@ -60,9 +60,9 @@ func (m *tierModel) clock(ms int64, accept bool) {
 func (m *tierModel) expire() {
 	node, fleet := m.tiers.Horizons(m.expiryMs / 1000)
 	if m.kept.node == nil {
-		m.kept = horizons{node, fleet}
+		m.kept = retentionCutoffs{node, fleet}
 	}
-	kept := horizons{slices.Clone(m.kept.node), slices.Clone(m.kept.fleet)}
+	kept := retentionCutoffs{slices.Clone(m.kept.node), slices.Clone(m.kept.fleet)}
 	for i := range node {
 		kept.node[i], kept.fleet[i] = max(kept.node[i], node[i]), max(kept.fleet[i], fleet[i])
 	}
@@ -189,7 +189,7 @@ func (m *tierModel) finestOf(q window.Query, fleet bool) func(int64) int {
 func (m *tierModel) answer(q window.Query) (window.Answer, error) {
 	a := window.Answer{Metric: q.Metric, Asked: q.Span, Read: q.Read, Method: q.Method, Vote: q.Vote, MaxShare: q.MaxShare}
 	fleet := len(q.Nodes)+len(q.Exclude) == 0 && !q.ByNode && !q.Weighs()
-	kept := m.kept.of(fleet)
+	kept := m.kept.forRows(fleet)
 	groups, labels, known := m.about(q)
 	finest := m.finestOf(q, fleet)
 	if !known {
@@ -236,7 +236,7 @@ func (m *tierModel) answer(q window.Query) (window.Answer, error) {
 
 // expired reports whether all rows of a metric, or of one node of it, have expired.
 func (m *tierModel) expired(metric, node string, fleet bool) bool {
-	oldest := m.kept.of(fleet)[len(m.tiers)-1]
+	oldest := m.kept.forRows(fleet)[len(m.tiers)-1]
 	return !slices.ContainsFunc(m.facts, func(f fact) bool {
 		return f.metric == metric && (node == "" || f.node == node) && f.start >= oldest
 	})
@@ -351,7 +351,7 @@ func (m *tierModel) rows() map[string][]byte {
 	values := make(map[string][]int64)
 	for _, f := range m.facts {
 		for _, fleet := range []bool{false, true} {
-			kept := m.kept.of(fleet)
+			kept := m.kept.forRows(fleet)
 			if f.start < kept[len(kept)-1] {
 				continue
 			}

@@ -67,7 +67,7 @@ func (m *tierMachine) ingest() {
 	}
 	b.Sums = sumsOf(m.seq, b.Deltas)
 	e.Batches = []Batch{b}
-	named := maps.Clone(m.db.names.metricNumbers)
+	named := maps.Clone(m.db.catalogue.metricsByName)
 	m.append(e, rapid.Int64Range(0, 10_000).Draw(m.t, "clock"))
 	for _, f := range facts {
 		f.late = f.start < m.kept.fleet[0]
@@ -77,7 +77,7 @@ func (m *tierMachine) ingest() {
 		m.facts = append(m.facts, f)
 		m.list(f)
 		// A metric that has had only quarantined values has no liveness.
-		named[f.metric] = m.db.names.metricNumbers[f.metric]
+		named[f.metric] = m.db.catalogue.metricsByName[f.metric]
 		if name := strings.TrimPrefix(f.metric, rows.ShadowMark); named[name] != nil {
 			m.signal(name, f.node, signalAt{f.start, rows.SignalValue})
 		}
@@ -94,7 +94,7 @@ func (m *tierMachine) tick() {
 }
 
 func (m *tierMachine) flush() {
-	m.db.work = rapid.SampledFrom([]int{0, 3, 1 << 16}).Draw(m.t, "work")
+	m.db.rowsPerTx = rapid.SampledFrom([]int{0, 3, 1 << 16}).Draw(m.t, "work")
 	if rapid.IntRange(0, 3).Draw(m.t, "busy") == 0 {
 		m.db.onFrozen = func() {
 			m.db.onFrozen = nil
@@ -178,7 +178,7 @@ func (m *tierMachine) query() {
 	if err != nil {
 		return // more points than are answered
 	}
-	m.db.pace = rapid.SampledFrom([]pace{defaultPace, {1, 1, 1, 1, 1, 1}, {5, 3, 40, 2, 7, 6}}).Draw(m.t, "pace")
+	m.db.batching = rapid.SampledFrom([]queryBatching{defaultQueryBatching, {1, 1, 1, 1, 1, 1}, {5, 3, 40, 2, 7, 6}}).Draw(m.t, "pace")
 	m.outliers(q)
 	got, err := m.db.Query(context.Background(), q)
 	want, wantErr := m.answer(q)

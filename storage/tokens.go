@@ -113,9 +113,9 @@ func readToken(r *binread.Reader) (t Token) {
 // tokenList is sorted by name. It is replaced, never written to.
 type tokenList []Token
 
-// with returns the list with a token in place of the one of its name. One without
+// withToken returns the list with a token in place of the one of its name. One without
 // secrets is none. Beyond MaxTokens nothing is added.
-func (l tokenList) with(t *Token) tokenList {
+func (l tokenList) withToken(t *Token) tokenList {
 	next := slices.DeleteFunc(slices.Clone(l), func(o Token) bool { return o.Name == t.Name })
 	if len(t.Secrets) == 0 || len(next) >= MaxTokens {
 		return next

@@ -44,7 +44,7 @@ var defaultTotalsPolicy = totalsPolicy{setsPerValue: 8, setsPerNode: 16, labels:
 // grouping divides the metrics of a family among totals. DB.mu guards it.
 type grouping struct {
 	number uint32
-	family *family
+	family *metricFamily
 	label  string // empty if there is one total for all
 	byNode bool
 
@@ -68,8 +68,8 @@ type total struct {
 	matches int             // scratch of activate
 }
 
-// numbered returns a metric or a total, nil if there is none. DB.mu is held.
-func (c *catalogue) numbered(number uint32) *metric {
+// byNumber returns a metric or a total, nil if there is none. DB.mu is held.
+func (c *catalogue) byNumber(number uint32) *metric {
 	switch {
 	case int(number) < len(c.metrics):
 		return c.metrics[number]
@@ -83,7 +83,7 @@ func (c *catalogue) numbered(number uint32) *metric {
 func (m *metric) hasNodeRows() bool { return m.total == nil || m.total.grouping.byNode }
 
 // newGrouping returns a retired grouping without totals.
-func (c *catalogue) newGrouping(f *family, label string, byNode bool) *grouping {
+func (c *catalogue) newGrouping(f *metricFamily, label string, byNode bool) *grouping {
 	g := &grouping{number: uint32(len(c.groupings)), family: f, label: label, byNode: byNode, retired: true, byValue: make(map[string]*total)}
 	c.groupings, f.groupings = append(c.groupings, g), append(f.groupings, g)
 	return g
@@ -95,7 +95,7 @@ func (c *catalogue) newTotal(g *grouping, value string) *total {
 	if g.label != "" {
 		t.name += fmt.Sprintf("{%s=%q}", g.label, value)
 	}
-	t.number, t.total, t.unseenNodes = rows.FirstTotal+uint32(len(c.totals)), t, true
+	t.number, t.total, t.mayHaveOtherNodes = rows.FirstTotal+uint32(len(c.totals)), t, true
 	c.totals, g.totals, g.byValue[value] = append(c.totals, t), append(g.totals, t), t
 	return t
 }
@@ -189,38 +189,38 @@ func (g *grouping) retire() {
 	}
 }
 
-// noteGrown asks for the totals of a family to be planned again.
-func (c *catalogue) noteGrown(f *family) {
-	if !f.grown && f.labels != nil && !strings.HasPrefix(f.name, rows.ShadowMark) {
-		f.grown, c.grown = true, append(c.grown, f)
+// requestTotalsPlan asks for the totals of a family to be planned again.
+func (c *catalogue) requestTotalsPlan(f *metricFamily) {
+	if !f.needsTotalsPlan && f.labels != nil && !strings.HasPrefix(f.name, rows.ShadowMark) {
+		f.needsTotalsPlan, c.familiesToPlan = true, append(c.familiesToPlan, f)
 	}
 }
 
-// totalsToPlan reports whether planTotals has work. DB.mu is held.
-func (db *DB) totalsToPlan() bool {
-	return db.cluster.Format >= ClusterFormat4 && len(db.names.grown) > 0
+// hasTotalsToPlan reports whether planTotals has work. DB.mu is held.
+func (db *DB) hasTotalsToPlan() bool {
+	return db.cluster.Format >= ClusterFormat4 && len(db.catalogue.familiesToPlan) > 0
 }
 
 // planTotals applies the policy to the families that have grown, and returns the groupings
 // that it has activated or retired. If there are any, the caller has to begin the next head
 // before it releases DB.mu.
 func (db *DB) planTotals() (changed []*grouping) {
-	if !db.totalsToPlan() {
+	if !db.hasTotalsToPlan() {
 		return nil
 	}
-	c := db.names
-	for _, f := range c.grown {
+	c := db.catalogue
+	for _, f := range c.familiesToPlan {
 		p := totalsPlanner{totalsPolicy: db.totalsPolicy, names: c, family: f}
 		if p.countLabelSets(); p.labelSets >= minIndexed || len(f.groupings) > 0 {
 			p.planName()
 			p.planLabels()
 		}
-		changed, f.grown = append(changed, p.changed...), false
+		changed, f.needsTotalsPlan = append(changed, p.changed...), false
 	}
 	for _, g := range changed {
 		g.firstHead = db.current.serial + 1
 	}
-	c.grown = nil
+	c.familiesToPlan = nil
 	db.live.groupings, db.live.totals = uint32(len(c.groupings)), uint32(len(c.totals))
 	return changed
 }
@@ -229,18 +229,18 @@ func (db *DB) planTotals() (changed []*grouping) {
 type totalsPlanner struct {
 	totalsPolicy
 	names   *catalogue
-	family  *family
+	family  *metricFamily
 	changed []*grouping
 
 	// Label sets that were only reported have no rows to merge, so the ratios leave them out.
-	valued    []bool // by position
+	hasValues []bool // by position
 	labelSets int    // that are valued
 }
 
 func (p *totalsPlanner) countLabelSets() {
-	p.valued = make([]bool, len(p.family.metrics))
+	p.hasValues = make([]bool, len(p.family.metrics))
 	for i, m := range p.family.metrics {
-		if p.valued[i] = !m.extent.Empty(); p.valued[i] {
+		if p.hasValues[i] = !m.extent.Empty(); p.hasValues[i] {
 			p.labelSets++
 		}
 	}
@@ -252,7 +252,7 @@ func (p *totalsPlanner) countValues(index *labelIndex) (values int) {
 	for _, positions := range index.postings {
 		before := labelled
 		for _, at := range positions {
-			if p.valued[at] {
+			if p.hasValues[at] {
 				labelled++
 			}
 		}
@@ -276,8 +276,8 @@ func (p *totalsPlanner) find(label string, byNode bool) *grouping {
 	return nil
 }
 
-// set activates or retires a grouping, unless it is so already.
-func (p *totalsPlanner) set(label string, byNode, active bool) {
+// setActive activates or retires a grouping, unless it is so already.
+func (p *totalsPlanner) setActive(label string, byNode, active bool) {
 	g := p.find(label, byNode)
 	switch {
 	case active == (g != nil && !g.retired):
@@ -300,8 +300,8 @@ func (p *totalsPlanner) planName() {
 		series *= 2
 	}
 	byNode := series >= p.setsPerNode*p.family.nodeCount
-	p.set("", true, byNode)
-	p.set("", false, !byNode)
+	p.setActive("", true, byNode)
+	p.setActive("", false, !byNode)
 }
 
 // planLabels chooses among the labels with few values. Those with more come first, because
@@ -317,7 +317,7 @@ func (p *totalsPlanner) planLabels() {
 		switch {
 		case g.retired || g.label == "":
 		case values[g.label]*p.setsPerValue > 2*p.labelSets:
-			p.set(g.label, false, false)
+			p.setActive(g.label, false, false)
 		default:
 			active = append(active, g)
 		}
@@ -328,7 +328,7 @@ func (p *totalsPlanner) planLabels() {
 	slices.SortFunc(labels, func(a, b string) int { return cmp.Or(cmp.Compare(values[b], values[a]), strings.Compare(a, b)) })
 	for _, label := range labels {
 		if len(active) < p.labels && !slices.ContainsFunc(active, func(g *grouping) bool { return g.determines(label) }) {
-			p.set(label, false, true)
+			p.setActive(label, false, true)
 			active = append(active, p.find(label, false))
 		}
 	}

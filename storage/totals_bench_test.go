@@ -37,7 +37,7 @@ func BenchmarkTotals_Plan(b *testing.B) {
 		b.StopTimer()
 		db := newFleetDB(b, manual(b), ClusterFormat4, 0)
 		for i := range 100_000 {
-			db.names.metric(fmt.Sprintf(`lat{__res_cluster="c%d",__res_job="s%d",__res_namespace="n%d",__res_unit="s",__res_version="v%d",env="prod",method="m%d",route="/%d",status="%d"}`,
+			db.catalogue.ensureMetric(fmt.Sprintf(`lat{__res_cluster="c%d",__res_job="s%d",__res_namespace="n%d",__res_unit="s",__res_version="v%d",env="prod",method="m%d",route="/%d",status="%d"}`,
 				i%3, i%101, i%101%10, i%7, i%5, i%499, i%11))
 		}
 		b.StartTimer()

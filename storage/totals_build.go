@@ -32,9 +32,9 @@ func (db *DB) buildTotals(transactions int) error {
 			return err
 		}
 		db.mu.RLock()
-		crowded := db.crowded()
+		crowded := db.isHeadFillingUp()
 		db.mu.RUnlock()
-		if crowded || len(db.wantFlush) > 0 {
+		if crowded || len(db.flushRequests) > 0 {
 			break
 		}
 	}
@@ -47,32 +47,32 @@ func (db *DB) buildOnce() (more bool, err error) {
 		return false, nil
 	default:
 	}
-	db.turn <- struct{}{}
-	defer func() { <-db.turn }()
-	if err := db.stopped(); err != nil {
+	db.writeLock <- struct{}{}
+	defer func() { <-db.writeLock }()
+	if err := db.stopReason(); err != nil {
 		return false, err
 	}
 	// During a delete or within a roll-up, the members' rows are not final.
 	s := &db.durable.state
-	busy := len(s.removals) > 0 || slices.ContainsFunc(s.progress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
-	b := &totalsBuilder{flusher: newFlusher(db, db.storedHead()), members: make(map[*metric]*target)}
+	busy := len(s.removals) > 0 || slices.ContainsFunc(s.rollupProgress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
+	b := &totalsBuilder{flusher: newFlusher(db, db.emptyStoredHead()), members: make(map[*metric]*queryTarget)}
 	if busy || len(b.pending()) == 0 || db.diskLow() {
 		return false, nil
 	}
 	db.mu.Lock()
-	db.tidying = true
+	db.maintaining = true
 	db.mu.Unlock()
-	db.builds.Add(1)
-	err = fileops.Guard(func() error { return b.run(db.gen) }) // only who has the turn replaces gen
+	db.builderTxCount.Add(1)
+	err = fileops.Guard(func() error { return b.run(db.file) }) // only who has the turn replaces gen
 	db.mu.Lock()
-	db.tidying = false
-	db.makeRoom()
+	db.maintaining = false
+	db.wakeApply()
 	db.mu.Unlock()
-	db.releaseMapped(db.gen)
+	db.releaseMapped(db.file)
 	damaged := errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)
 	switch {
 	case damaged && b.current != nil: // the commit had not begun
-		db.durable.groupings[b.current.number].damaged = true
+		db.durable.groupings[b.current.number].corrupt = true
 		db.log.Error("totals cannot be built from a damaged row; this member needs another snapshot", "path", db.path, "error", err)
 	case err != nil:
 		return false, db.fail(err)
@@ -84,7 +84,7 @@ func (db *DB) buildOnce() (more bool, err error) {
 type totalsBuilder struct {
 	*flusher
 	reader  *search // reads the transaction as a query would, and so finds missing rows
-	members map[*metric]*target
+	members map[*metric]*queryTarget
 	round   []uint32  // what is left of the last result of pending
 	current *grouping // nil once all slices are built
 }
@@ -94,9 +94,9 @@ type totalsBuilder struct {
 func (b *totalsBuilder) pending() []uint32 {
 	record := func(n uint32) *storedGrouping { return cmp.Or(b.groupings[n], &b.db.durable.groupings[n]) }
 	var active, retired []uint32
-	for n := range b.before.groupings {
+	for n := range b.fileState.groupings {
 		switch g := record(n); {
-		case g.damaged || g.Unbuilt.Empty():
+		case g.corrupt || g.Unbuilt.Empty():
 		case g.Retired:
 			retired = append(retired, n)
 		default:
@@ -122,11 +122,11 @@ func (b *totalsBuilder) next() *grouping {
 	b.round = b.round[1:]
 	b.db.mu.RLock()
 	defer b.db.mu.RUnlock()
-	return b.db.names.groupings[number]
+	return b.db.catalogue.groupings[number]
 }
 
-func (b *totalsBuilder) run(gen *boltfile.File) error {
-	tx, err := gen.Begin(true)
+func (b *totalsBuilder) run(file *boltfile.File) error {
+	tx, err := file.Begin(true)
 	if err != nil {
 		return err
 	}
@@ -135,14 +135,14 @@ func (b *totalsBuilder) run(gen *boltfile.File) error {
 	b.w = newWriter(tx)
 	defer b.useTiers()()
 	b.db.mu.RLock()
-	v := &view{db: b.db, tx: tx, rows: &b.w.Reader, file: b.before, shown: &b.before, cluster: b.h.cluster, nodes: b.db.names.nodes}
+	v := &view{db: b.db, tx: tx, rows: &b.w.Reader, fileState: b.fileState, visibleState: &b.fileState, cluster: b.frozen.cluster, nodes: b.db.catalogue.nodes}
 	b.db.mu.RUnlock()
 	b.reader = &search{view: v, ctx: context.Background()}
 	for b.current = b.next(); b.current != nil; b.current = b.next() {
 		if err := b.buildSlice(); err != nil {
 			return err
 		}
-		if b.reader.rows >= b.db.work {
+		if b.reader.rows >= b.db.rowsPerTx {
 			break
 		}
 	}
@@ -157,14 +157,14 @@ func (b *totalsBuilder) run(gen *boltfile.File) error {
 	if err := tx.Commit(); err != nil {
 		return err
 	}
-	b.db.groupingsStored(b.groupings)
+	b.db.commitGroupings(b.groupings)
 	return nil
 }
 
 // unbuiltTotal is a total with the members that may have rows in its unbuilt span.
 type unbuiltTotal struct {
 	*total
-	sources []*target
+	sources []*queryTarget
 }
 
 // buildSlice builds the newest slice of the current grouping's unbuilt span. The length of
@@ -175,7 +175,7 @@ func (b *totalsBuilder) buildSlice() error {
 	if err != nil {
 		return err
 	}
-	limit := b.db.work
+	limit := b.db.rowsPerTx
 	for _, t := range totals {
 		limit += 8 * len(t.sources) // or seeking them would be most of the work
 	}
@@ -198,7 +198,7 @@ func (b *totalsBuilder) buildSlice() error {
 			}
 		}
 		if record.Unbuilt.To, record.sliceSeconds = slice.From, length; size < limit/2 {
-			record.sliceSeconds = min(2*length, everything.Seconds())
+			record.sliceSeconds = min(2*length, allTime.Seconds())
 		}
 		return nil
 	}
@@ -213,8 +213,8 @@ func (b *totalsBuilder) unbuiltTotals(record *storedGrouping) ([]unbuiltTotal, e
 	var used window.Span
 	b.db.mu.RLock()
 	for _, t := range b.current.totals {
-		if b.before.hasRecord(t.number) {
-			totals, used = append(totals, unbuiltTotal{total: t}), hull(used, t.extent)
+		if b.fileState.hasRecord(t.number) {
+			totals, used = append(totals, unbuiltTotal{total: t}), enclosingSpan(used, t.extent)
 			members = append(members, slices.DeleteFunc(slices.Clone(t.members), func(m *metric) bool { return !m.extent.Overlaps(wide) }))
 		}
 	}
@@ -226,7 +226,7 @@ func (b *totalsBuilder) unbuiltTotals(record *storedGrouping) ([]unbuiltTotal, e
 		}
 		for _, c := range row.Ends {
 			if c.Some {
-				used = hull(used, window.Span{From: c.First, To: c.Last + 1})
+				used = enclosingSpan(used, window.Span{From: c.First, To: c.Last + 1})
 			}
 		}
 		for _, m := range members[i] {
@@ -249,7 +249,7 @@ func (b *totalsBuilder) unbuiltTotals(record *storedGrouping) ([]unbuiltTotal, e
 // runsOf returns, by tier, the buckets that belong to a slice: those that begin in it, and
 // with the oldest slice of a span those that reach into it. A run may be empty.
 func (b *totalsBuilder) runsOf(slice window.Span, oldest int64) []window.Run {
-	runs, dropped := make([]window.Run, len(b.tiers)), b.before.dropped(true)
+	runs, dropped := make([]window.Run, len(b.tiers)), b.fileState.dropCutoffs(true)
 	for tier, t := range b.tiers {
 		from := t.Width.Ceil(slice.From)
 		if slice.From == oldest {
@@ -261,27 +261,27 @@ func (b *totalsBuilder) runsOf(slice window.Span, oldest int64) []window.Run {
 }
 
 // eachRow calls fn for the fleet rows of a metric or total in a run.
-func (b *totalsBuilder) eachRow(t *target, run window.Run, fn func(source) error) error {
+func (b *totalsBuilder) eachRow(t *queryTarget, run window.Run, fn func(bucketSource) error) error {
 	if run.Span.Empty() {
 		return nil
 	}
-	b.reader.target, b.reader.runs = t, append(b.reader.runs[:0], run)
-	return b.reader.sources(fn)
+	b.reader.queryTarget, b.reader.runs = t, append(b.reader.runs[:0], run)
+	return b.reader.eachTargetSource(fn)
 }
 
 // storedTarget returns a total as the transaction has left it so far.
-func (b *totalsBuilder) storedTarget(t *total) (*target, error) {
+func (b *totalsBuilder) storedTarget(t *total) (*queryTarget, error) {
 	row, err := b.metricRow(&t.metric)
 	if err != nil {
 		return nil, err
 	}
-	return &target{metric: &t.metric, row: *row}, nil
+	return &queryTarget{metric: &t.metric, row: *row}, nil
 }
 
 // countRows returns the number of rows that rebuilding the runs reads or deletes, or a
 // number above the limit.
 func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limit int) (n int, err error) {
-	count := func(src source) (err error) {
+	count := func(src bucketSource) (err error) {
 		if n++; b.current.byNode {
 			b.numbers, err = b.nodesOf(b.numbers[:0], src)
 			n += len(b.numbers)
@@ -310,10 +310,10 @@ func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limi
 }
 
 // nodesOf appends the nodes of the fleet row that the reader is at.
-func (b *totalsBuilder) nodesOf(dst []uint32, src source) ([]uint32, error) {
-	dst, err := rows.AppendNumbers(dst, src.row.Set, b.before.nodes)
+func (b *totalsBuilder) nodesOf(dst []uint32, src bucketSource) ([]uint32, error) {
+	dst, err := rows.AppendNumbers(dst, src.row.Set, b.fileState.nodes)
 	if err != nil {
-		return nil, b.damaged(src.tier, b.reader.metric, allNodes, src.Start, err)
+		return nil, b.rowError(src.tier, b.reader.metric, allNodes, src.Start, err)
 	}
 	return dst, nil
 }
@@ -332,9 +332,9 @@ func (b *totalsBuilder) rebuild(t unbuiltTotal, tier int, run window.Run) error 
 	}
 	nodesFrom := window.MaxTime
 	if t.grouping.byNode {
-		nodesFrom = b.before.dropped(false)[tier]
+		nodesFrom = b.fileState.dropCutoffs(false)[tier]
 	}
-	buckets, err := b.gather(t, run, nodesFrom)
+	buckets, err := b.readMemberRows(t, run, nodesFrom)
 	if err != nil {
 		return err
 	}
@@ -349,11 +349,11 @@ func (b *totalsBuilder) rebuild(t unbuiltTotal, tier int, run window.Run) error 
 	return nil
 }
 
-// gather reads the rows of a total's members, those of nodes from a time on.
-func (b *totalsBuilder) gather(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalBucket, error) {
+// readMemberRows reads the rows of a total's members, those of nodes from a time on.
+func (b *totalsBuilder) readMemberRows(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalBucket, error) {
 	buckets := make(map[int64]*totalBucket)
-	add := func(src source) (err error) {
-		m := b.reader.target
+	add := func(src bucketSource) (err error) {
+		m := b.reader.queryTarget
 		if coarsenedTo(m.row.Coarsened, src.Start) > src.tier {
 			return nil // left over, and read by no query
 		}
@@ -394,8 +394,8 @@ func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom
 	if err != nil {
 		return err
 	}
-	var old []source
-	if err := b.eachRow(stored, run, func(src source) error { old = append(old, src); return nil }); err != nil {
+	var old []bucketSource
+	if err := b.eachRow(stored, run, func(src bucketSource) error { old = append(old, src); return nil }); err != nil {
 		return err
 	}
 	for _, src := range old {
@@ -425,12 +425,12 @@ func (b *totalsBuilder) writeBucket(m *metric, tier int, start int64, from *tota
 			b.sketches = append(b.sketches, rest[0].sketch)
 		}
 		if err := b.merge(&b.merged, b.sketches...); err != nil {
-			return b.damaged(tier, m, node, start, err)
+			return b.rowError(tier, m, node, start, err)
 		}
 		b.nodeRows(tier).Put(rows.Key{Start: start, Metric: m.number, Node: node}, b.merged)
 	}
 	if err := b.merge(&b.fleet, from.fleets...); err != nil {
-		return b.damaged(tier, m, allNodes, start, err)
+		return b.rowError(tier, m, allNodes, start, err)
 	}
 	b.set.Reset()
 	for _, node := range from.nodes {

@@ -75,7 +75,7 @@ func TestTotals_DeleteSparesTheTimeWithoutTheMetric(t *testing.T) {
 	db.add(newDelta(stray, "s0-0", 0, 1))
 	mustFlush(t, db.DB)
 	mustBuild(t, db.DB)
-	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: stray, Span: everything}})
+	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: stray, Span: allTime}})
 	if n := rowsRead(ctx, t, db.DB, window.Query{Metric: "lat{*}", Span: spanOf(50, 60)}); n != 1 {
 		t.Errorf("%d rows read in a bucket that the deleted metric never had, want 1", n)
 	}
@@ -87,12 +87,12 @@ func TestTotals_AreBuiltAfterTheClockWasPutBack(t *testing.T) {
 		db.add(fleetDeltas(20 + 10*i)...)
 	}
 	mustFlush(t, db.DB)
-	db.work = 50
+	db.rowsPerTx = 50
 	index, _ := db.Applied()
 	mustApply(t, db.DB, &Entry{Index: index + 1, Term: 1, ClockMs: 3_000_000, Kind: KindTick})
 	mustFlush(t, db.DB)
 	mustApply(t, db.DB, &Entry{Index: index + 2, Term: 1, ClockMs: 3_000_000, Kind: KindSetClock, SetMs: 2000})
-	db.work = defaultWork
+	db.rowsPerTx = defaultRowsPerTx
 	mustFlush(t, db.DB)
 	mustBuild(t, db.DB)
 }

@@ -16,29 +16,29 @@ import (
 type storedGrouping struct {
 	rows.Grouping
 	sliceSeconds int64 // to be built next; 0 before the first slice
-	damaged      bool  // the builder has met a damaged row, and has given up
+	corrupt      bool  // the builder has met a damaged row, and has given up
 }
 
 func readGrouping(tx *bbolt.Tx, number uint32) (rows.Grouping, error) {
-	b, err := get(tx, rows.TableGroupings, rows.NumberKey(nil, number))
+	b, err := readChecksummed(tx, rows.TableGroupings, rows.NumberKey(nil, number))
 	if err != nil {
 		return rows.Grouping{}, err
 	}
 	g, err := rows.ParseGrouping(b)
 	if err != nil {
-		return rows.Grouping{}, damagedAt(rows.TableGroupings, fmt.Sprint("grouping ", number), err)
+		return rows.Grouping{}, newDamagedError(rows.TableGroupings, fmt.Sprint("grouping ", number), err)
 	}
 	return g, nil
 }
 
 func readTotalRow(tx *bbolt.Tx, number uint32) (rows.TotalRow, error) {
-	b, err := get(tx, rows.TableTotals, rows.NumberKey(nil, number))
+	b, err := readChecksummed(tx, rows.TableTotals, rows.NumberKey(nil, number))
 	if err != nil {
 		return rows.TotalRow{}, err
 	}
 	t, err := rows.ParseTotalRow(b)
 	if err != nil {
-		return rows.TotalRow{}, damagedAt(rows.TableTotals, fmt.Sprint("total ", number-rows.FirstTotal), err)
+		return rows.TotalRow{}, newDamagedError(rows.TableTotals, fmt.Sprint("total ", number-rows.FirstTotal), err)
 	}
 	return t, nil
 }
@@ -48,8 +48,8 @@ func (s *state) hasRecord(number uint32) bool {
 	return number < s.metrics || number >= rows.FirstTotal && number-rows.FirstTotal < s.totals
 }
 
-// numbers yields the numbers of all metrics and then of all totals.
-func (s *state) numbers(yield func(uint32) bool) {
+// metricNumbers yields the numbers of all metrics and then of all totals.
+func (s *state) metricNumbers(yield func(uint32) bool) {
 	for n := range s.metrics {
 		if !yield(n) {
 			return
@@ -63,8 +63,8 @@ func (s *state) numbers(yield func(uint32) bool) {
 }
 
 // readTotals adds the groupings and totals of the file to the catalogue, which has its metrics.
-func (l *loaded) readTotals(tx *bbolt.Tx) error {
-	c := l.names
+func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
+	c := l.catalogue
 	for n := range l.state.groupings {
 		record, err := readGrouping(tx, n)
 		if err != nil {
@@ -72,7 +72,7 @@ func (l *loaded) readTotals(tx *bbolt.Tx) error {
 		}
 		f := c.families[record.Name]
 		if f == nil || f.labels == nil || record.Label != "" && f.labels[record.Label] == nil {
-			return damagedAt(rows.TableGroupings, fmt.Sprint("grouping ", n), fmt.Errorf("no metrics %q with the label %q", record.Name, record.Label))
+			return newDamagedError(rows.TableGroupings, fmt.Sprint("grouping ", n), fmt.Errorf("no metrics %q with the label %q", record.Name, record.Label))
 		}
 		c.newGrouping(f, record.Label, record.ByNode)
 		l.groupings = append(l.groupings, storedGrouping{Grouping: record})
@@ -83,7 +83,7 @@ func (l *loaded) readTotals(tx *bbolt.Tx) error {
 			return err
 		}
 		if row.Grouping >= l.state.groupings || c.groupings[row.Grouping].byValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
-			return damagedAt(rows.TableTotals, fmt.Sprint("total ", n), errors.New("of an unknown grouping, listed twice, or with other tiers"))
+			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("of an unknown grouping, listed twice, or with other tiers"))
 		}
 		c.newTotal(c.groupings[row.Grouping], row.Value)
 	}
@@ -93,7 +93,7 @@ func (l *loaded) readTotals(tx *bbolt.Tx) error {
 		}
 	}
 	if len(c.totals) > int(l.state.totals) {
-		return damagedAt(rows.TableTotals, c.totals[l.state.totals].name, rows.ErrMissing)
+		return newDamagedError(rows.TableTotals, c.totals[l.state.totals].name, rows.ErrMissing)
 	}
 	return nil
 }
@@ -121,12 +121,12 @@ func (f *flusher) grouping(g *grouping) *storedGrouping {
 
 // beginTotals notes the totals and groupings that the head has added or changed.
 func (f *flusher) beginTotals() error {
-	for _, g := range f.h.groupings {
+	for _, g := range f.frozen.groupings {
 		record := f.grouping(g)
-		record.Retired, record.Unbuilt = g.retired, everything // only a freeze changes g.retired
+		record.Retired, record.Unbuilt = g.retired, allTime // only a freeze changes g.retired
 	}
-	for n := f.before.totals; n < f.end.totals; n++ {
-		if _, err := f.metricRow(f.db.metricNumbered(rows.FirstTotal + n)); err != nil {
+	for n := f.fileState.totals; n < f.newState.totals; n++ {
+		if _, err := f.metricRow(f.db.metricByNumber(rows.FirstTotal + n)); err != nil {
 			return err
 		}
 	}
@@ -137,7 +137,7 @@ func (f *flusher) beginTotals() error {
 // change the metric. That includes its coarsened spans, because queries ignore these once
 // the metric has lost its last value.
 func (f *flusher) invalidateTotals(number uint32, r *removal) error {
-	m := f.db.metricNumbered(number)
+	m := f.db.metricByNumber(number)
 	row, err := f.metricRow(m)
 	if err != nil {
 		return err
@@ -146,18 +146,18 @@ func (f *flusher) invalidateTotals(number uint32, r *removal) error {
 	span, groupings := r.span.Intersect(m.extent), m.family.groupings
 	f.db.mu.RUnlock()
 	for _, c := range row.Coarsened {
-		span = hull(span, c.Span)
+		span = enclosingSpan(span, c.Span)
 	}
 	for _, g := range groupings {
 		if record := f.grouping(g); !record.Retired {
-			record.Unbuilt = hull(record.Unbuilt, span).Intersect(everything)
+			record.Unbuilt = enclosingSpan(record.Unbuilt, span).Intersect(allTime)
 		}
 	}
 	return nil
 }
 
-// hull returns the smallest span that holds two others.
-func hull(a, b window.Span) window.Span {
+// enclosingSpan returns the smallest span that holds two others.
+func enclosingSpan(a, b window.Span) window.Span {
 	switch {
 	case a.Empty():
 		return b
@@ -173,8 +173,8 @@ func (f *flusher) writeGroupings() {
 	}
 }
 
-// groupingsStored takes over the records that a transaction has committed. turn is held.
-func (db *DB) groupingsStored(changed map[uint32]*storedGrouping) {
+// commitGroupings takes over the records that a transaction has committed. turn is held.
+func (db *DB) commitGroupings(changed map[uint32]*storedGrouping) {
 	d := &db.durable
 	d.groupings = append(d.groupings, make([]storedGrouping, int(d.state.groupings)-len(d.groupings))...)
 	for number, record := range changed {

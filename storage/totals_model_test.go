@@ -27,7 +27,7 @@ var genOpenSelector = rapid.SampledFrom([]string{
 
 // build runs the builder of totals for a part of its work, or for all of it.
 func (m *tierMachine) build() {
-	m.db.work = rapid.SampledFrom([]int{0, 3, 1 << 16, 1 << 16}).Draw(m.t, "work")
+	m.db.rowsPerTx = rapid.SampledFrom([]int{0, 3, 1 << 16, 1 << 16}).Draw(m.t, "work")
 	if err := m.db.buildTotals(rapid.SampledFrom([]int{1, 5, 30}).Draw(m.t, "transactions")); err != nil {
 		m.t.Fatalf("buildTotals: %v", err)
 	}
@@ -56,7 +56,7 @@ func TestTotals_NeverChangeAnAnswer(t *testing.T) {
 		}
 		m.begin(ClusterFormat6)
 		defer func() { _ = m.db.Kill() }()
-		for len(m.db.names.named("m")) < minIndexed {
+		for len(m.db.catalogue.metricsNamed("m")) < minIndexed {
 			m.ingest()
 		}
 		actions := m.actions()

@@ -141,7 +141,7 @@ func TestTotals_BuilderSurvivesCrashes(t *testing.T) {
 	newest, all := window.Query{Metric: "lat{*}", Span: spanOf(30, 40), ByNode: true}, window.Query{Metric: "lat{*}", ByNode: true}
 	newestFirst := false
 	for crashes := 0; db.Stats().UnbuiltTotals > 0; crashes++ {
-		db.work = 0
+		db.rowsPerTx = 0
 		if err := db.buildTotals(1); err != nil || crashes > 200 {
 			t.Fatalf("buildTotals after %d crashes: %v", crashes, err)
 		}
@@ -183,12 +183,12 @@ func TestTotals_LabelWithManyValuesLosesThem(t *testing.T) {
 	if n := rowsRead(ctx, t, db.DB, window.Query{Metric: `lat{route="/1",*}`}); n != 8 {
 		t.Errorf("%d rows read, want those of the 8 label sets", n)
 	}
-	v, err := db.begin(ctx, nil)
+	v, err := db.openView(ctx, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer v.close()
-	for _, total := range db.names.totals {
+	for _, total := range db.catalogue.totals {
 		row, err := v.fileRow(&total.metric)
 		if got, want := row.EndsOf(0).Some, total.grouping.label != "route"; err != nil || got != want {
 			t.Errorf("%s has rows: %v, %v, want %v", total.name, got, err, want)
@@ -263,7 +263,7 @@ func TestTotals_AreOneStateUnderLoad(t *testing.T) {
 	}
 	for i := range int64(entries) {
 		if i%8 == 7 { // removes no value, but invalidates the totals
-			db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: `lat{__res_job="s0",env="prod",route="/1",status="1"}`, Nodes: []string{"s1-1"}, Span: everything}})
+			db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: `lat{__res_job="s0",env="prod",route="/1",status="1"}`, Nodes: []string{"s1-1"}, Span: allTime}})
 		} else {
 			db.apply(Entry{Kind: KindTick})
 		}
@@ -276,7 +276,7 @@ func TestTotals_AreOneStateUnderLoad(t *testing.T) {
 
 func TestState_WithTotalsIsPinned(t *testing.T) {
 	s := state{groupings: 2, totals: 300}
-	s.begin(1)
+	s.initTiers(1)
 	// No removals, rulings, coarse spans, tokens, marks or liveness, then both numbers.
 	const end = "0000" + "00" + "00" + "00" + "00" + "0000" + "02" + "ac02"
 	got, err := parseState(s.append(nil))
@@ -306,7 +306,7 @@ func TestTotals_UseTheSumsOfBatches(t *testing.T) {
 	mustApply(t, db.DB, batches(index+1, 1000, batch(100, 1, 0, all[0], all[1]), batch(101, 1, 0, all[2], all[4], all[3], all[5])))
 	var summed []int
 	for i, d := range db.current.bucket(rows.FirstTotal, 10).deltas {
-		if d.sum != nil {
+		if d.batchMerge != nil {
 			summed = append(summed, i)
 		}
 	}

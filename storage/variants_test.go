@@ -26,7 +26,7 @@ func (db variantsDB) add(deltas ...Delta) {
 func TestVariants_Rulings(t *testing.T) {
 	db := variantsDB{newDB(t), t}
 	rule := func(metric string, release bool) {
-		db.apply(Entry{Kind: KindQuarantine, Quarantine: &Quarantine{Deletion: Deletion{Metric: metric, Span: everything}, Release: release}})
+		db.apply(Entry{Kind: KindQuarantine, Quarantine: &Quarantine{Deletion: Deletion{Metric: metric, Span: allTime}, Release: release}})
 	}
 	check := func(step string, values uint64, inForce int) {
 		t.Helper()
@@ -44,7 +44,7 @@ func TestVariants_Rulings(t *testing.T) {
 	check("release of another label set", 1, 1)
 	rule(cart, true)
 	check("release of one service", 3, 2)
-	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: cart, Span: everything}})
+	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: cart, Span: allTime}})
 	db.add(newDelta(`lat{__res_job="cart"}`, "a", 0, 1, 2))
 	check("delete of the released service", 3, 2)
 	rule("lat", true)
@@ -57,6 +57,6 @@ func TestVariants_Rulings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: string(text), Span: everything}})
+	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: string(text), Span: allTime}})
 	check("delete of "+string(text), 7, 0)
 }

@@ -165,7 +165,7 @@ func deletingFixture(t testing.TB) string {
 		t.Fatal(err)
 	}
 	db := mustOpen(t, path, manual(t))
-	db.work = 1
+	db.rowsPerTx = 1
 	index, _ := db.Applied()
 	mustApply(t, db, deletion(index+1, 700_000, "m", window.Span{From: 0, To: 10}, "node-1*"))
 	mustFlush(t, db)

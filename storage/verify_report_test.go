@@ -122,10 +122,10 @@ func TestCheck_EndsWithItsContext(t *testing.T) {
 		mustApply(t, db, batches(round+2, 2000, batch(1, round+1, 0, deltas...)))
 	}
 	ended, cancel := context.WithCancel(ctx)
-	told := 0
-	_, err := db.Check(ended, func(uint64) { told++; cancel() })
-	if !errors.Is(err, context.Canceled) || told != 1 {
-		t.Errorf("Check = %v after progress was told %d times, want it to be cancelled after the first", err, told)
+	wantCompleteness := 0
+	_, err := db.Check(ended, func(uint64) { wantCompleteness++; cancel() })
+	if !errors.Is(err, context.Canceled) || wantCompleteness != 1 {
+		t.Errorf("Check = %v after progress was told %d times, want it to be cancelled after the first", err, wantCompleteness)
 	}
 }
 

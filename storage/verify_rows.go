@@ -20,7 +20,7 @@ func (v *verifier) checkBucket(metric uint32, start int64) error {
 	return nil
 }
 
-func (v *verifier) header(b []byte) (uint64, error) {
+func (v *verifier) sketchCount(b []byte) (uint64, error) {
 	h, err := sketch.ReadCompactHeader(b)
 	switch {
 	case err != nil:
@@ -33,27 +33,27 @@ func (v *verifier) header(b []byte) (uint64, error) {
 	return h.Count, nil
 }
 
-func (v *verifier) fleetRow(k rows.Key, row rows.FleetRow) error {
+func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 	if err := v.checkBucket(k.Metric, k.Start); err != nil {
 		return err
 	}
 	if _, err := rows.CheckNodeSet(row.Set, v.state.nodes); err != nil {
 		return err
 	}
-	count, err := v.header(row.Sketch)
+	count, err := v.sketchCount(row.Sketch)
 	if err != nil {
 		return err
 	}
-	if k.Start < v.fleet {
+	if k.Start < v.fleetCutoff {
 		return nil // expired, and to be dropped
 	}
 	ends := v.ends[k.Metric]
 	ends.Extend(k.Start)
 	v.ends[k.Metric] = ends
-	if k.Start >= v.node && v.names.numbered(k.Metric).hasNodeRows() {
-		v.fleets += count
+	if k.Start >= v.nodeCutoff && v.catalogue.byNumber(k.Metric).hasNodeRows() {
+		v.fleetValues += count
 	}
-	if v.weighRow(k, count); k.Metric >= rows.FirstTotal { // a total is compared with its members
+	if v.addToTotalChecks(k, count); k.Metric >= rows.FirstTotal { // a total is compared with its members
 		return nil
 	}
 	if c := v.rollUpCheckOf(v.tier, k.Metric, k.Start); c != nil {
@@ -67,20 +67,20 @@ func (v *verifier) fleetRow(k rows.Key, row rows.FleetRow) error {
 	}
 	m := v.metrics[k.Metric]
 	if m == nil {
-		m = &rows.MetricRow{Name: v.names.metrics[k.Metric].name}
+		m = &rows.MetricRow{Name: v.catalogue.metrics[k.Metric].name}
 		v.metrics[k.Metric] = m
 	}
 	m.Add(count, k.Start, false)
 	return nil
 }
 
-func (v *verifier) nodeRow(r rows.Record) error {
+func (v *verifier) checkNodeRow(r rows.Record) error {
 	k, value := r.Key, r.Value
-	if k.Start < v.node || v.state.isHalf(v.tier, v.width, k) {
-		_, err := v.header(value)
+	if k.Start < v.nodeCutoff || v.state.inPartialRollup(v.tier, v.width, k) {
+		_, err := v.sketchCount(value)
 		return err // expired and to be dropped, or not used yet
 	}
-	if k.Start != v.at.Start || k.Metric != v.at.Metric || v.want == 0 {
+	if k.Start != v.bucketKey.Start || k.Metric != v.bucketKey.Metric || v.wantBucketValues == 0 {
 		if err := v.endBucket(); err != nil {
 			return err
 		}
@@ -88,17 +88,17 @@ func (v *verifier) nodeRow(r rows.Record) error {
 			return err
 		}
 	}
-	if len(v.rest) == 0 || v.rest[0] != k.Node {
+	if len(v.remainingNodes) == 0 || v.remainingNodes[0] != k.Node {
 		return fmt.Errorf("node %d is not the next one that the fleet row counts", k.Node)
 	}
-	v.rest = v.rest[1:]
-	count, err := v.header(value)
+	v.remainingNodes = v.remainingNodes[1:]
+	count, err := v.sketchCount(value)
 	if err != nil {
 		return err
 	}
-	v.sum += count
-	v.sums += count
-	v.weighRow(k, count)
+	v.bucketValues += count
+	v.nodeValues += count
+	v.addToTotalChecks(k, count)
 	if v.tier > 0 || k.Metric >= rows.FirstTotal {
 		return nil
 	}
@@ -116,7 +116,7 @@ func (v *verifier) beginBucket(k rows.Key) error {
 	if err := v.checkBucket(k.Metric, k.Start); err != nil {
 		return err
 	}
-	if span := rows.ChunkBuckets * v.width; span.Floor(k.Start) != span.Floor(v.at.Start) {
+	if span := rows.ChunkBuckets * v.width; span.Floor(k.Start) != span.Floor(v.bucketKey.Start) {
 		clear(v.cursors) // each holds a block
 	}
 	cursor := v.cursors[k.Metric]
@@ -128,34 +128,34 @@ func (v *verifier) beginBucket(k rows.Key) error {
 	if row.Sketch == nil {
 		return cmp.Or(err, errors.New("the bucket has no fleet row"))
 	}
-	if v.rest, err = rows.AppendNumbers(v.rest[:0], row.Set, v.state.nodes); err != nil {
+	if v.remainingNodes, err = rows.AppendNumbers(v.remainingNodes[:0], row.Set, v.state.nodes); err != nil {
 		return err
 	}
-	v.want, err = v.header(row.Sketch)
-	v.at, v.sum = k, 0
+	v.wantBucketValues, err = v.sketchCount(row.Sketch)
+	v.bucketKey, v.bucketValues = k, 0
 	return err
 }
 
 func (v *verifier) endBucket() error {
-	if len(v.rest) > 0 {
-		return fmt.Errorf("the row of node %d is missing", v.rest[0])
+	if len(v.remainingNodes) > 0 {
+		return fmt.Errorf("the row of node %d is missing", v.remainingNodes[0])
 	}
-	if v.sum != v.want {
-		return fmt.Errorf("the nodes of a bucket hold %d values, its fleet row %d", v.sum, v.want)
+	if v.bucketValues != v.wantBucketValues {
+		return fmt.Errorf("the nodes of a bucket hold %d values, its fleet row %d", v.bucketValues, v.wantBucketValues)
 	}
 	return nil
 }
 
-// everything reports whether the base tier has all that was ever counted.
-func (v *verifier) everything() bool {
-	return len(v.cluster.Tiers) > 0 && v.state.kept.node[0] == window.MinTime && v.state.kept.fleet[0] == window.MinTime
+// nothingExpired reports whether the base tier has all that was ever counted.
+func (v *verifier) nothingExpired() bool {
+	return len(v.cluster.Tiers) > 0 && v.state.cutoffs.node[0] == window.MinTime && v.state.cutoffs.fleet[0] == window.MinTime
 }
 
 // checkCounters compares counters with those of the rows that are left, nil for
 // none.
 func (v *verifier) checkCounters(c rows.Counters, rows *rows.Counters) error {
 	switch {
-	case rows == nil && v.everything(), rows != nil && v.everything() && *rows != c:
+	case rows == nil && v.nothingExpired(), rows != nil && v.nothingExpired() && *rows != c:
 	case rows != nil && (rows.Count > c.Count || rows.First < c.First || rows.Last > c.Last):
 	default:
 		return nil
@@ -163,7 +163,7 @@ func (v *verifier) checkCounters(c rows.Counters, rows *rows.Counters) error {
 	return errors.New("the counters are not those of the rows")
 }
 
-func (v *verifier) seriesRow(r rows.Record) error {
+func (v *verifier) checkSeriesRow(r rows.Record) error {
 	row, err := v.rows.Series(v.state.nodes).Parse(r)
 	if err != nil {
 		return err
@@ -185,12 +185,12 @@ func (v *verifier) endSeries() error {
 		}
 	}
 	if len(v.series) > 0 {
-		return damagedAt(rows.TableSeries, "counters", fmt.Errorf("%d series have rows and no counters", len(v.series)))
+		return newDamagedError(rows.TableSeries, "counters", fmt.Errorf("%d series have rows and no counters", len(v.series)))
 	}
 	return nil
 }
 
-func (v *verifier) metricRow(table string, key, value []byte) error {
+func (v *verifier) checkMetricRow(table string, key, value []byte) error {
 	if len(key) != 4 {
 		return fmt.Errorf("a key of %d bytes", len(key))
 	}
@@ -216,9 +216,9 @@ func (v *verifier) metricRow(table string, key, value []byte) error {
 	return v.checkCounters(row.Counters, rows)
 }
 
-// others looks for tables and records that nothing explains.
-func (v *verifier) others() error {
-	want := map[string]uint32{rows.TableMetrics: v.state.metrics, rows.TableNodes: v.state.nodes, rows.TableProducers: uint32(v.durable.fileRows) + 1}
+// checkUnexpected looks for tables and records that nothing explains.
+func (v *verifier) checkUnexpected() error {
+	want := map[string]uint32{rows.TableMetrics: v.state.metrics, rows.TableNodes: v.state.nodes, rows.TableProducers: uint32(v.storedProducers.fileRows) + 1}
 	known := map[string]bool{rows.TableMeta: true, rows.TableSeries: true}
 	for _, t := range v.cluster.Tiers {
 		for _, name := range rows.TierTables(t.Width) {
@@ -238,7 +238,7 @@ func (v *verifier) others() error {
 			return fmt.Errorf("table %q is not known", name)
 		}
 		if counted && uint32(t.Stats().KeyN) != n {
-			return damagedAt(string(name), "all", fmt.Errorf("%d records, %d are right", t.Stats().KeyN, n))
+			return newDamagedError(string(name), "all", fmt.Errorf("%d records, %d are right", t.Stats().KeyN, n))
 		}
 		return nil
 	})
@@ -249,30 +249,30 @@ func checkSketch(compact []byte) error {
 	return err
 }
 
-// damagedRow is the error for a record of a table of blocks that is not right. It names a
+// rowError is the error for a record of a table of blocks that is not right. It names a
 // row in words, where its numbers name something.
-func (v *verifier) damagedRow(table string, k rows.Key, err error) *DamagedError {
+func (v *verifier) rowError(table string, k rows.Key, err error) *DamagedError {
 	text := "key " + rows.KeyText(k.Append(nil))
-	if v.names == nil || table == rows.TableSeries || v.names.numbered(k.Metric) == nil {
-		return damagedAt(table, text, err)
+	if v.catalogue == nil || table == rows.TableSeries || v.catalogue.byNumber(k.Metric) == nil {
+		return newDamagedError(table, text, err)
 	}
 	id := window.AllNodes
-	if k.Node < v.names.nodes.len() {
-		id = v.names.nodes.id(k.Node)
+	if k.Node < v.catalogue.nodes.len() {
+		id = v.catalogue.nodes.id(k.Node)
 	}
-	return damagedAt(table, text+": "+rowName(v.names.numbered(k.Metric).name, id, window.Bucket{Start: k.Start, Width: v.width}), err)
+	return newDamagedError(table, text+": "+rowName(v.catalogue.byNumber(k.Metric).name, id, window.Bucket{Start: k.Start, Width: v.width}), err)
 }
 
-// damagedBlock reports a block that cannot be read, with the metric or the time of its records.
+// reportCorruptBlock reports a block that cannot be read, with the metric or the time of its records.
 // The key is nil if the table as a whole is at fault.
-func (v *verifier) damagedBlock(table string, key []byte, err error) error {
+func (v *verifier) reportCorruptBlock(table string, key []byte, err error) error {
 	text := "key " + rows.KeyText(key)
 	switch k, bad := rows.ParseKey(key); {
 	case key == nil:
 		text = "all"
-	case bad != nil || v.names == nil:
-	case table == rows.TableSeries && k.Start >= 0 && k.Start < int64(len(v.names.metrics)):
-		text += fmt.Sprintf(": series of metric %q", v.names.metrics[k.Start].name)
+	case bad != nil || v.catalogue == nil:
+	case table == rows.TableSeries && k.Start >= 0 && k.Start < int64(len(v.catalogue.metrics)):
+		text += fmt.Sprintf(": series of metric %q", v.catalogue.metrics[k.Start].name)
 	case table != rows.TableSeries && k.Start >= window.MinTime && k.Start < window.MaxTime:
 		b := window.Bucket{Start: k.Start, Width: v.width}
 		if table == rows.FleetTable(v.width) {
@@ -280,6 +280,6 @@ func (v *verifier) damagedBlock(table string, key []byte, err error) error {
 		}
 		text += fmt.Sprintf(": rows of bucket %v", b)
 	}
-	v.found(damagedAt(table, text, err))
-	return v.seen()
+	v.addCorrupt(newDamagedError(table, text, err))
+	return v.countRecord()
 }

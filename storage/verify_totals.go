@@ -23,21 +23,21 @@ var weightSeed = maphash.MakeSeed()
 
 // beginTotals prepares the checks of all totals.
 func (v *verifier) beginTotals() {
-	v.totals = make([]totalCheck, len(v.names.totals))
-	for i, t := range v.names.totals {
+	v.totals = make([]totalCheck, len(v.catalogue.totals))
+	for i, t := range v.catalogue.totals {
 		v.totals[i].unbuilt = v.groupings[t.grouping.number].Unbuilt
 		for _, m := range t.members {
 			if m.coarsened {
-				v.totals[i].coarsened = together(v.totals[i].coarsened, v.coarsened[m.number])
+				v.totals[i].coarsened = unionCoarsened(v.totals[i].coarsened, v.coarsened[m.number])
 			}
 		}
 	}
 }
 
-// weighRow enters a row of the tier at hand into the checks that it concerns. The node of a
+// addToTotalChecks enters a row of the tier at hand into the checks that it concerns. The node of a
 // fleet row is allNodes.
-func (v *verifier) weighRow(k rows.Key, count uint64) {
-	m, b := v.names.numbered(k.Metric), window.Span{From: k.Start, To: k.Start + int64(v.width)}
+func (v *verifier) addToTotalChecks(k rows.Key, count uint64) {
+	m, b := v.catalogue.byNumber(k.Metric), window.Span{From: k.Start, To: k.Start + int64(v.width)}
 	if m.total == nil && len(m.totals) == 0 || v.tier > 0 && b.To > v.state.rolledUp[v.tier] { // totals are rolled up last
 		return
 	}
@@ -58,7 +58,7 @@ func (v *verifier) weighRow(k rows.Key, count uint64) {
 func (v *verifier) endTotals() error {
 	for i := range v.totals {
 		if v.totals[i].balance != 0 {
-			return damagedAt(rows.TableTotals, fmt.Sprintf("%s, buckets of %v", v.names.totals[i].name, v.width), errors.New("its rows are not the merge of its metrics' rows"))
+			return newDamagedError(rows.TableTotals, fmt.Sprintf("%s, buckets of %v", v.catalogue.totals[i].name, v.width), errors.New("its rows are not the merge of its metrics' rows"))
 		}
 	}
 	return nil

@@ -18,7 +18,7 @@ import (
 // order in which the log first named them. Every time comes once, in the finest
 // tier that still keeps it. It ends at the first error of fn.
 func (db *DB) Walk(ctx context.Context, fn func(Row) error) (index uint64, err error) {
-	v, err := db.begin(ctx, nil)
+	v, err := db.openView(ctx, nil)
 	if err != nil {
 		return 0, err
 	}
@@ -27,21 +27,21 @@ func (db *DB) Walk(ctx context.Context, fn func(Row) error) (index uint64, err e
 }
 
 func (v *view) walk(ctx context.Context, fn func(Row) error) error {
-	acc := v.db.accumulator(v.cluster.Precision)
+	acc := v.db.getAccumulator(v.cluster.Precision)
 	defer v.db.accumulators.Put(acc)
 	w := &walker{search: search{view: v, ctx: ctx, fleet: true}, acc: acc}
 	w.fn = func(r Row) error { return fileops.Unguarded(func() error { return fn(r) }) }
 	return fileops.Guard(func() error {
 		for _, m := range v.metrics {
-			if err := w.look(m); err != nil {
+			if err := w.selectMetric(m); err != nil {
 				return err
 			}
-			if err := w.eachTier(w.fleetRegion); err != nil {
+			if err := w.eachTier(w.walkFleetRows); err != nil {
 				return err
 			}
 		}
 		w.fleet = false
-		return w.eachTier(w.nodeRegion)
+		return w.eachTier(w.walkNodeRows)
 	})
 }
 
@@ -56,10 +56,10 @@ type walker struct {
 // eachTier calls fn for each tier, the coarsest and so the oldest first, after it
 // has set span and runs to the times that no finer tier keeps.
 func (w *walker) eachTier(fn func(tier int) error) error {
-	for _, r := range w.resolution().tierSpans() {
+	for _, r := range w.resolver().tierSpans() {
 		w.span = r.span
-		rolledUp := w.file.rolledUp[:min(r.tier+1, len(w.file.rolledUp))]
-		w.runs = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.above(w.file.dropped(w.fleet)))
+		rolledUp := w.fileState.rolledUp[:min(r.tier+1, len(w.fileState.rolledUp))]
+		w.runs = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.maskFinerTiers(w.fileState.dropCutoffs(w.fleet)))
 		if err := fn(r.tier); err != nil {
 			return err
 		}
@@ -67,14 +67,14 @@ func (w *walker) eachTier(fn func(tier int) error) error {
 	return nil
 }
 
-// fleetRegion hands over the fleet rows of a metric in the buckets of one tier.
-func (w *walker) fleetRegion(tier int) error {
+// walkFleetRows hands over the fleet rows of a metric in the buckets of one tier.
+func (w *walker) walkFleetRows(tier int) error {
 	width := w.cluster.Tiers[tier].Width
 	var at window.Bucket
 	w.acc.Reset(w.cluster.Precision)
 	w.nodeSet.Reset()
-	err := w.sources(func(src source) error {
-		if err := w.alive(w.ctx); err != nil {
+	err := w.eachTargetSource(func(src bucketSource) error {
+		if err := w.checkAborted(w.ctx); err != nil {
 			return err
 		}
 		if b := width.Bucket(src.Start); b != at {
@@ -89,10 +89,10 @@ func (w *walker) fleetRegion(tier int) error {
 				err = w.nodeSet.Union(src.row.Set, w.nodes.len())
 			}
 			if err != nil {
-				return w.damaged(w.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
+				return w.rowError(w.metric, rows.FleetTable(src.Width), window.AllNodes, src.Bucket, err)
 			}
 		}
-		return w.mergeCells(src.cells, &w.nodeSet)
+		return w.mergeHeadBuckets(src.headBuckets, &w.nodeSet)
 	})
 	if err != nil {
 		return err
@@ -103,15 +103,15 @@ func (w *walker) fleetRegion(tier int) error {
 // row returns a row of the metric, or of the one that it is the shadow of.
 func (m *metric) row(node string, b window.Bucket, sketch []byte) Row {
 	name := window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
-	return Row{Metric: name, Quarantined: m.shadow, Node: node, Bucket: b, Sketch: sketch}
+	return Row{Metric: name, Quarantined: m.isShadow, Node: node, Bucket: b, Sketch: sketch}
 }
 
-// mergeCells merges the head's deltas of one bucket.
-func (w *walker) mergeCells(cells []bucketView, nodes *rows.NodeSet) error {
+// mergeHeadBuckets merges the head's deltas of one bucket.
+func (w *walker) mergeHeadBuckets(cells []bucketView, nodes *rows.NodeSet) error {
 	for _, c := range cells {
 		for _, d := range c.deltas {
 			if err := w.acc.MergeCompact(d.sketch); err != nil {
-				return w.damaged(w.metric, "head", w.nodes.id(d.node), w.cluster.Tiers.Base().Bucket(c.start), err)
+				return w.rowError(w.metric, "head", w.nodes.id(d.node), w.cluster.Tiers.Base().Bucket(c.start), err)
 			}
 			nodes.Add(d.node)
 		}
@@ -137,24 +137,24 @@ func (w *walker) emitFleet(b window.Bucket) error {
 	return w.fn(row)
 }
 
-// piece is a node row of the file, or a delta of the head.
-type piece struct {
+// rowFragment is a node row of the file, or a delta of the head.
+type rowFragment struct {
 	metric, node uint32
 	bucket       window.Bucket
 	sketch       []byte
 }
 
-// nodeRegion hands over the node rows of all metrics in the buckets of one tier,
+// walkNodeRows hands over the node rows of all metrics in the buckets of one tier,
 // a bucket at a time.
-func (w *walker) nodeRegion(tier int) error {
+func (w *walker) walkNodeRows(tier int) error {
 	width := w.cluster.Tiers[tier].Width
-	head := w.headPieces()
+	head := w.headFragments()
 	for len(head) > 0 && head[0].bucket.Start < w.span.From { // they are sorted by time
 		head = head[1:]
 	}
-	var pieces []piece
+	var pieces []rowFragment
 	var at window.Bucket
-	add := func(p piece) error {
+	add := func(p rowFragment) error {
 		if b := width.Bucket(p.bucket.Start); b != at {
 			if err := w.emitNodes(at, pieces); err != nil {
 				return err
@@ -173,7 +173,7 @@ func (w *walker) nodeRegion(tier int) error {
 		return nil
 	}
 	for _, run := range w.runs {
-		err := w.nodeScan(run, func(p piece) error {
+		err := w.nodeScan(run, func(p rowFragment) error {
 			if err := until(p.bucket.Start); err != nil {
 				return err
 			}
@@ -189,37 +189,37 @@ func (w *walker) nodeRegion(tier int) error {
 	return w.emitNodes(at, pieces)
 }
 
-// headPieces returns the deltas of the head by time.
-func (w *walker) headPieces() []piece {
+// headFragments returns the deltas of the head by time.
+func (w *walker) headFragments() []rowFragment {
 	base := w.cluster.Tiers.Base()
-	var pieces []piece
+	var pieces []rowFragment
 	for _, m := range w.metrics {
-		for _, c := range w.view.cells(m.number) {
+		for _, c := range w.view.headBuckets(m.number) {
 			for _, d := range c.deltas {
-				pieces = append(pieces, piece{m.number, d.node, base.Bucket(c.start), d.sketch})
+				pieces = append(pieces, rowFragment{m.number, d.node, base.Bucket(c.start), d.sketch})
 			}
 		}
 	}
-	slices.SortStableFunc(pieces, func(a, b piece) int { return cmp.Compare(a.bucket.Start, b.bucket.Start) })
+	slices.SortStableFunc(pieces, func(a, b rowFragment) int { return cmp.Compare(a.bucket.Start, b.bucket.Start) })
 	return pieces
 }
 
 // nodeScan calls fn for the node rows of one run.
-func (w *walker) nodeScan(run window.Run, fn func(piece) error) error {
+func (w *walker) nodeScan(run window.Run, fn func(rowFragment) error) error {
 	table := rows.NodeTable(run.Width)
-	if len(w.file.rolledUp) == 0 { // the file is not initialised, and has no tables of rows
+	if len(w.fileState.rolledUp) == 0 { // the file is not initialised, and has no tables of rows
 		return nil
 	}
 	for r, err := range w.view.rows.Nodes(run.Width).Records(rows.Key{Start: run.Span.From}, run.Span.To) {
 		switch {
 		case err != nil:
-			return damagedAt(table, "key "+rows.KeyText(r.Append(nil)), err)
-		case r.Metric >= rows.FirstTotal && w.file.hasRecord(r.Metric):
+			return newDamagedError(table, "key "+rows.KeyText(r.Append(nil)), err)
+		case r.Metric >= rows.FirstTotal && w.fileState.hasRecord(r.Metric):
 			continue
 		case int(r.Metric) >= len(w.metrics) || r.Node >= w.nodes.len():
-			return damagedAt(table, "a key that names nothing", rows.ErrNodeSet)
+			return newDamagedError(table, "a key that names nothing", rows.ErrNodeSet)
 		}
-		if err := fn(piece{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
+		if err := fn(rowFragment{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
 			return err
 		}
 	}
@@ -227,15 +227,15 @@ func (w *walker) nodeScan(run window.Run, fn func(piece) error) error {
 }
 
 // emitNodes merges the pieces of one bucket row by row and hands the rows over.
-func (w *walker) emitNodes(b window.Bucket, pieces []piece) error {
-	byRow := func(x, y piece) int {
+func (w *walker) emitNodes(b window.Bucket, pieces []rowFragment) error {
+	byRow := func(x, y rowFragment) int {
 		return cmp.Or(cmp.Compare(x.metric, y.metric), cmp.Compare(x.node, y.node))
 	}
 	if !slices.IsSortedFunc(pieces, byRow) {
 		slices.SortStableFunc(pieces, byRow)
 	}
 	for len(pieces) > 0 {
-		if err := w.alive(w.ctx); err != nil {
+		if err := w.checkAborted(w.ctx); err != nil {
 			return err
 		}
 		row := pieces[0]
@@ -251,7 +251,7 @@ func (w *walker) emitNodes(b window.Bucket, pieces []piece) error {
 		for len(pieces) > 0 && byRow(pieces[0], row) == 0 {
 			p := pieces[0]
 			if err := w.acc.MergeCompact(p.sketch); err != nil {
-				return w.damaged(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.id(p.node), p.bucket, err)
+				return w.rowError(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.id(p.node), p.bucket, err)
 			}
 			pieces = pieces[1:]
 		}
@@ -268,7 +268,7 @@ func (w *walker) emitNodes(b window.Bucket, pieces []piece) error {
 }
 
 // emitNode hands over a row of one piece, as most are. It needs no merge.
-func (w *walker) emitNode(p piece, b window.Bucket) error {
+func (w *walker) emitNode(p rowFragment, b window.Bucket) error {
 	h, err := sketch.ReadCompactHeader(p.sketch)
 	if err == nil && h.Precision != w.cluster.Precision {
 		err = sketch.ErrPrecision
@@ -277,7 +277,7 @@ func (w *walker) emitNode(p piece, b window.Bucket) error {
 		w.encoded, err = sketch.AppendExpanded(w.encoded[:0], p.sketch)
 	}
 	if err != nil {
-		return w.damaged(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.id(p.node), p.bucket, err)
+		return w.rowError(w.metric, rows.NodeTable(p.bucket.Width), w.nodes.id(p.node), p.bucket, err)
 	}
 	return w.fn(w.metric.row(w.nodes.id(p.node), b, w.encoded))
 }
@@ -293,7 +293,7 @@ func (db *DB) Producers(fn func(ProducerID, ProducerState)) {
 // each calls fn for those that are not forgotten at a log clock.
 func (t producers) each(clockMs int64, fn func(ProducerID, ProducerState)) {
 	for id, p := range t {
-		if !p.forgotten(clockMs) {
+		if !p.isExpired(clockMs) {
 			fn(id, p.state())
 		}
 	}
@@ -306,7 +306,7 @@ func (db *DB) ProducersOf(ids []ProducerID) (map[ProducerID]ProducerState, uint6
 	defer db.mu.RUnlock()
 	known := make(map[ProducerID]ProducerState, len(ids))
 	for _, id := range ids {
-		if p := db.producers[id]; p != nil && !p.forgotten(db.live.expiryMs) {
+		if p := db.producers[id]; p != nil && !p.isExpired(db.live.expiryMs) {
 			known[id] = p.state()
 		}
 	}
@@ -319,14 +319,14 @@ func (db *DB) Unsettled(id ProducerID, upTo uint64) uint64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	p := db.producers[id]
-	if p == nil || p.forgotten(db.live.expiryMs) {
+	if p == nil || p.isExpired(db.live.expiryMs) {
 		return upTo
 	}
 	if upTo <= p.low {
 		return 0
 	}
 	missing := upTo - p.low
-	for _, a := range p.ahead {
+	for _, a := range p.outOfOrder {
 		if a.seq <= upTo {
 			missing--
 		}

@@ -26,8 +26,8 @@ const (
 	// 1.4 times faster to read than 4 KiB; 64 KiB multiplies small commits.
 	PageSize = 16 << 10
 
-	// lockWait is how long Open waits for another process to let go.
-	lockWait = 500 * time.Millisecond
+	// lockTimeout is how long Open waits for another process to let go.
+	lockTimeout = 500 * time.Millisecond
 )
 
 // mmapSizes are how much address space is tried to be reserved, so that growing
@@ -75,7 +75,7 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 		err = fileops.Guard(func() error {
 			var err error
 			f.DB, err = bbolt.Open(path, 0o600, &bbolt.Options{
-				Timeout:         lockWait,
+				Timeout:         lockTimeout,
 				PageSize:        PageSize,
 				FreelistType:    bbolt.FreelistMapType,
 				InitialMmapSize: int(size),
@@ -87,7 +87,7 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 			})
 			return err
 		})
-		if !refusesMapping(err) {
+		if !isMmapRefused(err) {
 			break
 		}
 	}
@@ -106,9 +106,9 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 	return f, f.Check()
 }
 
-// refusesMapping tells the system's refusal of so much address space from the
+// isMmapRefused tells the system's refusal of so much address space from the
 // errors that less of it would not cure.
-func refusesMapping(err error) bool {
+func isMmapRefused(err error) bool {
 	var path *fs.PathError
 	var number syscall.Errno
 	return errors.As(err, &number) && !errors.As(err, &path)

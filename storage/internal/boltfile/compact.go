@@ -12,13 +12,13 @@ import (
 )
 
 const (
-	// A file of at least compactBytes of which more than half holds nothing is
+	// A file of at least minCompactBytes of which more than half holds nothing is
 	// compacted when it is opened. Free pages are used again, so that less than
 	// half is not worth the copy.
-	compactBytes = 1 << 20
+	minCompactBytes = 1 << 20
 
-	// compactTx is how many bytes a transaction of the copy holds in memory.
-	compactTx = 16 << 20
+	// compactTxBytes is how many bytes a transaction of the copy holds in memory.
+	compactTxBytes = 16 << 20
 
 	compactSuffix = ".compact"
 )
@@ -26,7 +26,7 @@ const (
 // Wasteful reports whether a file is worth compacting when it is opened.
 func (f *File) Wasteful() bool {
 	size, free := f.SizeAndFree()
-	return size >= compactBytes && free > size/2
+	return size >= minCompactBytes && free > size/2
 }
 
 // SizeAndFree returns the size of the file's pages and how much of them holds nothing.
@@ -56,7 +56,7 @@ func RemoveCopy(temporary string) error {
 
 // Compacted is Rewrite with a copy of f, which is the file at path.
 func (f *File) Compacted(path string, open OpenFunc) (*File, error) {
-	into, err := Rewrite(path, path+compactSuffix, open, func(into *File) error { return bbolt.Compact(into.DB, f.DB, compactTx) })
+	into, err := Rewrite(path, path+compactSuffix, open, func(into *File) error { return bbolt.Compact(into.DB, f.DB, compactTxBytes) })
 	if err != nil {
 		return nil, fmt.Errorf("compact %s: %w", path, err)
 	}

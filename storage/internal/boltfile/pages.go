@@ -44,27 +44,27 @@ const (
 	flagFreelist = 16
 	elementTable = 1
 
-	metaSize    = 64 // with the checksum
-	noFreelist  = ^uint64(0)
-	maxDepth    = 48 // of a tree: far more than a file of any size has
-	firstPage   = 2  // behind the two meta pages
-	longCounter = 0xffff
+	metaSize      = 64 // with the checksum
+	noFreelist    = ^uint64(0)
+	maxDepth      = 48 // of a tree: far more than a file of any size has
+	firstPage     = 2  // behind the two meta pages
+	countOverflow = 0xffff
 )
 
 var native = binary.NativeEndian
 
 // pageChecker walks the pages that a transaction sees.
 type pageChecker struct {
-	r    io.ReaderAt
-	size uint64 // of a page
-	end  uint64 // pages in the file
-	used []uint64
-	stop func() error // called for every page, unless it is nil; its error ends the check
+	r            io.ReaderAt
+	pageSize     uint64 // of a page
+	pageCount    uint64 // pages in the file
+	used         []uint64
+	checkAborted func() error // called for every page, unless it is nil; its error ends the check
 }
 
-// pagesOf returns a checker of what a transaction sees, and where it begins: the
+// newPageChecker returns a checker of what a transaction sees, and where it begins: the
 // root of the tables, and the free list.
-func pagesOf(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChecker, root, freelist uint64, err error) {
+func newPageChecker(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChecker, root, freelist uint64, err error) {
 	size := tx.DB().Info().PageSize
 	front, err := MetaPages(tx, 2*size)
 	if err != nil && len(front) < 2*size {
@@ -76,11 +76,11 @@ func pagesOf(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChecker, ro
 	if native.Uint64(m[metaSize-8:]) != h.Sum64() {
 		return nil, 0, 0, fmt.Errorf("%w: the meta page has a wrong checksum", fileops.ErrPages)
 	}
-	c = &pageChecker{r: r, size: uint64(size), end: native.Uint64(m[40:]), stop: stop}
-	if uint64(tx.Size()) != c.end*c.size {
-		return nil, 0, 0, fmt.Errorf("%w: %d pages in %d bytes", fileops.ErrPages, c.end, tx.Size())
+	c = &pageChecker{r: r, pageSize: uint64(size), pageCount: native.Uint64(m[40:]), checkAborted: stop}
+	if uint64(tx.Size()) != c.pageCount*c.pageSize {
+		return nil, 0, 0, fmt.Errorf("%w: %d pages in %d bytes", fileops.ErrPages, c.pageCount, tx.Size())
 	}
-	c.used = make([]uint64, (c.end+63)/64)
+	c.used = make([]uint64, (c.pageCount+63)/64)
 	return c, native.Uint64(m[16:]), native.Uint64(m[32:]), nil
 }
 
@@ -88,20 +88,20 @@ func pagesOf(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChecker, ro
 // without harm, and is used once, or free. With writers it is whole false: what is
 // free changes, and only what the transaction sees is checked.
 func CheckPages(tx *bbolt.Tx, r io.ReaderAt, whole bool, stop func() error) error {
-	c, root, freelist, err := pagesOf(tx, r, stop)
+	c, root, freelist, err := newPageChecker(tx, r, stop)
 	if err != nil {
 		return err
 	}
-	if err := c.tree(root, 0, nil, nil, true); err != nil {
+	if err := c.checkTree(root, 0, nil, nil, true); err != nil {
 		return err
 	}
 	if !whole || freelist == noFreelist {
 		return nil
 	}
-	if err := c.free(freelist); err != nil {
+	if err := c.checkFreelist(freelist); err != nil {
 		return err
 	}
-	for id := uint64(firstPage); id < c.end; id++ {
+	for id := uint64(firstPage); id < c.pageCount; id++ {
 		if c.used[id/64]&(1<<(id%64)) == 0 {
 			return pageError(id, "is neither used nor free")
 		}
@@ -112,19 +112,19 @@ func CheckPages(tx *bbolt.Tx, r io.ReaderAt, whole bool, stop func() error) erro
 // checkTables checks only the pages that name the tables, with the small tables
 // in them, which is what bbolt may copy to the heap.
 func checkTables(tx *bbolt.Tx, r io.ReaderAt) error {
-	c, root, _, err := pagesOf(tx, r, nil)
+	c, root, _, err := newPageChecker(tx, r, nil)
 	if err != nil {
 		return err
 	}
-	return c.tree(root, 0, nil, nil, false)
+	return c.checkTree(root, 0, nil, nil, false)
 }
 
 func pageError(id uint64, format string, args ...any) error {
 	return fmt.Errorf("%w: page %d: %s", fileops.ErrPages, id, fmt.Sprintf(format, args...))
 }
 
-// use marks pages, each once.
-func (c *pageChecker) use(id, n uint64) error {
+// markUsed marks pages, each once.
+func (c *pageChecker) markUsed(id, n uint64) error {
 	for ; n > 0; id, n = id+1, n-1 {
 		if c.used[id/64]&(1<<(id%64)) != 0 {
 			return pageError(id, "is used twice")
@@ -134,63 +134,63 @@ func (c *pageChecker) use(id, n uint64) error {
 	return nil
 }
 
-// read returns a page with those that it goes on in.
-func (c *pageChecker) read(id uint64) ([]byte, error) {
-	if c.stop != nil {
-		if err := c.stop(); err != nil {
+// readPage returns a page with those that it goes on in.
+func (c *pageChecker) readPage(id uint64) ([]byte, error) {
+	if c.checkAborted != nil {
+		if err := c.checkAborted(); err != nil {
 			return nil, err
 		}
 	}
-	if id < firstPage || id >= c.end {
-		return nil, pageError(id, "is none of the %d of the file", c.end)
+	if id < firstPage || id >= c.pageCount {
+		return nil, pageError(id, "is none of the %d of the file", c.pageCount)
 	}
-	p := make([]byte, c.size)
-	if _, err := c.r.ReadAt(p, int64(id*c.size)); err != nil {
+	p := make([]byte, c.pageSize)
+	if _, err := c.r.ReadAt(p, int64(id*c.pageSize)); err != nil {
 		return nil, pageError(id, "%v", err)
 	}
 	if got := native.Uint64(p); got != id {
 		return nil, pageError(id, "says that it is page %d", got)
 	}
 	more := uint64(native.Uint32(p[12:]))
-	if more >= c.end-id {
-		return nil, pageError(id, "goes on for %d pages, %d are left", more, c.end-id-1)
+	if more >= c.pageCount-id {
+		return nil, pageError(id, "goes on for %d pages, %d are left", more, c.pageCount-id-1)
 	}
-	if err := c.use(id, 1+more); err != nil {
+	if err := c.markUsed(id, 1+more); err != nil {
 		return nil, err
 	}
 	if more > 0 {
-		p = append(p, make([]byte, more*c.size)...)
-		if _, err := c.r.ReadAt(p[c.size:], int64((id+1)*c.size)); err != nil {
+		p = append(p, make([]byte, more*c.pageSize)...)
+		if _, err := c.r.ReadAt(p[c.pageSize:], int64((id+1)*c.pageSize)); err != nil {
 			return nil, pageError(id, "%v", err)
 		}
 	}
 	return p, nil
 }
 
-// child is a page below a branch, or the root of a table, and the keys that may
+// childPage is a page below a branch, or the root of a table, and the keys that may
 // be in it: from low on, and below high unless that is nil.
-type child struct {
+type childPage struct {
 	id        uint64
 	low, high []byte
 }
 
-// tree checks a page and those below it. Keys lie in [low, high). Tables in it are
+// checkTree checks a page and those below it. Keys lie in [low, high). Tables in it are
 // entered if deep says so; small ones are always checked.
-func (c *pageChecker) tree(id uint64, depth int, low, high []byte, deep bool) error {
+func (c *pageChecker) checkTree(id uint64, depth int, low, high []byte, deep bool) error {
 	if depth > maxDepth {
 		return pageError(id, "lies %d pages deep", depth)
 	}
-	p, err := c.read(id)
+	p, err := c.readPage(id)
 	if err != nil {
 		return err
 	}
-	var below []child
+	var below []childPage
 	flags := native.Uint16(p[8:])
 	switch flags {
 	case flagBranch:
-		below, err = c.branch(id, p, low, high)
+		below, err = c.checkBranch(id, p, low, high)
 	case flagLeaf:
-		below, err = c.leaf(id, p, low, high, true)
+		below, err = c.checkLeaf(id, p, low, high, true)
 	default:
 		return pageError(id, "has flags %#x", flags)
 	}
@@ -198,15 +198,15 @@ func (c *pageChecker) tree(id uint64, depth int, low, high []byte, deep bool) er
 		return err
 	}
 	for _, b := range below {
-		if err := c.tree(b.id, depth+1, b.low, b.high, deep); err != nil {
+		if err := c.checkTree(b.id, depth+1, b.low, b.high, deep); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// elements returns how many elements a page has, whose table must fit.
-func elements(id uint64, p []byte) (int, error) {
+// elementCount returns how many elements a page has, whose table must fit.
+func elementCount(id uint64, p []byte) (int, error) {
 	n := int(native.Uint16(p[10:]))
 	if pageHeader+n*elementSize > len(p) {
 		return 0, pageError(id, "of %d bytes cannot have %d elements", len(p), n)
@@ -214,8 +214,8 @@ func elements(id uint64, p []byte) (int, error) {
 	return n, nil
 }
 
-// field cuts bytes at pos, counted from the element at.
-func field(id uint64, p []byte, at int, pos, size uint64) ([]byte, error) {
+// elementBytes cuts bytes at pos, counted from the element at.
+func elementBytes(id uint64, p []byte, at int, pos, size uint64) ([]byte, error) {
 	from := uint64(at) + pos
 	if from+size > uint64(len(p)) {
 		return nil, pageError(id, "an element points behind its end")
@@ -223,8 +223,8 @@ func field(id uint64, p []byte, at int, pos, size uint64) ([]byte, error) {
 	return p[from : from+size], nil
 }
 
-// order checks that a key comes behind the one before, and in its bounds.
-func order(id uint64, first bool, before, key, low, high []byte) error {
+// checkKeyOrder checks that a key comes behind the one before, and in its bounds.
+func checkKeyOrder(id uint64, first bool, before, key, low, high []byte) error {
 	switch {
 	case !first && bytes.Compare(before, key) >= 0:
 		return pageError(id, "keys out of order")
@@ -234,10 +234,10 @@ func order(id uint64, first bool, before, key, low, high []byte) error {
 	return nil
 }
 
-// branch checks a branch page and returns the pages below. bbolt does not lower
+// checkBranch checks a branch page and returns the pages below. bbolt does not lower
 // the first key when a lower one is put below it later.
-func (c *pageChecker) branch(id uint64, p, low, high []byte) (below []child, err error) {
-	n, err := elements(id, p)
+func (c *pageChecker) checkBranch(id uint64, p, low, high []byte) (below []childPage, err error) {
+	n, err := elementCount(id, p)
 	if err != nil {
 		return nil, err
 	}
@@ -247,9 +247,9 @@ func (c *pageChecker) branch(id uint64, p, low, high []byte) (below []child, err
 	var before []byte
 	for i := range n {
 		at := pageHeader + i*elementSize
-		key, err := field(id, p, at, uint64(native.Uint32(p[at:])), uint64(native.Uint32(p[at+4:])))
+		key, err := elementBytes(id, p, at, uint64(native.Uint32(p[at:])), uint64(native.Uint32(p[at+4:])))
 		if err == nil {
-			err = order(id, i == 0, before, key, nil, high)
+			err = checkKeyOrder(id, i == 0, before, key, nil, high)
 		}
 		if err != nil {
 			return nil, err
@@ -258,7 +258,7 @@ func (c *pageChecker) branch(id uint64, p, low, high []byte) (below []child, err
 		if i > 0 {
 			below[i-1].high = key
 		}
-		b := child{id: native.Uint64(p[at+8:]), low: key, high: high}
+		b := childPage{id: native.Uint64(p[at+8:]), low: key, high: high}
 		if i == 0 {
 			b.low = low
 		}
@@ -267,10 +267,10 @@ func (c *pageChecker) branch(id uint64, p, low, high []byte) (below []child, err
 	return below, nil
 }
 
-// leaf checks a leaf page, or with tables false a small table in one, and returns the
+// checkLeaf checks a leaf page, or with tables false a small table in one, and returns the
 // roots of the tables in it.
-func (c *pageChecker) leaf(id uint64, p, low, high []byte, tables bool) (roots []child, err error) {
-	n, err := elements(id, p)
+func (c *pageChecker) checkLeaf(id uint64, p, low, high []byte, tables bool) (roots []childPage, err error) {
+	n, err := elementCount(id, p)
 	if err != nil {
 		return nil, err
 	}
@@ -279,24 +279,24 @@ func (c *pageChecker) leaf(id uint64, p, low, high []byte, tables bool) (roots [
 		at := pageHeader + i*elementSize
 		flags, pos := native.Uint32(p[at:]), uint64(native.Uint32(p[at+4:]))
 		keySize, size := uint64(native.Uint32(p[at+8:])), uint64(native.Uint32(p[at+12:]))
-		both, err := field(id, p, at, pos, keySize+size)
+		both, err := elementBytes(id, p, at, pos, keySize+size)
 		if err != nil {
 			return nil, err
 		}
 		key, value := both[:keySize], both[keySize:]
-		if err := order(id, i == 0, before, key, low, high); err != nil {
+		if err := checkKeyOrder(id, i == 0, before, key, low, high); err != nil {
 			return nil, err
 		}
 		before = key
 		switch {
 		case flags == 0:
 		case flags == elementTable && tables:
-			root, err := c.table(id, value)
+			root, err := c.checkTable(id, value)
 			if err != nil {
 				return nil, err
 			}
 			if root != 0 {
-				roots = append(roots, child{id: root})
+				roots = append(roots, childPage{id: root})
 			}
 		default:
 			return nil, pageError(id, "an element has flags %#x", flags)
@@ -305,8 +305,8 @@ func (c *pageChecker) leaf(id uint64, p, low, high []byte, tables bool) (roots [
 	return roots, nil
 }
 
-// table checks a small table, and returns the root of a large one.
-func (c *pageChecker) table(id uint64, value []byte) (root uint64, err error) {
+// checkTable checks a small table, and returns the root of a large one.
+func (c *pageChecker) checkTable(id uint64, value []byte) (root uint64, err error) {
 	if len(value) < tableHeader {
 		return 0, pageError(id, "a table of %d bytes", len(value))
 	}
@@ -317,13 +317,13 @@ func (c *pageChecker) table(id uint64, value []byte) (root uint64, err error) {
 	if len(inline) < pageHeader || native.Uint16(inline[8:]) != flagLeaf {
 		return 0, pageError(id, "a small table that is no leaf")
 	}
-	_, err = c.leaf(id, inline, nil, nil, false)
+	_, err = c.checkLeaf(id, inline, nil, nil, false)
 	return 0, err
 }
 
-// free marks the free list and the pages in it.
-func (c *pageChecker) free(id uint64) error {
-	p, err := c.read(id)
+// checkFreelist marks the free list and the pages in it.
+func (c *pageChecker) checkFreelist(id uint64) error {
+	p, err := c.readPage(id)
 	if err != nil {
 		return err
 	}
@@ -331,7 +331,7 @@ func (c *pageChecker) free(id uint64) error {
 		return pageError(id, "is no free list")
 	}
 	n, ids := uint64(native.Uint16(p[10:])), p[pageHeader:]
-	if n == longCounter {
+	if n == countOverflow {
 		n, ids = native.Uint64(ids), ids[8:]
 	}
 	if n > uint64(len(ids)/8) {
@@ -339,10 +339,10 @@ func (c *pageChecker) free(id uint64) error {
 	}
 	for ; n > 0; n, ids = n-1, ids[8:] {
 		free := native.Uint64(ids)
-		if free < firstPage || free >= c.end {
-			return pageError(id, "page %d is free, and none of the %d of the file", free, c.end)
+		if free < firstPage || free >= c.pageCount {
+			return pageError(id, "page %d is free, and none of the %d of the file", free, c.pageCount)
 		}
-		if err := c.use(free, 1); err != nil {
+		if err := c.markUsed(free, 1); err != nil {
 			return err
 		}
 	}
@@ -352,24 +352,24 @@ func (c *pageChecker) free(id uint64) error {
 // MetaPages returns the two pages at the front of the file as they were when the
 // transaction began. In the file they may be newer; all others are as they were.
 func MetaPages(tx *bbolt.Tx, size int) ([]byte, error) {
-	w := &frontWriter{limit: size}
+	w := &prefixWriter{limit: size}
 	if _, err := tx.WriteTo(w); len(w.b) < size {
 		return nil, errors.Join(errors.New("no meta pages"), err)
 	}
 	return w.b, nil
 }
 
-// frontWriter keeps the first limit bytes and ends the copy there.
-type frontWriter struct {
+// prefixWriter keeps the first limit bytes and ends the copy there.
+type prefixWriter struct {
 	b     []byte
 	limit int
 }
 
-var errEnough = errors.New("enough")
+var errPrefixComplete = errors.New("enough")
 
-func (w *frontWriter) Write(p []byte) (int, error) {
+func (w *prefixWriter) Write(p []byte) (int, error) {
 	if len(w.b) >= w.limit {
-		return 0, errEnough
+		return 0, errPrefixComplete
 	}
 	w.b = append(w.b, p...)
 	return len(p), nil

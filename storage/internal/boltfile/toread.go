@@ -26,7 +26,7 @@ func OpenToRead(path string) (*File, error) {
 	err = fileops.Guard(func() error {
 		var err error
 		f.DB, err = bbolt.Open(path, 0o600, &bbolt.Options{
-			ReadOnly: true, Timeout: lockWait,
+			ReadOnly: true, Timeout: lockTimeout,
 			OpenFile: func(name string, flag int, perm os.FileMode) (*os.File, error) {
 				var err error
 				f.Disk, err = os.OpenFile(name, flag, perm)

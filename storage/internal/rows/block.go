@@ -18,7 +18,7 @@ import (
 // "Previous" is the key of the block before it, or firstKey. An id is metric * 2^32 + node.
 // The checksum covers table, key and all before it. A compressed body is one zstd frame.
 // block_body.go draws its content.
-type frame struct {
+type blockFrame struct {
 	key, previous Key
 	records       int
 	compressed    bool
@@ -31,9 +31,9 @@ type frame struct {
 const blockSize = 2 << 10
 
 // size returns an upper bound of the encoding's length.
-func (f *frame) size() int { return 3*binary.MaxVarintLen64 + len(f.body) + sealSize }
+func (f *blockFrame) size() int { return 3*binary.MaxVarintLen64 + len(f.body) + checksumSize }
 
-func (f *frame) append(b []byte, table string, key []byte) []byte {
+func (f *blockFrame) append(b []byte, table string, key []byte) []byte {
 	at := len(b)
 	if b = binary.AppendUvarint(b, 2*uint64(f.records)); f.compressed {
 		b[at] |= 1
@@ -45,34 +45,34 @@ func (f *frame) append(b []byte, table string, key []byte) []byte {
 }
 
 // parseFrame verifies the checksum of a block. The body shares memory with value.
-func parseFrame(table string, key, value []byte) (frame, error) {
+func parseFrame(table string, key, value []byte) (blockFrame, error) {
 	k, err := ParseKey(key)
 	if err != nil {
-		return frame{}, err
+		return blockFrame{}, err
 	}
 	payload, err := Unseal(table, key, value)
 	if err != nil {
-		return frame{}, err
+		return blockFrame{}, err
 	}
 	r := binread.Reader{Rest: payload}
 	head := r.Number("records", math.MaxInt32)
-	f := frame{key: k, records: int(head / 2), compressed: head&1 != 0}
+	f := blockFrame{key: k, records: int(head / 2), compressed: head&1 != 0}
 	start := int64(uint64(k.Start) - r.Uvarint("previous start"))
 	f.previous = keyOf(start, r.Uvarint("previous id")-1)
 	if r.Err == nil && !f.previous.less(k) {
-		return frame{}, ErrOrder
+		return blockFrame{}, ErrOrder
 	}
 	f.body = r.Rest
 	return f, r.Err
 }
 
-// holds reports whether a key belongs to the range of the block.
-func (f *frame) holds(k Key) bool {
+// contains reports whether a key belongs to the range of the block.
+func (f *blockFrame) contains(k Key) bool {
 	return (f.previous.less(k) || f.previous == firstKey) && !f.key.less(k)
 }
 
 // firstID returns the least id of a start that lies behind the previous block.
-func (f *frame) firstID(start int64) uint64 {
+func (f *blockFrame) firstID(start int64) uint64 {
 	if f.previous.Start == start {
 		return f.previous.id() + 1
 	}

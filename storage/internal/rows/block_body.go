@@ -126,7 +126,7 @@ func (e *bodyEncoder) appendEntries(b []byte, records []record) []byte {
 
 // decode returns the records of a block and their data, which share memory with the body
 // unless that is compressed.
-func (f *frame) decode() (records []record, data []byte, err error) {
+func (f *blockFrame) decode() (records []record, data []byte, err error) {
 	body := f.body
 	if f.compressed {
 		if body, err = decompressor.DecodeAll(body, nil); err != nil {

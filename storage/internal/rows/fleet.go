@@ -68,18 +68,18 @@ type fleetTable struct {
 	length window.Width
 }
 
-// boundary returns the time before which the rows of a metric are packed.
-func (f *Fleet) boundary(metric uint32) int64 {
+// packedBefore returns the time before which the rows of a metric are packed.
+func (f *Fleet) packedBefore(metric uint32) int64 {
 	if metric < f.packed.Metric {
 		return f.packed.Start + int64(f.chunks.length)
 	}
 	return f.packed.Start
 }
 
-// place returns the table and the key of the bucket that holds a time.
-func (f *Fleet) place(metric uint32, at int64) (*fleetTable, Key) {
+// locate returns the table and the key of the bucket that holds a time.
+func (f *Fleet) locate(metric uint32, at int64) (*fleetTable, Key) {
 	t := &f.recent
-	if at < f.boundary(metric) {
+	if at < f.packedBefore(metric) {
 		t = &f.chunks
 	}
 	start := t.length.Floor(at)
@@ -91,7 +91,7 @@ func (f *Fleet) Get(metric uint32, start int64) (FleetRow, error) {
 	if f.err != nil {
 		return FleetRow{}, f.err
 	}
-	t, k := f.place(metric, start)
+	t, k := f.locate(metric, start)
 	value, err := t.Get(k)
 	if value == nil {
 		return FleetRow{}, err
@@ -101,7 +101,7 @@ func (f *Fleet) Get(metric uint32, start int64) (FleetRow, error) {
 
 // Put stores a copy of a row. Like Delete, it reports errors in Writer.Err.
 func (f *Fleet) Put(metric uint32, start int64, row FleetRow) {
-	if t, k := f.place(metric, start); !t.failDamaged(k, f.err) {
+	if t, k := f.locate(metric, start); !t.recordCorruption(k, f.err) {
 		f.row = row.Append(f.row[:0])
 		t.Put(k, f.row)
 		if t == &f.recent {
@@ -112,7 +112,7 @@ func (f *Fleet) Put(metric uint32, start int64, row FleetRow) {
 
 // Delete removes a row, if it exists.
 func (f *Fleet) Delete(metric uint32, start int64) {
-	if t, k := f.place(metric, start); !t.failDamaged(k, f.err) {
+	if t, k := f.locate(metric, start); !t.recordCorruption(k, f.err) {
 		t.Delete(k)
 	}
 }
@@ -184,7 +184,7 @@ func (c *FleetCursor) seek() error {
 	if c.block = nil; f.err != nil {
 		return f.err
 	}
-	t, k := f.place(c.metric, c.from)
+	t, k := f.locate(c.metric, c.from)
 	b, err := t.block(k)
 	switch {
 	case err != nil:
@@ -193,7 +193,7 @@ func (c *FleetCursor) seek() error {
 		c.table, c.block, c.changes = t, b, t.changes
 		c.at, _ = b.search(k.id())
 	case t == &f.chunks:
-		c.from = min(b.next, f.boundary(c.metric))
+		c.from = min(b.next, f.packedBefore(c.metric))
 	default:
 		c.from = b.next
 	}

@@ -134,7 +134,7 @@ func (f *Fleet) Check(visit func(metric uint32, row FleetRowAt) error, damaged f
 	for _, t := range []*fleetTable{&f.chunks, &f.recent} {
 		err := t.Check(func(r Record) error {
 			start := r.Start + int64(r.Node)*f.width
-			place, key := f.place(r.Metric, start)
+			place, key := f.locate(r.Metric, start)
 			row, err := ParseFleetRow(r.Value)
 			switch {
 			case place != t && t == &f.recent && start >= f.packed.Start:

@@ -13,11 +13,11 @@ type Reader struct {
 
 	writer *Writer // nil if it only reads
 	tables map[string]*Table
-	tiers  []*tier
+	tiers  []*tierTables
 }
 
-// tier holds the tables of one width that are open.
-type tier struct {
+// tierTables holds the tables of one width that are open.
+type tierTables struct {
 	width window.Width
 	nodes *Table
 	fleet *Fleet
@@ -39,13 +39,13 @@ func (r *Reader) Blocks(name string) *Table {
 	return t
 }
 
-func (r *Reader) tier(w window.Width) *tier {
+func (r *Reader) tier(w window.Width) *tierTables {
 	for _, t := range r.tiers {
 		if t.width == w {
 			return t
 		}
 	}
-	r.tiers = append(r.tiers, &tier{width: w})
+	r.tiers = append(r.tiers, &tierTables{width: w})
 	return r.tiers[len(r.tiers)-1]
 }
 

@@ -14,7 +14,7 @@ import (
 //	| payload                   | CRC-32C of table . key . payload, |
 //	|                           | u32 little endian                 |
 //	+---------------------------+-----------------------------------+
-const sealSize = 4
+const checksumSize = 4
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -49,10 +49,10 @@ func Unseal(table string, key, value []byte) ([]byte, error) {
 	if value == nil {
 		return nil, ErrMissing
 	}
-	if len(value) < sealSize {
+	if len(value) < checksumSize {
 		return nil, errors.New("shorter than its checksum")
 	}
-	payload := value[:len(value)-sealSize]
+	payload := value[:len(value)-checksumSize]
 	if binary.LittleEndian.Uint32(value[len(payload):]) != checksum(table, key, payload) {
 		return nil, errChecksum
 	}

@@ -13,18 +13,18 @@ const (
 type Slab struct{ free []byte }
 
 // Copy returns a copy that stays as it is.
-func (s *Slab) Copy(b []byte) []byte { return s.keep(append(s.room(len(b)), b...)) }
+func (s *Slab) Copy(b []byte) []byte { return s.commit(append(s.reserve(len(b)), b...)) }
 
-// room returns an empty slice that n bytes can be appended to, and keep keeps what
+// reserve returns an empty slice that n bytes can be appended to, and keep keeps what
 // was.
-func (s *Slab) room(n int) []byte {
+func (s *Slab) reserve(n int) []byte {
 	if n > cap(s.free)-len(s.free) {
 		s.free = make([]byte, 0, max(firstSlabSize, min(2*cap(s.free), slabSize), n))
 	}
 	return s.free[len(s.free):]
 }
 
-func (s *Slab) keep(b []byte) []byte {
+func (s *Slab) commit(b []byte) []byte {
 	s.free = s.free[:len(s.free)+len(b)]
 	return slices.Clip(b)
 }

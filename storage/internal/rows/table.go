@@ -24,13 +24,13 @@ type Table struct {
 	bucket *bbolt.Bucket // nil if the table is missing
 	writer *Writer       // nil if it is only read
 
-	cursor  *bbolt.Cursor
-	found   frame // at the cursor, if located
-	located bool
-	key     []byte
+	cursor       *bbolt.Cursor
+	locatedFrame blockFrame // at the cursor, if located
+	located      bool
+	key          []byte
 
-	open   map[int64]*block
-	recent *block // the one that was used last
+	open     map[int64]*block
+	lastUsed *block // the one that was used last
 
 	changes uint64 // of records; positions in blocks are valid while it stays the same
 	created uint64 // blocks; an unstored block is valid while it stays the same
@@ -84,17 +84,17 @@ func (b *block) search(id uint64) (at int, ok bool) {
 }
 
 // locate returns the stored block whose range holds a key.
-func (t *Table) locate(k Key) (frame, error) {
+func (t *Table) locate(k Key) (blockFrame, error) {
 	switch {
-	case t.located && t.found.holds(k):
-		return t.found, nil
+	case t.located && t.locatedFrame.contains(k):
+		return t.locatedFrame, nil
 	case t.bucket == nil:
-		return frame{}, ErrNoTable
+		return blockFrame{}, ErrNoTable
 	case t.cursor == nil:
 		t.cursor = t.bucket.Cursor()
 	}
 	var key, value []byte
-	if t.located && t.found.key.less(k) { // often it is the next one
+	if t.located && t.locatedFrame.key.less(k) { // often it is the next one
 		key, value = t.cursor.Next()
 	}
 	if next, err := ParseKey(key); err != nil || next.less(k) {
@@ -102,29 +102,29 @@ func (t *Table) locate(k Key) (frame, error) {
 		key, value = t.cursor.Seek(t.key)
 	}
 	if t.located = false; key == nil {
-		return frame{}, errBlockMissing
+		return blockFrame{}, errBlockMissing
 	}
 	f, err := parseFrame(t.name, key, value)
-	if err == nil && !f.holds(k) {
+	if err == nil && !f.contains(k) {
 		err = errBlockMissing
 	}
-	t.found, t.located = f, err == nil
+	t.locatedFrame, t.located = f, err == nil
 	return f, err
 }
 
 // block returns the block that a key belongs to.
 func (t *Table) block(k Key) (*block, error) {
-	b := t.recent
+	b := t.lastUsed
 	if b == nil || b.start != k.Start {
 		b = t.open[k.Start]
 	}
 	if id := k.id(); b != nil && b.first <= id && id <= b.last && (b.stored || b.created == t.created) {
-		t.recent = b
+		t.lastUsed = b
 		return b, nil
 	}
 	switch {
 	case b != nil:
-		t.close(b)
+		t.closeBlock(b)
 	case len(t.open) >= maxOpenBlocks:
 		t.flush()
 	}
@@ -144,7 +144,7 @@ func (t *Table) block(k Key) (*block, error) {
 	if t.open == nil {
 		t.open = make(map[int64]*block)
 	}
-	t.open[k.Start], t.recent = b, b
+	t.open[k.Start], t.lastUsed = b, b
 	return b, nil
 }
 

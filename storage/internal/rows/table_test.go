@@ -204,10 +204,10 @@ func TestTable_FillsBlocksAndPages(t *testing.T) {
 func FuzzBlock(f *testing.F) {
 	records := []record{{2, 0, 3}, {3, 3, 1}, {1<<32 | 1, 4, 200}}
 	for _, compress := range []bool{false, true} {
-		fr := frame{key: lastKey, previous: firstKey, records: len(records)}
+		fr := blockFrame{key: lastKey, previous: firstKey, records: len(records)}
 		fr.body, fr.compressed = new(bodyEncoder).encode(records, make([]byte, 204), compress)
 		b := fr.append(nil, "", lastKey.Append(nil))
-		f.Add(b[:len(b)-sealSize])
+		f.Add(b[:len(b)-checksumSize])
 	}
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		key := lastKey.Append(nil)

@@ -18,7 +18,7 @@ const maxOpenSize = 32 * blockSize
 // Put sets the value of a key to a copy of value, which must not be empty.
 func (t *Table) Put(k Key, value []byte) {
 	b := t.blockToChange(k)
-	if b == nil || !b.stored && !t.create(b) {
+	if b == nil || !b.stored && !t.createBlock(b) {
 		return
 	}
 	if len(value) > cap(b.data)-len(b.data) {
@@ -34,7 +34,7 @@ func (t *Table) Put(k Key, value []byte) {
 	}
 	b.hint, b.dirty = at+1, true
 	if t.changes++; len(b.data) >= maxOpenSize {
-		t.close(b)
+		t.closeBlock(b)
 	}
 }
 
@@ -55,26 +55,26 @@ func (t *Table) blockToChange(k Key) *block {
 		return nil
 	}
 	b, err := t.block(k)
-	t.failDamaged(k, err)
+	t.recordCorruption(k, err)
 	return b
 }
 
-// failDamaged records an error of reading, and reports whether there was one.
-func (t *Table) failDamaged(k Key, err error) bool {
+// recordCorruption records an error of reading, and reports whether there was one.
+func (t *Table) recordCorruption(k Key, err error) bool {
 	if err != nil && t.writer.Err == nil {
 		t.writer.Err = t.writer.Damaged(t.name, "key "+KeyText(k.Append(nil)), err)
 	}
 	return err != nil
 }
 
-// create stores a block empty, and reports whether that worked.
-func (t *Table) create(b *block) bool {
+// createBlock stores a block empty, and reports whether that worked.
+func (t *Table) createBlock(b *block) bool {
 	key := keyOf(b.start, b.last)
 	next, err := t.locate(key)
-	if t.failDamaged(key, err) {
+	if t.recordCorruption(key, err) {
 		return false
 	}
-	t.putFrame(frame{key: key, previous: next.previous, body: emptyBody})
+	t.putFrame(blockFrame{key: key, previous: next.previous, body: emptyBody})
 	next.previous = key
 	t.putFrame(next)
 	b.stored = true
@@ -82,39 +82,39 @@ func (t *Table) create(b *block) bool {
 	return t.writer.Err == nil
 }
 
-func (t *Table) putFrame(f frame) {
+func (t *Table) putFrame(f blockFrame) {
 	w := t.writer
 	if t.located = false; w.Err != nil {
 		return
 	}
 	t.key = f.key.Append(t.key[:0])
-	w.fail(t.name, t.bucket.Put(t.key, w.slab.keep(f.append(w.slab.room(f.size()), t.name, t.key))))
+	w.fail(t.name, t.bucket.Put(t.key, w.slab.commit(f.append(w.slab.reserve(f.size()), t.name, t.key))))
 }
 
-// close forgets an open block, after storing it if it has changed.
-func (t *Table) close(b *block) {
+// closeBlock forgets an open block, after storing it if it has changed.
+func (t *Table) closeBlock(b *block) {
 	delete(t.open, b.start)
-	if t.recent = nil; !b.dirty {
+	if t.lastUsed = nil; !b.dirty {
 		return
 	}
 	b.dirty = false
 	key := keyOf(b.start, b.last)
 	stored, err := t.locate(key)
 	switch {
-	case t.failDamaged(key, err):
+	case t.recordCorruption(key, err):
 	case len(b.records) == 0:
-		t.remove(stored)
+		t.removeBlock(stored)
 	default:
-		t.store(b, stored.previous)
+		t.storeBlock(b, stored.previous)
 	}
 }
 
-// remove deletes a stored block. The next one takes its range over. If that is damaged, the
+// removeBlock deletes a stored block. The next one takes its range over. If that is damaged, the
 // block stays, empty.
-func (t *Table) remove(f frame) {
+func (t *Table) removeBlock(f blockFrame) {
 	next, err := t.locate(f.key.next())
 	if err != nil {
-		t.putFrame(frame{key: f.key, previous: f.previous, body: emptyBody})
+		t.putFrame(blockFrame{key: f.key, previous: f.previous, body: emptyBody})
 		return
 	}
 	next.previous = f.previous
@@ -122,8 +122,8 @@ func (t *Table) remove(f frame) {
 	t.writer.fail(t.name, t.bucket.Delete(f.key.Append(nil)))
 }
 
-// store writes a block, as several of like size if it has grown.
-func (t *Table) store(b *block, previous Key) {
+// storeBlock writes a block, as several of like size if it has grown.
+func (t *Table) storeBlock(b *block, previous Key) {
 	rest, size := b.records, 0
 	for _, r := range rest {
 		size += int(r.size) + recordOverhead
@@ -133,7 +133,7 @@ func (t *Table) store(b *block, previous Key) {
 		for share := size / max(1, (size+blockSize/2)/blockSize); taken < share; n++ {
 			taken += int(rest[n].size) + recordOverhead
 		}
-		f := frame{key: keyOf(b.start, rest[n-1].id), previous: previous, records: n}
+		f := blockFrame{key: keyOf(b.start, rest[n-1].id), previous: previous, records: n}
 		if n == len(rest) {
 			f.key = keyOf(b.start, b.last)
 		}
@@ -148,11 +148,11 @@ func (t *Table) store(b *block, previous Key) {
 func (t *Table) flush() {
 	if t.writer == nil {
 		clear(t.open)
-		t.recent = nil
+		t.lastUsed = nil
 		return
 	}
 	for _, start := range slices.Sorted(maps.Keys(t.open)) {
-		t.close(t.open[start])
+		t.closeBlock(t.open[start])
 	}
 }
 
@@ -161,7 +161,7 @@ func (t *Table) flush() {
 // blocks too, which count as one record.
 func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
 	if t.bucket == nil {
-		t.failDamaged(Key{Start: from}, ErrNoTable)
+		t.recordCorruption(Key{Start: from}, ErrNoTable)
 	}
 	if t.writer.Err != nil {
 		return 0, true
