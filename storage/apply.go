@@ -10,10 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Apply brings the state one entry further and returns one outcome per batch.
-// Entries at or below the applied index have no effect and return nil: the log
-// is replayed from there. It is deterministic: two members that apply the same
-// entries hold the same content. An error means that the member has to stop.
+// Apply applies one log entry and returns one outcome per batch. Entries at or below the applied
+// index are skipped and return nil, so the log can be replayed. Apply is deterministic: members
+// that apply the same entries have the same content. After an error the member must stop.
 func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if db.readOnly {
 		return nil, ErrReadOnly
@@ -24,14 +23,14 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	if err := db.checkUsable(); err != nil {
 		return nil, err
 	}
-	if e.Index <= db.live.index {
+	if e.Index <= db.liveState.index {
 		return nil, nil
 	}
 	if err := db.checkEntry(e); err != nil {
 		return nil, fmt.Errorf("storage: entry %d: %w", e.Index, err)
 	}
 	var outcomes []Outcome
-	db.live.advanceClock(e.ClockMs)
+	db.liveState.advanceClock(e.ClockMs)
 	db.evictExpiredProducers()
 	db.advanceCutoffs()
 	db.evictInactive()
@@ -47,12 +46,12 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	case KindSetClock:
 		db.setClock(e.SetMs)
 	case KindCoarse:
-		db.live.coarse = db.live.coarse.withSpans(e.Coarse, db.cluster.Tiers, db.live.cutoffs)
-		db.current.needsFlush = true
+		db.liveState.coarse = db.liveState.coarse.withSpans(e.Coarse, db.cluster.Tiers, db.liveState.cutoffs)
+		db.currentHead.needsFlush = true
 	case KindToken:
-		db.live.tokens = db.live.tokens.withToken(e.Token)
-		db.current.needsFlush = true
-		db.requestFlush() // a member that restarts without a quorum authorizes by its file
+		db.liveState.tokens = db.liveState.tokens.withToken(e.Token)
+		db.currentHead.needsFlush = true
+		db.requestFlush() // a member that restarts without a quorum reads tokens from its file
 	case KindDelete:
 		outcomes = []Outcome{{Status: Applied, Index: e.Index, Removal: db.applyDelete(e.Deletion, e.Index)}}
 		db.catalogue.markChanged(e.Deletion.Metric, e.Index)
@@ -74,7 +73,8 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	return outcomes, nil
 }
 
-// checkEntry refuses what no member may skip, since others would not.
+// checkEntry returns an error for an entry that this member cannot apply. Skipping it instead would
+// make the members diverge.
 func (db *DB) checkEntry(e *Entry) error {
 	switch {
 	case e.Kind == KindTick, e.Kind == KindAcceptClock, e.Kind == KindVerify, e.Kind == KindSetClock:
@@ -82,19 +82,19 @@ func (db *DB) checkEntry(e *Entry) error {
 	case e.Kind == KindRetention:
 		return e.Tiers.Check()
 	case e.Kind == KindDelete && e.Deletion == nil:
-		return errors.New("delete of nothing")
+		return errors.New("delete entry has no payload")
 	case e.Kind == KindDelete:
 		return e.Deletion.Check()
 	case e.Kind == KindQuarantine && e.Quarantine == nil:
-		return errors.New("quarantine of nothing")
+		return errors.New("quarantine entry has no payload")
 	case e.Kind == KindQuarantine:
 		return e.Quarantine.Check()
 	case e.Kind == KindToken && e.Token == nil:
-		return errors.New("token of nothing")
+		return errors.New("token entry has no payload")
 	case e.Kind == KindToken && db.cluster.ID != "":
 		return e.Token.Check()
 	case e.Kind == KindInit && e.Cluster == nil:
-		return errors.New("init without a cluster")
+		return errors.New("init entry has no cluster settings")
 	case e.Kind == KindInit:
 		return e.Cluster.check()
 	case (e.Kind == KindBatches || e.Kind == KindCoarse || e.Kind == KindToken || e.Kind == KindMarked || e.Kind == KindFormat) && db.cluster.ID == "":
@@ -114,25 +114,27 @@ func (db *DB) checkEntry(e *Entry) error {
 	return fmt.Errorf("kind %d is not known to this version: update this member", e.Kind)
 }
 
-// initialise fixes the cluster. Who lost the race to do it changes nothing.
+// initialise stores the cluster settings. It does nothing if an earlier KindInit entry has already
+// set them.
 func (db *DB) initialise(c *Cluster) {
 	if db.cluster.ID != "" {
 		return
 	}
 	db.cluster = Cluster{ID: c.ID, Precision: c.Precision, Tiers: slices.Clone(c.Tiers), Format: c.Format}
-	db.live.initTiers(len(c.Tiers))
-	db.catalogue.active.base = c.Tiers.Base()
-	db.live.suspendedAtMs, db.live.expiryMs = 0, db.live.clockMs // nothing was there to expire before
-	db.current.needsFlush = true
+	db.liveState.initTiers(len(c.Tiers))
+	db.catalogue.activeIndex.base = c.Tiers.Base()
+	// a new cluster has no data that a clock jump could expire
+	db.liveState.suspendedAtMs, db.liveState.expiryMs = 0, db.liveState.clockMs
+	db.currentHead.needsFlush = true
 	db.advanceCutoffs()
 }
 
-// setAppliedIndex sets the applied index and wakes who waits for it.
+// setAppliedIndex records the applied index and wakes the callers of WaitApplied that wait for it.
 func (db *DB) setAppliedIndex(index, term uint64) {
-	db.live.index, db.live.term = index, term
-	db.live.metrics, db.live.nodes = uint32(len(db.catalogue.metrics)), db.catalogue.nodes.len()
-	db.live.marks = uint32(db.marks.len())
-	db.live.totals = uint32(len(db.catalogue.totals))
+	db.liveState.index, db.liveState.term = index, term
+	db.liveState.metrics, db.liveState.nodes = uint32(len(db.catalogue.metrics)), db.catalogue.nodes.len()
+	db.liveState.marks = uint32(db.marks.len())
+	db.liveState.totals = uint32(len(db.catalogue.totals))
 	db.waiters = slices.DeleteFunc(db.waiters, func(w indexWaiter) bool {
 		if w.index > index {
 			return false
@@ -140,47 +142,48 @@ func (db *DB) setAppliedIndex(index, term uint64) {
 		close(w.reached)
 		return true
 	})
-	if db.current.bytes > db.headLimit && db.flushing == nil {
+	if db.currentHead.bytes > db.headLimit && db.frozenHead == nil {
 		db.requestFlush()
 	}
 }
 
 func (db *DB) applyBatch(b *Batch, index uint64) Outcome {
-	status, refused := db.producers.classifyBatch(b, db.live.expiryMs, db.live.dedupCutoffMs())
+	status, rejected := db.producers.classifyBatch(b, db.liveState.expiryMs, db.liveState.dedupCutoffMs())
 	if status != Applied {
-		return Outcome{Status: status, Refused: refused, Index: index}
+		return Outcome{Status: status, Refused: rejected, Index: index}
 	}
 	if !db.ingestDeltas(b.Deltas, index) {
 		return Outcome{Status: TotalOverflow, Index: index}
 	}
-	s := resolvedBatch{id: b.Producer, seq: b.Seq, lastMs: db.live.producerActivityMs(b), expiryMs: db.live.expiryMs, batchRecord: batchRecord{b.Hash, b.Refused}}
+	s := resolvedBatch{id: b.Producer, seq: b.Seq, lastMs: db.liveState.producerActivityMs(b), expiryMs: db.liveState.expiryMs, batchRecord: batchRecord{b.Hash, b.Refused}}
 	if b.Producer.SharedByRequests() && db.producers[b.Producer] == nil {
 		db.sharedProducers++
 	}
 	db.producers.resolve(s)
-	db.current.resolved = appendDoubling(db.current.resolved, s)
-	db.current.bytes += deltaOverhead
+	db.currentHead.resolved = appendDoubling(db.currentHead.resolved, s)
+	db.currentHead.bytes += deltaOverhead
 	for i := range b.Sums {
 		if db.quarantineRulesFor(b.Sums[i].Metric) != nil {
-			continue // some of it may have gone there
+			continue // some deltas of this merge may have been quarantined
 		}
 		m, _ := db.catalogue.ensureMetric(b.Sums[i].Metric)
-		db.current.addSum(m, db.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
+		db.currentHead.addSum(m, db.cluster.Tiers.Base().Floor(b.Sums[i].Start), &b.Sums[i])
 	}
-	return Outcome{Status: Applied, Refused: refused, Index: index}
+	return Outcome{Status: Applied, Refused: rejected, Index: index}
 }
 
-// ingestDeltas adds values to the state, or none where there would be more than MaxTotal.
+// ingestDeltas adds deltas to the head. It adds none and returns false if the total number of
+// values would exceed MaxTotal.
 func (db *DB) ingestDeltas(deltas []Delta, index uint64) bool {
-	total := db.live.totalValues
+	total := db.liveState.totalValues
 	for i := range deltas {
 		if deltas[i].Count > MaxTotal-total {
 			return false
 		}
 		total += deltas[i].Count
 	}
-	db.live.totalValues = total
-	db.current.needsFlush = true
+	db.liveState.totalValues = total
+	db.currentHead.needsFlush = true
 	var m *metric
 	for i := range deltas {
 		m = db.applyDelta(&deltas[i], m, index)
@@ -188,8 +191,8 @@ func (db *DB) ingestDeltas(deltas []Delta, index uint64) bool {
 	return true
 }
 
-// applyDelta appends one delta to the head. m is the metric of the one before it,
-// which most often is its own, nil for none; it returns that of this one.
+// applyDelta appends one delta to the head and returns the delta's metric. m is the metric of the
+// previous delta, or nil; it usually saves a catalogue lookup.
 func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	if d.Count == 0 {
 		return m
@@ -207,8 +210,8 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 	db.catalogue.addSeries(m, node)
 	db.catalogue.nodeExtents.extend(node, start, start)
 	db.applySignal(m, node, start, rows.SignalValue)
-	db.current.add(m.number, start, node, d, start < db.live.cutoffs.fleet[0])
-	db.current.addToTotals(m.totals, start)
+	db.currentHead.add(m.number, start, node, d, start < db.liveState.cutoffs.fleet[0])
+	db.currentHead.addToTotals(m.totals, start)
 	return m
 }
 
@@ -216,7 +219,7 @@ func (db *DB) applyDelta(d *Delta, m *metric, index uint64) *metric {
 func (db *DB) addMetric(name string) *metric {
 	m, isNew := db.catalogue.ensureMetric(name)
 	if isNew {
-		db.current.bytes += int64(len(name))
+		db.currentHead.bytes += int64(len(name))
 	}
 	return m
 }
@@ -225,31 +228,31 @@ func (db *DB) addMetric(name string) *metric {
 func (db *DB) addNode(id string) uint32 {
 	node, isNew := db.catalogue.ensureNode(id)
 	if isNew {
-		db.current.bytes += int64(len(id))
-		db.catalogue.active.metricsOf.addNode(node, db.live.clockMs/60_000)
+		db.currentHead.bytes += int64(len(id))
+		db.catalogue.activeIndex.metricsByNode.addNode(node, db.liveState.clockMs/60_000)
 	}
 	return node
 }
 
-// SetConfiguration hands over the consensus configuration that the entry at
-// index holds, for the next flush to store. Such an entry counts as applied. One
-// at or below the applied index is kept if it is newer than what is known.
+// SetConfiguration records the Raft configuration in the log entry at index, which then counts as
+// applied. The next flush stores it. A configuration at or below the applied index is still
+// recorded if it is newer than the current one.
 func (db *DB) SetConfiguration(index, term uint64, conf []byte) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	if db.checkUsable() != nil {
-		return // nothing is stored any more, and Apply says why
+		return // the DB has stopped, and the next Apply returns the error
 	}
 	if index > db.config.index {
 		db.config = raftConfiguration{index: index, bytes: slices.Clone(conf)}
-		db.current.needsFlush = true
+		db.currentHead.needsFlush = true
 	}
-	if index > db.live.index {
+	if index > db.liveState.index {
 		db.setAppliedIndex(index, term)
 	}
 }
 
-// Configuration returns the last one that SetConfiguration was given, nil before that.
+// Configuration returns the last Raft configuration passed to SetConfiguration, or nil.
 func (db *DB) Configuration() []byte {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -260,24 +263,24 @@ func (db *DB) Configuration() []byte {
 func (db *DB) Applied() (index, term uint64) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.live.index, db.live.term
+	return db.liveState.index, db.liveState.term
 }
 
 // ClockMs returns the log clock, in unix milliseconds.
 func (db *DB) ClockMs() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.live.clockMs
+	return db.liveState.clockMs
 }
 
-// Cluster returns what KindInit fixed; false before that.
+// Cluster returns the cluster settings, and false before KindInit has been applied.
 func (db *DB) Cluster() (Cluster, bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.cluster, db.cluster.ID != ""
 }
 
-// indexWaiter is closed when an index is reached.
+// indexWaiter is a pending WaitApplied call. reached is closed once index is applied.
 type indexWaiter struct {
 	index   uint64
 	reached chan struct{}
@@ -286,7 +289,7 @@ type indexWaiter struct {
 // WaitApplied returns once the entry at index is applied.
 func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
 	db.mu.Lock()
-	if err := db.checkUsable(); err != nil || db.live.index >= index {
+	if err := db.checkUsable(); err != nil || db.liveState.index >= index {
 		db.mu.Unlock()
 		return err
 	}
@@ -306,10 +309,9 @@ func (db *DB) WaitApplied(ctx context.Context, index uint64) error {
 	}
 }
 
-// HeadBytes returns how many bytes of deltas the current head holds, and how
-// many of them ask for a flush.
+// HeadBytes returns the size of the current head and the size that triggers a flush.
 func (db *DB) HeadBytes() (current, limit int64) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.current.bytes, db.headLimit
+	return db.currentHead.bytes, db.headLimit
 }

@@ -1,32 +1,31 @@
 package storage
 
-// Memory is bounded by waiting. The leader refuses values before the log when its
-// own head is twice over its limit (Overloaded); a member whose disk is slower than
-// the leader's sees only what is committed already, and may not refuse it. So its
-// Apply waits for the flush that runs once the head is four times over: the state
-// machine stands still, the log is not acknowledged by this member any faster
-// than it can be stored, and what is applied does not change.
+// Backpressure bounds the memory of the head. The leader rejects writes before they enter the log
+// when its head exceeds overloadFactor times the limit (see Overloaded). A follower with a slower
+// disk cannot reject committed entries. Its Apply instead blocks until the running flush ends, once
+// the head exceeds blockingFactor times the limit. This delays the state machine but does not
+// change its result.
 const (
 	overloadFactor = 2
 	blockingFactor = 4
 )
 
-// headExceeds reports whether the head is that many times over its limit while it cannot
-// be flushed at once. DB.mu is held.
+// headExceeds reports whether the head exceeds the given multiple of its limit while no flush can
+// start. DB.mu is held.
 func (db *DB) headExceeds(times int64) bool {
-	return (db.flushing != nil || db.compacting || db.maintaining) && db.current.bytes > times*db.headLimit
+	return (db.frozenHead != nil || db.compacting || db.maintaining) && db.currentHead.bytes > times*db.headLimit
 }
 
-// Overloaded says that entries come faster than they can be flushed: the
-// current head is over twice its limit while a flush runs, or has to wait for the
-// file to be compacted. Who feeds the log should wait.
+// Overloaded reports whether entries arrive faster than they can be flushed: the head exceeds twice
+// its limit while a flush, maintenance or compaction is running. The caller should stop proposing
+// writes.
 func (db *DB) Overloaded() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.headExceeds(overloadFactor)
 }
 
-// waitForHeadCapacity waits while the head is full. Only Apply calls it, without DB.mu.
+// waitForHeadCapacity blocks while the head is full. Only Apply calls it, without holding DB.mu.
 func (db *DB) waitForHeadCapacity() {
 	for {
 		db.mu.Lock()
@@ -37,16 +36,16 @@ func (db *DB) waitForHeadCapacity() {
 		if db.headDrained == nil {
 			db.headDrained = make(chan struct{})
 		}
-		room := db.headDrained
+		drained := db.headDrained
 		db.mu.Unlock()
 		select {
-		case <-room:
+		case <-drained:
 		case <-db.done:
 		}
 	}
 }
 
-// wakeApply wakes Apply after a flush. DB.mu is held.
+// wakeApply wakes an Apply that is blocked on a full head. DB.mu is held.
 func (db *DB) wakeApply() {
 	if db.headDrained != nil {
 		close(db.headDrained)
@@ -54,7 +53,7 @@ func (db *DB) wakeApply() {
 	}
 }
 
-// setCompacting notes that flushes have to wait, or no longer.
+// setCompacting records whether a compaction is blocking flushes.
 func (db *DB) setCompacting(on bool) {
 	db.mu.Lock()
 	defer db.mu.Unlock()

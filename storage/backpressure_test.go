@@ -7,10 +7,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A member whose disk is slow stops applying before its memory is full, and goes on
-// when the flush is done, with nothing lost.
+// A member with a slow disk blocks Apply before it runs out of memory, and resumes without loss
+// when the flush ends.
 func TestApply_WaitsForTheFlushWhenTheHeadIsFull(t *testing.T) {
-	o := manual(t)
+	o := manualFlush(t)
 	o.HeadLimit = 4096
 	db := mustOpen(t, t.TempDir()+"/state.db", o)
 	mustApply(t, db, initEntry())
@@ -29,7 +29,7 @@ func TestApply_WaitsForTheFlushWhenTheHeadIsFull(t *testing.T) {
 			t.Errorf("Apply(%d) = %v", n+2, err)
 		}
 	}
-	const first = 50 // over the limit, and not yet full, whenever the flush begins
+	const first = 50 // over the limit but below the blocking size, whenever the flush begins
 	for n := range uint64(first) {
 		apply(n)
 	}
@@ -50,7 +50,7 @@ func TestApply_WaitsForTheFlushWhenTheHeadIsFull(t *testing.T) {
 	close(release)
 	select {
 	case <-done:
-	case <-time.After(patience):
+	case <-time.After(eventTimeout):
 		t.Fatal("Apply did not go on after the flush")
 	}
 	if got := mustQuery(t, db, window.Query{Metric: "m"}); got.Count() != 3*entries {
@@ -60,7 +60,7 @@ func TestApply_WaitsForTheFlushWhenTheHeadIsFull(t *testing.T) {
 
 func untilApplyWaits(t *testing.T, db *DB) {
 	t.Helper()
-	deadline := time.After(patience)
+	deadline := time.After(eventTimeout)
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -78,9 +78,9 @@ func untilApplyWaits(t *testing.T, db *DB) {
 	}
 }
 
-// Who waits for room is not left behind when the DB ends.
-func TestApply_WaitingEndsWithTheDB(t *testing.T) {
-	o := manual(t)
+// An Apply that is blocked on a full head returns when the DB is closed.
+func TestApply_UnblocksWhenTheDBCloses(t *testing.T) {
+	o := manualFlush(t)
 	o.HeadLimit = 1024
 	db := mustOpen(t, t.TempDir()+"/state.db", o)
 	mustApply(t, db, initEntry())
@@ -102,7 +102,7 @@ func TestApply_WaitingEndsWithTheDB(t *testing.T) {
 	}
 	select {
 	case <-done:
-	case <-time.After(patience):
+	case <-time.After(eventTimeout):
 		t.Fatal("Apply still waits")
 	}
 }

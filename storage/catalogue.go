@@ -8,27 +8,27 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// catalogue gives metrics and nodes numbers, in the order in which the log
-// first names them. A number is never used again. The slices are only appended
-// to, so that a prefix of them is the catalogue at an earlier index.
+// catalogue numbers metrics and nodes in order of their first appearance in the log. Numbers are
+// never reused. The slices are append-only, so a prefix of them is the catalogue at an earlier
+// index.
 type catalogue struct {
 	metrics         []*metric
 	nodes           nodeIDs
 	metricsByName   map[string]*metric
-	families        map[string]*metricFamily // by name without labels
+	families        map[string]*metricFamily // keyed by metric name without labels
 	nodeIndex       keyIndex[string]
 	nodeExtents     nodeExtents
-	nodesWithValues rows.NodeSet // that have had a value; Open forgets those whose values are deleted
+	nodesWithValues rows.NodeSet // nodes that ever had a value; Open omits nodes whose values were all deleted
 
-	// Totals are this member's own: see totals.go.
+	// Totals are local to this member; see totals.go.
 	groupings      []*grouping
 	totals         []*total
-	familiesToPlan []*metricFamily // since their totals were planned
+	familiesToPlan []*metricFamily // families that have grown since their totals were last planned
 
-	active activeIndex
+	activeIndex activeIndex
 
-	// openedIndex is the index that the state had when it was adopted, changed that of
-	// the last batch that counted values, or since.
+	// openedIndex is the applied index when the file was opened or installed. changedIndex is the
+	// index of the last entry that changed values, or else openedIndex.
 	openedIndex, changedIndex uint64
 }
 
@@ -36,13 +36,13 @@ type catalogue struct {
 type metric struct {
 	name     string
 	number   uint32
-	isShadow bool // holds what is quarantined of another one
+	isShadow bool // this hidden metric holds the quarantined values of another metric
 
 	family   *metricFamily // nil for a total
-	position uint32        // in family.metrics
+	position uint32        // index in family.metrics
 
-	total  *total   // not nil if the metric is one
-	totals []*total // of which it is a member; DB.mu guards it
+	total  *total   // non-nil if this metric is a total
+	totals []*total // totals that include this metric; guarded by DB.mu
 
 	unit string // see window.Metric.Unit
 
@@ -51,43 +51,44 @@ type metric struct {
 	// guards it.
 	extent window.Span
 
-	// liveExtent contains the live time of all its series. It only grows, like extent. DB.mu guards it.
+	// liveExtent covers the time in which any series of the metric was live. It only grows. DB.mu
+	// guards it.
 	liveExtent window.Span
 
-	// coarsened says that the metric is in family.coarsened. DB.mu guards it.
+	// coarsened is true if the metric is listed in family.coarsened. DB.mu guards it.
 	coarsened bool
 
-	// changedIndex is the index of the last entry since adopt that ChangedAt tells of.
-	// DB.mu guards it.
+	// changedIndex is the last entry that changed the metric's values since the file was opened;
+	// see ChangedAt. DB.mu guards it.
 	changedIndex uint64
 
-	// seenNodes are the nodes that it ever had a value of. With mayHaveOtherNodes, a view may have
-	// others too: rows were moved into the metric, or a delete has reset the set. DB.mu
-	// guards both.
+	// seenNodes holds the nodes that ever had a value of the metric. If mayHaveOtherNodes is set,
+	// the set may be incomplete, because rows were moved into the metric or a delete reset it.
+	// DB.mu guards both.
 	seenNodes         runSet
 	mayHaveOtherNodes bool
 
-	// hasCorruptSeries says that seen lacks nodes whose counters could not be read. DB.mu guards it.
+	// hasCorruptSeries is true if seenNodes lacks nodes whose counters could not be read. DB.mu
+	// guards it.
 	hasCorruptSeries bool
 
-	// otherGroups are the node groups in which it may have liveness of a node that neither seen
-	// nor activity has: see addLivenessGroups. DB.mu guards it.
+	// otherGroups holds the groups of 64 nodes in which the metric may have a liveness row for a
+	// node that is in neither seenNodes nor activity; see addLivenessGroups. DB.mu guards it.
 	otherGroups runSet
 
-	// activity is its part of catalogue.active. DB.mu guards it.
+	// activity is this metric's part of catalogue.activeIndex. DB.mu guards it.
 	activity metricActivity
 
-	// fleetMu guards the fleet sketches of all head buckets of the metric. No other lock is
-	// taken while it is held.
+	// fleetMu guards the cached merges in all head buckets of the metric. No other lock is taken
+	// while it is held.
 	fleetMu sync.Mutex
 }
 
 func newCatalogue() *catalogue {
-	return &catalogue{metricsByName: make(map[string]*metric), active: activeIndex{metricsOf: make(livenessIndex)}}
+	return &catalogue{metricsByName: make(map[string]*metric), activeIndex: activeIndex{metricsByNode: make(livenessIndex)}}
 }
 
-// ensureMetric returns the metric of a name, a new one where needed. The name is
-// copied.
+// ensureMetric returns the metric with the given text, adding it if needed. It copies name.
 func (c *catalogue) ensureMetric(name string) (m *metric, isNew bool) {
 	if m, ok := c.metricsByName[name]; ok {
 		return m, false
@@ -99,7 +100,7 @@ func (c *catalogue) ensureMetric(name string) (m *metric, isNew bool) {
 	return m, true
 }
 
-// ensureNode returns the number of a node, a new one where needed. The id is copied.
+// ensureNode returns the number of a node, adding the node if needed. It copies id.
 func (c *catalogue) ensureNode(id string) (n uint32, isNew bool) {
 	if n, ok := c.nodeNumber(id); ok {
 		return n, false
@@ -115,10 +116,10 @@ func (c *catalogue) nodeNumber(id string) (n uint32, ok bool) {
 	return c.nodeIndex.find(id, c.nodes.id)
 }
 
-// ChangedAt returns the index of the last entry that counted values of the metric's
-// variants or deleted some, quarantined ones too, or, when that was before this state was
-// opened or installed, the index that it had then. The empty metric stands for
-// any. What only time does, such as expiry, moves it not.
+// ChangedAt returns the index of the last entry that ingested, deleted or quarantined values of the
+// metric, with any resource labels. If that entry precedes the opening or installation of the file,
+// it returns the applied index at that moment. An empty metric means any metric. Expiry does not
+// count as a change.
 func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -135,14 +136,14 @@ func (db *DB) ChangedAt(metric window.Metric) (uint64, error) {
 	return changed, nil
 }
 
-// markChanged says that the entry at index changes what is known of a metric.
+// markChanged records that the entry at index changed the values of a metric.
 func (c *catalogue) markChanged(metric string, index uint64) {
 	for _, m := range c.variantsAndShadows(window.Metric(metric)) {
 		m.changedIndex, c.changedIndex = index, index
 	}
 }
 
-// newNodeSet returns the set of some nodes. It is not nil.
+// newNodeSet returns a non-nil set of the given nodes.
 func newNodeSet(nodes []uint32) *rows.NodeSet {
 	s := new(rows.NodeSet)
 	for _, n := range nodes {
@@ -151,15 +152,15 @@ func newNodeSet(nodes []uint32) *rows.NodeSet {
 	return s
 }
 
-// mayHaveAny is false only if no view has values of the metric for any of the nodes. DB.mu
-// is held.
+// mayHaveAny returns false only if the metric certainly has no values for any of the nodes, in any
+// snapshot. DB.mu is held.
 func (m *metric) mayHaveAny(nodes *rows.NodeSet) bool {
 	return m.mayHaveOtherNodes || m.seenNodes.intersects(nodes)
 }
 
-// addSeries notes that a metric has values of a node.
+// addSeries records that a metric has values from a node.
 func (c *catalogue) addSeries(m *metric, node uint32) {
-	// The census finds a live series faster than seen does.
+	// The activity index finds a live series faster than seenNodes does.
 	if s := m.activity.find(node); s != nil && s.hasValues || !m.seenNodes.add(node) {
 		return
 	}
@@ -171,12 +172,12 @@ func (c *catalogue) addSeries(m *metric, node uint32) {
 	c.requestTotalsPlan(f)
 }
 
-// dropSeries notes that a metric has no values any more. Its number stays taken.
+// dropSeries records that all values of a metric were deleted. The metric keeps its number.
 func (c *catalogue) dropSeries(m *metric) {
 	if !m.isShadow {
 		var groups rows.NodeSet
 		m.addLivenessGroups(&groups)
-		for _, group := range groups.AppendTo(nil) { // an older view still has their rows
+		for _, group := range groups.AppendTo(nil) { // an older snapshot may still read these liveness rows
 			m.otherGroups.add(group)
 		}
 		m.seenNodes, m.mayHaveOtherNodes, m.hasCorruptSeries = runSet{}, true, false
@@ -185,15 +186,15 @@ func (c *catalogue) dropSeries(m *metric) {
 
 func nameOf(m *metric) string { return window.Metric(m.name).Name() }
 
-// KnowsProducer reports whether a producer is remembered.
+// KnowsProducer reports whether a producer is in the deduplication table.
 func (db *DB) KnowsProducer(id ProducerID) bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.producers[id] != nil
 }
 
-// Knows reports whether a metric has values, whether a node has had any, and whether the
-// metric ever had a value of the node, be it a quarantined one. Reports do not count.
+// Knows reports whether the metric has values, whether the node has ever had values, and whether
+// the series has ever had values. Quarantined values count; liveness reports do not.
 func (db *DB) Knows(metricName, nodeID string) (metric, node, series bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()

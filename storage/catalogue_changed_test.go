@@ -7,9 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func TestChangedAt_TellsOfWhatIsCountedAndDeleted(t *testing.T) {
+func TestChangedAt_TracksIngestsAndDeletes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
-	db := mustOpen(t, path, manual(t))
+	db := mustOpen(t, path, manualFlush(t))
 	f := func(metric window.Metric, want uint64) {
 		t.Helper()
 		if got, err := db.ChangedAt(metric); err != nil || got != want {
@@ -31,8 +31,8 @@ func TestChangedAt_TellsOfWhatIsCountedAndDeleted(t *testing.T) {
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
-	// What was before, nobody knows: so it may have been at the last index.
-	db = mustOpen(t, path, manual(t))
+	// Changes before a restart are unknown, so ChangedAt assumes the last index.
+	db = mustOpen(t, path, manualFlush(t))
 	f("m", 8)
 	f("unknown", 8)
 }

@@ -6,18 +6,18 @@ import "strings"
 // leaves more of the newest ids unpacked.
 const idsPerBlock = 64
 
-// nodeIDs lists the ids of nodes by number. The ids of replaced pods stay in it for ever, so
-// they are packed, at five bytes each beside their text. It is only appended to, so a copy
-// that was taken under DB.mu can be read without the lock.
+// nodeIDs lists node IDs by node number. IDs of replaced pods are never removed, so they are
+// packed, with five bytes of overhead each. The list is append-only, so a copy taken under DB.mu
+// can be read without the lock.
 type nodeIDs struct {
 	blocks []*idBlock
-	tail   []string // the newest, fewer than idsPerBlock
+	tail   []string // the newest IDs, not yet packed; fewer than idsPerBlock
 }
 
 // idBlock holds idsPerBlock consecutive ids.
 type idBlock struct {
 	text   string
-	starts [idsPerBlock + 1]uint32 // in text; the last is its length
+	starts [idsPerBlock + 1]uint32 // offset of each ID in text, followed by len(text)
 }
 
 // len returns the number of nodes.
@@ -42,5 +42,5 @@ func (l *nodeIDs) append(id string) {
 	for i, id := range l.tail {
 		b.starts[i+1] = b.starts[i] + uint32(len(id))
 	}
-	l.blocks, l.tail = append(l.blocks, b), nil // copies still read the old tail
+	l.blocks, l.tail = append(l.blocks, b), nil // do not reuse tail: copies of the list still read it
 }

@@ -19,7 +19,7 @@ func TestCatalogue_FindsNodesByIDAndNumber(t *testing.T) {
 		}
 		copies = append(copies, c.nodes)
 	}
-	for last, ids := range copies { // later appends change no copy
+	for last, ids := range copies { // later appends must not change an earlier copy
 		if got := ids.len(); got != uint32(last+1) {
 			t.Fatalf("copy %d has %d ids, want %d", last, got, last+1)
 		}
@@ -36,7 +36,7 @@ func TestNodeExtents_ContainTheirTimes(t *testing.T) {
 	for _, at := range []int64{window.MinTime, -1, 0, epoch.Unix(), epoch.Unix() + extentUnit - 1, window.MaxTime - 1} {
 		var x nodeExtents
 		x.extend(130, at, at)
-		x.extend(131, at+1000, at+1000) // not below the limit
+		x.extend(131, at+1000, at+1000) // excluded by the limit
 		for from, want := range map[int64]int{at: 1, at + extentUnit + 1: 0} {
 			if got := x.selectNodes(131, func(first, last int64) bool { return first <= from && from <= last }); got.Count != want || got.Has(130) != (want == 1) {
 				t.Errorf("a value at %d: selected at %d = %v, want %d nodes", at, from, got.AppendTo(nil), want)

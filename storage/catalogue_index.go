@@ -16,37 +16,43 @@ import (
 // matched one by one.
 const maxAmbiguous = 5
 
-// metricFamily is the metrics of one name, or their shadows. Its slices are only appended to,
-// so a copy that was taken under DB.mu can be read without the lock.
+// metricFamily holds the metrics that share a name. The quarantined values of a name form a
+// separate family. Its slices are append-only, so a copy taken under DB.mu can be read without the
+// lock.
 type metricFamily struct {
 	name    string
-	metrics []*metric // by number
+	metrics []*metric // sorted by metric number
 
-	// variants has the metrics with resource labels, by their text without these.
+	// variants holds the metrics that have resource labels, keyed by their text without those
+	// labels.
 	variants map[window.Metric][]*metric
-	// resourceLabels has the names of their resource labels, without the prefix.
+	// resourceLabels holds the names of the family's resource labels, without the prefix.
 	resourceLabels map[string]bool
 
-	// labels is the label index, by addressable name. It is nil below minIndexed metrics.
+	// labels is the label index, keyed by the names from addressableLabels. It is nil for fewer
+	// than minIndexed metrics.
 	labels map[string]*labelIndex
-	// labelNames has the positions of the metrics by stored label name, and emptyLabels those
-	// with an empty value by addressable name. They serve listings, and exist with labels.
+	// labelNames maps each stored label name to the positions of the metrics that have it.
+	// emptyLabels does the same for labels with an empty value, by addressable name. Listings use
+	// both. They are nil if labels is nil.
 	labelNames, emptyLabels map[string][]uint32
-	// coarsened are the metrics that have coarsened spans, had some, or are about to.
+	// coarsened lists the metrics in which a delete or quarantine has reduced, or is about to
+	// reduce, the resolution of fleet rows.
 	coarsened []*metric
 
-	liveGroups     runSet // node groups in which a metric may have a liveness row
-	trackedMetrics int    // see trackedCounts
+	liveGroups     runSet // groups of 64 nodes in which a metric of the family may have a liveness row
+	trackedMetrics int    // number of metrics with a tracked series; see trackedCounts
 
-	groupings       []*grouping // retired ones included
-	needsTotalsPlan bool        // it is in catalogue.grown
+	groupings       []*grouping // sets of totals, including retired ones
+	needsTotalsPlan bool        // the family is listed in catalogue.familiesToPlan
 
-	// The series and nodes that the metrics ever had decide about totals by node.
+	// The numbers of series and nodes that the family ever had decide whether its total gets node
+	// rows.
 	nodes             runSet
 	series, nodeCount int
 }
 
-// text returns the metric without the mark of a shadow.
+// text returns the metric's name and labels, without the rows.ShadowMark prefix.
 func (m *metric) text() window.Metric {
 	return window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
 }
@@ -55,7 +61,7 @@ func byNumber(a, b *metric) int { return cmp.Compare(a.number, b.number) }
 
 func byText(a, b *metric) int { return strings.Compare(a.name, b.name) }
 
-// addToFamily adds a new metric to its family.
+// addToFamily adds a new metric to its family, its label index and its totals.
 func (c *catalogue) addToFamily(m *metric) {
 	if c.families == nil {
 		c.families = make(map[string]*metricFamily)
@@ -87,8 +93,8 @@ func (c *catalogue) addToFamily(m *metric) {
 	}
 }
 
-// metricsNamed returns the metrics of a name, by number. The name of shadows begins with their
-// mark. DB.mu is held.
+// metricsNamed returns the metrics of a name, sorted by number. Prefix the name with
+// rows.ShadowMark to get the metrics that hold its quarantined values. DB.mu is held.
 func (c *catalogue) metricsNamed(name string) []*metric {
 	if f := c.families[name]; f != nil {
 		return slices.Clip(f.metrics)
@@ -96,8 +102,9 @@ func (c *catalogue) metricsNamed(name string) []*metric {
 	return nil
 }
 
-// variants returns, by number, the metrics that a canonical metric text selects. With
-// mark rows.ShadowMark it returns their shadows. DB.mu is held.
+// variants returns the metrics that a canonical metric text selects, with any resource labels,
+// sorted by number. If mark is rows.ShadowMark, it returns the metrics that hold their quarantined
+// values. DB.mu is held.
 func (c *catalogue) variants(mark string, text window.Metric) []*metric {
 	f := c.families[mark+text.Name()]
 	if f == nil {
@@ -134,8 +141,8 @@ func (c *catalogue) variants(mark string, text window.Metric) []*metric {
 	return slices.DeleteFunc(found, func(m *metric) bool { return !sel.Match(m.text()) })
 }
 
-// variantsAndShadows returns the metrics that a metric text selects, and their shadows.
-// DB.mu is held.
+// variantsAndShadows returns the metrics that a metric text selects, and the hidden metrics that
+// hold their quarantined values. DB.mu is held.
 func (c *catalogue) variantsAndShadows(text window.Metric) []*metric {
 	return append(c.variants("", text), c.variants(rows.ShadowMark, text)...)
 }
@@ -149,11 +156,11 @@ func withoutLabels(m window.Metric, names []string, subset int) window.Metric {
 		i := slices.Index(names, l.Name)
 		return i >= 0 && subset&(1<<i) != 0
 	})
-	rest, _ := window.NewMetric(m.Name(), labels...) // a part of a valid metric is valid
+	rest, _ := window.NewMetric(m.Name(), labels...) // removing labels cannot make a valid metric invalid
 	return rest
 }
 
-// selectorOf returns the selector of a metric text. That of an invalid text selects
+// selectorOf parses a metric text as a selector. An invalid text gives a selector that matches
 // nothing.
 func selectorOf(text window.Metric) window.Selector {
 	sel, _ := window.ParseSelector(string(text))
@@ -171,16 +178,17 @@ func (m *metric) extend(s window.Span) {
 	}
 }
 
-// markCoarsened notes that the metric has coarsened spans. DB.mu is held.
+// markCoarsened records that the metric has spans of reduced resolution; see rows.Coarsened. DB.mu
+// is held.
 func (m *metric) markCoarsened() {
 	if !m.coarsened {
 		m.coarsened, m.family.coarsened = true, append(m.family.coarsened, m)
 	}
 }
 
-// readExtents sets the extents of the metrics from the file. The records have been read
-// before. A metric whose record fails now is selected by every query, which reports it.
-// It returns the number of series that the records count.
+// readExtents sets the time extent of each metric from the file, and returns the total number of
+// series in their records. A metric whose record cannot be read gets an unbounded extent, so that
+// every query of it reports the error.
 func (c *catalogue) readExtents(tx *bbolt.Tx) (series int) {
 	s, stateErr := readState(tx)
 	for _, m := range c.metrics {
@@ -200,7 +208,7 @@ func (c *catalogue) readExtents(tx *bbolt.Tx) (series int) {
 	// The counters do not include the rows that a quarantine or release has yet to move.
 	for _, r := range s.removals {
 		if r.movesRows && int(r.targetMetric) < len(c.metrics) {
-			span := window.Span{From: r.span.From, To: min(r.span.To, r.until)}
+			span := window.Span{From: r.span.From, To: min(r.span.To, r.rowsEnd)}
 			c.metrics[r.targetMetric].extend(span)
 			c.metrics[r.targetMetric].mayHaveOtherNodes = true
 			c.extendNodes(r.nodeSet, span)

@@ -14,13 +14,13 @@ import (
 // families are matched one by one, which is as fast and saves some KiB for each name.
 const minIndexed = 8
 
-// labelIndex lists the metrics of a family by their value of one label. Empty values are
-// not listed: a selector cannot tell them from an absent label.
+// labelIndex lists the metrics of a family by their value of one label. Empty values are not
+// listed, because selectors treat them as an absent label.
 type labelIndex struct {
-	values   []string       // only appended to
-	numbers  map[string]int // position in values
-	postings [][]uint32     // by value: positions in family.metrics, ascending
-	metrics  int            // in all postings
+	values   []string       // distinct label values; append-only
+	numbers  map[string]int // maps a value to its index in values
+	postings [][]uint32     // per value, the ascending positions in family.metrics
+	metrics  int            // total length of all postings
 }
 
 // addressableLabels returns the labels of a metric under every name by which a selector
@@ -38,7 +38,7 @@ func labelValue(labels []window.Label, name string) (value string, ok bool) {
 	return "", false
 }
 
-// valueOrEmpty is labelValue for selectors, to which an absent label is an empty one.
+// valueOrEmpty returns the value of a label, or "" if it is absent.
 func valueOrEmpty(labels []window.Label, name string) string {
 	value, _ := labelValue(labels, name)
 	return value
@@ -50,7 +50,8 @@ func meetsAll(m window.Metric, conditions []LabelCondition) bool {
 	return !slices.ContainsFunc(conditions, func(c LabelCondition) bool { return !c.Match(valueOrEmpty(labels, c.Label())) })
 }
 
-// withShortNames appends the unprefixed resource labels of addressableLabels to labels.
+// withShortNames appends a copy of each resource label without its prefix, unless an ordinary label
+// has that name.
 func withShortNames(labels []window.Label) []window.Label {
 	for _, l := range labels {
 		short, ok := strings.CutPrefix(l.Name, window.ResourcePrefix)
@@ -106,8 +107,8 @@ func (x *labelIndex) add(value string, position uint32) {
 type labelFilter struct {
 	LabelCondition
 	index *labelIndex // nil if no metric has the label
-	// matchesAbsent is the result for the metrics without the label, and exceptions are the
-	// numbers of the values with the opposite result, ascending.
+	// matchesAbsent is the condition's result for metrics without the label. exceptions lists,
+	// ascending, the indexes of the values that give the opposite result.
 	matchesAbsent bool
 	exceptions    []int
 }
@@ -129,7 +130,7 @@ func filterLabels(ctx context.Context, db *DB, f *metricFamily, conditions []Lab
 	var filters []labelFilter
 	for _, c := range conditions {
 		filter := labelFilter{LabelCondition: c, matchesAbsent: c.Match("")}
-		var values []string // to be matched without the lock: a pattern may be slow
+		var values []string // matched after unlocking, because a pattern may be slow
 		var distinct int
 		var onAll bool
 		db.mu.RLock()
@@ -161,8 +162,8 @@ func filterLabels(ctx context.Context, db *DB, f *metricFamily, conditions []Lab
 	return filters, nil
 }
 
-// matchingPositions yields, in ascending order, those of the first n positions of a family
-// that pass all filters. DB.mu is held until it returns; the iterator needs no lock.
+// matchingPositions returns an iterator over the positions below n that pass all filters, in
+// ascending order. The caller holds DB.mu; the iterator needs no lock.
 func matchingPositions(filters []labelFilter, n int) iter.Seq[int] {
 	passed, listed := slices.Repeat([]uint64{^uint64(0)}, (n+63)/64), make([]uint64, (n+63)/64)
 	for _, f := range filters {

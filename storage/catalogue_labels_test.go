@@ -26,7 +26,7 @@ var (
 	})
 )
 
-func TestLabelIndex_SelectsWhatTheSelectorMatches(t *testing.T) {
+func TestLabelIndex_AgreesWithSelector(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		db := &DB{catalogue: newCatalogue()}
 		for _, m := range rapid.SliceOfN(genLabelledMetric, minIndexed, 150).Draw(t, "metrics") {
@@ -55,8 +55,8 @@ func TestLabelIndex_SelectsWhatTheSelectorMatches(t *testing.T) {
 	})
 }
 
-// Totals get their members from the label index, or one by one as metrics arrive.
-func TestTotals_KnowWhichLabelsVary(t *testing.T) {
+// Totals get their metrics from the label index, or one by one as the metrics arrive.
+func TestTotals_TrackVaryingLabels(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := newCatalogue()
 		for len(c.metrics) < minIndexed {
@@ -81,8 +81,8 @@ func TestTotals_KnowWhichLabelsVary(t *testing.T) {
 				values[m.totals[0]][of[1].Value] = true
 			}
 			for total, set := range values {
-				if total.varying[label] != (len(set) > 1) {
-					t.Fatalf("%s: %s varies: %v, with the values %v", total.name, label, total.varying[label], set)
+				if total.varyingLabels[label] != (len(set) > 1) {
+					t.Fatalf("%s: %s varies: %v, with the values %v", total.name, label, total.varyingLabels[label], set)
 				}
 			}
 		}

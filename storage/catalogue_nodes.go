@@ -7,16 +7,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// nodeExtents bounds the starts of the base buckets in which each node has values, of any
-// metric or shadow, and the time in which it was live. Like the extent of a metric, the bounds
-// only grow while the file is open. DB.mu guards it.
-type nodeExtents []*groupExtent // by node group; nil without values or signals
+// nodeExtents holds, for each node, time bounds that cover its values in any metric and the time in
+// which it was live. The bounds only grow while the file is open. DB.mu guards it.
+type nodeExtents []*groupExtent // indexed by node number / 64; nil for a group without data
 
-// groupExtent is the extents of a node group. Nodes are numbered as they appear, so they
-// share the lower bound.
+// groupExtent holds the time bounds of 64 consecutive nodes. Nodes are numbered as they appear, so
+// they can share the lower bound.
 type groupExtent struct {
-	first, last int64                  // of all nodes
-	ends        [rows.GroupSize]uint32 // last of each, in extentUnits from MinTime and rounded up; 0 for none
+	first, last int64 // bounds over all nodes of the group
+	// upper bound per node, in extentUnit since MinTime, rounded up; 0 if the node has no data
+	upperBounds [rows.GroupSize]uint32
 }
 
 // extentUnit is the resolution of a node's upper bound, in seconds. With a smaller one, all
@@ -24,7 +24,7 @@ type groupExtent struct {
 // that stopped just before their span.
 const extentUnit = 80
 
-// extend adds the starts from first to last to the extent of a node.
+// extend widens the time bounds of a node to include [first, last].
 func (x *nodeExtents) extend(node uint32, first, last int64) {
 	group := node / rows.GroupSize
 	if more := int(group) + 1 - len(*x); more > 0 {
@@ -36,19 +36,19 @@ func (x *nodeExtents) extend(node uint32, first, last int64) {
 		(*x)[group] = g
 	}
 	g.first, g.last = min(g.first, first), max(g.last, last)
-	end := &g.ends[node%rows.GroupSize]
+	end := &g.upperBounds[node%rows.GroupSize]
 	*end = max(*end, uint32((min(max(last, window.MinTime), window.MaxTime)-window.MinTime)/extentUnit+1))
 }
 
-// selectNodes returns the nodes below limit whose bounds are accepted. accepts must accept all
-// bounds that contain accepted ones.
+// selectNodes returns the nodes below limit whose time bounds satisfy accepts. If accepts is true
+// for some bounds, it must be true for all wider bounds.
 func (x nodeExtents) selectNodes(limit uint32, accepts func(first, last int64) bool) *rows.NodeSet {
 	nodes := new(rows.NodeSet)
 	for group, g := range x {
 		if g == nil || !accepts(g.first, g.last) {
 			continue
 		}
-		for slot, end := range g.ends {
+		for slot, end := range g.upperBounds {
 			if n := uint32(group*rows.GroupSize + slot); end != 0 && n < limit && accepts(g.first, window.MinTime+int64(end)*extentUnit) {
 				nodes.Add(n)
 			}
@@ -57,9 +57,9 @@ func (x nodeExtents) selectNodes(limit uint32, accepts func(first, last int64) b
 	return nodes
 }
 
-// readSeries sets the extents of the metrics and nodes, and the nodes of each metric, from
-// the file. If a record is damaged or missing, nothing is ruled out for any node, so that
-// the reader of the metric finds the damage.
+// readSeries loads the time extents of metrics and nodes, and the nodes of each metric, from the
+// file. If a record is corrupt or missing, no node is ruled out, so that a reader of the metric
+// encounters the corruption.
 func (c *catalogue) readSeries(tx *bbolt.Tx) {
 	missing := c.readExtents(tx)
 	series := (&rows.Reader{Tx: tx}).Series(c.nodes.len())
@@ -80,8 +80,8 @@ func (c *catalogue) readSeries(tx *bbolt.Tx) {
 	}
 }
 
-// extendNodes adds a span to the extents of an encoded set of nodes. An empty or damaged
-// set stands for all nodes.
+// extendNodes adds a span to the time bounds of an encoded set of nodes. An empty or corrupt set
+// means all nodes.
 func (c *catalogue) extendNodes(set []byte, span window.Span) {
 	if nodes, err := rows.AppendNumbers(nil, set, c.nodes.len()); err == nil && len(nodes) > 0 {
 		for _, n := range nodes {

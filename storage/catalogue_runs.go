@@ -18,7 +18,7 @@ type runSet struct {
 	chunks []runChunk // ascending; their ranges do not overlap
 }
 
-// numberRun is the numbers from first to last, both included.
+// numberRun is the inclusive range from first to last.
 type numberRun struct{ first, last uint32 }
 
 // runChunk holds neighbouring runs in 64 bytes. A larger chunk would save little, and make
@@ -36,18 +36,18 @@ type runChunk struct {
 
 func newRunChunk(r numberRun) runChunk { return runChunk{lowest: r.first, top: r} }
 
-// push adds a run that lies above all others, and reports whether it had room.
+// push adds a run above all existing runs, and reports whether it fitted.
 func (c *runChunk) push(r numberRun) bool {
 	if r.first == c.top.last+1 {
 		c.top.last = r.last
 		return true
 	}
-	var room [2 * binary.MaxVarintLen32]byte
+	var buf [2 * binary.MaxVarintLen32]byte
 	var b []byte
 	if gap := uint64(r.first-c.top.last) * 2; c.top.first == c.top.last {
-		b = binary.AppendUvarint(room[:0], gap)
+		b = binary.AppendUvarint(buf[:0], gap)
 	} else {
-		b = binary.AppendUvarint(binary.AppendUvarint(room[:0], gap+1), uint64(c.top.last-c.top.first))
+		b = binary.AppendUvarint(binary.AppendUvarint(buf[:0], gap+1), uint64(c.top.last-c.top.first))
 	}
 	at := len(c.lower) - int(c.size) - len(b)
 	if at < 0 {
@@ -117,8 +117,8 @@ func (s *runSet) add(n uint32) bool {
 	return true
 }
 
-// replaceChunk replaces the chunk at a position with descending runs. If they do not fit, it
-// halves them, so that both chunks have room for more.
+// replaceChunk replaces the chunk at a position with the given descending runs. If they do not fit,
+// it splits them evenly, so that both chunks have free space.
 func (s *runSet) replaceChunk(at int, runs []numberRun) {
 	c := newRunChunk(runs[len(runs)-1])
 	for _, r := range slices.Backward(runs[:len(runs)-1]) {
@@ -133,7 +133,7 @@ func (s *runSet) replaceChunk(at int, runs []numberRun) {
 }
 
 func (s *runSet) insertChunk(at int, c runChunk) {
-	if n := len(s.chunks); n == cap(s.chunks) { // append would leave up to half unused
+	if n := len(s.chunks); n == cap(s.chunks) { // append would leave up to half of the capacity unused
 		s.chunks = append(make([]runChunk, 0, n+1+n/8), s.chunks...)
 	}
 	s.chunks = slices.Insert(s.chunks, at, c)
@@ -161,7 +161,7 @@ func (s *runSet) addTo(other *rows.NodeSet) {
 	}
 }
 
-// intersects reports whether the set has a number of another set.
+// intersects reports whether s and other have a number in common.
 func (s *runSet) intersects(other *rows.NodeSet) bool {
 	for range s.intersection(other) {
 		return true
@@ -169,8 +169,8 @@ func (s *runSet) intersects(other *rows.NodeSet) bool {
 	return false
 }
 
-// intersection yields the numbers that are also in another set, descending. It skips the chunks in
-// whose range that set has none.
+// intersection yields the numbers that are in both s and other, descending. It skips chunks whose
+// range contains no number of other.
 func (s *runSet) intersection(other *rows.NodeSet) iter.Seq[uint32] {
 	return func(yield func(uint32) bool) {
 		if s.empty() {

@@ -40,7 +40,7 @@ func TestCensus_IsAFunctionOfTheLog(t *testing.T) {
 			p := pair{fmt.Sprintf("m%d", r.IntN(7)), fmt.Sprintf("n%d", r.IntN(190))}
 			who := r.IntN(30)
 			series[p], metrics[p.metric], nodes[p.node], producers[who] = true, true, true, true
-			// Without values nothing is named.
+			// A delta without values adds nothing to the catalogue.
 			empty := Delta{Metric: "m7", Node: "n199"}
 			b := batch(who, 1, 0, newDelta(p.metric, p.node, int64(seq)*10, 1), empty)
 			b.Seq = db.nextSeq(producerID(who))
@@ -54,7 +54,7 @@ func TestCensus_IsAFunctionOfTheLog(t *testing.T) {
 			if err := db.Kill(); err != nil {
 				t.Fatal(err)
 			}
-			db = mustOpen(t, path, manual(t))
+			db = mustOpen(t, path, manualFlush(t))
 			check("opened again")
 		}
 	}
@@ -63,7 +63,7 @@ func TestCensus_IsAFunctionOfTheLog(t *testing.T) {
 	}
 }
 
-// nextSeq is the number of a producer's next batch.
+// nextSeq returns the sequence number of a producer's next batch.
 func (db *DB) nextSeq(id ProducerID) uint64 {
 	if p := db.producers[id]; p != nil {
 		return p.low + 1
@@ -71,8 +71,8 @@ func (db *DB) nextSeq(id ProducerID) uint64 {
 	return 1
 }
 
-// A metric that was deleted whole takes no room, also after a restart and when it
-// comes back.
+// A deleted metric no longer counts towards the limits, also after a restart and when it is written
+// again.
 func TestCensus_ForgetsDeletedMetrics(t *testing.T) {
 	db := newDB(t)
 	f := func(when string, want Census, paths int) {
@@ -95,7 +95,7 @@ func TestCensus_ForgetsDeletedMetrics(t *testing.T) {
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
-	db = mustOpen(t, path, manual(t))
+	db = mustOpen(t, path, manualFlush(t))
 	f("opened again", Census{Producers: 1, Metrics: 2, Nodes: 1, Series: 2}, 1)
 	mustApply(t, db, batches(4, 0, batch(1, 2, 0, newDelta(`p{a="1"}`, "y", 0, 1))))
 	f("back", Census{Producers: 1, Metrics: 3, Nodes: 2, Series: 3}, 2)

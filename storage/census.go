@@ -8,16 +8,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The cardinality limits count what is alive. activeIndex holds the series that were written
-// in the last hour of log clock, and counts them, their metrics and their nodes by the time
-// of their last signal. So the census for any data time is a short sum.
+// The cardinality limits count live series. activeIndex holds the series that were written in the
+// last hour of log clock. It counts them, their metrics and their nodes by the time of their last
+// value or report, so the census for any data time is a short sum.
 //
-// The index serves the leader's admission and NeededReports, and tells readers where series
-// without values have liveness rows. Nothing that is replicated depends on it, and members may
+// The leader uses the index for admission and for NeededReports. Readers use it to find the
+// liveness rows of series without values. Replicated state does not depend on it, and members may
 // differ slightly. Open rebuilds it from the file.
 const (
-	// aliveSeconds is how long a silent series counts. A larger value lets replaced pods
-	// hold their places for longer. A smaller one admits faster growth of the catalogue.
+	// aliveSeconds is how long a silent series counts towards the limits. With a larger value,
+	// replaced pods use up the limits for longer. A smaller one lets the catalogue grow faster.
 	aliveSeconds = 3600
 
 	// evictMinutes is the interval of the pass that evicts series from the index. A larger
@@ -25,7 +25,8 @@ const (
 	evictMinutes = 5
 )
 
-// isRecent reports whether a write at one minute of log clock still counts at another.
+// isRecent reports whether written is at most aliveSeconds before now. Both are in minutes of log
+// clock.
 func isRecent(written, now int64) bool { return now-written <= aliveSeconds/60 }
 
 // Census holds the counts that the cardinality limits apply to.
@@ -35,24 +36,24 @@ func isRecent(written, now int64) bool { return now-written <= aliveSeconds/60 }
 // alive while it has such a series. When a series ends, its metric and node may count for up
 // to an hour more if they have other series that are silent.
 type Census struct {
-	Producers int // without those that requests share; forgotten ones leave up to an hour late
-	Metrics   int // alive
-	Nodes     int // alive
-	Series    int // alive
+	Producers int // excludes producers shared by requests; expired ones may count for another hour
+	Metrics   int // live metrics
+	Nodes     int // live nodes
+	Series    int // live series
 }
 
-// Census counts what is alive now. For an hour after a backfill has added a series, it is
-// CensusAt for the time of that backfill, so that status and alarms show a limit that
-// refuses old data.
+// Census returns the current counts. For an hour after a backfill has added a series, it returns
+// CensusAt for the time of that backfill, so that status and alarms show a limit that rejects old
+// data.
 func (db *DB) Census() Census {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.census()
 }
 
-// CensusAt counts what a new series competes with if its data are from time t, in Unix
-// seconds: the series that were written in the last hour of log clock, have not ended, and
-// whose last signal is at most an hour before t. The counts never rise with t.
+// CensusAt returns the counts against which a new series with data from time t, in Unix seconds, is
+// admitted. They cover the series that were written in the last hour of log clock, have not ended,
+// and had a value or report no more than an hour before t. The counts never rise with t.
 func (db *DB) CensusAt(t int64) Census {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -61,28 +62,28 @@ func (db *DB) CensusAt(t int64) Census {
 
 func (db *DB) census() Census { return db.censusAt(db.censusTime()) }
 
-// censusTime returns the data time that Census is for.
+// censusTime returns the data time for which Census counts.
 func (db *DB) censusTime() int64 {
-	if b := db.catalogue.active.backfill; b.minute != 0 && isRecent(b.minute, db.live.clockMs/60_000) {
+	if b := db.catalogue.activeIndex.backfill; b.minute != 0 && isRecent(b.minute, db.liveState.clockMs/60_000) {
 		return b.at
 	}
 	return window.MaxTime
 }
 
 func (db *DB) censusAt(t int64) Census {
-	a, from := &db.catalogue.active, db.aliveFrom(t)
+	a, from := &db.catalogue.activeIndex, db.aliveFrom(t)
 	return Census{
 		Producers: len(db.producers) - db.sharedProducers,
 		Metrics:   a.metrics.countSince(from), Nodes: a.nodes.countSince(from), Series: a.series.countSince(from),
 	}
 }
 
-// AliveFrom returns the oldest time of a last signal with which a series is alive at time t.
-// Both are in Unix seconds.
+// AliveFrom returns the oldest time of a last value or report for which a series is still alive at
+// time t. Both are in Unix seconds.
 func AliveFrom(t int64) int64 { return t - aliveSeconds }
 
 func (db *DB) aliveFrom(t int64) int64 {
-	return max(AliveFrom(min(t, db.live.clockMs/1000)), db.live.livenessStamp().horizon)
+	return max(AliveFrom(min(t, db.liveState.clockMs/1000)), db.liveState.livenessStamp().cutoff)
 }
 
 // Labelled returns how many of the metrics that Census counts have the name.
@@ -97,7 +98,7 @@ func (db *DB) Labelled(name string) int {
 func (db *DB) LabelledAt(name string, t int64) int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if counts := db.catalogue.active.byName[name]; counts != nil {
+	if counts := db.catalogue.activeIndex.byName[name]; counts != nil {
 		return counts.countSince(db.aliveFrom(t))
 	}
 	return 0
@@ -108,7 +109,7 @@ func (db *DB) MostLabelled() (name string, metrics int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	from := db.aliveFrom(db.censusTime())
-	for n, counts := range db.catalogue.active.byName {
+	for n, counts := range db.catalogue.activeIndex.byName {
 		if count := counts.countSince(from); count > metrics || count == metrics && n < name {
 			name, metrics = n, count
 		}
@@ -120,51 +121,51 @@ func (db *DB) MostLabelled() (name string, metrics int) {
 type activeIndex struct {
 	base                   window.Width
 	series, metrics, nodes timeCounts
-	byName                 map[string]*timeCounts // metrics
-	byNode                 []*nodeActivity        // by node group; nil where no series is counted
-	evictedMinute          int64                  // log clock of the last pass
+	byName                 map[string]*timeCounts // live metrics per metric name
+	byNode                 []*nodeActivity        // indexed by node number / 64; nil for a group without counted series
+	evictedMinute          int64                  // log clock of the last eviction pass, in minutes
 
-	tracked   trackedCounts
-	metricsOf livenessIndex
+	tracked       trackedCounts
+	metricsByNode livenessIndex
 
 	// backfill is the last minute of log clock in which a series was counted with data
 	// older than an hour, and the newest time of such data in that minute.
 	backfill struct{ minute, at int64 }
 }
 
-// activity sums up the counted series of a metric or node.
+// activity summarises the series of a metric or node that count towards the census.
 type activity struct {
-	series int
-	last   int64 // newest signal since series was 0
+	series     int
+	lastSignal int64 // time of the newest value or report since series was last 0
 }
 
-// nodeActivity is the activity of the nodes of a group.
+// nodeActivity holds the activity of 64 consecutive nodes.
 type nodeActivity struct {
-	series int // of all of them
+	series int // counted series of all nodes in the group
 	nodes  [rows.GroupSize]activity
 }
 
 // metricActivity is the part of the index that belongs to one metric.
 type metricActivity struct {
 	activity
-	tracked   int                     // series, see trackedCounts
-	valueless int                     // active series without hasValues
-	name      *timeCounts             // its entry in byName, while it has counted series
-	groups    map[uint32]*activeGroup // by node group; none is empty
+	trackedSeries   int                     // number of tracked series; see trackedCounts
+	valuelessSeries int                     // number of active series that never had a value
+	nameCounts      *timeCounts             // the metric name's entry in byName; nil without counted series
+	groups          map[uint32]*activeGroup // keyed by node number / 64; empty groups are removed
 }
 
 // activeGroup holds the active series of a metric among rows.GroupSize nodes.
 type activeGroup struct {
 	present uint64
-	series  []activeSeries // one for each bit of present
+	series  []activeSeries // one element per set bit of present
 }
 
 func (g *activeGroup) position(slot uint32) int { return bits.OnesCount64(g.present & (1<<slot - 1)) }
 
 type activeSeries struct {
-	rows.LiveSpan // the newest; Reported is not maintained
+	rows.LiveSpan // the newest live span; its Reported field is not maintained
 	writtenMinute int32
-	hasValues     bool // a series that only reports is tracked, but not counted
+	hasValues     bool // false for a series with only reports, which the census omits
 }
 
 func (s *activeSeries) isTracked() bool { return s.Signal != rows.SignalEnd }
@@ -195,21 +196,21 @@ func (a *metricActivity) insert(node uint32, span rows.LiveSpan) *activeSeries {
 	return &g.series[at]
 }
 
-// observe notes that a series was written at a minute of log clock. If the series is active,
-// span must be a single bucket. The newest span then changes as in addSignal.
+// observe records that a series was written at a minute of log clock. If the series is already
+// active, span must be a single bucket; its newest span then changes as in addSignal.
 func (x *activeIndex) observe(m *metric, node uint32, span rows.LiveSpan, minute int64) {
 	s := m.activity.find(node)
 	wasTracked := s != nil && s.isTracked()
 	if s == nil {
 		s = m.activity.insert(node, span)
-		m.activity.valueless++
+		m.activity.valuelessSeries++
 		m.family.liveGroups.add(node / rows.GroupSize)
-		x.metricsOf.add(node, m.number)
+		x.metricsByNode.add(node, m.number)
 	}
 	before, at := *s, span.Last
 	s.writtenMinute, s.hasValues = int32(minute), s.hasValues || m.seenNodes.has(node)
 	if s.hasValues && !before.hasValues {
-		m.activity.valueless--
+		m.activity.valuelessSeries--
 	}
 	switch {
 	case at < s.First && withinLiveGap(at, s.First, x.base):
@@ -256,7 +257,7 @@ func (x *activeIndex) restore(m *metric, group uint32, row *rows.LivenessRow, no
 	}
 }
 
-// addToCounts adds a series to the counts.
+// addToCounts adds a series to the census counts.
 func (x *activeIndex) addToCounts(m *metric, node uint32, last int64) {
 	x.series.add(last, 1)
 	group := node / rows.GroupSize
@@ -268,16 +269,16 @@ func (x *activeIndex) addToCounts(m *metric, node uint32, last int64) {
 	}
 	x.byNode[group].series++
 	if n := x.node(node); n.series == 0 {
-		n.last = last
+		n.lastSignal = last
 		x.nodes.add(last, 1)
 	}
 	if a := &m.activity; a.series == 0 {
-		if a.name = x.byName[nameOf(m)]; a.name == nil {
-			a.name = new(timeCounts)
-			x.setName(nameOf(m), a.name)
+		if a.nameCounts = x.byName[nameOf(m)]; a.nameCounts == nil {
+			a.nameCounts = new(timeCounts)
+			x.setName(nameOf(m), a.nameCounts)
 		}
-		a.last = last
-		a.name.add(last, 1)
+		a.lastSignal = last
+		a.nameCounts.add(last, 1)
 		x.metrics.add(last, 1)
 	}
 	x.node(node).series++
@@ -297,25 +298,25 @@ func (x *activeIndex) setName(name string, counts *timeCounts) {
 	x.byName[name] = counts
 }
 
-// advanceLastSignal advances the last signal of a counted metric and node.
+// advanceLastSignal updates the time of the last value or report of a counted metric and node.
 func (x *activeIndex) advanceLastSignal(m *metric, node uint32, last int64) {
-	if n := x.node(node); last > n.last {
-		x.nodes.move(n.last, last)
-		n.last = last
+	if n := x.node(node); last > n.lastSignal {
+		x.nodes.move(n.lastSignal, last)
+		n.lastSignal = last
 	}
-	if a := &m.activity; last > a.last {
-		x.metrics.move(a.last, last)
-		a.name.move(a.last, last)
-		a.last = last
+	if a := &m.activity; last > a.lastSignal {
+		x.metrics.move(a.lastSignal, last)
+		a.nameCounts.move(a.lastSignal, last)
+		a.lastSignal = last
 	}
 }
 
-// removeFromCounts takes a series out of the counts.
+// removeFromCounts removes a series from the census counts.
 func (x *activeIndex) removeFromCounts(m *metric, node uint32, last int64) {
 	x.series.add(last, -1)
 	n, a := x.node(node), &m.activity
 	if n.series--; n.series == 0 {
-		x.nodes.add(n.last, -1)
+		x.nodes.add(n.lastSignal, -1)
 	}
 	group := node / rows.GroupSize
 	if x.byNode[group].series--; x.byNode[group].series == 0 {
@@ -324,28 +325,28 @@ func (x *activeIndex) removeFromCounts(m *metric, node uint32, last int64) {
 	if a.series--; a.series > 0 {
 		return
 	}
-	x.metrics.add(a.last, -1)
-	if a.name.add(a.last, -1); len(a.name.pages) == 0 {
+	x.metrics.add(a.lastSignal, -1)
+	if a.nameCounts.add(a.lastSignal, -1); len(a.nameCounts.pages) == 0 {
 		delete(x.byName, nameOf(m))
 	}
-	a.name = nil
+	a.nameCounts = nil
 }
 
-// removeSeries removes the series in some slots of a node group.
+// removeSeries removes a metric's series for the nodes in mask, within one group of 64 nodes.
 func (x *activeIndex) removeSeries(m *metric, group uint32, mask uint64) {
 	g := m.activity.groups[group]
 	if g == nil || g.present&mask == 0 {
 		return
 	}
-	var kept []activeSeries
+	var remaining []activeSeries
 	for slot := range rows.Slots(g.present) {
 		s, node := g.series[g.position(uint32(slot))], group*rows.GroupSize+uint32(slot)
 		if mask&(1<<slot) == 0 {
-			kept = append(kept, s)
+			remaining = append(remaining, s)
 			continue
 		}
-		if !s.hasValues { // its liveness row must still be found
-			m.activity.valueless--
+		if !s.hasValues { // remember the group, so that readers still find the liveness row
+			m.activity.valuelessSeries--
 			m.otherGroups.add(group)
 		}
 		if s.isTracked() {
@@ -355,18 +356,18 @@ func (x *activeIndex) removeSeries(m *metric, group uint32, mask uint64) {
 			x.removeFromCounts(m, node, s.Last)
 		}
 	}
-	if g.present, g.series = g.present&^mask, kept; g.present == 0 {
+	if g.present, g.series = g.present&^mask, remaining; g.present == 0 {
 		delete(m.activity.groups, group)
 	}
 	if len(m.activity.groups) == 0 {
-		m.activity.groups = nil // a map keeps its memory
+		m.activity.groups = nil // an empty map would keep its memory
 	}
 }
 
 // evictInactive removes the series that were not written in the last hour, if a pass is due.
 // DB.mu is held.
 func (db *DB) evictInactive() {
-	x, now := &db.catalogue.active, db.live.clockMs/60_000
+	x, now := &db.catalogue.activeIndex, db.liveState.clockMs/60_000
 	if since := now - x.evictedMinute; 0 <= since && since < evictMinutes {
 		return
 	}
@@ -376,7 +377,7 @@ func (db *DB) evictInactive() {
 			var old uint64
 			for slot := range rows.Slots(g.present) {
 				s := &g.series[g.position(uint32(slot))]
-				s.writtenMinute = min(s.writtenMinute, int32(now)) // the clock may have been put back
+				s.writtenMinute = min(s.writtenMinute, int32(now)) // the clock may have been rewound
 				if !isRecent(int64(s.writtenMinute), now) {
 					old |= 1 << slot
 				}
@@ -384,5 +385,148 @@ func (db *DB) evictInactive() {
 			x.removeSeries(m, number, old)
 		}
 	}
-	x.metricsOf.evict(now, x.tracked.hasNode)
+	x.metricsByNode.evict(now, x.tracked.hasNode)
+}
+
+// A series that has never had a value is not in the Census, so that it cannot displace a series
+// with values. Reports that would add such a series are checked against the tracked series instead.
+// A series is tracked while it is in the activeIndex and has not ended, with or without values.
+// Like the census, these counts are not replicated.
+
+// Tracked counts the series that were written in about the last hour of log clock and have
+// not ended, with or without values, and their metrics and nodes.
+type Tracked struct{ Metrics, Nodes, Series int }
+
+// Tracked returns the counts against which reports of new series are admitted.
+func (db *DB) Tracked() Tracked {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	t := &db.catalogue.activeIndex.tracked
+	return Tracked{Metrics: t.metrics, Nodes: len(t.seriesByNode), Series: t.series}
+}
+
+// TrackedLabelled returns how many of the metrics that Tracked counts have the name of a metric.
+func (db *DB) TrackedLabelled(metric window.Metric) int {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if f := db.catalogue.families[metric.Name()]; f != nil {
+		return f.trackedMetrics
+	}
+	return 0
+}
+
+// Tracks reports whether Tracked counts a metric, a node and their series. All three are true
+// for a series that ever had values, because the limits always accept it.
+func (db *DB) Tracks(metricName, nodeID string) (metric, node, series bool) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	m := db.catalogue.metricsByName[metricName]
+	n, named := db.catalogue.nodeNumber(nodeID)
+	if m != nil && named {
+		if s := m.activity.find(n); s != nil && s.isTracked() || m.seenNodes.has(n) {
+			return true, true, true
+		}
+	}
+	return m != nil && m.activity.trackedSeries > 0, named && db.catalogue.activeIndex.tracked.hasNode(n), false
+}
+
+// trackedCounts counts the recently written series that have not ended, with or without values.
+// DB.mu guards it.
+type trackedCounts struct {
+	series, metrics int
+	seriesByNode    map[uint32]int32 // tracked series per node; zero counts are removed
+}
+
+func (t *trackedCounts) hasNode(node uint32) bool { return t.seriesByNode[node] > 0 }
+
+func (t *trackedCounts) add(m *metric, node uint32) {
+	if t.seriesByNode == nil {
+		t.seriesByNode = make(map[uint32]int32)
+	}
+	t.series++
+	t.seriesByNode[node]++
+	if m.activity.trackedSeries++; m.activity.trackedSeries == 1 {
+		t.metrics++
+		m.family.trackedMetrics++
+	}
+}
+
+func (t *trackedCounts) remove(m *metric, node uint32) {
+	t.series--
+	if t.seriesByNode[node]--; t.seriesByNode[node] == 0 {
+		delete(t.seriesByNode, node)
+	}
+	if m.activity.trackedSeries--; m.activity.trackedSeries == 0 {
+		t.metrics--
+		m.family.trackedMetrics--
+	}
+}
+
+// pageBits makes a page of timeCounts cover 4.5 hours. Two years then have about as many
+// pages as a page has buckets of 10 s, which minimises the cost of an operation.
+const pageBits = 14
+
+// timeCounts is a multiset of times in seconds. It has two levels, so that a backfill with
+// many distinct times stays cheap in any order. The zero value is empty.
+type timeCounts struct {
+	pages []timePage // sorted by number; empty pages are removed
+}
+
+type timePage struct {
+	number int64 // time >> pageBits
+	total  int
+	times  []timeCount // sorted by time; zero counts are removed
+}
+
+type timeCount struct {
+	time  int64
+	count int
+}
+
+// add changes the count of t by n. It must not become negative.
+func (c *timeCounts) add(t int64, n int) {
+	// Both searches begin at the end, where the times of live data are.
+	i := len(c.pages)
+	for i > 0 && c.pages[i-1].number >= t>>pageBits {
+		i--
+	}
+	if i == len(c.pages) || c.pages[i].number != t>>pageBits {
+		c.pages = slices.Insert(c.pages, i, timePage{number: t >> pageBits})
+	}
+	p := &c.pages[i]
+	if p.total += n; p.total == 0 {
+		c.pages = slices.Delete(c.pages, i, i+1)
+		return
+	}
+	j := len(p.times)
+	for j > 0 && p.times[j-1].time >= t {
+		j--
+	}
+	if j == len(p.times) || p.times[j].time != t {
+		p.times = slices.Insert(p.times, j, timeCount{time: t})
+	}
+	if p.times[j].count += n; p.times[j].count == 0 {
+		p.times = slices.Delete(p.times, j, j+1)
+	}
+}
+
+// move replaces one occurrence of from with to.
+func (c *timeCounts) move(from, to int64) {
+	c.add(to, 1)
+	c.add(from, -1)
+}
+
+// countSince returns how many times are at or after t.
+func (c *timeCounts) countSince(t int64) (n int) {
+	for _, p := range slices.Backward(c.pages) {
+		if p.number > t>>pageBits {
+			n += p.total
+			continue
+		}
+		for i := len(p.times) - 1; i >= 0 && p.times[i].time >= t; i-- {
+			n += p.times[i].count
+		}
+		break
+	}
+	return n
 }

@@ -10,7 +10,7 @@ import (
 
 func (db *liveDB) wantCensus(at int64, metrics, nodes, series int) {
 	db.t.Helper()
-	db.always(func() {
+	db.checkAcrossRestart(func() {
 		db.t.Helper()
 		want := Census{Metrics: metrics, Nodes: nodes, Series: series}
 		if got, labelled := db.CensusAt(at), db.LabelledAt("m", at); got != want || labelled != metrics {
@@ -19,7 +19,7 @@ func (db *liveDB) wantCensus(at int64, metrics, nodes, series int) {
 	})
 }
 
-func TestCensus_CountsWhatIsAlive(t *testing.T) {
+func TestCensus_CountsLiveSeries(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
 	db.values(`m{a="1"}`, "x", 1000)
 	db.values(`m{a="1"}`, "y", 1000)
@@ -39,7 +39,7 @@ func TestCensus_CountsWhatIsAlive(t *testing.T) {
 	db.wantCensus(window.MaxTime, 1, 1, 1)
 }
 
-func TestCensus_JudgesOldDataByItsOwnTime(t *testing.T) {
+func TestCensus_CountsBackfillAtItsDataTime(t *testing.T) {
 	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
 	db.wait(100_000)
 	db.values("m", "x", 10_000)

@@ -8,33 +8,31 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A log clock that followed wrong wall clocks into the future is put back by
-// KindSetClock. What must not change by it is what was promised while the clock
-// was ahead, so of three things the state keeps the greatest that there was:
+// KindSetClock rewinds a log clock that followed wrong wall clocks into the future. Guarantees
+// given while the clock was ahead must still hold, so three things do not move back:
 //
-//   - Horizons of retention, as ever: what lies before them may be gone.
-//   - Watermarks of rolled up buckets: values of the present are merged into every
-//     tier that is rolled up already, as late ones are.
-//   - peakMs and peakExpiryMs, the clocks, for the producers. One is forgotten
-//     7 d + 1 h after its last batch by the clock of then, and a batch that was
-//     numbered by the clock ahead keeps its producer as long as that; a producer
-//     that the clock ahead has forgotten stays so, and its batches are too old to
-//     deduplicate.
+//   - Retention cutoffs, because older rows may already be deleted.
+//   - Rollup watermarks. Current values are then merged into every tier that is already
+//     rolled up, like late values.
+//   - peakMs and peakExpiryMs, the clocks used for deduplication. A producer that expired
+//     while the clock was ahead stays expired, and its batches are too old to deduplicate.
+//     A batch that was numbered while the clock was ahead keeps its producer until 7 d + 1 h
+//     after that time.
 //
-// The last would hit every producer, were expiry ahead by 7 d or more: so that is
-// refused, and so is a clock at which the coarsest tier shows nothing. A jump of
-// more than an hour holds expiry, so that it is within a day of the jump that
-// both can be told from each other.
+// If the expiry clock were 7 d or more ahead, every new producer would look expired, so such a
+// rewind is rejected. So is a rewind to a time that has expired even in the coarsest tier. A jump
+// of more than an hour suspends expiry for a day, and neither case can occur within that day.
 
-// maxClockRewind is how far expiry may be ahead of the clock that it is put back to:
-// less than SeenHorizon by a day for clients that were told the time long ago.
+// maxClockRewind is how far the expiry clock may be ahead of the time to which the clock is
+// rewound. It is a day less than SeenHorizon, to allow for clients whose last known log clock is
+// old.
 const maxClockRewind = SeenHorizon - 24*time.Hour
 
-// errClockNotAhead refuses what is no way back.
-var errClockNotAhead = errors.New("the log clock is not ahead of that: it follows the members' clocks by itself, and a jump is accepted, not set")
+// errClockNotAhead rejects a rewind to a time that is not in the log clock's past.
+var errClockNotAhead = errors.New("the log clock is not ahead of that time and can only be set back: it follows the members' clocks automatically, and a forward jump is accepted, not set")
 
-// CheckSetClock says why the log clock cannot be put back to ms now, nil when it
-// can. KindSetClock has an effect when it returns nil at its index.
+// CheckSetClock returns an error if the log clock cannot be rewound to ms now. A KindSetClock entry
+// takes effect only if this check passes at its index.
 func (db *DB) CheckSetClock(ms int64) error {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -45,38 +43,38 @@ func (db *DB) CheckSetClock(ms int64) error {
 }
 
 func (db *DB) checkSetClock(ms int64) error {
-	if ms >= db.live.clockMs {
+	if ms >= db.liveState.clockMs {
 		return errClockNotAhead
 	}
 	at := func(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
-	expiryMs := db.live.expiryMs
-	if db.live.peakMs != 0 {
-		expiryMs = max(expiryMs, db.live.peakExpiryMs)
+	expiryMs := db.liveState.expiryMs
+	if db.liveState.peakMs != 0 {
+		expiryMs = max(expiryMs, db.liveState.peakExpiryMs)
 	}
 	if expiryMs-ms > maxClockRewind.Milliseconds() {
-		return fmt.Errorf("producers were forgotten by the clock up to %s, which is more than %v ahead of that: a new producer could not be told from a forgotten one", at(expiryMs), maxClockRewind)
+		return fmt.Errorf("producers have expired up to %s, more than %v after the requested time: a new producer would be indistinguishable from an expired one", at(expiryMs), maxClockRewind)
 	}
-	kept := db.live.cutoffs
-	if last := len(kept.node) - 1; max(kept.node[last], kept.fleet[last])*1000 >= ms {
-		return fmt.Errorf("everything before %s has expired by the clock, values of now would not be seen", at(max(kept.node[last], kept.fleet[last])*1000))
+	cutoffs := db.liveState.cutoffs
+	if last := len(cutoffs.node) - 1; max(cutoffs.node[last], cutoffs.fleet[last])*1000 >= ms {
+		return fmt.Errorf("everything before %s has expired, so current values would not be visible", at(max(cutoffs.node[last], cutoffs.fleet[last])*1000))
 	}
 	return nil
 }
 
-// setClock puts the log clock back, if it can be.
+// setClock rewinds the log clock, if checkSetClock allows it.
 func (db *DB) setClock(ms int64) {
 	if db.cluster.ID == "" || db.checkSetClock(ms) != nil {
 		return
 	}
-	s := &db.live
-	// Who is forgotten by now stays so, on every member and in both tables: some
-	// have left memory and some have not.
-	removedNodes := resolvedBatch{expireOnly: true, expiryMs: s.expiryMs}
+	s := &db.liveState
+	// Producers that have expired must stay expired on every member. Some may still be in memory,
+	// so remove them from both the live and the stored table.
+	expiry := resolvedBatch{expireOnly: true, expiryMs: s.expiryMs}
 	db.producers.dropExpired(s.expiryMs)
 	db.sharedProducers = db.producers.countShared()
-	db.current.resolved = append(db.current.resolved, removedNodes)
+	db.currentHead.resolved = append(db.currentHead.resolved, expiry)
 	db.dropExpiredMarks()
-	db.current.needsFlush = true
+	db.currentHead.needsFlush = true
 	if s.peakMs == 0 {
 		s.peakMs, s.peakExpiryMs = s.clockMs, s.expiryMs
 	}
@@ -87,15 +85,15 @@ func (db *DB) setClock(ms int64) {
 	db.advanceCutoffs()
 }
 
-// clearReachedPeaks forgets the peaks that the clock has reached again.
+// clearReachedPeaks resets the peaks once both clocks have caught up after a rewind.
 func (s *state) clearReachedPeaks() {
 	if s.peakMs != 0 && s.clockMs >= s.peakMs && s.expiryMs >= s.peakExpiryMs {
 		s.peakMs, s.peakExpiryMs = 0, 0
 	}
 }
 
-// dedupCutoffMs is up to when a batch of an unknown producer may be a retry of one
-// that was counted and is forgotten.
+// dedupCutoffMs returns the log clock before which a batch of an unknown producer may be a retry
+// from an expired producer.
 func (s *state) dedupCutoffMs() int64 {
 	expiryMs := s.expiryMs
 	if s.peakMs != 0 {
@@ -104,8 +102,8 @@ func (s *state) dedupCutoffMs() int64 {
 	return expiryMs - SeenHorizon.Milliseconds()
 }
 
-// producerActivityMs is what a producer is remembered by from a batch: the clock, or what the
-// batch was numbered by while that was ahead.
+// producerActivityMs returns the time from which a producer's expiry is measured after batch b.
+// That is the log clock, or after a rewind b.SeenMs if it is later, up to the peak.
 func (s *state) producerActivityMs(b *Batch) int64 {
 	if s.peakMs == 0 {
 		return s.clockMs
@@ -113,14 +111,14 @@ func (s *state) producerActivityMs(b *Batch) int64 {
 	return max(s.clockMs, min(b.SeenMs, s.peakMs))
 }
 
-// KeptFrom returns from when on values of single nodes are seen at all, in unix
-// seconds: what lies before must not be accepted. It is MinTime when everything is.
+// KeptFrom returns the oldest retention cutoff of node rows, in Unix seconds, or window.MinTime if
+// nothing has expired. Older values must be rejected.
 func (db *DB) KeptFrom() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	kept := db.live.cutoffs.node
-	if len(kept) == 0 {
+	cutoffs := db.liveState.cutoffs.node
+	if len(cutoffs) == 0 {
 		return window.MinTime
 	}
-	return kept[len(kept)-1]
+	return cutoffs[len(cutoffs)-1]
 }

@@ -16,8 +16,8 @@ const (
 	testDay  = 24 * testHour
 )
 
-// setBack puts the clock back by seconds to a week, whether that is allowed or not.
-func (m *tierMachine) setBack() {
+// rewindClock tries to rewind the clock by seconds to a week, whether or not that is allowed.
+func (m *tierMachine) rewindClock() {
 	by := rapid.SampledFrom([]int64{1000, 60_000, testHour, 30 * testHour, 8 * testDay}).Draw(m.t, "by")
 	to := m.clockMs - rapid.Int64Range(0, by).Draw(m.t, "back")
 	m.append(&Entry{Kind: KindSetClock, SetMs: to}, 0)
@@ -31,7 +31,7 @@ func (m *tierMachine) setBack() {
 	}
 }
 
-// clockDB is a DB whose entries are told one after another.
+// clockDB is a DB that assigns consecutive indexes to applied entries.
 type clockDB struct {
 	*DB
 	t     *testing.T
@@ -39,7 +39,7 @@ type clockDB struct {
 }
 
 func newClockDB(t *testing.T, tiers window.Tiers) *clockDB {
-	db := mustOpen(t, t.TempDir()+"/state.db", manual(t))
+	db := mustOpen(t, t.TempDir()+"/state.db", manualFlush(t))
 	c := &clockDB{DB: db, t: t}
 	t.Cleanup(func() { _ = c.Kill() })
 	c.apply(&Entry{ClockMs: epoch.UnixMilli(), Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers}})
@@ -53,7 +53,7 @@ func (c *clockDB) apply(e *Entry) []Outcome {
 	return mustApply(c.t, c.DB, e)
 }
 
-// send applies one batch of one value of now and says what became of it.
+// send applies a batch with one value at time now, and checks its status.
 func (c *clockDB) send(producer int, seq uint64, seenMs, clockMs int64) Status {
 	c.t.Helper()
 	d := newDelta("m", "a", clockMs/1000/10*10, 7)
@@ -69,14 +69,14 @@ func (c *clockDB) wantCount(want uint64) {
 	}
 }
 
-// A leader whose clock was years ahead: what was counted before, meanwhile and
-// after stays, each once, and producers of all three times are known.
+// The leader's clock was years ahead. Values from before, during and after that time are each kept
+// once, and their producers stay known.
 func TestSetClock_YearsAheadLosesNothing(t *testing.T) {
 	c := newClockDB(t, window.StandardTiers())
 	now, ahead := epoch.UnixMilli(), epoch.UnixMilli()+10*365*testDay
 	c.send(1, 1, now, now+testHour/2)
 	mustFlush(t, c.DB)
-	c.send(2, 1, now, ahead) // held from here on
+	c.send(2, 1, now, ahead) // expiry is suspended from here on
 	if _, held := c.ClockHeld(); !held {
 		t.Fatal("a jump of ten years does not hold expiry")
 	}
@@ -91,7 +91,7 @@ func TestSetClock_YearsAheadLosesNothing(t *testing.T) {
 		t.Fatalf("ClockMs = %d, want %d", got, back)
 	}
 	if ms, held := c.ClockHeld(); held || ms != back {
-		t.Errorf("ClockHeld = %d, %v, want not held at %d", ms, held, back)
+		t.Errorf("ClockHeld = %d, %v, want expiry running at %d", ms, held, back)
 	}
 	mustFlush(t, c.DB)
 	c.wantCount(3)
@@ -104,7 +104,7 @@ func TestSetClock_YearsAheadLosesNothing(t *testing.T) {
 		t.Errorf("a new producer: %v, want applied", got)
 	}
 	c.wantCount(4)
-	// Rows of now are rolled up already, to the years ahead: they are merged into every tier.
+	// The rollup watermarks are years ahead, so current values are merged into every tier.
 	mustFlush(t, c.DB)
 	c.wantCount(4)
 	a := mustQuery(t, c.DB, window.Query{Metric: "m", Span: window.Span{From: (back - testHour) / 1000, To: (back + testHour) / 1000}, ByNode: true})
@@ -113,20 +113,20 @@ func TestSetClock_YearsAheadLosesNothing(t *testing.T) {
 	}
 }
 
-// A batch that was numbered while the clock was ahead is sent again long after:
-// its producer is still known, however the clock went.
-func TestSetClock_BatchesOfTheClockAheadStayOnce(t *testing.T) {
+// A batch that was numbered while the clock was ahead is retried much later. Its producer is still
+// known, despite the rewind.
+func TestSetClock_BatchesNumberedInTheFutureStayDeduplicated(t *testing.T) {
 	c := newClockDB(t, window.ForeverTiers())
 	now := epoch.UnixMilli()
 	ahead := now + 30*testDay
 	c.send(1, 1, now, ahead)
 	c.apply(&Entry{ClockMs: ahead, Kind: KindSetClock, SetMs: now})
-	// Numbered under the clock ahead, and applied only now.
+	// This batch was numbered while the clock was ahead, but is applied only now.
 	if got := c.send(2, 1, ahead, now+1000); got != Applied {
 		t.Fatalf("a batch numbered ahead: %v, want applied", got)
 	}
 	for day := int64(1); day < 45; day++ {
-		for step := range int64(48) { // half hours: nothing is held
+		for step := range int64(48) { // steps of half an hour do not suspend expiry
 			c.apply(&Entry{ClockMs: now + (day-1)*testDay + step*testHour/2, Kind: KindTick})
 		}
 		if day%9 == 0 {
@@ -144,18 +144,18 @@ func TestSetClock_BatchesOfTheClockAheadStayOnce(t *testing.T) {
 	c.wantCount(2)
 }
 
-// Producers that the clock ahead has forgotten stay forgotten, and their batches
-// are too old to deduplicate, although the clock says that they are recent.
-func TestSetClock_ForgottenStaysForgotten(t *testing.T) {
+// Producers that expired while the clock was ahead stay expired. Their batches are too old to
+// deduplicate, although they look recent after the rewind.
+func TestSetClock_ExpiredProducersStayExpired(t *testing.T) {
 	c := newClockDB(t, window.ForeverTiers())
 	now := epoch.UnixMilli()
 	c.send(1, 1, now, now)
-	for ms := now; ms < now+12*testDay; ms += testHour { // creeping: never held
+	for ms := now; ms < now+12*testDay; ms += testHour { // small steps do not suspend expiry
 		c.apply(&Entry{ClockMs: ms, Kind: KindTick})
 	}
 	back := now + 6*testDay
-	if err := c.CheckSetClock(now + 5*testDay); err == nil || !strings.Contains(err.Error(), "forgotten") {
-		t.Errorf("CheckSetClock a week back = %v, want it refused for the forgotten", err)
+	if err := c.CheckSetClock(now + 5*testDay); err == nil || !strings.Contains(err.Error(), "indistinguishable from an expired one") {
+		t.Errorf("CheckSetClock a week back = %v, want it rejected because producers have expired", err)
 	}
 	c.apply(&Entry{ClockMs: now + 12*testDay, Kind: KindSetClock, SetMs: back})
 	if got := c.ClockMs(); got != back {
@@ -163,14 +163,14 @@ func TestSetClock_ForgottenStaysForgotten(t *testing.T) {
 	}
 	for range 2 {
 		if got := c.send(1, 1, now, back+1000); got != TooOldToDeduplicate {
-			t.Errorf("a forgotten batch again: %v, want too_old_to_deduplicate", got)
+			t.Errorf("retry from an expired producer: %v, want too_old_to_deduplicate", got)
 		}
-		mustFlush(t, c.DB) // and as the file has it
+		mustFlush(t, c.DB) // check the stored table too
 		path := c.path
 		if err := c.Close(); err != nil {
 			t.Fatal(err)
 		}
-		c.DB = mustOpen(t, path, manual(t))
+		c.DB = mustOpen(t, path, manualFlush(t))
 	}
 	if got := c.send(2, 1, back, back+2000); got != Applied {
 		t.Errorf("a new producer: %v, want applied", got)
@@ -178,7 +178,7 @@ func TestSetClock_ForgottenStaysForgotten(t *testing.T) {
 	c.wantCount(2)
 }
 
-func TestSetClock_RefusesWhatWouldLose(t *testing.T) {
+func TestSetClock_RejectsUnsafeRewinds(t *testing.T) {
 	tiers := window.Tiers{{Width: window.TenSeconds, KeepNode: 3600, KeepFleet: 3600}}
 	c := newClockDB(t, tiers)
 	now := epoch.UnixMilli()
@@ -198,15 +198,15 @@ func TestSetClock_RefusesWhatWouldLose(t *testing.T) {
 	f(now+1, "not ahead")
 	f(now-2*testHour, "expired")
 	f(now-testHour/2, "")
-	// The clock goes on from there.
+	// The clock continues from the rewound time.
 	if got := c.send(1, 1, now, now-testHour/2+5000); got != Applied || c.ClockMs() != now-testHour/2+5000 {
-		t.Errorf("after it was put back: %v at %d", got, c.ClockMs())
+		t.Errorf("after the rewind: %v at %d", got, c.ClockMs())
 	}
 }
 
-// A clock that jumped by days was accepted and is put back. The producers that were
-// forgotten meanwhile are not missing for a member that was away.
-func TestCoveredBy_AfterTheClockWasPutBack(t *testing.T) {
+// The clock jumped by days, was accepted, and is rewound. CoveredBy must not report the producers
+// that expired meanwhile as missing.
+func TestCoveredBy_AfterClockRewind(t *testing.T) {
 	here, leads := newClockDB(t, window.StandardTiers()), newClockDB(t, window.StandardTiers())
 	now := epoch.UnixMilli()
 	for _, c := range []*clockDB{here, leads} {

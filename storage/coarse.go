@@ -11,57 +11,57 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Coarse says that some values of a span are known by their bucket of a width only:
-// a client had no room for finer ones. They are counted at the beginning of that
-// bucket. So an answer whose window cuts it might miss them, or have them by mistake:
-// windows are widened to such buckets, as they are where finer tiers have expired.
+// Coarse describes a span with coarse values, whose time is known only to a bucket of Width because
+// a client merged its backlog. Such values are stored at the start of that bucket. A window that
+// splits the bucket could wrongly include or omit them, so queries widen their windows to whole
+// buckets.
 type Coarse struct {
-	// Name is that of the metrics, without labels; empty for all of them.
+	// Name is the metric name without labels. Empty means all metrics.
 	Name  string
 	Width window.Width
-	// Span is whole buckets of the width.
+	// Span is aligned to Width.
 	Span window.Span
 }
 
-// maxCoarse bounds how many there are. All of them are written by every flush. What
-// comes on top makes the names, and then the times, one.
+// maxCoarse bounds the number of coarse spans, because every flush writes all of them. Beyond it,
+// spans are coalesced across names, and then across time.
 const maxCoarse = 4096
 
-// Check refuses what no entry may hold.
+// Check validates the span before it enters the log.
 func (c *Coarse) Check() error {
 	if c.Width <= 0 || c.Span.Empty() || c.Span.From < window.MinTime || c.Span.To > window.MaxTime || c.Span != c.Span.Outward(c.Width) {
-		return fmt.Errorf("%v is not buckets of %v", c.Span, c.Width)
+		return fmt.Errorf("span %v does not consist of whole buckets of %v", c.Span, c.Width)
 	}
 	return nil
 }
 
-// splitsBucket reports whether a time cuts one of the buckets.
+// splitsBucket reports whether t lies strictly inside one of the coarse buckets.
 func (c *Coarse) splitsBucket(t int64) bool {
 	return c.Span.From < t && t < c.Span.To && c.Width.Floor(t) != t
 }
 
-// coarseList is sorted by name, width and time. Those of one name and width are
-// apart. It is replaced, never written to.
+// coarseList is sorted by name, width and time. Spans of the same name and width are disjoint. The
+// slice is replaced, never modified.
 type coarseList []Coarse
 
-// forName returns those that a question about metrics of a name has to heed.
+// forName returns the coarse spans that apply to a metric name.
 func (l coarseList) forName(name string) coarseList {
 	return slices.DeleteFunc(slices.Clone(l), func(c Coarse) bool { return c.Name != "" && c.Name != name })
 }
 
-// covers reports whether the list says all that c says.
+// covers reports whether an element of the list already includes c.
 func (l coarseList) covers(c Coarse) bool {
 	return slices.ContainsFunc(l, func(o Coarse) bool {
 		return (o.Name == "" || o.Name == c.Name) && o.Width == c.Width && o.Span.From <= c.Span.From && c.Span.To <= o.Span.To
 	})
 }
 
-// withSpans returns the list with more, without what hides nothing: where the finest tier
-// that is left is as wide, it widens the windows.
-func (l coarseList) withSpans(more []Coarse, tiers window.Tiers, kept retentionCutoffs) coarseList {
+// withSpans returns a copy of the list with more added. It drops the spans that no longer matter,
+// because the finest retained tier there is at least as wide.
+func (l coarseList) withSpans(more []Coarse, tiers window.Tiers, cutoffs retentionCutoffs) coarseList {
 	l = slices.DeleteFunc(append(slices.Clone(l), more...), func(c Coarse) bool {
 		tier := slices.IndexFunc(tiers, func(t window.Tier) bool { return t.Width%c.Width == 0 })
-		return tier == 0 || tier > 0 && c.Span.To <= min(kept.node[tier-1], kept.fleet[tier-1])
+		return tier == 0 || tier > 0 && c.Span.To <= min(cutoffs.node[tier-1], cutoffs.fleet[tier-1])
 	}).coalesce(0)
 	if len(l) > maxCoarse {
 		for i := range l {
@@ -75,8 +75,7 @@ func (l coarseList) withSpans(more []Coarse, tiers window.Tiers, kept retentionC
 	return l
 }
 
-// coalesce sorts a list and joins those of one name and width that are no further apart
-// than gap.
+// coalesce sorts the list and joins spans of the same name and width that are at most gap apart.
 func (l coarseList) coalesce(gap int64) coarseList {
 	slices.SortFunc(l, func(a, b Coarse) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Width, b.Width), cmp.Compare(a.Span.From, b.Span.From))
@@ -126,26 +125,26 @@ func readCoarse(r *binread.Reader) (l coarseList) {
 	return l
 }
 
-// News returns what of a list the state does not hold yet, joined. A batch may say the
-// same of each of its thousands of sketches.
+// News coalesces list and returns the spans that the state does not cover yet. A batch may repeat
+// the same span for thousands of sketches.
 func (db *DB) News(list []Coarse) (news []Coarse) {
 	if len(list) == 0 {
-		return nil // as nearly always
+		return nil // the common case
 	}
 	joined := coarseList(slices.Clone(list)).coalesce(0)
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	for _, c := range joined {
-		if !db.live.coarse.covers(c) {
+		if !db.liveState.coarse.covers(c) {
 			news = append(news, c)
 		}
 	}
 	return news
 }
 
-// Coarse returns what the state says of values of which less is known of their time.
+// Coarse returns the recorded spans of coarse values.
 func (db *DB) Coarse() []Coarse {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return slices.Clone(db.live.coarse)
+	return slices.Clone(db.liveState.coarse)
 }

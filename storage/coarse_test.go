@@ -11,18 +11,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Values of which only the minute, ten minutes, hour or day are known lie at the
-// beginning of that. Whatever is asked for, an answer has exactly the values that were
-// measured in the span that it names.
-func TestCoarse_AnswersHoldWhatWasMeasuredInTheirSpan(t *testing.T) {
+// Coarse values are stored at the start of their minute, ten minutes, hour or day. Every result
+// must contain exactly the values that were measured in the span that it reports.
+func TestCoarse_ResultsMatchTheirReportedSpan(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "state.db")
-	db := mustOpen(t, path, manual(t))
+	db := mustOpen(t, path, manualFlush(t))
 	mustApply(t, db, initEntry())
 	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	const start, days = 20_000 * 86400, 3
-	var measured []int64 // when
+	var measured []int64 // true time of each value
 	index, seq := uint64(1), uint64(0)
 	add := func(name string, w window.Width, cell int64) {
 		deltas := make([]Delta, 0, 5)
@@ -54,7 +53,7 @@ func TestCoarse_AnswersHoldWhatWasMeasuredInTheirSpan(t *testing.T) {
 
 	check := func(q window.Query) {
 		t.Helper()
-		a, err := db.Query(ctx, ask(t, q))
+		a, err := db.Query(ctx, checkedQuery(t, q))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,7 +69,7 @@ func TestCoarse_AnswersHoldWhatWasMeasuredInTheirSpan(t *testing.T) {
 			}
 		}
 		if q.Step == 0 && (a.Span.From > q.Span.From || a.Span.To < q.Span.To) {
-			t.Errorf("asked for %v, answered for %v", q.Span, a.Span)
+			t.Errorf("requested %v, result covers %v", q.Span, a.Span)
 		}
 	}
 	all := func() {
@@ -97,15 +96,15 @@ func TestCoarse_AnswersHoldWhatWasMeasuredInTheirSpan(t *testing.T) {
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
-	db = mustOpen(t, path, manual(t))
+	db = mustOpen(t, path, manualFlush(t))
 	all()
 	if after, _, err := db.Hash(ctx); err != nil || after != before {
 		t.Errorf("the content is another one after a restart: %v", err)
 	}
 
-	// A window that cuts no such bucket is as fine as ever.
+	// A window that splits no coarse bucket keeps the full resolution.
 	fine := window.Span{From: start + days*86400, To: start + days*86400 + 10}
-	if a, err := db.Query(ctx, ask(t, window.Query{Metric: "m", Span: fine})); err != nil || a.Span != fine {
+	if a, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: "m", Span: fine})); err != nil || a.Span != fine {
 		t.Errorf("a window outside is answered for %v, %v, want %v", a.Span, err, fine)
 	}
 	if news := db.News([]Coarse{{"other", window.Day, window.Span{From: start, To: start + 86400}}, {"m", window.Day, window.Span{From: start, To: start + 86400}}}); len(news) != 1 || news[0].Name != "m" {
@@ -113,16 +112,16 @@ func TestCoarse_AnswersHoldWhatWasMeasuredInTheirSpan(t *testing.T) {
 	}
 }
 
-// Nobody can tell which of them lie in a part of their bucket.
-func TestCoarse_DeletesDoNotCutThem(t *testing.T) {
+// A delete cannot select part of a bucket of coarse values, because their exact times are unknown.
+func TestCoarse_DeletesCannotSplitBuckets(t *testing.T) {
 	db := newDB(t)
 	hour := window.Span{From: 3600, To: 7200}
 	mustApply(t, db, &Entry{Index: 2, Term: 1, Kind: KindCoarse, Coarse: []Coarse{{Name: "m", Width: window.Hour, Span: hour}}})
 	mustApply(t, db, batches(3, 0, batch(1, 1, 0, newDelta(`m{a="1"}`, "x", 3600, 1), newDelta("other", "x", 3600, 1))))
-	f := func(index uint64, metric string, span window.Span, refused bool) {
+	f := func(index uint64, metric string, span window.Span, rejected bool) {
 		t.Helper()
-		if got := mustApply(t, db, deletion(index, 0, metric, span, "x"))[0].Removal; got.Refused != refused {
-			t.Errorf("a delete of %s in %v is refused: %v, want %v", metric, span, got.Refused, refused)
+		if got := mustApply(t, db, deletion(index, 0, metric, span, "x"))[0].Removal; got.Refused != rejected {
+			t.Errorf("a delete of %s in %v is rejected: %v, want %v", metric, span, got.Refused, rejected)
 		}
 	}
 	part := window.Span{From: 3600, To: 4200}
@@ -138,10 +137,10 @@ func TestCoarse_ListIsBounded(t *testing.T) {
 	const day = int64(window.Day)
 	tiers := window.StandardTiers()
 	_, fleet := tiers.Horizons(1000 * day)
-	kept := retentionCutoffs{fleet, fleet}
+	cutoffs := retentionCutoffs{fleet, fleet}
 	f := func(l coarseList, want ...Coarse) {
 		t.Helper()
-		if got := coarseList(nil).withSpans(l, tiers, kept); !slices.Equal(got, want) {
+		if got := coarseList(nil).withSpans(l, tiers, cutoffs); !slices.Equal(got, want) {
 			t.Errorf("%v is kept as %v, want %v", l, got, want)
 		}
 	}
@@ -150,7 +149,8 @@ func TestCoarse_ListIsBounded(t *testing.T) {
 	}
 	f(coarseList{at("m", 60, 60, 120), at("m", 60, 0, 60), at("m", 60, 180, 240)}, at("m", 60, 0, 120), at("m", 60, 180, 240))
 	f(coarseList{at("m", 60, 0, 60), at("n", 60, 0, 60), at("m", 600, 0, 600)}, at("m", 60, 0, 60), at("m", 600, 0, 600), at("n", 60, 0, 60))
-	f(coarseList{at("m", 60, -100*day, -99*day), at("m", 10, 0, 60)}) // minutes are the finest that is kept there
+	// the finest retained tier there is one minute
+	f(coarseList{at("m", 60, -100*day, -99*day), at("m", 10, 0, 60)})
 
 	many := make([]Coarse, 0, 2*maxCoarse)
 	for i := range int64(2 * maxCoarse) {

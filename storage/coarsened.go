@@ -7,8 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// coarsenedTo returns the finest tier that coarsened spans leave at a time, 0
-// outside of them.
+// coarsenedTo returns the finest tier that the coarsened spans leave at time t, or 0 if t is
+// outside all of them. See rows.Coarsened.
 func coarsenedTo(coarsened []rows.Coarsened, t int64) int {
 	for _, h := range coarsened {
 		if h.Span.Contains(t) {
@@ -18,9 +18,8 @@ func coarsenedTo(coarsened []rows.Coarsened, t int64) int {
 	return 0
 }
 
-// withCoarsened adds a coarsened span. Where it meets others it wins: what is kept
-// of single nodes only gets coarser, so no later coarsened span is finer than an
-// earlier one.
+// withCoarsened adds a coarsened span, replacing any parts that it overlaps. Node rows only get
+// coarser with age, so a later span is never finer than an earlier one.
 func withCoarsened(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coarsened {
 	var out []rows.Coarsened
 	for _, o := range coarsened {
@@ -41,13 +40,13 @@ func withCoarsened(coarsened []rows.Coarsened, h rows.Coarsened) []rows.Coarsene
 	return out
 }
 
-// liveCoarsened leaves out the coarsened spans that hide nothing any more.
-func liveCoarsened(coarsened []rows.Coarsened, kept []int64) []rows.Coarsened {
-	return slices.DeleteFunc(slices.Clone(coarsened), func(h rows.Coarsened) bool { return h.Span.To <= kept[h.Tier-1] })
+// liveCoarsened drops the coarsened spans whose finer rows would have expired by now anyway.
+func liveCoarsened(coarsened []rows.Coarsened, cutoffs []int64) []rows.Coarsened {
+	return slices.DeleteFunc(slices.Clone(coarsened), func(h rows.Coarsened) bool { return h.Span.To <= cutoffs[h.Tier-1] })
 }
 
-// unionCoarsened returns the coarsened spans that are in any of two lists, with the
-// coarser tier where they meet.
+// unionCoarsened returns the union of two lists of coarsened spans. Where they overlap, the coarser
+// tier wins.
 func unionCoarsened(a, b []rows.Coarsened) []rows.Coarsened {
 	if len(a) == 0 || len(b) == 0 {
 		return append(slices.Clone(a), b...)
@@ -61,8 +60,8 @@ func unionCoarsened(a, b []rows.Coarsened) []rows.Coarsened {
 	var both []rows.Coarsened
 	for i := 0; i+1 < len(ends); i++ {
 		tier := max(coarsenedTo(a, ends[i]), coarsenedTo(b, ends[i]))
-		// The ends of a finer coarsened span may lie inside buckets of a coarser
-		// one, which must not be cut there.
+		// Join adjacent pieces of one tier: the bounds of a finer span may lie inside a bucket of a
+		// coarser one, which must not be split.
 		if n := len(both); n > 0 && both[n-1].Tier == tier && both[n-1].Span.To == ends[i] {
 			both[n-1].Span.To = ends[i+1]
 		} else if tier > 0 {
@@ -72,27 +71,26 @@ func unionCoarsened(a, b []rows.Coarsened) []rows.Coarsened {
 	return both
 }
 
-// tierResolver knows which tier shows which time: the finest that is kept, or that a
-// coarsened span leaves.
+// tierResolver determines the finest tier that is available at each time, given the retention
+// cutoffs and the coarsened spans.
 type tierResolver struct {
 	tiers     window.Tiers
 	cutoffs   []int64
 	coarsened []rows.Coarsened
-	coarse    coarseList // which cuts no window, whatever tier shows it
+	coarse    coarseList // buckets of coarse values, which a window must not split in any tier
 }
 
-// finestTier returns the tier that shows a time, the last one where none does.
+// finestTier returns the finest tier available at time t, or the last tier if t has expired in all.
 func (s *tierResolver) finestTier(t int64) int {
 	return max(s.tiers.Finest(t, s.cutoffs), coarsenedTo(s.coarsened, t))
 }
 
-// alignOutward returns what is left of a span, widened to whole buckets of what shows its
-// ends. It is window.Tiers.Kept where there are no coarsened spans and nothing is
-// coarse.
+// alignOutward clips a span to the retention and widens it to whole buckets of the finest tier at
+// each end. Without coarsened spans and coarse values it equals window.Tiers.Kept.
 func (s *tierResolver) alignOutward(span window.Span) window.Span {
-	kept := s.tiers.Kept(span, s.cutoffs)
-	if len(s.coarsened) == 0 && len(s.coarse) == 0 || kept.Empty() {
-		return kept
+	retained := s.tiers.Kept(span, s.cutoffs)
+	if len(s.coarsened) == 0 && len(s.coarse) == 0 || retained.Empty() {
+		return retained
 	}
 	for {
 		from := max(span.From, s.cutoffs[len(s.cutoffs)-1])
@@ -116,8 +114,8 @@ func (s *tierResolver) alignOutward(span window.Span) window.Span {
 	}
 }
 
-// alignInward returns the whole buckets within a span, given its outward. It returns the zero Span
-// if there are none.
+// alignInward returns the whole buckets within span, or the zero Span if there are none. outer is
+// alignOutward(span).
 func (s *tierResolver) alignInward(span, outer window.Span) window.Span {
 	inner := outer
 	if outer.From < span.From {
@@ -132,22 +130,20 @@ func (s *tierResolver) alignInward(span, outer window.Span) window.Span {
 	return inner
 }
 
-// splitsBucket reports whether a time lies inside a bucket that cannot be cut.
+// splitsBucket reports whether t lies strictly inside a bucket that has no finer representation.
 func (s *tierResolver) splitsBucket(t int64) bool {
 	return s.tiers[s.finestTier(t)].Width.Floor(t) != t || slices.ContainsFunc(s.coarse, func(c Coarse) bool { return c.splitsBucket(t) })
 }
 
-// limitedSpan is a span in which one tier is the finest that is left by coarsened
-// spans.
+// limitedSpan is a span with the finest tier that coarsened spans allow in it.
 type limitedSpan struct {
 	span       window.Span
 	finestTier int
 }
 
-// splitAtCoarsened cuts a span where coarsened spans begin and end. Before
-// the time from which the next finer tier is kept, a coarsened span does not matter:
-// the buckets that are left there may be wider than the span, and must not be cut at
-// its ends. Without kept every coarsened span counts.
+// splitAtCoarsened splits a span at the bounds of the coarsened spans. A coarsened span is ignored
+// before the retention cutoff of the next finer tier, because the remaining buckets there may be
+// wider than the span and must not be split. If s.cutoffs is empty, every coarsened span applies.
 func (s *tierResolver) splitAtCoarsened(span window.Span) (list []limitedSpan) {
 	for _, h := range s.coarsened {
 		in := window.Span{From: max(span.From, h.Span.From), To: min(span.To, h.Span.To)}
@@ -169,8 +165,8 @@ func (s *tierResolver) splitAtCoarsened(span window.Span) (list []limitedSpan) {
 	return list
 }
 
-// maskFinerTiers returns times from which tiers have rows in a limited span: those finer than
-// its own have none.
+// maskFinerTiers returns a copy of the per-tier cutoffs in which the tiers finer than s.finestTier
+// have no rows.
 func (s limitedSpan) maskFinerTiers(from []int64) []int64 {
 	from = slices.Clone(from)
 	for i := range s.finestTier {
@@ -179,20 +175,20 @@ func (s limitedSpan) maskFinerTiers(from []int64) []int64 {
 	return from
 }
 
-// tierSpan is a part of a limited span that one tier is the finest to show.
+// tierSpan is a part of a limitedSpan with the finest tier that is retained there.
 type tierSpan struct {
 	limitedSpan
 	tier int
 }
 
-// tierSpans returns the parts of all time that are shown, oldest first.
+// tierSpans divides the retained time by the finest available tier, oldest first.
 func (s *tierResolver) tierSpans() (list []tierSpan) {
 	for _, c := range s.splitAtCoarsened(allTime) {
-		kept := c.maskFinerTiers(s.cutoffs)
-		for tier := len(kept) - 1; tier >= c.finestTier; tier-- {
-			span := window.Span{From: max(c.span.From, kept[tier]), To: c.span.To}
+		cutoffs := c.maskFinerTiers(s.cutoffs)
+		for tier := len(cutoffs) - 1; tier >= c.finestTier; tier-- {
+			span := window.Span{From: max(c.span.From, cutoffs[tier]), To: c.span.To}
 			if tier > c.finestTier {
-				span.To = min(span.To, kept[tier-1])
+				span.To = min(span.To, cutoffs[tier-1])
 			}
 			if span.From < span.To {
 				list = append(list, tierSpan{limitedSpan{span, c.finestTier}, tier})
@@ -202,5 +198,5 @@ func (s *tierResolver) tierSpans() (list []tierSpan) {
 	return list
 }
 
-// allTime is all time.
+// allTime spans every valid timestamp.
 var allTime = window.Span{From: window.MinTime, To: window.MaxTime}

@@ -11,8 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// genCoarsenedTiers draws tiers of small widths that keep nodes for less than the
-// fleet.
+// genCoarsenedTiers draws narrow tiers that retain node rows for a shorter time than fleet rows.
 func genCoarsenedTiers(t *rapid.T) window.Tiers {
 	w, node, fleet := int64(10), int64(0), int64(0)
 	var tiers window.Tiers
@@ -27,7 +26,7 @@ func genCoarsenedTiers(t *rapid.T) window.Tiers {
 	return tiers
 }
 
-// forward moves horizons on, which never move back.
+// forward advances the retention cutoffs, which never move back.
 func (h retentionCutoffs) forward(tiers window.Tiers, now int64) retentionCutoffs {
 	node, fleet := tiers.Horizons(now)
 	for i := range h.node {
@@ -36,44 +35,43 @@ func (h retentionCutoffs) forward(tiers window.Tiers, now int64) retentionCutoff
 	return retentionCutoffs{node, fleet}
 }
 
-// coarsenedCase is a file that lags behind what is shown, and the coarsened spans of
-// a few metrics.
+// coarsenedCase is a file that lags the visible state, with the coarsened spans of a few metrics.
 type coarsenedCase struct {
 	tiers     window.Tiers
-	coarsened [][]rows.Coarsened // by metric, as the file has them
+	coarsened [][]rows.Coarsened // stored coarsened spans, per metric
 	file      state
 	shown     state
-	now       int64 // of shown
+	now       int64 // log clock of the visible state
 }
 
-// genCoarsenedCase draws deletes, each in one tier of nodes as of its time, and then
-// how far the file and the clock went on.
+// genCoarsenedCase draws deletes, each in the finest node tier at its time, and then how far the
+// file and the clock have advanced.
 func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 	c := &coarsenedCase{tiers: genCoarsenedTiers(t), coarsened: make([][]rows.Coarsened, rapid.IntRange(1, 3).Draw(t, "metrics")), now: 1_000_000}
 	c.file.initTiers(len(c.tiers))
-	kept := c.file.cutoffs
+	cutoffs := c.file.cutoffs
 	for range rapid.IntRange(1, 5).Draw(t, "deletes") {
 		c.now += rapid.Int64Range(0, 1500).Draw(t, "later")
-		kept = kept.forward(c.tiers, c.now)
+		cutoffs = cutoffs.forward(c.tiers, c.now)
 		for i := 1; i < len(c.tiers); i++ { // as rollUpToCutoffs
-			c.file.rolledUp[i] = max(c.file.rolledUp[i], kept.node[i-1], kept.fleet[i-1])
+			c.file.rolledUp[i] = max(c.file.rolledUp[i], cutoffs.node[i-1], cutoffs.fleet[i-1])
 		}
 		tier := rapid.IntRange(1, len(c.tiers)-1).Draw(t, "tier")
-		w, at := c.tiers[tier].Width, tierSpanOf(kept.node, tier)
+		w, at := c.tiers[tier].Width, tierSpanOf(cutoffs.node, tier)
 		at.From = max(at.From, c.now-4000)
 		if at.From = w.Ceil(at.From); at.From >= at.To {
 			continue
 		}
 		from := w.Floor(rapid.Int64Range(at.From, at.To-1).Draw(t, "from"))
 		to := w.Ceil(rapid.Int64Range(from+1, at.To).Draw(t, "to"))
-		if to > at.To || to <= kept.fleet[tier-1] {
+		if to > at.To || to <= cutoffs.fleet[tier-1] {
 			continue
 		}
 		m := rapid.IntRange(0, len(c.coarsened)-1).Draw(t, "metric")
-		c.coarsened[m] = withCoarsened(liveCoarsened(c.coarsened[m], kept.fleet), rows.Coarsened{Span: window.Span{From: from, To: to}, Tier: tier})
+		c.coarsened[m] = withCoarsened(liveCoarsened(c.coarsened[m], cutoffs.fleet), rows.Coarsened{Span: window.Span{From: from, To: to}, Tier: tier})
 	}
 	c.now += rapid.Int64Range(0, 5000).Draw(t, "flushed after")
-	c.file.cutoffs = kept.forward(c.tiers, c.now)
+	c.file.cutoffs = cutoffs.forward(c.tiers, c.now)
 	due := c.tiers.Sealed(c.now)
 	for i := 1; i < len(c.tiers); i++ {
 		w := c.tiers[i].Width
@@ -91,8 +89,8 @@ func genCoarsenedCase(t *rapid.T) *coarsenedCase {
 	return c
 }
 
-// check holds a cover to what it must be: it tiles the span, by rows that the file
-// has for a metric with these coarsened spans.
+// check verifies that a cover tiles the span using only rows that the file has for a metric with
+// these coarsened spans.
 func (c *coarsenedCase) check(t *rapid.T, what string, span window.Span, runs []window.Run, coarsened []rows.Coarsened) {
 	dropped, at := c.file.dropCutoffs(true), span.From
 	for _, r := range runs {
@@ -111,17 +109,17 @@ func (c *coarsenedCase) check(t *rapid.T, what string, span window.Span, runs []
 		}
 	}
 	if at != span.To {
-		t.Fatalf("%s: the cover %v of %v leaves out what lies behind %d", what, runs, span, at)
+		t.Fatalf("%s: the cover %v of %v omits the time after %d", what, runs, span, at)
 	}
 }
 
-// Whatever was deleted when, and however far the file lags behind: the cover of a
-// span, and of everything that is walked, tiles it with rows that are there.
-func TestCoarsened_CoversTileWhatIsLeft(t *testing.T) {
+// For any deletes and any lag of the file, the cover of a span, and the cover that Walk uses,
+// consist of existing rows without gaps.
+func TestCoarsened_CoversUseOnlyExistingRows(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := genCoarsenedCase(t)
 		v := &view{cluster: Cluster{Tiers: c.tiers}, fileState: c.file, visibleState: &c.shown}
-		s := &search{view: v, fleet: true}
+		s := &search{view: v, readsFleetRows: true}
 		for _, list := range c.coarsened {
 			s.coarsened = unionCoarsened(s.coarsened, list)
 		}
@@ -132,7 +130,7 @@ func TestCoarsened_CoversTileWhatIsLeft(t *testing.T) {
 			c.check(t, "together", s.span, s.runs, slices.Concat(c.coarsened...))
 		}
 		for _, list := range c.coarsened {
-			w := &walker{search: search{view: v, fleet: true, coarsened: list}}
+			w := &walker{search: search{view: v, readsFleetRows: true, coarsened: list}}
 			at := c.shown.cutoffs.fleet[len(c.tiers)-1]
 			err := w.eachTier(func(tier int) error {
 				if w.span.From != at {

@@ -8,10 +8,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// coarsenedTiers keep nodes for less than the fleet, so that deletes make coarsened
-// spans. One of a minute can be made from a minute on, and hides finer rows until 5
-// minutes; one of ten minutes from ten minutes on, until 2 hours; one of an hour
-// until 4 hours.
+// coarsenedTiers retain node rows for a shorter time than fleet rows, so that deletes create
+// coarsened spans. A span of minutes is possible after one minute, and hides finer rows up to an
+// age of 5 minutes. A span of ten minutes is possible after ten minutes and lasts up to 2 hours,
+// and a span of hours lasts up to 4 hours.
 var coarsenedTiers = window.Tiers{
 	{Width: 10, KeepNode: 60, KeepFleet: 300},
 	{Width: 60, KeepNode: 600, KeepFleet: 7200},
@@ -19,7 +19,7 @@ var coarsenedTiers = window.Tiers{
 	{Width: 3600, KeepNode: 36000, KeepFleet: 0},
 }
 
-// coarsenedDB tells of times in seconds behind epoch.
+// coarsenedDB takes times in seconds after epoch.
 type coarsenedDB struct{ *clockDB }
 
 func (h coarsenedDB) tick(clock int64) {
@@ -27,8 +27,8 @@ func (h coarsenedDB) tick(clock int64) {
 	h.apply(&Entry{Kind: KindTick, ClockMs: epoch.UnixMilli() + clock*1000})
 }
 
-// count counts one value of a node at each of some times.
-func (h coarsenedDB) count(clock int64, metric, node string, starts ...int64) {
+// ingest adds one value of a node at each of the given times.
+func (h coarsenedDB) ingest(clock int64, metric, node string, starts ...int64) {
 	h.t.Helper()
 	var deltas []Delta
 	for _, s := range starts {
@@ -38,8 +38,7 @@ func (h coarsenedDB) count(clock int64, metric, node string, starts ...int64) {
 	h.apply(batches(0, clockMs, batch(1, h.index, clockMs, deltas...)))
 }
 
-// remove deletes a node of a metric, and wants the fleet to lose the resolution of
-// so many spans.
+// remove deletes a node of a metric, and checks the number of spans that lose resolution.
 func (h coarsenedDB) remove(clock int64, metric, node string, lost int) {
 	h.t.Helper()
 	out := h.apply(deletion(0, epoch.UnixMilli()+clock*1000, metric, allTime, node))
@@ -49,8 +48,8 @@ func (h coarsenedDB) remove(clock int64, metric, node string, lost int) {
 	}
 }
 
-// wantAll checks how many values there are in answers about all time, and in the
-// rows of the fleet of all metrics.
+// wantAll checks the number of values in queries over all time, and in the fleet rows of all
+// metrics.
 func (h coarsenedDB) wantAll(clock int64, metric window.Metric, want uint64) {
 	h.t.Helper()
 	day := window.Between(epoch.Add(-12*time.Hour), epoch.Add(12*time.Hour))
@@ -81,10 +80,9 @@ func (h coarsenedDB) wantAll(clock int64, metric window.Metric, want uint64) {
 	}
 }
 
-// A coarsened span hides nothing any more once rows that are wider than it are the
-// finest that are left, be it all of it or its older part: then the values of the
-// other nodes come from those. They did not, since covers were still cut at its
-// ends.
+// Once only rows wider than a coarsened span are retained, in all of it or in its older part, the
+// span no longer applies. The other nodes' values must then come from those rows, so covers must
+// not be split at the span's bounds.
 func TestCoarsened_EndsWhenFinerRowsExpire(t *testing.T) {
 	t.Parallel()
 	for name, work := range map[string]int{"rolled up at once": defaultRowsPerTx, "rolled up in steps": 1} {
@@ -92,16 +90,16 @@ func TestCoarsened_EndsWhenFinerRowsExpire(t *testing.T) {
 			t.Run(name+", "+name2, func(t *testing.T) {
 				h := coarsenedDB{newClockDB(t, coarsenedTiers)}
 				h.rowsPerTx = work
-				h.count(30, "m", "stays", -20, 0, 10)
-				h.count(31, "m", "goes", 20)
+				h.ingest(30, "m", "stays", -20, 0, 10)
+				h.ingest(31, "m", "goes", 20)
 				h.tick(132)
-				h.remove(140, "m", "goes", 1) // a minute
-				h.count(600, "m", "stays", 270, 330, 560, 580)
-				h.count(601, "m", "goes", 300, 520)
-				h.remove(602, "m", "goes", 1) // minutes that fill no ten
-				h.count(3600, "m", "stays", 1290, 1810, 3590)
-				h.count(3601, "m", "goes", 1210, 2400)
-				h.remove(3602, "m", "goes", 1) // tens of minutes that fill no hour
+				h.remove(140, "m", "goes", 1) // coarsens one minute
+				h.ingest(600, "m", "stays", 270, 330, 560, 580)
+				h.ingest(601, "m", "goes", 300, 520)
+				h.remove(602, "m", "goes", 1) // coarsens less than ten minutes
+				h.ingest(3600, "m", "stays", 1290, 1810, 3590)
+				h.ingest(3601, "m", "goes", 1210, 2400)
+				h.remove(3602, "m", "goes", 1) // coarsens less than an hour
 				for clock := int64(3660); clock < 12*3600; clock += 230 {
 					h.tick(clock)
 					if clock/230%every == 0 {
@@ -119,14 +117,14 @@ func TestCoarsened_EndsWhenFinerRowsExpire(t *testing.T) {
 	}
 }
 
-// The story in which it was found: the clock jumps by hours, one node is deleted
-// while it is held, and accepting it expires the finer rows at once.
-func TestCoarsened_EndsWhenAHeldClockIsAccepted(t *testing.T) {
+// The clock jumps by hours, a node is deleted while expiry is suspended, and accepting the jump
+// expires the finer rows at once.
+func TestCoarsened_EndsWhenAClockJumpIsAccepted(t *testing.T) {
 	t.Parallel()
 	h := coarsenedDB{newClockDB(t, coarsenedTiers)}
 	h.rowsPerTx = 0
-	h.count(0, "m", "stays", -20, 0, 10)
-	h.count(1, "m", "goes", 20)
+	h.ingest(0, "m", "stays", -20, 0, 10)
+	h.ingest(1, "m", "goes", 20)
 	h.tick(31)
 	h.tick(132)
 	h.tick(9132)
@@ -139,14 +137,14 @@ func TestCoarsened_EndsWhenAHeldClockIsAccepted(t *testing.T) {
 	h.wantAll(9139, "m", 3)
 }
 
-// Where metrics that are asked about together have coarsened spans of different
-// widths, the ends of the narrow one do not cut the wide one.
+// If metrics in one query have coarsened spans of different widths, the bounds of the narrow span
+// must not split the wide one.
 func TestCoarsened_OfSeveralMetrics(t *testing.T) {
 	h := coarsenedDB{newClockDB(t, coarsenedTiers)}
-	h.count(30, `m{a="1"}`, "stays", 0, 200, 590)
-	h.count(30, `m{a="1"}`, "goes", 10)
-	h.count(310, `m{a="2"}`, "stays", 180, 200, 310)
-	h.count(310, `m{a="2"}`, "goes", 190)
+	h.ingest(30, `m{a="1"}`, "stays", 0, 200, 590)
+	h.ingest(30, `m{a="1"}`, "goes", 10)
+	h.ingest(310, `m{a="2"}`, "stays", 180, 200, 310)
+	h.ingest(310, `m{a="2"}`, "goes", 190)
 	h.remove(331, `m{a="2"}`, "goes", 1)
 	h.remove(1300, `m{a="1"}`, "goes", 1)
 	for clock := int64(1300); clock < 6*3600; clock += 530 {
@@ -156,13 +154,13 @@ func TestCoarsened_OfSeveralMetrics(t *testing.T) {
 	}
 }
 
-// A window that rolls into a coarsened span is widened to the buckets that are left
-// there, as one that is asked for alone is.
+// A sliding window that reaches into a coarsened span is widened to the remaining buckets, like a
+// single window.
 func TestCoarsened_RollingWindows(t *testing.T) {
 	h := coarsenedDB{newClockDB(t, coarsenedTiers)}
 	stays := []int64{-20, 0, 10, 50, 60, 70}
-	h.count(100, "m", "stays", stays...)
-	h.count(100, "m", "goes", 20, 40)
+	h.ingest(100, "m", "stays", stays...)
+	h.ingest(100, "m", "goes", 20, 40)
 	h.remove(132, "m", "goes", 1)
 	q := window.Query{Metric: "m", Span: window.Between(epoch.Add(-time.Minute), epoch.Add(2*time.Minute)), Step: 10 * time.Second, Range: 30 * time.Second}
 	a := mustQuery(t, h.DB, q)

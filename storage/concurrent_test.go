@@ -12,17 +12,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Readers of all kinds while entries are applied, heads flushed and files
-// swapped: every answer holds exactly what was applied up to its index.
-func TestQuery_IsOneStateUnderLoad(t *testing.T) {
+// All kinds of readers run while entries are applied, heads flushed and files replaced. Every
+// result must contain exactly the entries up to its index.
+func TestQuery_IsConsistentUnderLoad(t *testing.T) {
 	db := newDB(t)
 	const entries, nodes = 300, 20
 	stop, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var applied, done atomic.Uint64 // the greatest index acknowledged
+	var applied, done atomic.Uint64 // highest acknowledged index
 	applied.Store(1)
 	var wg sync.WaitGroup
-	// Entry i counts one value per node, so count = (index-1) x nodes.
+	// Each entry adds one value per node, so count = (index-1) x nodes.
 	check := func(what string, index, count uint64, before uint64) {
 		if count != (index-1)*nodes {
 			t.Errorf("%s at index %d counts %d, want %d", what, index, count, (index-1)*nodes)
@@ -33,7 +33,7 @@ func TestQuery_IsOneStateUnderLoad(t *testing.T) {
 		done.Add(1)
 	}
 	reader := func(q window.Query) {
-		q = ask(t, q)
+		q = checkedQuery(t, q)
 		for stop.Err() == nil {
 			before := applied.Load()
 			a, err := db.Query(ctx, q)
@@ -133,7 +133,7 @@ func TestOverloaded_WhileAFlushRuns(t *testing.T) {
 		fill(3, 15)
 		fill(4, 15)
 		if !db.Overloaded() {
-			t.Error("not Overloaded with a head of twice its limit behind a flush")
+			t.Error("not Overloaded with a head of twice its limit during a flush")
 		}
 	}
 	mustFlush(t, db)
@@ -155,7 +155,7 @@ func TestWaitApplied(t *testing.T) {
 	reached, closed := make(chan error, 1), make(chan error, 1)
 	go func() { reached <- db.WaitApplied(ctx, 3) }()
 	go func() { closed <- db.WaitApplied(ctx, 100) }()
-	mustApply(t, db, &Entry{Index: 4, Term: 1, Kind: KindTick}) // with a gap, as raft has them
+	mustApply(t, db, &Entry{Index: 4, Term: 1, Kind: KindTick}) // Raft indexes may have gaps
 	if err := <-reached; err != nil {
 		t.Errorf("WaitApplied(3) = %v", err)
 	}
@@ -180,7 +180,7 @@ func TestQuery_EndsWithItsContext(t *testing.T) {
 	mustFlush(t, db)
 	cancelled, cancel := context.WithCancel(ctx)
 	cancel()
-	if _, err := db.Query(cancelled, ask(t, window.Query{Metric: "m", ByNode: true})); !errors.Is(err, context.Canceled) {
+	if _, err := db.Query(cancelled, checkedQuery(t, window.Query{Metric: "m", ByNode: true})); !errors.Is(err, context.Canceled) {
 		t.Errorf("Query = %v, want context.Canceled", err)
 	}
 	if db.file.Readers() != 0 {
@@ -196,9 +196,9 @@ func TestQuery_Limits(t *testing.T) {
 		ds = append(ds, newDelta("m", "a", int64(n)*10, 1))
 	}
 	mustApply(t, db, batches(2, 0, batch(0, 1, 0, ds...)))
-	for range 2 { // from the head, then from the file
+	for range 2 { // read from the head, then from the file
 		var in *window.InputError
-		if _, err := db.Query(ctx, ask(t, window.Query{Metric: "m", Step: 10e9})); !errors.As(err, &in) || in.Field != "step" {
+		if _, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: "m", Step: 10e9})); !errors.As(err, &in) || in.Field != "step" {
 			t.Errorf("Query of %d points = %v, want an InputError in step", window.MaxPoints+1, err)
 		}
 		if a := mustQuery(t, db, window.Query{Metric: "m", Step: 20e9}); len(a.Results) != window.MaxPoints/2+1 {

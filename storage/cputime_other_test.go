@@ -6,5 +6,5 @@ import "time"
 
 var started = time.Now()
 
-// cpuTime is as on unix if nothing else runs.
+// cpuTime approximates CPU time by wall time, which is accurate on an idle machine.
 func cpuTime() time.Duration { return time.Since(started) }

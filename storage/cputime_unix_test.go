@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// cpuTime is what this process took so far.
+// cpuTime returns the CPU time that this process has used.
 func cpuTime() time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {

@@ -14,11 +14,11 @@ func reopen(t testing.TB, db *DB) *DB {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "state.db")
 	copyFile(t, db.path, path)
-	again := mustOpen(t, path, manual(t))
+	again := mustOpen(t, path, manualFlush(t))
 	return again
 }
 
-// countOf returns how many values of metric "m" are counted.
+// countOf returns the number of values of metric "m".
 func countOf(t testing.TB, db *DB) uint64 {
 	t.Helper()
 	return mustQuery(t, db, window.Query{Metric: "m"}).Count()
@@ -42,8 +42,8 @@ func TestCrash_BeforeTheFirstFlush(t *testing.T) {
 	}
 }
 
-// 7 values are applied between freezing and writing 5 others; then a crash, before or
-// after the commit, and a replay of the log.
+// Seven values are applied while five others are being flushed. The process then crashes, before or
+// after the commit, and replays the log.
 func TestCrash_WhileTheNextHeadIsFilled(t *testing.T) {
 	db := newDB(t)
 	log := []*Entry{
@@ -91,9 +91,9 @@ func TestCrash_ConfigurationAsOfTheFlushedIndex(t *testing.T) {
 	}
 }
 
-// A member may be stopped when it belongs to a cluster that has no Init yet.
+// A member may be stopped before its cluster has applied KindInit.
 func TestState_BeforeInit(t *testing.T) {
-	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manual(t))
+	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t))
 	for life := range uint64(3) {
 		db.SetConfiguration(life+1, 1, []byte("alone"))
 		mustFlush(t, db)
@@ -130,7 +130,7 @@ func TestState_BeforeInit(t *testing.T) {
 	f("01010000000000000000", false)
 }
 
-func TestApply_SkipsWhatTheFileHolds(t *testing.T) {
+func TestApply_SkipsFlushedEntries(t *testing.T) {
 	db := newDB(t)
 	e := batches(2, 2000, batch(0, 1, 0, newDelta("m", "a", 0, 1)))
 	mustApply(t, db, e)
@@ -155,10 +155,10 @@ func TestProducers_WindowOutOfOrder(t *testing.T) {
 	t.Parallel()
 	db := newDB(t)
 	index := uint64(1)
-	send := func(seq uint64, refused uint32, values ...int64) Outcome {
+	send := func(seq uint64, rejected uint32, values ...int64) Outcome {
 		index++
 		b := batch(0, seq, 0, newDelta("m", "a", 0, values...))
-		b.Refused = refused
+		b.Refused = rejected
 		o := mustApply(t, db, batches(index, 2000, b))[0]
 		if index%3 == 0 {
 			mustFlush(t, db)
@@ -195,22 +195,22 @@ func TestProducers_WindowOutOfOrder(t *testing.T) {
 	}
 	f(64, 64, Duplicate)
 	f(58, 1, Conflict)
-	// Low is 65: of the numbers up to 57 only their settling is known, and not
-	// whether this is what was settled.
+	// Low is 65. The records of numbers up to 57 are gone, so a retry cannot be compared with the
+	// original.
 	f(57, 57, TooOldToDeduplicate)
 	if n := countOf(t, db); n != 66 {
 		t.Errorf("%d values, want 66", n)
 	}
 }
 
-func TestProducers_ForgottenByTheLogClock(t *testing.T) {
+func TestProducers_ExpireByTheLogClock(t *testing.T) {
 	const hour = int64(3600_000)
 	db := newDB(t)
 	index := uint64(1)
 	at := func(clock, seen int64, seq uint64, want Status) {
 		t.Helper()
 		index += 2
-		mustApply(t, db, &Entry{Index: index - 1, ClockMs: clock, Kind: KindAcceptClock}) // days in one step
+		mustApply(t, db, &Entry{Index: index - 1, ClockMs: clock, Kind: KindAcceptClock}) // accept a jump of days
 		if o := mustApply(t, db, batches(index, clock, batch(0, seq, seen, newDelta("m", "a", 0, 1))))[0]; o.Status != want {
 			t.Errorf("batch %d seen %d at %d: %v, want %v", seq, seen, clock, o.Status, want)
 		}
@@ -220,11 +220,11 @@ func TestProducers_ForgottenByTheLogClock(t *testing.T) {
 		}
 	}
 	day := 24 * hour
-	at(100*day, 92*day, 1, TooOldToDeduplicate) // unknown, and may be forgotten
+	at(100*day, 92*day, 1, TooOldToDeduplicate) // the producer is unknown and may have expired
 	at(100*day, 93*day, 1, Applied)
-	at(107*day+hour-1, 93*day, 1, Duplicate) // a known producer is answered whatever it saw
+	at(107*day+hour-1, 93*day, 1, Duplicate) // SeenMs does not matter for a known producer
 	at(107*day+hour, 93*day, 1, TooOldToDeduplicate)
-	at(107*day+hour, 107*day, 1, Applied) // a new life under the old name
+	at(107*day+hour, 107*day, 1, Applied) // an expired ID starts afresh
 	at(90*day, 107*day, 2, Applied)       // the clock does not go back
 	if ms := db.ClockMs(); ms != 107*day+hour {
 		t.Errorf("ClockMs = %d, want %d", ms, 107*day+hour)
@@ -237,7 +237,7 @@ func TestProducers_ForgottenByTheLogClock(t *testing.T) {
 func TestApply_TotalIsBounded(t *testing.T) {
 	db := newDB(t)
 	big := newDelta("m", "a", 0, 1)
-	big.Count = MaxTotal - 2 // a lie that only the total believes
+	big.Count = MaxTotal - 2 // only the total uses this false count
 	f := func(index uint64, seq uint64, d Delta, want Status) {
 		t.Helper()
 		o := mustApply(t, db, batches(index, 0, batch(0, seq, 0, d)))[0]
@@ -252,14 +252,14 @@ func TestApply_TotalIsBounded(t *testing.T) {
 	huge := big
 	huge.Count = ^uint64(0)
 	f(6, 3, huge, TotalOverflow)
-	o := mustApply(t, db, batches(7, 0, batch(0, 3, 0)))[0] // settles the number
+	o := mustApply(t, db, batches(7, 0, batch(0, 3, 0)))[0] // an empty batch consumes the sequence number
 	if o.Status != Applied {
 		t.Errorf("an empty batch = %v, want applied", o.Status)
 	}
 }
 
-func TestApply_RefusesWhatItDoesNotKnow(t *testing.T) {
-	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manual(t))
+func TestApply_RejectsInvalidEntries(t *testing.T) {
+	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t))
 	defer db.Close()
 	for _, e := range []*Entry{
 		{Index: 1, Kind: 77}, {Index: 1, Kind: KindInit}, {Index: 1, Kind: KindInit, Cluster: &Cluster{ID: "x", Precision: 9}},

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,18 +11,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// applyDelete is Apply of a KindDelete: it says what the span is, and cuts the head, so
-// that the flush finds what came before the delete and what came behind it.
+// applyDelete applies a KindDelete entry. It aligns the span and splits the head, so that the flush
+// can separate the values applied before the delete from later ones.
 //
-// What is quarantined of the metric goes too: who deletes a node wants it gone. With
-// the whole metric its rulings end.
+// Matching quarantined values are deleted too. Deleting a whole metric ends its quarantine rules.
 func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
 	result := db.alignDeletion(d, d.Whole())
 	if result.Refused || db.cluster.ID == "" {
 		return result
 	}
-	if d.Whole() && db.live.quarantineRules.countActive() > 0 {
-		db.setQuarantineRules(db.live.quarantineRules.withoutMetric(d.Metric, db.newScopeResolver(), index, db.live.clockMs))
+	if d.Whole() && db.liveState.quarantineRules.countActive() > 0 {
+		db.setQuarantineRules(db.liveState.quarantineRules.withoutMetric(d.Metric, db.newScopeResolver(), index, db.liveState.clockMs))
 	}
 	db.queueRemovals(db.affectedMetrics(rows.ShadowMark, d.Metric), d, index, result.Aligned, &result.quarantined)
 	metrics := db.affectedMetrics("", d.Metric)
@@ -37,8 +37,9 @@ func (db *DB) applyDelete(d *Deletion, index uint64) *Removal {
 	return result
 }
 
-// affectedMetrics returns, by number, the metrics that a delete or a quarantine of a metric text
-// applies to. With mark rows.ShadowMark it returns their shadows. DB.mu is held.
+// affectedMetrics returns the metrics that a delete or quarantine of a metric text applies to,
+// sorted by number. If mark is rows.ShadowMark, it returns the metrics that hold their quarantined
+// values. DB.mu is held.
 func (db *DB) affectedMetrics(mark, text string) []*metric {
 	if db.cluster.Format >= ClusterFormat2 {
 		return db.catalogue.variants(mark, window.Metric(text))
@@ -49,7 +50,8 @@ func (db *DB) affectedMetrics(mark, text string) []*metric {
 	return nil
 }
 
-// alignDeletion says which span a delete takes, or that it takes none.
+// alignDeletion returns a Removal with the aligned span of d. It sets Refused if d's span is not
+// aligned or has expired.
 func (db *DB) alignDeletion(d *Deletion, whole bool) *Removal {
 	result := &Removal{db: db}
 	if db.cluster.ID == "" {
@@ -67,8 +69,8 @@ func (db *DB) alignDeletion(d *Deletion, whole bool) *Removal {
 	return result
 }
 
-// queueRemovals cuts the head with one removal for each metric, and returns the removals. They
-// delete, unless the caller makes them moves.
+// queueRemovals adds one removal per metric to the head, and returns them. They delete rows, unless
+// the caller sets movesRows.
 func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span window.Span, results *removalResults) []*removal {
 	if len(metrics) == 0 {
 		return nil
@@ -77,25 +79,25 @@ func (db *DB) queueRemovals(metrics []*metric, d *Deletion, index uint64, span w
 	if !some {
 		return nil
 	}
-	kept, whole := db.live.cutoffs, d.Whole()
+	cutoffs, whole := db.liveState.cutoffs, d.Whole()
 	list := make([]*removal, len(metrics))
 	for i, m := range metrics {
-		list[i] = &removal{index: index, metric: m.number, span: span, nodeSet: set, cutoffs: kept, nodesFrom: kept.node, wholeMetric: whole, result: results.add()}
+		list[i] = &removal{index: index, metric: m.number, span: span, nodeSet: set, cutoffs: cutoffs, nodesFrom: cutoffs.node, wholeMetric: whole, result: results.add()}
 		m.changedIndex, db.catalogue.changedIndex = index, index
-		db.current.splitAtRemoval(list[i])
+		db.currentHead.splitAtRemoval(list[i])
 	}
-	db.current.needsFlush = true
+	db.currentHead.needsFlush = true
 	if db.flushEvery > 0 {
 		db.requestFlush()
 	}
 	return list
 }
 
-// nodeSetOf returns the encoded set of the nodes that patterns match, which is empty for
-// all nodes, and whether they match any. DB.mu is held.
+// nodeSetOf returns the encoded set of the nodes that match patterns, and whether any match. An
+// empty set means all nodes. DB.mu is held.
 func (db *DB) nodeSetOf(patterns []string) (set []byte, some bool) {
 	nodes, err := window.CompileNodes(patterns)
-	if err != nil || nodes.All() { // checkEntry has refused the error
+	if err != nil || nodes.All() { // checkEntry has already validated the patterns
 		return nil, err == nil
 	}
 	var chosen []uint32
@@ -110,20 +112,20 @@ func (db *DB) nodeSetOf(patterns []string) (set []byte, some bool) {
 	return rows.AppendNodeSet(nil, chosen), true
 }
 
-// deletableSpan returns the smallest span around s that can be deleted of a metric. What
-// reaches to the end of all time goes on doing so. DB.mu is held.
+// deletableSpan returns the smallest deletable span of a metric that contains s. An open end stays
+// open. DB.mu is held.
 func (db *DB) deletableSpan(metric string, s window.Span) window.Span {
-	kept := db.live.cutoffs.node
-	if len(kept) == 0 {
+	cutoffs := db.liveState.cutoffs.node
+	if len(cutoffs) == 0 {
 		return s
 	}
-	resolution := tierResolver{tiers: db.cluster.Tiers, cutoffs: kept, coarse: db.live.coarse.forName(window.Metric(metric).Name())}
+	resolution := tierResolver{tiers: db.cluster.Tiers, cutoffs: cutoffs, coarse: db.liveState.coarse.forName(window.Metric(metric).Name())}
 	from, to := s.From, s.To
 	if s = resolution.alignOutward(s); s.Empty() {
 		return s
 	}
 	if from == window.MinTime {
-		s.From = kept[len(kept)-1]
+		s.From = cutoffs[len(cutoffs)-1]
 	}
 	if to == window.MaxTime {
 		s.To = to
@@ -131,13 +133,13 @@ func (db *DB) deletableSpan(metric string, s window.Span) window.Span {
 	return s
 }
 
-// Deletable returns the smallest span around s that a KindDelete of some nodes can
-// take now: whole buckets of the finest tier that keeps single nodes at each end.
-// It is empty when none has any of it.
+// Deletable returns the smallest span around s that a delete of some nodes accepts now. Each end is
+// a bucket boundary of the finest tier that retains node rows there. The result is empty if s has
+// expired in all tiers.
 func (db *DB) Deletable(s window.Span) (window.Span, error) { return db.DeletableOf("", s) }
 
-// DeletableOf is Deletable for a metric, of which less may be known of the time of some
-// values: see Coarse.
+// DeletableOf is Deletable for one metric. It also widens the span to whole buckets of the metric's
+// coarse values; see Coarse.
 func (db *DB) DeletableOf(metric string, s window.Span) (window.Span, error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -150,24 +152,25 @@ func (db *DB) DeletableOf(metric string, s window.Span) (window.Span, error) {
 	return db.deletableSpan(metric, s), nil
 }
 
-// Removing returns how many deletes are not carried out in the file yet.
+// Removing returns the number of deletes, quarantines and releases that are not fully executed in
+// the file yet, counted per metric.
 func (db *DB) Removing() int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	n := len(db.stored.removals) + len(db.current.segments)
-	if db.flushing != nil {
-		n += len(db.flushing.segments)
+	n := len(db.storedState.removals) + len(db.currentHead.segments)
+	if db.frozenHead != nil {
+		n += len(db.frozenHead.segments)
 	}
 	return n
 }
 
-// errRemovalPending says that a delete is under way which a reader has to wait for.
-var errRemovalPending = errors.New("a delete is under way")
+// errRemovalPending means that a reader must wait for a pending delete or quarantine.
+var errRemovalPending = errors.New("a delete or quarantine is in progress")
 
-// hasPendingRemoval reports whether one of some metrics is under way; nil is any. DB.mu is
-// held.
+// hasPendingRemoval reports whether a delete or quarantine is pending for a metric that concerns
+// accepts. A nil concerns accepts all. DB.mu is held.
 func (db *DB) hasPendingRemoval(concerns func(metric uint32) bool) bool {
-	for _, h := range []*head{db.flushing, db.current} {
+	for _, h := range []*head{db.frozenHead, db.currentHead} {
 		if h == nil {
 			continue
 		}
@@ -177,11 +180,11 @@ func (db *DB) hasPendingRemoval(concerns func(metric uint32) bool) bool {
 			}
 		}
 	}
-	return anyRemovalAffects(db.stored.removals, concerns)
+	return anyRemovalAffects(db.storedState.removals, concerns)
 }
 
-// waitForDeletes helps until no delete or quarantine of some metrics is under way;
-// nil is any. ctx ends the help.
+// waitForDeletes flushes until no delete or quarantine is pending for a metric that concerns
+// accepts, or until ctx is done. A nil concerns accepts all.
 func (db *DB) waitForDeletes(ctx context.Context, concerns func(uint32) bool) error {
 	for {
 		db.mu.RLock()
@@ -196,8 +199,8 @@ func (db *DB) waitForDeletes(ctx context.Context, concerns func(uint32) bool) er
 	}
 }
 
-// Settled waits until no delete or quarantine of a metric's variants is under way in
-// the file, and helps.
+// Settled flushes until no delete or quarantine is pending for the metric, with any resource
+// labels.
 func (db *DB) Settled(ctx context.Context, name window.Metric) error {
 	var numbers []uint32
 	db.mu.RLock()
@@ -208,7 +211,7 @@ func (db *DB) Settled(ctx context.Context, name window.Metric) error {
 	return db.waitForDeletes(ctx, func(n uint32) bool { return slices.Contains(numbers, n) })
 }
 
-// Older reports whether a node that a delete chooses ever had a value before t.
+// Older reports whether any node selected by d ever had a value before t.
 func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
 	nodes, err := window.CompileNodes(d.Nodes)
 	if err != nil {
@@ -219,4 +222,113 @@ func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
 		return false, nil
 	}
 	return slices.ContainsFunc(infos, func(n NodeInfo) bool { return n.Span.From < t && nodes.Match(n.Node) }), err
+}
+
+// Removal is the outcome of a KindDelete or KindQuarantine entry.
+type Removal struct {
+	// Refused is true if the entry was rejected and changed nothing: its span splits a bucket or
+	// exceeds the retention of node rows, or Full is set.
+	Refused bool
+	// Aligned is the affected span. If Refused is set, it is the smallest acceptable span around
+	// the requested one, and is empty if all node rows there have expired.
+	Aligned window.Span
+	// Full is true if a quarantine was rejected because MaxQuarantines rules are active. Known is
+	// true if the active rules already implied the quarantine or release.
+	Full, Known bool
+
+	db          *DB
+	counted     removalResults // results for the values that were deleted, quarantined or released
+	quarantined removalResults // results for quarantined values that a delete removed too
+}
+
+// removalResults collects the results of an entry's removals, one per metric. The flush that plans
+// the removals fills them in.
+type removalResults struct {
+	list  []*removalResult
+	nodes rows.NodeSet // nodes that lost values in any of the metrics
+}
+
+// removalResult is the result of one removal.
+type removalResult struct {
+	parent  *removalResults
+	done    chan struct{} // closed once removed is set
+	removed Removed
+}
+
+func (l *removalResults) add() *removalResult {
+	r := &removalResult{parent: l, done: make(chan struct{})}
+	l.list = append(l.list, r)
+	return r
+}
+
+// sum adds up the results. The caller has waited for the flush that follows the entry.
+func (l *removalResults) sum() (sum Removed, err error) {
+	for _, r := range l.list {
+		select {
+		case <-r.done:
+		default:
+			return Removed{}, errStateReplaced
+		}
+		sum.Values += r.removed.Values
+		sum.Rows += r.removed.Rows
+		sum.Lost = append(sum.Lost, r.removed.Lost...)
+	}
+	sum.Nodes = l.nodes.Count
+	if len(l.list) > 1 {
+		sum.Lost = joinLost(sum.Lost)
+	}
+	return sum, nil
+}
+
+// joinLost joins the spans of one width that touch or overlap.
+func joinLost(list []LostResolution) (joined []LostResolution) {
+	slices.SortFunc(list, func(a, b LostResolution) int {
+		return cmp.Or(cmp.Compare(b.Width, a.Width), cmp.Compare(a.Span.From, b.Span.From))
+	})
+	for _, l := range list {
+		if n := len(joined) - 1; n >= 0 && joined[n].Width == l.Width && l.Span.From <= joined[n].Span.To {
+			joined[n].Span.To = max(joined[n].Span.To, l.Span.To)
+		} else {
+			joined = append(joined, l)
+		}
+	}
+	return joined
+}
+
+// Removed counts the data that a delete removed or a quarantine moved, summed over all affected
+// metrics.
+type Removed struct {
+	Values uint64 // values that queries no longer see
+	Aside  uint64 // quarantined values that were deleted too
+	Rows   uint64 // node rows, counted in the finest retained tier at each time
+	Nodes  int    // nodes that lost values
+	// Lost lists the spans in which queries over all nodes now use wider buckets. The finer fleet
+	// rows there could no longer be separated by node.
+	Lost []LostResolution
+}
+
+// LostResolution is a span and the finest bucket width that remains in it.
+type LostResolution struct {
+	Span  window.Span
+	Width window.Width
+}
+
+// errStateReplaced means that a snapshot was installed before the removal was planned.
+var errStateReplaced = errors.New("storage: a snapshot replaced the state before the operation finished")
+
+// Wait flushes, and returns the amount of data that was deleted or moved.
+func (r *Removal) Wait(ctx context.Context) (Removed, error) {
+	if len(r.counted.list)+len(r.quarantined.list) == 0 {
+		return Removed{}, nil
+	}
+	if err := r.db.Flush(ctx); err != nil {
+		return Removed{}, err
+	}
+	removed, err := r.counted.sum()
+	if err != nil {
+		return Removed{}, err
+	}
+	aside, err := r.quarantined.sum()
+	removed.Aside = aside.Values
+	return removed, err
 }

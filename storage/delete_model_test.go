@@ -13,26 +13,26 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// removalModel is what deletes leave behind in a tierModel, bucket by bucket:
-// what is deleted is simply not among its facts any more.
+// removalModel holds the lasting effects of deletes and quarantines on a tierModel. Deleted deltas
+// are simply removed from the model's facts.
 type removalModel struct {
-	coarsened map[string]map[int64]int // metric -> base bucket -> finest tier that the fleet has
-	lists     map[string]*listing      // of metrics, and of metric/node
-	rules     []Quarantine             // in the order of the log
+	coarsened map[string]map[int64]int // metric -> base bucket -> finest tier with fleet rows
+	lists     map[string]*listing      // counters, keyed by metric or by metric/node
+	rules     []Quarantine             // in log order
 }
 
-// listing is the counters of a metric or series.
+// listing holds the counters of a metric or series.
 type listing struct {
 	count, buckets uint64
-	have           map[int64]bool // base buckets that were counted and that the fleet's rows tell of
+	have           map[int64]bool // counted base buckets that still have a fleet row
 }
 
 func (m *tierModel) finest(metric string, fleet bool) func(int64) int {
-	kept := m.kept.forRows(fleet)
+	cutoffs := m.kept.forRows(fleet)
 	return func(t int64) int {
-		tier := len(kept) - 1
-		for i := range kept {
-			if t >= kept[i] {
+		tier := len(cutoffs) - 1
+		for i := range cutoffs {
+			if t >= cutoffs[i] {
 				tier = i
 				break
 			}
@@ -44,16 +44,16 @@ func (m *tierModel) finest(metric string, fleet bool) func(int64) int {
 	}
 }
 
-func (m *tierModel) outward(s window.Span, kept []int64, finest func(int64) int) window.Span {
-	out := m.tiers.Kept(s, kept)
+func (m *tierModel) outward(s window.Span, cutoffs []int64, finest func(int64) int) window.Span {
+	out := m.tiers.Kept(s, cutoffs)
 	if out.Empty() {
 		return out
 	}
-	from := max(s.From, kept[len(kept)-1])
+	from := max(s.From, cutoffs[len(cutoffs)-1])
 	return window.Span{From: m.tiers[finest(from)].Width.Floor(from), To: m.tiers[finest(s.To)].Width.Ceil(s.To)}
 }
 
-// list counts a fact that was just applied.
+// list adds a newly applied delta to the counters.
 func (m *tierModel) list(f fact) {
 	if m.lists == nil {
 		m.lists = make(map[string]*listing)
@@ -65,23 +65,23 @@ func (m *tierModel) list(f fact) {
 			m.lists[id] = l
 		}
 		l.count += uint64(len(f.values))
-		if m.tells(f.metric, f.start) && !l.have[f.start] {
+		if m.hasBaseRow(f.metric, f.start) && !l.have[f.start] {
 			l.have[f.start] = true
 			l.buckets++
 		}
 	}
 }
 
-// tells reports whether the fleet has a base row for a time.
-func (m *tierModel) tells(metric string, start int64) bool {
+// hasBaseRow reports whether a metric has a base fleet row at a time.
+func (m *tierModel) hasBaseRow(metric string, start int64) bool {
 	return start >= m.kept.fleet[0] && m.coarsened[metric][start] == 0
 }
 
-// delete takes facts away, quarantined ones too, and returns what the store must say
-// of it.
+// delete removes deltas from the model, including quarantined ones, and returns the expected
+// result.
 func (m *tierModel) delete(d Deletion, span window.Span) Removed {
-	removed := m.takeVariants(d, span, "", nil)
-	removed.Aside = m.takeVariants(d, span, rows.ShadowMark, nil).Values
+	removed := m.removeFromVariants(d, span, "", nil)
+	removed.Aside = m.removeFromVariants(d, span, rows.ShadowMark, nil).Values
 	if d.Whole() {
 		m.rules = slices.DeleteFunc(m.rules, func(q Quarantine) bool { return q.Metric == d.Metric })
 	}
@@ -93,9 +93,9 @@ func (m *tierModel) affects(text, metric string) bool {
 	return text == metric || m.format >= ClusterFormat2 && selectorOf(window.Metric(text)).Match(window.Metric(metric))
 }
 
-// takeVariants is take for all metrics that d affects. from and into are the marks
-// before their names; into is nil for a delete.
-func (m *tierModel) takeVariants(d Deletion, span window.Span, from string, into *string) (sum Removed) {
+// removeFromVariants calls removeFacts for all metrics that d affects. from and into are the name
+// prefixes of source and destination; into is nil for a delete.
+func (m *tierModel) removeFromVariants(d Deletion, span window.Span, from string, into *string) (sum Removed) {
 	match, _ := window.CompileNodes(d.Nodes)
 	whole := into == nil && d.Whole()
 	names, nodes := make(map[string]bool), make(map[string]bool)
@@ -107,7 +107,7 @@ func (m *tierModel) takeVariants(d Deletion, span window.Span, from string, into
 			}
 		}
 	}
-	for marked := range m.coarsened { // these may have no facts left
+	for marked := range m.coarsened { // these metrics may have no deltas left
 		if name, ok := strings.CutPrefix(marked, from); ok && m.affects(d.Metric, name) {
 			names[name] = true
 		}
@@ -117,21 +117,20 @@ func (m *tierModel) takeVariants(d Deletion, span window.Span, from string, into
 		if one.Metric = from + name; into != nil {
 			target = *into + name
 		}
-		removed := m.take(one, span, whole, target)
+		removed := m.removeFacts(one, span, whole, target)
 		sum.Values, sum.Rows = sum.Values+removed.Values, sum.Rows+removed.Rows
 	}
 	sum.Nodes = len(nodes)
 	return sum
 }
 
-// take takes facts away from a metric, and gives them to another one unless into is
-// empty.
-func (m *tierModel) take(d Deletion, span window.Span, whole bool, into string) (removed Removed) {
+// removeFacts removes deltas from a metric, and moves them to the metric into unless that is empty.
+func (m *tierModel) removeFacts(d Deletion, span window.Span, whole bool, into string) (removed Removed) {
 	match, _ := window.CompileNodes(d.Nodes)
-	var removedNodes, left []fact
+	var deleted, left []fact
 	for _, f := range m.facts {
 		if f.metric == d.Metric && match.Match(f.node) && (whole || span.Contains(f.start)) {
-			removedNodes = append(removedNodes, f)
+			deleted = append(deleted, f)
 		} else {
 			left = append(left, f)
 		}
@@ -139,11 +138,11 @@ func (m *tierModel) take(d Deletion, span window.Span, whole bool, into string) 
 	m.facts = left
 	finest, rows, nodes := m.finest(d.Metric, false), make(map[string]bool), make(map[string]bool)
 	hulls := make(map[int]window.Span)
-	for _, f := range removedNodes {
+	for _, f := range deleted {
 		removed.Values += uint64(len(f.values))
 		nodes[f.node] = true
 		if f.start < m.kept.node[len(m.tiers)-1] {
-			continue // a whole metric goes with what has expired
+			continue // deleting a whole metric also removes its expired values
 		}
 		tier := finest(f.start)
 		b := m.tiers[tier].Width.Bucket(f.start)
@@ -155,7 +154,7 @@ func (m *tierModel) take(d Deletion, span window.Span, whole bool, into string) 
 		hulls[tier] = window.Span{From: min(hull.From, b.Start), To: max(hull.To, b.End())}
 	}
 	removed.Rows, removed.Nodes = uint64(len(rows)), len(nodes)
-	m.unlist(d, removedNodes, whole)
+	m.unlist(d, deleted, whole)
 	if whole {
 		delete(m.coarsened, d.Metric)
 		return removed
@@ -172,7 +171,7 @@ func (m *tierModel) take(d Deletion, span window.Span, whole bool, into string) 
 		}
 	}
 	if into != "" {
-		for _, f := range removedNodes {
+		for _, f := range deleted {
 			f.metric = into
 			m.facts = append(m.facts, f)
 			m.list(f)
@@ -193,21 +192,21 @@ func (m *tierModel) coarsen(metric string, hull window.Span, tier int) {
 	}
 }
 
-// unlist takes deleted facts out of the listings.
-func (m *tierModel) unlist(d Deletion, removedNodes []fact, whole bool) {
-	left := make(map[int64]bool) // base buckets of the metric that have values still
+// unlist subtracts deleted deltas from the counters.
+func (m *tierModel) unlist(d Deletion, deleted []fact, whole bool) {
+	left := make(map[int64]bool) // base buckets in which the metric still has values
 	for _, f := range m.facts {
 		if f.metric == d.Metric {
 			left[f.start] = true
 		}
 	}
 	touched := make(map[string]bool)
-	for _, f := range removedNodes {
+	for _, f := range deleted {
 		series := m.lists[f.metric+"/"+f.node]
 		touched[f.metric], touched[f.metric+"/"+f.node] = true, true
 		for _, l := range []*listing{series, m.lists[f.metric]} {
 			l.count -= uint64(len(f.values))
-			if m.tells(f.metric, f.start) && l.have[f.start] && (l == series || !left[f.start]) {
+			if m.hasBaseRow(f.metric, f.start) && l.have[f.start] && (l == series || !left[f.start]) {
 				delete(l.have, f.start)
 				l.buckets--
 			}
@@ -221,19 +220,19 @@ func (m *tierModel) unlist(d Deletion, removedNodes []fact, whole bool) {
 	}
 }
 
-// remove deletes something at random, now and then what is not there or cannot be.
+// remove applies a random delete, which sometimes matches nothing or must be rejected.
 func (m *tierMachine) remove(mayWait bool) {
 	d := m.drawDeletion()
-	m.order(&Entry{Kind: KindDelete, Deletion: &d}, &d, d.Whole(), mayWait, func(span window.Span) Removed {
+	m.applyRemoval(&Entry{Kind: KindDelete, Deletion: &d}, &d, d.Whole(), mayWait, func(span window.Span) Removed {
 		m.deleteSignals(d)
 		return m.delete(d, span)
 	})
 	if d.Whole() && m.format >= ClusterFormat2 && d.Metric != "n" {
-		// Which rulings about other variants end is the subject of TestVariants_Rulings.
+		// TestVariants_QuarantineRules covers which rules for other resource labels end.
 		list, _ := m.db.Rulings()
 		m.rules = nil
 		for _, r := range list {
-			if r.inForce() {
+			if r.isActive() {
 				m.rules = append(m.rules, r.Quarantine)
 			}
 		}
@@ -265,9 +264,9 @@ func (m *tierMachine) drawDeletion() Deletion {
 	return d
 }
 
-// order applies a delete or a quarantine of d, and does the same to the model unless
-// the span has to be refused.
-func (m *tierMachine) order(e *Entry, d *Deletion, whole, mayWait bool, do func(window.Span) Removed) {
+// applyRemoval applies a delete or quarantine of d to the DB, and to the model unless its span must
+// be rejected.
+func (m *tierMachine) applyRemoval(e *Entry, d *Deletion, whole, mayWait bool, do func(window.Span) Removed) {
 	m.index++
 	e.Index, e.Term, e.ClockMs = m.index, 1, m.clockMs+rapid.Int64Range(0, 5000).Draw(m.t, "clock")
 	m.entries = append(m.entries, e)
@@ -277,7 +276,7 @@ func (m *tierMachine) order(e *Entry, d *Deletion, whole, mayWait bool, do func(
 		m.t.Fatalf("Apply(%d): %v, %v", e.Index, out, err)
 	}
 	res := out[0].Removal
-	aligned := m.tiers.Kept(d.Span, m.kept.node) // the horizons may have moved
+	aligned := m.tiers.Kept(d.Span, m.kept.node) // the retention cutoffs may have moved
 	from, to := aligned.From, aligned.To
 	if d.Span.From == window.MinTime {
 		from = d.Span.From
@@ -285,7 +284,7 @@ func (m *tierMachine) order(e *Entry, d *Deletion, whole, mayWait bool, do func(
 	if d.Span.To == window.MaxTime {
 		to = d.Span.To
 	}
-	if refused := !whole && (aligned.Empty() || from != d.Span.From || to != d.Span.To); refused != res.Refused {
+	if rejected := !whole && (aligned.Empty() || from != d.Span.From || to != d.Span.To); rejected != res.Refused {
 		m.t.Fatalf("entry about %v with nodes kept from %v: refused = %v", d.Span, m.kept.node, res.Refused)
 	}
 	if res.Refused {

@@ -5,9 +5,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// executeRemovals carries the deletes that were taken up on through the rows, one after the
-// other, until so many rows were looked at. A bucket is clean when the rows of its
-// deleted nodes are gone and its fleet row is the merge of the others'.
+// executeRemovals applies the planned removals to the rows, in log order, until budget rows have
+// been examined. A bucket is clean once the rows of the selected nodes are deleted and its fleet
+// row is the merge of the remaining node rows.
 func (f *flusher) executeRemovals(budget int) error {
 	for len(f.fileState.removals) > 0 {
 		r := &f.fileState.removals[0]
@@ -31,15 +31,16 @@ func (f *flusher) executeRemovals(budget int) error {
 	return f.w.Err
 }
 
-// executeRemovalInTier goes on with one tier, and reports whether it is done.
+// executeRemovalInTier continues a removal in its current tier, and reports whether that tier is
+// finished.
 func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done bool, err error) {
 	w := f.tiers[r.tier].Width
 	record, err := f.metricRow(m)
 	if err != nil {
 		return false, err
 	}
-	span := window.Span{From: max(r.cleanBefore, w.Floor(r.span.From)), To: min(r.until, r.span.To)}
-	for row, err := range f.fleetOf(r.tier).Rows(r.metric, record.Ends[r.tier].Clip(span)) {
+	span := window.Span{From: max(r.cleanBefore, w.Floor(r.span.From)), To: min(r.rowsEnd, r.span.To)}
+	for row, err := range f.fleetTable(r.tier).Rows(r.metric, record.Ends[r.tier].Clip(span)) {
 		if err != nil {
 			return false, f.rowError(r.tier, m, allNodes, row.Start, err)
 		}
@@ -61,9 +62,9 @@ func (f *flusher) executeRemovalInTier(r *removal, m *metric, budget int) (done 
 	return true, nil
 }
 
-// cleanEdgeBuckets cleans the buckets that the ends of the span cut, finest first: what
-// of them stays comes from finer rows, which are all there as long as this is done
-// when the delete is taken up.
+// cleanEdgeBuckets cleans the buckets that the span covers only partly, finest tier first. Their
+// remaining values are rebuilt from finer rows, which are certain to exist only while the removal
+// is being planned.
 func (f *flusher) cleanEdgeBuckets(r *removal, m *metric) error {
 	for tier := range f.tiers {
 		w := f.tiers[tier].Width
@@ -81,9 +82,9 @@ func (f *flusher) cleanEdgeBuckets(r *removal, m *metric) error {
 	return nil
 }
 
-// cleanBeforeWrite cleans the buckets that something is about to be merged into: what
-// comes behind a delete is not part of it. Where a quarantine hands rows over, base
-// buckets have to be there before late values are, which count for none.
+// cleanBeforeWrite executes pending removals in the buckets that are about to be written, so that
+// later values are not removed too. Rows moved by a quarantine must also reach a base bucket before
+// late values do, because late values do not count as a new bucket.
 func (f *flusher) cleanBeforeWrite(parts []bucketWrite) error {
 	for i := range f.fileState.removals {
 		r := &f.fileState.removals[i]
@@ -105,10 +106,10 @@ func (f *flusher) cleanBeforeWrite(parts []bucketWrite) error {
 	return nil
 }
 
-// cleanBucket carries a delete out in one bucket.
+// cleanBucket executes a removal in one bucket.
 func (f *flusher) cleanBucket(r *removal, m *metric, tier int, start int64) error {
 	w := f.tiers[tier].Width
-	row, err := f.fleetOf(tier).Get(m.number, start)
+	row, err := f.fleetTable(tier).Get(m.number, start)
 	if err == nil && row.Sketch == nil {
 		return f.w.Err
 	}
@@ -138,24 +139,24 @@ func (f *flusher) cleanBucket(r *removal, m *metric, tier int, start int64) erro
 	if err := f.mergeNodes(m, tier, start, left); err != nil {
 		return err
 	}
-	f.set.Reset()
+	f.nodeSet.Reset()
 	for _, n := range left {
-		f.set.Add(n)
+		f.nodeSet.Add(n)
 	}
 	return f.putFleet(tier, m, start)
 }
 
-// cleanNodes deletes the rows of the nodes that are to go, or what of them lies in
-// the span, and returns the nodes that still have rows.
+// cleanNodes deletes the rows of the selected nodes in one bucket, or only the part within the
+// removal's span. It returns the nodes that still have rows.
 func (f *flusher) cleanNodes(r *removal, m *metric, tier int, start int64, inside bool, nodes []uint32) (left []uint32, changed bool, err error) {
 	for _, n := range nodes {
-		removedNodes := r.allNodes()
-		if !removedNodes {
-			if removedNodes, err = rows.HasNumber(r.nodeSet, n); err != nil {
+		selected := r.allNodes()
+		if !selected {
+			if selected, err = rows.HasNumber(r.nodeSet, n); err != nil {
 				return nil, false, err
 			}
 		}
-		if !removedNodes {
+		if !selected {
 			left = append(left, n)
 			continue
 		}
@@ -188,8 +189,8 @@ func (f *flusher) cleanNodes(r *removal, m *metric, tier int, start int64, insid
 	return left, changed, f.w.Err
 }
 
-// rowsOutsideSpan returns the rows of the next finer tier that a node still has in a
-// bucket.
+// rowsOutsideSpan returns a node's rows in the next finer tier that lie in the bucket but not
+// entirely in the removal's span.
 func (f *flusher) rowsOutsideSpan(r *removal, m *metric, tier int, start int64, node uint32) (sketches [][]byte, err error) {
 	w, finer := f.tiers[tier].Width, f.tiers[tier-1].Width
 	span := window.Span{From: start, To: start + int64(w)}
@@ -198,7 +199,7 @@ func (f *flusher) rowsOutsideSpan(r *removal, m *metric, tier int, start int64, 
 			return nil
 		}
 		value, err := f.nodeRow(tier-1, m, node, row.Start)
-		// Whole buckets in the span may not be clean yet.
+		// Skip finer buckets inside the span, which may not have been cleaned yet.
 		if err == nil && (r.span.From > row.Start || row.Start+int64(finer) > r.span.To) {
 			sketches = append(sketches, value)
 		}
@@ -207,7 +208,7 @@ func (f *flusher) rowsOutsideSpan(r *removal, m *metric, tier int, start int64, 
 	return sketches, err
 }
 
-// mergeNodes sets f.fleet to the merge of the rows of some nodes in a bucket.
+// mergeNodes sets f.fleetSketch to the merge of the rows of some nodes in a bucket.
 func (f *flusher) mergeNodes(m *metric, tier int, start int64, nodes []uint32) error {
 	f.acc.Reset(f.precision)
 	for _, n := range nodes {
@@ -219,6 +220,6 @@ func (f *flusher) mergeNodes(m *metric, tier int, start int64, nodes []uint32) e
 			return f.rowError(tier, m, n, start, err)
 		}
 	}
-	f.fleet = f.acc.AppendCompact(f.fleet[:0])
+	f.fleetSketch = f.acc.AppendCompact(f.fleetSketch[:0])
 	return nil
 }

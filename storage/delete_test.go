@@ -43,26 +43,25 @@ func contentOf(t testing.TB, db *DB) []string {
 	if err != nil {
 		t.Fatalf("Walk: %v", err)
 	}
-	slices.Sort(rows) // who is named first differs
+	slices.Sort(rows) // row order depends on which name the log had first
 	return rows
 }
 
-// A store that never got the data has the same rows and the same listings, also
-// when what is deleted, what is not and what comes later lie in one head, in two,
-// or in the file.
-func TestDelete_AsIfItHadNeverBeen(t *testing.T) {
-	kept := []Delta{newDelta("m", "a", 0, 1), newDelta("m", "b", 10, 2, 3), newDelta("n", "x", 0, 9), newDelta("m", "x", 70, 4)}
-	removedNodes := []Delta{newDelta("m", "x", 0, 7, 7), newDelta("m", "x", 10, 8), newDelta("m", "x", 50, 8)}
+// After a delete, the rows and listings equal those of a store that never received the data. That
+// holds whether the deleted, remaining and later values are in one head, two heads or the file.
+func TestDelete_EqualsNeverIngested(t *testing.T) {
+	remaining := []Delta{newDelta("m", "a", 0, 1), newDelta("m", "b", 10, 2, 3), newDelta("n", "x", 0, 9), newDelta("m", "x", 70, 4)}
+	deleted := []Delta{newDelta("m", "x", 0, 7, 7), newDelta("m", "x", 10, 8), newDelta("m", "x", 50, 8)}
 	later := []Delta{newDelta("m", "x", 10, 5), newDelta("m", "a", 30, 6)}
 	never := newDB(t)
-	mustApply(t, never, batches(2, 1000, batch(1, 1, 0, kept...)))
+	mustApply(t, never, batches(2, 1000, batch(1, 1, 0, remaining...)))
 	mustApply(t, never, batches(3, 1000, batch(1, 2, 0, later...)))
 	mustFlush(t, never)
 	want := contentOf(t, never)
 	for name, flushes := range map[string][2]bool{"one head": {}, "before": {true, false}, "behind": {false, true}, "each": {true, true}} {
 		for _, clockMs := range []int64{1000, 800_000} { // not rolled up, and rolled up in two tiers
 			db := newDB(t)
-			mustApply(t, db, batches(2, clockMs, batch(1, 1, 0, append(slices.Clone(removedNodes), kept...)...)))
+			mustApply(t, db, batches(2, clockMs, batch(1, 1, 0, append(slices.Clone(deleted), remaining...)...)))
 			if flushes[0] {
 				mustFlush(t, db)
 			}
@@ -90,7 +89,7 @@ func TestDelete_AsIfItHadNeverBeen(t *testing.T) {
 	}
 }
 
-func TestDelete_WholeMetricIsUnknownThen(t *testing.T) {
+func TestDelete_WholeMetricBecomesUnknown(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1, 2), newDelta("n", "a", 0, 3))))
 	mustFlush(t, db)
@@ -98,7 +97,7 @@ func TestDelete_WholeMetricIsUnknownThen(t *testing.T) {
 	if got := mustDelete(t, db, deletion(4, 1000, "m", allTime)); got.Values != 3 || got.Rows != 2 || got.Nodes != 2 {
 		t.Errorf("removed %+v, want 3 values in 2 rows of 2 nodes", got)
 	}
-	if _, err := db.Query(ctx, ask(t, window.Query{Metric: "m"})); !errors.Is(err, window.ErrUnknownMetric) {
+	if _, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: "m"})); !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("Query of the deleted metric = %v", err)
 	}
 	if _, _, err := db.Nodes(ctx, "m"); !errors.Is(err, window.ErrUnknownMetric) {
@@ -113,7 +112,7 @@ func TestDelete_WholeMetricIsUnknownThen(t *testing.T) {
 	if got := mustDelete(t, db, deletion(5, 1000, "m", allTime)); got.Values != 0 || got.Rows != 0 {
 		t.Errorf("deleted again: %+v, want nothing", got)
 	}
-	// The batches are still known, and the name is free for new values.
+	// The batches are still deduplicated, and the name accepts new values.
 	if out := mustApply(t, db, batches(6, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1, 2), newDelta("n", "a", 0, 3)))); out[0].Status != Duplicate {
 		t.Errorf("a deleted batch sent again is %v", out[0].Status)
 	}
@@ -125,12 +124,12 @@ func TestDelete_WholeMetricIsUnknownThen(t *testing.T) {
 			mustApply(t, db, batches(7, 1000, batch(1, 3, 0, newDelta("m", "a", 20, 5))))
 		}
 		if n := countOf(t, db); n != want {
-			t.Errorf("%s: %d values behind the delete, want %d", name, n, want)
+			t.Errorf("%s: %d values after the delete, want %d", name, n, want)
 		}
 	}
 }
 
-func TestDelete_NothingThereIsNoError(t *testing.T) {
+func TestDelete_NoMatchIsNotAnError(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1))))
 	before := contentOf(t, db)
@@ -147,14 +146,14 @@ func TestDelete_NothingThereIsNoError(t *testing.T) {
 	}
 }
 
-// A day of two nodes whose fine rows are gone: the fleet loses what it had finer
-// over the hull of what was deleted, and no more.
-func TestDelete_LosesResolutionWhereNodesHadLess(t *testing.T) {
-	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manual(t))
+// Two nodes have a day of data whose fine node rows have expired. Deleting one coarsens the fleet
+// rows over the span of its values, and nowhere else.
+func TestDelete_ReducesResolutionToNodeRetention(t *testing.T) {
+	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t))
 	tiers := window.Tiers{{Width: 10, KeepNode: 3600}, {Width: 600, KeepNode: 0}}
 	mustApply(t, db, &Entry{Index: 1, Term: 1, ClockMs: 1000, Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers}})
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 600, 1), newDelta("m", "b", 650, 2), newDelta("m", "b", 1300, 3), newDelta("m", "a", 3000, 4))))
-	for i := range int64(4) { // so that the clock is not held
+	for i := range int64(4) { // small steps, so that expiry is not suspended
 		mustApply(t, db, &Entry{Index: 3 + uint64(i), Term: 1, ClockMs: (i + 1) * 3_000_000, Kind: KindTick})
 		mustFlush(t, db)
 	}
@@ -164,7 +163,7 @@ func TestDelete_LosesResolutionWhereNodesHadLess(t *testing.T) {
 	}
 	out = mustApply(t, db, deletion(11, 12_000_000, "m", window.Span{From: 600, To: 1200}, "b"))
 	if r := out[0].Removal; r.Refused {
-		t.Fatalf("an aligned span is refused: %+v", r)
+		t.Fatalf("an aligned span is rejected: %+v", r)
 	}
 	removed, err := out[0].Removal.Wait(ctx)
 	if want := []LostResolution{{window.Span{From: 600, To: 1200}, 600}}; err != nil || removed.Values != 1 || !slices.Equal(removed.Lost, want) {
@@ -174,12 +173,12 @@ func TestDelete_LosesResolutionWhereNodesHadLess(t *testing.T) {
 		return mustQuery(t, db, window.Query{Metric: "m", Span: window.Span{From: from, To: to}}).Span
 	}
 	if got := spanOf(610, 640); got != (window.Span{From: 600, To: 1200}) {
-		t.Errorf("a question inside is answered over %v", got)
+		t.Errorf("query inside the coarsened span covers %v", got)
 	}
 	if got := spanOf(1290, 1310); got != (window.Span{From: 1290, To: 1310}) {
-		t.Errorf("a question beside it is answered over %v", got)
+		t.Errorf("query outside the coarsened span covers %v", got)
 	}
-	// Late values find the rows that are left.
+	// Late values are merged into the remaining tiers.
 	mustApply(t, db, batches(12, 12_000_000, batch(1, 2, 12_000_000, newDelta("m", "b", 700, 8))))
 	for _, db := range []*DB{db, reopen(t, db)} {
 		if applied, _ := db.Applied(); applied < 12 {
@@ -196,8 +195,8 @@ func TestDelete_LosesResolutionWhereNodesHadLess(t *testing.T) {
 	}
 }
 
-// Who has taken a view goes on seeing what was there.
-func TestDelete_ViewsFromBeforeKeepTheirAnswer(t *testing.T) {
+// A snapshot opened before a delete still sees the deleted values.
+func TestDelete_EarlierViewsAreUnchanged(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1), newDelta("m", "b", 0, 2))))
 	mustFlush(t, db)
@@ -213,18 +212,18 @@ func TestDelete_ViewsFromBeforeKeepTheirAnswer(t *testing.T) {
 	if err != nil || row.Count != 3 || row.Nodes != 2 {
 		t.Errorf("a view from before counts %d values of %d nodes, %v, want 3 of 2", row.Count, row.Nodes, err)
 	}
-	// One that is taken across the delete shows the state behind it.
+	// A snapshot opened during the delete shows the state after it.
 	mustApply(t, db, batches(5, 1000, batch(1, 3, 0, newDelta("m", "a", 0, 1, 1))))
 	mustFlush(t, db)
 	db.onView = once(func() { mustDelete(t, db, deletion(6, 1000, "m", allTime, "a")) })
-	_, err = db.Query(ctx, ask(t, window.Query{Metric: "m", ByNode: true}))
+	_, err = db.Query(ctx, checkedQuery(t, window.Query{Metric: "m", ByNode: true}))
 	if !errors.Is(err, window.ErrUnknownMetric) {
-		t.Errorf("a question taken across a delete = %v", err)
+		t.Errorf("query that overlaps a delete = %v", err)
 	}
 }
 
-// What a flush leaves to do goes on after a restart, and readers wait for it.
-func TestDelete_InSteps(t *testing.T) {
+// An unfinished delete continues after a restart, and readers wait for it.
+func TestDelete_SpansSeveralFlushes(t *testing.T) {
 	db := newDB(t)
 	var deltas []Delta
 	for i := range int64(200) {
@@ -242,10 +241,10 @@ func TestDelete_InSteps(t *testing.T) {
 	if _, err := VerifyFile(path); err != nil {
 		t.Errorf("in the middle: %v", err)
 	}
-	again := mustOpen(t, path, manual(t))
+	again := mustOpen(t, path, manualFlush(t))
 	again.rowsPerTx = 5
 	for name, db := range map[string]*DB{"here": db, "after a restart": again} {
-		// Another metric is answered at once.
+		// A query of another metric does not wait.
 		if a := mustQuery(t, db, window.Query{Metric: "n"}); a.Count() != 1 || db.Removing() != 1 {
 			t.Errorf("%s: n has %d values, %d deletes are under way", name, a.Count(), db.Removing())
 		}
@@ -260,7 +259,7 @@ func TestDelete_InSteps(t *testing.T) {
 	}
 }
 
-func TestDelete_RefusesWhatIsNoDeletion(t *testing.T) {
+func TestDelete_RejectsInvalidInput(t *testing.T) {
 	f := func(field string, d Deletion) {
 		t.Helper()
 		var bad *window.InputError
@@ -275,12 +274,12 @@ func TestDelete_RefusesWhatIsNoDeletion(t *testing.T) {
 	f("nodes[1]", Deletion{Metric: "m", Span: allTime, Nodes: []string{"a", "["}})
 	db := newDB(t)
 	if _, err := db.Apply(&Entry{Index: 2, Term: 1, Kind: KindDelete}); err == nil {
-		t.Error("a delete of nothing was applied")
+		t.Error("a delete entry without a payload was applied")
 	}
 }
 
-// The file of a version without deletes is read as it is: nothing in it changed.
-func TestDelete_FilesFromBefore(t *testing.T) {
+// A file from a version without deletes is read unchanged.
+func TestDelete_ReadsOlderFiles(t *testing.T) {
 	s := state{index: 1, rolledUp: []int64{0}, rollupProgress: []rows.SeriesKey{{}}, cutoffs: retentionCutoffs{[]int64{0}, []int64{0}}}
 	old := s.append(nil)
 	if got, err := parseState(old); err != nil || got.removals != nil || !bytes.Equal(got.append(nil), old) {
@@ -292,8 +291,8 @@ func TestDelete_FilesFromBefore(t *testing.T) {
 	}
 }
 
-// BenchmarkDelete deletes one node of 100, or everything, of a metric of a million
-// rows, and says how long one flush, which holds up no Apply, takes at most.
+// BenchmarkDelete deletes one node of 100, or all nodes, from a metric with a million rows. It
+// reports the longest flush, which does not block Apply.
 func BenchmarkDelete(b *testing.B) {
 	for name, nodes := range map[string][]string{"whole": nil, "one node of 100": {"node-000007"}} {
 		b.Run(name, func(b *testing.B) {
@@ -320,9 +319,9 @@ func BenchmarkDelete(b *testing.B) {
 	}
 }
 
-// Rows that were just put lie in pages that are not split before the commit: to
-// delete some of them takes quadratic time, so it waits for the next transaction.
-func TestDelete_NotBesideALargeHead(t *testing.T) {
+// Newly written rows are in pages that are split only at commit. Deleting from them takes quadratic
+// time, so the delete waits for the next transaction.
+func TestDelete_IsDeferredAfterALargeHead(t *testing.T) {
 	db := newDB(t)
 	deltas := make([]Delta, 2*smallHeadRows)
 	for i := range deltas {

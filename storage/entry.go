@@ -3,6 +3,9 @@ package storage
 import (
 	"encoding/hex"
 	"fmt"
+	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -15,43 +18,44 @@ type Cluster struct {
 	ID string
 	// Precision is the precision of every sketch that is stored, 5 to 8.
 	Precision int
-	// Tiers are the widths of buckets and how long each is kept.
+	// Tiers lists the bucket widths and their retention.
 	Tiers window.Tiers
 	// Format is the enabled cluster format.
 	Format ClusterFormat
 }
 
-// Kind is the type of an Entry. Its numbers are not stored: the Raft log has its own
-// numbering, in raftfsm/internal/codec, which differs from KindCoarse on.
+// Kind is the type of an Entry. Its values are not stored: the Raft log has its own numbering, in
+// raftfsm/internal/codec, which differs from KindCoarse on.
 type Kind uint8
 
 const (
-	// KindTick carries nothing but its clock.
+	// KindTick only advances the log clock.
 	KindTick Kind = 1
-	// KindInit carries a Cluster. Only the first one of a log has an effect.
+	// KindInit initialises the state from Entry.Cluster. Only the first such entry of a log has an
+	// effect.
 	KindInit Kind = 2
 	// KindBatches carries Batches.
 	KindBatches Kind = 3
-	// KindRetention carries Tiers, with which everything but their widths changes.
-	// What is gone does not come back.
+	// KindRetention sets the retention from Entry.Tiers; the bucket widths cannot change. Expired
+	// data is not restored.
 	KindRetention Kind = 4
-	// KindAcceptClock says that a jump of the log clock was right: expiry goes on.
+	// KindAcceptClock confirms a jump of the log clock, so that expiry resumes.
 	KindAcceptClock Kind = 5
-	// KindVerify changes nothing but the clock: its index is where members compare.
+	// KindVerify only advances the log clock. Members compare their content hashes at its index.
 	KindVerify Kind = 6
 	// KindDelete carries a Deletion.
 	KindDelete Kind = 7
 	// KindQuarantine carries a Quarantine.
 	KindQuarantine Kind = 8
-	// KindSetClock carries SetMs, to which the log clock goes back, with the effects
-	// that clock.go lists. Where it cannot, the entry has no effect.
+	// KindSetClock rewinds the log clock to Entry.SetMs; clock.go lists the effects. The entry is
+	// ignored if CheckSetClock would reject it.
 	KindSetClock Kind = 9
-	// KindCoarse carries Coarse.
+	// KindCoarse records the spans of coarse values in Entry.Coarse.
 	KindCoarse Kind = 10
-	// KindToken carries a Token, in place of the one of its name. One without secrets
-	// is none.
+	// KindToken adds Entry.Token, replacing any token of the same name. A token without secrets
+	// deletes that name.
 	KindToken Kind = 11
-	// KindMarked carries Marked.
+	// KindMarked ingests values together with compare-and-swap updates of marks, from Entry.Marked.
 	KindMarked Kind = 12
 	// KindFormat enables Format, unless the cluster already has it or a later one.
 	KindFormat Kind = 13
@@ -59,65 +63,63 @@ const (
 
 // Entry is one entry of the replicated log, as the state machine sees it.
 type Entry struct {
-	// Index and Term are those of the log. Indices rise from entry to entry,
-	// with gaps.
+	// Index and Term identify the Raft log entry. Indexes increase, but may have gaps.
 	Index, Term uint64
-	// ClockMs is the log clock that the entry carries, in unix milliseconds.
-	// The clock of the state machine is the greatest it was ever given, since it was
-	// put back last.
+	// ClockMs is the entry's log clock, in Unix milliseconds. The state machine's clock is the
+	// maximum over all entries since the last rewind.
 	ClockMs int64
 	Kind    Kind
-	// Cluster belongs to KindInit.
+	// Cluster is the payload of KindInit.
 	Cluster *Cluster
-	// Tiers belong to KindRetention. Others than the cluster's widths have no
-	// effect.
+	// Tiers is the payload of KindRetention. The entry is ignored if the widths differ from the
+	// cluster's.
 	Tiers window.Tiers
-	// SetMs belongs to KindSetClock, in unix milliseconds.
+	// SetMs is the new log clock of KindSetClock, in Unix milliseconds.
 	SetMs int64
-	// Batches belong to KindBatches.
+	// Batches is the payload of KindBatches.
 	Batches []Batch
-	// Deletion belongs to KindDelete.
+	// Deletion is the payload of KindDelete.
 	Deletion *Deletion
-	// Quarantine belongs to KindQuarantine.
+	// Quarantine is the payload of KindQuarantine.
 	Quarantine *Quarantine
-	// Coarse belongs to KindCoarse: what batches behind it hold.
+	// Coarse is the payload of KindCoarse. It describes coarse values in batches of later entries.
 	Coarse []Coarse
-	// Token belongs to KindToken.
+	// Token is the payload of KindToken.
 	Token *Token
-	// Marked belongs to KindMarked. Each sees the marks of those before it.
+	// Marked is the payload of KindMarked. Each element sees the mark updates of the elements
+	// before it.
 	Marked []Marked
-	// Verification belongs to KindVerify and names it.
+	// Verification is the ID of a KindVerify entry.
 	Verification [16]byte
-	// Format belongs to KindFormat.
+	// Format is the payload of KindFormat.
 	Format ClusterFormat
 }
 
-// ProducerID names one life of one client: 128 random bits.
+// ProducerID identifies one incarnation of a client. It is 128 random bits.
 type ProducerID [16]byte
 
 // String returns the id in hex.
 func (p ProducerID) String() string { return hex.EncodeToString(p[:]) }
 
-// Batch is what a producer sends at once, and the unit that is counted exactly
-// once. A batch without deltas settles its number.
+// Batch is a set of deltas that a producer sends together. It is ingested exactly once. A batch
+// without deltas only consumes its sequence number.
 type Batch struct {
 	Producer ProducerID
-	// Seq numbers the batches of a producer from 1.
+	// Seq is the producer's sequence number of the batch, starting at 1.
 	Seq uint64
-	// SeenMs is the greatest log clock the producer had been told when it
-	// numbered the batch.
+	// SeenMs is the latest log clock that the producer had seen when it assigned Seq.
 	SeenMs int64
-	// Hash is taken over the client's bytes, before any refusal: a retry has
-	// the same, another batch under the same number has not.
+	// Hash is computed over the client's bytes, before any entries are rejected. A retry has the
+	// same hash; a different batch with the same Seq does not.
 	Hash uint64
-	// Refused is how many entries of the client's batch the leader left out.
+	// Refused is the number of entries of the client's batch that the leader rejected.
 	Refused uint32
-	// RefusedEntries are the indices of those entries in the client's batch,
-	// rising, or nil. The log lists them; the state keeps only their number.
+	// RefusedEntries lists the indexes of the rejected entries in ascending order, or is nil. The
+	// log stores the list; the state keeps only its length.
 	RefusedEntries []uint32
 	Deltas         []Delta
-	// Sums spare members the work that the leader has done when it checked the
-	// deltas. What is counted is the same without them.
+	// Sums holds merges that the leader computed while validating the deltas, so that members need
+	// not repeat them. They do not affect the stored result.
 	Sums []Sum
 }
 
@@ -125,7 +127,7 @@ type Batch struct {
 type Sum struct {
 	Metric string
 	Start  int64
-	Deltas int // how many they are
+	Deltas int // number of deltas merged into Sketch
 	Sketch []byte
 }
 
@@ -135,34 +137,35 @@ type Delta struct {
 	Metric, Node string
 	// Start is the start of a bucket of the base width, in unix seconds.
 	Start int64
-	// Sketch is canonical and was checked before it entered the log.
+	// Sketch is a canonical encoding that was validated before it entered the log.
 	Sketch []byte
-	// Count is how many values Sketch holds. A delta of none has no effect.
+	// Count is the number of values in Sketch. A delta with a count of 0 is ignored.
 	Count uint64
 }
 
-// Status is what became of a batch or a Marked.
+// Status is the result of applying a Batch or a Marked.
 type Status uint8
 
 const (
-	// Applied batches are counted by this entry.
+	// Applied means that this entry ingested the batch.
 	Applied Status = iota
-	// Duplicate batches were counted by an earlier entry, which is one of the last
-	// few of their producer.
+	// Duplicate means that an earlier entry ingested the batch. Only a producer's most recent
+	// batches are recognised as duplicates.
 	Duplicate
-	// Conflict is for a number that was used for other content. Nothing is
-	// counted.
+	// Conflict means that the sequence number was already used for different content. Nothing is
+	// ingested.
 	Conflict
-	// TooOldToDeduplicate batches come from a producer that is not known (any
-	// more) and may have been counted already. Nothing is counted.
+	// TooOldToDeduplicate means that the batch may have been ingested already, but its producer or
+	// its record has expired. Nothing is ingested.
 	TooOldToDeduplicate
-	// SeqWindow batches are numbered more than WindowSize ahead of the oldest
-	// batch that is missing. Nothing is counted.
+	// SeqWindow means that the sequence number is more than WindowSize above the producer's
+	// contiguous applied batches. Nothing is ingested.
 	SeqWindow
-	// TotalOverflow batches would bring the number of all values ever counted
-	// over MaxTotal. Nothing is counted.
+	// TotalOverflow means that the batch would raise the number of values ever ingested above
+	// MaxTotal. Nothing is ingested.
 	TotalOverflow
-	// Moved is for a Marked of which a mark is not as it was. Nothing is counted.
+	// Moved is a compare-and-swap conflict: a mark of a Marked has changed since it was read.
+	// Nothing is ingested.
 	Moved
 )
 
@@ -176,18 +179,102 @@ func (s Status) String() string {
 	return statusNames[s]
 }
 
-// Outcome answers one batch, one Marked, a delete or a quarantine.
+// Outcome is the result of one batch, Marked, delete or quarantine.
 type Outcome struct {
 	Status Status
-	// Refused is how many entries were left out when the batch was applied, now
-	// or earlier. It is 0 for a duplicate so old that only its number is known.
+	// Refused is the number of entries that were rejected when the batch was first applied. It is 0
+	// if the batch is so old that its record has been dropped.
 	Refused uint32
-	// Index is the entry that decided: everything counted up to it is visible
-	// to a reader that waits for it.
+	// Index is the log entry that produced the outcome. A reader that waits for this index sees all
+	// data ingested up to it.
 	Index uint64
-	// Removal belongs to KindDelete and KindQuarantine.
+	// Removal is set for KindDelete and KindQuarantine.
 	Removal *Removal
 }
 
-// MaxTotal bounds the number of all values ever counted.
+// MaxTotal bounds the number of values that a cluster can ever ingest.
 const MaxTotal = rows.MaxTotal
+
+// Deletion selects the data that a KindDelete entry removes: all values of some nodes of a metric
+// in a span that earlier entries ingested.
+type Deletion struct {
+	Metric string
+	// Nodes holds patterns for window.CompileNodes. An empty list selects every node.
+	Nodes []string
+	// Span is absolute; [window.MinTime, window.MaxTime) means all time. Any other bound must be a
+	// bucket boundary of the finest tier that retains node rows at that time.
+	Span window.Span
+}
+
+// Whole reports whether d deletes the entire metric, including its counters of expired values and
+// the fleet rows that are older than any node row.
+func (d *Deletion) Whole() bool {
+	nodes, err := window.CompileNodes(d.Nodes)
+	return err == nil && nodes.All() && d.Span.IsAll()
+}
+
+// Check validates the deletion. It returns a *window.InputError.
+func (d *Deletion) Check() error {
+	if m, err := window.ParseMetric(d.Metric); err != nil {
+		return err
+	} else if string(m) != d.Metric {
+		return &window.InputError{Field: "metric", Reason: window.ReasonBadMetric, Message: "not in canonical form: " + string(m)}
+	}
+	if d.Span.From < window.MinTime || d.Span.To > window.MaxTime || d.Span.From >= d.Span.To {
+		return &window.InputError{Field: "from", Reason: window.ReasonRange, Message: "the span is empty or reaches beyond all time"}
+	}
+	_, err := window.CompileNodes(d.Nodes)
+	return err
+}
+
+const (
+	// MaxReasonBytes bounds the length of Quarantine.Reason and Quarantine.By.
+	MaxReasonBytes = 500
+
+	maxQuarantineGlobBytes = 4096 // limit on the total length of a quarantine's node patterns
+)
+
+// Quarantine selects the values that a KindQuarantine entry excludes from queries, or releases.
+type Quarantine struct {
+	// Deletion selects values as for a delete, and also matching values that arrive later.
+	// Selecting all nodes and all time covers only the time for which node rows are retained.
+	Deletion
+	// Release makes the selected values visible to queries again.
+	Release bool
+	// Reason and By are notes for operators who list the quarantines.
+	Reason, By string
+}
+
+// Check validates the quarantine. It returns a *window.InputError.
+func (q *Quarantine) Check() error {
+	if err := q.Deletion.Check(); err != nil {
+		return err
+	}
+	size := 0
+	for _, p := range q.Nodes {
+		size += len(p)
+	}
+	if size > maxQuarantineGlobBytes {
+		return &window.InputError{
+			Field: "nodes", Reason: window.ReasonTooLong, Limit: fmt.Sprint(maxQuarantineGlobBytes),
+			Message: fmt.Sprintf("%d bytes of patterns, at most %d: use fewer that match more", size, maxQuarantineGlobBytes),
+		}
+	}
+	if err := checkNote("reason", q.Reason); err != nil {
+		return err
+	}
+	return checkNote("by", q.By)
+}
+
+func checkNote(field, s string) error {
+	switch {
+	case len(s) > MaxReasonBytes:
+		return &window.InputError{
+			Field: field, Reason: window.ReasonTooLong, Limit: fmt.Sprint(MaxReasonBytes),
+			Message: fmt.Sprintf("%d bytes, at most %d", len(s), MaxReasonBytes),
+		}
+	case !utf8.ValidString(s) || strings.ContainsFunc(s, unicode.IsControl):
+		return &window.InputError{Field: field, Reason: window.ReasonBadText, Message: "not one line of UTF-8"}
+	}
+	return nil
+}

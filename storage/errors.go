@@ -14,36 +14,37 @@ var (
 	// ErrLocked is returned by Open when another process has the file open.
 	ErrLocked = boltfile.ErrLocked
 
-	// ErrFailed is returned by every method after the first write or sync that
-	// failed. The process has to stop: what the disk holds is not known.
+	// ErrFailed is returned by every method after the first failed write or sync. The process must
+	// stop, because the content of the disk is unknown.
 	ErrFailed = errors.New("storage: stopped after a failed write")
 
-	// ErrNotInitialised is returned while no KindInit was applied.
+	// ErrNotInitialised is returned until a KindInit entry has been applied.
 	ErrNotInitialised = errors.New("storage: not initialised: not a member of a cluster yet")
 
 	// ErrCluster is returned by Replace for a file of another cluster.
 	ErrCluster = errors.New("storage: the file belongs to another cluster")
 
-	// ErrForgotten is returned by CoveredBy for a file that lacks batches which are
-	// counted here.
-	ErrForgotten = errors.New("storage: the file lacks batches that are counted here")
+	// ErrForgotten is returned by CoveredBy for a file that lacks batches which this member has
+	// ingested.
+	ErrForgotten = errors.New("storage: the file lacks batches that this member has ingested")
 
-	// ErrReadOnly is returned for what would change a file that was opened to be read.
-	ErrReadOnly = errors.New("storage: opened to be read only")
+	// ErrReadOnly is returned by operations that would modify a file opened with OpenReadOnly.
+	ErrReadOnly = errors.New("storage: file is open read-only")
 
-	// ErrSlow is returned by a stream that was cut because its reader is too slow.
-	ErrSlow = errors.New("storage: stream cut: its reader is too slow")
+	// ErrSlow is returned by a snapshot reader that was aborted because its consumer is too slow.
+	ErrSlow = errors.New("storage: snapshot stream aborted: receiver read too slowly")
 
-	// ErrSlowReader is returned by an answer that was cut because its reader is slow.
-	ErrSlowReader = errors.New("storage: answer cut: its reader let it wait for too long")
+	// ErrSlowReader is returned by a streamed query that was aborted because its consumer is too
+	// slow.
+	ErrSlowReader = errors.New("storage: query aborted: client read too slowly")
 )
 
-// DamagedError says that stored bytes are not what was written. What was asked
-// for cannot be answered; nothing was guessed.
+// DamagedError reports a corrupt or missing record in the state file. The operation fails rather
+// than return a result without that record.
 type DamagedError struct {
 	// Table names the table, "nodes/10s" for example.
 	Table string
-	// Key names the record in words: metric, node and bucket where it has them.
+	// Key describes the record, by metric, node and bucket where these apply.
 	Key string
 	Err error
 }
@@ -56,7 +57,7 @@ func (e *DamagedError) Error() string {
 // Unwrap returns the cause.
 func (e *DamagedError) Unwrap() error { return e.Err }
 
-// newDamagedError returns the error for a record of a table.
+// newDamagedError returns the error for a corrupt record of a table.
 func newDamagedError(table, key string, err error) *DamagedError {
 	return &DamagedError{table, key, err}
 }

@@ -11,11 +11,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// failing opens a DB whose disk can be made to fail: the device takes the place
-// of the open file, below bbolt, which is not changed. Writes to /dev/full fail
-// with "no space left"; those to /dev/null succeed, and the sync after them
-// fails.
-func failing(t *testing.T) (db *DB, fail func(device string), fatal chan error) {
+// openFailingDB opens a DB whose disk can be made to fail, by replacing the file descriptor under
+// an unmodified bbolt with a device. Writes to /dev/full fail with "no space left". Writes to
+// /dev/null succeed, but the following sync fails.
+func openFailingDB(t *testing.T) (db *DB, fail func(device string), fatal chan error) {
 	t.Helper()
 	var file *os.File
 	fatal = make(chan error, 8)
@@ -48,7 +47,7 @@ func failing(t *testing.T) (db *DB, fail func(device string), fatal chan error) 
 func TestFatal_FirstFailedWriteStopsEverything(t *testing.T) {
 	for device, cause := range map[string]error{"/dev/full": syscall.ENOSPC, "/dev/null": syscall.EINVAL} {
 		t.Run(filepath.Base(device), func(t *testing.T) {
-			db, fail, fatal := failing(t)
+			db, fail, fatal := openFailingDB(t)
 			path := db.path
 			crashed := filepath.Join(t.TempDir(), "crashed.db")
 			copyFile(t, path, crashed)
@@ -64,20 +63,20 @@ func TestFatal_FirstFailedWriteStopsEverything(t *testing.T) {
 				if !errors.Is(err, cause) {
 					t.Errorf("OnFatal(%v), want %v", err, cause)
 				}
-			case <-time.After(patience):
+			case <-time.After(eventTimeout):
 				t.Fatal("OnFatal was not called")
 			}
 			if err := <-waiting; !errors.Is(err, ErrFailed) {
 				t.Errorf("WaitApplied = %v, want ErrFailed", err)
 			}
-			everythingFails(t, db)
+			wantAllMethodsFail(t, db)
 			if err := db.Close(); !errors.Is(err, ErrFailed) {
 				t.Errorf("Close = %v, want ErrFailed", err)
 			}
 			if len(fatal) > 0 {
 				t.Error("OnFatal was called again")
 			}
-			again := mustOpen(t, crashed, manual(t))
+			again := mustOpen(t, crashed, manualFlush(t))
 			defer again.Close()
 			if n := countOf(t, again); n != 2 {
 				t.Errorf("%d values in the file, want the 2 that were flushed", n)
@@ -86,11 +85,11 @@ func TestFatal_FirstFailedWriteStopsEverything(t *testing.T) {
 	}
 }
 
-// everythingFails asks every method once.
-func everythingFails(t *testing.T, db *DB) {
+// wantAllMethodsFail calls every method once and checks that it fails.
+func wantAllMethodsFail(t *testing.T, db *DB) {
 	t.Helper()
 	_, apply := db.Apply(batches(4, 4000))
-	_, query := db.Query(ctx, ask(t, window.Query{Metric: "m"}))
+	_, query := db.Query(ctx, checkedQuery(t, window.Query{Metric: "m"}))
 	_, _, metrics := db.Metrics(ctx)
 	_, _, nodes := db.Nodes(ctx, "m")
 	_, walk := db.Walk(ctx, func(Row) error { return nil })

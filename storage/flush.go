@@ -1,8 +1,10 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
@@ -12,10 +14,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Flush moves everything applied before the call into the file, in one fsynced
-// transaction, and rolls up and drops what is due in others. When it returns nil
-// the log up to there is not needed any more.
-// ctx ends the wait for another flush; a flush that runs is not cut short.
+// Flush writes everything applied before the call to the file, in one fsynced transaction. It then
+// performs due rollups and expiry, possibly in further transactions. After it returns nil, the log
+// up to that point is no longer needed. ctx cancels only the wait for another flush, not a running
+// one.
 func (db *DB) Flush(ctx context.Context) error {
 	if db.readOnly {
 		return ErrReadOnly
@@ -40,7 +42,7 @@ func (db *DB) Flush(ctx context.Context) error {
 		return db.fail(err)
 	}
 	db.mu.Lock()
-	db.flushing, db.nextRollupAt, db.stored = nil, f.nextRollupAt, f.newState
+	db.frozenHead, db.nextRollupAt, db.storedState = nil, f.nextRollupAt, f.newState
 	db.wakeApply()
 	db.mu.Unlock()
 	f.reportRemovals()
@@ -54,7 +56,7 @@ func (db *DB) Flush(ctx context.Context) error {
 		db.onFlush(info)
 	}
 	db.mu.Lock()
-	again := db.durable.hasBacklog && db.flushEvery > 0 && !db.isHeadFillingUp() || db.current.bytes > db.headLimit
+	again := db.durable.hasBacklog && db.flushEvery > 0 && !db.isHeadFillingUp() || db.currentHead.bytes > db.headLimit
 	db.mu.Unlock()
 	if again {
 		db.requestFlush()
@@ -64,8 +66,8 @@ func (db *DB) Flush(ctx context.Context) error {
 	return nil
 }
 
-// freezeHead makes the current head the flushing one, with the state as of its last
-// entry. It returns nil when the file holds everything already. turn is held.
+// freezeHead turns the current head into the flushing head, and records the state as of its last
+// entry. It returns a nil head if there is nothing to write. writeLock is held.
 func (db *DB) freezeHead() (*head, *boltfile.File, error) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
@@ -73,62 +75,62 @@ func (db *DB) freezeHead() (*head, *boltfile.File, error) {
 		return nil, nil, err
 	}
 	groupings := db.planTotals()
-	if len(groupings) == 0 && db.live.index == db.durable.state.index && db.config.index == db.durable.configIndex && !db.durable.hasBacklog && len(db.current.segments) == 0 {
+	if len(groupings) == 0 && db.liveState.index == db.durable.state.index && db.config.index == db.durable.configIndex && !db.durable.hasBacklog && len(db.currentHead.segments) == 0 {
 		return nil, nil, nil
 	}
 	if !db.file.Acquire() {
 		return nil, nil, ErrClosed
 	}
-	h := db.current
-	h.endState, h.cluster, h.config, h.groupings = db.live, db.cluster, db.config, groupings
-	db.current, db.flushing, db.lastFlushIndex = newHead(), h, h.endState.index
-	db.current.serial = h.serial + 1
+	h := db.currentHead
+	h.endState, h.cluster, h.config, h.groupings = db.liveState, db.cluster, db.config, groupings
+	db.currentHead, db.frozenHead, db.lastFlushIndex = newHead(), h, h.endState.index
+	db.currentHead.serial = h.serial + 1
 	return h, db.file, nil
 }
 
-// flusher is one transaction: it writes a frozen head, which may be an empty one,
-// rolls up due buckets, packs closed spans, and drops expired rows.
+// flusher performs one write transaction. It writes a frozen head, which may be empty, rolls up due
+// buckets, packs fleet rows into chunks, and drops expired rows.
 type flusher struct {
 	db            *DB
 	frozen        *head
-	isMaintenance bool // the head is none: only what is stored is rolled up or dropped
+	isMaintenance bool // the head is empty: the transaction only maintains stored rows
 	tiers         window.Tiers
 	precision     int
 
 	acc     *sketch.Accumulator
 	w       *rows.Writer
-	slab    rows.Slab // of what bbolt keeps until the commit, and of merges for the next tier
+	slab    rows.Slab // holds values that bbolt references until the commit, and merges for the next tier
 	yielder yielder
 
-	fileState  state // of the file, with rolledUp and progress as this flush has moved them
-	newState   state // to be stored
-	metricRows map[*metric]*rows.MetricRow
-	series     []seriesChange
-	groupings  map[uint32]*storedGrouping // that have changed, by number
+	fileState     state // state of the file, including the rollup progress of this transaction
+	newState      state // state that this transaction stores
+	metricRows    map[*metric]*rows.MetricRow
+	seriesChanges []seriesChange
+	groupings     map[uint32]*storedGrouping // changed grouping records, keyed by number
 
-	totalBudget                            int // rows that may be read to roll up, and dropped, until the next flush
-	txBudget                               int // as many of them in this transaction
-	rowsWritten, rowsRolledUp, rowsDropped int // put, read to roll up, and dropped
-	rowsPacked                             int // fleet rows moved to their chunks
-	rowsScanned                            int // looked at to carry out deletes
+	totalBudget                            int // rows that maintenance may process until the next flush
+	txBudget                               int // rows that maintenance may process in this transaction
+	rowsWritten, rowsRolledUp, rowsDropped int // row counts of this transaction; rowsRolledUp counts rows read
+	rowsPacked                             int // fleet rows moved from the recent table to the packed table
+	rowsScanned                            int // rows examined while executing deletes
 	plannedRemovals                        []plannedRemoval
 	moved                                  movedRows
-	hasBacklog                             bool  // there is more to roll up or to drop
-	nextRollupAt                           int64 // as DB.nextRollupAt
+	hasBacklog                             bool  // maintenance work remains after this transaction
+	nextRollupAt                           int64 // new value of DB.nextRollupAt
 
-	// scratch
-	key, encodedSet, row, fleet, merged []byte
-	set                                 rows.NodeSet
-	numbers                             []uint32
-	sketches                            [][]byte
+	// Scratch buffers.
+	key, encodedSet, row, fleetSketch, merged []byte
+	nodeSet                                   rows.NodeSet
+	numbers                                   []uint32
+	sketches                                  [][]byte
 }
 
-// seriesChange is what a flush adds to the counters of a series.
+// seriesChange is a flush's increment to the counters of a series in one bucket.
 type seriesChange struct {
 	rows.SeriesKey
 	start        int64
 	count        uint64
-	bucketExists bool // not a new bucket
+	bucketExists bool // do not count the bucket as new
 }
 
 func newFlusher(db *DB, h *head) *flusher {
@@ -145,7 +147,7 @@ func (f *flusher) run(file *boltfile.File) error {
 	if err != nil {
 		return err
 	}
-	// After a commit this does nothing; after a panic it lets Close go on.
+	// Rollback does nothing after a commit. After a panic it releases the write lock for Close.
 	defer func() { _ = tx.Rollback() }()
 	f.w = newWriter(tx)
 	if err := f.write(); err != nil {
@@ -178,4 +180,110 @@ func (f *flusher) write() error {
 	f.writeMarks()
 	f.writeMeta()
 	return f.w.Flush()
+}
+
+// flushLoop flushes periodically and on request, and builds totals in between.
+func (db *DB) flushLoop() {
+	var staggered, tick <-chan time.Time
+	var buildUntil int64 // builderTxCount at which building stops until the next tick
+	if db.flushEvery > 0 {
+		staggered = time.After(cmp.Or(db.stagger, db.flushEvery))
+	}
+	onTick := func() {
+		if db.deferFlush() {
+			db.premergeLargeBuckets()
+		} else if db.worthFlushing() {
+			_ = db.Flush(context.Background()) // a failed flush has already stopped the DB and been logged
+		}
+		buildUntil = db.builderTxCount.Load() + buildsPerTick
+	}
+	for {
+		select {
+		case <-db.quit:
+			return
+		case <-db.done:
+			return
+		case <-db.flushRequests:
+			_ = db.Flush(context.Background()) // a failed flush has already stopped the DB and been logged
+		case <-staggered:
+			tick = time.Tick(db.flushEvery)
+			onTick()
+		case <-tick:
+			onTick()
+		}
+		// a failure has already stopped the DB and been logged
+		_ = db.buildTotals(int(buildUntil - db.builderTxCount.Load()))
+	}
+}
+
+// requestFlush signals the background goroutine to flush. It does not block.
+func (db *DB) requestFlush() {
+	select {
+	case db.flushRequests <- struct{}{}:
+	default: // a request is already pending
+	}
+}
+
+// maxIdleEntries is how many entries without data accumulate before they justify the two fsyncs of
+// a flush.
+const maxIdleEntries = 100
+
+func (db *DB) worthFlushing() bool {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.currentHead.needsFlush || db.hasTotalsToPlan() || len(db.storedState.removals) > 0 || db.liveState.index > db.lastFlushIndex+maxIdleEntries ||
+		db.liveState.index > db.lastFlushIndex && db.cluster.ID != "" && db.liveState.clockMs/1000 >= db.nextRollupAt
+}
+
+// A stream's checkpoint and counters are many times the size of a point, and a flush writes them
+// once however often they have changed. A head with many streams therefore waits for more points
+// per stream. The Raft log keeps the data durable meanwhile.
+const (
+	// minMarksToDefer is the number of changed marks from which a flush may be deferred. They fill
+	// about one page.
+	minMarksToDefer = 64
+
+	// pointsPerMark is the average number of points per changed mark that ends the deferral. A
+	// larger value writes less, but enlarges the head and the replay after a crash.
+	pointsPerMark = 4
+
+	// maxDeferredTicks bounds the wait, to a minute by default.
+	maxDeferredTicks = 11
+)
+
+// deferFlush reports whether the periodic flush should wait for the next tick.
+func (db *DB) deferFlush() bool {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	h := db.currentHead
+	points := max(h.markChanges, int(h.deltaCount)) // a request with many points of a stream changes its mark once
+	if len(h.marks) < minMarksToDefer || points >= pointsPerMark*len(h.marks) || h.deferredTicks >= maxDeferredTicks || len(db.storedState.removals) > 0 {
+		return false
+	}
+	h.deferredTicks++
+	return true
+}
+
+// premergeLargeBuckets caches merges of the current head's large buckets, so that a deferred flush
+// does not leave queries more deltas to merge. The flush reuses these merges.
+func (db *DB) premergeLargeBuckets() {
+	db.mu.RLock()
+	h, names, precision := db.currentHead, db.catalogue, db.cluster.Precision
+	large := slices.Clip(h.largeBuckets)
+	db.mu.RUnlock()
+	if len(large) == 0 {
+		return
+	}
+	acc := db.getAccumulator(precision)
+	defer db.accumulators.Put(acc)
+	var y yielder
+	for _, b := range large {
+		db.mu.RLock()
+		m, deltas := names.byNumber(b.metric), b.deltas
+		db.mu.RUnlock()
+		m.fleetMu.Lock()
+		// the flush will hit the same error and report it
+		_, _ = b.mergePrefix(deltas, maxUnmergedDeltas, acc, precision, &y)
+		m.fleetMu.Unlock()
+	}
 }

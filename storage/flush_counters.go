@@ -9,8 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// metricRow returns the counters of a metric as they are to be stored, those of
-// the file to begin with.
+// metricRow returns the catalogue record that this transaction will store for a metric. The first
+// call loads it from the file.
 func (f *flusher) metricRow(m *metric) (*rows.MetricRow, error) {
 	if row := f.metricRows[m]; row != nil {
 		return row, nil
@@ -41,7 +41,7 @@ func (f *flusher) metricRow(m *metric) (*rows.MetricRow, error) {
 
 // writeCounters stores the counters of all series and metrics that changed.
 func (f *flusher) writeCounters() error {
-	slices.SortFunc(f.series, func(a, b seriesChange) int {
+	slices.SortFunc(f.seriesChanges, func(a, b seriesChange) int {
 		return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Node, b.Node))
 	})
 	metrics := make([]*metric, 0, len(f.metricRows))
@@ -49,7 +49,7 @@ func (f *flusher) writeCounters() error {
 		metrics = append(metrics, m)
 	}
 	slices.SortFunc(metrics, func(a, b *metric) int { return cmp.Compare(a.number, b.number) })
-	rest := f.series
+	rest := f.seriesChanges
 	for _, m := range metrics {
 		row := f.metricRows[m]
 		if t := m.total; t != nil {
@@ -77,8 +77,7 @@ func (f *flusher) writeCounters() error {
 	return f.w.Err
 }
 
-// writeSeries adds changes to the counters of one series, and reports whether it
-// had none.
+// writeSeries adds changes to the counters of one series, and reports whether the series is new.
 func (f *flusher) writeSeries(changes []seriesChange) (isNew bool, err error) {
 	k := changes[0].SeriesKey
 	series := f.w.Series(f.frozen.endState.nodes)
@@ -94,8 +93,8 @@ func (f *flusher) writeSeries(changes []seriesChange) (isNew bool, err error) {
 	return isNew, f.w.Err
 }
 
-// writeNames stores the nodes that the head named first, and those of its new metrics that were
-// only reported. The others were stored with their counters.
+// writeNames stores the head's new nodes, and its new metrics that have only liveness reports.
+// Metrics with values were stored with their counters.
 func (f *flusher) writeNames() {
 	f.db.mu.RLock()
 	metrics, names := f.db.catalogue.metrics, f.db.catalogue.nodes
@@ -123,8 +122,8 @@ func (f *flusher) writeMeta() {
 	}
 }
 
-// FlushedState returns what the file alone holds: where a restart goes on. It is
-// false for a file that no flush has written.
+// FlushedState describes the file without the head, which is the state after a restart. It returns
+// false if nothing has been flushed yet.
 func (db *DB) FlushedState() (FlushedState, bool) {
 	db.mu.RLock()
 	file := db.file
@@ -141,12 +140,12 @@ func (db *DB) FlushedState() (FlushedState, bool) {
 			return err
 		}
 		f, err = readFlushedState(tx)
-		// A read transaction that ends twice is the only error there is.
+		// Rollback fails only if the transaction has already ended.
 		_ = tx.Rollback()
 		return err
 	})
 	if err != nil {
-		db.log.Error("the file's state cannot be read", "path", db.path, "error", err)
+		db.log.Error("cannot read the state record of the file", "path", db.path, "error", err)
 		return FlushedState{}, false
 	}
 	return f, f.Index > 0

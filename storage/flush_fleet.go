@@ -7,9 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// writeFleet merges a part into its fleet row, and sets p.stored and p.isNew.
+// writeFleet merges the cells of p into the bucket's fleet row, and sets p.storedNodes and p.isNew.
 func (f *flusher) writeFleet(p *bucketWrite) error {
-	old, err := f.fleetOf(p.tier).Get(p.metric.number, p.start)
+	old, err := f.fleetTable(p.tier).Get(p.metric.number, p.start)
 	if p.isNew = old.Sketch == nil; !p.isNew {
 		p.storedNodes, err = rows.AppendNumbers(nil, old.Set, f.frozen.endState.nodes)
 	}
@@ -19,48 +19,48 @@ func (f *flusher) writeFleet(p *bucketWrite) error {
 	if err != nil {
 		return f.rowError(p.tier, p.metric, allNodes, p.start, err)
 	}
-	f.set.Reset()
+	f.nodeSet.Reset()
 	for _, n := range p.storedNodes {
-		f.set.Add(n)
+		f.nodeSet.Add(n)
 	}
 	for i := range p.cells {
 		for _, d := range p.cells[i].deltas {
-			f.set.Add(d.node)
+			f.nodeSet.Add(d.node)
 		}
 	}
 	return f.putFleet(p.tier, p.metric, p.start)
 }
 
-// putFleet stores the fleet row of the nodes in f.set and the sketch in f.fleet.
+// putFleet stores the fleet row of the nodes in f.nodeSet and the sketch in f.fleetSketch.
 func (f *flusher) putFleet(tier int, m *metric, start int64) error {
 	record, err := f.metricRow(m)
 	if err != nil {
 		return err
 	}
-	// Once it is not the last row any more, nothing would reveal its loss; see rows.Ends.Skipped.
-	// A block that cannot be read goes on reporting that.
+	// Check that the previous last row exists, because its loss cannot be detected once a later row
+	// is added; see rows.Ends.Skipped. An unreadable block stays detectable.
 	ends := &record.Ends[tier]
 	if ends.Some && ends.Last < start && ends.Last >= f.fileState.dropCutoff(tier, true) {
-		if last, err := f.fleetOf(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
+		if last, err := f.fleetTable(tier).Get(m.number, ends.Last); err == nil && last.Sketch == nil {
 			return f.rowError(tier, m, allNodes, ends.Last, rows.ErrMissing)
 		}
 	}
 	ends.Extend(start)
-	f.numbers = f.set.AppendTo(f.numbers[:0])
+	f.numbers = f.nodeSet.AppendTo(f.numbers[:0])
 	f.encodedSet = rows.AppendNodeSet(f.encodedSet[:0], f.numbers)
-	f.fleetOf(tier).Put(m.number, start, rows.FleetRow{Set: f.encodedSet, Sketch: f.fleet})
+	f.fleetTable(tier).Put(m.number, start, rows.FleetRow{Set: f.encodedSet, Sketch: f.fleetSketch})
 	f.rowsWritten++
 	return f.w.Err
 }
 
-// deleteFleet deletes a fleet row. If it was the first or last of its metric, the record of that
-// gets the new one.
+// deleteFleet deletes a fleet row. If it was the metric's first or last row, the catalogue record
+// is updated.
 func (f *flusher) deleteFleet(tier int, m *metric, start int64) error {
 	record, err := f.metricRow(m)
 	if err != nil {
 		return err
 	}
-	fleet, ends := f.fleetOf(tier), &record.Ends[tier]
+	fleet, ends := f.fleetTable(tier), &record.Ends[tier]
 	fleet.Delete(m.number, start)
 	f.rowsDropped++
 	end, rest := &ends.Last, fleet.RowsBackward(m.number, window.Span{From: ends.First, To: start})
@@ -82,15 +82,15 @@ func (f *flusher) deleteFleet(tier int, m *metric, start int64) error {
 	return f.w.Err
 }
 
-// eachFleetRow calls fn for the fleet rows of a tier that start in a span, oldest first, with their
-// nodes. fn may change the rows that it was given.
+// eachFleetRow calls fn for each fleet row of a tier that starts in span, oldest first, with the
+// row's nodes. fn may modify rows that it has already received.
 func (f *flusher) eachFleetRow(m *metric, tier int, span window.Span, fn func(row rows.FleetRowAt, nodes []uint32) error) error {
 	record, err := f.metricRow(m)
 	if err != nil {
 		return err
 	}
 	var numbers []uint32
-	ends, cursor := record.Ends[tier], f.fleetOf(tier).Cursor(m.number)
+	ends, cursor := record.Ends[tier], f.fleetTable(tier).Cursor(m.number)
 	for span = ends.Clip(span); !span.Empty(); {
 		row, err := cursor.Next(span)
 		if err == nil {
@@ -113,7 +113,8 @@ func (f *flusher) eachFleetRow(m *metric, tier int, span window.Span, fn func(ro
 	return nil
 }
 
-// checkSkipped is rows.Ends.Skipped for any span. With an error it sets the start of row.
+// checkSkipped is rows.Ends.Skipped for a span that may include dropped rows. On error it sets
+// row.Start to the missing row.
 func (f *flusher) checkSkipped(tier int, ends rows.Ends, span window.Span, row *rows.FleetRowAt) error {
 	span.From = max(span.From, f.fileState.dropCutoff(tier, true))
 	if start, ok := ends.Skipped(span, *row); ok {
@@ -123,8 +124,8 @@ func (f *flusher) checkSkipped(tier int, ends rows.Ends, span window.Span, row *
 	return nil
 }
 
-// mergeFleet sets f.fleet to the fleet sketches of the part's cells merged with
-// what is stored, and leaves the merge of the cells in the first of them.
+// mergeFleet sets f.fleetSketch to the merge of the stored sketch and the cells of p. It leaves the merge
+// of the cells alone in the first cell, for the next tier.
 func (f *flusher) mergeFleet(p *bucketWrite, stored []byte) error {
 	f.sketches = f.sketches[:0]
 	for i := range p.cells {
@@ -135,15 +136,15 @@ func (f *flusher) mergeFleet(p *bucketWrite, stored []byte) error {
 		f.sketches = append(f.sketches, fleet)
 	}
 	merged, row, err := f.mergeWithStored(stored, f.sketches)
-	p.cells[0].fleet, f.fleet = merged, append(f.fleet[:0], row...)
+	p.cells[0].fleetSketch, f.fleetSketch = merged, append(f.fleetSketch[:0], row...)
 	return err
 }
 
 func (f *flusher) cellFleet(c *flushCell) ([]byte, error) {
 	b := c.bucket
 	switch {
-	case c.fleet != nil:
-		return c.fleet, nil
+	case c.fleetSketch != nil:
+		return c.fleetSketch, nil
 	case len(b.deltas) == 1:
 		return b.deltas[0].sketch, nil
 	}
@@ -153,8 +154,9 @@ func (f *flusher) cellFleet(c *flushCell) ([]byte, error) {
 	return merged.sketch, err
 }
 
-// mergeWithStored merges sketches, which are to be merged again for the next tier, and what is
-// stored to a row, which is valid until the next call. One alone is canonical as it is.
+// mergeWithStored returns the merge of sketches, which the next tier reuses, and the new row, which
+// also includes stored. row is valid until the next call. A single sketch is already canonical and
+// is not re-encoded.
 func (f *flusher) mergeWithStored(stored []byte, sketches [][]byte) (merged, row []byte, err error) {
 	if merged = sketches[0]; len(sketches) > 1 {
 		if err := f.merge(&f.merged, sketches...); err != nil {
@@ -183,7 +185,71 @@ func (f *flusher) merge(dst *[]byte, sketches ...[]byte) error {
 	return nil
 }
 
-// rowName names a row for people.
+// rowName describes a row for error messages.
 func rowName(metric, node string, b window.Bucket) string {
 	return fmt.Sprintf("metric %q, node %q, bucket %v", metric, node, b)
+}
+
+// writeNodes writes the node rows of one bucket, and leaves one merged delta per node for the next
+// tier. A single delta for a new row is stored without re-encoding.
+func (f *flusher) writeNodes(p *bucketWrite) error {
+	deltas := p.cells[0].deltas
+	merged := deltas[:0]
+	stored := p.storedNodes
+	for i := 0; len(deltas) > 0; i++ {
+		f.yielder.yield(i, yieldDeltas)
+		node, n := deltas[0].node, 1
+		if p.nodeLimit > 0 && node >= p.nodeLimit {
+			break // the rollup will read the remaining nodes from the finer tier
+		}
+		for n < len(deltas) && deltas[n].node == node {
+			n++
+		}
+		var isStored bool
+		if stored, isStored = seekNumber(stored, node); p.nodeLimit > 0 {
+			var err error
+			if isStored, err = f.hasRow(p, node); err != nil {
+				return err
+			}
+		}
+		d, err := f.writeNode(p, deltas[:n], isStored)
+		if err != nil {
+			return err
+		}
+		merged, deltas = append(merged, d), deltas[n:]
+	}
+	p.cells[0].deltas = merged
+	return f.w.Err
+}
+
+// hasRow reports whether a node row exists, for a bucket that has no fleet row yet.
+func (f *flusher) hasRow(p *bucketWrite, node uint32) (bool, error) {
+	value, err := f.nodeRows(p.tier).Get(rows.Key{Start: p.start, Metric: p.metric.number, Node: node})
+	if err != nil {
+		return false, f.rowError(p.tier, p.metric, node, p.start, err)
+	}
+	return value != nil, nil
+}
+
+// writeNode merges the deltas of one node into its row, and returns the merge of the deltas alone.
+func (f *flusher) writeNode(p *bucketWrite, deltas []delta, isStored bool) (merged delta, err error) {
+	merged = deltas[0]
+	k := rows.Key{Start: p.start, Metric: p.metric.number, Node: merged.node}
+	var stored []byte
+	if isStored {
+		if stored, err = f.nodeRow(p.tier, p.metric, k.Node, k.Start); err != nil {
+			return merged, err
+		}
+	}
+	f.sketches = f.sketches[:0]
+	for _, d := range deltas {
+		f.sketches = append(f.sketches, d.sketch)
+	}
+	var row []byte
+	if merged.sketch, row, err = f.mergeWithStored(stored, f.sketches); err != nil {
+		return merged, f.rowError(p.tier, p.metric, k.Node, k.Start, err)
+	}
+	f.nodeRows(p.tier).Put(k, row)
+	f.rowsWritten++
+	return merged, f.w.Err
 }

@@ -10,12 +10,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// rollUpDue rolls up every bucket that the log clock at the head's end has passed,
-// tier by tier, each from the next finer one. What is too much for one transaction
-// stays for the next: the watermark is that of what is done.
+// rollUpDue rolls up every bucket that is due at the frozen head's log clock, building each tier
+// from the next finer one. Work beyond the row budget is left for the next transaction; the
+// watermark records only completed work.
 //
-// A damaged row stays where it is, found by whoever asks for it: nothing behind it
-// is rolled up, and nothing of it dropped, until the member gets another file.
+// A corrupt row stays in place, and queries that read it report the error. Later buckets are
+// neither rolled up nor dropped until the file is replaced.
 func (f *flusher) rollUpDue() error {
 	for tier := 1; tier < len(f.tiers); tier++ {
 		w := f.tiers[tier].Width
@@ -39,7 +39,7 @@ func (f *flusher) rollUpDue() error {
 	return f.w.Err
 }
 
-// tolerateCorruption logs a *DamagedError, and returns any other error.
+// tolerateCorruption logs and suppresses a *DamagedError. It returns any other error.
 func (f *flusher) tolerateCorruption(err error) error {
 	if !errors.As(err, new(*DamagedError)) {
 		return err
@@ -48,11 +48,12 @@ func (f *flusher) tolerateCorruption(err error) error {
 	return f.w.Err
 }
 
-// rollupTarget returns up to when a tier is to be rolled up.
+// rollupTarget returns the time up to which a tier should be rolled up.
 func (f *flusher) rollupTarget(tier int) int64 {
 	target := f.tiers.Sealed(f.newState.clockMs / 1000)[tier]
 	if w := f.tiers[tier].Width; f.fileState.rollupProgress[tier] != (rows.SeriesKey{}) {
-		// A bucket that was begun is finished even if the clock was put back: totals wait for it.
+		// Finish a partly rolled-up bucket even if the clock was rewound, because the totals
+		// builder waits for it.
 		target = max(target, w.Floor(f.fileState.rolledUp[tier])+int64(w))
 	}
 	if tier > 1 {
@@ -61,8 +62,8 @@ func (f *flusher) rollupTarget(tier int) int64 {
 	return target
 }
 
-// rollUpNext rolls up one metric of the bucket that is next, or as many nodes of it as
-// take so many rows, or goes on to the next bucket that has rows.
+// rollUpNext performs one rollup step. It rolls up the next metric of the current bucket, reading
+// about budget rows at most, or advances to the next bucket that has rows.
 func (f *flusher) rollUpNext(tier int, target int64, budget int) error {
 	w := f.tiers[tier].Width
 	rolledUp, progress := &f.fileState.rolledUp[tier], &f.fileState.rollupProgress[tier]
@@ -77,7 +78,7 @@ func (f *flusher) rollUpNext(tier int, target int64, budget int) error {
 	}
 	if ok {
 		if !f.frozen.endState.hasRecord(number) {
-			return newDamagedError(rows.NodeTable(f.tiers[tier-1].Width), "a key that names nothing", rows.ErrNodeSet)
+			return newDamagedError(rows.NodeTable(f.tiers[tier-1].Width), "key with an unknown metric number", rows.ErrNodeSet)
 		}
 		if number > progress.Metric {
 			*progress = rows.SeriesKey{Metric: number, Node: 0}
@@ -103,7 +104,7 @@ func (f *flusher) nextStart(tier int, from int64) (int64, bool, error) {
 	return r.Start, r.Value != nil, err
 }
 
-// firstNodeRow returns the first node row from a key on that starts before end.
+// firstNodeRow returns the first node row at or after from that starts before end.
 func (f *flusher) firstNodeRow(tier int, from rows.Key, end int64) (rows.Record, error) {
 	r, err := f.nodeRows(tier).First(from, end)
 	if err != nil {
@@ -112,8 +113,8 @@ func (f *flusher) firstNodeRow(tier int, from rows.Key, end int64) (rows.Record,
 	return r, nil
 }
 
-// nextMetric returns the least metric, at or above from, that a tier has in
-// [start, end).
+// nextMetric returns the lowest metric number, at or above from, that has rows in [start, end) of a
+// tier.
 func (f *flusher) nextMetric(tier int, start, end int64, from uint32) (least uint32, found bool, err error) {
 	least = math.MaxUint32
 	for at := start; at < end && least > from; {
@@ -130,8 +131,8 @@ func (f *flusher) nextMetric(tier int, start, end int64, from uint32) (least uin
 	return least, found, nil
 }
 
-// nextTotal is nextMetric for totals. It goes by fleet rows, because some have no others.
-// It also returns a total that may have lost a row there, which rolling up then reports.
+// nextTotal is nextMetric for totals. It reads fleet rows, because some totals have no node rows.
+// It also returns a total that may have lost a row, so that the rollup reports the loss.
 func (f *flusher) nextTotal(tier int, start, end int64, from uint32) (uint32, bool) {
 	for n := max(from, rows.FirstTotal); f.frozen.endState.hasRecord(n); n++ {
 		m := f.db.metricByNumber(n)
@@ -139,14 +140,14 @@ func (f *flusher) nextTotal(tier int, start, end int64, from uint32) (uint32, bo
 		if f.eachFleetRow(m, tier, window.Span{From: start, To: end}, func(rows.FleetRowAt, []uint32) error { return errFound }) != nil {
 			return n, true
 		}
-		if !changed { // its record was only read
+		if !changed { // the total's record is unchanged and need not be written
 			delete(f.metricRows, m)
 		}
 	}
 	return 0, false
 }
 
-// logCorruptionOnce tells the operator of a damaged row once.
+// logCorruptionOnce logs the first corrupt row that maintenance finds.
 func (db *DB) logCorruptionOnce(err error) {
 	if !db.durable.corruptionLogged {
 		db.durable.corruptionLogged = true
@@ -154,15 +155,15 @@ func (db *DB) logCorruptionOnce(err error) {
 	}
 }
 
-// finerBucket is the finer bucket of one metric on its way into a coarser one.
+// finerBucket is one input bucket of a metric's rollup.
 type finerBucket struct {
 	start   int64
-	numbers []uint32 // of the nodes that are still to come
+	numbers []uint32 // nodes that have not been rolled up yet
 }
 
-// rollUpMetric rolls up one bucket of one metric, from the node on to which that has
-// come: its node rows, as many as take so many finer ones, and with the last of them
-// its fleet row. All that is needed is read before the first row is written.
+// rollUpMetric continues the rollup of one bucket of one metric. It writes node rows until it has
+// read about budget finer rows, and writes the fleet row together with the last node. All reads
+// precede the first write.
 func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) error {
 	progress := &f.fileState.rollupProgress[tier]
 	finer, fleets, err := f.finerBuckets(tier, start, m, progress.Node)
@@ -174,7 +175,7 @@ func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) err
 	}
 	var nodes []uint32
 	if m.hasNodeRows() {
-		nodes = f.set.AppendTo(nil)
+		nodes = f.nodeSet.AppendTo(nil)
 	}
 	first, _ := slices.BinarySearch(nodes, progress.Node)
 	merged, err := f.rollUpNodes(tier, start, m, finer, nodes[first:], budget)
@@ -197,8 +198,8 @@ func (f *flusher) rollUpMetric(tier int, start int64, m *metric, budget int) err
 	return f.w.Err
 }
 
-// rollUpNodes returns the rows of the first nodes, as many as take so many finer
-// rows, but one at least.
+// rollUpNodes returns the merged rows for a prefix of nodes. It stops after reading about budget
+// finer rows, but always merges at least one node.
 func (f *flusher) rollUpNodes(tier int, start int64, m *metric, finer []finerBucket, nodes []uint32, budget int) ([][]byte, error) {
 	rows := make([][]byte, 0, min(len(nodes), budget))
 	var sketches [][]byte
@@ -229,17 +230,17 @@ func (f *flusher) rollUpNodes(tier int, start int64, m *metric, finer []finerBuc
 	return rows, nil
 }
 
-// rollUpFleet writes the fleet row of a bucket, for the nodes in f.set.
+// rollUpFleet writes the fleet row of a bucket, for the nodes in f.nodeSet.
 func (f *flusher) rollUpFleet(tier int, start int64, m *metric, finer [][]byte) error {
-	if err := f.rollUp(&f.fleet, finer); err != nil {
+	if err := f.rollUp(&f.fleetSketch, finer); err != nil {
 		return f.rowError(tier-1, m, allNodes, start, err)
 	}
 	f.rowsRolledUp += len(finer)
 	return f.putFleet(tier, m, start)
 }
 
-// undoPartialRollups deletes the rows of buckets that are rolled up for some of the nodes only,
-// since a delete knows of none without a fleet row.
+// undoPartialRollups deletes the node rows of partly rolled-up buckets. A delete finds node rows
+// through the fleet row, which such a bucket lacks.
 func (f *flusher) undoPartialRollups() error {
 	for tier := range f.fileState.rollupProgress {
 		p := &f.fileState.rollupProgress[tier]
@@ -263,14 +264,14 @@ func (f *flusher) undoPartialRollups() error {
 	return nil
 }
 
-// finerBuckets finds the rows of the bucket, those of nodes from one on, with the fleet
-// sketches, and sets f.set to the nodes of all of them.
+// finerBuckets returns the input buckets of a rollup, listing their nodes numbered from or higher,
+// and their fleet sketches. It sets f.nodeSet to the union of all their nodes.
 func (f *flusher) finerBuckets(tier int, start int64, m *metric, from uint32) (finer []finerBucket, fleets [][]byte, err error) {
-	f.set.Reset()
+	f.nodeSet.Reset()
 	span := window.Span{From: start, To: start + int64(f.tiers[tier].Width)}
 	err = f.eachFleetRow(m, tier-1, span, func(row rows.FleetRowAt, numbers []uint32) error {
 		for _, n := range numbers {
-			f.set.Add(n)
+			f.nodeSet.Add(n)
 		}
 		first, _ := slices.BinarySearch(numbers, from)
 		fleets = append(fleets, row.Sketch)
@@ -280,7 +281,7 @@ func (f *flusher) finerBuckets(tier int, start int64, m *metric, from uint32) (f
 	return finer, fleets, err
 }
 
-// rollUp merges sketches into dst[:0]. One alone is canonical as it is.
+// rollUp merges sketches into dst[:0]. A single sketch is already canonical and is copied.
 func (f *flusher) rollUp(dst *[]byte, sketches [][]byte) error {
 	if len(sketches) == 1 {
 		*dst = append((*dst)[:0], sketches[0]...)

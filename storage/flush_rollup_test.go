@@ -52,7 +52,7 @@ func tick(t testing.TB, db *DB, seconds int64) {
 	mustApply(t, db, &Entry{Index: index + 1, Term: 1, ClockMs: seconds * 1000, Kind: KindTick})
 }
 
-func TestRollUp_WhenTheGraceIsOver(t *testing.T) {
+func TestRollUp_AfterTheGracePeriod(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(0, 1, 0, newDelta("m", "a", 0, 1), newDelta("m", "b", 50, 2), newDelta("m", "a", 60, 3))))
 	tick(t, db, 89)
@@ -63,11 +63,11 @@ func TestRollUp_WhenTheGraceIsOver(t *testing.T) {
 	}
 	tick(t, db, 90)
 	if !db.worthFlushing() {
-		t.Error("an idle member does not flush although a minute is to be sealed")
+		t.Error("an idle member does not flush although the rollup of a minute is due")
 	}
 	mustFlush(t, db)
 	wantRows(t, db, map[string]int{"nodes/10s": 3, "fleet/10s": 3, "nodes/1m": 2, "fleet/1m": 1})
-	// Late: one more value in the minute and one in a new minute before it.
+	// Late values: one in the rolled-up minute, and one in an earlier, empty minute.
 	mustApply(t, db, batches(5, 1000, batch(0, 2, 0, newDelta("m", "c", 10, 4), newDelta("m", "a", -60, 5))))
 	mustFlush(t, db)
 	wantRows(t, db, map[string]int{"nodes/10s": 5, "fleet/10s": 5, "nodes/1m": 4, "fleet/1m": 2, "nodes/10m": 1, "fleet/10m": 1, "nodes/1h": 1, "fleet/1h": 1, "nodes/1d": 1, "fleet/1d": 1})
@@ -81,8 +81,8 @@ func TestRollUp_WhenTheGraceIsOver(t *testing.T) {
 	}
 }
 
-// Many hours that no flush has sealed, as a file from before there were tiers has
-// them: every flush does its share, and answers are right in between.
+// The file has many hours that are not rolled up. Each flush does a bounded share, and queries are
+// correct in between.
 func TestRollUp_InBoundedSteps(t *testing.T) {
 	db := newDB(t)
 	db.rowsPerTx = 10
@@ -107,15 +107,15 @@ func TestRollUp_InBoundedSteps(t *testing.T) {
 	}
 }
 
-// A damaged row is not rolled up, which would hide the damage: it is named to who
-// asks for it, and everything else goes on.
+// A corrupt row is not rolled up, which would hide the corruption. Queries that need it report it,
+// and everything else continues.
 func TestRollUp_LeavesDamagedRowsWhereTheyAre(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(0, 1, 0, newDelta("m", "a", 0, 1), newDelta("m", "a", 10, 1), newDelta("m", "b", 10, 2))))
 	mustFlush(t, db)
 	path := streamTo(t, db)
 	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: 1}, nil)
-	again := mustOpen(t, path, manual(t))
+	again := mustOpen(t, path, manualFlush(t))
 	for range 3 {
 		tick(t, again, 4000)
 		mustFlush(t, again)
@@ -125,7 +125,7 @@ func TestRollUp_LeavesDamagedRowsWhereTheyAre(t *testing.T) {
 	mustFlush(t, again)
 	wantRows(t, again, map[string]int{"nodes/10s": 4, "fleet/10s": 4})
 	var damaged *DamagedError
-	_, err := again.Query(ctx, ask(t, window.Query{Metric: "m", ByNode: true}))
+	_, err := again.Query(ctx, checkedQuery(t, window.Query{Metric: "m", ByNode: true}))
 	if !errors.As(err, &damaged) || damaged.Table != "nodes/10s" {
 		t.Errorf("Query = %v, want a DamagedError in nodes/10s", err)
 	}
@@ -134,14 +134,14 @@ func TestRollUp_LeavesDamagedRowsWhereTheyAre(t *testing.T) {
 	}
 }
 
-func TestQuery_StrictRefusesWhatIsNotKept(t *testing.T) {
-	db := mustOpen(t, t.TempDir()+"/state.db", manual(t))
+func TestQuery_StrictRejectsExpiredResolution(t *testing.T) {
+	db := mustOpen(t, t.TempDir()+"/state.db", manualFlush(t))
 	tiers := window.Tiers{{Width: 10, KeepNode: 60, KeepFleet: 60}, {Width: 60, KeepNode: 600, KeepFleet: 600}}
 	mustApply(t, db, &Entry{Index: 1, Term: 1, ClockMs: 3600_000, Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers}})
 	mustApply(t, db, batches(2, 0, batch(0, 1, 0, newDelta("m", "a", 3590, 1))))
 	f := func(from, to int64, field string) {
 		t.Helper()
-		_, err := db.Query(ctx, ask(t, window.Query{Metric: "m", Span: window.Span{From: from, To: to}, Align: window.Strict}))
+		_, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: "m", Span: window.Span{From: from, To: to}, Align: window.Strict}))
 		var in *window.InputError
 		if field == "" && err != nil || field != "" && (!errors.As(err, &in) || in.Field != field) {
 			t.Errorf("strict query of [%d, %d) = %v, want an InputError in %q", from, to, err, field)
@@ -151,13 +151,13 @@ func TestQuery_StrictRefusesWhatIsNotKept(t *testing.T) {
 	f(3420, 3480, "")
 	f(3430, 3600, "from")
 	f(3420, 3490, "to")
-	f(2940, 3600, "from") // older than everything
+	f(2940, 3600, "from") // older than all retained data
 }
 
-// A bucket that is rolled up for some of its nodes takes late values of these, new
-// nodes among them, and leaves the others to the finer rows. A delete begins it anew,
-// and a restart goes on.
-func TestRollUp_SomeNodesAtATime(t *testing.T) {
+// A partly rolled-up bucket receives late values for the nodes that are done, including new nodes,
+// and leaves the others to the finer tier. A delete restarts its rollup, and a restart continues
+// it.
+func TestRollUp_PartialBucket(t *testing.T) {
 	db := newDB(t)
 	db.rowsPerTx = 4
 	index, seq := uint64(1), uint64(0)
@@ -168,7 +168,7 @@ func TestRollUp_SomeNodesAtATime(t *testing.T) {
 	}
 	var ds []Delta
 	for n := range int64(40) {
-		ds = append(ds, newDelta("other", fmt.Sprintf("node-%d", n), 0, n)) // names them
+		ds = append(ds, newDelta("other", fmt.Sprintf("node-%d", n), 0, n)) // adds the nodes to the catalogue
 		if n != 1 {
 			ds = append(ds, newDelta("m", fmt.Sprintf("node-%d", n), 0, n), newDelta("m", fmt.Sprintf("node-%d", n), 10, n))
 		}
@@ -199,7 +199,7 @@ func TestRollUp_SomeNodesAtATime(t *testing.T) {
 	if _, err := VerifyFile(path); err != nil {
 		t.Errorf("with half a bucket: %v", err)
 	}
-	again := mustOpen(t, path, manual(t))
+	again := mustOpen(t, path, manualFlush(t))
 	finish := func(db *DB, values uint64, rows int) {
 		t.Helper()
 		for db.durable.hasBacklog {
@@ -224,10 +224,10 @@ func TestRollUp_SomeNodesAtATime(t *testing.T) {
 	finish(db, 78, 79)
 }
 
-// Each bucket that is looked at costs an allocation, and this tier spans three million.
+// Each bucket visited costs an allocation, and this tier spans three million buckets.
 func TestRollUp_SkipsEmptyBuckets(t *testing.T) {
 	const year = 365 * window.Day
-	db, init := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manual(t)), initEntry()
+	db, init := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t)), initEntry()
 	init.Cluster.Tiers = window.Tiers{{Width: window.TenSeconds}, {Width: year}}
 	mustApply(t, db, init)
 	mustApply(t, db, batches(2, 1000, batch(0, 1, 0, newDelta("m", "a", 0, 1), newDelta("n", "a", int64(year)-10, 2))))

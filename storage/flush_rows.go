@@ -9,8 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// useTiers prepares for writing rows, and returns the function that ends it.
-func (f *flusher) useTiers() (done func()) {
+// beginRowWrites prepares the flusher for writing rows, and returns a cleanup function.
+func (f *flusher) beginRowWrites() (done func()) {
 	f.tiers, f.precision = f.frozen.cluster.Tiers, f.frozen.cluster.Precision
 	f.acc = f.db.getAccumulator(f.precision)
 	return func() { f.db.accumulators.Put(f.acc) }
@@ -19,8 +19,8 @@ func (f *flusher) useTiers() (done func()) {
 // nodeRows returns the node rows of a tier.
 func (f *flusher) nodeRows(tier int) *rows.Table { return f.w.Nodes(f.tiers[tier].Width) }
 
-// fleetOf returns the fleet rows of a tier.
-func (f *flusher) fleetOf(tier int) *rows.Fleet { return f.w.Fleet(f.tiers[tier].Width) }
+// fleetTable returns the fleet rows of a tier.
+func (f *flusher) fleetTable(tier int) *rows.Fleet { return f.w.Fleet(f.tiers[tier].Width) }
 
 // nodeRow returns a node row that must exist.
 func (f *flusher) nodeRow(tier int, m *metric, node uint32, start int64) ([]byte, error) {
@@ -34,7 +34,7 @@ func (f *flusher) nodeRow(tier int, m *metric, node uint32, start int64) ([]byte
 // writeTiers writes the rows of all tiers: it merges the head's deltas into the stored
 // rows, rolls up due buckets, packs closed spans, and drops expired rows.
 func (f *flusher) writeTiers() error {
-	defer f.useTiers()()
+	defer f.beginRowWrites()()
 	if err := f.beginTotals(); err != nil {
 		return err
 	}
@@ -63,27 +63,27 @@ func (f *flusher) writeTiers() error {
 			f.txBudget = min(f.totalBudget, smallHeadRows)
 		}
 	}
-	// Not beside a large head: what a transaction has put lies in pages that are
-	// not split yet, and to delete a row from one moves all that are behind it.
+	// The budget is 0 after a large head. Newly written rows are in pages that bbolt splits only at
+	// commit, and deleting a row from such a page moves all later rows.
 	if err := f.executeRemovals(f.txBudget); err != nil {
 		return err
 	}
-	settled := len(f.fileState.removals) == 0
-	if settled { // else rows would be rolled up that are to go, and such be dropped as are needed
+	noRemovals := len(f.fileState.removals) == 0
+	if noRemovals { // a pending delete must not have its rows rolled up or dropped
 		if err := f.rollUpDue(); err != nil {
 			return err
 		}
 	}
 	f.newState.rolledUp, f.newState.rollupProgress, f.newState.removals = f.fileState.rolledUp, f.fileState.rollupProgress, f.fileState.removals
-	if settled {
+	if noRemovals {
 		f.packClosedSpans()
 		f.dropExpired()
 	}
 	return f.writeCounters()
 }
 
-// writeRows writes a part of the head tier by tier, and in each fleet rows and
-// node rows in the order of their keys.
+// writeRows writes one segment of the head, tier by tier. Within a tier it writes fleet rows and
+// then node rows, each in key order.
 func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 	cells := f.collectCells(metrics)
 	parts := make([]bucketWrite, 0, len(cells))
@@ -123,7 +123,7 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 				return err
 			}
 			if p.nodeLimit > 0 {
-				p.cells[0] = flushCell{} // no coarser tier has rows of it
+				p.cells[0] = flushCell{} // coarser tiers have no rows for this bucket yet
 			}
 		}
 		cells = slices.DeleteFunc(cells, func(c flushCell) bool { return c.metric == nil })
@@ -131,18 +131,18 @@ func (f *flusher) writeRows(metrics map[uint32]map[int64]*headBucket) error {
 	return nil
 }
 
-// flushCell is what the head has of a metric in one bucket, on its way into the file. What
-// was merged for the rows of a tier is one cell for the next: each delta is merged
-// once, and not again for every tier.
+// flushCell holds the head's data for one metric and bucket during a flush. The cells merged for
+// one tier become a single cell for the next, so each delta is merged once rather than once per
+// tier.
 type flushCell struct {
-	metric *metric
-	start  int64       // of the first base bucket
-	deltas []delta     // by node, if it has node rows; those of the cells behind it follow in memory
-	bucket *headBucket // what the fleet sketch is made of
-	fleet  []byte      // nil until it is needed
+	metric      *metric
+	start       int64       // start of the cell's first base bucket
+	deltas      []delta     // sorted by node if the metric has node rows; later cells' deltas follow in the same array
+	bucket      *headBucket // source of the fleet sketch
+	fleetSketch []byte      // merged fleet sketch; nil until needed
 }
 
-// collectCells returns buckets of the head by metric and start.
+// collectCells returns a cell for each head bucket, sorted by metric and start.
 func (f *flusher) collectCells(metrics map[uint32]map[int64]*headBucket) []flushCell {
 	buckets, deltas := 0, 0
 	for _, m := range metrics {
@@ -172,28 +172,30 @@ func (db *DB) metricByNumber(number uint32) *metric {
 	return db.catalogue.byNumber(number)
 }
 
-// bucketWrite is the cells of one bucket of a tier on their way into its rows.
+// bucketWrite holds the cells that are written to one bucket of one metric in one tier.
 type bucketWrite struct {
 	metric      *metric
 	tier        int
-	start       int64 // of the tier's bucket
+	start       int64 // start of the bucket in this tier
 	cells       []flushCell
-	storedNodes []uint32 // the nodes that the file's fleet row had
+	storedNodes []uint32 // nodes of the existing fleet row
 	isNew       bool     // the file had no fleet row
 
-	// upTo, unless it is 0, says that the bucket is rolled up for nodes below it only,
-	// and has no fleet row.
+	// nodeLimit, if not 0, marks a partly rolled-up bucket. It has rows only for nodes below
+	// nodeLimit, and no fleet row.
 	nodeLimit uint32
 }
 
-// joinCells makes the cells of a part one, but for their fleet sketches.
+// joinCells combines the deltas of all cells in the first cell. It does not merge their fleet
+// sketches.
 func (p *bucketWrite) joinCells() {
 	first := &p.cells[0]
 	if len(p.cells) == 1 {
 		return
 	}
 	for i := 1; i < len(p.cells); i++ {
-		// It moves towards the front, over nothing that is still to come.
+		// This moves the deltas towards the front of the shared array, and overwrites none that are
+		// still needed.
 		first.deltas = append(first.deltas, p.cells[i].deltas...)
 		p.cells[i] = flushCell{}
 	}
@@ -203,9 +205,8 @@ func (p *bucketWrite) joinCells() {
 	}
 }
 
-// groupCells groups cells by the buckets of a tier, as far as the file has rows for
-// them: the base tier all that are not dropped, the others those that are rolled
-// up already. What is not will find the deltas in the finer rows.
+// groupCells groups cells by the buckets of a tier. It skips buckets that have been dropped, and
+// buckets that are not rolled up yet, whose rollup will read the deltas from the finer tier.
 func (f *flusher) groupCells(parts []bucketWrite, tier int, cells []flushCell) ([]bucketWrite, error) {
 	var row *rows.MetricRow
 	w := f.tiers[tier].Width
@@ -225,7 +226,7 @@ func (f *flusher) groupCells(parts []bucketWrite, tier int, cells []flushCell) (
 		}
 		if n := len(parts); n > 0 && parts[n-1].metric == c.metric && parts[n-1].start == start {
 			p := &parts[n-1]
-			p.cells = p.cells[:len(p.cells)+1] // neighbours: no cell between is left out
+			p.cells = p.cells[:len(p.cells)+1] // the cells of a bucket are adjacent
 			continue
 		}
 		parts = append(parts, bucketWrite{metric: c.metric, tier: tier, start: start, cells: cells[i : i+1], nodeLimit: upTo})
@@ -233,8 +234,8 @@ func (f *flusher) groupCells(parts []bucketWrite, tier int, cells []flushCell) (
 	return parts, nil
 }
 
-// isRolledUp reports whether the bucket of a tier at start has rows, as those of the
-// base tier always have, and if these are of nodes below some number only, which.
+// isRolledUp reports whether a bucket of a tier has been rolled up for a metric, which is always
+// true in the base tier. A non-zero upTo means that only the nodes below it have been.
 func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upTo uint32) {
 	w, rolledUp, progress := f.tiers[tier].Width, f.fileState.rolledUp[tier], f.fileState.rollupProgress[tier]
 	switch {
@@ -246,7 +247,8 @@ func (f *flusher) isRolledUp(tier int, start int64, metric uint32) (ok bool, upT
 	return start == w.Floor(rolledUp) && metric < progress.Metric, 0
 }
 
-// updateCounters adds the cells to the counters. parts are those of the base tier.
+// updateCounters adds the cells to the metric and series counters. parts holds the writes of the
+// base tier.
 func (f *flusher) updateCounters(cells []flushCell, parts []bucketWrite) error {
 	if n := slices.IndexFunc(cells, func(c flushCell) bool { return c.metric.total != nil }); n >= 0 {
 		cells = cells[:n] // totals come last, and have no counters
@@ -255,7 +257,7 @@ func (f *flusher) updateCounters(cells []flushCell, parts []bucketWrite) error {
 	for i := range cells {
 		most += len(cells[i].deltas)
 	}
-	f.series = slices.Grow(f.series, most)
+	f.seriesChanges = slices.Grow(f.seriesChanges, most)
 	for i := range cells {
 		c := &cells[i]
 		row, err := f.metricRow(c.metric)
@@ -283,15 +285,15 @@ func (f *flusher) updateCounters(cells []flushCell, parts []bucketWrite) error {
 			change.bucketExists = had || late || inCoarsened
 			inTime = inTime || !late
 			count += change.count
-			f.series = append(f.series, change)
+			f.seriesChanges = append(f.seriesChanges, change)
 		}
 		row.Add(count, c.start, !isNew || !inTime)
 	}
 	return nil
 }
 
-// seekNumber looks for a number in an ascending set, and returns what of the set
-// comes behind it.
+// seekNumber reports whether the ascending set contains n, and returns the suffix of numbers that
+// are at least n.
 func seekNumber(set []uint32, n uint32) (rest []uint32, ok bool) {
 	for len(set) > 0 && set[0] < n {
 		set = set[1:]
@@ -299,7 +301,7 @@ func seekNumber(set []uint32, n uint32) (rest []uint32, ok bool) {
 	return set, len(set) > 0 && set[0] == n
 }
 
-// allNodes stands for the fleet where a node number is asked for.
+// allNodes is the node number that denotes a fleet row.
 const allNodes = ^uint32(0)
 
 func (f *flusher) rowError(tier int, m *metric, node uint32, start int64, err error) error {

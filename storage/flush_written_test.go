@@ -20,7 +20,7 @@ func pagesWritten(t *testing.T, db *DB) int64 {
 	return after.TxStats.GetPageCount() - before.TxStats.GetPageCount()
 }
 
-func TestFlush_WritesNoPageForEachLabelSet(t *testing.T) {
+func TestFlush_DoesNotWriteAPagePerLabelSet(t *testing.T) {
 	t.Parallel()
 	const labelSets, history = 250, 3600
 	db := newDB(t)
@@ -38,7 +38,8 @@ func TestFlush_WritesNoPageForEachLabelSet(t *testing.T) {
 		mustFlush(t, db)
 	}
 	var pages int64
-	for start := int64(history); start < history+60; start += 10 { // the third closes a span and an hour
+	// the third flush completes a chunk span and an hour
+	for start := int64(history); start < history+60; start += 10 {
 		scrape(start, start+10)
 		pages += pagesWritten(t, db)
 	}
@@ -94,7 +95,7 @@ func TestFlush_WaitsForMorePointsOfManyStreams(t *testing.T) {
 					round++
 				}
 				if time.Since(began) == 6*time.Second && c.every > 6*time.Second {
-					wantMergedAhead(t, db, c.streams)
+					wantPremerged(t, db, c.streams)
 				}
 			}
 			if got := time.Since(began); got < c.want || got > c.want+time.Second {
@@ -133,9 +134,9 @@ func scrapeStreams(t *testing.T, db *DB, streams, round int) {
 	mustApply(t, db, marked(index+1, 1000, list...))
 }
 
-func wantMergedAhead(t *testing.T, db *DB, deltas int) {
+func wantPremerged(t *testing.T, db *DB, deltas int) {
 	t.Helper()
-	if merges := db.current.bucket(0, 0).merges; len(merges) != 1 || merges[0].deltaCount != deltas {
+	if merges := db.currentHead.bucket(0, 0).merges; len(merges) != 1 || merges[0].deltaCount != deltas {
 		t.Errorf("the bucket has %d merges after a deferred flush, want one of %d deltas", len(merges), deltas)
 	}
 	if n := mustQuery(t, db, window.Query{Metric: "m"}).Count(); n != uint64(deltas) {

@@ -59,16 +59,16 @@ func (f ClusterFormat) check() error {
 func (db *DB) enableFormat(f ClusterFormat) {
 	if f > db.cluster.Format {
 		if db.cluster.Format < ClusterFormat2 && f >= ClusterFormat2 {
-			db.live.livenessSince = max(1, db.live.clockMs/1000)
+			db.liveState.livenessSince = max(1, db.liveState.clockMs/1000)
 		}
-		db.dropExpiredMarks() // from format 2 on, an expired mark that has stayed would exist again
+		db.dropExpiredMarks() // from format 2 on, an expired mark left in the file would become valid again
 		db.cluster.Format = f
-		db.current.needsFlush = true
-		db.requestFlush() // so that the format holds after a restart without a quorum
+		db.currentHead.needsFlush = true
+		db.requestFlush() // persist the format for a restart without a quorum
 	}
 }
 
-// layout numbers the arrangements of the tables in a file of FormatVersion.
+// layout identifies the arrangement of the tables in a file of FormatVersion.
 type layout uint8
 
 const (
@@ -76,13 +76,13 @@ const (
 	layoutPacked   layout = 2
 )
 
-// fileFormat is the record "format" of table meta:
+// fileFormat is the "format" record of the meta table:
 //
 //	u8 FormatVersion . uvarint cluster format . u8 layout
 //
-// Layout 1 has no last field, nor a cluster format of 0. Every release checks this record
-// first, and accepts only the lengths that it knows. So it asks for an update instead of
-// reporting damage.
+// Layout 1 omits the last field, and also the cluster format if it is 0. Every release checks this
+// record first and accepts only the lengths that it supports. An old release therefore asks for an
+// upgrade instead of reporting corruption.
 type fileFormat struct {
 	cluster ClusterFormat
 	layout  layout

@@ -39,10 +39,10 @@ func TestClusterFormat_IsReplicatedState(t *testing.T) {
 	if err := SetClusterID(backup, "other"); err != nil {
 		t.Fatal(err)
 	}
-	want("after a restore as a new cluster", mustOpen(t, backup, manual(t)))
+	want("after a restore as a new cluster", mustOpen(t, backup, manualFlush(t)))
 }
 
-func TestClusterFormat_LaterOneIsRejected(t *testing.T) {
+func TestClusterFormat_UnknownFormatIsRejected(t *testing.T) {
 	_, applyErr := newDB(t).Apply(&Entry{Index: 2, Term: 1, Kind: KindFormat, Format: latestClusterFormat + 1})
 	_, parseErr := parseFormat(appendFormat(nil, latestClusterFormat+1))
 	for _, err := range []error{applyErr, parseErr} {

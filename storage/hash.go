@@ -10,9 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// Hash returns a SHA-256 over the logical content as of the index it returns:
-// cluster, log clock, catalogue, producers and every row. Members that applied
-// the same entries have the same, whatever they flushed when.
+// Hash returns a SHA-256 of the logical content, and the index that it reflects. It covers the
+// cluster settings, log clock, catalogue, producers and every row. Members that applied the same
+// entries have the same hash, regardless of when they flushed.
 func (db *DB) Hash(ctx context.Context) ([32]byte, uint64, error) {
 	p, err := db.Pin(ctx)
 	if err != nil {
@@ -23,15 +23,13 @@ func (db *DB) Hash(ctx context.Context) ([32]byte, uint64, error) {
 	return sum, p.Index(), err
 }
 
-// Pin holds the content as it was at one index, while entries are applied and
-// flushed. It keeps the file from using pages again that were freed since, and
-// memory of the head: it is to be closed soon.
+// Pin is a snapshot of the content at one index, which stays valid while entries are applied and
+// flushed. It prevents the reuse of freed pages and keeps the head in memory, so close it promptly.
 type Pin struct{ v *view }
 
-// Pin pins the content at the applied index. Called on the goroutine that calls
-// Apply, between two entries, it is exactly the index of the last one, and takes
-// no longer than a query takes to begin, beside the encoding of the producers,
-// unless a delete is under way, which is carried out first.
+// Pin takes a snapshot at the applied index. If it is called between two Apply calls on the same
+// goroutine, that is exactly the last entry's index. It costs as much as starting a query, plus
+// encoding the producers. Any pending delete is executed first.
 func (db *DB) Pin(ctx context.Context) (*Pin, error) {
 	v, err := db.openViewWithProducers(ctx)
 	if err != nil {
@@ -40,14 +38,14 @@ func (db *DB) Pin(ctx context.Context) (*Pin, error) {
 	return &Pin{v}, nil
 }
 
-// Index is the last log entry that the content holds.
+// Index returns the index of the last log entry in the snapshot.
 func (p *Pin) Index() uint64 { return p.v.index }
 
-// Close lets go of the content. It may be called twice.
+// Close releases the snapshot. It is idempotent.
 func (p *Pin) Close() { p.v.close() }
 
-// Hash returns what DB.Hash does, and over how many rows. progress, unless it is
-// nil, is told now and then how many there were so far.
+// Hash returns the same hash as DB.Hash, and the number of rows hashed. progress, if not nil, is
+// called periodically with the number of rows so far.
 func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, n uint64, err error) {
 	v := p.v
 	d := digest{Hash: sha256.New()}
@@ -116,8 +114,7 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	return [32]byte(d.Sum(nil)), n, err
 }
 
-// digest hashes numbers and byte strings so that their bounds are hashed too. A
-// hash never returns an error.
+// digest hashes numbers and length-prefixed byte strings. Writes to a hash never fail.
 type digest struct{ hash.Hash }
 
 func (d digest) number(n uint64) {

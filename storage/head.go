@@ -8,16 +8,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// delta is a sketch that was applied, in compact form.
+// delta is an applied sketch in the head, in compact encoding.
 type delta struct {
 	sketch []byte
 	count  uint64
 	node   uint32
-	serial uint32 // how many the head had before it
-	late   bool   // came when the fleet's base bucket was not kept any more
+	serial uint32 // number of deltas that the head had before this one
+	late   bool   // the base bucket's fleet row had already expired on arrival
 
-	// batchMerge is the merge of this one and those behind it that came with it, nil where
-	// there is none.
+	// batchMerge, if not nil, is the leader's merge of this delta and the following deltas of the
+	// same batch.
 	batchMerge *mergedDeltas
 }
 
@@ -27,73 +27,72 @@ type mergedDeltas struct {
 	deltaCount int
 }
 
-// headBucket holds the deltas of one metric and base bucket. deltas is only
-// appended to.
+// headBucket holds the deltas of one metric and base bucket. deltas is append-only.
 type headBucket struct {
 	start  int64
 	deltas []delta
 
-	// merges are the latest merges of the first deltas, shortest first. Older ones serve
-	// the views that were taken before the last was made. metric.fleetMu guards them.
+	// merges caches merges of prefixes of deltas, shortest first. The shorter ones serve queries
+	// that started before the longest was computed. metric.fleetMu guards it.
 	merges []mergedDeltas
 }
 
 const (
-	// maxUnmergedDeltas is how many deltas of a bucket a query merges by itself. With more, it adds
-	// a merge to the bucket, for other queries and the flush.
+	// maxUnmergedDeltas is how many deltas of a bucket a query merges without caching the result.
+	// With more, it caches the merge in the bucket for other queries and the flush.
 	maxUnmergedDeltas = 16
 
-	// maxCachedMerges bounds headBucket.merges. With fewer, concurrent queries merge all deltas
-	// again more often.
+	// maxCachedMerges bounds headBucket.merges. With a smaller value, concurrent queries more often
+	// have to merge all deltas again.
 	maxCachedMerges = 4
 )
 
-// head is what was applied and is not in the file yet. DB.mu guards it while it
-// is the current one; once frozen it does not change.
+// head holds the applied data that is not in the file yet. DB.mu guards the current head. A frozen
+// head is immutable.
 type head struct {
 	metrics      map[uint32]map[int64]*headBucket
-	segments     []headSegment // what came before metrics
-	lastBucket   *headBucket   // the one that add was asked for last, of lastMetric
+	segments     []headSegment // deltas applied before each pending delete; metrics has the later ones
+	lastBucket   *headBucket   // bucket used by the last call of add; it belongs to lastMetric
 	lastMetric   uint32
-	serial       uint64 // of the heads since the file was opened
+	serial       uint64 // sequence number of this head since the file was opened
 	slab         rows.Slab
 	scratch      []byte
-	largeBuckets []largeBucket // those with more than maxUnmergedDeltas deltas; only appended to
-	deltaCount   uint32        // so far; a view of the head is this number
-	bytes        int64         // of deltas and new names, with what holding them costs
+	largeBuckets []largeBucket // buckets with more than maxUnmergedDeltas deltas; append-only
+	deltaCount   uint32        // deltas added so far; a reader snapshots the head by copying this number
+	bytes        int64         // estimated memory use of the deltas and new names
 
-	marks         map[MarkKey][]byte // payloads of the rows that have changed; nil for one that goes
-	markChanges   int                // how often they have
-	deferredTicks int                // ticks at which its flush was put off
+	marks         map[MarkKey][]byte // payloads of the changed marks; nil for a deleted mark
+	markChanges   int                // number of mark updates in this head
+	deferredTicks int                // number of periodic flushes that were skipped
 	liveness      livenessLog
 	resolved      []resolvedBatch
-	needsFlush    bool // holds more than ticks
+	needsFlush    bool // the head contains more than clock ticks
 
-	// endState is what the state machine was when the head was frozen.
+	// endState, cluster and config are copies taken when the head was frozen.
 	endState state
 	cluster  Cluster
 	config   raftConfiguration
-	// groupings were activated or retired at that moment.
+	// groupings lists the sets of totals that were activated or retired when the head was frozen.
 	groupings []*grouping
 }
 
-// largeBucket is a head bucket that queries do not merge by themselves.
+// largeBucket is a head bucket with enough deltas that its merge is cached.
 type largeBucket struct {
 	metric uint32
 	*headBucket
 }
 
-// deltaOverhead is about what a delta occupies beside its sketch, and what the
-// settling of a batch occupies.
+// deltaOverhead is the approximate memory use, in bytes, of a delta without its sketch, and of a
+// resolvedBatch.
 const deltaOverhead = 64
 
-// headSegment is what a head got up to a delete, and the delete.
+// headSegment holds a delete or quarantine and the deltas that were applied before it.
 type headSegment struct {
 	metrics map[uint32]map[int64]*headBucket
 	removal *removal
 }
 
-// splitAtRemoval begins a new part of the head behind a delete.
+// splitAtRemoval ends the current segment of the head with r, and starts a new one.
 func (h *head) splitAtRemoval(r *removal) {
 	h.segments = append(h.segments, headSegment{h.metrics, r})
 	h.metrics, h.lastBucket = make(map[uint32]map[int64]*headBucket), nil
@@ -103,22 +102,21 @@ func newHead() *head {
 	return &head{metrics: make(map[uint32]map[int64]*headBucket), marks: make(map[MarkKey][]byte)}
 }
 
-// add appends a delta. The sketch is copied: it may alias a log entry of many
-// times its size.
+// add appends a delta. It copies the sketch, which may alias a much larger log entry.
 func (h *head) add(metric uint32, start int64, node uint32, d *Delta, late bool) {
 	b := h.lastBucket
 	if b == nil || b.start != start || h.lastMetric != metric {
 		b = h.bucket(metric, start)
 		h.lastBucket, h.lastMetric = b, metric
 	}
-	kept := h.copyCompact(d.Sketch)
-	h.appendDelta(metric, b, delta{sketch: kept, count: d.Count, node: node, serial: h.deltaCount, late: late})
+	compact := h.copyCompact(d.Sketch)
+	h.appendDelta(metric, b, delta{sketch: compact, count: d.Count, node: node, serial: h.deltaCount, late: late})
 	h.deltaCount++
-	h.bytes += int64(len(kept))
+	h.bytes += int64(len(compact))
 }
 
-// copyCompact returns a compact copy of a sketch. One that cannot be read is copied as it is: Apply
-// cannot fail, and the first merge of it reports the error.
+// copyCompact returns a copy of a sketch in compact encoding. An undecodable sketch is copied
+// unchanged, because Apply must not fail; the first merge reports the error.
 func (h *head) copyCompact(encoded []byte) []byte {
 	compact, err := sketch.AppendCompact(h.scratch[:0], encoded)
 	if err != nil {
@@ -136,15 +134,16 @@ func (h *head) appendDelta(metric uint32, b *headBucket, d delta) {
 	}
 }
 
-// addToTotals appends the delta that was added last to totals. They share its sketch.
+// addToTotals appends the most recently added delta to each total. The copies share the sketch
+// bytes.
 func (h *head) addToTotals(totals []*total, start int64) {
 	for _, t := range totals {
 		h.appendDelta(t.number, h.bucket(t.number, start), h.lastBucket.deltas[len(h.lastBucket.deltas)-1])
 	}
 }
 
-// appendDoubling appends to a list that grows for as long as its head does. append makes a
-// long one a quarter longer at a time, and so takes five times the memory that stays.
+// appendDoubling is append, but always doubles the capacity. append grows long slices by a quarter,
+// which allocates five times the final size in all.
 func appendDoubling[T any](list []T, v T) []T {
 	if len(list) == cap(list) {
 		list = slices.Grow(list, len(list)+1)
@@ -152,8 +151,8 @@ func appendDoubling[T any](list []T, v T) []T {
 	return append(list, v)
 }
 
-// addSum notes the merge of the deltas that a bucket got last. It serves the totals of the
-// metric too, where no other deltas have come between them.
+// addSum attaches the leader's merge to the deltas that were last added to a bucket. The metric's
+// totals share it if no other deltas were added in between.
 func (h *head) addSum(m *metric, start int64, s *Sum) {
 	b := h.bucket(m.number, start)
 	from := len(b.deltas) - s.Deltas
@@ -171,7 +170,7 @@ func (h *head) addSum(m *metric, start int64, s *Sum) {
 	}
 }
 
-// bucket returns a bucket, a new one where needed.
+// bucket returns the head bucket of a metric and start, creating it if needed.
 func (h *head) bucket(metric uint32, start int64) *headBucket {
 	buckets := h.metrics[metric]
 	if buckets == nil {
@@ -186,15 +185,15 @@ func (h *head) bucket(metric uint32, start int64) *headBucket {
 	return b
 }
 
-// bucketView is a head bucket as it was at one index.
+// bucketView is a snapshot of a head bucket at one log index.
 type bucketView struct {
 	bucket *headBucket
 	start  int64
 	deltas []delta
 }
 
-// appendBucketViews appends the buckets of a metric, in no order, as they were when the head had so many
-// deltas.
+// appendBucketViews appends, in no order, the buckets of a metric as they were when the head
+// contained the given number of deltas.
 func (h *head) appendBucketViews(dst []bucketView, metric, deltas uint32) []bucketView {
 	add := func(buckets map[int64]*headBucket) {
 		for start, b := range buckets {
@@ -215,7 +214,7 @@ func sortByNode(deltas []delta) {
 	slices.SortFunc(deltas, func(a, b delta) int { return cmp.Compare(a.node, b.node) })
 }
 
-// getAccumulator returns an empty one from the pool.
+// getAccumulator returns an empty accumulator from the pool.
 func (db *DB) getAccumulator(precision int) *sketch.Accumulator {
 	a, ok := db.accumulators.Get().(*sketch.Accumulator)
 	if !ok {
@@ -225,8 +224,8 @@ func (db *DB) getAccumulator(precision int) *sketch.Accumulator {
 	return a
 }
 
-// mergePrefix returns a merge of the first of the deltas of a view, which leaves at most slack
-// of them out. It is empty if that allows for none. metric.fleetMu is held.
+// mergePrefix returns a merge of a prefix of deltas that omits at most slack of them. The result is
+// empty if slack allows all to be omitted. metric.fleetMu is held.
 func (b *headBucket) mergePrefix(deltas []delta, slack int, acc *sketch.Accumulator, precision int, y *yielder) (mergedDeltas, error) {
 	at := len(b.merges)
 	for at > 0 && b.merges[at-1].deltaCount > len(deltas) {

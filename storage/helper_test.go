@@ -21,9 +21,9 @@ import (
 
 const testPrecision = 7
 
-// patience is how long a test waits in real time for an event that must happen. It only
-// turns a hang into a failure.
-const patience = 2 * time.Minute
+// eventTimeout is how long a test waits in real time for an event that must happen. It only turns a
+// hang into a failure.
+const eventTimeout = 2 * time.Minute
 
 var ctx = context.Background()
 
@@ -32,12 +32,12 @@ func testCluster() *Cluster {
 	return &Cluster{ID: "test", Precision: testPrecision, Tiers: window.ForeverTiers()}
 }
 
-// manual leaves flushing to the test, and fails it on a fatal error.
-func manual(t testing.TB) Options {
+// manualFlush returns options that disable background flushes, and fail the test on a fatal error.
+func manualFlush(t testing.TB) Options {
 	return Options{FlushEvery: -1, OnFatal: func(err error) { t.Errorf("fatal: %v", err) }}
 }
 
-// mustOpen opens a DB that ends with the test, if not before.
+// mustOpen opens a DB that is closed at the end of the test.
 func mustOpen(t testing.TB, path string, o Options) *DB {
 	t.Helper()
 	db, err := Open(path, o)
@@ -51,7 +51,7 @@ func mustOpen(t testing.TB, path string, o Options) *DB {
 // newDB returns an initialised DB at index 1 in a directory of its own.
 func newDB(t testing.TB) *DB {
 	t.Helper()
-	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manual(t))
+	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t))
 	mustApply(t, db, initEntry())
 	return db
 }
@@ -106,8 +106,8 @@ func batch(producer int, seq uint64, seenMs int64, deltas ...Delta) Batch {
 	return Batch{Producer: producerID(producer), Seq: seq, SeenMs: seenMs, Hash: h.Sum64(), Deltas: deltas, Sums: sumsOf(seq, deltas)}
 }
 
-// sumsOf returns what a leader may send with every second batch, of buckets of any
-// number of deltas.
+// sumsOf returns the merges that a leader may attach to a batch. It does so for every second batch,
+// and for buckets with any number of deltas.
 func sumsOf(seq uint64, deltas []Delta) (sums []Sum) {
 	if seq%2 == 0 {
 		return nil
@@ -124,11 +124,11 @@ func sumsOf(seq uint64, deltas []Delta) (sums []Sum) {
 				continue
 			}
 			if acc.MergeBinary(d.Sketch) != nil {
-				return nil // the test is about that
+				return nil // the test uses an invalid sketch on purpose
 			}
 			s.Deltas++
 		}
-		s.Sketch, _ = acc.AppendBinary(nil) // its error is always nil
+		s.Sketch, _ = acc.AppendBinary(nil) // never fails
 		sums = append(sums, s)
 	}
 	return sums
@@ -138,8 +138,8 @@ func batches(index uint64, clockMs int64, bs ...Batch) *Entry {
 	return &Entry{Index: index, Term: 1, ClockMs: clockMs, Kind: KindBatches, Batches: bs}
 }
 
-// ask returns a checked query.
-func ask(t testing.TB, q window.Query) window.Query {
+// checkedQuery returns a validated query.
+func checkedQuery(t testing.TB, q window.Query) window.Query {
 	t.Helper()
 	checked, err := q.Check(epoch, window.TenSeconds)
 	if err != nil {
@@ -150,7 +150,7 @@ func ask(t testing.TB, q window.Query) window.Query {
 
 func mustQuery(t testing.TB, db *DB, q window.Query) window.Answer {
 	t.Helper()
-	a, err := db.Query(ctx, ask(t, q))
+	a, err := db.Query(ctx, checkedQuery(t, q))
 	if err != nil {
 		t.Fatalf("Query(%+v): %v", q, err)
 	}
@@ -163,7 +163,7 @@ type failer interface {
 	Fatal(...any)
 }
 
-// copyFile copies a file as it is: what a crash at this moment leaves.
+// copyFile copies a file in its current state, as a crash would leave it.
 func copyFile(t failer, from, to string) {
 	t.Helper()
 	in, err := os.Open(from)

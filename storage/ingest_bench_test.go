@@ -6,10 +6,9 @@ import (
 	"time"
 )
 
-// What one member spends on a sketch from the log entry to the rows of all tiers,
-// as CPU time, which other work on the machine changes less than the clock: half
-// an hour of buckets, a flush for every one and a half of them, rolled up as the
-// log clock goes, with the sums that a leader sends. Metric and page-bytes are of all that was applied.
+// BenchmarkIngest measures a member's CPU time per sketch, from the log entry to the rows of all
+// tiers. It applies half an hour of buckets with the leader's merges, flushes every one and a half
+// buckets, and rolls up as the log clock advances. The reported sizes cover all applied data.
 func BenchmarkIngest(b *testing.B) {
 	for _, metrics := range []int{1, 8} {
 		b.Run(fmt.Sprintf("metrics=%d", metrics), func(b *testing.B) {

@@ -2,28 +2,28 @@ package storage
 
 import "hash/maphash"
 
-// keyIndex finds the number of a key. The keys are stored elsewhere, by number, and each method
-// gets the function that reads them. Every number must be less than the greatest count of keys
-// so far, as it is if numbers are handed out in order or reused. The zero value is empty.
+// keyIndex maps keys to numbers. The keys are stored elsewhere, by number, and each method takes a
+// function that reads them. Every number must be less than the highest count of keys so far, which
+// holds if numbers are assigned in order or reused. The zero value is empty.
 //
-// It is a hash table with linear probing, of 5 to 11 bytes for each key. A map takes 30 to 50,
-// and grows further when keys are replaced, since it marks deleted slots instead of freeing them.
+// It is a hash table with linear probing, and uses 5 to 11 bytes per key. A map uses 30 to 50, and
+// grows further when keys are replaced, because it marks deleted slots instead of freeing them.
 type keyIndex[K comparable] struct {
 	seed  maphash.Seed
 	count int
 
-	// slots are a power of two, and at most three quarters are in use. A free one is 0. The
-	// others have number + 1 in the bits of mask, and hash bits above, which spare most reads of
-	// other keys.
+	// len(slots) is a power of two, and at most three quarters of the slots are used. A free slot
+	// is 0. A used slot holds number + 1 in the bits of mask, and hash bits above them, which avoid
+	// most key comparisons.
 	slots []uint32
 }
 
 func (x *keyIndex[K]) mask() uint32 { return uint32(len(x.slots) - 1) }
 
-// hash returns the first slot of a key in the bits of mask.
+// hash returns the hash of a key. Its bits within mask give the first slot to probe.
 func (x *keyIndex[K]) hash(key K) uint32 { return uint32(maphash.Comparable(x.seed, key)) }
 
-// position returns the slot that has a key, or else the free one where it belongs.
+// position returns the slot that holds a key, or else the free slot where it belongs.
 func (x *keyIndex[K]) position(key K, hash uint32, keyOf func(uint32) K) uint32 {
 	mask := x.mask()
 	for i := hash & mask; ; i = (i + 1) & mask {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// Keys are replaced for a long time, as checkpoints are by roll-outs. The table does not grow.
+// Keys are replaced continually, as checkpoints are during roll-outs. The table must not grow.
 func TestKeyIndex_AgreesWithMap(t *testing.T) {
 	const most = 96 // fills 128 slots as far as allowed
 	var x keyIndex[int]

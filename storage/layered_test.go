@@ -12,8 +12,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// mixedSketch returns values as one of the senders "fine", "coarse", "classic" and "other"
-// reports them. The last two have different layouts.
+// mixedSketch returns the values as reported by the sender "fine", "coarse", "classic" or "other".
+// The last two have different bucket layouts.
 func mixedSketch(t *testing.T, sender string, values []float64) *sketch.Sketch {
 	t.Helper()
 	s, sum := sketch.New(testPrecision), 0.0
@@ -40,13 +40,13 @@ func mixedSketch(t *testing.T, sender string, values []float64) *sketch.Sketch {
 	return s
 }
 
-// Layered sketches pass through head, flush, rollups, restart, backup, quarantine and delete
-// as others do: the rows do not depend on when a member flushed, and the intervals hold.
+// Layered sketches pass through head, flush, rollups, restart, backup, quarantine and delete like
+// other sketches. The rows do not depend on flush timing, and the certified intervals hold.
 func TestLayered_MixedSenders(t *testing.T) {
 	t.Parallel()
 	const buckets, everySeconds = 40, 130
 	random := rand.New(rand.NewPCG(1, 2))
-	eager, lazy, without := newDB(t), newDB(t), newDB(t) // the last never hears of "classic"
+	eager, lazy, without := newDB(t), newDB(t), newDB(t) // the last DB never receives "classic"
 	var all []float64
 	index, clockMs := uint64(1), int64(0)
 	for i := range int64(buckets) {
@@ -82,7 +82,7 @@ func TestLayered_MixedSenders(t *testing.T) {
 	if err := eager.Close(); err != nil {
 		t.Fatal(err)
 	}
-	eager = mustOpen(t, eager.path, manual(t))
+	eager = mustOpen(t, eager.path, manualFlush(t))
 	if report, err := eager.Check(ctx, func(uint64) {}); err != nil || len(report.Damaged) > 0 {
 		t.Errorf("Check = %+v, %v", report, err)
 	}
@@ -90,17 +90,17 @@ func TestLayered_MixedSenders(t *testing.T) {
 		t.Errorf("VerifyFile of the backup: %v", err)
 	}
 	rows := contentOf(t, lazy)
-	for name, db := range map[string]*DB{"unflushed": lazy, "reopened": eager, "restored": mustOpen(t, backup, manual(t))} {
+	for name, db := range map[string]*DB{"unflushed": lazy, "reopened": eager, "restored": mustOpen(t, backup, manualFlush(t))} {
 		if !slices.Equal(contentOf(t, db), rows) || hashOf(t, db) != hashOf(t, lazy) {
 			t.Errorf("%s: the rows differ from those of the member that never flushed", name)
 		}
-		sameSketches(t, db, ask(t, window.Query{Metric: "m"}))
+		sameSketches(t, db, checkedQuery(t, window.Query{Metric: "m"}))
 		checkMixedAnswer(t, name, db, all)
 	}
 
 	ever := window.Span{From: 0, To: int64(window.Day)}
 	mustDelete(t, eager, quarantine(index+1, clockMs, false, "m", ever, "classic"))
-	if _, others := asideOf(t, eager); !slices.Equal(others, contentOf(t, without)) {
+	if _, others := splitQuarantined(t, eager); !slices.Equal(others, contentOf(t, without)) {
 		t.Error("quarantine: the other rows differ from those of a store without the node")
 	}
 	mustDelete(t, eager, quarantine(index+2, clockMs, true, "m", ever, "classic"))
@@ -111,7 +111,7 @@ func TestLayered_MixedSenders(t *testing.T) {
 	}
 }
 
-// checkMixedAnswer compares the answer about "m" with its sorted values.
+// checkMixedAnswer compares the result for "m" with its sorted values.
 func checkMixedAnswer(t *testing.T, name string, db *DB, sorted []float64) {
 	t.Helper()
 	one := sketch.Int(1).Real()

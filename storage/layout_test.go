@@ -9,8 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The bytes below are in files: they may not change without another
-// FormatVersion.
+// These bytes exist in released files, and must not change without a new FormatVersion.
 func TestLayout_IsPinned(t *testing.T) {
 	f := func(name string, got []byte, want string) {
 		t.Helper()
@@ -25,7 +24,7 @@ func TestLayout_IsPinned(t *testing.T) {
 	s.peakMs, s.peakExpiryMs = 2000, 1500
 	f("state with peaks", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817")
 	s.removals = []removal{{
-		index: 300, metric: 0, span: window.Span{From: -10, To: 50}, until: 20, tier: 1, cleanBefore: 60, nodeSet: rows.AppendNodeSet(nil, []uint32{1}),
+		index: 300, metric: 0, span: window.Span{From: -10, To: 50}, rowsEnd: 20, tier: 1, cleanBefore: 60, nodeSet: rows.AppendNodeSet(nil, []uint32{1}),
 		nodesFrom: []int64{60, 0}, cleanedEarly: []tierBucket{{1, 120}},
 	}}
 	f("state with a delete", s.append(nil), "ac02"+"02"+"d00f"+"05"+"01"+"02"+"02"+"00"+"01"+"0000"+"78"+"00"+"0703"+"00"+"af09"+"880e"+"d00f"+"a01f"+"b817"+
@@ -70,7 +69,7 @@ func FuzzProducers(f *testing.F) {
 		}
 		for _, p := range table {
 			if p.isExpired(math.MinInt64 / 2) {
-				return // so far back that no clock knows it
+				return // the time is too far in the past for any clock
 			}
 		}
 		if again := table.append(nil, math.MinInt64/2); string(again) != string(b) {
@@ -124,7 +123,7 @@ func FuzzMeta(f *testing.F) {
 			}
 		}
 		s, err := parseState(b)
-		if len(s.rolledUp) > 0 { // else see TestState_BeforeInit
+		if len(s.rolledUp) > 0 { // TestState_BeforeInit covers the other case
 			same("state", s.append(nil), err)
 		}
 		c, err := parseCluster(b)

@@ -12,15 +12,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Metrics returns every metric of which some row has not expired, by name, and the index
-// that the list shows. The counters include expired values and their nodes. It reads
-// counters and the head, no sketch.
+// Metrics returns every metric that has an unexpired row, sorted by name, and the applied index of
+// the list. The counters include expired values and their nodes. It reads no sketches.
 func (db *DB) Metrics(ctx context.Context) ([]MetricInfo, uint64, error) {
 	return db.listMetrics(ctx, Filter{}, (*lister).matchingMetrics)
 }
 
-// MetricsOf is Metrics of those that a selector selects; with none of them the list
-// is empty.
+// MetricsOf is Metrics restricted to a selector. The list is empty if nothing matches.
 func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo, uint64, error) {
 	f := Filter{Names: []string{sel.Name()}}
 	text, closed := sel.Metric()
@@ -39,22 +37,22 @@ func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo,
 	})
 }
 
-// FirstMetrics is Metrics of the first by name, so many at most, and says how many there
-// are of each name in all, without labels. It reads the counters of no others, which for
-// 100,000 metrics take longer than somebody who types a search would wait.
+// FirstMetrics returns the first most entries of Metrics, and the total number of metrics per name.
+// It reads only the counters of the returned metrics, so it is fast enough for search-as-you-type
+// with 100,000 metrics.
 func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
-	var metrics []*metric // those that have values
+	var metrics []*metric // metrics that have values
 	db.mu.RLock()
-	kept := db.live.retainedSpan(true)
+	retained := db.liveState.retainedSpan(true)
 	for _, m := range db.catalogue.metrics {
-		if (!m.seenNodes.empty() || m.hasCorruptSeries) && !m.isShadow && m.extent.Overlaps(kept) {
+		if (!m.seenNodes.empty() || m.hasCorruptSeries) && !m.isShadow && m.extent.Overlaps(retained) {
 			metrics = append(metrics, m)
 		}
 	}
 	db.mu.RUnlock()
 	visible := visibilityOf(ctx)
 	all = make(map[string]int)
-	var chosen []string // sorted
+	var chosen []string // the first metric texts so far, sorted
 	for _, m := range metrics {
 		if !visible.includes(m) {
 			continue
@@ -80,7 +78,8 @@ func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, a
 	return first, all, err
 }
 
-// listMetrics returns the counters of those of the chosen metrics that have unexpired rows.
+// listMetrics returns the counters of the metrics that choose returns, omitting metrics without
+// unexpired rows.
 func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*lister) ([]*metric, error)) (infos []MetricInfo, index uint64, err error) {
 	err = db.withLister(ctx, f, func(l *lister) error {
 		index = l.index
@@ -97,7 +96,7 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*lister) ([
 				return err
 			}
 			if row.Count == 0 || row.Last < l.visibleState.oldestKept(true) {
-				continue // deleted, expired, or named by an entry after this view
+				continue // deleted, expired, or newer than the snapshot
 			}
 			infos = append(infos, MetricInfo{
 				Metric: window.Metric(m.name), Nodes: int(row.Nodes), Count: row.Count,
@@ -112,36 +111,36 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, choose func(*lister) ([
 	return infos, index, nil
 }
 
-// metricRow returns the counters of a metric, those of the head included.
+// metricRow returns the counters of a metric, including its deltas in the head.
 func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 	row, err := v.fileRow(m)
 	if err != nil {
 		return row, err
 	}
-	cells := v.headBuckets(m.number)
-	if len(cells) == 0 {
+	headBuckets := v.headBuckets(m.number)
+	if len(headBuckets) == 0 {
 		return row, nil
 	}
-	record := row // as in the file
+	record := row // unmodified copy of the stored record
 	var fresh rows.NodeSet
-	for len(cells) > 0 {
-		n := countSameStart(cells)
-		fleet, err := v.baseRow(m, &record, cells[0].start)
+	for len(headBuckets) > 0 {
+		n := countSameStart(headBuckets)
+		fleet, err := v.baseRow(m, &record, headBuckets[0].start)
 		if err != nil {
 			return row, err
 		}
-		stored, inCoarsened := fleet.Sketch != nil, coarsenedTo(row.Coarsened, cells[0].start) > 0
-		for _, c := range cells[:n] {
+		stored, inCoarsened := fleet.Sketch != nil, coarsenedTo(row.Coarsened, headBuckets[0].start) > 0
+		for _, c := range headBuckets[:n] {
 			for _, d := range c.deltas {
 				row.Add(d.count, c.start, stored || d.late || inCoarsened)
 				stored = stored || !d.late
 				fresh.Add(d.node)
 			}
 		}
-		cells = cells[n:]
+		headBuckets = headBuckets[n:]
 	}
 	for _, node := range fresh.AppendTo(nil) {
-		c, err := v.storedSeries().Get(rows.SeriesKey{Metric: m.number, Node: node})
+		c, err := v.seriesTable().Get(rows.SeriesKey{Metric: m.number, Node: node})
 		if err != nil {
 			return row, newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
 		}
@@ -152,12 +151,12 @@ func (v *view) metricRow(m *metric) (rows.MetricRow, error) {
 	return row, nil
 }
 
-// Nodes returns, by id, the nodes that have unexpired rows of the metric's variants, and
-// the index that the list shows. It returns window.ErrUnknownMetric if Metrics lists no
-// variant.
+// Nodes returns the nodes that have unexpired rows of the metric, with any resource labels, sorted
+// by ID, and the applied index of the list. It returns window.ErrUnknownMetric if Metrics lists no
+// such metric.
 //
-// The counters of a node are summed over the variants. A bucket that several have counts
-// once for each, up to the number of buckets in the node's span.
+// A node's counters are summed over these metrics. A bucket that several of them have counts once
+// for each, up to the number of buckets in the node's span.
 func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64, error) {
 	return db.listNodes(ctx, name, false)
 }
@@ -190,7 +189,8 @@ func (db *DB) listNodes(ctx context.Context, name window.Metric, expired bool) (
 		return nil, 0, err
 	}
 	if !known {
-		return nil, 0, fmt.Errorf("%q: %w", name, window.ErrUnknownMetric) // all of it was deleted or has expired
+		// all values were deleted or have expired
+		return nil, 0, fmt.Errorf("%q: %w", name, window.ErrUnknownMetric)
 	}
 	return v.nodeInfos(all), v.index, nil
 }
@@ -218,10 +218,10 @@ func (v *view) nodeInfos(series []nodeCounters) []NodeInfo {
 	return infos
 }
 
-// viewOf takes a view of the variants of a metric, over all time.
+// viewOf opens a snapshot for a metric, with any resource labels.
 func (db *DB) viewOf(ctx context.Context, name window.Metric) (*view, error) {
 	if _, err := window.ParseMetric(string(name)); err != nil {
-		return nil, err // not a selector of several
+		return nil, err // reject selectors
 	}
 	sel, err := window.ParseSelector(string(name))
 	if err != nil {
@@ -236,15 +236,15 @@ type nodeCounters struct {
 	rows.Counters
 }
 
-// seriesList is the counters of many nodes: those of the file by number, and behind them
-// those that only the head has.
+// seriesList holds the counters of a metric's nodes: first the stored ones, sorted by node number,
+// then the nodes that are only in the head.
 type seriesList struct {
 	list        []nodeCounters
 	storedCount int
-	headOnly    map[uint32]int // by node, where in the list it is
+	headOnly    map[uint32]int // maps a node that is only in the head to its index in list
 }
 
-// of returns the counters of a node, which may be new.
+// of returns the counters of a node, adding the node if needed.
 func (s *seriesList) of(node uint32) *rows.Counters {
 	at, ok := slices.BinarySearchFunc(s.list[:s.storedCount], node, func(c nodeCounters, n uint32) int { return cmp.Compare(c.node, n) })
 	if !ok {
@@ -257,7 +257,7 @@ func (s *seriesList) of(node uint32) *rows.Counters {
 	return &s.list[at].Counters
 }
 
-// series returns the counters of a metric's nodes, those of the head included.
+// series returns the counters of a metric's nodes, including their deltas in the head.
 func (v *view) series(ctx context.Context, m *metric) ([]nodeCounters, error) {
 	row, err := v.fileRow(m)
 	if err != nil {
@@ -269,22 +269,22 @@ func (v *view) series(ctx context.Context, m *metric) ([]nodeCounters, error) {
 		return nil, err
 	}
 	series.storedCount = len(series.list)
-	cells := v.headBuckets(m.number)
-	for len(cells) > 0 {
+	headBuckets := v.headBuckets(m.number)
+	for len(headBuckets) > 0 {
 		if err := v.checkAborted(ctx); err != nil {
 			return nil, err
 		}
-		n := countSameStart(cells)
-		if err := v.addHeadBuckets(series, m, &row, cells[:n]); err != nil {
+		n := countSameStart(headBuckets)
+		if err := v.addHeadBuckets(series, m, &row, headBuckets[:n]); err != nil {
 			return nil, err
 		}
-		cells = cells[n:]
+		headBuckets = headBuckets[n:]
 	}
 	return series.list, nil
 }
 
-// eachSeries calls fn for every node of a metric in the file, and knows from the
-// metric's counters how many there must be.
+// eachSeries calls fn for every stored series of a metric, and checks their number against the
+// metric's record.
 func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.Counters)) error {
 	if m.number >= v.fileState.metrics {
 		return nil
@@ -294,7 +294,7 @@ func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.C
 		return err
 	}
 	n := uint32(0)
-	for series, err := range v.storedSeries().Of(m.number) {
+	for series, err := range v.seriesTable().Of(m.number) {
 		if err != nil {
 			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), err)
 		}
@@ -306,19 +306,19 @@ func (v *view) eachSeries(ctx context.Context, m *metric, fn func(uint32, rows.C
 		}
 	}
 	if n != row.Nodes {
-		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), fmt.Errorf("%d nodes, %d are right", n, row.Nodes))
+		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", m.name), fmt.Errorf("found %d nodes, want %d", n, row.Nodes))
 	}
 	return nil
 }
 
 // addHeadBuckets adds the head's deltas of one bucket to the counters of its nodes.
-func (v *view) addHeadBuckets(series *seriesList, m *metric, row *rows.MetricRow, cells []bucketView) error {
-	start := cells[0].start
+func (v *view) addHeadBuckets(series *seriesList, m *metric, row *rows.MetricRow, headBuckets []bucketView) error {
+	start := headBuckets[0].start
 	stored, err := v.storedNodes(m, row, start)
 	if err != nil {
 		return err
 	}
-	for _, c := range cells {
+	for _, c := range headBuckets {
 		for _, d := range c.deltas {
 			series.of(d.node).Add(d.count, start, d.late || !stored.Add(d.node) || coarsenedTo(row.Coarsened, start) > 0)
 		}

@@ -11,12 +11,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The listings in this file answer with a few strings about many metrics, so they must not
-// read the counters of each. The catalogue in memory only grows: it has every metric of
-// a view, and also deleted, expired and later ones. So it proposes
-// candidates, and each string is listed once the counters in the view confirm one metric
-// that has it, its witness. The newest metrics are tried first. If the counters confirm none,
-// liveness may: see list_live.go.
+// The listings in this file return a few strings about many metrics, so they must not read the
+// counters of each. The in-memory catalogue only grows: it has every metric of a snapshot, and also
+// deleted, expired and later ones. It therefore supplies candidates, and a string is listed once
+// the snapshot's counters confirm one metric that has it. The newest metrics are tried first. If
+// the counters confirm none, liveness may; see list_live.go.
 
 // Filter selects the metrics and nodes of a listing. The zero Filter selects all that have
 // values or were live, have not expired and are visible in the context.
@@ -29,12 +28,12 @@ type Filter struct {
 	// selects all.
 	Node func(id string) bool
 	// Span selects the metrics and nodes whose time from the first to the last bucket
-	// overlaps it, and those of the series that were live in it, as LiveGroups defines that.
+	// overlaps it, or that had a live series in it, as defined by LiveGroups.
 	// The zero Span is all time. It must not be relative.
 	Span window.Span
-	// PendingSince, unless 0, is when the silence of a series may still turn out to be a gap
-	// between two signals. A series whose last signal is from then on, and is no end, counts
-	// as live for the longest such gap. Span must begin no later.
+	// PendingSince, unless 0, is the time from which a series' silence may still turn out to be a
+	// short gap. A series that has not ended, and whose last value or report is at or after that
+	// time, counts as live for the longest such gap. Span must not begin later.
 	PendingSince int64
 }
 
@@ -52,8 +51,8 @@ type Series struct {
 	Node   string
 }
 
-// Names returns the names of the selected metrics, each with the sorted units that these
-// state.
+// Names returns the names of the selected metrics, each with the sorted units that they
+// declare.
 func (db *DB) Names(ctx context.Context, f Filter) (map[string][]string, error) {
 	names := make(map[string][]string)
 	err := db.eachFamily(ctx, f, func(l *familyLister) error {
@@ -117,7 +116,7 @@ func (l *familyLister) appendIDsWithValues(ids []string, limit int) ([]string, e
 		}
 		for _, n := range nodes[:min(len(nodes), limit-len(ids))] {
 			ids = append(ids, l.nodes.id(n))
-			l.wanted.Remove(n) // it needs no other witness
+			l.wantedNodeSet.Remove(n) // each node is listed only once
 		}
 	}
 	return ids, nil
@@ -157,7 +156,7 @@ func (db *DB) FirstSeries(ctx context.Context, f Filter, limit int) ([]Series, e
 	return series, nil
 }
 
-// distinctKeys returns the sorted keys of the postings that have a witness.
+// distinctKeys returns the sorted keys of the postings that contain a selected metric.
 func (db *DB) distinctKeys(ctx context.Context, f Filter, postings func(*familyLister) []posting) ([]string, error) {
 	found := make(map[string]bool)
 	if err := db.eachFamily(ctx, f, func(l *familyLister) error { return l.collect(postings(l), found) }); err != nil {
@@ -166,18 +165,18 @@ func (db *DB) distinctKeys(ctx context.Context, f Filter, postings func(*familyL
 	return slices.Sorted(maps.Keys(found)), nil
 }
 
-// lister evaluates a filter on one view.
+// lister evaluates a filter on one snapshot.
 type lister struct {
 	*view
 	ctx     context.Context
 	filter  Filter
 	visible visibility
 
-	wanted       *rows.NodeSet // see wantedNodes
-	wantedGroups rows.NodeSet  // of the nodes that were wanted at first
-	tested       rows.NodeSet  // against the node condition
-	steps        int           // see tick
-	scratch      []uint32      // see countersOf
+	wantedNodeSet *rows.NodeSet // see wantedNodes
+	wantedGroups  rows.NodeSet  // groups of 64 nodes that initially had a wanted node
+	testedNodes   rows.NodeSet  // nodes for which the node condition has been evaluated
+	steps         int           // work counter for countStep
+	scratch       []uint32      // node buffer of countersOf
 
 	// These serve eachLiveSeries, and are made on first use.
 	events           *eventIndex
@@ -185,7 +184,7 @@ type lister struct {
 	quarantineRouter *quarantineRouter
 }
 
-// countStep counts a step of the work, and returns now and then whether the listing has to stop.
+// countStep counts a unit of work, and periodically checks for cancellation.
 func (l *lister) countStep() error {
 	if l.steps++; l.steps%contextCheckInterval != 0 {
 		return nil
@@ -193,10 +192,10 @@ func (l *lister) countStep() error {
 	return l.checkAborted(l.ctx)
 }
 
-// withLister calls fn with a lister for a new view.
+// withLister opens a snapshot and calls fn with a lister for it.
 func (db *DB) withLister(ctx context.Context, f Filter, fn func(*lister) error) error {
 	var concerned *selection
-	if len(f.Names) == 1 { // so that deletes of other names do not hold it up
+	if len(f.Names) == 1 { // avoid waiting for deletes of other names
 		if sel, err := window.ParseSelector(f.Names[0] + "{*}"); err == nil {
 			concerned = &selection{sel: sel, open: true}
 		}
@@ -213,13 +212,13 @@ func (db *DB) withLister(ctx context.Context, f Filter, fn func(*lister) error) 
 	return fileops.Guard(func() error { return fn(l) })
 }
 
-// eachFamily is lister.eachFamily for a new view.
+// eachFamily opens a snapshot and calls lister.eachFamily.
 func (db *DB) eachFamily(ctx context.Context, f Filter, fn func(*familyLister) error) error {
 	return db.withLister(ctx, f, func(l *lister) error { return l.eachFamily(fn) })
 }
 
-// selects reports whether the filter selects a first and a last bucket, given by their
-// starts, of rows of the fleet or of a node.
+// selects reports whether the buckets from first to last overlap the filter's span and have not all
+// expired. fleet chooses the retention of fleet rows instead of node rows.
 func (l *lister) selects(first, last int64, fleet bool) bool {
 	span := l.filter.Span
 	return first < span.To && last+int64(l.cluster.Tiers.Base()) > span.From && last >= l.visibleState.oldestKept(fleet)
@@ -241,7 +240,7 @@ func (l *lister) confirmByCounters(m *metric) (bool, error) {
 		return false, err
 	}
 	c := row.Counters
-	if c.Count == 0 || !l.selects(c.First, c.Last, true) { // the head can only widen them
+	if c.Count == 0 || !l.selects(c.First, c.Last, true) { // the head can only widen the stored bounds
 		for _, cell := range l.headBuckets(m.number) {
 			c.Add(1, cell.start, true)
 		}
@@ -252,30 +251,30 @@ func (l *lister) confirmByCounters(m *metric) (bool, error) {
 // wantedNodes returns the nodes that may still be listed: at first those whose extent does
 // not rule them out. Nodes are removed when they turn out not to match.
 func (l *lister) wantedNodes() *rows.NodeSet {
-	if l.wanted != nil {
-		return l.wanted
+	if l.wantedNodeSet != nil {
+		return l.wantedNodeSet
 	}
 	widest := l.cluster.Tiers[len(l.cluster.Tiers)-1].Width
 	l.db.mu.RLock()
 	defer l.db.mu.RUnlock()
-	l.wanted = l.catalogue.nodeExtents.selectNodes(l.nodes.len(), func(first, last int64) bool {
-		// A quarantine moves a row with the start of its bucket, in any tier.
+	l.wantedNodeSet = l.catalogue.nodeExtents.selectNodes(l.nodes.len(), func(first, last int64) bool {
+		// A row moved by a quarantine keeps the start of its bucket, which may be in any tier.
 		return l.selects(first-int64(widest), last, false)
 	})
-	for group := range l.wanted.Words() {
+	for group := range l.wantedNodeSet.Words() {
 		l.wantedGroups.Add(group)
 	}
-	return l.wanted
+	return l.wantedNodeSet
 }
 
 // wants reports whether a node is wanted and meets the node condition, which is evaluated
 // once for each node.
 func (l *lister) wants(node uint32) bool {
-	if !l.wanted.Has(node) {
+	if !l.wantedNodeSet.Has(node) {
 		return false
 	}
-	if l.filter.Node != nil && l.tested.Add(node) && !l.filter.Node(l.nodes.id(node)) {
-		l.wanted.Remove(node)
+	if l.filter.Node != nil && l.testedNodes.Add(node) && !l.filter.Node(l.nodes.id(node)) {
+		l.wantedNodeSet.Remove(node)
 		return false
 	}
 	return true
@@ -363,15 +362,15 @@ func (l *lister) matchingMetrics() ([]*metric, error) {
 type familyLister struct {
 	*lister
 	family  *metricFamily
-	metrics []*metric // of the family when the view was taken, or later
-	indexed bool      // whether it had a label index then
+	metrics []*metric // the family's metrics, including all in the snapshot
+	indexed bool      // the family had a label index when metrics was copied
 
-	// passed has a bit for each position whose metric meets the label conditions. It is nil
+	// matchingBits has a bit for each position whose metric meets the label conditions. It is nil
 	// if all do.
-	passed []uint64
-	// confirmed holds the results of confirm, by position.
+	matchingBits []uint64
+	// confirmed caches the results of confirmByCounters, by position.
 	confirmed map[int]bool
-	// nodesTested says that applyNodeFilter has run.
+	// nodesTested is true once applyNodeFilter has run.
 	nodesTested bool
 }
 
@@ -413,7 +412,7 @@ func (l *lister) eachFamily(fn func(*familyLister) error) error {
 	return nil
 }
 
-// matchLabels sets l.passed, and reports whether any metric has passed.
+// matchLabels sets l.matchingBits, and reports whether any metric meets the label conditions.
 func (l *familyLister) matchLabels() (some bool, err error) {
 	conditions := l.filter.Labels
 	if len(conditions) == 0 {
@@ -421,9 +420,9 @@ func (l *familyLister) matchLabels() (some bool, err error) {
 	}
 	pass := func(p int) bool {
 		if !some {
-			some, l.passed = true, make([]uint64, (len(l.metrics)+63)/64)
+			some, l.matchingBits = true, make([]uint64, (len(l.metrics)+63)/64)
 		}
-		l.passed[p/64] |= 1 << (p % 64)
+		l.matchingBits[p/64] |= 1 << (p % 64)
 		return true
 	}
 	if !l.indexed {
@@ -450,7 +449,7 @@ func (l *familyLister) matchLabels() (some bool, err error) {
 
 // hasPassed reports whether the metric at a position meets the label conditions.
 func (l *familyLister) hasPassed(p int) bool {
-	return p < len(l.metrics) && (l.passed == nil || l.passed[p/64]&(1<<(p%64)) != 0)
+	return p < len(l.metrics) && (l.matchingBits == nil || l.matchingBits[p/64]&(1<<(p%64)) != 0)
 }
 
 // matches reports whether the metric at a position meets the label conditions and is
@@ -462,7 +461,7 @@ func (l *familyLister) matches(p int) bool {
 // matchingInFamily returns, by number, the metrics that meet the label conditions and are visible.
 // The caller must not change the slice.
 func (l *familyLister) matchingInFamily() []*metric {
-	if l.passed == nil && l.visible.byName {
+	if l.matchingBits == nil && l.visible.byName {
 		return l.metrics
 	}
 	var metrics []*metric
@@ -520,7 +519,7 @@ func (l *familyLister) valuePostings(label string) (postings []posting) {
 	return append(postings, posting{"", l.family.emptyLabels[label]})
 }
 
-// collect adds the keys of the postings that have a witness to found.
+// collect adds to found the keys of the postings that contain a selected metric.
 func (l *familyLister) collect(postings []posting, found map[string]bool) error {
 	for _, p := range postings {
 		if found[p.key] {

@@ -7,8 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// BenchmarkListings has 20,000 series of 200 pods, which began with a report as scraped series
-// do, beside pods of another name. In the last minutes some of the 20 services were idle.
+// BenchmarkListings has 20,000 series from 200 pods, plus pods of another metric name. Each series
+// began with a report, as scraped series do. Some of the 20 services were idle in the last minutes.
 func BenchmarkListings(b *testing.B) {
 	for _, idle := range []int{0, 2, 20} {
 		db := newLiveDB(b, ClusterFormat6, window.ForeverTiers())

@@ -34,13 +34,14 @@ func bruteForce(ctx context.Context, db *DB, live map[seriesName][]window.Span, 
 		return want, err
 	}
 	within := func(s window.Span) bool { return f.Span.IsAll() || s.Overlaps(f.Span) }
-	selected := make(map[window.Metric][]string) // nodes
+	selected := make(map[window.Metric][]string) // node IDs per metric
 	for _, info := range infos {
 		m := info.Metric
 		if !within(info.Span) {
 			continue
 		}
-		nodes, _, err := db.Nodes(Visible(ctx, func(other window.Metric) bool { return other == m }), m) // without its variants
+		// exclude other resource labels
+		nodes, _, err := db.Nodes(Visible(ctx, func(other window.Metric) bool { return other == m }), m)
 		if err != nil && !errors.Is(err, window.ErrUnknownMetric) {
 			return want, err
 		}
@@ -83,8 +84,8 @@ func bruteForce(ctx context.Context, db *DB, live map[seriesName][]window.Span, 
 
 func sortedSet(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
 
-// randomFilter returns a context with some visibility, a filter, and the selector that its label
-// conditions are from. The span begins and ends at or beside one of the times.
+// randomFilter returns a context with a random visibility, a filter, and the selector for its label
+// conditions. The span begins and ends at or next to one of the times.
 func randomFilter(random *rand.Rand, selectors []string, times []int64) (context.Context, Filter, window.Selector) {
 	ctx := context.Background()
 	switch random.IntN(6) {
@@ -185,14 +186,14 @@ func randomMetric(t *testing.T, random *rand.Rand) string {
 	return string(m)
 }
 
-// The tier model has few metrics and nodes. Here they are enough for the label index and
-// for node sets of several words, and nodes come and go.
+// The tier model has few metrics and nodes. This test has enough for a label index and for node
+// sets of several words, and its nodes come and go.
 func TestListings_EqualBruteForce(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(2) {
 		random := rand.New(rand.NewPCG(seed, 27))
 		path := filepath.Join(t.TempDir(), "db")
-		db, index, now := mustOpen(t, path, manual(t)), uint64(1), epoch.Unix()
+		db, index, now := mustOpen(t, path, manualFlush(t)), uint64(1), epoch.Unix()
 		tiers := window.Tiers{{Width: 10, KeepNode: 600, KeepFleet: 600}, {Width: 600, KeepNode: 3600, KeepFleet: 7200}}
 		mustApply(t, db, &Entry{Kind: KindInit, Index: 1, Term: 1, ClockMs: now * 1000, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers, Format: ClusterFormat6}})
 		written, times := []Delta{newDelta("m", "a", now, 1)}, []int64{now}
@@ -234,7 +235,7 @@ func TestListings_EqualBruteForce(t *testing.T) {
 					if err := db.Kill(); err != nil {
 						t.Fatal(err)
 					}
-					db = mustOpen(t, path, manual(t))
+					db = mustOpen(t, path, manualFlush(t))
 				}
 			}
 			series := allLiveSeries(t, db)
@@ -257,7 +258,7 @@ func TestListings_IncludeIdleSeries(t *testing.T) {
 	db.report(`m{code="500"}`, "new", false, 900)
 	f := Filter{Span: spanOf(800, 1000)}
 	for range 2 {
-		db.always(func() {
+		db.checkAcrossRestart(func() {
 			ids, err := db.NodeIDs(ctx, f)
 			codes, codesErr := db.LabelValues(ctx, f, "code")
 			if err := errors.Join(err, codesErr); err != nil || !slices.Equal(ids, []string{"new", "quiet"}) || !slices.Equal(codes, []string{"200", "500"}) {
@@ -290,7 +291,7 @@ func TestListings_ReportALostSeries(t *testing.T) {
 		t.Fatal(err)
 	}
 	var damaged *DamagedError
-	if ids, err := mustOpen(t, db.path, manual(t)).NodeIDs(ctx, Filter{}); !errors.As(err, &damaged) {
+	if ids, err := mustOpen(t, db.path, manualFlush(t)).NodeIDs(ctx, Filter{}); !errors.As(err, &damaged) {
 		t.Errorf("NodeIDs = %q, %v, want a DamagedError", ids, err)
 	}
 }

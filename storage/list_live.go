@@ -8,12 +8,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A series without values in the span of a listing is listed if it was live there. Counters
-// are cheaper to read than liveness, so the listings turn to the functions in this file only
-// for what the counters have left open.
+// A series without values in the span of a listing is listed if it was live there. Counters are
+// cheaper to read than liveness, so listings use the functions in this file only for the candidates
+// that the counters did not confirm.
 
-// liveScanBatch is how many metrics are scanned together for a live witness. A larger value
-// seeks less often, and plans more rows that are not needed.
+// liveScanBatch is how many metrics anyLive scans together. A larger value seeks less often, but
+// plans more rows that are not needed.
 const liveScanBatch = 32
 
 // anyLive reports whether a matching metric at one of n ascending positions has a
@@ -48,7 +48,7 @@ func (l *familyLister) appendLiveIDs(ids []string) ([]string, error) {
 	}
 	err := l.eachLiveSeries(l.matchingInFamily(), func(_ *metric, node uint32, _ []window.Span) error {
 		ids = append(ids, l.nodes.id(node))
-		l.wanted.Remove(node)
+		l.wantedNodeSet.Remove(node)
 		return nil
 	})
 	return ids, err
@@ -56,17 +56,17 @@ func (l *familyLister) appendLiveIDs(ids []string) ([]string, error) {
 
 // appendLiveNodes appends the wanted nodes that were live in a metric and are not among nodes.
 func (l *lister) appendLiveNodes(nodes []uint32, m *metric) ([]uint32, error) {
-	// Without them, most metrics have no row to read.
+	// Exclude the known nodes for now; most metrics then have no row to read.
 	known := len(nodes)
 	for _, n := range nodes {
-		l.wanted.Remove(n)
+		l.wantedNodeSet.Remove(n)
 	}
 	err := l.eachLiveSeries([]*metric{m}, func(_ *metric, node uint32, _ []window.Span) error {
 		nodes = append(nodes, node)
 		return nil
 	})
 	for _, n := range nodes[:known] {
-		l.wanted.Add(n)
+		l.wantedNodeSet.Add(n)
 	}
 	return nodes, err
 }

@@ -8,28 +8,29 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Liveness records when each series was live. Apply appends a signal to the head for every
-// delta and report. The flush folds the signals into the rows of the file, and readers fold
-// them into copies of those rows. Both use livenessFold in log order, so the result does not
-// depend on when a member flushes. See "Liveness" in DESIGN.md.
+// Liveness records when each series was live. A signal is a value, a liveness report or the end of
+// a series, in one base bucket. Apply appends a signal to the head for every delta and report. The
+// flush folds the signals into the stored rows, and readers fold them into copies of those rows.
+// Both use livenessFold in log order, so the result does not depend on when a member flushes. See
+// "Liveness" in DESIGN.md.
 //
-// The constants are rules of ClusterFormat2. Changing one needs a new format.
+// The constants are part of ClusterFormat2. Changing one needs a new format.
 const (
-	// reportCoverSeconds is how many seconds beyond its bucket a report keeps a series live.
-	// Further reports in that time stay out of the log. A larger value saves log entries
-	// and notices a silent series later.
+	// reportCoverSeconds is how long after its bucket a report keeps a series live. Further reports
+	// in that time are not logged. A larger value saves log entries, but detects a silent series
+	// later.
 	reportCoverSeconds = 30
 
-	// maxLiveGapSeconds is the longest silence within one span, in seconds: a scrape interval of
-	// two minutes, plus reportCoverSeconds. A larger value hides longer outages. A smaller one
-	// splits the spans of slow senders.
+	// maxLiveGapSeconds is the longest silence within one live span: a scrape interval of two
+	// minutes, plus reportCoverSeconds. A larger value hides longer outages. A smaller one splits
+	// the spans of slow senders.
 	maxLiveGapSeconds = 120 + reportCoverSeconds
 )
 
-// SeriesReport says that a series was live at some time without new values, or that it
-// has ended. Reports may arrive repeatedly and in any order. From ClusterFormat6 on, a report
-// that is no end adds its metric and its node to the catalogue, so the leader must have checked
-// them and the limits. Any other report has no effect unless the catalogue has both.
+// SeriesReport states that a series was live at some time without new values, or that it has ended.
+// Reports may arrive repeatedly and in any order. From ClusterFormat6 on, a report other than an
+// end adds its metric and node to the catalogue, so the leader must have validated them and checked
+// the limits. Any other report has no effect unless the catalogue has both.
 type SeriesReport struct {
 	Metric, Node string
 	// At is the start of the base bucket that the report falls into, in Unix seconds.
@@ -38,14 +39,15 @@ type SeriesReport struct {
 	Ended bool
 }
 
-// livenessLog holds the signals of a head in log order. Its slices are only appended to, so
-// a copy of it is a snapshot.
+// livenessLog holds the liveness events of a head in log order. Its slices are append-only, so a
+// copy is a snapshot.
 type livenessLog struct {
 	events []livenessEvent
 	stamps []livenessStamp
 }
 
-// livenessEvent is a signal of one series, or the deletion of some series of a row.
+// livenessEvent records a value, report or end of one series, or the deletion of some series of a
+// liveness row.
 type livenessEvent struct {
 	key    rows.LivenessKey
 	at     int64  // start of the base bucket; for a deletion, the mask of the slots
@@ -57,15 +59,16 @@ type livenessEvent struct {
 
 const livenessEventBytes = 24
 
-// livenessStamp is the state at the log entry of an event.
-type livenessStamp struct{ minute, horizon int64 }
+// livenessStamp holds the log clock, in minutes, and the retention cutoff at the log entry of an
+// event.
+type livenessStamp struct{ minute, cutoff int64 }
 
-// livenessStamp returns the stamp of events that are applied now. Liveness is kept as long
-// as the rows of single nodes.
+// livenessStamp returns the stamp for events that are applied now. Liveness has the same retention
+// as node rows.
 func (s *state) livenessStamp() livenessStamp {
-	stamp := livenessStamp{minute: s.clockMs / 60_000, horizon: window.MinTime}
+	stamp := livenessStamp{minute: s.clockMs / 60_000, cutoff: window.MinTime}
 	if n := len(s.cutoffs.node); n > 0 {
-		stamp.horizon = s.cutoffs.node[n-1]
+		stamp.cutoff = s.cutoffs.node[n-1]
 	}
 	return stamp
 }
@@ -75,7 +78,7 @@ func (db *DB) logLiveness(e livenessEvent) {
 	if db.cluster.Format < ClusterFormat2 {
 		return
 	}
-	h, stamp := db.current, db.live.livenessStamp()
+	h, stamp := db.currentHead, db.liveState.livenessStamp()
 	l := &h.liveness
 	if n := len(l.stamps); n == 0 || l.stamps[n-1] != stamp {
 		l.stamps = append(l.stamps, stamp)
@@ -86,11 +89,11 @@ func (db *DB) logLiveness(e livenessEvent) {
 	h.needsFlush = true
 }
 
-// applySignal records a signal of a series in the base bucket that starts at the given time.
-// DB.mu is held.
+// applySignal records a value, report or end of a series in the base bucket that starts at the
+// given time. DB.mu is held.
 func (db *DB) applySignal(m *metric, node uint32, at int64, signal rows.Signal) {
 	if m.isShadow {
-		// A quarantined node still reports.
+		// A quarantined value still shows that the original series is live.
 		if m = db.catalogue.metricsByName[m.name[len(rows.ShadowMark):]]; m == nil {
 			return
 		}
@@ -100,7 +103,7 @@ func (db *DB) applySignal(m *metric, node uint32, at int64, signal rows.Signal) 
 	}
 	span := rows.LiveSpan{First: at, Last: at, Signal: signal}
 	db.catalogue.extendLive(m, node, span)
-	db.catalogue.active.observe(m, node, span, db.live.clockMs/60_000)
+	db.catalogue.activeIndex.observe(m, node, span, db.liveState.clockMs/60_000)
 	key := rows.LivenessKey{Group: node / rows.GroupSize, Metric: m.number}
 	db.logLiveness(livenessEvent{key: key, at: at, slot: uint8(node % rows.GroupSize), signal: signal})
 }
@@ -148,21 +151,21 @@ func (db *DB) deleteLiveness(m *metric, d *Deletion) {
 			}
 		}
 		if mask != 0 {
-			db.catalogue.active.removeSeries(m, group, mask)
+			db.catalogue.activeIndex.removeSeries(m, group, mask)
 			db.logLiveness(livenessEvent{key: rows.LivenessKey{Group: group, Metric: m.number}, at: int64(mask), delete: true})
 		}
 	}
 }
 
-// extendLive adds the live time of a span to the extents of its metric and node. DB.mu is held.
+// extendLive widens the time extents of a metric and a node to cover a live span. DB.mu is held.
 func (c *catalogue) extendLive(m *metric, node uint32, s rows.LiveSpan) {
-	span := liveTime(s, c.active.base)
+	span := liveTime(s, c.activeIndex.base)
 	m.liveExtent = enclosingSpan(m.liveExtent, span)
 	c.nodeExtents.extend(node, span.From, span.To-1)
 }
 
-// addLivenessGroups adds the node groups in which any view may have a liveness row of the
-// metric to a set. Nearly all follow from the nodes that had values. The others have series
+// addLivenessGroups adds to groups every group of 64 nodes in which the metric may have a liveness
+// row, in any snapshot. Nearly all follow from the nodes that had values. The others have series
 // that were only reported, quarantined or deleted. DB.mu is held.
 func (m *metric) addLivenessGroups(groups *rows.NodeSet) {
 	for r := range m.seenNodes.runs() {
@@ -185,14 +188,15 @@ func liveTime(s rows.LiveSpan, base window.Width) window.Span {
 	return span
 }
 
-// withinLiveGap reports whether signals in the buckets at earlier and later belong to one span.
+// withinLiveGap reports whether the buckets at earlier and later are close enough to belong to one
+// live span.
 func withinLiveGap(earlier, later int64, base window.Width) bool {
 	return later-earlier-int64(base) <= maxLiveGapSeconds
 }
 
-// addSignal adds a signal to the spans of a series, in place.
+// addSignal adds a value, report or end to the live spans of a series, in place.
 func addSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base window.Width) []rows.LiveSpan {
-	i := len(spans) - 1 // the last span that begins no later than at
+	i := len(spans) - 1 // search for the last span that begins no later than at
 	for i >= 0 && spans[i].First > at {
 		i--
 	}
@@ -231,15 +235,15 @@ func joinSpans(spans []rows.LiveSpan, i int) []rows.LiveSpan {
 	return slices.Delete(spans, i, i+1)
 }
 
-// livenessFold applies events to one row at a time.
+// livenessFold applies liveness events to one decoded row at a time.
 type livenessFold struct {
 	rows.LivenessRow
 	base window.Width
 }
 
-// apply applies a run of events. Each first expires its series by the horizon of its own
-// entry. Horizons only advance, so whatever a flush has expired in between would have been
-// expired here too.
+// apply applies a run of events. Each event first expires its series at the retention cutoff of its
+// own log entry. Cutoffs only advance, so any span that a flush expired in between is expired here
+// too.
 func (f *livenessFold) apply(run livenessLog) {
 	for i := range run.events {
 		f.applyEvent(&run.events[i], run.stamps)
@@ -255,15 +259,15 @@ func (f *livenessFold) applyEvent(e *livenessEvent, stamps []livenessStamp) {
 	if f.Present&(1<<e.slot) == 0 {
 		f.Present, s.Spans = f.Present|1<<e.slot, s.Spans[:0]
 	}
-	f.expireSeries(s, stamp.horizon)
+	f.expireSeries(s, stamp.cutoff)
 	s.WrittenMinute, s.Spans = stamp.minute, addSignal(s.Spans, e.at, e.signal, f.base)
 }
 
-// expire drops the spans that end by horizon, and reports whether there were any.
-func (f *livenessFold) expire(horizon int64) (changed bool) {
+// expire drops the spans that end at or before cutoff, and reports whether there were any.
+func (f *livenessFold) expire(cutoff int64) (changed bool) {
 	for slot := range rows.Slots(f.Present) {
 		s := &f.Series[slot]
-		changed = f.expireSeries(s, horizon) || changed
+		changed = f.expireSeries(s, cutoff) || changed
 		if len(s.Spans) == 0 {
 			f.Present &^= 1 << slot
 		}
@@ -271,8 +275,8 @@ func (f *livenessFold) expire(horizon int64) (changed bool) {
 	return changed
 }
 
-func (f *livenessFold) expireSeries(s *rows.SeriesLiveness, horizon int64) (changed bool) {
-	for len(s.Spans) > 0 && liveTime(s.Spans[0], f.base).To <= horizon {
+func (f *livenessFold) expireSeries(s *rows.SeriesLiveness, cutoff int64) (changed bool) {
+	for len(s.Spans) > 0 && liveTime(s.Spans[0], f.base).To <= cutoff {
 		s.Spans, changed = slices.Delete(s.Spans, 0, 1), true
 	}
 	return changed
@@ -281,7 +285,7 @@ func (f *livenessFold) expireSeries(s *rows.SeriesLiveness, horizon int64) (chan
 // livenessRun is a range of consecutive events of one row.
 type livenessRun struct {
 	key      rows.LivenessKey
-	log      int // index into the logs that were split
+	log      int // index of the livenessLog that holds the events
 	from, to int
 }
 
@@ -317,4 +321,32 @@ func livenessRuns(logs []livenessLog, want func(*livenessEvent) bool) []liveness
 
 func compareLivenessKeys(a, b rows.LivenessKey) int {
 	return cmp.Compare(uint64(a.Group)<<32|uint64(a.Metric), uint64(b.Group)<<32|uint64(b.Metric))
+}
+
+// NeededReports filters list in place, and returns the reports that the applied state does not
+// already cover. A series without values needs one about every 40 s. Below ClusterFormat2 it
+// returns none.
+func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	if db.cluster.Format < ClusterFormat2 {
+		return list[:0]
+	}
+	base := db.cluster.Tiers.Base()
+	return slices.DeleteFunc(list, func(r SeriesReport) bool {
+		m := db.catalogue.metricsByName[r.Metric]
+		node, ok := db.catalogue.nodeNumber(r.Node)
+		if m == nil || !ok {
+			// Keep an end of an unknown series, because the series may begin in the same request.
+			return !r.Ended && db.cluster.Format < ClusterFormat6
+		}
+		s := m.activity.find(node)
+		switch {
+		case s == nil || r.At < s.First:
+			return false
+		case r.Ended:
+			return r.At < s.Last || r.At == s.Last && s.Signal == rows.SignalEnd
+		}
+		return r.At < liveTime(s.LiveSpan, base).To
+	})
 }

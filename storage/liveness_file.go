@@ -15,14 +15,15 @@ import (
 // frees their space sooner and makes flushes longer.
 const sweepRows = 256
 
-// yieldLivenessRows take about as long to write as yieldDeltas rows of sketches.
+// yieldLivenessRows is the number of liveness rows written between two yields. They take about as
+// long as yieldDeltas sketch rows.
 const yieldLivenessRows = 32
 
-// livenessSweep is the progress of removing expired spans from the file. No result depends
-// on it, since readers expire what they read.
+// livenessSweep is the progress of removing expired spans from the file. Results do not depend on
+// it, because readers skip expired spans.
 type livenessSweep struct {
-	horizon int64  // at the start of the current or last pass
-	next    []byte // key to continue at; nil between passes
+	cutoff int64  // retention cutoff at the start of the current or last pass
+	next   []byte // key to continue at; nil between passes
 }
 
 // load replaces the row with a stored one. A nil value is an empty row.
@@ -45,7 +46,8 @@ func livenessRowError(key []byte, err error) error {
 	return newDamagedError(rows.TableLiveness, "key "+rows.KeyText(key), err)
 }
 
-// writeLiveness folds the signals of the head into the file, and removes some expired spans.
+// writeLiveness applies the head's liveness events to the stored rows, and removes some expired
+// spans.
 func (f *flusher) writeLiveness() error {
 	f.newState.livenessRows = f.db.durable.state.livenessRows
 	logs := []livenessLog{f.frozen.liveness}
@@ -54,7 +56,7 @@ func (f *flusher) writeLiveness() error {
 		return nil
 	}
 	fold := &livenessFold{base: f.frozen.cluster.Tiers.Base()}
-	horizon := f.frozen.endState.livenessStamp().horizon
+	cutoff := f.frozen.endState.livenessStamp().cutoff
 	for i := 0; len(runs) > 0; i++ {
 		f.yielder.yield(i, yieldLivenessRows)
 		key := runs[0].key
@@ -69,10 +71,10 @@ func (f *flusher) writeLiveness() error {
 		for ; len(runs) > 0 && runs[0].key == key; runs = runs[1:] {
 			fold.apply(runs[0].eventsIn(logs))
 		}
-		fold.expire(horizon)
+		fold.expire(cutoff)
 		f.putLiveness(f.key, fold, value != nil)
 	}
-	if err := f.sweepLiveness(fold, horizon); err != nil {
+	if err := f.sweepLiveness(fold, cutoff); err != nil {
 		return err
 	}
 	if f.newState.livenessRows == 0 && f.w.Err == nil {
@@ -81,7 +83,8 @@ func (f *flusher) writeLiveness() error {
 	return f.w.Err
 }
 
-// putLiveness stores a row, or deletes it if it is empty. stored says that the file has it.
+// putLiveness stores a row, or deletes it if it is empty. stored is true if the row exists in the
+// file.
 func (f *flusher) putLiveness(key []byte, fold *livenessFold, stored bool) {
 	switch {
 	case fold.Present != 0:
@@ -96,21 +99,22 @@ func (f *flusher) putLiveness(key []byte, fold *livenessFold, stored bool) {
 	}
 }
 
-// sweepLiveness continues the pass over the table. A pass begins when the horizon has moved.
-func (f *flusher) sweepLiveness(fold *livenessFold, horizon int64) error {
+// sweepLiveness continues the pass that removes expired spans. A new pass begins when the retention
+// cutoff has moved.
+func (f *flusher) sweepLiveness(fold *livenessFold, cutoff int64) error {
 	sweep := &f.db.durable.sweep
 	if sweep.next == nil {
-		if sweep.horizon == horizon {
+		if sweep.cutoff == cutoff {
 			return nil
 		}
-		*sweep = livenessSweep{horizon: horizon, next: rows.LivenessKey{}.Append(nil)}
+		*sweep = livenessSweep{cutoff: cutoff, next: rows.LivenessKey{}.Append(nil)}
 	}
 	table := f.w.Table(rows.TableLiveness)
 	if table == nil {
 		return f.w.Err
 	}
 	for range sweepRows {
-		key, value := table.Cursor().Seek(sweep.next) // a change invalidates a cursor
+		key, value := table.Cursor().Seek(sweep.next) // use a new cursor, because a write invalidates the old one
 		if key == nil {
 			sweep.next = nil
 			break
@@ -119,7 +123,7 @@ func (f *flusher) sweepLiveness(fold *livenessFold, horizon int64) error {
 			return err
 		}
 		sweep.next = append(append(sweep.next[:0], key...), 0)
-		if fold.expire(horizon) {
+		if fold.expire(cutoff) {
 			f.putLiveness(bytes.Clone(key), fold, true)
 		}
 	}
@@ -131,11 +135,11 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 	if l.cluster.ID == "" {
 		return nil
 	}
-	active := &l.catalogue.active
+	active := &l.catalogue.activeIndex
 	active.base = l.cluster.Tiers.Base()
 	var fold livenessFold
 	var n uint64
-	indexer := livenessIndexer{index: active.metricsOf, now: l.state.clockMs / 60_000}
+	indexer := livenessIndexer{index: active.metricsByNode, now: l.state.clockMs / 60_000}
 	if table := tx.Bucket([]byte(rows.TableLiveness)); table != nil {
 		err := table.ForEach(func(key, value []byte) error {
 			k, err := rows.ParseLivenessKey(key)
@@ -165,7 +169,7 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 	}
 	indexer.finishGroup()
 	if n != l.state.livenessRows {
-		return newDamagedError(rows.TableLiveness, "all", fmt.Errorf("%d records, %d are right", n, l.state.livenessRows))
+		return newDamagedError(rows.TableLiveness, "all", fmt.Errorf("table has %d records, want %d", n, l.state.livenessRows))
 	}
 	if l.cluster.Format < ClusterFormat2 || l.state.livenessSince != 0 {
 		l.restoreFromCounters(tx)
@@ -173,11 +177,11 @@ func (l *loadedFile) readLiveness(tx *bbolt.Tx) error {
 	return nil
 }
 
-// restoreFromCounters adds the active series that have no liveness record, because they were
-// last written before ClusterFormat2. The time of their last value stands in for that of
-// the write. Damaged counters are left to the readers of their metric.
+// restoreFromCounters adds the active series that have no liveness record because they were last
+// written before ClusterFormat2. It uses the time of their last value as the write time. Corrupt
+// counters are skipped; readers of the metric report them.
 func (l *loadedFile) restoreFromCounters(tx *bbolt.Tx) {
-	active, now := &l.catalogue.active, l.state.clockMs/60_000
+	active, now := &l.catalogue.activeIndex, l.state.clockMs/60_000
 	series := (&rows.Reader{Tx: tx}).Series(l.state.nodes)
 	for _, m := range l.catalogue.metrics {
 		for s, err := range series.Of(m.number) {

@@ -7,14 +7,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// LiveGroup says when any series of a group was live.
+// LiveGroup lists the spans in which any series of a group was live.
 type LiveGroup struct {
-	// Labels are as window.Metric.Group gives them. The groups of different nodes share them.
+	// Labels is the result of window.Metric.Group. Groups that differ only in Node share the slice.
 	Labels []window.Label
 	// Node is window.AllNodes unless the groups are by node.
 	Node string
-	// Spans ascend and do not touch. They are clipped to the span of the filter and to the
-	// retention of single nodes.
+	// Spans are ascending and not adjacent. They are clipped to the filter's span and to the
+	// retention of node rows.
 	Spans []window.Span
 }
 
@@ -44,16 +44,16 @@ type liveGrouper struct {
 	limit   int
 
 	labelSets [][]window.Label  // the distinct labels of the groups
-	byValues  map[string]uint32 // position in labelSets, by valuesOf
+	byValues  map[string]uint32 // maps labelValuesKey(labels) to an index in labelSets
 	groups    []LiveGroup       // parallel to labelSets unless byNode
-	byKey     map[uint64]int    // if byNode: position in groups, by position in labelSets and node
+	byKey     map[uint64]int    // if byNode: maps (label set, node) to an index in groups
 }
 
 func (g *liveGrouper) addFamily(l *familyLister) error {
 	metrics := l.matchingInFamily()
 	l.applyNodeFilter()
 	classes, count := l.classify(g.groupBy)
-	labelSets := make([]uint32, count) // by class: position in g.labelSets, plus 1
+	labelSets := make([]uint32, count) // per class, its index in g.labelSets plus 1
 	add := func(m *metric, node uint32, spans []window.Span) error {
 		set := &labelSets[classes[m.position]]
 		if *set == 0 {
@@ -70,7 +70,7 @@ func (g *liveGrouper) addFamily(l *familyLister) error {
 // labelSetOf returns the position of the labels of a metric's group in g.labelSets.
 func (g *liveGrouper) labelSetOf(m *metric) uint32 {
 	labels := m.text().Group(g.groupBy)
-	key := valuesOf(labels)
+	key := labelValuesKey(labels)
 	set, ok := g.byValues[key]
 	if !ok {
 		set = uint32(len(g.labelSets))
@@ -104,8 +104,8 @@ func (g *liveGrouper) add(l *lister, set, node uint32, spans []window.Span) erro
 	return nil
 }
 
-// classify returns a class below count for each position. The metrics of a class agree in the
-// labels, so only one of them has to be parsed.
+// classify partitions the metrics by their values of the given labels, and returns a class below
+// count for each position. Only one metric per class then needs its labels parsed.
 func (l *familyLister) classify(labels []string) (classes []uint32, count uint32) {
 	classes = make([]uint32, len(l.metrics))
 	if !l.indexed {
@@ -116,8 +116,8 @@ func (l *familyLister) classify(labels []string) (classes []uint32, count uint32
 	}
 	count = 1
 	for _, label := range labels {
-		// Each value splits its metrics off their classes. successor[c] is the part of class c
-		// with the current value, if it was numbered since that value began.
+		// Each label value splits its metrics off into new classes. successor[c] is the new class
+		// for members of c that have the current value; it is stale if it is below first.
 		successor := make([]uint32, count)
 		l.db.mu.RLock()
 		if index := l.family.labels[label]; index != nil {
@@ -140,8 +140,8 @@ func (l *familyLister) classify(labels []string) (classes []uint32, count uint32
 	return classes, count
 }
 
-// eachEarlySeries is eachLiveSeries for the time before ClusterFormat2, which has no records.
-// The counters stand in for them.
+// eachEarlySeries is eachLiveSeries for the time before ClusterFormat2, which has no liveness
+// records. It uses the first and last bucket of each series instead.
 func (l *lister) eachEarlySeries(metrics []*metric, fn func(m *metric, node uint32, spans []window.Span) error) error {
 	within := l.liveSpan()
 	switch since := l.visibleState.livenessSince; {

@@ -17,7 +17,7 @@ import (
 
 func sortLiveGroups(groups []LiveGroup) []LiveGroup {
 	slices.SortFunc(groups, func(a, b LiveGroup) int {
-		return cmp.Or(cmp.Compare(valuesOf(a.Labels), valuesOf(b.Labels)), cmp.Compare(a.Node, b.Node))
+		return cmp.Or(cmp.Compare(labelValuesKey(a.Labels), labelValuesKey(b.Labels)), cmp.Compare(a.Node, b.Node))
 	})
 	return groups
 }
@@ -72,7 +72,7 @@ func bruteLiveGroups(ctx context.Context, series map[seriesName][]window.Span, f
 		}
 	}
 	slices.SortFunc(all, func(a, b LiveGroup) int {
-		return cmp.Or(cmp.Compare(valuesOf(a.Labels), valuesOf(b.Labels)), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Spans[0].From, b.Spans[0].From))
+		return cmp.Or(cmp.Compare(labelValuesKey(a.Labels), labelValuesKey(b.Labels)), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Spans[0].From, b.Spans[0].From))
 	})
 	var groups []LiveGroup
 	for _, g := range all {
@@ -136,8 +136,8 @@ func TestLiveGroups_BoundsGroups(t *testing.T) {
 	}
 }
 
-// rollOuts returns a DB in which all pods were replaced on each of some days. The pods of a
-// service share its label sets, of which earlier days have a tenth. It also returns the last five minutes.
+// rollOuts returns a DB in which all pods were replaced daily, and the span of its last five
+// minutes. The pods of a service share its label sets; earlier days have a tenth of them.
 func rollOuts(t testing.TB, days, services, pods, labelSets int) (*liveDB, window.Span) {
 	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
 	for day := range days {

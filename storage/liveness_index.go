@@ -4,33 +4,33 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// indexedMinutes is how long a silent node stays in the livenessIndex. A larger value keeps
-// more replaced pods in memory. With a smaller one, queries of older windows read all rows of
-// a node group.
+// indexedMinutes is how long a silent node stays in the livenessIndex. A larger value keeps more
+// replaced pods in memory. With a smaller one, queries of older windows read all liveness rows of
+// the node's group.
 const indexedMinutes = 24 * 60
 
-// livenessIndex lists the metrics of recent nodes. A node group has a liveness row for every
-// label set of its 64 nodes, so in a large fleet few of its rows concern one missing node.
-// The index names these.
+// livenessIndex lists the metrics of each recently active node. A group of 64 nodes has a liveness
+// row for every metric of any of them, so in a large fleet few of those rows concern one missing
+// node. The index identifies these rows.
 //
-// An entry begins when the node is first named, or at Open, and then only grows. So it has
-// every metric of the node in any view. A node that returns after its entry was dropped gets
-// none until the next Open. No result depends on the index. DB.mu guards it.
+// An entry is created when the node first appears, or at Open, and then only grows. It therefore
+// lists every metric of the node in any snapshot. A node that returns after its entry was evicted
+// gets no entry until the next Open. Results do not depend on the index. DB.mu guards it.
 type livenessIndex map[uint32]*indexedGroup
 
-// indexedGroup holds the entries of a node group. Nodes that are numbered together mostly send
-// together, so Apply finds them side by side.
+// indexedGroup holds the index entries of 64 consecutive nodes. Such nodes usually send together,
+// which gives Apply good locality.
 type indexedGroup struct {
-	present uint64 // bit i: nodes[i] is an entry
+	present uint64 // bit i is set if nodes[i] is valid
 	nodes   [rows.GroupSize]indexedNode
 }
 
 type indexedNode struct {
-	metrics    runSet // numbers of those with a signal of the node
+	metrics    runSet // numbers of the metrics for which the node had a value or report
 	liveMinute int64  // log clock at which the node was last seen alive
 }
 
-// addNode gives a node an entry without metrics.
+// addNode creates an empty entry for a node.
 func (x livenessIndex) addNode(node uint32, liveMinute int64) {
 	g := x[node/rows.GroupSize]
 	if g == nil {
@@ -49,7 +49,7 @@ func (x livenessIndex) find(node uint32) *indexedNode {
 	return nil
 }
 
-// add notes that a node has a signal of a metric.
+// add records that a node had a value or report for a metric.
 func (x livenessIndex) add(node, metric uint32) {
 	if n := x.find(node); n != nil {
 		n.metrics.add(metric)
@@ -60,7 +60,8 @@ func (x livenessIndex) add(node, metric uint32) {
 func (x livenessIndex) evict(now int64, alive func(node uint32) bool) {
 	for group, g := range x {
 		for slot := range rows.Slots(g.present) {
-			if n := &g.nodes[slot]; alive(group*rows.GroupSize+uint32(slot)) || n.liveMinute > now { // the clock may have been put back
+			// the clock may have been rewound
+			if n := &g.nodes[slot]; alive(group*rows.GroupSize+uint32(slot)) || n.liveMinute > now {
 				n.liveMinute = now
 			} else if now-n.liveMinute > indexedMinutes {
 				*n, g.present = indexedNode{}, g.present&^(1<<slot)
@@ -72,8 +73,8 @@ func (x livenessIndex) evict(now int64, alive func(node uint32) bool) {
 	}
 }
 
-// addMetrics adds the metrics of some slots of a node group to a set. It reports whether the
-// index has all of these nodes.
+// addMetrics adds to metrics the metrics of the nodes in the given slots of a group. It returns
+// false if one of these nodes is not indexed.
 func (x livenessIndex) addMetrics(metrics *rows.NodeSet, group uint32, slots uint64) bool {
 	for slot := range rows.Slots(slots) {
 		n := x.find(group*rows.GroupSize + uint32(slot))
@@ -90,12 +91,12 @@ type livenessIndexer struct {
 	index livenessIndex
 	now   int64 // log clock, in minutes
 
-	group  uint32
-	recent uint64     // slots of the group that have an entry
-	rows   []rowSlots // of the group so far
+	group        uint32
+	indexedSlots uint64     // bit mask of the group's nodes that have an index entry
+	rows         []rowSlots // rows of the current group read so far
 }
 
-// rowSlots is the slots that the liveness row of a metric has.
+// rowSlots is the bit mask of the nodes in one metric's liveness row.
 type rowSlots struct {
 	metric uint32
 	slots  uint64
@@ -107,20 +108,21 @@ func (b *livenessIndexer) addRow(k rows.LivenessKey, row *rows.LivenessRow) {
 		b.group = k.Group
 	}
 	b.rows = append(b.rows, rowSlots{k.Metric, row.Present})
-	for slot := range rows.Slots(row.Present &^ b.recent) {
+	for slot := range rows.Slots(row.Present &^ b.indexedSlots) {
 		if written := row.Series[slot].WrittenMinute; b.now-written <= indexedMinutes {
-			b.recent |= 1 << slot
+			b.indexedSlots |= 1 << slot
 			b.index.addNode(k.Group*rows.GroupSize+uint32(slot), written)
 		}
 	}
 }
 
-// finishGroup fills the entries of the group. Only its last row tells which nodes have one.
+// finishGroup fills in the entries of the current group. Which nodes have an entry is known only
+// after its last row.
 func (b *livenessIndexer) finishGroup() {
 	for _, r := range b.rows {
-		for slot := range rows.Slots(r.slots & b.recent) {
+		for slot := range rows.Slots(r.slots & b.indexedSlots) {
 			b.index.add(b.group*rows.GroupSize+uint32(slot), r.metric)
 		}
 	}
-	b.recent, b.rows = 0, b.rows[:0]
+	b.indexedSlots, b.rows = 0, b.rows[:0]
 }

@@ -132,8 +132,8 @@ func (m *tierModel) isSilent(sel window.Selector, node string, before, now windo
 	return len(stopped) > 0 || !ended
 }
 
-// report reports on series that have had values, near one of those or near the clock. From
-// ClusterFormat6 on it also reports on others.
+// report sends liveness reports for series that have had values, near one of these values or near
+// the clock. From ClusterFormat6 on it also reports other series.
 func (m *tierMachine) report() {
 	if len(m.facts) == 0 {
 		return
@@ -170,7 +170,7 @@ func (m *tierMachine) report() {
 	}
 }
 
-// liveSeries returns the live time of each series: what has neither expired nor is quarantined.
+// liveSeries returns the live time of each series, without expired and quarantined time.
 func (m *tierMachine) liveSeries() map[seriesName][]window.Span {
 	series := make(map[seriesName][]window.Span)
 	for s := range m.signals {
@@ -182,7 +182,8 @@ func (m *tierMachine) liveSeries() map[seriesName][]window.Span {
 	return series
 }
 
-// unquarantined returns the parts of a span in which Apply would count a value of a series.
+// unquarantined returns the parts of a span in which Apply would not quarantine a value of a
+// series.
 func unquarantined(db *DB, s seriesName, span window.Span) (parts []window.Span) {
 	list, _ := db.Rulings()
 	cuts := []int64{span.From, span.To}

@@ -11,9 +11,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// eachLiveness calls fn in key order for the liveness rows of the view that belong to one of
-// the node groups, which ascend, and to a wanted metric. The row is valid until fn returns.
-// Unless nodes is nil, only their series are right, and rows without them may be left out.
+// eachLiveness calls fn, in key order, for the snapshot's liveness rows of the given ascending node
+// groups and the wanted metrics. The row is valid until fn returns. If nodes is not nil, only the
+// series of those nodes are accurate, and rows without them may be skipped.
 func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.NodeSet, want func(*metric) bool, fn func(rows.LivenessKey, *rows.LivenessRow)) error {
 	logs := []livenessLog{v.heads[0].liveness, v.heads[1].liveness}
 	wanted := newNodeSet(groups)
@@ -24,12 +24,12 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.No
 		return wanted.Has(e.key.Group) && want(v.metrics[e.key.Metric])
 	})
 	fold := &livenessFold{base: v.cluster.Tiers.Base()}
-	horizon := v.visibleState.livenessStamp().horizon
+	cutoff := v.visibleState.livenessStamp().cutoff
 	emit := func(k rows.LivenessKey) {
 		for ; len(runs) > 0 && runs[0].key == k; runs = runs[1:] {
 			fold.apply(runs[0].eventsIn(logs))
 		}
-		if fold.expire(horizon); fold.Present != 0 {
+		if fold.expire(cutoff); fold.Present != 0 {
 			fn(k, &fold.LivenessRow)
 		}
 	}
@@ -45,7 +45,7 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.No
 		}
 		err := v.eachStoredLiveness(group, nodes, func(k rows.LivenessKey, key, value []byte) error {
 			if nodes != nil {
-				if present, err := storedSeries(key, value); err != nil || present&nodes.Word(group) == 0 {
+				if present, err := storedNodeMask(key, value); err != nil || present&nodes.Word(group) == 0 {
 					return err
 				}
 			}
@@ -67,8 +67,8 @@ func (v *view) eachLiveness(ctx context.Context, groups []uint32, nodes *rows.No
 	return nil
 }
 
-// storedSeries returns the slots that a stored liveness row has.
-func storedSeries(key, value []byte) (present uint64, err error) {
+// storedNodeMask returns the bit mask of the nodes in a stored liveness row.
+func storedNodeMask(key, value []byte) (present uint64, err error) {
 	payload, err := rows.Unseal(rows.TableLiveness, key, value)
 	if err == nil {
 		present, err = rows.PresentIn(payload)
@@ -101,7 +101,7 @@ func (v *view) eachStoredLiveness(group uint32, nodes *rows.NodeSet, fn func(k r
 	if nodes != nil {
 		var metrics rows.NodeSet
 		v.db.mu.RLock()
-		indexed := v.catalogue.active.metricsOf.addMetrics(&metrics, group, nodes.Word(group))
+		indexed := v.catalogue.activeIndex.metricsByNode.addMetrics(&metrics, group, nodes.Word(group))
 		v.db.mu.RUnlock()
 		if indexed {
 			return seekLiveness(cursor, group, metrics.AppendTo(nil), fn)
@@ -113,7 +113,7 @@ func (v *view) eachStoredLiveness(group uint32, nodes *rows.NodeSet, fn func(k r
 		case err != nil:
 			return livenessRowError(key, err)
 		case k.Metric >= v.fileState.metrics:
-			return livenessRowError(key, fmt.Errorf("metric %d of %d", k.Metric, v.fileState.metrics))
+			return livenessRowError(key, fmt.Errorf("metric number %d is out of range: the catalogue has %d metrics", k.Metric, v.fileState.metrics))
 		case k.Group != group:
 			return nil
 		}
@@ -128,7 +128,7 @@ func (v *view) eachStoredLiveness(group uint32, nodes *rows.NodeSet, fn func(k r
 // much as ten steps.
 const seekSteps = 8
 
-// seekLiveness calls fn for the rows that a node group has of some metrics, which ascend.
+// seekLiveness calls fn for the liveness rows of a node group and the given ascending metrics.
 func seekLiveness(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(k rows.LivenessKey, key, value []byte) error) error {
 	var wanted, key, value []byte
 	for _, metric := range metrics {
@@ -154,12 +154,12 @@ func seekLiveness(cursor *bbolt.Cursor, group uint32, metrics []uint32, fn func(
 	return nil
 }
 
-// checkNeighbours checks the rows on both sides of a key that a seek has not found. The row may
-// be in the head, or have expired. But if a damaged key hides it, that key is one of these.
+// checkNeighbours verifies the rows on both sides of a key that a seek did not find. The row may be
+// in the head or have expired, but if its key is corrupt, it is one of these neighbours.
 func checkNeighbours(cursor *bbolt.Cursor, key, value []byte) error {
 	previous := cursor.Last
 	if key != nil {
-		if _, err := storedSeries(key, value); err != nil {
+		if _, err := storedNodeMask(key, value); err != nil {
 			return err
 		}
 		previous = cursor.Prev
@@ -167,7 +167,7 @@ func checkNeighbours(cursor *bbolt.Cursor, key, value []byte) error {
 	if key, value = previous(); key == nil {
 		return nil
 	}
-	_, err := storedSeries(key, value)
+	_, err := storedNodeMask(key, value)
 	return err
 }
 

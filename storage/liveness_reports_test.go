@@ -31,7 +31,7 @@ func TestReports_ShowNoSeriesWithoutValues(t *testing.T) {
 	for i := range 4 * minIndexed {
 		db.report(fmt.Sprintf(`idle{i="%d"}`, i), "idle", false, 900)
 	}
-	db.always(func() {
+	db.checkAcrossRestart(func() {
 		metrics, _, err := db.Metrics(ctx)
 		_, names, firstErr := db.FirstMetrics(ctx, 10)
 		nodes, _, nodesErr := db.Nodes(ctx, "m")
@@ -39,7 +39,7 @@ func TestReports_ShowNoSeriesWithoutValues(t *testing.T) {
 			t.Errorf("metrics %v, names %v, nodes %v, %v, want one of each", metrics, names, nodes, err)
 		}
 		for _, metric := range []window.Metric{"idle", "idle{*}", `idle{i="1"}`} {
-			if _, err := db.Query(ctx, ask(t, window.Query{Metric: metric})); !errors.Is(err, window.ErrUnknownMetric) || strings.Contains(err.Error(), "labels only") {
+			if _, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: metric})); !errors.Is(err, window.ErrUnknownMetric) || strings.Contains(err.Error(), "labels only") {
 				t.Errorf("Query(%s) = %v, want an unknown metric without advice", metric, err)
 			}
 		}

@@ -9,22 +9,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A lister finds the live series of some metrics without reading the rows of other metrics or
-// of replaced nodes. The catalogue in memory proposes rows: by the live extent of each metric,
-// the nodes that it has seen, and the extents of these. All of them only grow, so they include
-// everything in the view. The rows of the view then decide.
+// A lister finds the live series of some metrics without reading the rows of other metrics or of
+// replaced nodes. The in-memory catalogue selects candidate rows, using the live extent of each
+// metric, its nodes, and the time bounds of those nodes. All of these only grow, so they cover
+// everything in the snapshot. The snapshot's rows then give the exact result.
 
-// liveSpan returns the part of the filter's span for which liveness is kept.
+// liveSpan returns the part of the filter's span for which liveness records are retained.
 func (l *lister) liveSpan() window.Span {
-	return window.Span{From: max(l.filter.Span.From, l.visibleState.livenessStamp().horizon), To: l.filter.Span.To}
+	return window.Span{From: max(l.filter.Span.From, l.visibleState.livenessStamp().cutoff), To: l.filter.Span.To}
 }
 
 // eventIndex chains the liveness events of a view by metric, in log order. Events are numbered
 // from 1 through both heads, and 0 ends a chain.
 type eventIndex struct {
 	logs  [2]livenessLog
-	first []uint32 // by metric number
-	next  []uint32 // by event number
+	first []uint32 // first event of each metric, indexed by metric number
+	next  []uint32 // next event of the same metric, indexed by event number
 }
 
 func newEventIndex(v *view) *eventIndex {
@@ -60,10 +60,10 @@ func (x *eventIndex) event(n uint32) (*livenessEvent, []livenessStamp) {
 	return &log.events[i], log.stamps
 }
 
-// groupPlan is the part of a scan in one node group.
+// groupPlan lists the rows and events that a liveness scan reads for one group of 64 nodes.
 type groupPlan struct {
-	metrics []uint32 // whose rows are read, ascending
-	events  []uint32 // by metric, then in log order
+	metrics []uint32 // metrics whose rows are read, ascending
+	events  []uint32 // event numbers, sorted by metric and then in log order
 }
 
 // scanPlan holds the plans by node group. The zero value is empty.
@@ -93,7 +93,7 @@ func (l *lister) planRows(metrics []*metric) scanPlan {
 	wanted := l.wantedNodes()
 	for chunk := range slices.Chunk(metrics, contextCheckInterval) {
 		l.db.mu.RLock()
-		// In a listing, the nodes that are left often belong to other names.
+		// In a listing, the remaining wanted nodes often belong to other metric names.
 		withValues := len(chunk) == 1 || chunk[0].family.nodes.intersects(wanted)
 		for _, m := range chunk {
 			if !l.mayBeLive(m) {
@@ -109,10 +109,11 @@ func (l *lister) planRows(metrics []*metric) scanPlan {
 	return plan
 }
 
-// planNodesWithValues plans the rows of a metric for the nodes that had values of it. DB.mu is held.
+// planNodesWithValues adds a metric's rows to the plan, for the wanted nodes that had values. DB.mu
+// is held.
 func (l *lister) planNodesWithValues(plan *scanPlan, m *metric) {
 	last := ^uint32(0)
-	for node := range m.seenNodes.intersection(l.wanted) {
+	for node := range m.seenNodes.intersection(l.wantedNodeSet) {
 		if group := node / rows.GroupSize; group != last {
 			last = group
 			plan.add(group, m.number)
@@ -120,17 +121,18 @@ func (l *lister) planNodesWithValues(plan *scanPlan, m *metric) {
 	}
 }
 
-// planOtherNodes plans the rows of a metric for the other nodes. DB.mu is held.
+// planOtherNodes adds a metric's rows to the plan, for the wanted nodes that were only reported,
+// quarantined or deleted. DB.mu is held.
 func (l *lister) planOtherNodes(plan *scanPlan, m *metric) {
-	if m.activity.valueless > 0 {
+	if m.activity.valuelessSeries > 0 {
 		for group, g := range m.activity.groups {
-			if g.present&l.wanted.Word(group) != 0 {
+			if g.present&l.wantedNodeSet.Word(group) != 0 {
 				plan.add(group, m.number)
 			}
 		}
 	}
 	for group := range m.otherGroups.intersection(&l.wantedGroups) {
-		if l.wanted.Word(group) != 0 {
+		if l.wantedNodeSet.Word(group) != 0 {
 			plan.add(group, m.number)
 		}
 	}
@@ -149,7 +151,7 @@ func (l *lister) planEvents(plan scanPlan, metrics []*metric) {
 			e, _ := l.events.event(n)
 			if e.key.Group != group {
 				group = e.key.Group
-				g, slots = plan[group], l.wanted.Word(group)
+				g, slots = plan[group], l.wantedNodeSet.Word(group)
 			}
 			if g != nil && (e.delete || slots&(1<<e.slot) != 0) {
 				g.events = appendDoubling(g.events, n)
@@ -172,7 +174,7 @@ func (l *lister) eachLiveSeries(metrics []*metric, fn func(m *metric, node uint3
 	visit := func(k rows.LivenessKey, row *rows.LivenessRow) error {
 		m := l.metrics[k.Metric]
 		rules := l.rulesOf(m)
-		for slot := range rows.Slots(row.Present & l.wanted.Word(k.Group)) {
+		for slot := range rows.Slots(row.Present & l.wantedNodeSet.Word(k.Group)) {
 			spans = spans[:0]
 			for i, s := range row.Series[slot].Spans {
 				live := liveTime(s, base)
@@ -201,8 +203,8 @@ func (l *lister) eachLiveSeries(metrics []*metric, fn func(m *metric, node uint3
 	return nil
 }
 
-// scanGroup calls visit for the planned rows of a node group, with their events applied. Only
-// the series of wanted nodes are right, and they may have expired spans.
+// scanGroup calls visit for the planned rows of a node group, with their events applied. Only the
+// series of wanted nodes are accurate, and they may include expired spans.
 func (l *lister) scanGroup(group uint32, plan *groupPlan, visit func(rows.LivenessKey, *rows.LivenessRow) error) error {
 	if l.fold == nil {
 		l.fold = &livenessFold{base: l.cluster.Tiers.Base()}
@@ -249,7 +251,7 @@ func (l *lister) scanGroup(group uint32, plan *groupPlan, visit func(rows.Livene
 	return finishUnstored(rows.FirstTotal)
 }
 
-// rulesOf returns the rulings in force about a metric, in the order of the log.
+// rulesOf returns the active quarantine rules of a metric, in log order.
 func (l *lister) rulesOf(m *metric) []compiledRule {
 	if len(l.visibleState.quarantineRules) == 0 {
 		return nil
@@ -263,8 +265,8 @@ func (l *lister) rulesOf(m *metric) []compiledRule {
 	return nil
 }
 
-// outsideQuarantine returns the parts of spans in which the rules let the values of a node
-// count. It does not change spans, but may return them.
+// outsideQuarantine returns the parts of spans in which the node is not quarantined. It does not
+// modify spans, but may return the same slice.
 func (l *lister) outsideQuarantine(rules []compiledRule, node uint32, spans []window.Span) []window.Span {
 	live := spans
 	for i := range rules {
@@ -287,7 +289,7 @@ func (l *lister) outsideQuarantine(rules []compiledRule, node uint32, spans []wi
 	return live
 }
 
-// addSpan adds a span, which may be empty, to spans that ascend and do not touch, in place.
+// addSpan merges s, which may be empty, into a list of ascending, non-adjacent spans, in place.
 func addSpan(spans []window.Span, s window.Span) []window.Span {
 	n := len(spans)
 	switch {

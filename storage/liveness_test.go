@@ -22,7 +22,7 @@ type liveDB struct {
 }
 
 func newLiveDB(t testing.TB, format ClusterFormat, tiers window.Tiers) *liveDB {
-	db := &liveDB{DB: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manual(t)), t: t, now: 1000}
+	db := &liveDB{DB: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t)), t: t, now: 1000}
 	db.apply(&Entry{Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers, Format: format}})
 	return db
 }
@@ -45,7 +45,7 @@ func (db *liveDB) report(metric, node string, ended bool, times ...int64) {
 	}
 }
 
-// wait advances the clock in steps that do not hold expiry.
+// wait advances the clock in steps small enough not to suspend expiry.
 func (db *liveDB) wait(seconds int64) {
 	for ; seconds > 0; seconds -= 600 {
 		db.now += min(seconds, 600)
@@ -60,11 +60,11 @@ func (db *liveDB) restart() {
 	if _, err := VerifyFile(db.path); err != nil {
 		db.t.Fatal(err)
 	}
-	db.DB = mustOpen(db.t, db.path, manual(db.t))
+	db.DB = mustOpen(db.t, db.path, manualFlush(db.t))
 }
 
-// always runs check before and after a restart, which must not change the hash.
-func (db *liveDB) always(check func()) {
+// checkAcrossRestart runs check before and after a restart, which must not change the hash.
+func (db *liveDB) checkAcrossRestart(check func()) {
 	db.t.Helper()
 	check()
 	before := hashOf(db.t, db.DB)
@@ -77,7 +77,7 @@ func (db *liveDB) always(check func()) {
 
 func (db *liveDB) wantLive(f Filter, want string) {
 	db.t.Helper()
-	db.always(func() {
+	db.checkAcrossRestart(func() {
 		db.t.Helper()
 		f.Names = []string{"m"}
 		list, err := db.LiveGroups(ctx, f, nil, true)
@@ -179,7 +179,7 @@ func TestLiveness_DamageIsFound(t *testing.T) {
 		}
 		edit(t, db.path, rows.TableLiveness, rows.LivenessKey{}.Append(nil), change)
 		_, verifyErr := VerifyFile(db.path)
-		_, openErr := Open(db.path, manual(t))
+		_, openErr := Open(db.path, manualFlush(t))
 		for _, err := range []error{verifyErr, openErr} {
 			if damaged := new(DamagedError); !errors.As(err, &damaged) || damaged.Table != rows.TableLiveness {
 				t.Errorf("%s row: error %v, want damage in table liveness", name, err)
@@ -191,7 +191,7 @@ func TestLiveness_DamageIsFound(t *testing.T) {
 func TestLiveness_StateIsPinned(t *testing.T) {
 	s := state{index: 1, term: 1, livenessRows: 3, livenessSince: 4}
 	s.initTiers(1)
-	const want = "0000000000" + "0308" // no peak, removals, rulings, ... and marks; rows, start
+	const want = "0000000000" + "0308" // empty optional sections, then the liveness rows and start
 	b := s.append(nil)
 	got, err := parseState(b)
 	if !strings.HasSuffix(hex.EncodeToString(b), "00"+want) || err != nil || got.livenessRows != 3 || got.livenessSince != 4 {
@@ -218,7 +218,7 @@ func TestNeededReports(t *testing.T) {
 			t.Errorf("NeededReports(%s, ended %v, %v) = %v, want %v", node, ended, times, got, want)
 		}
 	}
-	db.always(func() {
+	db.checkAcrossRestart(func() {
 		f("values", false, []int64{90, 210}, 90, 100, 200, 210)
 		f("values", true, []int64{200}, 190, 200)
 		f("idle", false, []int64{250}, 210, 240, 250)
@@ -251,7 +251,7 @@ func TestCompleteness_MissingMeansSilentWithoutEnd(t *testing.T) {
 	db.report(oks, "sibling-reports", false, 700)
 	db.values(otherService, "beside", 700)
 	db.values(`n{job="a"}`, "other-name", 700)
-	db.always(func() {
+	db.checkAcrossRestart(func() {
 		c := completenessOf(t, db.DB, window.Query{Metric: `m{code="500"}`, Span: spanOf(600, 900)})
 		var got []string
 		for _, n := range c.MissingNodes {
@@ -261,6 +261,6 @@ func TestCompleteness_MissingMeansSilentWithoutEnd(t *testing.T) {
 		if !slices.Equal(got, want) || c.Missing != 5 || c.Expected != 10 || c.Reported != 1 || c.Estimated != 6 {
 			t.Errorf("completeness = %+v, want %v missing of 10, with 6 values", c, want)
 		}
-		sameWindows(t, db.DB, ask(t, window.Query{Metric: `m{code="500",*}`, Span: spanOf(600, 900)}))
+		sameWindows(t, db.DB, checkedQuery(t, window.Query{Metric: `m{code="500",*}`, Span: spanOf(600, 900)}))
 	})
 }

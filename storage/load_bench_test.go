@@ -8,9 +8,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// What one member spends on a row of a file that is loaded, from the log entry to
-// the rows of all tiers, as CPU time: 100 nodes with a value each in every interval
-// up to now, sorted by time or by node, 20,000 rows a batch and five batches a flush.
+// BenchmarkLoadHistory measures a member's CPU time per row of a loaded file, from the log entry to
+// the rows of all tiers. 100 nodes have one value per interval up to now, sorted by time or by
+// node. A batch has 20,000 rows, and a flush five batches.
 func BenchmarkLoadHistory(b *testing.B) {
 	const nodes, rows, perBatch = 100, 200_000, 20_000
 	for _, every := range []int64{10, 600} {
@@ -35,7 +35,7 @@ func BenchmarkLoadHistory(b *testing.B) {
 							if order == "node" {
 								node, at = i/(rows/nodes), i%(rows/nodes)
 							}
-							// Nodes are not in step with each other.
+							// The nodes' timestamps are offset from each other.
 							start := end - every*int64(rows/nodes-at) + every*int64(node)/nodes
 							x.Deltas = append(x.Deltas, Delta{
 								Metric: "rtt", Node: names[node], Start: window.TenSeconds.Floor(start), Sketch: values[i%len(values)], Count: 1,
@@ -66,11 +66,11 @@ func benchValues(b *testing.B) (sketches [][]byte) {
 	return sketches
 }
 
-// loadDB returns an empty DB of the standard tiers at a time, with all buckets before
-// it sealed.
+// loadDB returns an empty DB with the standard tiers, whose rollups are complete up to the given
+// time.
 func loadDB(b *testing.B, now int64) *DB {
 	b.Helper()
-	db := mustOpen(b, b.TempDir()+"/state.db", manual(b))
+	db := mustOpen(b, b.TempDir()+"/state.db", manualFlush(b))
 	mustApply(b, db, &Entry{
 		Index: 1, Term: 1, ClockMs: now * 1000, Kind: KindInit,
 		Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: window.StandardTiers()},

@@ -21,43 +21,46 @@ import (
 )
 
 const (
-	// MaxMarkBytes bounds the value of a mark. It is checked before the log.
+	// MaxMarkBytes bounds the value of a mark. The leader checks it before proposing the entry.
 	MaxMarkBytes = 64 << 10
 
-	// MarkMemory is how long a mark is remembered that does not change, by the clock
-	// that expiry goes by. More keeps those of senders that are gone for longer. From
-	// ClusterFormat2 on, the leader forgets such marks through the log.
+	// MarkMemory is how long an unchanged mark is kept, by the expiry clock. A larger value keeps
+	// the marks of departed senders for longer. From ClusterFormat2 on, the leader removes expired
+	// marks through the log.
 	MarkMemory = 7 * 24 * time.Hour
 )
 
-// MarkKey names a mark. It is of a hash over what names the stream.
+// MarkKey identifies a mark. It is derived from a hash of the stream's identity.
 type MarkKey = [16]byte
 
-// Mark replaces what the cluster remembers, beside values, of a stream of somebody who
-// does not number what he sends: the last point of a cumulative histogram, for example.
+// Mark is a compare-and-swap update of a replicated key-value record. Such records hold the
+// checkpoints of metric streams without sequence numbers, for example the last point of a
+// cumulative histogram.
 type Mark struct {
 	Key MarkKey
-	// Before is the MarkHash of the value that is replaced; 0 for none.
+	// Before is the MarkHash of the expected current value, or 0 if the mark must not exist.
 	Before uint64
-	// Value has at most MaxMarkBytes. An empty one forgets the mark.
+	// Value is the new value, of at most MaxMarkBytes. An empty value deletes the mark.
 	Value []byte
 }
 
-// Marked is values that are counted if every mark is as it was: all of it or nothing.
-// So it is counted once, however often it is sent, if one of its marks changes.
+// Marked is an atomic write of deltas and marks that applies only if every mark still has its
+// expected value. If it changes a mark, it is therefore ingested only once, however often it is
+// retried.
 type Marked struct {
 	Marks  []Mark
 	Deltas []Delta
 
 	// The other fields need ClusterFormat2.
 
-	// Sender is the record of the stream's sender. Unlike Marks, it may already have its
-	// new value. It is removed with the sender's last stream.
+	// Sender updates the record of the stream's sender. Unlike Marks, it also succeeds if the
+	// record already has the new value. The record is removed with the sender's last stream.
 	Sender *Mark
-	// Family, if not 0, is a family of streams that must have FamilySize members.
+	// Family, if not 0, adds the precondition that this family of streams has exactly FamilySize
+	// streams.
 	Family     uint64
 	FamilySize uint32
-	// Forget says that the streams that Marks remove are gone, and have not moved to
+	// Forget is true if the streams that Marks delete are being evicted, rather than moved to
 	// another key. This raises ForgottenMs.
 	Forget bool
 	// Reports take effect after Deltas.
@@ -72,8 +75,8 @@ func (m *Marked) Format() ClusterFormat {
 	return ClusterFormat1
 }
 
-// MarkHash returns 64 bits of the SHA-256 of a value. It is 0 for an empty value, which
-// is none, and for no other. It never changes: logs hold it.
+// MarkHash returns 64 bits of the SHA-256 of a value. It is 0 only for an empty value. The function
+// must never change, because log entries contain its results.
 func MarkHash(value []byte) uint64 {
 	if len(value) == 0 {
 		return 0
@@ -82,13 +85,13 @@ func MarkHash(value []byte) uint64 {
 	return max(1, binary.BigEndian.Uint64(sum[:]))
 }
 
-// markClockMs returns the clock by which marks expire without a log entry. It stands at 0
-// from ClusterFormat2 on.
+// markClockMs returns the clock at which marks expire implicitly. From ClusterFormat2 on it returns
+// 0, because only log entries remove marks.
 func (db *DB) markClockMs() int64 {
 	if db.cluster.Format >= ClusterFormat2 {
 		return 0
 	}
-	return db.live.expiryMs
+	return db.liveState.expiryMs
 }
 
 func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
@@ -116,21 +119,21 @@ func (db *DB) applyMarked(m *Marked, index uint64) Outcome {
 	return Outcome{Status: Applied, Index: index}
 }
 
-// setMark replaces a mark in memory, and its row with the next flush.
+// setMark updates a mark in memory, and queues its row for the next flush.
 func (db *DB) setMark(key MarkKey, value []byte) {
-	h := db.current
+	h := db.currentHead
 	h.needsFlush = true
 	h.markChanges++
 	h.bytes += int64(len(value)) + deltaOverhead
-	db.marks.set(key, value, db.live.clockMs)
+	db.marks.set(key, value, db.liveState.clockMs)
 	if len(value) == 0 {
 		h.marks[key] = nil
 		return
 	}
-	h.marks[key] = appendMark(make([]byte, 0, binary.MaxVarintLen64+len(value)), db.live.clockMs, value)
+	h.marks[key] = appendMark(make([]byte, 0, binary.MaxVarintLen64+len(value)), db.liveState.clockMs, value)
 }
 
-// dropExpiredMarks drops those that have expired.
+// dropExpiredMarks deletes the marks that have expired. It does nothing from ClusterFormat2 on.
 func (db *DB) dropExpiredMarks() {
 	clockMs := db.markClockMs()
 	if clockMs == 0 {
@@ -154,12 +157,12 @@ func parseMark(b []byte) (changedMs int64, value []byte, err error) {
 	r := binread.Reader{Rest: b}
 	changedMs = r.Varint("changed")
 	if r.Err == nil && (len(r.Rest) == 0 || len(r.Rest) > MaxMarkBytes) {
-		r.Fail("a mark of %d bytes", len(r.Rest))
+		r.Fail("mark has an invalid length of %d bytes", len(r.Rest))
 	}
 	return changedMs, r.Rest, r.Err
 }
 
-// writeMarks writes those that have changed since the last flush.
+// writeMarks writes the marks that changed in the frozen head.
 func (f *flusher) writeMarks() {
 	keys := slices.SortedFunc(maps.Keys(f.frozen.marks), compareMarks)
 	for i, key := range keys {
@@ -171,21 +174,22 @@ func (f *flusher) writeMarks() {
 		}
 	}
 	f.rowsWritten += len(keys)
-	if len(keys) > 0 && f.newState.marks == 0 && f.w.Err == nil { // a program that knows no marks may read the file again
+	// drop the empty table, so that releases without marks can read the file
+	if len(keys) > 0 && f.newState.marks == 0 && f.w.Err == nil {
 		f.w.Err = f.w.Tx.DeleteBucket([]byte(rows.TableMarks))
 	}
 }
 
 func compareMarks(a, b MarkKey) int { return bytes.Compare(a[:], b[:]) }
 
-// readMarks reads the marks of a file, of which there must be n.
+// readMarks loads the marks of a file, and checks that there are n of them.
 func readMarks(tx *bbolt.Tx, n uint32) (*markIndex, error) {
 	list := newMarks()
 	if t := tx.Bucket([]byte(rows.TableMarks)); t != nil {
 		if err := t.ForEach(func(key, value []byte) error {
 			payload, err := rows.Unseal(rows.TableMarks, key, value)
 			if err == nil && len(key) != len(MarkKey{}) {
-				err = fmt.Errorf("a key of %d bytes", len(key))
+				err = fmt.Errorf("key has an invalid length of %d bytes", len(key))
 			}
 			var changedMs int64
 			if err == nil {
@@ -201,16 +205,15 @@ func readMarks(tx *bbolt.Tx, n uint32) (*markIndex, error) {
 		}
 	}
 	if list.len() != int(n) {
-		return nil, newDamagedError(rows.TableMarks, "all", fmt.Errorf("%d records, %d are right", list.len(), n))
+		return nil, newDamagedError(rows.TableMarks, "all", fmt.Errorf("table has %d records, want %d", list.len(), n))
 	}
 	return list, nil
 }
 
-// errMarkReplaced says that a flush has replaced the value that was looked for.
-var errMarkReplaced = errors.New("moved")
+// errMarkReplaced means that a flush replaced a mark while it was being read.
+var errMarkReplaced = errors.New("mark was replaced by a flush")
 
-// Marks returns the values under some keys as they are at one applied index, nil for
-// none.
+// Marks returns the values of the keys as of one applied index. A missing mark gives nil.
 func (db *DB) Marks(ctx context.Context, keys [][16]byte) ([][]byte, error) {
 	list, err := db.CurrentMarks(ctx, keys)
 	if err != nil {
@@ -223,8 +226,8 @@ func (db *DB) Marks(ctx context.Context, keys [][16]byte) ([][]byte, error) {
 	return values, nil
 }
 
-// CurrentMarks is Marks for a caller that is going to replace them. Before is the hash of each
-// Value. The caller must not change the bytes of a Value.
+// CurrentMarks is Marks for a caller that will update the marks: Before is set to the hash of each
+// Value. The caller must not modify the bytes of a Value.
 func (db *DB) CurrentMarks(ctx context.Context, keys []MarkKey) ([]Mark, error) {
 	for {
 		list, err := db.tryReadMarks(keys)
@@ -243,27 +246,27 @@ type storedMark struct {
 	checksum uint32
 }
 
-// tryReadMarks takes the marks in the heads and the checksums of the others, and looks those up
-// in the file. The checksums reveal a flush in between.
+// tryReadMarks reads the marks that are in the heads under the lock, and the others from the file
+// without it. A checksum mismatch reveals a flush in between, and gives errMarkReplaced.
 func (db *DB) tryReadMarks(keys []MarkKey) ([]Mark, error) {
 	list, stored := make([]Mark, len(keys)), make([]storedMark, 0, len(keys))
 	db.mu.RLock()
-	err, file, index := db.checkUsable(), db.file, db.live.index
+	err, file, index := db.checkUsable(), db.file, db.liveState.index
 	for i, key := range keys {
 		list[i].Key = key
 		m := db.marks.get(key)
 		if m.hash == 0 || m.expired(db.markClockMs()) {
 			continue
 		}
-		row := db.current.marks[key]
-		if row == nil && db.flushing != nil {
-			row = db.flushing.marks[key]
+		row := db.currentHead.marks[key]
+		if row == nil && db.frozenHead != nil {
+			row = db.frozenHead.marks[key]
 		}
 		if list[i].Before = m.hash; row == nil {
 			stored = append(stored, storedMark{&list[i], m.checksum})
 			continue
 		}
-		_, value, _ := parseMark(row) // it is as appendMark made it
+		_, value, _ := parseMark(row) // cannot fail: appendMark encoded the row
 		list[i].Value = slices.Clip(value)
 	}
 	if err == nil && !file.Acquire() {
@@ -311,7 +314,7 @@ func readStoredMarks(tx *bbolt.Tx, stored []storedMark) error {
 			_, value, err = parseMark(value)
 		}
 		if err == nil && markChecksum(value) != m.checksum {
-			err = errors.New("not the value that was written")
+			err = errors.New("stored value differs from the value that was written")
 		}
 		if err != nil {
 			return newDamagedError(rows.TableMarks, "key "+rows.KeyText(m.Key[:]), err)

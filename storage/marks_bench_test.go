@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// The work of processes that send 20 cumulative histograms each, at intervals that are spread
-// evenly. Each iteration is the five seconds between two flushes: marks of 300 bytes are read
-// and replaced, and then flushed. Their keys are those of intake.StreamKey.
+// BenchmarkMarked simulates processes that each send 20 cumulative histograms, evenly spread in
+// time. One iteration is the five seconds between two flushes: marks of 300 bytes are read,
+// replaced and flushed. The keys are built like intake.StreamKey.
 func BenchmarkMarked(b *testing.B) {
 	const perProcess, perEntry = 20, 1000
 	for _, streams := range []int{10_000, 50_000, 200_000, 500_000} {
@@ -68,7 +68,7 @@ func BenchmarkMarked(b *testing.B) {
 					interval(part)
 				}
 				runtime.GC()
-				runtime.GC() // the pools of bbolt take two
+				runtime.GC() // bbolt's pools are emptied only by the second GC
 				runtime.ReadMemStats(&after)
 				marks, apply, read, flush, took, written = 0, 0, 0, 0, 0, 0
 				for part := 0; b.Loop(); part++ {
@@ -87,7 +87,8 @@ func BenchmarkMarked(b *testing.B) {
 	}
 }
 
-// bytesWritten is what the process has written to files, 0 where the system does not say.
+// bytesWritten returns the bytes that the process has written to files, or 0 if the system does not
+// report it.
 func bytesWritten() (n int64) {
 	stats, err := os.ReadFile("/proc/self/io")
 	if err != nil {

@@ -8,30 +8,32 @@ import (
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-// A mark is the checkpoint of a metric stream, the record of a sender, or the watermark of
-// forgotten streams. Values are in the heads and the file. Memory holds a hash and the
-// header of each, and indexes that are derived from the headers.
+// A mark is the checkpoint of a metric stream, the record of a sender, or the watermark of evicted
+// streams. The values are in the heads and the file. Memory holds a hash and the header of each
+// mark, and indexes derived from the headers.
 
-// markHeader is the part of a mark that stays in memory. The zero value is none.
+// markHeader is the part of a mark that stays in memory. The zero value means that the mark does
+// not exist.
 type markHeader struct {
 	key       MarkKey
 	hash      uint64
-	changedMs int64 // log clock
+	changedMs int64 // log clock of the last change
 
-	// From the header of a checkpoint. One without a header has only lastMs, which is then changedMs.
+	// These fields come from the checkpoint's header. A checkpoint without a header sets only
+	// lastMs, to changedMs.
 	lastMs         int64
 	sender, family uint64
 	group          uint32
 	ended          bool
 
-	checksum          uint32 // see markChecksum
-	inGroup, inFamily uint32 // positions in the lists of marks
+	checksum                      uint32 // see markChecksum
+	groupPosition, familyPosition uint32 // positions in the lists of markIndex.groups and markIndex.families
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// markChecksum tells whether a row has the value that the index describes, at a fraction of
-// the cost of MarkHash. It is never stored.
+// markChecksum verifies that a row matches the index, at a fraction of the cost of MarkHash. It is
+// never stored.
 func markChecksum(value []byte) uint32 { return crc32.Checksum(value, castagnoli) }
 
 // expired reports whether a mark has outlived MarkMemory at a log clock.
@@ -39,8 +41,8 @@ func (m *markHeader) expired(clockMs int64) bool {
 	return m.changedMs <= clockMs-MarkMemory.Milliseconds()
 }
 
-// activeSlotMs is the resolution at which streams count as silent. A finer one makes
-// LiveStreams slower.
+// activeSlotMs is the time resolution for counting idle streams. A smaller value makes LiveStreams
+// slower.
 const activeSlotMs = int64(time.Minute / time.Millisecond)
 
 func (m *markHeader) activitySlot() int64 { return m.lastMs / activeSlotMs }
@@ -55,16 +57,17 @@ type groupKey struct {
 // small cluster, and a smaller one needs more allocations.
 const marksPerChunk = 512
 
-// markIndex holds all marks. Each has a number, its place in chunks. Numbers and the order within a
-// list differ between members, so Apply may depend on the length of a list only.
+// markIndex is the in-memory index of all marks. Each mark has a number, which is its position in
+// chunks. Numbers and list order differ between members, so Apply may depend only on the length of
+// a list.
 type markIndex struct {
-	numbers keyIndex[MarkKey]
-	chunks  []*[marksPerChunk]markHeader
-	free    []uint32 // numbers of removed marks
+	numbers     keyIndex[MarkKey]
+	chunks      []*[marksPerChunk]markHeader
+	freeNumbers []uint32 // numbers of removed marks
 
-	streams  int            // checkpoints among the marks
-	active   map[int64]int  // streams that have not ended, by slot
-	senders  map[uint64]int // streams by sender
+	streams  int            // number of marks that are checkpoints
+	active   map[int64]int  // number of streams that have not ended, by activity slot
+	senders  map[uint64]int // number of streams per sender
 	groups   map[groupKey][]uint32
 	families map[uint64][]uint32
 
@@ -80,16 +83,16 @@ func newMarks() *markIndex {
 
 func (t *markIndex) len() int { return t.numbers.count }
 
-func (t *markIndex) at(number uint32) *markHeader {
+func (t *markIndex) headerAt(number uint32) *markHeader {
 	return &t.chunks[number/marksPerChunk][number%marksPerChunk]
 }
 
-func (t *markIndex) keyAt(number uint32) MarkKey { return t.at(number).key }
+func (t *markIndex) keyAt(number uint32) MarkKey { return t.headerAt(number).key }
 
-// get returns a copy of a mark, or the zero mark.
+// get returns a copy of a mark's header, or the zero value if the mark does not exist.
 func (t *markIndex) get(key MarkKey) markHeader {
 	if number, ok := t.numbers.find(key, t.keyAt); ok {
-		return *t.at(number)
+		return *t.headerAt(number)
 	}
 	return markHeader{}
 }
@@ -110,8 +113,8 @@ func (t *markIndex) all() iter.Seq[*markHeader] {
 // allocate returns the number for a new key.
 func (t *markIndex) allocate(key MarkKey) uint32 {
 	number := uint32(t.numbers.count)
-	if last := len(t.free) - 1; last >= 0 {
-		number, t.free = t.free[last], t.free[:last]
+	if last := len(t.freeNumbers) - 1; last >= 0 {
+		number, t.freeNumbers = t.freeNumbers[last], t.freeNumbers[:last]
 	} else if int(number) == len(t.chunks)*marksPerChunk {
 		t.chunks = append(t.chunks, new([marksPerChunk]markHeader))
 	}
@@ -119,11 +122,11 @@ func (t *markIndex) allocate(key MarkKey) uint32 {
 	return number
 }
 
-// IsStreamKey reports whether key may be that of a checkpoint. The others are reserved.
+// IsStreamKey reports whether key can identify a checkpoint. All other keys are reserved.
 func IsStreamKey(key MarkKey) bool { return key != watermarkKey && !metricstream.IsSenderKey(key) }
 
-// hash returns that of a mark at a log clock, 0 if there is none. That a mark has expired
-// is a function of the clock alone: dropExpiredMarks only gives memory back.
+// hash returns the MarkHash of a mark, or 0 if it does not exist or has expired at clockMs. Expiry
+// depends only on the clock; dropExpiredMarks merely frees the space.
 func (t *markIndex) hash(key MarkKey, clockMs int64) uint64 {
 	if m := t.get(key); !m.expired(clockMs) {
 		return m.hash
@@ -131,7 +134,7 @@ func (t *markIndex) hash(key MarkKey, clockMs int64) uint64 {
 	return 0
 }
 
-// preconditionsHold reports whether all conditions of m hold.
+// preconditionsHold reports whether all compare-and-swap conditions of m hold.
 func (t *markIndex) preconditionsHold(m *Marked, clockMs int64) bool {
 	for i := range m.Marks {
 		if t.hash(m.Marks[i].Key, clockMs) != m.Marks[i].Before {
@@ -160,14 +163,14 @@ func (t *markIndex) set(key MarkKey, value []byte, changedMs int64) {
 		}
 	case exists:
 		t.numbers.remove(key, t.keyAt)
-		t.free = append(t.free, number)
+		t.freeNumbers = append(t.freeNumbers, number)
 	default:
 		return
 	}
 	if IsStreamKey(key) {
 		t.reindex(number, &m)
 	}
-	*t.at(number) = m
+	*t.headerAt(number) = m
 }
 
 func newMarkHeader(key MarkKey, value []byte, changedMs int64) markHeader {
@@ -183,47 +186,47 @@ func newMarkHeader(key MarkKey, value []byte, changedMs int64) markHeader {
 
 // reindex updates the indexes for a checkpoint that is about to be replaced by m.
 func (t *markIndex) reindex(number uint32, m *markHeader) {
-	old := t.at(number)
+	old := t.headerAt(number)
 	t.adjustStreamCounts(old, -1)
 	t.adjustStreamCounts(m, 1)
 	if old.sender != m.sender {
 		if old.sender != 0 {
-			addTo(t.senders, old.sender, -1)
+			adjustCount(t.senders, old.sender, -1)
 		}
 		if m.sender != 0 {
-			addTo(t.senders, m.sender, 1)
+			adjustCount(t.senders, m.sender, 1)
 		}
 	}
-	m.inGroup, m.inFamily = old.inGroup, old.inFamily
+	m.groupPosition, m.familyPosition = old.groupPosition, old.familyPosition
 	if from, to := (groupKey{old.sender, old.group}), (groupKey{m.sender, m.group}); from != to {
 		if from.group != 0 {
-			t.at(swapRemove(t.groups, from, old.inGroup)).inGroup = old.inGroup
+			t.headerAt(swapRemove(t.groups, from, old.groupPosition)).groupPosition = old.groupPosition
 		}
 		if to.group != 0 {
-			m.inGroup, t.groups[to] = uint32(len(t.groups[to])), append(t.groups[to], number)
+			m.groupPosition, t.groups[to] = uint32(len(t.groups[to])), append(t.groups[to], number)
 		}
 	}
 	if old.family != m.family {
 		if old.family != 0 {
-			t.at(swapRemove(t.families, old.family, old.inFamily)).inFamily = old.inFamily
+			t.headerAt(swapRemove(t.families, old.family, old.familyPosition)).familyPosition = old.familyPosition
 		}
 		if m.family != 0 {
-			m.inFamily, t.families[m.family] = uint32(len(t.families[m.family])), append(t.families[m.family], number)
+			m.familyPosition, t.families[m.family] = uint32(len(t.families[m.family])), append(t.families[m.family], number)
 		}
 	}
 }
 
-// adjustStreamCounts adds n to the counters of streams for a checkpoint, if it exists.
+// adjustStreamCounts adds n to the stream counters for a checkpoint, if it exists.
 func (t *markIndex) adjustStreamCounts(m *markHeader, n int) {
 	if m.hash == 0 {
 		return
 	}
 	if t.streams += n; !m.ended {
-		addTo(t.active, m.activitySlot(), n)
+		adjustCount(t.active, m.activitySlot(), n)
 	}
 }
 
-func addTo[K comparable](counts map[K]int, key K, n int) {
+func adjustCount[K comparable](counts map[K]int, key K, n int) {
 	if n += counts[key]; n == 0 {
 		delete(counts, key)
 	} else {
@@ -231,7 +234,8 @@ func addTo[K comparable](counts map[K]int, key K, n int) {
 	}
 }
 
-// swapRemove removes position at from a list by moving the last number there, which it returns.
+// swapRemove removes position at from a list by moving the last number there, and returns that
+// number.
 func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved uint32) {
 	list := lists[name]
 	last := len(list) - 1
@@ -246,13 +250,13 @@ func swapRemove[K comparable](lists map[K][]uint32, name K, at uint32) (moved ui
 // members returns the last limit streams of a list, which are mostly the newest.
 func (t *markIndex) members(list []uint32, limit int) (members []metricstream.Member, total int) {
 	for _, number := range list[max(0, len(list)-limit):] {
-		m := t.at(number)
+		m := t.headerAt(number)
 		members = append(members, metricstream.Member{Key: m.key, Sender: m.sender})
 	}
 	return members, len(list)
 }
 
-// markRecord is a mark as hashes of the content have it.
+// markRecord is the part of a mark that the content hash covers.
 type markRecord struct {
 	key       MarkKey
 	hash      uint64

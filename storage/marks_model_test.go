@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// markMachine runs a DB beside a map of its marks. Its log clock is never held, so that
-// expiry goes by the clock of the last entry.
+// markMachine compares a DB with a map of its marks. It never suspends expiry, so the expiry clock
+// is the clock of the last entry.
 type markMachine struct {
 	fileMachine
 	marks   map[MarkKey]modelMark
@@ -25,7 +25,7 @@ type modelMark struct {
 
 var markKeys = []MarkKey{{1}, {1, 15: 1}, {2}, {255}}
 
-// value returns what is remembered under a key.
+// value returns the expected value of a key.
 func (m *markMachine) value(key MarkKey) string {
 	k := m.marks[key]
 	if time.Duration(m.clockMs-k.changedMs)*time.Millisecond >= MarkMemory {
@@ -78,14 +78,14 @@ func (m *markMachine) apply() {
 	}
 }
 
-// pass lets days go by, often so many that marks are about to be forgotten, or just are.
-func (m *markMachine) pass() {
+// advanceClock advances by days, often to just before or after the expiry of a mark.
+func (m *markMachine) advanceClock() {
 	m.clockMs += rapid.SampledFrom([]time.Duration{50 * time.Hour, MarkMemory - time.Second, MarkMemory}).Draw(m.t, "time").Milliseconds()
 	m.append(&Entry{Kind: KindAcceptClock})
 }
 
-// goBack puts the clock back. What is forgotten by then stays so.
-func (m *markMachine) goBack() {
+// rewindClock rewinds the clock. Marks that have expired stay expired.
+func (m *markMachine) rewindClock() {
 	ms := m.clockMs - rapid.Int64Range(1, 5*24).Draw(m.t, "hours")*time.Hour.Milliseconds()
 	if m.db.CheckSetClock(ms) != nil {
 		return
@@ -110,7 +110,7 @@ func (m *markMachine) flush() {
 	m.db.onFrozen, m.db.onCommit = nil, nil
 }
 
-// crash goes on with the file as it is on disk, and replays the log.
+// crash reopens the file as it is on disk, and replays the log.
 func (m *markMachine) crash() {
 	path := m.newPath()
 	copyFile(m.t, m.db.path, path)
@@ -142,8 +142,8 @@ func (m *markMachine) compare(db *DB) {
 	}
 }
 
-// end compares with a member that got the log at once, and never flushed.
-func (m *markMachine) end() {
+// compareWithReplay compares the DB with a member that applied the whole log without flushing.
+func (m *markMachine) compareWithReplay() {
 	flushed, _, err := m.db.Hash(context.Background())
 	if err != nil {
 		m.t.Fatalf("Hash: %v", err)
@@ -186,14 +186,14 @@ func TestMarks_AnyInterleaving(t *testing.T) {
 		rt.Repeat(map[string]func(*rapid.T){
 			"apply":   func(*rapid.T) { m.apply() },
 			"more":    func(*rapid.T) { m.apply() },
-			"pass":    func(*rapid.T) { m.pass() },
-			"back":    func(*rapid.T) { m.goBack() },
+			"pass":    func(*rapid.T) { m.advanceClock() },
+			"back":    func(*rapid.T) { m.rewindClock() },
 			"flush":   func(*rapid.T) { m.flush() },
 			"crash":   func(*rapid.T) { m.crash() },
 			"restart": func(*rapid.T) { m.restart() },
 			"install": func(*rapid.T) { m.install(m.entries) },
 			"":        func(*rapid.T) { m.check() },
 		})
-		m.end()
+		m.compareWithReplay()
 	})
 }

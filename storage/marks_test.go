@@ -14,7 +14,7 @@ func marked(index uint64, clockMs int64, list ...Marked) *Entry {
 	return &Entry{Index: index, Term: 1, ClockMs: clockMs, Kind: KindMarked, Marked: list}
 }
 
-// marksOf returns what is remembered under some keys.
+// marksOf returns the values of the given keys.
 func marksOf(t testing.TB, db *DB, keys ...MarkKey) [][]byte {
 	t.Helper()
 	values, err := db.Marks(ctx, keys)
@@ -24,7 +24,7 @@ func marksOf(t testing.TB, db *DB, keys ...MarkKey) [][]byte {
 	return values
 }
 
-func TestMarked_CountsOnlyWhatIsAsItWas(t *testing.T) {
+func TestMarked_IsCompareAndSwap(t *testing.T) {
 	db := newDB(t)
 	a, b := MarkKey{1}, MarkKey{2}
 	index := uint64(1)
@@ -58,8 +58,8 @@ func TestMarked_CountsOnlyWhatIsAsItWas(t *testing.T) {
 	}
 }
 
-// A flush that commits while Marks looks into the file changes nothing of its answer,
-// and the next one is of the next state.
+// A flush that commits while Marks reads the file does not change its result. The next call sees
+// the new state.
 func TestMarks_FlushBetweenItsSteps(t *testing.T) {
 	db := newDB(t)
 	a, b := MarkKey{1}, MarkKey{2}
@@ -76,7 +76,7 @@ func TestMarks_FlushBetweenItsSteps(t *testing.T) {
 	}
 }
 
-func TestMarks_DamageIsNamed(t *testing.T) {
+func TestMarks_DamageIsReported(t *testing.T) {
 	key := MarkKey{1}
 	f := func(change func([]byte) []byte, words string) {
 		t.Helper()
@@ -86,7 +86,7 @@ func TestMarks_DamageIsNamed(t *testing.T) {
 			t.Fatal(err)
 		}
 		edit(t, db.path, rows.TableMarks, key[:], change)
-		_, opened := Open(db.path, manual(t))
+		_, opened := Open(db.path, manualFlush(t))
 		_, verified := VerifyFile(db.path)
 		for _, err := range []error{opened, verified} {
 			var damaged *DamagedError
@@ -96,23 +96,25 @@ func TestMarks_DamageIsNamed(t *testing.T) {
 		}
 	}
 	f(func(b []byte) []byte { b[3] ^= 1; return b }, "key 01000000000000000000000000000000: wrong checksum")
-	f(func([]byte) []byte { return nil }, "1 records, 2 are right")
+	f(func([]byte) []byte { return nil }, "1 records, want 2")
 }
 
-// A program that knows no marks refuses a file with some, and reads it again without.
+// A release without marks rejects a file that has some, and can read it again once they are
+// deleted.
 func TestMarks_LeaveNothingBehind(t *testing.T) {
 	db := newDB(t)
 	key, value := MarkKey{1}, []byte("one")
 	mustFlush(t, db)
-	before := db.stored.append(nil)
+	before := db.storedState.append(nil)
 	mustApply(t, db, marked(2, 1000, Marked{Marks: []Mark{{key, 0, value}}}))
 	mustFlush(t, db)
-	if state := db.stored.append(nil); string(state[len(state)-5:]) != "\x00\x00\x00\x00\x01" {
+	if state := db.storedState.append(nil); string(state[len(state)-5:]) != "\x00\x00\x00\x00\x01" {
 		t.Errorf("state = %x, want one mark at its end", state)
 	}
 	mustApply(t, db, marked(3, 1000, Marked{Marks: []Mark{{key, MarkHash(value), nil}}}))
 	mustFlush(t, db)
-	if after := db.stored.append(nil); string(after[1:]) != string(before[1:]) { // all but the index
+	// compare everything except the index
+	if after := db.storedState.append(nil); string(after[1:]) != string(before[1:]) {
 		t.Errorf("state = %x, want %x", after, before)
 	}
 	if err := db.file.View(func(tx *bbolt.Tx) error {

@@ -25,17 +25,18 @@ const migrationSuffix = ".migrate"
 // migrationLogEvery is the time between two log messages about progress.
 const migrationLogEvery = 5 * time.Second
 
-// ErrNoRoom is returned if the disk has no room for the converted copy of a file of an earlier release.
+// ErrNoRoom is returned if there is not enough free disk space to migrate a file of an earlier
+// release.
 var ErrNoRoom = errors.New("not enough free disk")
 
 // MigrationBytes returns an upper bound on the free disk that Migrate needs. It is 0 for a file
 // of the current layout, and for one that is missing, unreadable or open for writing.
 func MigrationBytes(path string) int64 {
 	g, err := boltfile.OpenToRead(path)
-	if err != nil || g.Check() != nil { // which closes it
+	if err != nil || g.Check() != nil { // a failed Check closes the file
 		return 0
 	}
-	defer func() { _ = g.Close() }() // it was only read
+	defer func() { _ = g.Close() }() // the file was only read
 	if !hasOldLayout(g) {
 		return 0
 	}
@@ -43,12 +44,12 @@ func MigrationBytes(path string) int64 {
 	return copyBytes(size - free)
 }
 
-// Migrate converts a state file that an earlier release wrote, and that nobody has open, to the
-// current layout. It does nothing to a current file. Open and Replace do so by themselves.
+// Migrate converts a state file of an earlier release to the current layout. The file must not be
+// open. A current file is left unchanged. Open and Replace migrate automatically.
 //
 // It needs free disk space of about the size of the file, and checks that first. After an error or
-// a crash the file is either unchanged or converted whole. Earlier releases refuse a converted file.
-// log receives the progress, and may be nil.
+// a crash the file is either unchanged or fully converted. Earlier releases reject a converted
+// file. log receives the progress, and may be nil.
 func Migrate(ctx context.Context, path string, log *slog.Logger) error {
 	if _, err := os.Stat(path); err != nil {
 		return err
@@ -66,12 +67,12 @@ func Migrate(ctx context.Context, path string, log *slog.Logger) error {
 	return g.Close()
 }
 
-// migrateIfNeeded returns g if it has the current layout, and otherwise the file that has replaced it.
-// It closes g unless it returns it.
+// migrateIfNeeded returns g if it has the current layout, and otherwise the converted file that has
+// replaced it. It closes g unless it returns it.
 func migrateIfNeeded(ctx context.Context, g *boltfile.File, open boltfile.OpenFunc, log *slog.Logger) (*boltfile.File, error) {
 	path := g.Path()
 	if err := removeCopies(path); err != nil {
-		log.Warn("the copy of an interrupted migration cannot be removed", "path", path, "error", err)
+		log.Warn("cannot remove the temporary file of an interrupted migration", "path", path, "error", err)
 	}
 	if !hasOldLayout(g) {
 		return g, nil
@@ -92,7 +93,7 @@ func migrateIfNeeded(ctx context.Context, g *boltfile.File, open boltfile.OpenFu
 	}
 	switch {
 	case errors.As(err, new(*DamagedError)):
-		err = fmt.Errorf("%w; the file is unchanged: go on with the previous release, or start this member from a backup or an empty directory", err)
+		err = fmt.Errorf("%w; the file is unchanged: continue with the previous release, or start this member from a backup or an empty directory", err)
 		fallthrough
 	case err != nil:
 		return nil, errors.Join(fmt.Errorf("migrate %s: %w", path, err), g.Close())
@@ -119,7 +120,8 @@ func removeCopies(path string) error {
 	return err
 }
 
-// hasOldLayout is false for a file whose format cannot be read, which loading it then reports.
+// hasOldLayout reports whether a file needs migration. It is false if the format cannot be read;
+// loading the file then reports the error.
 func hasOldLayout(g *boltfile.File) (old bool) {
 	err := fileops.Guard(func() error {
 		return g.View(func(tx *bbolt.Tx) error {
@@ -139,11 +141,12 @@ var freeDisk = func(dir string) int64 {
 
 const mebibyte = 1 << 20
 
-// copyBytes bounds the size of the converted copy of so many bytes. Large sketches do not
-// shrink, and may fill their pages a little less.
+// copyBytes returns an upper bound on the size of the converted copy of a file with usedBytes of
+// data. Large sketches do not shrink, and may fill their pages a little less.
 func copyBytes(usedBytes int64) int64 { return usedBytes + usedBytes/10 + mebibyte }
 
-// checkFreeSpace returns ErrNoRoom unless a directory has room for the converted copy of so many bytes.
+// checkFreeSpace returns ErrNoRoom unless dir has enough free space for the converted copy of
+// usedBytes.
 func checkFreeSpace(dir string, usedBytes int64) error {
 	need := copyBytes(usedBytes)
 	if free := freeDisk(dir); free >= 0 && free < need {
@@ -153,22 +156,23 @@ func checkFreeSpace(dir string, usedBytes int64) error {
 	return nil
 }
 
-// temporaryCopy converts the file of c into a temporary one, and returns its path. That lies beside
-// the file if possible, and otherwise in the system's temporary directory. The caller removes it.
+// temporaryCopy converts the file of c into a temporary file, and returns its path. The copy is
+// placed beside the original if possible, and otherwise in the system's temporary directory. The
+// caller removes it.
 func temporaryCopy(c *conversion) (path string, err error) {
 	var file *os.File
-	var refusals []error
-	for _, dir := range []string{filepath.Dir(c.from.Path()), os.TempDir()} {
+	var dirErrs []error
+	for _, dir := range []string{filepath.Dir(c.sourceFile.Path()), os.TempDir()} {
 		if err = checkFreeSpace(dir, c.usedBytes); err == nil {
-			file, err = os.CreateTemp(dir, filepath.Base(c.from.Path())+".*"+migrationSuffix)
+			file, err = os.CreateTemp(dir, filepath.Base(c.sourceFile.Path())+".*"+migrationSuffix)
 		}
-		if refusals = append(refusals, err); err == nil {
+		if dirErrs = append(dirErrs, err); err == nil {
 			break
 		}
 	}
 	if err != nil {
-		return "", fmt.Errorf("a file of an earlier release is read through a converted copy, and there is no place for one (TMPDIR names another): %w",
-			errors.Join(refusals...))
+		return "", fmt.Errorf("a file of an earlier release is read through a converted copy, which could not be created (set TMPDIR to use another directory): %w",
+			errors.Join(dirErrs...))
 	}
 	path = file.Name()
 	var into *boltfile.File

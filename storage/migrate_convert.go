@@ -3,8 +3,10 @@ package storage
 import (
 	"bytes"
 	"cmp"
+	"container/heap"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -18,25 +20,25 @@ import (
 )
 
 // conversion copies a file of layout 1 into an empty file. It verifies every record that it
-// encodes anew, and that no fleet row is missing: new checksums must not vouch for old damage.
+// re-encodes, and that no fleet row is missing, so that new checksums do not hide old corruption.
 // Other records keep their checksums.
 type conversion struct {
-	ctx       context.Context
-	from      *boltfile.File
-	progress  func()                    // called now and then
-	onCorrupt func(*DamagedError) error // the record is left out if it returns nil
-	txBytes   int64                     // read for each transaction of the copy
+	ctx        context.Context
+	sourceFile *boltfile.File
+	progress   func()                    // called periodically
+	onCorrupt  func(*DamagedError) error // if it returns nil, the corrupt record is skipped
+	txBytes    int64                     // input bytes per output transaction
 
-	usedBytes, readBytes int64 // of the old file
+	usedBytes, readBytes int64 // size of the old file's data, and how much has been read
 	records              uint64
-	table                string // at hand
+	table                string // table being converted
 
-	old       *bbolt.Tx
-	state     state
-	into      *boltfile.File
-	w         *rows.Writer
-	committed int64 // readBytes at the last commit
-	compact   []byte
+	sourceTx       *bbolt.Tx
+	state          state
+	destFile       *boltfile.File
+	w              *rows.Writer
+	committedBytes int64 // readBytes at the last commit
+	compact        []byte
 }
 
 // conversionTxBytes bounds the memory of a conversion.
@@ -45,7 +47,7 @@ const conversionTxBytes = 16 << 20
 func newConversion(ctx context.Context, from *boltfile.File) *conversion {
 	size, free := from.SizeAndFree()
 	return &conversion{
-		ctx: ctx, from: from, usedBytes: size - free, txBytes: conversionTxBytes,
+		ctx: ctx, sourceFile: from, usedBytes: size - free, txBytes: conversionTxBytes,
 		progress: func() {}, onCorrupt: func(d *DamagedError) error { return d },
 	}
 }
@@ -54,16 +56,16 @@ func newConversion(ctx context.Context, from *boltfile.File) *conversion {
 func (c *conversion) percent() int64 { return min(99, 100*c.readBytes/max(1, c.usedBytes)) }
 
 func (c *conversion) run(into *boltfile.File) error {
-	return c.from.View(func(tx *bbolt.Tx) error {
-		c.old, c.into, c.table = tx, into, "pages"
+	return c.sourceFile.View(func(tx *bbolt.Tx) error {
+		c.sourceTx, c.destFile, c.table = tx, into, "pages"
 		alive := func() error { c.progress(); return c.ctx.Err() }
-		if err := boltfile.CheckPages(tx, c.from.Disk, true, alive); err != nil {
+		if err := boltfile.CheckPages(tx, c.sourceFile.Disk, true, alive); err != nil {
 			return cmp.Or(c.ctx.Err(), error(newDamagedError("all", "pages", err)))
 		}
 		if err := c.begin(); err != nil {
 			return err
 		}
-		// After a commit this does nothing.
+		// Rollback does nothing after a commit.
 		defer func() { _ = c.w.Tx.Rollback() }()
 		if err := c.convert(); err != nil {
 			return err
@@ -73,7 +75,7 @@ func (c *conversion) run(into *boltfile.File) error {
 }
 
 func (c *conversion) begin() error {
-	tx, err := c.into.Begin(true)
+	tx, err := c.destFile.Begin(true)
 	if err == nil {
 		c.w = newWriter(tx)
 	}
@@ -84,19 +86,19 @@ func (c *conversion) commit() error {
 	if err := c.w.Flush(); err != nil {
 		return err
 	}
-	c.committed = c.readBytes
+	c.committedBytes = c.readBytes
 	if err := c.w.Tx.Commit(); err != nil {
 		return err
 	}
-	// If that fails, the pages stay in memory until the system wants them.
-	_, _ = c.from.ReleaseMapped(), c.into.ReleaseMapped()
+	// A failure is harmless: the kernel reclaims the pages when it needs them.
+	_, _ = c.sourceFile.ReleaseMapped(), c.destFile.ReleaseMapped()
 	return nil
 }
 
 // advance counts a value of the old file, and begins a new transaction when one is due.
 func (c *conversion) advance(key, value []byte) error {
-	const elementBytes = 16 // that bbolt adds
-	if c.readBytes += int64(elementBytes + len(key) + len(value)); c.readBytes-c.committed < c.txBytes {
+	const elementBytes = 16 // bbolt's overhead per key
+	if c.readBytes += int64(elementBytes + len(key) + len(value)); c.readBytes-c.committedBytes < c.txBytes {
 		return c.w.Err
 	}
 	c.progress()
@@ -106,9 +108,9 @@ func (c *conversion) advance(key, value []byte) error {
 	return c.begin()
 }
 
-// eachValue calls fn for the values of a table. An error of fn is damage.
+// eachValue calls fn for each value of a table. An error from fn is reported as corruption.
 func (c *conversion) eachValue(table string, fn func(key, value []byte) error) error {
-	t := c.old.Bucket([]byte(table))
+	t := c.sourceTx.Bucket([]byte(table))
 	if c.table = table; t == nil {
 		return nil
 	}
@@ -117,7 +119,7 @@ func (c *conversion) eachValue(table string, fn func(key, value []byte) error) e
 	})
 }
 
-// reportRecord hands over an error about a record of the table at hand, if there is one.
+// reportRecord counts a record of the current table, and passes a non-nil err to onCorrupt.
 func (c *conversion) reportRecord(key []byte, err error) error {
 	if c.records++; err == nil {
 		return nil
@@ -126,26 +128,26 @@ func (c *conversion) reportRecord(key []byte, err error) error {
 }
 
 func (c *conversion) convert() (err error) {
-	if c.state, err = readState(c.old); err != nil {
+	if c.state, err = readState(c.sourceTx); err != nil {
 		return err
 	}
-	cluster, err := readCluster(c.old)
+	cluster, err := readCluster(c.sourceTx)
 	if err != nil {
 		return err
 	}
 	for _, table := range []string{rows.TableMetrics, rows.TableSeries} {
-		if c.old.Bucket([]byte(table)) == nil {
+		if c.sourceTx.Bucket([]byte(table)) == nil {
 			return newDamagedError(table, "all", rows.ErrNoTable)
 		}
 	}
 	if len(c.state.rolledUp) != len(cluster.Tiers) {
-		return newDamagedError(rows.TableMeta, metaState, errors.New("not the tiers of the cluster"))
+		return newDamagedError(rows.TableMeta, metaState, errors.New("number of tiers differs from the cluster settings"))
 	}
 	converted := []string{rows.TableSeries, rows.TableProducers}
 	for _, t := range cluster.Tiers {
 		converted = append(converted, rows.TierTables(t.Width)...)
 	}
-	if err := c.copyOthers(converted); err != nil {
+	if err := c.copyUnchangedTables(converted); err != nil {
 		return err
 	}
 	c.w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, cluster.Format))
@@ -167,9 +169,9 @@ func (c *conversion) convert() (err error) {
 	return nil
 }
 
-// copyOthers copies the tables that are the same in both layouts.
-func (c *conversion) copyOthers(converted []string) error {
-	return c.old.ForEach(func(name []byte, t *bbolt.Bucket) error {
+// copyUnchangedTables copies the tables that are the same in both layouts.
+func (c *conversion) copyUnchangedTables(converted []string) error {
+	return c.sourceTx.ForEach(func(name []byte, t *bbolt.Bucket) error {
 		table := string(name)
 		switch {
 		case t == nil:
@@ -179,14 +181,14 @@ func (c *conversion) copyOthers(converted []string) error {
 		}
 		c.w.Table(table)
 		return c.eachValue(table, func(key, value []byte) error {
-			c.w.PutSealed(table, key, value) // the old file does not grow, so its mapping stays
+			c.w.PutSealed(table, key, value) // value stays valid, because the old file is never remapped
 			return nil
 		})
 	})
 }
 
 func (c *conversion) convertProducers() error {
-	b, err := readChecksummed(c.old, rows.TableProducers, layout1.ProducersKey)
+	b, err := readChecksummed(c.sourceTx, rows.TableProducers, layout1.ProducersKey)
 	if err != nil {
 		return err
 	}
@@ -197,7 +199,8 @@ func (c *conversion) convertProducers() error {
 	byAge := func(a, b ProducerID) int {
 		return cmp.Or(cmp.Compare(t.producers[a].lastMs, t.producers[b].lastMs), bytes.Compare(a[:], b[:]))
 	}
-	for _, id := range slices.SortedFunc(maps.Keys(t.producers), byAge) { // so that the live ones share rows
+	// sort by age, so that live producers share rows
+	for _, id := range slices.SortedFunc(maps.Keys(t.producers), byAge) {
 		t.markDirty(id)
 	}
 	t.write(c.w)
@@ -229,7 +232,8 @@ func (c *conversion) convertSeries() error {
 	})
 }
 
-// convertNodes does not look for missing rows. Fleet rows name them in either layout.
+// convertNodes converts the node rows of a tier. It need not look for missing rows, because the
+// fleet rows reveal them in either layout.
 func (c *conversion) convertNodes(w window.Width) error {
 	return c.eachInBlocks(rows.NodeTable(w), func(key, value []byte) error {
 		k, err := rows.ParseKey(key)
@@ -243,12 +247,147 @@ func (c *conversion) convertNodes(w window.Width) error {
 	})
 }
 
-// compactSketch verifies a standard encoding, and returns its compact form until the next call.
+// compactSketch verifies a sketch in standard encoding and returns its compact encoding, which is
+// valid until the next call.
 func (c *conversion) compactSketch(encoded []byte) (_ []byte, err error) {
-	// AppendCompact alone would take a damaged first byte for that of a compact form.
+	// AppendCompact alone could mistake a corrupt first byte for the compact encoding.
 	if _, err := sketch.ReadHeader(encoded); err != nil {
 		return nil, err
 	}
 	c.compact, err = sketch.AppendCompact(c.compact[:0], encoded)
 	return c.compact, err
+}
+
+// Layout 1 sorts fleet rows by metric, and the new one by span first. The conversion merges the
+// metrics span by span, so that it only appends to the new tables.
+
+// fleetProgress tracks the conversion of one metric's fleet rows.
+type fleetProgress struct {
+	metric        uint32
+	nextStart     int64     // start of the next row
+	chunkStart    int64     // start of the chunk span that contains next
+	convertedEnds rows.Ends // first and last unexpired row converted so far
+}
+
+// fleetProgressHeap is a heap by span and metric.
+type fleetProgressHeap []*fleetProgress
+
+func (h fleetProgressHeap) Len() int      { return len(h) }
+func (h fleetProgressHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
+func (h fleetProgressHeap) Less(i, j int) bool {
+	return cmp.Or(cmp.Compare(h[i].chunkStart, h[j].chunkStart), cmp.Compare(h[i].metric, h[j].metric)) < 0
+}
+func (h *fleetProgressHeap) Push(x any) { *h = append(*h, x.(*fleetProgress)) }
+func (h *fleetProgressHeap) Pop() any {
+	last := (*h)[len(*h)-1]
+	*h = (*h)[:len(*h)-1]
+	return last
+}
+
+// fleetConversion converts the fleet rows of one tier.
+type fleetConversion struct {
+	*conversion
+	width  window.Width
+	cutoff int64 // earlier rows have expired and may be missing
+	cursor *bbolt.Cursor
+}
+
+func (c *conversion) convertFleet(tier int, w window.Width) error {
+	c.table = rows.FleetTable(w)
+	// set the watermark, so that finished spans are written as chunks
+	if _, _, err := c.w.Fleet(w).Pack(c.state.closedBefore(tier), c.state.closedBefore(tier), 0); err != nil {
+		return err
+	}
+	f := fleetConversion{conversion: c, width: w, cutoff: c.state.dropCutoffs(true)[tier]}
+	all := make(map[uint32]*fleetProgress)
+	var pending fleetProgressHeap
+	if t := c.sourceTx.Bucket([]byte(c.table)); t != nil {
+		f.cursor = t.Cursor()
+		for n := range c.state.metricNumbers {
+			m := &fleetProgress{metric: n, nextStart: 2 * window.MinTime}
+			if key, _ := f.cursor.Seek(layout1.FleetKey(n, m.nextStart)); f.moveTo(m, key) {
+				all[n], pending = m, append(pending, m)
+			}
+		}
+	}
+	for heap.Init(&pending); len(pending) > 0; {
+		more, err := f.convertChunk(pending[0])
+		switch {
+		case err != nil:
+			return err
+		case more:
+			heap.Fix(&pending, 0)
+		default:
+			heap.Pop(&pending)
+		}
+	}
+	return f.checkEnds(tier, all)
+}
+
+// moveTo makes key the next row of m. It returns false if the key is corrupt or belongs to another
+// metric; checkEnds later detects any missing rows.
+func (f *fleetConversion) moveTo(m *fleetProgress, key []byte) bool {
+	metric, start, err := layout1.ParseFleetKey(key)
+	if err != nil || metric != m.metric || start < m.nextStart {
+		return false
+	}
+	m.nextStart, m.chunkStart = start, (rows.ChunkBuckets * f.width).Floor(start)
+	return true
+}
+
+// convertChunk converts the rows of a metric in the span of its next row, and reports whether it has more.
+func (f *fleetConversion) convertChunk(m *fleetProgress) (more bool, err error) {
+	span := m.chunkStart
+	for key, value := f.cursor.Seek(layout1.FleetKey(m.metric, m.nextStart)); f.moveTo(m, key); key, value = f.cursor.Next() {
+		if m.chunkStart > span {
+			return true, nil
+		}
+		if err := cmp.Or(f.reportRecord(key, f.convertRow(m, key, value)), f.advance(key, value)); err != nil {
+			return false, err
+		}
+		m.nextStart++
+	}
+	return false, nil
+}
+
+func (f *fleetConversion) convertRow(m *fleetProgress, key, value []byte) error {
+	seen := m.convertedEnds
+	if m.nextStart >= f.cutoff {
+		m.convertedEnds.Extend(m.nextStart)
+	}
+	row, gap, err := layout1.ParseFleetRow(f.table, key, value)
+	if err == nil {
+		row.Sketch, err = f.compactSketch(row.Sketch)
+	}
+	previous := m.nextStart - gap*int64(f.width)
+	switch {
+	case err != nil:
+		return err
+	case f.width.Floor(m.nextStart) != m.nextStart:
+		return errors.New("row time is not the start of a bucket")
+	case seen.Some && previous != seen.Last, !seen.Some && gap > 0 && previous >= f.cutoff:
+		return errors.New("a row before this one is missing")
+	}
+	f.w.Fleet(f.width).Put(m.metric, m.nextStart, row)
+	return nil
+}
+
+// checkEnds checks that the last row of each metric is the one that its record names.
+func (f *fleetConversion) checkEnds(tier int, all map[uint32]*fleetProgress) error {
+	for n := range f.state.metricNumbers {
+		record, err := readMetricRow(f.sourceTx, n)
+		if err != nil {
+			return err
+		}
+		var seen rows.Ends
+		if m := all[n]; m != nil {
+			seen = m.convertedEnds
+		}
+		if !endsAgree(record.EndsOf(tier), seen, f.cutoff) {
+			if err := f.onCorrupt(newDamagedError(f.table, fmt.Sprintf("metric %d %q", n, record.Name), errEndsMissing)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// toLayout1 rewrites a closed file as the releases would have written it, so that any state
-// of a test can be migrated. The files that they did write are in client/testdata/released.
+// toLayout1 rewrites a closed file in layout 1, so that any test state can be migrated. Files
+// written by the actual releases are in client/testdata/released.
 func toLayout1(t failer, path string) {
 	t.Helper()
 	from, err := boltfile.Open(path, os.OpenFile)

@@ -17,7 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// oldFile is a file of layout 1, alone in its directory, with the answers and the hash that it must give.
+// oldFile is a file of layout 1, alone in its directory, with its expected query results and hash.
 type oldFile struct {
 	path    string
 	content []byte
@@ -38,7 +38,7 @@ func newOldFile(t *testing.T, fixture func(testing.TB) string) oldFile {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.hash = hashOf(t, mustOpen(t, current, manual(t)))
+	f.hash = hashOf(t, mustOpen(t, current, manualFlush(t)))
 	return f
 }
 
@@ -52,8 +52,8 @@ func (f oldFile) wantUnchanged(t *testing.T, after string) {
 	}
 }
 
-// wantWhole checks that Open finds the content of the old file at a path.
-func (f oldFile) wantWhole(t *testing.T, path string) {
+// wantContent checks that Open finds the content of the old file at a path.
+func (f oldFile) wantContent(t *testing.T, path string) {
 	t.Helper()
 	if got, err := readAll(path); err != nil || !reflect.DeepEqual(got, f.answers) {
 		t.Fatalf("the answers differ after the migration: %v", err)
@@ -61,7 +61,7 @@ func (f oldFile) wantWhole(t *testing.T, path string) {
 	if _, err := VerifyFile(path); err != nil {
 		t.Errorf("VerifyFile: %v", err)
 	}
-	db := mustOpen(t, path, manual(t))
+	db := mustOpen(t, path, manualFlush(t))
 	if hashOf(t, db) != f.hash {
 		t.Error("the hash differs after the migration")
 	}
@@ -83,7 +83,7 @@ func TestMigrate_KeepsTheContent(t *testing.T) {
 		if n := strings.Count(log.String(), "migrated the state file"); n != 1 {
 			t.Errorf("migrated %d times, want once: %s", n, &log)
 		}
-		f.wantWhole(t, f.path)
+		f.wantContent(t, f.path)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestMigrate_SurvivesCrashes(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "state.db")
 		copyFile(t, f.path, path)
 		copyFile(t, f.path+migrationSuffix, path+migrationSuffix)
-		copyFile(t, f.path+migrationSuffix, path+".123"+migrationSuffix) // of a reader
+		copyFile(t, f.path+migrationSuffix, path+".123"+migrationSuffix) // a temporary copy left by a reader
 		crashed, tables[c.table] = append(crashed, path), true
 	}
 	into, err := boltfile.Rewrite(f.path, f.path+migrationSuffix, os.OpenFile, c.run)
@@ -115,11 +115,11 @@ func TestMigrate_SurvivesCrashes(t *testing.T) {
 		t.Fatalf("crashes in %v, %v, want some in each large table", tables, err)
 	}
 	for _, path := range append(crashed, f.path) {
-		f.wantWhole(t, path)
+		f.wantContent(t, path)
 	}
 }
 
-func TestMigrate_ReadersLeaveTheFileAlone(t *testing.T) {
+func TestMigrate_ReadersDoNotModifyTheFile(t *testing.T) {
 	t.Parallel()
 	f := newOldFile(t, damageFixture)
 	if r, err := CheckFile(ctx, f.path, nil); err != nil || len(r.Damaged) > 0 || r.State.Index != f.answers.flushed.Index || r.Records == 0 {
@@ -146,7 +146,7 @@ func TestMigrate_ChecksTheDiskFirst(t *testing.T) {
 	f, original := newOldFile(t, damageFixture), freeDisk
 	freeDisk = func(string) int64 { return int64(len(f.content)) }
 	defer func() { freeDisk = original }()
-	if _, err := Open(f.path, manual(t)); err == nil || !strings.Contains(err.Error(), "needs up to 2 MiB") {
+	if _, err := Open(f.path, manualFlush(t)); err == nil || !strings.Contains(err.Error(), "needs up to 2 MiB") {
 		t.Errorf("Open = %v, want an error that names the space", err)
 	}
 	if _, err := OpenReadOnly(f.path); err == nil || !strings.Contains(err.Error(), "TMPDIR") {
@@ -163,8 +163,8 @@ func TestReplace_MigratesAnOldSnapshot(t *testing.T) {
 	}
 }
 
-// New checksums must not vouch for old damage.
-func TestMigrate_RefusesDamage(t *testing.T) {
+// New checksums must not hide old corruption.
+func TestMigrate_RejectsDamage(t *testing.T) {
 	t.Parallel()
 	firstByte := func(b []byte) []byte { b[len(b)-len(encode(0, 7))] ^= 2; return b }
 	fleet := func(start int64) []byte { return layout1.FleetKey(0, start) }
@@ -186,7 +186,7 @@ func TestMigrate_RefusesDamage(t *testing.T) {
 		edit(t, f.path, c.table, c.key, c.change)
 		f.content, _ = os.ReadFile(f.path) // wantUnchanged reports an error
 		var damaged *DamagedError
-		if _, err := Open(f.path, manual(t)); !errors.As(err, &damaged) || damaged.Table != c.table || !strings.Contains(err.Error(), "unchanged") {
+		if _, err := Open(f.path, manualFlush(t)); !errors.As(err, &damaged) || damaged.Table != c.table || !strings.Contains(err.Error(), "unchanged") {
 			t.Errorf("%s, key %x: Open = %v, want a DamagedError of that table", c.table, c.key, err)
 		}
 		if r, err := CheckFile(ctx, f.path, nil); err != nil || len(r.Damaged) == 0 || r.Damaged[0].Table != c.table {

@@ -10,8 +10,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// BenchmarkMillion asks about a million nodes that have sent five values each in two
-// buckets: which move the median the most, and who they are.
+// BenchmarkMillion ranks the outliers among a million nodes, and lists the nodes. Each has sent
+// five values in two buckets.
 func BenchmarkMillion(b *testing.B) {
 	const nodes = 1_000_000
 	random := rand.New(rand.NewPCG(1, 2))
@@ -21,7 +21,7 @@ func BenchmarkMillion(b *testing.B) {
 		for range 5 {
 			s.AddInt(int64(20_000 * math.Exp(random.NormFloat64())))
 		}
-		sketches[i], _ = s.MarshalBinary() // its error is always nil
+		sketches[i], _ = s.MarshalBinary() // never fails
 	}
 	db := newDB(b)
 	index := uint64(1)
@@ -50,7 +50,7 @@ func BenchmarkMillion(b *testing.B) {
 		})
 	}
 	run("outliers", func() (int, error) {
-		o, err := db.Outliers(ctx, window.OutliersQuery{Query: ask(b, window.Query{Metric: "latency_us", Span: spanOf(0, 20)}), Top: 10})
+		o, err := db.Outliers(ctx, window.OutliersQuery{Query: checkedQuery(b, window.Query{Metric: "latency_us", Span: spanOf(0, 20)}), Top: 10})
 		return o.Ranked, err
 	})
 	run("nodes", func() (int, error) {

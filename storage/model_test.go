@@ -22,7 +22,7 @@ type rowID struct {
 	start        int64
 }
 
-// model is what must be so: every acknowledged value, in the open.
+// model holds the expected state: every acknowledged value, uncompressed.
 type model struct {
 	rows    map[rowID][]int64
 	settled map[ProducerID]map[uint64]Batch
@@ -35,14 +35,14 @@ func newModel() *model {
 	return &model{rows: make(map[rowID][]int64), settled: make(map[ProducerID]map[uint64]Batch)}
 }
 
-// expect says what must become of a batch, from the rule and not from the code.
+// expect returns the expected outcome of a batch, computed independently of the implementation.
 func (m *model) expect(b Batch) Status {
-	settled := m.settled[b.Producer]
+	resolved := m.settled[b.Producer]
 	low := uint64(0)
-	for settled[low+1].Seq != 0 {
+	for resolved[low+1].Seq != 0 {
 		low++
 	}
-	if old, ok := settled[b.Seq]; ok {
+	if old, ok := resolved[b.Seq]; ok {
 		switch {
 		case b.Seq+recentRecords <= low:
 			return TooOldToDeduplicate
@@ -57,7 +57,7 @@ func (m *model) expect(b Batch) Status {
 	return Applied
 }
 
-// apply adds a batch that was applied; values are those of its deltas.
+// apply adds an applied batch. values holds the raw values of its deltas.
 func (m *model) apply(b Batch, values [][]int64) {
 	if m.settled[b.Producer] == nil {
 		m.settled[b.Producer] = make(map[uint64]Batch)
@@ -69,7 +69,7 @@ func (m *model) apply(b Batch, values [][]int64) {
 	}
 }
 
-// fileMachine is a DB that goes from file to file.
+// fileMachine is a DB that can be reopened on a new file.
 type fileMachine struct {
 	t     *rapid.T
 	dir   string
@@ -97,7 +97,7 @@ func (m *fileMachine) install(entries []*Entry) {
 	if f, err := VerifyFile(path); err != nil {
 		m.t.Fatalf("VerifyFile: %v", err)
 	} else if f.Index == 0 {
-		return // nothing was flushed: a file that belongs to no cluster
+		return // nothing was flushed, so the file is not initialised
 	}
 	if err := m.db.Replace(path); err != nil {
 		m.t.Fatalf("Replace: %v", err)
@@ -113,7 +113,7 @@ func (m *fileMachine) replay(entries []*Entry) {
 	}
 }
 
-// machine runs a DB beside its model.
+// machine runs a DB alongside its model.
 type machine struct {
 	fileMachine
 	model *model
@@ -141,8 +141,8 @@ func (m *machine) append(e *Entry) []Outcome {
 	return out
 }
 
-// apply applies one entry of random batches: new ones, in and out of order, far
-// ahead, retries and conflicts.
+// apply applies one entry of random batches: new ones in and out of order, ones beyond the window,
+// retries and conflicts.
 func (m *machine) apply() {
 	e := &Entry{Kind: KindBatches}
 	var want []Status
@@ -185,7 +185,7 @@ func (m *machine) flush() {
 	m.db.onFrozen = nil
 }
 
-// crash goes on with the file as it is on disk, and replays the log.
+// crash reopens the file as it is on disk, and replays the log.
 func (m *machine) crash() {
 	path := m.newPath()
 	copyFile(m.t, m.db.path, path)
@@ -194,7 +194,7 @@ func (m *machine) crash() {
 	}
 	m.open(path)
 	f, _ := m.db.FlushedState()
-	// Raft may hand over entries that the file holds.
+	// Raft may replay entries that the file already contains.
 	from := f.Index
 	if from > 0 {
 		from -= rapid.Uint64Range(0, from).Draw(m.t, "overlap")
@@ -213,7 +213,7 @@ func (m *machine) crash() {
 	}
 }
 
-// restart closes, which flushes, and opens.
+// restart closes the DB, which flushes it, and reopens it.
 func (m *machine) restart() {
 	if err := m.db.Close(); err != nil {
 		m.t.Fatalf("Close: %v", err)
@@ -224,17 +224,17 @@ func (m *machine) restart() {
 	}
 }
 
-// check compares every row byte for byte, and the producers. What is answered, listed
-// and hashed is for tierMachine to compare.
+// check compares the producers, and every row byte for byte. tierMachine covers queries, listings
+// and hashes.
 func (m *machine) check() {
 	m.checkRows()
 	got := make(map[ProducerID]ProducerState)
 	m.db.Producers(func(id ProducerID, s ProducerState) { got[id] = s })
-	for id, settled := range m.model.settled {
+	for id, resolved := range m.model.settled {
 		s := got[id]
-		numbers := slices.Sorted(maps.Keys(settled))
+		numbers := slices.Sorted(maps.Keys(resolved))
 		if want := append(upTo(s.Low), s.Ahead...); !slices.Equal(numbers, want) {
-			m.t.Fatalf("producer %v settled %v, want %v", id, want, numbers)
+			m.t.Fatalf("producer %v has applied %v, want %v", id, want, numbers)
 		}
 	}
 }

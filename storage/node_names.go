@@ -18,7 +18,7 @@ import (
 //
 // Log entries hold only patterns. Apply never calls this code.
 
-// NodePatterns returns the patterns for window.CompileNodes that texts stand for.
+// NodePatterns converts node names and patterns to patterns for window.CompileNodes.
 func (db *DB) NodePatterns(ctx context.Context, syntax window.NodeSyntax, texts []string) []string {
 	return syntax.Patterns(texts, func(id string) bool { return db.nodeExists(visibilityOf(ctx), id) })
 }
@@ -107,19 +107,20 @@ func (db *DB) MatchNodes(ctx context.Context, sel window.Selector, syntax window
 	return db.nodesOfSelector(sel).matchAll(syntax, texts, patterns)
 }
 
-// nodeSnapshot is a copy of the nodes of some metrics. It is read without DB.mu.
+// nodeSnapshot is a copy of the node sets of some metrics. It is read without DB.mu.
 type nodeSnapshot struct {
 	db    *DB
 	names *catalogue
 	ids   nodeIDs
-	sets  []runSet // they may overlap
+	sets  []runSet // the sets may overlap
 }
 
 func (k *nodeSnapshot) add(s *runSet) {
 	k.sets = append(k.sets, runSet{slices.Clone(s.chunks)})
 }
 
-// nodesOfName returns the nodes of the visible metrics of a name, and of their shadows.
+// nodesOfName returns the nodes of the visible metrics of a name, including nodes with only
+// quarantined values.
 func (db *DB) nodesOfName(visible visibility, name string) *nodeSnapshot {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -141,7 +142,7 @@ func (db *DB) nodesOfName(visible visibility, name string) *nodeSnapshot {
 }
 
 // nodesOfSelector returns the nodes of the metrics that a delete or quarantine applies to,
-// and of their shadows.
+// including nodes with only quarantined values.
 func (db *DB) nodesOfSelector(sel window.Selector) *nodeSnapshot {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -162,7 +163,7 @@ func (db *DB) nodesOfSelector(sel window.Selector) *nodeSnapshot {
 	return k
 }
 
-// has reports whether a node is one of them.
+// has reports whether the snapshot contains a node.
 func (k *nodeSnapshot) has(id string) bool {
 	k.db.mu.RLock()
 	n, ok := k.names.nodeNumber(id)

@@ -14,8 +14,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// Hold keeps everybody from opening a file until release, whatever is wrong with it.
-// ErrLocked says that a process has it open.
+// Hold locks a state file, even a corrupt one, so that no process can open it until release is
+// called. It returns ErrLocked if a process has it open.
 func Hold(path string) (release func() error, err error) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -27,7 +27,7 @@ func Hold(path string) (release func() error, err error) {
 	return f.Close, nil
 }
 
-// SetClusterID gives the cluster of a file that nobody has open another id.
+// SetClusterID changes the cluster ID in a state file, which must not be open.
 func SetClusterID(path, id string) error {
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -60,9 +60,8 @@ func SetClusterID(path, id string) error {
 	return nil
 }
 
-// CheckPages checks every page of a database file of bbolt that nobody has open, of
-// whatever content: bbolt itself may end the process at a damaged one. The error is a
-// *DamagedError where the file is at fault.
+// CheckPages validates every page of any bbolt file, which must not be open. bbolt itself may crash
+// the process on a corrupt page. Corruption is reported as a *DamagedError.
 func CheckPages(path string) error {
 	err := boltfile.View(path, func(tx *bbolt.Tx, file *os.File) error { return boltfile.CheckPages(tx, file, true, nil) })
 	if err == nil || errors.Is(err, ErrLocked) || errors.As(err, new(*fs.PathError)) {

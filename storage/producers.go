@@ -12,53 +12,52 @@ import (
 )
 
 const (
-	// WindowSize is how many batches of one producer may be in flight: a number
-	// more than that above the oldest one missing is refused.
+	// WindowSize is how many batches of one producer may be in flight. A sequence number more than
+	// WindowSize above the contiguous applied batches is rejected.
 	WindowSize = 64
 
-	// recentRecords is for how many settled numbers at the end of the window hash
-	// and refusals are kept, so that a retry gets its outcome back; older ones are
-	// refused. More would answer later retries, at 12 bytes per producer and flush
-	// each. Our clients number no further ahead than this.
+	// recentRecords is for how many of a producer's latest contiguous batches the hash and outcome
+	// are kept, so that a retry gets the same outcome. Older retries are rejected. Each further
+	// record would cost 12 bytes per producer and flush. Our clients have no more than this many
+	// batches in flight.
 	recentRecords = 8
 
-	// SeenHorizon is how long ago a batch may have been numbered when its producer is
-	// unknown: an older one is refused as too old to deduplicate. A producer is
-	// forgotten producerTTL its last batch. Whatever was applied was numbered no later than
-	// that, so who could still be answered is still known; the hour between
-	// forgives a client that was told the clock late.
+	// SeenHorizon is the maximum age of Batch.SeenMs for an unknown producer; an older batch is
+	// rejected as too old to deduplicate. A producer expires producerTTL after its last batch, so
+	// any retry that passes this check still finds its producer. The extra hour allows for a client
+	// that learned the log clock late.
 	SeenHorizon = 7 * 24 * time.Hour
 	producerTTL = SeenHorizon + time.Hour
 )
 
-// batchRecord is what is kept of a settled batch.
+// batchRecord is the deduplication record of an applied batch.
 type batchRecord struct {
 	hash     uint64
 	rejected uint32
 }
 
-// outOfOrderRecord is one that is settled above the first missing one.
+// outOfOrderRecord is the record of a batch that was applied after a gap in the sequence numbers.
 type outOfOrderRecord struct {
 	seq uint64
 	batchRecord
 }
 
-// producer is the window of one producer.
+// producer is the deduplication window of one producer.
 type producer struct {
-	low        uint64 // all batches up to this one are settled
-	lastMs     int64  // greatest log clock at which a batch was applied, or numbered, see clock.go
+	low        uint64 // all batches up to this sequence number have been applied
+	lastMs     int64  // log clock of the latest batch; see state.producerActivityMs
 	recent     [recentRecords]batchRecord
-	outOfOrder []outOfOrderRecord // above low+1, ascending
+	outOfOrder []outOfOrderRecord // applied batches above low+1, ascending
 }
 
-// recentBatches returns the records of the last numbers up to low, ascending.
+// recentBatches returns the records of the last sequence numbers up to low, ascending.
 func (p *producer) recentBatches() []batchRecord {
 	return p.recent[recentRecords-min(recentRecords, p.low):]
 }
 
-// find returns the record of a settled number. known is false for numbers so
-// far below low that only their settling is known.
-func (p *producer) find(seq uint64) (r batchRecord, settled, known bool) {
+// find looks up a sequence number. resolved reports whether it was applied, and known whether its
+// record is still kept.
+func (p *producer) find(seq uint64) (r batchRecord, resolved, known bool) {
 	if seq <= p.low {
 		back := p.low - seq
 		if back >= recentRecords {
@@ -74,7 +73,7 @@ func (p *producer) find(seq uint64) (r batchRecord, settled, known bool) {
 	return batchRecord{}, false, false
 }
 
-// resolve records a number that is not settled yet.
+// resolve records that a new sequence number has been applied.
 func (p *producer) resolve(seq uint64, r batchRecord) {
 	if seq > p.low+1 {
 		at, _ := slices.BinarySearchFunc(p.outOfOrder, seq, func(a outOfOrderRecord, seq uint64) int {
@@ -92,7 +91,7 @@ func (p *producer) resolve(seq uint64, r batchRecord) {
 		p.outOfOrder = p.outOfOrder[1:]
 	}
 	if len(p.outOfOrder) == 0 {
-		p.outOfOrder = nil // it may hold the memory of a long window
+		p.outOfOrder = nil // release the backing array
 	}
 }
 
@@ -102,14 +101,14 @@ func (p *producer) advanceLow(r batchRecord) {
 	p.low++
 }
 
-// countMissingIn returns how many numbers that are settled here are not in another table's
-// record of the producer, which is nil where it has none.
+// countMissingIn returns how many batches are applied in p but not in o, which is the same producer
+// in another table, or nil.
 func (p *producer) countMissingIn(o *producer) (missing uint64) {
 	if o == nil {
 		return p.low + uint64(len(p.outOfOrder))
 	}
 	unknown := func(seq uint64) uint64 {
-		if _, settled, _ := o.find(seq); settled {
+		if _, resolved, _ := o.find(seq); resolved {
 			return 0
 		}
 		return 1
@@ -134,40 +133,40 @@ func (p *producer) state() ProducerState {
 	return s
 }
 
-// producers is the table that makes batches count once. There are two of them:
-// the live one answers Apply; the other follows the flushed head and is what a
-// flush stores. Storing the live one would make a replay take the entries above
-// the flushed index for duplicates, and lose them.
+// producers is the deduplication table. A DB has two copies: Apply uses the live one, and the flush
+// stores one that follows the frozen head. If the live one were stored, a replay would treat the
+// entries after the flushed index as duplicates and lose them.
 type producers map[ProducerID]*producer
 
-// isExpired says whether a producer is unknown at a log clock. It is a function
-// of the clock alone: dropExpired only gives memory back.
+// isExpired reports whether the producer counts as unknown at a log clock. It depends only on the
+// clock; dropExpired merely frees the memory.
 func (p *producer) isExpired(clockMs int64) bool {
 	return p.lastMs <= clockMs-producerTTL.Milliseconds()
 }
 
-// classifyBatch says what is to become of a batch at a log clock, and changes nothing. What
-// an unknown producer numbered before the horizon may be a retry.
-func (t producers) classifyBatch(b *Batch, clockMs, horizonMs int64) (Status, uint32) {
-	if b.Seq == 0 { // numbers start at 1: nothing can have been settled under it
+// classifyBatch returns the status of a batch and its number of rejected entries, without changing
+// the table. A batch of an unknown producer with SeenMs before cutoffMs may be a retry, and is
+// rejected.
+func (t producers) classifyBatch(b *Batch, clockMs, cutoffMs int64) (Status, uint32) {
+	if b.Seq == 0 { // sequence numbers start at 1
 		return TooOldToDeduplicate, 0
 	}
 	p := t[b.Producer]
 	if p == nil || p.isExpired(clockMs) {
-		if b.SeenMs < horizonMs {
+		if b.SeenMs < cutoffMs {
 			return TooOldToDeduplicate, 0
 		}
 		p = &producer{}
 	}
-	r, settled, known := p.find(b.Seq)
+	r, resolved, known := p.find(b.Seq)
 	switch {
-	case settled && known && r.hash != b.Hash:
+	case resolved && known && r.hash != b.Hash:
 		return Conflict, 0
-	case settled && !known:
-		// What was refused of it, or that it is another batch under an old
-		// number, cannot be told any more.
+	case resolved && !known:
+		// The record is gone, so the outcome and the content hash of the original batch are
+		// unknown.
 		return TooOldToDeduplicate, 0
-	case settled:
+	case resolved:
 		return Duplicate, r.rejected
 	case b.Seq-p.low > WindowSize:
 		return SeqWindow, 0
@@ -175,20 +174,22 @@ func (t producers) classifyBatch(b *Batch, clockMs, horizonMs int64) (Status, ui
 	return Applied, b.Refused
 }
 
-// resolvedBatch is a batch that was applied, as the table that follows needs it.
+// resolvedBatch records an applied batch, so that the flush can update the stored deduplication
+// table.
 type resolvedBatch struct {
 	id     ProducerID
 	seq    uint64
 	lastMs int64
-	// expiryMs is the clock that the producer was judged by.
+	// expiryMs is the expiry clock when the batch was applied.
 	expiryMs int64
 	batchRecord
 
-	// expireOnly stands for no batch: who is forgotten at expiryMs leaves the table.
+	// expireOnly marks a record without a batch: it removes the producers that have expired at
+	// expiryMs.
 	expireOnly bool
 }
 
-// resolve records a batch that judge said is to be applied.
+// resolve records a batch for which classifyBatch returned Applied.
 func (t producers) resolve(s resolvedBatch) {
 	p := t[s.id]
 	if p == nil || p.isExpired(s.expiryMs) {
@@ -207,19 +208,18 @@ func (t producers) dropExpired(clockMs int64) {
 	}
 }
 
-// append writes the table without those that are forgotten at the clock, in the
-// order of their ids:
+// append encodes the producers that have not expired at clockMs, sorted by ID:
 //
 //	uvarint producers
 //	per producer:
 //	  0        16
-//	  +--------+-------------+-------------------+----------------+
-//	  | id     | uvarint low | zigzag last, ms   | uvarint ahead  |
-//	  +--------+-------------+-------------------+----------------+
+//	  +--------+-------------+-------------------+-----------------------+
+//	  | id     | uvarint low | zigzag last, ms   | uvarint out of order  |
+//	  +--------+-------------+-------------------+-----------------------+
 //	  then for the last min(low, 8) numbers up to low, ascending:
-//	    u64 LE hash . uvarint refused
-//	  and for each number ahead, ascending:
-//	    uvarint (number - low - 1) . u64 LE hash . uvarint refused
+//	    u64 LE hash . uvarint rejected
+//	  and for each out-of-order number, ascending:
+//	    uvarint (number - low - 1) . u64 LE hash . uvarint rejected
 func (t producers) append(b []byte, clockMs int64) []byte {
 	ids := make([]ProducerID, 0, len(t))
 	for id, p := range t {
@@ -230,7 +230,7 @@ func (t producers) append(b []byte, clockMs int64) []byte {
 	return t.appendByID(b, ids)
 }
 
-// appendByID is append for the producers of some ids, which it sorts.
+// appendByID is append for the given producers. It sorts ids.
 func (t producers) appendByID(b []byte, ids []ProducerID) []byte {
 	slices.SortFunc(ids, func(a, b ProducerID) int { return bytes.Compare(a[:], b[:]) })
 	b = binary.AppendUvarint(b, uint64(len(ids)))
@@ -264,7 +264,7 @@ func readBatchRecord(r *binread.Reader) batchRecord {
 
 func parseProducers(b []byte) (producers, error) {
 	r := binread.Reader{Rest: b}
-	n := r.Number("producers", uint64(len(b))/19) // the shortest one has 19 bytes
+	n := r.Number("producers", uint64(len(b))/19) // an encoded producer has at least 19 bytes
 	t := make(producers, n)
 	var before ProducerID
 	for i := range n {
@@ -275,7 +275,7 @@ func parseProducers(b []byte) (producers, error) {
 			return nil, r.Err
 		}
 		if i > 0 && bytes.Compare(id[:], before[:]) <= 0 {
-			return nil, errors.New("ids out of order")
+			return nil, errors.New("producer ids are out of order")
 		}
 		t[id], before = p, id
 	}
@@ -286,17 +286,17 @@ func readProducer(r *binread.Reader) *producer {
 	p := &producer{low: r.Uvarint("low"), lastMs: r.Varint("last")}
 	ahead := r.Number("ahead", WindowSize-1)
 	if p.low == 0 && ahead == 0 {
-		r.Fail("a producer without batches")
+		r.Fail("producer record has no batches")
 	}
-	kept := p.recentBatches()
-	for i := range kept {
-		kept[i] = readBatchRecord(r)
+	recent := p.recentBatches()
+	for i := range recent {
+		recent[i] = readBatchRecord(r)
 	}
 	above := uint64(0)
 	for range ahead {
 		gap := r.Number("number ahead", WindowSize-1)
 		if gap <= above {
-			r.Fail("numbers ahead out of order")
+			r.Fail("sequence numbers are not ascending")
 			return p
 		}
 		above = gap
@@ -305,14 +305,15 @@ func readProducer(r *binread.Reader) *producer {
 	return p
 }
 
-// producerEvictionInterval is how often, on the log clock, forgotten producers leave memory.
+// producerEvictionInterval is how often, by the expiry clock, expired producers are removed from
+// memory.
 const producerEvictionInterval = time.Hour
 
 func (db *DB) evictExpiredProducers() {
-	if db.live.expiryMs >= db.lastEvictionMs+producerEvictionInterval.Milliseconds() {
-		db.producers.dropExpired(db.live.expiryMs)
+	if db.liveState.expiryMs >= db.lastEvictionMs+producerEvictionInterval.Milliseconds() {
+		db.producers.dropExpired(db.liveState.expiryMs)
 		db.sharedProducers = db.producers.countShared()
 		db.dropExpiredMarks()
-		db.lastEvictionMs = db.live.expiryMs
+		db.lastEvictionMs = db.liveState.expiryMs
 	}
 }

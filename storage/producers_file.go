@@ -14,33 +14,35 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// Table producers has numbered rows, each of up to producersPerRow producers in the encoding of
-// producers.append, and under producerRowsKey their number as a uvarint. A row may be empty.
+// The producers table has numbered rows of up to producersPerRow producers, encoded by
+// producers.append. A row may be empty. producerRowsKey holds the number of rows as a uvarint.
 //
-// A new producer goes to the first row with room. So producers that began together share
-// rows and pages, and those of replaced pods are not written again until they are forgotten.
+// A new producer goes into the first row with a free slot. Producers that started together
+// therefore share rows and pages, and the rows of replaced pods are not rewritten until they
+// expire.
 
-// producersPerRow makes rows of about 1.5 KiB. With more, a change rewrites more producers that
-// have not changed; with fewer, a flush needs more calls of bbolt.
+// producersPerRow gives rows of about 1.5 KiB. A larger value rewrites more unchanged producers; a
+// smaller one needs more bbolt calls per flush.
 const producersPerRow = 16
 
 var producerRowsKey = []byte("rows")
 
-// storedProducers is the table of producers that follows the flushed head, with their rows.
+// storedProducers is the deduplication table as of the last flush, with the assignment of producers
+// to rows.
 type storedProducers struct {
 	producers
 	rows         [][]ProducerID
 	rowOf        map[ProducerID]uint32
-	firstFreeRow int             // the rows before it have no room
-	dirtyRows    map[uint32]bool // rows that are to be written
-	fileRows     int             // how many rows the file has; -1 if it has no record of that
+	firstFreeRow int             // all rows before this one are full
+	dirtyRows    map[uint32]bool // rows that the next write must store
+	fileRows     int             // number of rows recorded in the file, or -1 if not yet recorded
 }
 
 func newStoredProducers() *storedProducers {
 	return &storedProducers{producers: producers{}, rowOf: make(map[ProducerID]uint32), dirtyRows: make(map[uint32]bool), fileRows: -1}
 }
 
-// markDirty notes that a producer has changed, and gives it a row if it has none.
+// markDirty marks the row of a producer for writing, first assigning a row if needed.
 func (t *storedProducers) markDirty(id ProducerID) {
 	row, ok := t.rowOf[id]
 	if !ok {
@@ -56,7 +58,7 @@ func (t *storedProducers) markDirty(id ProducerID) {
 	t.dirtyRows[row] = true
 }
 
-// dropExpiredFromRows removes the producers that are forgotten at a log clock.
+// dropExpiredFromRows removes the producers that have expired at a log clock.
 func (t *storedProducers) dropExpiredFromRows(clockMs int64) {
 	for id, p := range t.producers {
 		if !p.isExpired(clockMs) {
@@ -84,7 +86,8 @@ func (t *storedProducers) write(w *rows.Writer) {
 	}
 }
 
-// writeProducers brings the second table to the head's last entry, and stores the changes.
+// writeProducers applies the frozen head's batches to the stored deduplication table, and writes
+// the changed rows.
 func (f *flusher) writeProducers() {
 	if f.isMaintenance {
 		return
@@ -131,7 +134,7 @@ func (t *storedProducers) addRow(encoded []byte) error {
 	ids := make([]ProducerID, 0, len(some))
 	for id, p := range some {
 		if t.producers[id] != nil {
-			return errors.New("a producer is in two rows")
+			return errors.New("a producer is stored in two rows")
 		}
 		t.producers[id], t.rowOf[id], ids = p, uint32(len(t.rows)), append(ids, id)
 	}

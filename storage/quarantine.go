@@ -4,33 +4,32 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A quarantine sets values aside without losing them. Each metric has, once it is
-// needed, a hidden twin, its shadow: a metric like any other, with tiers and
-// counters of its own, that no listing and no selector shows. A quarantine moves
-// what was counted so far from the metric to its shadow, and what arrives later goes
-// there at once; a release moves it back. So the metric always answers as if it
-// had never got what is aside, byte for byte, and the shadow as if it had got
-// nothing else.
+// A quarantine hides values from queries without losing them. Each affected metric gets a shadow: a
+// hidden metric with its own tiers and counters, which listings and selectors skip. A quarantine
+// moves the stored values from the metric to its shadow, and matching values that arrive later go
+// there directly. A release moves them back. The metric therefore gives the same results, byte for
+// byte, as if it had never received the quarantined values, and the shadow as if it had received
+// only those.
 //
-// What arrives later is judged by the rulings in force, of which the last one that
-// is about a value decides.
+// For an arriving value, the last active rule that matches it decides.
 
-// setQuarantineRules replaces the rulings. DB.mu is held.
+// setQuarantineRules replaces the quarantine rules and recompiles them. DB.mu is held.
 func (db *DB) setQuarantineRules(l ruleList) {
-	db.live.quarantineRules, db.quarantineRouter = l, l.compile()
-	db.current.needsFlush = true
+	db.liveState.quarantineRules, db.quarantineRouter = l, l.compile()
+	db.currentHead.needsFlush = true
 }
 
-// applyQuarantine is Apply of a KindQuarantine. The head is cut as by a delete, so that
-// the flush moves what came before it.
+// applyQuarantine applies a KindQuarantine entry. It splits the head as a delete does, so that the
+// flush moves only the values applied before the entry.
 func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
 	result := db.alignDeletion(&q.Deletion, false)
 	if result.Refused || db.cluster.ID == "" {
 		return result
 	}
-	next, known, err := db.live.quarantineRules.withRule(q, db.newScopeResolver(), index, db.live.clockMs)
+	next, known, err := db.liveState.quarantineRules.withRule(q, db.newScopeResolver(), index, db.liveState.clockMs)
 	if err != nil {
 		result.Refused, result.Full = true, true
 		return result
@@ -47,18 +46,68 @@ func (db *DB) applyQuarantine(q *Quarantine, index uint64) *Removal {
 		target, _ := db.catalogue.ensureMetric(into + string(source.text()))
 		r.movesRows, r.wholeMetric, r.targetMetric, target.changedIndex = true, false, target.number, index
 		target.mayHaveOtherNodes = true
-		if !source.extent.Empty() { // a row moves with the start of its bucket, in any tier
+		if !source.extent.Empty() { // a moved row keeps the start of its bucket, which may be in any tier
 			target.extend(source.extent.Outward(db.cluster.Tiers[len(db.cluster.Tiers)-1].Width).Intersect(r.span))
 		}
 	}
 	return result
 }
 
-// Rulings returns the quarantines and releases that are in force, and the last
-// ones that are not any more, in the order in which they were given, and the index
-// that the list shows.
+// Rulings returns the active and the recently ended quarantine rules, in log order, and the applied
+// index of the list.
 func (db *DB) Rulings() ([]Ruling, uint64) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return slices.Clone(db.live.quarantineRules), db.live.index
+	return slices.Clone(db.liveState.quarantineRules), db.liveState.index
+}
+
+// A quarantine removes rows from a metric as a delete does. When it deletes a node row in the
+// finest retained tier, it also adds the sketch to the destination metric as a delta. There the
+// delta is merged into every rolled-up tier, like a late value. The node's coarser rows are only
+// deleted.
+//
+// The move always uses the retention cutoffs at the entry's index, so the resulting rows and
+// counters are the same on every member. Until the move is done, nothing is rolled up or dropped,
+// and readers of both metrics wait. New values for the destination are merged after the rows that
+// move into their base bucket.
+
+// moveBatchRows is how many moved rows are buffered before they are merged into the destination
+// metric. A larger value rewrites coarse rows less often, and uses more memory.
+const moveBatchRows = 1 << 14
+
+// movedRows buffers rows that were removed from one metric and are not merged into the destination
+// yet.
+type movedRows struct {
+	*head
+	removal *removal
+	rows    int
+}
+
+// queueMovedRow buffers a node row that a quarantine or release is about to delete, if its tier is
+// the finest retained at that time.
+func (f *flusher) queueMovedRow(r *removal, tier int, start int64, node uint32, row []byte) error {
+	if !r.movesRows || f.tiers.Finest(start, r.cutoffs.node) != tier {
+		return nil
+	}
+	count, err := sketch.CompactCount(row)
+	if err != nil {
+		return err
+	}
+	if f.moved.head == nil {
+		f.moved = movedRows{head: newHead(), removal: r}
+	}
+	f.moved.add(r.targetMetric, start, node, &Delta{Sketch: row, Count: count}, start < r.cutoffs.fleet[0])
+	f.moved.rows++
+	return nil
+}
+
+// writeMovedRows merges the buffered rows into the destination metric.
+func (f *flusher) writeMovedRows() error {
+	if f.moved.rows == 0 {
+		return nil
+	}
+	metrics, cutoffs := f.moved.metrics, f.fileState.cutoffs
+	f.fileState.cutoffs, f.moved = f.moved.removal.cutoffs, movedRows{}
+	defer func() { f.fileState.cutoffs = cutoffs }()
+	return f.writeRows(metrics)
 }

@@ -10,10 +10,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Real data, with some nodes set aside and released again, against the sorted values.
+// Some nodes of real data are quarantined and released, and the results are compared with the
+// sorted values.
 func TestQuarantine_RealData(t *testing.T) {
 	t.Parallel()
-	eachFile(t, 2, 30_000, func(c *selected) {
+	eachFile(t, 2, 30_000, func(c *selectChecker) {
 		t, all := c.T, c.all
 		bad := []string{all[0].node, all[len(all)/2].node}
 		half := window.TenSeconds.Floor(all[len(all)/2].second)
@@ -22,7 +23,7 @@ func TestQuarantine_RealData(t *testing.T) {
 			t.Helper()
 			for range testenv.Rounds(30, 60) {
 				q := c.draw()
-				q.Quantiles = []float64{0.5, 0, 0.25, 1} // exact in binary, as the ranks between values are then
+				q.Quantiles = []float64{0.5, 0, 0.25, 1} // exact in binary, so the interpolated ranks are exact too
 				q.Quarantined = c.random.IntN(2) == 0
 				if c.series = rest; q.Quarantined {
 					c.series = aside
@@ -33,12 +34,12 @@ func TestQuarantine_RealData(t *testing.T) {
 				}
 				a, err := c.db.Query(ctx, checked)
 				if errors.Is(err, window.ErrUnknownMetric) {
-					a, err = window.Answer{Span: allTime}, nil // then there must be no values at all
+					a, err = window.Answer{Span: allTime}, nil // an unknown metric must have no values in the model
 				}
 				if err != nil {
 					t.Fatalf("%+v: %v", q, err)
 				}
-				c.exact(checked, a)
+				c.checkExact(checked, a)
 			}
 		}
 		index, _ := c.db.Applied()
@@ -67,8 +68,8 @@ func TestQuarantine_RealData(t *testing.T) {
 	})
 }
 
-// BenchmarkQuarantine sets one node of 100 aside, of a metric of a million rows, and
-// releases it, and says how long one flush takes at most.
+// BenchmarkQuarantine quarantines and releases one node of 100, in a metric with a million rows. It
+// reports the longest flush.
 func BenchmarkQuarantine(b *testing.B) {
 	var took [2]time.Duration
 	var longest time.Duration

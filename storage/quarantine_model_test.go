@@ -10,12 +10,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// What is quarantined is facts of another metric in a tierModel, whose name begins
-// with rows.ShadowMark. Rulings are never forgotten there: the last one that is about a
-// value decides.
+// In a tierModel, quarantined deltas belong to another metric, whose name begins with
+// rows.ShadowMark. The model never drops a rule: the last rule that matches a value decides.
 
-// isAside reports whether a value that arrives goes to the shadow.
-func (m *tierModel) isAside(f fact) (aside bool) {
+// isQuarantined reports whether an arriving value is quarantined.
+func (m *tierModel) isQuarantined(f fact) (aside bool) {
 	for _, q := range m.rules {
 		nodes, err := window.CompileNodes(q.Nodes)
 		if err != nil {
@@ -28,27 +27,27 @@ func (m *tierModel) isAside(f fact) (aside bool) {
 	return aside
 }
 
-// selects reports whether a question is about a metric, or a shadow.
+// selects reports whether a query selects a metric, which may hold quarantined values.
 func selects(sel window.Selector, q window.Query, metric string) bool {
 	name, shadow := strings.CutPrefix(metric, rows.ShadowMark)
 	return shadow == q.Quarantined && sel.Match(window.Metric(name))
 }
 
-// quarantine sets something aside at random, or lets it count again.
+// quarantine applies a random quarantine or release.
 func (m *tierMachine) quarantine(mayWait bool) {
 	q := Quarantine{Deletion: m.drawDeletion(), Release: rapid.Bool().Draw(m.t, "release")}
 	from, into := "", rows.ShadowMark
 	if q.Release {
 		from, into = into, from
 	}
-	m.order(&Entry{Kind: KindQuarantine, Quarantine: &q}, &q.Deletion, false, mayWait, func(span window.Span) Removed {
+	m.applyRemoval(&Entry{Kind: KindQuarantine, Quarantine: &q}, &q.Deletion, false, mayWait, func(span window.Span) Removed {
 		m.rules = append(m.rules, q)
-		return m.takeVariants(q.Deletion, span, from, &into)
+		return m.removeFromVariants(q.Deletion, span, from, &into)
 	})
 }
 
-// checkQuarantines wants an answer to say that values are left out where some are
-// that a question would have asked for.
+// checkQuarantines checks that a result reports a quarantine if one hides values that the query
+// selects.
 func (m *tierMachine) checkQuarantines(q window.Query, got *window.Answer) {
 	other := q
 	other.Quarantined = true
@@ -64,7 +63,7 @@ func (m *tierMachine) checkQuarantines(q window.Query, got *window.Answer) {
 	for _, f := range m.facts {
 		if selects(sel, other, f.metric) && nodes.Match(f.node) && (q.Span.IsAll() || got.Span.Contains(f.start)) {
 			f.metric = strings.TrimPrefix(f.metric, rows.ShadowMark)
-			left = left || m.isAside(f)
+			left = left || m.isQuarantined(f)
 		}
 	}
 	if left && !q.Quarantined && got.Quarantines == 0 || q.Quarantined && got.Quarantines > 0 || len(m.rules) == 0 && got.Quarantines > 0 {

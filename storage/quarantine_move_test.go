@@ -8,15 +8,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// How long a member takes to move rows changes nothing, also when base rows have
-// expired meanwhile, or would have if they were rolled up.
-func TestQuarantine_ByTheHorizonsOfItsEntry(t *testing.T) {
+// The result does not depend on how long a member takes to move the rows, even if base rows expire
+// meanwhile, or would have after a rollup.
+func TestQuarantine_UsesTheCutoffsOfItsEntry(t *testing.T) {
 	var deltas []Delta
 	for i := range int64(20) {
 		deltas = append(deltas, newDelta("m", "x", 600+i*10, i), newDelta("m", "y", 600+i*10, i))
 	}
 	run := func(rolledUp bool, work int) (hash [32]byte, counted rows.Counters) {
-		db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manual(t))
+		db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t))
 		tiers := window.Tiers{{Width: 10, KeepNode: 3600, KeepFleet: 3600}, {Width: 600}}
 		mustApply(t, db, &Entry{Index: 1, Term: 1, ClockMs: 1000_000, Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers}})
 		mustApply(t, db, batches(2, 1000_000, batch(1, 1, 0, deltas...)))
@@ -31,7 +31,7 @@ func TestQuarantine_ByTheHorizonsOfItsEntry(t *testing.T) {
 			t.Fatalf("work %d: %d moves under way after one flush", work, under)
 		}
 		mustApply(t, db, &Entry{Index: 5, Term: 1, ClockMs: 6000_000, Kind: KindTick})
-		for range 3 { // a bucket each
+		for range 3 { // one bucket per iteration
 			mustFlush(t, db)
 		}
 		mustApply(t, db, batches(6, 6000_000, batch(1, 2, 6000_000, newDelta("m", "x", 650, 5), newDelta("m", "x", 3000, 5))))

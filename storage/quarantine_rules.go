@@ -11,34 +11,33 @@ import (
 )
 
 const (
-	// MaxQuarantines is how many rulings may be in force at a time. All of them are
-	// written by every flush.
+	// MaxQuarantines bounds the number of active quarantine rules. Every flush writes all of them.
 	MaxQuarantines = 100
 
-	maxEndedRules = 50 // that are remembered
+	maxEndedRules = 50 // number of ended rules kept for listings
 )
 
-// Ruling is a quarantine or a release that was ordered.
+// Ruling is a quarantine rule: a quarantine or release that has been applied.
 type Ruling struct {
 	Quarantine
-	Index uint64 // of its entry
-	AtMs  int64  // log clock then, unix milliseconds
-	// Ended is the entry since which it decides nothing any more, since later
-	// rulings do or the metric was deleted. 0: it is in force.
+	Index uint64 // index of the rule's log entry
+	AtMs  int64  // log clock of that entry, in Unix milliseconds
+	// Ended is the index of the entry that ended the rule, by superseding it or by deleting the
+	// metric. It is 0 while the rule is active.
 	Ended   uint64
 	EndedMs int64
 }
 
-func (r *Ruling) inForce() bool { return r.Ended == 0 }
+func (r *Ruling) isActive() bool { return r.Ended == 0 }
 
 func (r *Ruling) end(index uint64, clockMs int64) {
-	if r.inForce() {
+	if r.isActive() {
 		r.Ended, r.EndedMs = index, clockMs
 	}
 }
 
-// covers reports whether q has all the nodes and time of o, as far as the patterns
-// tell. It ignores the metrics.
+// covers reports whether q includes all nodes and the whole span of o, as far as the patterns can
+// be compared. It ignores the metrics.
 func (q *Quarantine) covers(o *Quarantine) bool {
 	if q.Span.From > o.Span.From || q.Span.To < o.Span.To {
 		return false
@@ -58,17 +57,16 @@ func (q *Quarantine) covers(o *Quarantine) bool {
 	return len(o.Nodes) > 0 && !slices.ContainsFunc(o.Nodes, missing)
 }
 
-// mayOverlap reports whether a ruling in force and another one may share a node and a
-// time. Two patterns may always, since nobody knows which nodes there will be. It
-// ignores the metrics.
+// mayOverlap reports whether r is active and may share a node and a time with q. Two wildcard
+// patterns are assumed to overlap, because future nodes are unknown. It ignores the metrics.
 func (r *Ruling) mayOverlap(q *Quarantine) bool {
-	if !r.inForce() || r.Span.From >= q.Span.To || q.Span.From >= r.Span.To {
+	if !r.isActive() || r.Span.From >= q.Span.To || q.Span.From >= r.Span.To {
 		return false
 	}
 	a, errA := window.CompileNodes(r.Nodes)
 	b, errB := window.CompileNodes(q.Nodes)
 	if errA != nil || errB != nil {
-		return false // Check has refused them
+		return false // Check has already validated the patterns
 	}
 	ids, exact := a.Exact()
 	if !exact {
@@ -80,14 +78,14 @@ func (r *Ruling) mayOverlap(q *Quarantine) bool {
 	return slices.ContainsFunc(ids, b.Match)
 }
 
-// ruleList are in the order of the log.
+// ruleList holds quarantine rules in log order.
 type ruleList []Ruling
 
-// errTooManyRules refuses what would not fit.
-var errTooManyRules = errors.New("too many rulings are in force")
+// errTooManyRules rejects a rule that would exceed MaxQuarantines.
+var errTooManyRules = errors.New("too many active quarantine rules")
 
-// withRule returns the rulings with one more, and leaves l as it is. known says that
-// nothing changes by it.
+// withRule returns a copy of l with q added and the rules that q supersedes ended. known is true if
+// l already implies q.
 func (l ruleList) withRule(q *Quarantine, s *scopeResolver, index uint64, clockMs int64) (next ruleList, known bool, err error) {
 	if l.implies(q, s) {
 		return l, true, nil
@@ -98,7 +96,7 @@ func (l ruleList) withRule(q *Quarantine, s *scopeResolver, index uint64, clockM
 		if q.Release && !r.Release {
 			covers = s.coversStored
 		}
-		if r.inForce() && q.covers(&r.Quarantine) && covers(q.Metric, r.Metric) {
+		if r.isActive() && q.covers(&r.Quarantine) && covers(q.Metric, r.Metric) {
 			r.end(index, clockMs)
 		}
 	}
@@ -109,7 +107,7 @@ func (l ruleList) withRule(q *Quarantine, s *scopeResolver, index uint64, clockM
 	return next, false, nil
 }
 
-// implies reports whether the rulings in force say already what q says.
+// implies reports whether the active rules already have the effect of q.
 func (l ruleList) implies(q *Quarantine, s *scopeResolver) bool {
 	for i := len(l) - 1; i >= 0; i-- {
 		switch r := &l[i]; {
@@ -123,33 +121,33 @@ func (l ruleList) implies(q *Quarantine, s *scopeResolver) bool {
 	return q.Release
 }
 
-// withoutMetric returns the rulings after a metric was deleted: the quarantines that are about
-// nothing else end. A release stays while it is an exception from a wider quarantine.
+// withoutMetric returns the rules after a whole metric was deleted. Quarantines that select only
+// that metric end. A release stays active while it is an exception to a wider quarantine.
 func (l ruleList) withoutMetric(metric string, s *scopeResolver, index uint64, clockMs int64) ruleList {
 	next := slices.Clone(l)
 	for i := range next {
-		if r := &next[i]; r.inForce() && !r.Release && s.coversStored(metric, r.Metric) {
+		if r := &next[i]; r.isActive() && !r.Release && s.coversStored(metric, r.Metric) {
 			r.end(index, clockMs)
 		}
 	}
 	return next.prune(s, index, clockMs)
 }
 
-// prune ends releases that nothing is left to except from, and forgets the oldest
-// rulings that ended.
+// prune ends the releases that no longer overlap an active quarantine, and drops the oldest ended
+// rules beyond maxEndedRules.
 func (l ruleList) prune(s *scopeResolver, index uint64, clockMs int64) ruleList {
 	for i := range l {
 		r := &l[i]
 		excepted := func(o Ruling) bool {
 			return !o.Release && s.mayIntersect(o.Metric, r.Metric) && o.mayOverlap(&r.Quarantine)
 		}
-		if r.Release && r.inForce() && !slices.ContainsFunc(l[:i], excepted) {
+		if r.Release && r.isActive() && !slices.ContainsFunc(l[:i], excepted) {
 			r.end(index, clockMs)
 		}
 	}
 	forget := len(l) - l.countActive() - maxEndedRules
 	return slices.DeleteFunc(l, func(r Ruling) bool {
-		if r.inForce() || forget <= 0 {
+		if r.isActive() || forget <= 0 {
 			return false
 		}
 		forget--
@@ -157,10 +155,10 @@ func (l ruleList) prune(s *scopeResolver, index uint64, clockMs int64) ruleList 
 	})
 }
 
-// countActive returns how many are in force.
+// countActive returns the number of active rules.
 func (l ruleList) countActive() (n int) {
 	for i := range l {
-		if l[i].inForce() {
+		if l[i].isActive() {
 			n++
 		}
 	}
@@ -207,7 +205,7 @@ func readRule(r *binread.Reader) (l Ruling) {
 	l.Ended, l.EndedMs = r.Uvarint("ended"), r.Varint("clock")
 	if r.Err == nil {
 		if err := l.Check(); err != nil {
-			r.Fail("ruling: %w", err)
+			r.Fail("quarantine rule: %w", err)
 		}
 	}
 	return l

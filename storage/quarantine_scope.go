@@ -8,28 +8,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// scopeResolver compares the sets of metrics that the texts of rulings select. It serves one
-// entry. A nil *scopes has the rule before ClusterFormat2: a text is one metric.
+// scopeResolver compares the sets of metrics that quarantine rules select. It is valid for one log
+// entry. A nil *scopeResolver applies the semantics before ClusterFormat2, where a text selects
+// exactly one metric.
 //
-// A label without the prefix is ambiguous. lat{job="cart"} selects the metric with this
-// ordinary label, which lat does not select, and those with the resource label, which it
-// does. So the catalogue decides: a label is of the kinds that it has in the stored
-// metrics that the text selects, and of either kind if there are none. The catalogue is a
-// function of the log, so all members decide alike.
+// A label without the resource prefix is ambiguous. lat{job="cart"} selects the metric with that
+// ordinary label, which lat does not select, and also metrics with that resource label, which lat
+// does select. The catalogue resolves this: a label has the kinds that it has in the selected
+// stored metrics, or either kind if there are none. The catalogue is a function of the log, so all
+// members agree.
 type scopeResolver struct {
 	catalogue *catalogue
 	cache     map[string]*ruleScope
 }
 
-// ruleScope is a metric text with the kinds of its labels.
+// ruleScope holds the labels of a rule's metric text, and whether each is an ordinary or a resource
+// label.
 type ruleScope struct {
 	labels []window.Label
-	// The labels without the prefix that some selected metric has as an ordinary label,
-	// and as a resource label.
-	ordinary, resource map[string]bool
+	// ordinaryLabels and resource hold the unprefixed labels that some selected metric has as an ordinary
+	// label, and as a resource label.
+	ordinaryLabels, resourceLabels map[string]bool
 }
 
-// newScopeResolver returns the rule of the cluster format in force. DB.mu is held.
+// newScopeResolver returns a resolver for the current cluster format. DB.mu is held.
 func (db *DB) newScopeResolver() *scopeResolver {
 	if db.cluster.Format < ClusterFormat2 {
 		return nil
@@ -41,16 +43,16 @@ func (s *scopeResolver) resolve(text string) *ruleScope {
 	if sc := s.cache[text]; sc != nil {
 		return sc
 	}
-	sc := &ruleScope{labels: window.Metric(text).Labels(), ordinary: make(map[string]bool), resource: make(map[string]bool)}
+	sc := &ruleScope{labels: window.Metric(text).Labels(), ordinaryLabels: make(map[string]bool), resourceLabels: make(map[string]bool)}
 	for _, m := range s.catalogue.variantsAndShadows(window.Metric(text)) {
 		stored := m.text().Labels()
 		for _, l := range sc.labels {
 			switch {
 			case l.IsResource():
 			case hasLabel(stored, l.Name):
-				sc.ordinary[l.Name] = true
+				sc.ordinaryLabels[l.Name] = true
 			default:
-				sc.resource[l.Name] = true
+				sc.resourceLabels[l.Name] = true
 			}
 		}
 	}
@@ -72,14 +74,15 @@ func (s *scopeResolver) covers(a, b string) bool {
 	if a == b || !s.mayOverlap(a, b) {
 		return a == b
 	}
-	// An empty value requires a label to be absent, which b guarantees only by saying so.
+	// An empty value requires the label to be absent, which b guarantees only if it has the same
+	// empty value.
 	inner := window.Metric(b).Labels()
 	unstated := func(l window.Label) bool { return l.Value == "" && !slices.Contains(inner, l) }
 	return selectorOf(window.Metric(a)).Match(window.Metric(b)) && !slices.ContainsFunc(window.Metric(a).Labels(), unstated)
 }
 
-// coversStored is covers, given that labels of b which are stored only as resource labels
-// stay so.
+// coversStored is covers, assuming that labels of b which are stored only as resource labels will
+// stay resource labels.
 func (s *scopeResolver) coversStored(a, b string) bool {
 	if covers := s.covers(a, b); covers || !s.mayOverlap(a, b) {
 		return covers
@@ -87,7 +90,7 @@ func (s *scopeResolver) coversStored(a, b string) bool {
 	sc := s.resolve(b)
 	labels := slices.Clone(sc.labels)
 	for i, l := range labels {
-		if sc.resource[l.Name] && !sc.ordinary[l.Name] {
+		if sc.resourceLabels[l.Name] && !sc.ordinaryLabels[l.Name] {
 			labels[i].Name = window.ResourcePrefix + l.Name
 		}
 	}
@@ -100,12 +103,12 @@ func (s *scopeResolver) mayIntersect(a, b string) bool {
 	if a == b || !s.mayOverlap(a, b) {
 		return a == b
 	}
-	both := make(map[string]string) // the labels that such a metric must have
+	both := make(map[string]string) // labels that a metric selected by both must have
 	agrees := func(sc, other *ruleScope) bool {
 		for _, l := range sc.labels {
 			if !l.IsResource() && !hasLabel(other.labels, l.Name) {
 				// The other text selects no metric with this ordinary label.
-				if sc.ordinary[l.Name] && !sc.resource[l.Name] {
+				if sc.ordinaryLabels[l.Name] && !sc.resourceLabels[l.Name] {
 					return false
 				}
 				l.Name = window.ResourcePrefix + l.Name
@@ -120,23 +123,25 @@ func (s *scopeResolver) mayIntersect(a, b string) bool {
 	return agrees(s.resolve(a), s.resolve(b)) && agrees(s.resolve(b), s.resolve(a))
 }
 
-// quarantineRouter finds the rulings in force about the metric of an arriving value. DB.mu guards
-// it, and must be held for writing.
+// quarantineRouter finds the active quarantine rules for the metric of an arriving value. DB.mu
+// guards it, and must be held for writing.
 type quarantineRouter struct {
-	rules map[string][]compiledRule // by name without labels, in the order of the log
+	rules map[string][]compiledRule // keyed by metric name without labels; each list is in log order
 
-	// cache caches lookups of metrics whose name has rules. It is valid for one format.
+	// cache holds the results of rulesFor for metrics whose name has rules. It is valid only for
+	// format.
 	cache  map[string]*metricRules
 	format ClusterFormat
 }
 
-// metricRules judges the values that arrive for one metric.
+// metricRules holds the active quarantine rules of one metric, and the name of the hidden metric
+// that receives its quarantined values.
 type metricRules struct {
 	shadowName string
 	rules      []compiledRule
 }
 
-// compiledRule is a ruling in force, compiled.
+// compiledRule is an active quarantine rule with parsed selector and node patterns.
 type compiledRule struct {
 	metrics window.Selector
 	span    window.Span
@@ -144,13 +149,13 @@ type compiledRule struct {
 	release bool
 }
 
-// compile compiles the rulings in force.
+// compile parses the active quarantine rules, for matching against arriving values.
 func (l ruleList) compile() *quarantineRouter {
 	s := &quarantineRouter{rules: make(map[string][]compiledRule), cache: make(map[string]*metricRules)}
 	for i := range l {
 		r := &l[i]
 		nodes, err := window.CompileNodes(r.Nodes)
-		if err != nil || !r.inForce() { // Check has refused the error
+		if err != nil || !r.isActive() { // Check has already validated the patterns
 			continue
 		}
 		sel := selectorOf(window.Metric(r.Metric))
@@ -159,7 +164,7 @@ func (l ruleList) compile() *quarantineRouter {
 	return s
 }
 
-// rulesFor returns the shadow of a metric, or nil if no ruling in force is about it.
+// rulesFor returns the active rules that select a metric, or nil if there are none.
 func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metricRules {
 	if len(s.rules) == 0 {
 		return nil
@@ -189,13 +194,14 @@ func (s *quarantineRouter) rulesFor(metric string, format ClusterFormat) *metric
 	return w
 }
 
-// quarantineRulesFor returns the shadow of a metric, or nil if no ruling in force is about it.
-// DB.mu is held for writing.
+// quarantineRulesFor returns the active rules that select a metric, or nil if there are none. DB.mu
+// is held for writing.
 func (db *DB) quarantineRulesFor(metric string) *metricRules {
 	return db.quarantineRouter.rulesFor(metric, db.cluster.Format)
 }
 
-// isQuarantined reports whether a value of a node goes to the shadow. There is none for nil.
+// isQuarantined reports whether the rules quarantine a node's value in the bucket at start. It is
+// false for a nil receiver.
 func (w *metricRules) isQuarantined(node string, start int64) bool {
 	if w == nil {
 		return false

@@ -19,8 +19,8 @@ func quarantine(index uint64, clockMs int64, release bool, metric string, span w
 	}}
 }
 
-// asideOf returns the rows that are quarantined, and the others.
-func asideOf(t *testing.T, db *DB) (aside, others []string) {
+// splitQuarantined returns the quarantined rows and the others.
+func splitQuarantined(t *testing.T, db *DB) (aside, others []string) {
 	t.Helper()
 	_, err := db.Walk(ctx, func(r Row) error {
 		slices.Sort(r.Nodes)
@@ -40,10 +40,10 @@ func asideOf(t *testing.T, db *DB) (aside, others []string) {
 	return aside, others
 }
 
-// A metric is what it would be without what is aside, that is what it would be
-// alone, and a release brings all of it back: wherever head, file and flushes are,
-// with values that come while it is aside.
-func TestQuarantine_AsIfItHadNeverBeen(t *testing.T) {
+// The metric equals a store without the quarantined values, and the quarantined part equals a store
+// with only those. A release restores everything. That holds for any flush timing, and for values
+// that arrive during the quarantine.
+func TestQuarantine_EqualsNeverIngested(t *testing.T) {
 	t.Parallel()
 	stays := []Delta{newDelta("m", "a", 0, 1), newDelta("m", "b", 10, 2, 3), newDelta("m", "x", 70, 4), newDelta("n", "x", 0, 9)}
 	goes := []Delta{newDelta("m", "x", 0, 7, 7), newDelta("m", "x", 10, 8), newDelta("m", "x", 50, 8)}
@@ -52,7 +52,7 @@ func TestQuarantine_AsIfItHadNeverBeen(t *testing.T) {
 	alone := func(deltas ...[]Delta) []string {
 		db := newDB(t)
 		mustApply(t, db, batches(2, 1000, batch(1, 1, 0, slices.Concat(deltas...)...)))
-		_, rows := asideOf(t, db)
+		_, rows := splitQuarantined(t, db)
 		return rows
 	}
 	without, aside, all := alone(stays, beside), alone(goes, later), alone(stays, goes, later, beside)
@@ -71,19 +71,19 @@ func TestQuarantine_AsIfItHadNeverBeen(t *testing.T) {
 			apply(batches(2, clockMs, batch(1, 1, 0, slices.Concat(stays, goes)...)))
 			out := apply(quarantine(3, clockMs, false, "m", window.Span{From: 0, To: 60}, "x"))
 			apply(batches(4, clockMs, batch(1, 2, 0, slices.Concat(later, beside)...)))
-			gotAside, got := asideOf(t, db)
+			gotAside, got := splitQuarantined(t, db)
 			if !slices.Equal(got, without) || !slices.Equal(gotAside, aside) {
 				t.Fatalf("%s: rows\n%s\naside\n%s\nwant\n%s\naside\n%s", name, strings.Join(got, "\n"), strings.Join(gotAside, "\n"),
 					strings.Join(without, "\n"), strings.Join(aside, "\n"))
 			}
 			if removed, err := out[0].Removal.Wait(ctx); err != nil || removed.Values != 4 || removed.Rows != 3 || removed.Nodes != 1 || removed.Lost != nil {
-				t.Errorf("%s: set aside %+v, %v, want 4 values in 3 rows of 1 node", name, removed, err)
+				t.Errorf("%s: quarantined %+v, %v, want 4 values in 3 rows of 1 node", name, removed, err)
 			}
 			if _, err := VerifyFile(streamTo(t, db)); err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
 			out = apply(quarantine(5, clockMs, true, "m", allTime))
-			if gotAside, got = asideOf(t, db); !slices.Equal(got, all) || len(gotAside) > 0 {
+			if gotAside, got = splitQuarantined(t, db); !slices.Equal(got, all) || len(gotAside) > 0 {
 				t.Fatalf("%s, released: rows\n%s\naside\n%s\nwant\n%s", name, strings.Join(got, "\n"), strings.Join(gotAside, "\n"), strings.Join(all, "\n"))
 			}
 			if removed, err := out[0].Removal.Wait(ctx); err != nil || removed.Values != 6 || removed.Nodes != 1 {
@@ -96,8 +96,8 @@ func TestQuarantine_AsIfItHadNeverBeen(t *testing.T) {
 	}
 }
 
-// Shadows are not listed, not selected, and not counted against limits; what is aside
-// is answered to who asks for it.
+// The hidden metrics are not listed, selected or counted against limits. A query with Quarantined
+// set reads them.
 func TestQuarantine_ShadowsAreHidden(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta(`m{a="1"}`, "x", 0, 1, 2), newDelta(`m{a="1"}`, "y", 0, 5), newDelta(`m{a="2"}`, "x", 0, 3))))
@@ -122,26 +122,26 @@ func TestQuarantine_ShadowsAreHidden(t *testing.T) {
 	f(window.Query{Metric: "m{*}", Quarantined: true}, 3, 0)
 	f(window.Query{Metric: `m{a="1"}`, Quarantined: true}, 2, 0)
 	f(window.Query{Metric: `m{a="1"}`, Quarantined: true, Nodes: []string{"y"}}, 0, 0)
-	// Deleting takes what is aside too, and the whole metric its quarantines.
+	// A delete also removes quarantined values, and deleting the whole metric ends its quarantines.
 	if got := mustDelete(t, db, deletion(5, 1000, `m{a="1"}`, allTime)); got.Values != 1 || got.Aside != 2 {
-		t.Errorf("deleted %+v, want 1 value and 2 aside", got)
+		t.Errorf("deleted %+v, want 1 value and 2 quarantined", got)
 	}
 	mustApply(t, db, batches(6, 1000, batch(1, 2, 0, newDelta(`m{a="1"}`, "x", 0, 8), newDelta(`m{a="2"}`, "new", 10, 8))))
 	f(window.Query{Metric: "m{*}"}, 1, 1)
 	f(window.Query{Metric: "m{*}", Quarantined: true}, 2, 0)
 	mustFlush(t, db)
-	again := mustOpen(t, streamTo(t, db), manual(t))
+	again := mustOpen(t, streamTo(t, db), manualFlush(t))
 	for _, db := range []*DB{db, again} {
 		mustApply(t, db, batches(7, 1000, batch(1, 3, 0, newDelta(`m{a="2"}`, "new", 20, 9))))
 		if n := mustQuery(t, db, window.Query{Metric: "m{*}", Quarantined: true}).Count(); n != 3 {
-			t.Errorf("%d values aside, want 3", n)
+			t.Errorf("%d values quarantined, want 3", n)
 		}
 	}
 }
 
-// What a flush leaves to do goes on after a restart; what arrives meanwhile for
-// buckets that are still to be moved counts once.
-func TestQuarantine_InSteps(t *testing.T) {
+// An unfinished move continues after a restart. Values that arrive meanwhile for buckets that have
+// yet to move are ingested once.
+func TestQuarantine_SpansSeveralFlushes(t *testing.T) {
 	t.Parallel()
 	db := newDB(t)
 	var deltas []Delta
@@ -158,14 +158,14 @@ func TestQuarantine_InSteps(t *testing.T) {
 	}
 	path := filepath.Join(t.TempDir(), "again.db")
 	copyFile(t, streamTo(t, db), path)
-	again := mustOpen(t, path, manual(t))
+	again := mustOpen(t, path, manualFlush(t))
 	again.rowsPerTx = 5
 	for name, db := range map[string]*DB{"here": db, "after a restart": again} {
 		mustApply(t, db, batches(4, 1000, batch(1, 2, 0, newDelta("m", "node-1", 200, 5), newDelta("m", "node-1", 0, 6), newDelta("m", "node-6", 200, 6))))
 		mustFlush(t, db)
 		left, aside := mustQuery(t, db, window.Query{Metric: "m"}), mustQuery(t, db, window.Query{Metric: "m", Quarantined: true})
 		if left.Count() != 28+1 || aside.Count() != 172+2 || db.Removing() != 0 {
-			t.Errorf("%s: %d values and %d aside, %d moves under way, want 29, 174 and none", name, left.Count(), aside.Count(), db.Removing())
+			t.Errorf("%s: %d values and %d quarantined, %d moves pending, want 29, 174 and none", name, left.Count(), aside.Count(), db.Removing())
 		}
 		if _, err := VerifyFile(streamTo(t, db)); err != nil {
 			t.Errorf("%s: %v", name, err)
@@ -201,7 +201,7 @@ func TestQuarantine_Limits(t *testing.T) {
 		order(true, fmt.Sprintf("n%d", i))
 	}
 	if list, _ := db.Rulings(); len(list) != maxEndedRules {
-		t.Errorf("%d rulings are remembered after all were released, want %d", len(list), maxEndedRules)
+		t.Errorf("%d rules are kept after all were released, want %d", len(list), maxEndedRules)
 	}
 	f := func(field string, q Quarantine) {
 		t.Helper()
@@ -218,23 +218,23 @@ func TestQuarantine_Limits(t *testing.T) {
 	d.Nodes = slices.Repeat([]string{strings.Repeat("x", window.MaxNodeBytes)}, 17)
 	f("nodes", Quarantine{Deletion: d})
 	if _, err := db.Apply(&Entry{Index: index + 1, Term: 1, Kind: KindQuarantine}); err == nil {
-		t.Error("a quarantine of nothing was applied")
+		t.Error("a quarantine entry without a payload was applied")
 	}
 }
 
-// Nodes are kept coarser than the fleet by the time that one is quarantined, and
-// coarser still when it is released: what the fleet has finer is lost over the span,
-// all values are there, and the same questions are answered as if nothing had been.
-func TestQuarantine_LosesResolutionWhereNodesHadLess(t *testing.T) {
-	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manual(t))
+// Node rows are coarser than fleet rows when a node is quarantined, and coarser still when it is
+// released. The fleet rows lose resolution over that span, but no values are lost, and the same
+// queries give the original results.
+func TestQuarantine_ReducesResolutionToNodeRetention(t *testing.T) {
+	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t))
 	tiers := window.Tiers{{Width: 10, KeepNode: 3600}, {Width: 600, KeepNode: 0}}
 	mustApply(t, db, &Entry{Index: 1, Term: 1, ClockMs: 1000, Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers}})
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 600, 1), newDelta("m", "b", 650, 2), newDelta("m", "b", 1300, 3), newDelta("m", "a", 3000, 4))))
 	out := mustApply(t, db, quarantine(3, 2000, false, "m", window.Span{From: 640, To: 700}, "b"))
 	if removed, err := out[0].Removal.Wait(ctx); err != nil || removed.Values != 1 || removed.Lost != nil {
-		t.Errorf("set aside %+v, %v, want 1 value and nothing lost", removed, err)
+		t.Errorf("quarantined %+v, %v, want 1 value and nothing lost", removed, err)
 	}
-	for i := range int64(4) { // so that the clock is not held
+	for i := range int64(4) { // small steps, so that expiry is not suspended
 		mustApply(t, db, &Entry{Index: 4 + uint64(i), Term: 1, ClockMs: (i + 1) * 3_000_000, Kind: KindTick})
 		mustFlush(t, db)
 	}
@@ -249,7 +249,7 @@ func TestQuarantine_LosesResolutionWhereNodesHadLess(t *testing.T) {
 	}
 	a := mustQuery(t, db, window.Query{Metric: "m", Span: window.Span{From: 610, To: 640}, Quantiles: []float64{0, 1}})
 	if a.Span != (window.Span{From: 600, To: 1200}) || a.Count() != 2 || a.Results[0].Nodes != 2 || a.Quarantines != 0 {
-		t.Errorf("a question inside = %+v", a)
+		t.Errorf("query inside the coarsened span = %+v", a)
 	}
 	if a := mustQuery(t, db, window.Query{Metric: "m"}); a.Count() != 4 {
 		t.Errorf("%d values of all time, want 4", a.Count())
@@ -259,7 +259,7 @@ func TestQuarantine_LosesResolutionWhereNodesHadLess(t *testing.T) {
 	}
 }
 
-// A shadow is no name that anything could be counted under.
+// No valid metric name collides with the name of a hidden quarantine metric.
 func TestQuarantine_NoMetricIsNamedLikeAShadow(t *testing.T) {
 	if m, err := window.ParseMetric(rows.ShadowMark + "m"); err == nil {
 		t.Errorf("%q is a metric", m)
@@ -269,7 +269,7 @@ func TestQuarantine_NoMetricIsNamedLikeAShadow(t *testing.T) {
 	mustApply(t, db, quarantine(2, 1000, false, long, allTime))
 	mustApply(t, db, batches(3, 1000, batch(1, 1, 0, newDelta(long, "a", 0, 1))))
 	mustFlush(t, db)
-	again := mustOpen(t, streamTo(t, db), manual(t))
+	again := mustOpen(t, streamTo(t, db), manualFlush(t))
 	if a := mustQuery(t, again, window.Query{Metric: window.Metric(long), Quarantined: true}); a.Count() != 1 || a.Results[0].Min != sketch.Int(1) {
 		t.Errorf("the ward of the longest name: %+v", a)
 	}

@@ -8,13 +8,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Days of New York over a change of its clocks, while hours are kept and after.
+// Daily steps in New York across a daylight saving change, while hourly buckets are retained and
+// after they expire.
 func TestQuery_FollowsTheDaysOfAZone(t *testing.T) {
 	l, err := time.LoadLocation("America/New_York")
 	if err != nil {
 		t.Fatal(err)
 	}
-	db := mustOpen(t, t.TempDir()+"/state.db", manual(t))
+	db := mustOpen(t, t.TempDir()+"/state.db", manualFlush(t))
 	cluster := testCluster()
 	cluster.Tiers = window.Tiers{{Width: 10, KeepNode: 86400, KeepFleet: 86400}, {Width: 3600, KeepNode: 10 * 86400, KeepFleet: 10 * 86400}, {Width: 86400}}
 	at := func(day, hour int) int64 { return time.Date(2026, 3, day, hour, 0, 0, 0, l).Unix() }
@@ -51,7 +52,7 @@ func TestQuery_FollowsTheDaysOfAZone(t *testing.T) {
 	q.Range = 48 * time.Hour
 	f("06T05 2 1-2, 07T05 4 1-4, 08T05 4 3-6, ")
 	q.Range = 0
-	// 8 March ends in UTC where only days are kept.
+	// 8 March ends at UTC midnight once only daily buckets are retained.
 	later := clock(3, time.Date(2026, 3, 19, 0, 0, 0, 0, time.UTC).Unix())
 	later.Kind = KindAcceptClock
 	mustApply(t, db, later)

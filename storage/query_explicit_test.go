@@ -12,7 +12,7 @@ import (
 // fataler is a *testing.T or a *rapid.T.
 type fataler interface{ Fatalf(string, ...any) }
 
-// queryWindows returns the parts of an answer as one.
+// queryWindows calls QueryWindows and concatenates the parts.
 func queryWindows(t fataler, db *DB, q WindowsQuery) (all WindowsPart) {
 	err := db.QueryWindows(context.Background(), q, func(part WindowsPart) error {
 		part.Results = append(all.Results, part.Results...)
@@ -57,15 +57,15 @@ func sameWindows(t fataler, db *DB, q window.Query) {
 		}
 	}
 
-	// Without estimates, and with the nodes as a predicate.
+	// Repeat without estimates, and with the nodes as a predicate.
 	want := query(q, q.Span)
-	matcher, _ := q.NodeMatcher() // of a checked query
+	matcher, _ := q.NodeMatcher() // the query is already validated
 	x.Windows, x.Query = []window.Span{q.Span}, window.Query{GroupBy: q.GroupBy, ByNode: q.ByNode}
 	if !matcher.All() {
 		x.Node = matcher.Match
 	}
 	if got = queryWindows(t, db, x); got.Span != want.Span && !want.Span.Empty() {
-		// The rows of the fleet were read, which are kept in finer buckets.
+		// The query read fleet rows, which are retained in finer buckets.
 		x.Windows[0] = want.Span
 		got, want.Completeness = queryWindows(t, db, x), nil
 	}

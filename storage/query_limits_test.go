@@ -11,16 +11,16 @@ import (
 )
 
 func TestQuery_IsLimitedByRowsAndMemory(t *testing.T) {
-	db := newFleetDB(t, manual(t), ClusterFormat4, 6)
+	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 6)
 	mustBuild(t, db.DB)
 	uncovered := window.Query{Metric: `lat{route!="/1",status!="0"}`, Span: spanOf(0, 60)} // 42 label sets
 	for _, limits := range []queryLimits{{labelSets: 41, rows: 1000}, {labelSets: 42, rows: 200}} {
 		db.limits = limits
-		var refused *window.InputError
-		if _, err := db.Query(ctx, ask(t, uncovered)); !errors.As(err, &refused) || refused.Reason != window.ReasonTooMany {
+		var rejected *window.InputError
+		if _, err := db.Query(ctx, checkedQuery(t, uncovered)); !errors.As(err, &rejected) || rejected.Reason != window.ReasonTooMany {
 			t.Errorf("Query with %+v: %v, want too many", limits, err)
 		}
-		mustQuery(t, db.DB, window.Query{Metric: "lat{*}", Span: uncovered.Span}) // from a total
+		mustQuery(t, db.DB, window.Query{Metric: "lat{*}", Span: uncovered.Span}) // served by a total
 	}
 	db.limits = queryLimits{labelSets: 42, rows: 1000}
 	mustQuery(t, db.DB, uncovered)
@@ -50,7 +50,7 @@ func TestQuery_MergesMoreThan20000LabelSets(t *testing.T) {
 	}
 }
 
-// countdown is a context that ends when Done has been called so many times.
+// countdown is a context that is cancelled after a given number of calls of Done.
 type countdown struct {
 	context.Context
 	cancel context.CancelFunc
@@ -64,10 +64,10 @@ func (c *countdown) Done() <-chan struct{} {
 	return c.Context.Done()
 }
 
-func TestQuery_StopsWhenItsCallerHasGone(t *testing.T) {
-	db := newFleetDB(t, manual(t), ClusterFormat3, 30)
-	db.batching.bytesPerWorker = 1 << 30 // countdown is for one goroutine
-	q := ask(t, window.Query{Metric: "lat{*}", Span: spanOf(0, 300), Step: 10 * time.Second, Range: time.Minute})
+func TestQuery_StopsWhenCancelled(t *testing.T) {
+	db := newFleetDB(t, manualFlush(t), ClusterFormat3, 30)
+	db.batching.bytesPerWorker = 1 << 30 // use one goroutine, because countdown is not thread-safe
+	q := checkedQuery(t, window.Query{Metric: "lat{*}", Span: spanOf(0, 300), Step: 10 * time.Second, Range: time.Minute})
 	for _, q.ByNode = range []bool{false, true} {
 		for _, checks := range []int{1, 10, 30} {
 			c := &countdown{left: checks}

@@ -13,61 +13,61 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// queryBatching is how much is done at a time. Tests make it small.
+// queryBatching holds the batch sizes of query evaluation. Tests make them small.
 type queryBatching struct {
-	// gatherRows is how many rows are gathered before they are merged. Each takes 64 bytes beside
-	// its sketch, which mostly lies in a block. More means fewer partial sketches of nodes, and
-	// more memory.
+	// gatherRows is how many rows are buffered before they are merged. Each takes 64 bytes plus its
+	// sketch, which usually aliases a block. A larger value needs fewer partial sketches and more
+	// memory.
 	gatherRows int
 
-	// mergeRows is how many rows of one result are gathered before they are merged:
-	// enough work for every core.
+	// mergeRows is how many rows of a single result are buffered before they are merged. It gives
+	// every core enough work.
 	mergeRows int
 
-	// bytesPerWorker is how many bytes of rows each goroutine needs. With fewer, moving the rows to
-	// the cache of another core costs as much as that core saves.
+	// bytesPerWorker is the minimum size of rows per merging goroutine. With less, moving the rows
+	// to another core's cache costs as much as that core saves.
 	bytesPerWorker int
 
-	// firstPartNodes is how many nodes a streamed answer begins with. Each of its parts is of
-	// twice as many, up to maxNodesPerScan: so the first results come early.
+	// firstPartNodes is the number of nodes in the first part of a streamed response. Each later
+	// part has twice as many, up to maxNodesPerScan, so that the first results arrive early.
 	firstPartNodes int
 
-	// partEstimates is how many numbers of a streamed answer are made at a time, unless one
-	// node has more. As many are ready and wait for the reader: 4 MiB each.
+	// partEstimates bounds the estimates in one part of a streamed response, unless a single node
+	// has more. One more part may be waiting for the consumer; each takes 4 MiB.
 	partEstimates int
 
-	// windowSlices is maxWindowSlices.
+	// windowSlices bounds the time slices of one window; see maxWindowSlices.
 	windowSlices int
 }
 
 var defaultQueryBatching = queryBatching{gatherRows: 1 << 17, mergeRows: 1 << 12, bytesPerWorker: 1 << 16, firstPartNodes: 1 << 6, partEstimates: 1 << 15, windowSlices: maxWindowSlices}
 
-// gatheredRow is a row whose sketch is to be merged.
+// gatheredRow is a buffered row or delta whose sketch is waiting to be merged.
 type gatheredRow struct {
 	sketch []byte
 	metric *metric
 	window.Bucket
-	node     uint32 // whose row it is; allNodes for the fleet's
-	fromHead bool   // it comes from the head
-	next     int32  // of the same result; -1 ends
+	node     uint32 // node number, or allNodes for a fleet row
+	fromHead bool   // the sketch is from the head, not the file
+	next     int32  // index of the next row of the same result, or -1
 }
 
-// pendingResult is the rows of one result that are not merged yet.
+// pendingResult holds the rows of one result that are not merged yet.
 type pendingResult struct {
 	node  string
 	span  window.Span
 	nodes int
 	rowList
-	partial *sketch.Sketch // what was merged before; nil for nothing
+	partial *sketch.Sketch // merge of the earlier rows, or nil
 
-	// Of windows that overlap, see mergeWindows.
-	parts  []rowList // of the slices among merger.steps
-	window *slidingWindow
+	// These fields are used only for overlapping windows; see mergeWindows.
+	sliceRows []rowList // rows of each time slice in merger.steps
+	window    *slidingWindow
 }
 
-// rowList is rows among the gathered.
+// rowList is a linked list of elements of merger.rows.
 type rowList struct {
-	first, last int32 // -1 for none
+	first, last int32 // indexes in merger.rows; -1 if the list is empty
 	size        int
 }
 
@@ -77,40 +77,40 @@ func newPending(node string) pendingResult { return pendingResult{node: node, ro
 
 func (p *pendingResult) empty() bool { return p.first < 0 && p.partial == nil }
 
-// merger gathers rows, in the order in which they are stored, and merges them
-// result by result, on several cores where there are enough.
+// merger buffers rows in storage order and merges them result by result. It uses several cores if
+// there are enough rows.
 type merger struct {
 	*search
 	rows     []gatheredRow
 	ready    []pendingResult // results that have all their rows
 	workers  []mergeWorker
-	onMerged func(*sketch.Accumulator) error // called with what each result was made of
-	steps    []slideStep                     // of windows that overlap, since the last merge
+	onMerged func(*sketch.Accumulator) error // if set, called with the merged sketch of each result
+	steps    []slideStep                     // slice and window ends since the last merge, for overlapping windows
 
-	rowsAdded, addedBytes int // all rows so far
+	rowsAdded, addedBytes int // totals over all rows added so far
 }
 
-// mergeWorker is what one goroutine merges with.
+// mergeWorker holds the state of one merging goroutine.
 type mergeWorker struct {
-	acc   *sketch.Accumulator
-	back  *sketch.Accumulator // see slidingWindow; nil until it is needed
-	zeros *sketch.Sketch      // see mergeCount; likewise
-	rows  int                 // since the last look at the context
+	acc     *sketch.Accumulator
+	backAcc *sketch.Accumulator // back stack of a slidingWindow; nil until needed
+	zeros   *sketch.Sketch      // scratch sketch for mergeCount; nil until needed
+	rows    int                 // rows merged; paces the checks of the context
 }
 
 func (s *search) newMerger() *merger { return &merger{search: s} }
 
-// close gives the workers back.
+// close returns the workers' accumulators to the pool.
 func (m *merger) close() {
 	for i := range m.workers {
 		m.db.accumulators.Put(m.workers[i].acc)
-		if back := m.workers[i].back; back != nil {
+		if back := m.workers[i].backAcc; back != nil {
 			m.db.accumulators.Put(back)
 		}
 	}
 }
 
-// add puts a row on a pending result.
+// add appends a row to a pending result.
 func (m *merger) add(p *pendingResult, g gatheredRow) {
 	g.next = -1
 	m.rowsAdded, m.addedBytes = m.rowsAdded+1, m.addedBytes+len(g.sketch)
@@ -125,8 +125,7 @@ func (m *merger) add(p *pendingResult, g gatheredRow) {
 	p.size++
 }
 
-// merge merges what a pending result has into an accumulator, and empties the
-// pending result.
+// merge merges the rows and the partial sketch of p into the worker's accumulator, and empties p.
 func (m *merger) merge(t *mergeWorker, p *pendingResult) error {
 	if p.partial != nil {
 		t.acc.Merge(p.partial)
@@ -181,8 +180,8 @@ func (m *merger) mergeRow(t *mergeWorker, g *gatheredRow) error {
 	return nil
 }
 
-// finishAndCall makes a result of the one pending result that is ready, if one is, and
-// then calls fn with what was merged.
+// finishAndCall is finish for at most one ready result. It calls fn with the merged sketch, which
+// is empty if no result is ready.
 func (m *merger) finishAndCall(fn func(*sketch.Accumulator) error) error {
 	m.onMerged = fn
 	if len(m.ready) == 0 {
@@ -191,7 +190,7 @@ func (m *merger) finishAndCall(fn func(*sketch.Accumulator) error) error {
 	return m.finish()
 }
 
-// finish makes results of the pending results that are ready.
+// finish merges the ready pending results and appends them to m.results.
 func (m *merger) finish() error {
 	size := 0
 	for i := range m.ready {
@@ -216,9 +215,9 @@ func (m *merger) finish() error {
 	return err
 }
 
-// fillResult makes the result of a pending result from what it is made of.
+// fillResult computes r from the merged sketch of a pending result.
 func (m *merger) fillResult(r *window.Result, acc *sketch.Accumulator, p *pendingResult) error {
-	// Statistics take longer than a row does.
+	// Statistics are slow to compute, so check for cancellation first.
 	if len(m.query.Stats) > 0 {
 		if err := m.checkAborted(m.ctx); err != nil {
 			return err
@@ -228,19 +227,18 @@ func (m *merger) fillResult(r *window.Result, acc *sketch.Accumulator, p *pendin
 	return m.rankedNodes.collect(p.node, acc)
 }
 
-// dropEmpty drops the results without values, from the first of the new ones on.
+// dropEmpty removes the results without values from m.results[first:].
 func (m *merger) dropEmpty(first int) {
-	if m.rankedNodes != nil { // it is what is asked for
+	if m.rankedNodes != nil { // an outlier query needs only the collected sketches
 		m.results = m.results[:first]
 	}
 	fresh := slices.DeleteFunc(m.results[first:], func(r window.Result) bool { return r.Count == 0 })
 	m.results = m.results[:first+len(fresh)]
 }
 
-// mergeReady merges the pending results that are ready, of so many rows, and calls
-// done with the worker that has what pending result i was made of. The cores share
-// the pending results, or the rows of each pending result where there are fewer
-// pending results than cores.
+// mergeReady merges the ready pending results, which have size rows in all. It calls done with the
+// worker that holds the merge of result i. The results are divided among the cores; if there are
+// too few, the rows of each result are divided instead.
 func (m *merger) mergeReady(size int, done func(t *mergeWorker, i int) error) error {
 	if len(m.ready) >= m.workersFor(size) {
 		return m.parallelFor(len(m.ready), size, func(t *mergeWorker, i int) error {
@@ -261,8 +259,8 @@ func (m *merger) mergeReady(size int, done func(t *mergeWorker, i int) error) er
 	return nil
 }
 
-// flush makes results of all that have their rows, and merges the others, which are to
-// get more, into their partial sketches: no row is needed any more.
+// flush finishes the ready results, and merges the rows of the unfinished ones into their partial
+// sketches. That empties the row buffer.
 func (m *merger) flush(pending []pendingResult) error {
 	if err := m.finish(); err != nil {
 		return err
@@ -273,12 +271,12 @@ func (m *merger) flush(pending []pendingResult) error {
 	return m.mergePartial(pending)
 }
 
-// mergePartial merges pending results that are to get more rows into their partial sketches.
-// No pending result that is ready has rows.
+// mergePartial merges the rows of unfinished results into their partial sketches. No ready result
+// may have buffered rows.
 func (m *merger) mergePartial(pending []pendingResult) error {
 	defer func() { m.rows = m.rows[:0] }()
 	if len(pending) == 1 {
-		return m.mergePartialOne(&pending[0])
+		return m.mergeSinglePartial(&pending[0])
 	}
 	size := 0
 	for i := range pending {
@@ -298,8 +296,8 @@ func (m *merger) mergePartial(pending []pendingResult) error {
 	})
 }
 
-// mergePartialOne merges one pending result, which may be large, into its partial sketch.
-func (m *merger) mergePartialOne(p *pendingResult) error {
+// mergeSinglePartial merges the rows of one result, which may be many, into its partial sketch.
+func (m *merger) mergeSinglePartial(p *pendingResult) error {
 	if p.size == 0 {
 		return nil
 	}
@@ -311,9 +309,8 @@ func (m *merger) mergePartialOne(p *pendingResult) error {
 	return nil
 }
 
-// mergeInParallel merges what one pending result has into the accumulator of the first
-// worker, a share of the rows with each worker that they are worth, and empties the
-// pending result.
+// mergeInParallel divides the rows of one pending result among the workers, leaves the merge in the
+// first worker's accumulator, and empties p.
 func (m *merger) mergeInParallel(p *pendingResult) error {
 	shares := make([]pendingResult, m.workersFor(p.size))
 	for i := range shares {
@@ -346,14 +343,13 @@ func (m *merger) mergeInParallel(p *pendingResult) error {
 	return nil
 }
 
-// workersFor returns how many goroutines so many rows of the average size are worth.
+// workersFor returns how many goroutines to use for the given number of rows of average size.
 func (m *merger) workersFor(rows int) int {
 	return max(1, min(runtime.GOMAXPROCS(0), rows*(m.addedBytes/max(1, m.rowsAdded))/m.db.batching.bytesPerWorker))
 }
 
-// parallelFor calls fn for 0 to n-1, in no order, from as many goroutines as so many rows
-// are worth, each with a worker of its own. It returns when all of them have ended,
-// with the first error.
+// parallelFor calls fn for 0 to n-1, in no order, on up to workersFor(rows) goroutines with one
+// worker each. It waits for all of them and returns the first error.
 func (m *merger) parallelFor(n, rows int, fn func(t *mergeWorker, i int) error) error {
 	workers := min(m.workersFor(rows), max(1, n))
 	for len(m.workers) < workers {
@@ -367,7 +363,7 @@ func (m *merger) parallelFor(n, rows int, fn func(t *mergeWorker, i int) error) 
 				return nil
 			}
 			if err := fn(t, i); err != nil {
-				next.Store(math.MaxInt32) // the others need not go on
+				next.Store(math.MaxInt32) // stop the other goroutines
 				return err
 			}
 		}
@@ -377,7 +373,7 @@ func (m *merger) parallelFor(n, rows int, fn func(t *mergeWorker, i int) error) 
 	for w := 1; w < workers; w++ {
 		wg.Go(func() { errs[w] = fileops.Guard(func() error { return work(&m.workers[w]) }) })
 	}
-	// A panic of this one must not leave the others behind.
+	// Recover from a panic here too, so that the other goroutines are always awaited.
 	errs[0] = fileops.Guard(func() error { return work(&m.workers[0]) })
 	wg.Wait()
 	for _, err := range errs {

@@ -10,30 +10,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// selection is a selector, resolved against the catalogue of a view.
+// selection is a selector resolved against the catalogue.
 //
-// The catalogue goes on changing while the view is read, but only grows: metrics are
-// appended, and extents and node sets are extended. So a later selection includes
-// every metric with values in the view.
+// The catalogue keeps changing while a snapshot is read, but it only grows: metrics are appended,
+// and extents and node sets are extended. A selection made later therefore includes every metric
+// with values in the snapshot.
 type selection struct {
 	sel          window.Selector
-	extra        []LabelCondition // beyond those of sel, which is then open
-	shadowPrefix string           // rows.ShadowMark if it selects shadows
-	open         bool             // the selector leaves ordinary labels open
+	extra        []LabelCondition // further conditions; only allowed if sel is open
+	shadowPrefix string           // rows.ShadowMark to select quarantined values, otherwise empty
+	open         bool             // the selector also matches metrics with further ordinary labels
 	visible      visibility
 
 	family *metricFamily // nil for an unknown name
-	// candidates are the metrics on which the result depends, by number. For an open
-	// selector these are all metrics of its name: if none of the selected ones has a
-	// value, the result says whether another one has.
+	// candidates lists the metrics on which the result depends, sorted by number. For an open
+	// selector these are all metrics of its name, because an empty result is an error only if none
+	// of them has values.
 	candidates []*metric
-	// indexed says that the candidates are matched by filters, and not one by one.
+	// indexed is true if the candidates are matched with the label index instead of one by one.
 	indexed bool
 	filters []labelFilter
 }
 
-// viewOfSelector takes a view for the metrics of a selector, or for their shadows. It
-// returns window.ErrUnknownMetric if the caller can see no candidate.
+// viewOfSelector opens a snapshot for the metrics of a selector, or for their quarantined values if
+// shadows is set. It returns window.ErrUnknownMetric if the caller can see no candidate.
 func (db *DB) viewOfSelector(ctx context.Context, sel window.Selector, shadows bool, extra ...LabelCondition) (*view, error) {
 	_, closed := sel.Metric()
 	c := &selection{sel: sel, extra: extra, open: !closed, visible: visibilityOf(ctx)}
@@ -54,7 +54,7 @@ func (db *DB) viewOfSelector(ctx context.Context, sel window.Selector, shadows b
 	return v, nil
 }
 
-// findCandidates finds the candidates. DB.mu is held.
+// findCandidates sets c.candidates from the catalogue. DB.mu is held.
 func (c *selection) findCandidates(names *catalogue) {
 	name := c.shadowPrefix + c.sel.Name()
 	c.family = names.families[name]
@@ -77,7 +77,7 @@ func (v *view) checkVisible() error {
 		return unknownMetricError(sel.Name(), shadows)
 	}
 	v.db.mu.RLock()
-	var named []*metric // without those that were only reported
+	var named []*metric // metrics of this name that have had values
 	for _, m := range v.catalogue.metricsNamed(sel.Name()) {
 		if !m.extent.Empty() {
 			named = append(named, m)
@@ -85,12 +85,13 @@ func (v *view) checkVisible() error {
 	}
 	v.db.mu.RUnlock()
 	if !shadows && sel.String() == sel.Name() && slices.ContainsFunc(named, c.visible.includes) {
-		return fmt.Errorf(`%q is counted with labels only, a question about "%s{*}" has all of them: %w`, sel, sel, window.ErrUnknownMetric)
+		return fmt.Errorf(`%q exists only with labels; query "%s{*}" to select all of them: %w`, sel, sel, window.ErrUnknownMetric)
 	}
 	return unknownMetricError(sel.String(), shadows)
 }
 
-// unknownMetricError says that there is nothing of a name, or nothing aside.
+// unknownMetricError returns the error for a metric without values, or without quarantined values
+// if shadows is set.
 func unknownMetricError(name string, shadows bool) error {
 	if shadows {
 		return fmt.Errorf("nothing of %q is quarantined: %w", name, window.ErrUnknownMetric)
@@ -133,14 +134,14 @@ func (v *view) matchingMetrics() []*metric {
 	} else {
 		found = slices.DeleteFunc(slices.Clone(c.candidates), func(m *metric) bool { return c.open && !c.matches(m) })
 	}
-	if c.visible.byName { // which checkVisible has accepted
+	if c.visible.byName { // checkVisible has already accepted the name
 		return found
 	}
 	return slices.DeleteFunc(found, func(m *metric) bool { return !c.visible.includes(m) })
 }
 
-// selectIn returns those of the matching metrics that may have values in a span, of one of
-// the nodes unless these are nil.
+// selectIn returns the matching metrics that may have values in a span. If nodes is not nil, it
+// skips metrics that have none of them.
 func (v *view) selectIn(span window.Span, nodes *rows.NodeSet) []*metric {
 	found := v.matchingMetrics()
 	v.db.mu.RLock()
@@ -150,7 +151,7 @@ func (v *view) selectIn(span window.Span, nodes *rows.NodeSet) []*metric {
 	})
 }
 
-// coarsenedSpans returns the coarsened spans of all selected metrics together.
+// coarsenedSpans returns the union of the coarsened spans of all selected metrics.
 func (s *search) coarsenedSpans() (spans []rows.Coarsened, err error) {
 	c := s.selection
 	s.db.mu.RLock()
@@ -189,22 +190,23 @@ func (s *search) checkKnown() error {
 		}
 	}
 	if s.countQuarantines(allTime) > 0 {
-		return fmt.Errorf("%q: nothing is left of it beside what is quarantined: %w", c.sel, window.ErrUnknownMetric)
+		return fmt.Errorf("%q: all of its values are quarantined: %w", c.sel, window.ErrUnknownMetric)
 	}
 	return unknownMetricError(c.sel.String(), s.query.Quarantined)
 }
 
-// retainedSpan is the time of which some tier keeps rows of the fleet, or of single nodes.
+// retainedSpan returns the span for which some tier retains fleet rows, or node rows if fleet is
+// false.
 func (s *state) retainedSpan(fleet bool) window.Span {
 	return window.Span{From: s.oldestKept(fleet), To: window.MaxTime}
 }
 
-// oldestKept returns the time before which all rows of the fleet, or of single nodes,
-// have expired.
+// oldestKept returns the time before which all fleet rows have expired, or all node rows if fleet
+// is false.
 func (s *state) oldestKept(fleet bool) int64 {
-	kept := s.cutoffs.forRows(fleet)
-	if len(kept) == 0 {
+	cutoffs := s.cutoffs.forRows(fleet)
+	if len(cutoffs) == 0 {
 		return window.MinTime
 	}
-	return kept[len(kept)-1]
+	return cutoffs[len(cutoffs)-1]
 }

@@ -12,14 +12,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxSampledMissing is how many missing nodes are counted one by one in the window
-// before. More makes the estimate better and the answer slower, half a
-// microsecond per node and row.
+// maxSampledMissing is how many missing nodes have their values in the previous window counted. A
+// larger sample improves the estimate, and costs half a microsecond per node and row.
 const maxSampledMissing = 256
 
-// subSearch returns a search of the same view and group over another span.
+// subSearch returns a search of the same snapshot and group over another span.
 func (s *search) subSearch(span window.Span, fleet bool) *search {
-	o := &search{view: s.view, ctx: s.ctx, query: s.query, fleet: fleet, group: s.group, coarsened: s.coarsened, coarse: s.coarse}
+	o := &search{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: fleet, group: s.group, coarsened: s.coarsened, coarse: s.coarse}
 	o.span = o.resolver().alignOutward(span)
 	o.planCover()
 	return o
@@ -36,16 +35,16 @@ func (s *search) eachSource(fn func(bucketSource) error) error {
 	return nil
 }
 
-// computeCompleteness sets the answer's completeness while what was merged is still there: who
-// of those seen in the window before, which is the span, is missing, and what they
-// could do to the median, which bound knows.
+// computeCompleteness finds the nodes that had values in span, the previous window, but are missing
+// from this one. bound then computes their possible effect on the median, so the merged sketch must
+// still be available.
 //
-// It reads the node sets of fleet rows, no sketch, and where nodes are missing
-// their liveness and the headers of some of their rows.
+// It reads the node sets of fleet rows, but no sketches. For missing nodes it also reads their
+// liveness and some sketch headers.
 func (s *search) computeCompleteness(span window.Span, bound func(*window.Completeness)) error {
-	before := s.subSearch(span, s.fleet)
+	before := s.subSearch(span, s.readsFleetRows)
 	if before.span.Empty() {
-		return nil // nobody knows who was there
+		return nil // the previous window has expired
 	}
 	if err := before.collectNodes(); err != nil {
 		return err
@@ -69,7 +68,7 @@ func (s *search) computeCompleteness(span window.Span, bound func(*window.Comple
 	return nil
 }
 
-// collectNodes collects the nodes of the span.
+// collectNodes adds the nodes with values in the span to s.nodeSet.
 func (s *search) collectNodes() error {
 	return s.eachSource(func(src bucketSource) error {
 		if src.row.Sketch != nil {
@@ -86,9 +85,8 @@ func (s *search) collectNodes() error {
 	})
 }
 
-// countMissing estimates how many values the missing nodes would have had, from
-// what they had in the span. What is kept of single nodes may be wider, or
-// shorter.
+// countMissing estimates how many values the missing nodes would have sent, from their rows in the
+// previous window. The retained node rows may cover a wider or a shorter span than that window.
 func (s *search) countMissing(c *window.Completeness, span window.Span, missing []uint32) error {
 	if len(missing) == 0 || s.briefCompleteness {
 		return nil
@@ -98,7 +96,7 @@ func (s *search) countMissing(c *window.Completeness, span window.Span, missing 
 		return nil
 	}
 	some := missing
-	if len(missing) > maxSampledMissing { // spread over all of them
+	if len(missing) > maxSampledMissing { // take an evenly spaced sample
 		some = make([]uint32, maxSampledMissing)
 		for i := range some {
 			some[i] = missing[i*len(missing)/maxSampledMissing]
@@ -126,7 +124,7 @@ func (s *search) countMissing(c *window.Completeness, span window.Span, missing 
 	return nil
 }
 
-// scaleCount returns count times a positive share, rounded up, at most MaxInt64.
+// scaleCount returns count times a positive share, rounded up, and at most MaxInt64.
 func scaleCount(count uint64, share *big.Rat) uint64 {
 	n := new(big.Int).SetUint64(count)
 	n.Mul(n, share.Num()).Add(n, share.Denom()).Sub(n, big.NewInt(1)).Quo(n, share.Denom())
@@ -136,7 +134,8 @@ func scaleCount(count uint64, share *big.Rat) uint64 {
 	return n.Uint64()
 }
 
-// listMissing names the first missing nodes by name.
+// listMissing lists the first missing nodes in order of ID, with the time at which each was last
+// seen.
 func (s *search) listMissing(c *window.Completeness, missing []uint32) error {
 	if len(missing) == 0 {
 		return nil
@@ -153,7 +152,7 @@ func (s *search) listMissing(c *window.Completeness, missing []uint32) error {
 	for _, node := range missing {
 		last[node] = window.MinTime
 	}
-	// They had values in the window before, and may have some in any later time.
+	// The missing nodes had values in the previous window, and may have later ones.
 	since := window.Span{From: c.Before.From, To: window.MaxTime}
 	for _, m := range s.selectIn(since, newNodeSet(missing)) {
 		t, err := s.view.target(m)
@@ -179,4 +178,137 @@ func (s *search) listMissing(c *window.Completeness, missing []uint32) error {
 		c.MissingNodes[i].LastSeen = last[node] + int64(s.cluster.Tiers.Base())
 	}
 	return nil
+}
+
+// nodeAbsence summarises the liveness of a node that has no values in the window.
+type nodeAbsence struct {
+	live     bool     // a selected series was live in the window
+	ended    bool     // a selected series that was live in the previous window has ended
+	silent   bool     // a selected series has stopped without being ended
+	services []string // job labels of the series that have stopped
+}
+
+// filterSilent returns the absent nodes that stopped without ending their series. absent is
+// ascending, lists nodes with values in before but not in the window, and is overwritten.
+//
+// A node is not silent if one of its selected series was reported in the window, or if another
+// label set of the same name and service was live. Without liveness records, which begin with
+// ClusterFormat2 and do not cover quarantined values, every absent node is silent.
+func (s *search) filterSilent(absent []uint32, before window.Span) ([]uint32, error) {
+	if len(absent) == 0 || s.query.Quarantined {
+		return absent, nil
+	}
+	named := func(m *metric) bool { return m.family == s.selection.family && s.selection.visible.includes(m) }
+	// A selected series may be live although its metric has no values near the window, so
+	// the targets of the search are not enough.
+	matches := make(map[*metric]bool)
+	all := s.selection.indexed && len(s.selection.filters) == 0
+	selected := func(m *metric) bool {
+		if all {
+			return named(m)
+		}
+		match, ok := matches[m]
+		if !ok && named(m) {
+			match = s.selection.matches(m)
+			matches[m] = match
+		}
+		return match
+	}
+	base, services := s.cluster.Tiers.Base(), make(serviceCache)
+	found := make([]nodeAbsence, len(absent))
+	err := s.eachSeriesOf(absent, selected, func(i int, m *metric, spans []rows.LiveSpan) {
+		a := &found[i]
+		last, ok := lastSpanBefore(spans, s.covered.To)
+		switch {
+		case !ok || liveTime(last, base).To <= before.From:
+			return
+		case last.Reported && liveTime(last, base).Overlaps(s.covered):
+			// Without reports, the rows already show that the series sent nothing.
+			a.live = true
+			return
+		case last.Signal == rows.SignalEnd:
+			a.ended = true
+			return
+		}
+		a.silent = true
+		if service := services.of(m); !slices.Contains(a.services, service) {
+			a.services = append(a.services, service)
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	if absent, found = dropAccountedFor(absent, found); all {
+		return absent, nil // there are no other label sets
+	}
+
+	sibling := func(m *metric) bool { return named(m) && !selected(m) }
+	err = s.eachSeriesOf(absent, sibling, func(i int, m *metric, spans []rows.LiveSpan) {
+		a := &found[i]
+		if last, ok := lastSpanBefore(spans, s.covered.To); ok && !a.live && liveTime(last, base).Overlaps(s.covered) {
+			a.live = slices.Contains(a.services, services.of(m))
+		}
+	})
+	absent, _ = dropAccountedFor(absent, found)
+	return absent, err
+}
+
+// dropAccountedFor removes the nodes that were live or have ended from both lists.
+func dropAccountedFor(nodes []uint32, found []nodeAbsence) ([]uint32, []nodeAbsence) {
+	n := 0
+	for i, a := range found {
+		if !a.live && (a.silent || !a.ended) {
+			nodes[n], found[n] = nodes[i], a
+			n++
+		}
+	}
+	return nodes[:n], found[:n]
+}
+
+// lastSpanBefore returns the last span that begins before t.
+func lastSpanBefore(spans []rows.LiveSpan, t int64) (rows.LiveSpan, bool) {
+	for _, s := range slices.Backward(spans) {
+		if s.First < t {
+			return s, true
+		}
+	}
+	return rows.LiveSpan{}, false
+}
+
+// eachSeriesOf calls fn with the spans of every series of a wanted metric and of nodes[i].
+// The nodes ascend.
+func (s *search) eachSeriesOf(nodes []uint32, want func(*metric) bool, fn func(i int, m *metric, spans []rows.LiveSpan)) error {
+	if len(nodes) == 0 {
+		return nil
+	}
+	groups := make([]uint32, len(nodes))
+	for i, n := range nodes {
+		groups[i] = n / rows.GroupSize
+	}
+	return s.eachLiveness(s.ctx, slices.Compact(groups), newNodeSet(nodes), want, func(k rows.LivenessKey, row *rows.LivenessRow) {
+		i, _ := slices.BinarySearch(nodes, k.Group*rows.GroupSize)
+		for ; i < len(nodes) && nodes[i]/rows.GroupSize == k.Group; i++ {
+			if slot := nodes[i] % rows.GroupSize; row.Present&(1<<slot) != 0 {
+				fn(i, s.metrics[k.Metric], row.Series[slot].Spans)
+			}
+		}
+	})
+}
+
+// serviceCache holds the services of metrics, whose labels are slow to parse.
+type serviceCache map[*metric]string
+
+// of returns the resource label job of m, or else its ordinary label job, or else "".
+func (c serviceCache) of(m *metric) string {
+	service, ok := c[m]
+	if ok || !strings.Contains(m.name, "job=") {
+		return service
+	}
+	for _, l := range window.Metric(m.name).Labels() {
+		if l.Name == window.ResourcePrefix+"job" || l.Name == "job" && service == "" {
+			service = l.Value
+		}
+	}
+	c[m] = service
+	return service
 }

@@ -8,21 +8,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// What completeness costs a fleet answer: of the same rows, in one step, which
-// does not tell it, and in none, which does; with nobody missing, and with a tenth
-// of the nodes.
+// BenchmarkCompleteness measures the cost of completeness for a fleet query. It reads the same rows
+// with one step, which omits completeness, and without a step, which includes it. Either no nodes
+// or a tenth of them are missing.
 func BenchmarkCompleteness(b *testing.B) {
 	const nodes = 1000
 	hour := window.Between(time.Unix(4000, 0), time.Unix(7600, 0))
-	for _, removedNodes := range []int{0, nodes / 10} {
+	for _, missing := range []int{0, nodes / 10} {
 		db := tierDB(b, nodes, 2*360+50, true)
-		if removedNodes > 0 {
+		if missing > 0 {
 			_ = db.Kill()
-			db = partlyGone(b, nodes, removedNodes)
+			db = dbWithMissingNodes(b, nodes, missing)
 		}
 		for _, wantCompleteness := range []bool{false, true} {
-			b.Run(fmt.Sprintf("fleet/nodes=%d/1h/missing=%d/told=%v", nodes, removedNodes, wantCompleteness), func(b *testing.B) {
-				q := ask(b, window.Query{Metric: "latency_us", Span: hour})
+			b.Run(fmt.Sprintf("fleet/nodes=%d/1h/missing=%d/told=%v", nodes, missing, wantCompleteness), func(b *testing.B) {
+				q := checkedQuery(b, window.Query{Metric: "latency_us", Span: hour})
 				if !wantCompleteness {
 					q.Step = 100 * 365 * 24 * time.Hour
 				}
@@ -31,7 +31,7 @@ func BenchmarkCompleteness(b *testing.B) {
 					if err != nil {
 						b.Fatal(err)
 					}
-					if (a.Completeness != nil) != wantCompleteness || wantCompleteness && a.Completeness.Missing != removedNodes {
+					if (a.Completeness != nil) != wantCompleteness || wantCompleteness && a.Completeness.Missing != missing {
 						b.Fatalf("completeness %+v", a.Completeness)
 					}
 				}
@@ -41,14 +41,14 @@ func BenchmarkCompleteness(b *testing.B) {
 	}
 }
 
-// partlyGone returns a DB like tierDB's in which some nodes end before second 4000.
-func partlyGone(b *testing.B, nodes, removedNodes int) *DB {
+// dbWithMissingNodes returns a DB like tierDB's in which some nodes stop before second 4000.
+func dbWithMissingNodes(b *testing.B, nodes, missing int) *DB {
 	b.Helper()
 	db := newDB(b)
 	f := newFeed(nodes)
 	for i := range 2*360 + 50 {
 		if i == 400 {
-			f.nodes = f.nodes[removedNodes:]
+			f.nodes = f.nodes[missing:]
 		}
 		for _, e := range f.bucket(int64(i) * 10) {
 			mustApply(b, db, e)

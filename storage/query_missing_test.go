@@ -16,8 +16,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// completeness is what must be said about the answer to q, from all deltas. It
-// knows fewer than maxSampledMissing nodes, so every missing one is counted.
+// completeness computes the expected completeness of q from all deltas. The model has fewer than
+// maxSampledMissing nodes, so no sampling occurs.
 func (m *tierModel) completeness(q window.Query, covered window.Span, match window.NodeMatcher) *window.Completeness {
 	length := covered.To - covered.From
 	if q.Span.IsAll() || q.ByNode || q.MaxShare != 0 || len(q.GroupBy) > 0 || q.Step != 0 || covered.Empty() || covered.From-length < window.MinTime {
@@ -85,8 +85,8 @@ func (m *tierModel) completeness(q window.Query, covered window.Span, match wind
 	return c
 }
 
-// sameLastSeen lets got be when a node was seen last as it is after a delete: known
-// to a bucket of the finest tier that is left, as in listings.
+// sameLastSeen accepts a last-seen time that is known only to a bucket of the finest remaining
+// tier, as it is after a delete.
 func (m *tierMachine) sameLastSeen(q window.Query, got, want *window.Completeness) {
 	if got == nil || want == nil || len(got.MissingNodes) != len(want.MissingNodes) {
 		return
@@ -101,12 +101,12 @@ func (m *tierMachine) sameLastSeen(q window.Query, got, want *window.Completenes
 	}
 }
 
-// spanOf returns the span of seconds.
+// spanOf returns the span between two Unix times.
 func spanOf(from, to int64) window.Span {
 	return window.Between(time.Unix(from, 0), time.Unix(to, 0))
 }
 
-// completenessOf asks for the fleet of m over a span.
+// completenessOf queries all nodes of m over a span, and returns the completeness.
 func completenessOf(t testing.TB, db *DB, q window.Query) window.Completeness {
 	t.Helper()
 	a := mustQuery(t, db, q)
@@ -116,7 +116,7 @@ func completenessOf(t testing.TB, db *DB, q window.Query) window.Completeness {
 	return *a.Completeness
 }
 
-func TestCompleteness_NamesWhoIsMissing(t *testing.T) {
+func TestCompleteness_NamesMissingNodes(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0,
 		newDelta("m", "gone", 100, 1, 2, 3), newDelta("m", "back", 100, 4), newDelta("m", "here", 100, 5),
@@ -132,17 +132,17 @@ func TestCompleteness_NamesWhoIsMissing(t *testing.T) {
 	missing := []window.MissingNode{{Node: "back", LastSeen: 310}, {Node: "gone", LastSeen: 110}}
 	check := func() {
 		t.Helper()
-		// Eight values and four missing: positions 1.5 and 5.5 of them.
+		// With eight values and four missing, the median lies between positions 1.5 and 5.5.
 		f(window.Completeness{
 			Before: spanOf(100, 110), Reported: 2, Expected: 3, Missing: 2, MissingNodes: missing,
 			Estimated: 4, Bounded: true, Lower: sketch.Int(25), Upper: sketch.Int(55),
 		}, window.Query{Span: spanOf(110, 120)})
-		// Only some nodes.
+		// Select only some nodes.
 		f(window.Completeness{
 			Before: spanOf(100, 110), Reported: 1, Expected: 2, Missing: 1, MissingNodes: missing[1:],
 			Estimated: 3, Bounded: true, Lower: sketch.Int(25), Upper: sketch.Int(55),
 		}, window.Query{Span: spanOf(110, 120), Nodes: []string{"gone", "here"}})
-		// Nobody was there before, nobody is there now.
+		// Check an empty previous window, and an empty current one.
 		f(window.Completeness{Before: spanOf(90, 100), Reported: 3, Bounded: true, Lower: sketch.Int(3), Upper: sketch.Int(3)},
 			window.Query{Span: spanOf(100, 110)})
 		f(window.Completeness{
@@ -161,8 +161,8 @@ func TestCompleteness_NamesWhoIsMissing(t *testing.T) {
 	}
 }
 
-// With more nodes missing than are counted, their values are estimated from some
-// and named are the first.
+// If more than maxSampledMissing nodes are missing, their values are estimated from a sample, and
+// only the first are named.
 func TestCompleteness_ManyMissing(t *testing.T) {
 	db := newDB(t)
 	b := batch(1, 1, 0, newDelta("m", "here", 110, 1, 2, 3))
@@ -180,9 +180,9 @@ func TestCompleteness_ManyMissing(t *testing.T) {
 	}
 }
 
-// Whatever the missing nodes hold, the median of all lies in the interval when
-// they hold as many values as was said.
-func TestCompleteness_IntervalHoldsTheMedianWhateverIsMissing(t *testing.T) {
+// If the missing nodes have the estimated number of values, the overall median lies in the
+// interval, whatever those values are.
+func TestCompleteness_IntervalContainsTheTrueMedian(t *testing.T) {
 	value := rapid.OneOf(rapid.Int64(), rapid.Int64Range(-5, 5), rapid.Int64Range(1000, 2000))
 	rapid.Check(t, func(t *rapid.T) {
 		there := rapid.SliceOfN(value, 1, 40).Draw(t, "there")
@@ -217,7 +217,7 @@ func bigOf(n sketch.Number) *big.Float {
 	return new(big.Float).SetPrec(200).SetFloat64(n.Float64())
 }
 
-func TestScaled(t *testing.T) {
+func TestScaleCount(t *testing.T) {
 	f := func(count uint64, a, b int64, want uint64) {
 		t.Helper()
 		if got := scaleCount(count, big.NewRat(a, b)); got != want {
@@ -231,15 +231,15 @@ func TestScaled(t *testing.T) {
 	f(1<<62, 1<<40, 1, 1<<63-1)
 }
 
-// A damaged record that only the completeness needs is named too.
-func TestCompleteness_NamesDamage(t *testing.T) {
-	q := window.Query{Metric: "m", Span: spanOf(20, 40)} // before it is [0, 20)
+// A corrupt record is reported even if only the completeness needs it.
+func TestCompleteness_ReportsDamage(t *testing.T) {
+	q := window.Query{Metric: "m", Span: spanOf(20, 40)} // the previous window is [0, 20)
 	f := func(table string, key []byte, change func([]byte) []byte, words string) {
 		t.Helper()
 		path := damageFixture(t)
 		edit(t, path, table, key, change)
-		db := mustOpen(t, path, manual(t))
-		_, err := db.Query(ctx, ask(t, q))
+		db := mustOpen(t, path, manualFlush(t))
+		_, err := db.Query(ctx, checkedQuery(t, q))
 		var damaged *DamagedError
 		if !errors.As(err, &damaged) || damaged.Table != table || !strings.Contains(err.Error(), words) {
 			t.Errorf("Query = %v, want a DamagedError in %s that names %s", err, table, words)
@@ -248,6 +248,6 @@ func TestCompleteness_NamesDamage(t *testing.T) {
 	block := rows.Key{Start: 10, Metric: 0, Node: 3}.Append(nil)
 	f("fleet/10s", rows.Key{}.Append(nil), flipBit, `metric "m", node "*", bucket 10s@1970-01-01T00:00:00Z`)
 	f("nodes/10s", block, flipBit, `metric "m", node "node-0", bucket 10s@1970-01-01T00:00:10Z`)
-	f("nodes/10s", block, removeValue, `metric "m", node "node-0", bucket 10s@1970-01-01T00:00:10Z: the block that should hold it is missing`)
+	f("nodes/10s", block, removeValue, `metric "m", node "node-0", bucket 10s@1970-01-01T00:00:10Z: the block that should hold the record is missing`)
 	f("catalogue/series", rows.Key{Start: 0, Node: 3}.Append(nil), flipBit, `metric "m", node "node-0"`)
 }

@@ -11,11 +11,12 @@ import (
 )
 
 const (
-	// maxNodesPerScan is how many nodes are gathered in one walk over the span. More
-	// means fewer walks and more memory.
+	// maxNodesPerScan is how many nodes are read in one scan of the span. A larger value needs
+	// fewer scans and more memory.
 	maxNodesPerScan = 2048
 
-	// maxPointLookups are looked up one by one, without a list of all nodes of a metric or bucket.
+	// Up to maxPointLookups nodes are looked up one by one, instead of listing all nodes of a
+	// metric or bucket.
 	maxPointLookups = 8
 
 	// Node rows of up to maxCopiedRow bytes are copied when they are gathered. Each would
@@ -23,10 +24,10 @@ const (
 	maxCopiedRow = 128
 )
 
-// chooseNodes finds the chosen nodes that may have values of the group in a span; none for
-// the fleet, whose rows stand for all. Nodes that had stopped by then cost nothing.
+// chooseNodes sets g.nodes to the selected nodes that may have values in a span. It sets none if
+// fleet rows are read. Nodes that stopped before the span cost nothing.
 func (s *search) chooseNodes(g *resultGroup, span window.Span) error {
-	if s.fleet || s.namedNodeSet != nil {
+	if s.readsFleetRows || s.namedNodeSet != nil {
 		g.nodes = s.namedNodes
 		return nil
 	}
@@ -39,14 +40,14 @@ func (s *search) chooseNodes(g *resultGroup, span window.Span) error {
 	return nil
 }
 
-// isSelected reports whether the query is about a node.
+// isSelected reports whether the query selects a node.
 func (s *search) isSelected(node uint32) bool {
-	filtered := s.explicit != nil && s.explicit.Node != nil
+	filtered := s.windowsQuery != nil && s.windowsQuery.Node != nil
 	if s.matcher.All() && !filtered {
 		return true
 	}
 	if s.testedNodes.Add(node) {
-		if id := s.nodes.id(node); s.matcher.Match(id) && (!filtered || s.explicit.Node(id)) {
+		if id := s.nodes.id(node); s.matcher.Match(id) && (!filtered || s.windowsQuery.Node(id)) {
 			s.matchedNodes.Add(node)
 		}
 	}
@@ -66,7 +67,7 @@ func (s *search) withAnyNode(targets []*queryTarget, nodes []uint32) (some []*qu
 	return some
 }
 
-// lookUpNodes returns the numbers of ids, without those that this view does not have.
+// lookUpNodes returns the sorted numbers of the given node IDs, omitting unknown ones.
 func (s *search) lookUpNodes(ids []string) []uint32 {
 	var numbers []uint32
 	s.db.mu.RLock()
@@ -80,7 +81,8 @@ func (s *search) lookUpNodes(ids []string) []uint32 {
 	return slices.Compact(numbers)
 }
 
-// addCounters adds up the counters of a metric: the fleet's, or those of the chosen nodes.
+// addCounters adds a metric's counters to all: its overall counters for a fleet query, and
+// otherwise the counters of the selected nodes.
 func (s *search) addCounters(t *queryTarget, all *rows.Counters) error {
 	for _, c := range t.headBuckets {
 		for _, d := range c.deltas {
@@ -96,7 +98,7 @@ func (s *search) addCounters(t *queryTarget, all *rows.Counters) error {
 		}
 	}
 	switch {
-	case s.fleet:
+	case s.readsFleetRows:
 		add(allNodes, t.row.Counters)
 		return nil
 	case s.namedNodeSet != nil && len(s.namedNodes) <= maxPointLookups:
@@ -105,10 +107,10 @@ func (s *search) addCounters(t *queryTarget, all *rows.Counters) error {
 	return s.eachSeries(s.ctx, t.metric, add)
 }
 
-// lookUpSeries looks the chosen nodes up one by one.
+// lookUpSeries calls add with the stored counters of each given node that has values.
 func (v *view) lookUpSeries(t *queryTarget, chosen []uint32, add func(uint32, rows.Counters)) error {
 	for _, node := range chosen {
-		c, err := v.storedSeries().Get(rows.SeriesKey{Metric: t.metric.number, Node: node})
+		c, err := v.seriesTable().Get(rows.SeriesKey{Metric: t.metric.number, Node: node})
 		if err != nil {
 			return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %q", t.metric.name, v.nodes.id(node)), err)
 		}
@@ -119,28 +121,28 @@ func (v *view) lookUpSeries(t *queryTarget, chosen []uint32, add func(uint32, ro
 	return nil
 }
 
-// rowGatherer finds the rows of some nodes, bucket by bucket.
+// rowGatherer reads the rows of the selected nodes, bucket by bucket.
 type rowGatherer struct {
 	*search
 	selectedNodes []uint32
 	onRow         func(at int, g gatheredRow) error
-	skipSketches  bool // tells which rows there are, and does not look at those of the file
+	skipSketches  bool // report which stored rows exist without reading them
 
 	stored      []uint32
 	positions   []int
-	lastCounted []int64 // by node: serial of the bucket that was counted last
+	lastCounted []int64 // per node, the serial of the last bucket counted in rowsMerged
 	serial      int64
 	slab        rows.Slab
 }
 
-// newGatherer returns one that hands over rows with the position of their node among
-// the chosen.
-func (s *search) newGatherer(chosen []uint32, take func(at int, g gatheredRow) error) *rowGatherer {
-	return &rowGatherer{search: s, selectedNodes: chosen, onRow: take, lastCounted: make([]int64, len(chosen))}
+// newGatherer returns a gatherer that calls onRow with each row and the index of its node in
+// chosen.
+func (s *search) newGatherer(chosen []uint32, onRow func(at int, g gatheredRow) error) *rowGatherer {
+	return &rowGatherer{search: s, selectedNodes: chosen, onRow: onRow, lastCounted: make([]int64, len(chosen))}
 }
 
-// gatherBucket takes the rows of one bucket: from the file those of its node set that
-// are chosen, each of which must be there, then the head's.
+// gatherBucket emits the selected nodes' rows in one bucket: first the stored rows, then the head's
+// deltas. Every node in the fleet row's node set must have a stored row.
 func (g *rowGatherer) gatherBucket(src bucketSource) error {
 	g.serial++
 	if err := g.countRow(); err != nil {
@@ -164,7 +166,7 @@ func (g *rowGatherer) gatherBucket(src bucketSource) error {
 	return nil
 }
 
-// emitRow takes a sketch, and counts its row the first time.
+// emitRow passes a sketch to the callback, and counts each node and bucket once.
 func (g *rowGatherer) emitRow(at int, row gatheredRow) error {
 	if g.lastCounted[at] != g.serial {
 		g.lastCounted[at] = g.serial
@@ -176,8 +178,8 @@ func (g *rowGatherer) emitRow(at int, row gatheredRow) error {
 	return g.onRow(at, row)
 }
 
-// storedPositions returns the positions of the chosen nodes that are in an encoded set. The
-// work is bounded by the smaller of both.
+// storedPositions returns the indexes of the selected nodes that are in an encoded set. The work is
+// bounded by the smaller of the two sets.
 func (g *rowGatherer) storedPositions(set []byte) ([]int, error) {
 	g.positions = g.positions[:0]
 	if len(g.selectedNodes) <= maxPointLookups || rows.IsBitmap(set) && len(g.selectedNodes) < 8*len(set) {
@@ -236,19 +238,19 @@ func (g *rowGatherer) gatherFromFile(src bucketSource) error {
 	return nil
 }
 
-// evaluateByNode answers for each chosen node, in the order of their ids.
+// evaluateByNode computes results for each selected node, in order of node ID.
 func (s *search) evaluateByNode() error {
 	m := s.newMerger()
 	defer m.close()
 	sorted := slices.Clone(s.group.nodes)
-	if s.rankedNodes == nil { // else nobody sees the order
+	if s.rankedNodes == nil { // the order does not matter for an outlier query
 		slices.SortFunc(sorted, func(a, b uint32) int { return strings.Compare(s.nodes.id(a), s.nodes.id(b)) })
 	}
 	for len(sorted) > 0 {
 		n := min(s.nextNodeBatchSize(), len(sorted))
 		chunk := sorted[:n:n]
 		sorted = sorted[n:]
-		slices.Sort(chunk) // as they are stored
+		slices.Sort(chunk) // read in storage order
 		first := len(s.results)
 		if err := s.evaluateNodes(m, chunk); err != nil {
 			return err
@@ -261,8 +263,8 @@ func (s *search) evaluateByNode() error {
 	return nil
 }
 
-// sortResults sorts results by node, and leaves those of a node in their order. Results are
-// large, so each is moved once, in place. They come in runs of one node, which are sorted whole.
+// sortResults sorts results stably by node. Results are large, so it sorts the runs of equal nodes
+// and then moves each result once, in place.
 func sortResults(results []window.Result) {
 	type run struct{ from, to int }
 	var runs []run
@@ -275,7 +277,7 @@ func sortResults(results []window.Result) {
 	slices.SortFunc(runs, func(a, b run) int {
 		return cmp.Or(strings.Compare(results[a.from].Node, results[b.from].Node), cmp.Compare(a.from, b.from))
 	})
-	source := make([]int, 0, len(results)) // of each place
+	source := make([]int, 0, len(results)) // source[i] is the current index of the result that belongs at i
 	for _, r := range runs {
 		for i := r.from; i < r.to; i++ {
 			source = append(source, i)
@@ -294,7 +296,7 @@ func sortResults(results []window.Result) {
 	}
 }
 
-// evaluateNodes answers for each node of a chunk.
+// evaluateNodes computes the results for a batch of nodes in one scan.
 func (s *search) evaluateNodes(m *merger, chunk []uint32) error {
 	pending := make([]pendingResult, len(chunk))
 	for i, n := range chunk {

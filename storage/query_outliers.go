@@ -10,20 +10,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxHeldBins bounds the sketches of single nodes that one query holds at a time:
-// 16 bytes each, so 128 MiB, which is 40,000 nodes of 200 bins.
+// maxHeldBins bounds the per-node sketches that one query holds at a time. At 16 bytes per bin that
+// is 128 MiB, or 40,000 nodes of 200 bins.
 const maxHeldBins = 1 << 23
 
-// nodeSketches are nodes with the merge of what each has in a span, in no order.
+// nodeSketches collects the merged sketch of each node, in no order.
 type nodeSketches struct {
-	mu        sync.Mutex // guards the rest: nodes are merged on several cores
+	mu        sync.Mutex // guards the fields below, because nodes are merged in parallel
 	precision int
 	ids       []string
 	sketches  []*sketch.Sketch
 	bins      int
 }
 
-// collect holds what an accumulator holds.
+// collect stores a copy of the merged sketch of node id. It fails once the total exceeds
+// maxHeldBins.
 func (h *nodeSketches) collect(id string, acc *sketch.Accumulator) error {
 	if acc.Count() == 0 {
 		return nil
@@ -38,14 +39,14 @@ func (h *nodeSketches) collect(id string, acc *sketch.Accumulator) error {
 	return nil
 }
 
-// maxEncodedBytes bounds the encoded sketches of the nodes that are ranked against each other:
-// a million nodes of a few values, or 400,000 of a thousand.
+// maxEncodedBytes bounds the encoded sketches of an outlier query. It allows a million nodes with a
+// few values each, or 400,000 with a thousand.
 const maxEncodedBytes = 128 << 20
 
-// encodedNodeSketches are nodes with the merge of what each has in a span, encoded, in no order.
-// Nothing is held by nil.
+// encodedNodeSketches collects the encoded, merged sketch of each node, in no order. A nil pointer
+// collects nothing.
 type encodedNodeSketches struct {
-	mu        sync.Mutex // guards the rest: nodes are merged on several cores
+	mu        sync.Mutex // guards the fields below, because nodes are merged in parallel
 	precision int
 	ids       []string
 	sketches  [][]byte
@@ -53,13 +54,14 @@ type encodedNodeSketches struct {
 	slab      rows.Slab
 }
 
-// collect holds what an accumulator holds.
+// collect encodes the merged sketch of node id and stores it. It fails once the total exceeds
+// maxEncodedBytes.
 func (p *encodedNodeSketches) collect(id string, acc *sketch.Accumulator) error {
 	if p == nil || acc.Count() == 0 {
 		return nil
 	}
-	var room [512]byte
-	part, err := acc.AppendBinary(room[:0])
+	var buf [512]byte
+	part, err := acc.AppendBinary(buf[:0])
 	if err != nil {
 		return err
 	}
@@ -72,7 +74,7 @@ func (p *encodedNodeSketches) collect(id string, acc *sketch.Accumulator) error 
 	return nil
 }
 
-// rank ranks the nodes.
+// rank orders the collected nodes by their effect on the median.
 func (p *encodedNodeSketches) rank(q window.OutliersQuery) (window.Outliers, error) {
 	var err error
 	part := new(sketch.Sketch)
@@ -83,11 +85,11 @@ func (p *encodedNodeSketches) rank(q window.OutliersQuery) (window.Outliers, err
 	return window.RankOutliers(q, p.ids, e), err
 }
 
-// Outliers answers a checked question which nodes move the median of all the
-// most. It is answered from one state, as Query is, and with the same errors. No
-// data is an answer without nodes.
+// Outliers returns the nodes that move the overall median the most. q must be validated. Like
+// Query, it reads one snapshot, and it returns the same errors. Without data the result has no
+// nodes.
 //
-// Memory is bounded by the sketches of the nodes, and those are bounded too.
+// It holds one encoded sketch per node, up to 128 MiB in all.
 func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
 	var held encodedNodeSketches
 	byNode := q.Query

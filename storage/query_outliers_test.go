@@ -16,10 +16,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// parts returns the sketches of the chosen nodes, each from all deltas, and the
-// span that is kept of them.
+// parts returns the sketch of each selected node, computed from all deltas, and the retained span.
 func (m *tierModel) parts(q window.Query) (ids []string, parts []*sketch.Sketch, span window.Span) {
-	groups, _, _ := m.about(q)
+	groups, _, _ := m.selectFacts(q)
 	facts, finest := groups[""], m.finestOf(q, false)
 	ever := window.Span{From: window.MaxTime, To: window.MinTime}
 	for _, f := range facts {
@@ -50,7 +49,7 @@ func (m *tierModel) parts(q window.Query) (ids []string, parts []*sketch.Sketch,
 	return ids, parts, span
 }
 
-// outliers asks which nodes move the median and compares with all deltas.
+// outliers runs an outlier query and compares it with the model.
 func (m *tierMachine) outliers(q window.Query) {
 	q = window.Query{Metric: q.Metric, Span: q.Span, Nodes: q.Nodes, Exclude: q.Exclude, Quarantined: q.Quarantined, Read: q.Read}
 	o, err := window.OutliersQuery{Query: q, Top: 3, MinCount: rapid.Uint64Range(0, 5).Draw(m.t, "min count")}.Check(epoch, window.TenSeconds)
@@ -68,13 +67,13 @@ func (m *tierMachine) outliers(q window.Query) {
 	want := window.FindOutliers(o, testPrecision, ids, parts)
 	want.Metric, want.Asked, want.Span, want.Read, want.AppliedIndex = o.Metric, o.Span, span, o.Read, m.index
 	got.BucketsMerged = 0
-	if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) { // which NaN equals
+	if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) { // compare as text, so that NaN equals NaN
 		m.t.Fatalf("Outliers(%+v) at clock %d, kept %v\n got %+v\nwant %+v", o, m.clockMs/1000, m.kept, got, want)
 	}
 }
 
-// The median without a node is that of a question for all the others.
-func TestOutliers_WithoutIsTheAnswerOfTheOthers(t *testing.T) {
+// The median without a node equals the median of a query for all other nodes.
+func TestOutliers_WithoutMatchesTheOtherNodes(t *testing.T) {
 	db := newDB(t)
 	const nodes = 60
 	var deltas []Delta
@@ -118,35 +117,35 @@ func TestOutliers_WithoutIsTheAnswerOfTheOthers(t *testing.T) {
 	check()
 	mustFlush(t, db)
 	check()
-	none, err := db.Outliers(ctx, window.OutliersQuery{Query: ask(t, window.Query{Metric: "m", Span: spanOf(100, 200)}), Top: 1})
+	none, err := db.Outliers(ctx, window.OutliersQuery{Query: checkedQuery(t, window.Query{Metric: "m", Span: spanOf(100, 200)}), Top: 1})
 	if err != nil || none.Nodes != 0 || len(none.List) != 0 {
 		t.Errorf("Outliers without data: %+v, %v", none, err)
 	}
-	if _, err := db.Outliers(ctx, window.OutliersQuery{Query: ask(t, window.Query{Metric: "x"}), Top: 1}); !errors.Is(err, window.ErrUnknownMetric) {
+	if _, err := db.Outliers(ctx, window.OutliersQuery{Query: checkedQuery(t, window.Query{Metric: "x"}), Top: 1}); !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("Outliers of an unknown metric: %v", err)
 	}
 }
 
-// What the nodes of one question hold is bounded, and the refusal says so.
-func TestHeldNodes_AreBounded(t *testing.T) {
+// The per-node sketches of one query are bounded, and the error names the limit.
+func TestNodeSketches_AreBounded(t *testing.T) {
 	acc := sketch.NewAccumulator(testPrecision)
 	s := sketch.New(testPrecision)
 	for i := range int64(1000) {
 		s.AddInt(i * i * i)
 	}
 	acc.Merge(s)
-	encoded, _ := s.AppendBinary(nil) // its error is always nil
-	f := func(take func(string, *sketch.Accumulator) error, ids *[]string) {
+	encoded, _ := s.AppendBinary(nil) // never fails
+	f := func(collect func(string, *sketch.Accumulator) error, ids *[]string) {
 		t.Helper()
-		if err := take("last", acc); err != nil {
+		if err := collect("last", acc); err != nil {
 			t.Fatalf("take: %v", err)
 		}
 		var in *window.InputError
-		if err := take("one more", acc); !errors.As(err, &in) || in.Field != "nodes" || in.Reason != window.ReasonTooMany {
+		if err := collect("one more", acc); !errors.As(err, &in) || in.Field != "nodes" || in.Reason != window.ReasonTooMany {
 			t.Errorf("take beyond the bound: %v", err)
 		}
 		if !slices.Equal(*ids, []string{"last"}) {
-			t.Errorf("held %v", *ids)
+			t.Errorf("collected nodes %v", *ids)
 		}
 	}
 	held := nodeSketches{bins: maxHeldBins - s.NumBins()}
@@ -155,11 +154,11 @@ func TestHeldNodes_AreBounded(t *testing.T) {
 	f(packed.collect, &packed.ids)
 }
 
-func TestOutliers_NamesDamage(t *testing.T) {
+func TestOutliers_ReportsDamage(t *testing.T) {
 	path := damageFixture(t)
 	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: 3}, flipBit(encode(1)))
-	db := mustOpen(t, path, manual(t))
-	_, err := db.Outliers(ctx, window.OutliersQuery{Query: ask(t, window.Query{Metric: "m", Span: spanOf(0, 20)}), Top: 1})
+	db := mustOpen(t, path, manualFlush(t))
+	_, err := db.Outliers(ctx, window.OutliersQuery{Query: checkedQuery(t, window.Query{Metric: "m", Span: spanOf(0, 20)}), Top: 1})
 	var damaged *DamagedError
 	if !errors.As(err, &damaged) || !strings.Contains(err.Error(), `node "node-3", bucket 10s@1970-01-01T00:00:10Z`) {
 		t.Errorf("Outliers = %v, want a DamagedError that names the row", err)

@@ -10,57 +10,57 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// contextCheckInterval is how many rows are read between two looks at the context.
+// contextCheckInterval is how many rows are read between two checks for cancellation.
 const contextCheckInterval = 256
 
-// search answers one query from one view.
+// search holds the state of evaluating one query on one snapshot.
 type search struct {
 	*view
 	ctx               context.Context
 	query             window.Query
-	fleet             bool // asks for all nodes together
-	countOnly         bool // reads only the headers of sketches
-	briefCompleteness bool // the completeness has only the numbers and names of nodes
-	maxRows           int  // 0 for any number
+	readsFleetRows    bool // the query merges all nodes, so it reads fleet rows
+	countOnly         bool // read only the headers of sketches
+	briefCompleteness bool // report only the number and names of missing nodes
+	maxRows           int  // 0 means no limit
 	matcher           window.NodeMatcher
-	namedNodes        []uint32         // the chosen nodes, ascending, if the query names each
-	namedNodeSet      *rows.NodeSet    // the same; nil if it does not
-	testedNodes       rows.NodeSet     // nodes that have been matched
-	matchedNodes      rows.NodeSet     // those of them that are chosen
-	passes            []windowPass     // of a query with a range
-	coarsened         []rows.Coarsened // of all metrics asked about
+	namedNodes        []uint32         // selected nodes, ascending, if the query names each literally
+	namedNodeSet      *rows.NodeSet    // namedNodes as a set; nil if the query uses patterns
+	testedNodes       rows.NodeSet     // nodes for which the node condition has been evaluated
+	matchedNodes      rows.NodeSet     // tested nodes that satisfy the node condition
+	passes            []windowPass     // scan plan of a query with a range
+	coarsened         []rows.Coarsened // union of the coarsened spans of all selected metrics
 	coarse            coarseList
 	rankedNodes       *encodedNodeSketches
-	streamer          *answerStreamer // nil for an answer that is held
-	explicit          *windowsSearch  // nil except in QueryWindows
+	streamer          *answerStreamer // nil unless the results are streamed
+	windowsQuery      *windowsSearch  // nil except in QueryWindows
 
-	group        *resultGroup  // at hand
-	*queryTarget               // at hand
-	covered      window.Span   // whole buckets of what is kept of the window
-	span         window.Span   // at hand: the covered one, or the window of a step
-	step         time.Duration // of the span at hand
+	group        *resultGroup  // group being evaluated
+	*queryTarget               // metric being read
+	covered      window.Span   // the query's window, aligned to retained buckets
+	span         window.Span   // span being read: covered, or the window of one step
+	step         time.Duration // step within span; 0 for a single result
 	runs         []window.Run  // cover of the span
 
 	completeness *window.Completeness
-	units        []string // that meet in a group
+	units        []string // conflicting units that are merged within a group
 
 	results    []window.Result
-	rowsMerged int          // rows
-	resultSpan window.Span  // of the result at hand
-	nodeSet    rows.NodeSet // of the result at hand, or of the part of windows that is read
-	points     int          // so far, of one node or all together
-	rows       int          // read so far
+	rowsMerged int          // number of rows merged so far
+	resultSpan window.Span  // span of the current result
+	nodeSet    rows.NodeSet // nodes of the current result or time slice
+	points     int          // results so far for one node, or for all nodes merged
+	rows       int          // number of rows read so far
 }
 
-// queryTarget is one metric or total of the question, as the view has it.
+// queryTarget is a metric or total that a query reads, as of the snapshot.
 type queryTarget struct {
 	metric         *metric
-	representative *metric        // whose labels and unit it has: itself, or a member of a total
-	row            rows.MetricRow // the metric's in the file
-	headBuckets    []bucketView   // of the head, by start
+	representative *metric        // supplies labels and unit: the metric itself, or one included in the total
+	row            rows.MetricRow // stored catalogue record
+	headBuckets    []bucketView   // sorted by start
 }
 
-// target returns a metric as the view has it.
+// target returns a metric's stored record and head buckets as of the snapshot.
 func (v *view) target(m *metric) (*queryTarget, error) {
 	row, err := v.fileRow(m)
 	return &queryTarget{m, m, row, v.headBuckets(m.number)}, err
@@ -74,7 +74,7 @@ func (t *queryTarget) endsBefore(at int64) bool {
 	return (t.row.Count == 0 || t.row.Last < at) && countBucketsBefore(t.headBuckets, at) == len(t.headBuckets)
 }
 
-// selectMetric turns to a metric.
+// selectMetric makes m the metric being read.
 func (s *search) selectMetric(m *metric) error {
 	var err error
 	if s.queryTarget, err = s.view.target(m); err == nil {
@@ -83,14 +83,14 @@ func (s *search) selectMetric(m *metric) error {
 	return err
 }
 
-// cutoffs returns from when on there are rows of the kind that is asked for.
-func (s *search) cutoffs() []int64 { return s.visibleState.cutoffs.forRows(s.fleet) }
+// cutoffs returns the per-tier retention cutoffs for the kind of rows that the query reads.
+func (s *search) cutoffs() []int64 { return s.visibleState.cutoffs.forRows(s.readsFleetRows) }
 
-// narrowAllTime turns all time into the span of the buckets in which the metrics, or the
-// chosen nodes of them, ever had a value, as far as they are kept.
+// narrowAllTime replaces the span "all time" with the retained buckets from the first to the last
+// value of the selected metrics and nodes.
 func (s *search) narrowAllTime() error {
 	var all rows.Counters
-	retained := s.visibleState.retainedSpan(s.fleet)
+	retained := s.visibleState.retainedSpan(s.readsFleetRows)
 	for _, m := range s.selectIn(retained, s.namedNodeSet) {
 		t, err := s.view.target(m)
 		if err == nil {
@@ -100,7 +100,7 @@ func (s *search) narrowAllTime() error {
 			return err
 		}
 		if t.endsBefore(retained.From) {
-			continue // or the span of the answer would depend on the extent in memory
+			continue // otherwise the result's span would depend on in-memory extents, which differ between members
 		}
 		if err := s.addCounters(t, &all); err != nil {
 			return err
@@ -113,11 +113,11 @@ func (s *search) narrowAllTime() error {
 	return nil
 }
 
-// planCover sets s.runs to the cover of the span.
+// planCover sets s.runs to the cover of s.span.
 func (s *search) planCover() { s.runs = s.appendCover(nil) }
 
-// appendCover appends the cover of the span to runs that lie before it. Where the step is
-// no multiple of a tier's width, its buckets serve only times that no finer tier is kept for.
+// appendCover appends the cover of s.span to runs, which must lie before it. If the step is not a
+// multiple of a tier's width, that tier is used only where no finer one is retained.
 func (s *search) appendCover(runs []window.Run) []window.Run {
 	if s.span.Empty() {
 		return runs
@@ -130,7 +130,7 @@ func (s *search) appendCover(runs []window.Run) []window.Run {
 				rolledUp[i] = min(rolledUp[i], s.cutoffs()[i-1])
 			}
 		}
-		for _, r := range tiers.CoverKept(c.span, rolledUp, c.maskFinerTiers(s.fileState.dropCutoffs(s.fleet))) {
+		for _, r := range tiers.CoverKept(c.span, rolledUp, c.maskFinerTiers(s.fileState.dropCutoffs(s.readsFleetRows))) {
 			if n := len(runs); n > 0 && runs[n-1].Width == r.Width && runs[n-1].Span.To == r.Span.From {
 				runs[n-1].Span.To = r.Span.To
 			} else {
@@ -141,17 +141,16 @@ func (s *search) appendCover(runs []window.Run) []window.Run {
 	return runs
 }
 
-// resolver returns which tier shows which time of the metrics: coarsened spans are
-// in the fleet's rows alone.
+// resolver returns a tierResolver for the query. Coarsened spans apply only if it reads fleet rows.
 func (s *search) resolver() *tierResolver {
 	all := &tierResolver{tiers: s.cluster.Tiers, cutoffs: s.cutoffs(), coarse: s.coarse}
-	if s.fleet {
+	if s.readsFleetRows {
 		all.coarsened = s.coarsened
 	}
 	return all
 }
 
-// countRow counts a row, and looks at the context now and then.
+// countRow counts a row against the limit, and periodically checks for cancellation.
 func (s *search) countRow() error {
 	if s.rows++; s.maxRows > 0 && s.rows > s.maxRows {
 		return tooManyRows(s.maxRows)
@@ -162,9 +161,9 @@ func (s *search) countRow() error {
 	return nil
 }
 
-// resultSpanAt returns the times that share a result with t: its step. A step that
-// begins or ends inside a bucket of the finest tier that is kept there, or of coarse
-// values, is joined with its neighbour: what the bucket holds cannot be told apart.
+// resultSpanAt returns the step that contains t. A step that begins or ends inside a bucket of the
+// finest retained tier, or of coarse values, is joined with its neighbour, because the bucket
+// cannot be split.
 func (s *search) resultSpanAt(t int64) window.Span {
 	if s.step == 0 {
 		return s.span
@@ -181,7 +180,7 @@ func (s *search) resultSpanAt(t int64) window.Span {
 	return at.Intersect(s.span)
 }
 
-// result makes a result of what an accumulator holds.
+// result builds a Result from a merged sketch.
 func (s *search) result(acc *sketch.Accumulator, p *pendingResult) window.Result {
 	r := window.Result{Labels: s.group.labels, Node: p.node, Span: p.span, Nodes: p.nodes}
 	if r.Count = acc.Count(); r.Count > 0 && !s.countOnly {
@@ -191,8 +190,7 @@ func (s *search) result(acc *sketch.Accumulator, p *pendingResult) window.Result
 	return r
 }
 
-// countPoint bounds the points of all time, which the check of the query could
-// not know.
+// countPoint enforces window.MaxPoints, which query validation cannot do for a query over all time.
 func (s *search) countPoint() error {
 	if s.points++; s.step > 0 && s.points > window.MaxPoints {
 		return limitExceeded("step", window.MaxPoints, "points")
@@ -200,13 +198,12 @@ func (s *search) countPoint() error {
 	return nil
 }
 
-// rowError names a row of the file.
+// rowError returns a *DamagedError that names a row.
 func (v *view) rowError(m *metric, table string, node string, b window.Bucket, err error) error {
 	return newDamagedError(table, rowName(m.name, node, b), err)
 }
 
-// countQuarantines returns how many of them may leave values out of an answer over a
-// span.
+// countQuarantines returns how many active quarantines may exclude values from a result over span.
 func (s *search) countQuarantines(span window.Span) (n int) {
 	if s.query.Quarantined {
 		return 0
@@ -215,7 +212,7 @@ func (s *search) countQuarantines(span window.Span) (n int) {
 		span = s.query.Span
 	}
 	if s.query.Span.IsAll() {
-		span = allTime // what is aside may be older or newer than what is left
+		span = allTime // quarantined values may lie outside the span of the remaining ones
 	}
 	requested := Quarantine{Deletion: Deletion{Nodes: s.query.Nodes, Span: span}}
 	for i := range s.visibleState.quarantineRules {
@@ -227,8 +224,8 @@ func (s *search) countQuarantines(span window.Span) (n int) {
 	return n
 }
 
-// quarantineApplies reports whether a quarantine is about a metric of the query that no later release
-// has excepted for the nodes and time that are asked for.
+// quarantineApplies reports whether rule r selects a queried metric that no later release has
+// exempted for the requested nodes and time.
 func (s *search) quarantineApplies(r *Ruling, later ruleList, requested *Quarantine) bool {
 	texts := []window.Metric{window.Metric(r.Metric)}
 	if s.cluster.Format >= ClusterFormat2 {
@@ -241,11 +238,11 @@ func (s *search) quarantineApplies(r *Ruling, later ruleList, requested *Quarant
 		s.db.mu.RUnlock()
 	}
 	if len(texts) > 1 {
-		texts = texts[1:] // the text itself stands in only for metrics that are yet to come
+		texts = texts[1:] // use the rule's own text only if it selects no stored metric yet
 	}
 	texts = slices.DeleteFunc(texts, func(m window.Metric) bool { return !s.selection.sel.Match(m) })
 	for i := range later {
-		if o := &later[i]; s.cluster.Format >= ClusterFormat2 && o.Release && o.inForce() && o.Metric != r.Metric && o.covers(requested) {
+		if o := &later[i]; s.cluster.Format >= ClusterFormat2 && o.Release && o.isActive() && o.Metric != r.Metric && o.covers(requested) {
 			texts = slices.DeleteFunc(texts, selectorOf(window.Metric(o.Metric)).Match)
 		}
 	}

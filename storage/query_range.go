@@ -1,44 +1,47 @@
 package storage
 
 import (
+	"math/bits"
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 const (
-	// maxWindowSlices bounds the slices of one window, each of which holds a sketch: 5 KiB
-	// if it is a usual one. Windows with more are read in several passes.
+	// maxWindowSlices bounds the time slices of one window. Each holds a sketch, typically of 5
+	// KiB. Windows with more slices are read in several passes.
 	maxWindowSlices = 1 << 11
 
-	// maxHeldSlices bounds these sketches for all nodes that are answered at once, and
-	// rollingNodes the nodes. More means fewer passes over the fleet's rows.
+	// maxHeldSlices bounds the slice sketches of all nodes that are evaluated together, and
+	// rollingNodes the number of these nodes. Larger values need fewer passes over the fleet rows.
 	maxHeldSlices = 1 << 13
 	rollingNodes  = 1 << 6
 )
 
-// maxWindows bounds the windows that are looked at. It is more than MaxPoints
-// since those that are widened to the same buckets are one point.
+// maxWindows bounds the windows that are examined. It exceeds MaxPoints, because windows that widen
+// to the same buckets give one point.
 const maxWindows = 10 * window.MaxPoints
 
-// resultCollector assigns the rows that were read to results and slices.
+// resultCollector holds the callbacks that assign scanned rows to results and time slices.
 type resultCollector struct {
-	// done says that the rows since the last call are all of a result, which has so many
-	// nodes. Its span is search.at.
+	// done completes a result from the rows since the last call. nodes is its number of nodes, and
+	// its span is search.resultSpan.
 	done func(nodes int) error
 
-	// slice says that the rows since the last call are the next slice of overlapping
-	// windows. window completes the result that consists of the last so many slices.
-	// Where both are nil, each window is read as a whole and ends with done.
+	// slice completes the next time slice of overlapping windows from the rows since the last call.
+	// window completes a result from the given number of latest slices. If both are nil, each
+	// window is read separately and ends with done.
 	slice  func() error
 	window func(slices, nodes int) error
 }
 
-// windowPass is consecutive windows whose rows are read in one scan. Neither end of a window
-// lies before that of the previous one.
+// windowPass holds consecutive windows that are read in one scan. Their starts and ends are both
+// non-decreasing.
 //
-// The ends of all windows cut time into slices, so that each window is a row of whole
+// The bounds of all windows split time into slices, so that each window is a sequence of whole
 // slices. Each stored row belongs to one slice and is merged once.
 //
 //	windows  [-----------)
@@ -46,18 +49,17 @@ type resultCollector struct {
 //	               [-----------)
 //	slices   [--|--|-----|--|--)
 type windowPass struct {
-	windows []window.Span
-	slices  []window.Span // without the gaps between windows
-	counts  []int         // by window: its slices
-	runs    []window.Run  // the covers of the slices
+	windows     []window.Span
+	slices      []window.Span // excludes gaps between windows
+	sliceCounts []int         // number of slices in each window
+	runs        []window.Run  // the covers of the slices
 }
 
 // overlaps reports whether a slice belongs to several windows.
-func (p *windowPass) overlaps() bool { return slices.Max(p.counts) > 1 }
+func (p *windowPass) overlaps() bool { return slices.Max(p.sliceCounts) > 1 }
 
-// eachWindow goes through the windows of the steps, each of them widened to the
-// buckets that are kept, as it would be if it were asked for alone. Neighbours
-// that are widened to the same are one result.
+// eachWindow scans the window of each step. Each window is widened to retained buckets, exactly as
+// in a query of that window alone. Neighbours that widen to the same span give one result.
 func (s *search) eachWindow(row func(bucketSource) error, t resultCollector) error {
 	for i := range s.passes {
 		p := &s.passes[i]
@@ -77,7 +79,7 @@ func (s *search) eachWindow(row func(bucketSource) error, t resultCollector) err
 	return nil
 }
 
-// readPass hands over the rows of a pass, slice by slice.
+// readPass scans the rows of a pass, slice by slice.
 func (s *search) readPass(p *windowPass, row func(bucketSource) error, t resultCollector) error {
 	s.runs = p.runs
 	scans, err := s.newScans()
@@ -99,12 +101,12 @@ func (s *search) readPass(p *windowPass, row func(bucketSource) error, t resultC
 		}
 		for ; next < len(p.windows) && p.windows[next].To == slice.To; next++ {
 			s.resultSpan = p.windows[next]
-			nodes := recent.countInLast(p.counts[next])
+			nodes := recent.countInLast(p.sliceCounts[next])
 			if nodes > 0 {
 				s.points++
 			}
 			if overlaps {
-				err = t.window(p.counts[next], nodes)
+				err = t.window(p.sliceCounts[next], nodes)
 			} else {
 				err = t.done(nodes)
 			}
@@ -128,7 +130,7 @@ func (s *search) planWindows() error {
 			n++
 		}
 		p := newPass(windows[:n])
-		if most := s.db.batching.windowSlices; slices.Max(p.counts) > most {
+		if most := s.db.batching.windowSlices; slices.Max(p.sliceCounts) > most {
 			n = max(1, most/2) // each window adds two ends
 			p = newPass(windows[:n])
 		}
@@ -141,7 +143,7 @@ func (s *search) planWindows() error {
 	return nil
 }
 
-// newPass cuts windows into slices.
+// newPass splits windows into time slices.
 func newPass(windows []window.Span) windowPass {
 	ends := make([]int64, 0, 2*len(windows))
 	for _, w := range windows {
@@ -149,11 +151,11 @@ func newPass(windows []window.Span) windowPass {
 	}
 	slices.Sort(ends)
 	ends = slices.Compact(ends)
-	p := windowPass{windows: windows, counts: make([]int, len(windows))}
+	p := windowPass{windows: windows, sliceCounts: make([]int, len(windows))}
 	for i, w := range windows {
 		first, _ := slices.BinarySearch(ends, w.From)
 		last, _ := slices.BinarySearch(ends, w.To)
-		p.counts[i] = last - first
+		p.sliceCounts[i] = last - first
 	}
 	for i := range len(ends) - 1 {
 		for windows[0].To <= ends[i] {
@@ -166,10 +168,10 @@ func newPass(windows []window.Span) windowPass {
 	return p
 }
 
-// windows returns the windows of the steps, widened.
+// windows returns the window of each step, widened to retained buckets.
 func (s *search) windows() ([]window.Span, error) {
-	if s.explicit != nil {
-		return s.explicit.outerWindows(), nil
+	if s.windowsQuery != nil {
+		return s.windowsQuery.outerWindows(), nil
 	}
 	step := window.Width(s.query.Step / time.Second)
 	if s.covered.Outward(step).Seconds()/int64(step) > maxWindows {
@@ -190,17 +192,262 @@ func (s *search) windows() ([]window.Span, error) {
 	return list, nil
 }
 
-// nextNodeBatchSize returns for how many nodes of the group at hand to answer next.
+// nextNodeBatchSize returns how many nodes of the current group to evaluate in the next scan.
 func (s *search) nextNodeBatchSize() int {
 	most := maxNodesPerScan
 	for i := range s.passes {
-		most = min(most, rollingNodes, maxHeldSlices/slices.Max(s.passes[i].counts))
+		most = min(most, rollingNodes, maxHeldSlices/slices.Max(s.passes[i].sliceCounts))
 	}
-	if s.explicit != nil {
-		most = min(most, s.db.batching.partEstimates/(len(s.explicit.stored)*s.query.Estimates()))
+	if s.windowsQuery != nil {
+		most = min(most, s.db.batching.partEstimates/(len(s.windowsQuery.stored)*s.query.Estimates()))
 	}
 	if s.streamer != nil {
 		most = s.streamer.nextNodeBatchSize(most, s.group.points*s.query.Estimates())
 	}
 	return max(1, most)
+}
+
+// recentNodes counts the distinct nodes of a sliding window without keeping a set per time slice.
+// It records each node under the last slice that contained it, in words of 64 nodes.
+type recentNodes struct {
+	pages   []*[64][]lastSeen // indexed by word, as in rows.NodeSet; the entries of a word are disjoint
+	bySlice []int             // per slice, the number of nodes last seen in it
+	first   int               // oldest slice of the window
+	count   int               // sum of bySlice from first on
+}
+
+// lastSeen holds the nodes of one 64-bit word that were last seen in one time slice.
+type lastSeen struct {
+	slice int
+	nodes uint64
+}
+
+// add appends a slice with the nodes of a set.
+func (r *recentNodes) add(set *rows.NodeSet) {
+	slice := len(r.bySlice)
+	r.bySlice = append(r.bySlice, set.Count)
+	r.count += set.Count
+	for i, word := range set.Words() {
+		entries := r.entries(i)
+		remaining := (*entries)[:0]
+		for _, e := range *entries {
+			if e.slice < r.first {
+				continue
+			}
+			again := bits.OnesCount64(e.nodes & word)
+			r.bySlice[e.slice] -= again
+			r.count -= again
+			if e.nodes &^= word; e.nodes != 0 {
+				remaining = append(remaining, e)
+			}
+		}
+		*entries = append(remaining, lastSeen{slice, word})
+	}
+}
+
+// entries returns the lastSeen list for the 64 nodes of a word, allocating its page if needed.
+func (r *recentNodes) entries(word uint32) *[]lastSeen {
+	if more := int(word/64) + 1 - len(r.pages); more > 0 {
+		r.pages = append(r.pages, make([]*[64][]lastSeen, more)...)
+	}
+	if r.pages[word/64] == nil {
+		r.pages[word/64] = new([64][]lastSeen)
+	}
+	return &r.pages[word/64][word%64]
+}
+
+// countInLast returns the number of nodes in the last n slices, and forgets the earlier ones.
+func (r *recentNodes) countInLast(n int) int {
+	for ; r.first < len(r.bySlice)-n; r.first++ {
+		r.count -= r.bySlice[r.first]
+	}
+	return r.count
+}
+
+// maxSlideSteps bounds the buffered slice and window ends, multiplied by the number of pending
+// results. Each may take as much memory as a result.
+const maxSlideSteps = 1 << 13
+
+// slideStep marks the end of a time slice or of a window in the sequence of scanned rows.
+type slideStep struct {
+	slices int // number of slices in the window; 0 for the end of a slice
+	at     window.Span
+	nodes  int
+}
+
+// slidingWindow holds the slices of a window that moves forward.
+//
+// A sketch cannot be subtracted from a merge, so this is a queue made of two stacks. Each of
+// the first frontLen entries holds the merge of its slice and the later ones among them. The
+// other entries hold their slice alone, and back is their merge. The window is the first
+// entry and back. When a slice has to leave back, all entries become front entries. So each
+// slice is merged three times, however many windows hold it.
+type slidingWindow struct {
+	queue        []heldSlice // non-empty slices, oldest first
+	frontLen     int
+	back         sketch.Sketch // saves the back stack's merge between calls of merger.slide
+	slicesAdded  int           // slices so far, empty ones included
+	freeSketches []*sketch.Sketch
+}
+
+type heldSlice struct {
+	number int
+	sketch *sketch.Sketch
+}
+
+// push appends the slice that acc holds, and empties acc.
+func (w *slidingWindow) push(acc, back *sketch.Accumulator, precision int) {
+	w.slicesAdded++
+	if acc.Count() == 0 {
+		return
+	}
+	s := heldSlice{number: w.slicesAdded - 1}
+	if n := len(w.freeSketches); n > 0 {
+		s.sketch, w.freeSketches = w.freeSketches[n-1], w.freeSketches[:n-1]
+	} else {
+		s.sketch = new(sketch.Sketch)
+	}
+	acc.CopyTo(s.sketch)
+	w.queue = append(w.queue, s)
+	back.MergeAccumulator(acc)
+	acc.Reset(precision)
+}
+
+// mergeLast drops all but the last n slices, and merges these into acc, which is empty.
+func (w *slidingWindow) mergeLast(n int, acc, back *sketch.Accumulator, precision int) {
+	for ; len(w.queue) > 0 && w.queue[0].number < w.slicesAdded-n; w.queue = w.queue[1:] {
+		w.freeSketches = append(w.freeSketches, w.queue[0].sketch)
+		w.frontLen--
+	}
+	if w.frontLen < 0 {
+		for _, s := range slices.Backward(w.queue) {
+			acc.Merge(s.sketch)
+			acc.CopyTo(s.sketch)
+		}
+		w.frontLen = len(w.queue)
+		back.Reset(precision)
+		return
+	}
+	if w.frontLen > 0 {
+		acc.Merge(w.queue[0].sketch)
+	}
+	if w.frontLen < len(w.queue) {
+		acc.MergeAccumulator(back)
+	}
+}
+
+// collector returns callbacks that complete the pending results: a single one for all nodes, or one
+// per node. Completed results are queued for finish.
+func (m *merger) collector(pending []pendingResult) resultCollector {
+	step := func(e slideStep) error {
+		if m.steps = append(m.steps, e); len(m.steps)*len(pending) < maxSlideSteps {
+			return nil
+		}
+		return m.flush(pending)
+	}
+	return resultCollector{
+		done: func(nodes int) error {
+			if len(m.steps) > 0 { // an earlier pass is still buffered, and its results come first
+				if err := m.flush(pending); err != nil {
+					return err
+				}
+			}
+			for i := range pending {
+				if p := &pending[i]; !p.empty() {
+					// a scan by node fills no node set, so nodes may be 0
+					p.span, p.nodes = m.resultSpan, max(1, nodes)
+					m.ready = append(m.ready, *p)
+					*p = newPending(p.node)
+				}
+			}
+			return nil
+		},
+		slice: func() error {
+			for i := range pending {
+				p := &pending[i]
+				p.sliceRows, p.rowList = append(p.sliceRows, p.rowList), noRows
+			}
+			return step(slideStep{})
+		},
+		window: func(slices, nodes int) error {
+			return step(slideStep{slices: slices, at: m.resultSpan, nodes: max(1, nodes)})
+		},
+	}
+}
+
+// mergeWindows computes the results of the overlapping windows whose rows have all been read. The
+// pending results are divided among the cores; if there is only one, the rows of each slice are
+// divided instead.
+func (m *merger) mergeWindows(pending []pendingResult) error {
+	complete := 0
+	for _, e := range m.steps {
+		if e.slices > 0 {
+			complete++
+		}
+	}
+	first := len(m.results)
+	if n := first + complete*len(pending); n > cap(m.results) {
+		m.results = slices.Grow(m.results, n) // at least double the capacity, because results are costly to copy
+	}
+	m.results = m.results[:first+complete*len(pending)]
+	clear(m.results[first:])
+	merge := m.merge
+	if len(pending) == 1 {
+		// leaves the merge in the first worker, which is the only caller
+		merge = func(_ *mergeWorker, p *pendingResult) error { return m.mergeInParallel(p) }
+	}
+	err := m.parallelFor(len(pending), len(m.rows), func(t *mergeWorker, i int) error {
+		return m.slide(t, merge, &pending[i], m.results[first+i*complete:][:complete])
+	})
+	m.steps, m.rows = m.steps[:0], m.rows[:0]
+	m.dropEmpty(first)
+	if len(m.results)*m.query.Estimates() > maxEstimates {
+		return limitExceeded("nodes", maxEstimates, "estimates")
+	}
+	return err
+}
+
+// slide advances the window of a pending result through m.steps. It merges the rows of the
+// unfinished slice into the partial sketch.
+func (m *merger) slide(t *mergeWorker, merge func(*mergeWorker, *pendingResult) error, p *pendingResult, results []window.Result) error {
+	precision := m.cluster.Precision
+	if t.backAcc == nil {
+		t.backAcc = m.db.getAccumulator(precision)
+	}
+	if p.window == nil {
+		p.window = new(slidingWindow)
+	}
+	w, parts := p.window, p.sliceRows
+	t.backAcc.Reset(precision)
+	if w.frontLen < len(w.queue) {
+		t.backAcc.Merge(&w.back)
+	}
+	for _, e := range m.steps {
+		if e.slices == 0 {
+			part := pendingResult{rowList: parts[0], partial: p.partial}
+			parts, p.partial = parts[1:], nil
+			if err := merge(t, &part); err != nil {
+				return err
+			}
+			w.push(t.acc, t.backAcc, precision)
+			continue
+		}
+		if w.mergeLast(e.slices, t.acc, t.backAcc, precision); t.acc.Count() > 0 {
+			if err := m.fillResult(&results[0], t.acc, &pendingResult{node: p.node, span: e.at, nodes: e.nodes}); err != nil {
+				return err
+			}
+			t.acc.Reset(precision)
+		}
+		results = results[1:]
+	}
+	t.backAcc.CopyTo(&w.back)
+	if p.sliceRows = p.sliceRows[:0]; p.size == 0 {
+		return nil
+	}
+	if err := merge(t, p); err != nil {
+		return err
+	}
+	p.partial = t.acc.Sketch()
+	t.acc.Reset(precision)
+	return nil
 }

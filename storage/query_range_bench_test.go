@@ -7,15 +7,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// BenchmarkRolling asks for windows that overlap: an hour every minute over six hours,
-// and a day every ten minutes over a week, of values that are all rolled up.
+// BenchmarkRolling queries overlapping windows of rolled-up data: an hour every minute over six
+// hours, and a day every ten minutes over a week.
 func BenchmarkRolling(b *testing.B) {
 	const nodes = 100
 	m := window.Metric("latency_us")
 	for _, s := range []struct {
 		name                 string
 		length, step, spanOf time.Duration
-		every                int // base buckets, see sparseDB
+		every                int // sampling interval in base buckets; see sparseDB
 	}{
 		{"1h-every-1m", 6 * time.Hour, time.Minute, time.Hour, 6},
 		{"24h-every-10m", 7 * 24 * time.Hour, 10 * time.Minute, 24 * time.Hour, 60},

@@ -11,8 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The nodes of a sliding window, against a set for each window.
-func TestRecentNodes_CountsWhatSetsWould(t *testing.T) {
+// recentNodes must count the same nodes as a separate set for each window.
+func TestRecentNodes_AgreesWithSets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		all := rapid.SliceOfN(rapid.SliceOfN(rapid.Uint32Range(0, 130), 0, 40), 1, 12).Draw(t, "slices")
 		var recent recentNodes
@@ -38,10 +38,10 @@ func addAll(set *rows.NodeSet, numbers []uint32) {
 	}
 }
 
-// Windows of an hour in steps of a minute hold each row sixty times, and read it once.
+// With windows of an hour and steps of a minute, each row is in sixty windows but is read once.
 func TestRolling_ReadsARowOnce(t *testing.T) {
 	db := newDB(t)
-	const buckets = 6 * 60 // of a minute each
+	const buckets = 6 * 60 // one-minute buckets
 	for i := range uint64(buckets) {
 		mustApply(t, db, batches(2+i, 0, batch(0, 1+i, 0, newDelta("m", fmt.Sprint("n", i%7), int64(i)*60, int64(i)))))
 	}
@@ -61,8 +61,8 @@ func TestRolling_ReadsARowOnce(t *testing.T) {
 	}
 }
 
-// The first step begins with the hour that the span is widened to, and its window
-// reaches into the hour before: also for what is still in memory.
+// The first step begins at the hour to which the span is widened, and its window reaches into the
+// previous hour. That also holds for data in the head.
 func TestRolling_ReachesBackFromTheWidenedSpan(t *testing.T) {
 	c := newClockDB(t, window.StandardTiers())
 	now := epoch.UnixMilli()

@@ -122,28 +122,28 @@ func loadAll(t *testing.T, all []observation) *DB {
 	return db
 }
 
-// A selector that selects nothing waits for deletes of its name as well: whether
-// the name is known depends on them.
+// A selector that matches nothing still waits for deletes of its name, because they decide whether
+// the name is known.
 func TestSelect_UnknownOnceItsNameIsDeleted(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0, newDelta("m", "b", 0, 7))))
-	q := ask(t, window.Query{Metric: `m{a="1",*}`})
+	q := checkedQuery(t, window.Query{Metric: `m{a="1",*}`})
 	if a, err := db.Query(ctx, q); err != nil || len(a.Results) != 0 {
 		t.Errorf("a name with values: %+v, %v", a, err)
 	}
-	mustApply(t, db, deletion(3, 0, "m", allTime, "b")) // and no flush takes it up
+	mustApply(t, db, deletion(3, 0, "m", allTime, "b")) // the delete is not flushed
 	if a, err := db.Query(ctx, q); !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("a name without values: %+v, %v, want unknown metric", a, err)
 	}
 }
 
-// Whoever asks for the bare name of a metric with labels hears how to ask.
+// A query for the bare name of a labelled metric gets an error that suggests the right selector.
 func TestSelect_BareNameOfLabelledMetric(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0, newDelta(`m{a="1"}`, "b", 0, 7), newDelta("mm", "b", 0, 7))))
 	f := func(metric window.Metric, hint bool) {
 		t.Helper()
-		_, err := db.Query(ctx, ask(t, window.Query{Metric: metric}))
+		_, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: metric}))
 		if !errors.Is(err, window.ErrUnknownMetric) || strings.Contains(err.Error(), string(metric)+"{*}") != hint {
 			t.Errorf("Query(%s) = %v, want an unknown metric, with a hint: %v", metric, err, hint)
 		}
@@ -153,31 +153,31 @@ func TestSelect_BareNameOfLabelledMetric(t *testing.T) {
 	f(`m{a="2"}`, false)
 }
 
-// Every answer against the values themselves, sorted; and random windows,
-// whose steps add up, and whose overlapping windows equal the single question bit
-// for bit. The queries with votes share the database, which is slow to load.
+// Every result is compared with the sorted raw values. For random windows, the steps must add up,
+// and overlapping windows must equal single queries bit for bit. The queries with votes share the
+// database, which is slow to load.
 func TestSelect_RealData(t *testing.T) {
 	t.Parallel()
-	eachFile(t, 1, math.MaxInt, func(c *selected) {
-		c.run("windows", 1, testenv.Rounds(40, 200), (*selected).window)
-		c.run("votes", 2, testenv.Rounds(20, 60), (*selected).votes)
+	eachFile(t, 1, math.MaxInt, func(c *selectChecker) {
+		c.run("windows", 1, testenv.Rounds(40, 200), (*selectChecker).checkWindow)
+		c.run("votes", 2, testenv.Rounds(20, 60), (*selectChecker).checkVotes)
 	})
 }
 
-// eachFile loads so many values at most of each file of real data.
-func eachFile(t *testing.T, seed uint64, most int, check func(c *selected)) {
+// eachFile loads a bounded number of values from each file of real data.
+func eachFile(t *testing.T, seed uint64, most int, check func(c *selectChecker)) {
 	if testing.Short() {
 		t.Skip("real data take their time")
 	}
 	dataset.Each(t, func(t *testing.T, set *dataset.Set) {
 		all := observationsOf(t, set.Rows[:min(len(set.Rows), most)])
 		random := rand.New(rand.NewPCG(seed, uint64(len(all))))
-		check(&selected{T: t, db: loadAll(t, all), all: all, series: groupBySeries(all), random: random})
+		check(&selectChecker{T: t, db: loadAll(t, all), all: all, series: groupBySeries(all), random: random})
 	})
 }
 
-// selected checks questions about one file.
-type selected struct {
+// selectChecker checks queries against the data of one file.
+type selectChecker struct {
 	*testing.T
 	db     *DB
 	all    []observation     // queries are drawn from these
@@ -186,7 +186,7 @@ type selected struct {
 }
 
 // run repeats a check in a subtest with its own seed.
-func (c *selected) run(name string, seed uint64, rounds int, check func(*selected)) {
+func (c *selectChecker) run(name string, seed uint64, rounds int, check func(*selectChecker)) {
 	c.Run(name, func(t *testing.T) {
 		sub := *c
 		sub.T, sub.random = t, rand.New(rand.NewPCG(seed, uint64(len(c.all))))
@@ -197,7 +197,7 @@ func (c *selected) run(name string, seed uint64, rounds int, check func(*selecte
 }
 
 // matching returns the series whose metric and node q selects.
-func (c *selected) matching(q window.Query) (list []*observedSeries) {
+func (c *selectChecker) matching(q window.Query) (list []*observedSeries) {
 	sel, err := window.ParseSelector(string(q.Metric))
 	if err != nil {
 		c.Fatal(err)
@@ -214,8 +214,8 @@ func (c *selected) matching(q window.Query) (list []*observedSeries) {
 	return list
 }
 
-// draw returns a random question without steps.
-func (c *selected) draw() window.Query {
+// draw returns a random query without steps.
+func (c *selectChecker) draw() window.Query {
 	pick := func(from ...string) string { return from[c.random.IntN(len(from))] }
 	q := window.Query{Quantiles: []float64{0.5, 0, 0.9, 1}}
 	q.Metric = window.Metric(pick("v{*}", "v{*}", `v{turn="0",*}`, `v{shard="a",*}`, `v{shard!="a"}`, `v{shard=~"a|b",turn!~"[1-9]"}`, `v{shard="c",*}`))
@@ -243,27 +243,27 @@ func (c *selected) draw() window.Query {
 	return q
 }
 
-// window checks a random window in every way.
-func (c *selected) window() {
-	q := ask(c, c.draw())
+// checkWindow runs all checks on a random window.
+func (c *selectChecker) checkWindow() {
+	q := checkedQuery(c, c.draw())
 	a := mustQuery(c, c.db, q)
-	c.exact(q, a)
+	c.checkExact(q, a)
 	if a.Completeness != nil {
-		c.complete(q, a)
+		c.checkCompleteness(q, a)
 	}
 	step := q
 	step.Step = 10 * time.Second * time.Duration(1+a.Span.Seconds()/10/(1+c.random.Int64N(20)))
 	steps := mustQuery(c, c.db, step)
-	sameStreamed(c, c.db, ask(c, step), steps)
+	sameStreamed(c, c.db, checkedQuery(c, step), steps)
 	if steps.Count() != a.Count() {
 		c.Fatalf("%+v: the steps count %d, the window %d", step, steps.Count(), a.Count())
 	}
 	step.Range = 10 * time.Second * time.Duration(1+c.random.Int64N(1+int64(3*step.Step/(10*time.Second))))
-	c.rolls(step)
+	c.checkRolling(step)
 }
 
-// rolls compares every result of overlapping windows with the question for it alone.
-func (c *selected) rolls(q window.Query) {
+// checkRolling compares each result of overlapping windows with a query of that window alone.
+func (c *selectChecker) checkRolling(q window.Query) {
 	a := mustQuery(c, c.db, q)
 	var want []window.Result
 	single := q
@@ -282,8 +282,8 @@ func (c *selected) rolls(q window.Query) {
 	}
 }
 
-// exact compares an answer without steps with the sorted values.
-func (c *selected) exact(q window.Query, a window.Answer) {
+// checkExact compares a result without steps with the sorted values.
+func (c *selectChecker) checkExact(q window.Query, a window.Answer) {
 	values, nodes := map[string][]sketch.Number{}, map[string]map[string]bool{}
 	for _, s := range c.matching(q) {
 		inside := s.within(a.Span)
@@ -340,9 +340,8 @@ func ratOf(n sketch.Number) *big.Rat {
 	return r
 }
 
-// complete compares who is said to be missing, and what that could change, with the
-// sorted values.
-func (c *selected) complete(q window.Query, a window.Answer) {
+// checkCompleteness compares the missing nodes, and their possible effect, with the sorted values.
+func (c *selectChecker) checkCompleteness(q window.Query, a window.Answer) {
 	var there []sketch.Number
 	reported, expected, last := map[string]bool{}, map[string]uint64{}, map[string]int64{}
 	for _, s := range c.matching(q) {
@@ -367,7 +366,7 @@ func (c *selected) complete(q window.Query, a window.Answer) {
 		}
 	}
 	got := *a.Completeness
-	if want.Missing > maxSampledMissing { // an estimate, from some of them
+	if want.Missing > maxSampledMissing { // the count is estimated from a sample
 		want.Estimated = got.Estimated
 	}
 	want.Bounded, want.Lower, want.Upper = want.Estimated < uint64(len(there)), got.Lower, got.Upper
@@ -377,7 +376,7 @@ func (c *selected) complete(q window.Query, a window.Answer) {
 	if !got.Bounded {
 		return
 	}
-	// Whatever they hold: all below, or all above.
+	// Try both extremes: all missing values below the others, or all above.
 	slices.SortFunc(there, sketch.Number.Cmp)
 	n, k := len(there), int(got.Estimated)
 	least := sketch.Mean(there[(n-1-k)/2], there[(n-k)/2])

@@ -8,23 +8,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// shape is one kind of question.
+// shape is one kind of query.
 type shape struct {
 	name  string
 	query window.Query
 }
 
-// BenchmarkShapes asks each kind of question over spans that begin and end inside
-// buckets of every tier, of values that are all rolled up: how an answer grows with
-// the time that it is about, and with the nodes. For the hour, nodes send every ten
-// seconds. For a day and for a month they do so around the ends of the span, and
-// between them once a minute and once in half an hour, so that the file is filled in
-// seconds: as many rows are merged, of which the wide ones hold fewer values.
+// BenchmarkShapes shows how the cost of each kind of query grows with its span and its nodes. The
+// data is fully rolled up, and the spans begin and end inside buckets of every tier. For the hour,
+// nodes send every ten seconds. For the day and the month they do so only near the ends of the
+// span, and once a minute or every half hour in between. That fills the file in seconds, and a
+// query merges just as many rows.
 func BenchmarkShapes(b *testing.B) {
 	for _, s := range []struct {
 		name   string
 		length time.Duration
-		every  int // base buckets
+		every  int // sampling interval in base buckets
 		nodes  []int
 	}{
 		{"1h", time.Hour, 1, []int{100, 1000, 10_000}},
@@ -57,10 +56,10 @@ func shapesOver(span window.Span, length time.Duration, nodes int) []shape {
 	}
 }
 
-// benchShape reports milliseconds an answer, on the clock and of all cores, the rows
-// that it merged, and the CPU that each of them took.
+// benchShape reports the wall time and CPU time per query in milliseconds, the rows merged, and the
+// CPU time per row.
 func benchShape(b *testing.B, db *DB, q window.Query) {
-	q = ask(b, q)
+	q = checkedQuery(b, q)
 	var a window.Answer
 	b.ReportAllocs()
 	began := cpuTime()
@@ -81,9 +80,8 @@ func benchShape(b *testing.B, db *DB, q window.Query) {
 	b.ReportMetric(float64(len(a.Results)), "results")
 }
 
-// sparseDB returns a DB with values of all nodes up to the end of span and a little
-// further, all of it rolled up: in each base bucket of the first hour and of the
-// last, and in one of so many between.
+// sparseDB returns a fully rolled-up DB with values of all nodes until shortly after span. Every
+// base bucket of the first and last hour has values, and a sample of the buckets in between.
 func sparseDB(b *testing.B, nodes int, span window.Span, every int) *DB {
 	b.Helper()
 	db := newDB(b)

@@ -9,80 +9,78 @@ import (
 )
 
 const (
-	// maxStreamedEstimates bounds a streamed answer as maxEstimates does one that is held:
-	// 10,000 nodes with 838 numbers each. It bounds the time and not the memory.
+	// maxStreamedEstimates is maxEstimates for a streamed response: 10,000 nodes with 838 estimates
+	// each. It bounds time rather than memory.
 	maxStreamedEstimates = 1 << 23
 
-	// An answer keeps the pages and the deltas of its moment. Its reader may let it
-	// wait for initialWaitBudget in all, and for waitPerEstimate more with each number that he
-	// has taken, which is some 2 MB/s on the wire.
+	// A streamed query pins the pages and deltas of its snapshot. It waits for its consumer for
+	// initialWaitBudget in total, plus waitPerEstimate for each estimate delivered. That
+	// corresponds to about 2 MB/s on the wire.
 	initialWaitBudget = 30 * time.Second
 	waitPerEstimate   = 50 * time.Microsecond
 )
 
-// QueryStream answers a checked query as Query does, and with the same errors, but
-// hands the answer over in parts, as they are ready: each has the results that
-// follow those of the part before, and everything else that Query's answer has. The
-// first part comes before there are results, and has none. All of it shows one
-// state.
+// QueryStream is Query, but passes the response to onPart in parts as they become ready. The first
+// part has no results. Each later part has the next results, and all parts have the metadata. All
+// parts come from one snapshot.
 //
-// Memory is bounded by a part. An answer by node may be longer than one that Query
-// holds. A reader who lets it wait gets ErrSlowReader once take returns; he holds up
-// neither Close nor writers, and the state that is read is let go of before.
-func (db *DB) QueryStream(ctx context.Context, q window.Query, take func(window.Answer) error) error {
-	if !q.ByNode { // one or a few results for each point, which Query bounds
-		return db.queryUnstreamed(ctx, q, take)
+// Memory is bounded by one part, so a response by node may be larger than Query allows. If onPart
+// is too slow, the snapshot is released, and QueryStream returns ErrSlowReader once onPart returns.
+// A slow onPart blocks neither Close nor writers.
+func (db *DB) QueryStream(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
+	if !q.ByNode { // few results per point, so the limits of Query suffice
+		return db.queryUnstreamed(ctx, q, onPart)
 	}
-	return streamParts(ctx, db, take, func(ctx context.Context, to *partSender[window.Answer]) error {
+	return streamParts(ctx, db, onPart, func(ctx context.Context, to *partSender[window.Answer]) error {
 		_, err := db.runSearch(ctx, &search{query: q, streamer: &answerStreamer{partSender: to}})
 		return err
 	})
 }
 
-// streamParts runs give, which hands over parts, while take takes them.
-func streamParts[T any](ctx context.Context, db *DB, take func(T) error, give func(context.Context, *partSender[T]) error) error {
+// streamParts runs produce on a new goroutine, and calls onPart for each part that it sends.
+func streamParts[T any](ctx context.Context, db *DB, onPart func(T) error, produce func(context.Context, *partSender[T]) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	r := &partSender[T]{ctx: ctx, db: db, ready: make(chan T), waitBudget: initialWaitBudget}
-	var given error
-	var giving sync.WaitGroup
-	giving.Go(func() {
+	var produceErr error
+	var producing sync.WaitGroup
+	producing.Go(func() {
 		defer close(r.ready)
-		given = give(ctx, r)
+		produceErr = produce(ctx, r)
 	})
-	defer giving.Wait()
+	defer producing.Wait()
 	defer cancel()
 	for part := range r.ready {
-		if err := take(part); err != nil {
+		if err := onPart(part); err != nil {
 			return err
 		}
 	}
-	return given
+	return produceErr
 }
 
-func (db *DB) queryUnstreamed(ctx context.Context, q window.Query, take func(window.Answer) error) error {
+func (db *DB) queryUnstreamed(ctx context.Context, q window.Query, onPart func(window.Answer) error) error {
 	a, err := db.Query(ctx, q)
 	if err != nil {
 		return err
 	}
 	head := a
 	head.Results = nil
-	if err := take(head); err != nil || len(a.Results) == 0 {
+	if err := onPart(head); err != nil || len(a.Results) == 0 {
 		return err
 	}
-	return take(a)
+	return onPart(a)
 }
 
-// partSender takes parts on another goroutine, so that whoever reads the file never runs
-// his code.
+// partSender passes parts to the consumer's goroutine, so that the goroutine that reads the file
+// never runs the consumer's code.
 type partSender[T any] struct {
-	ctx        context.Context // of the answer
+	ctx        context.Context // context of the query
 	db         *DB
 	ready      chan T
-	waitBudget time.Duration // that is left
+	waitBudget time.Duration // remaining time that send may block
 }
 
-// send waits until the reader has taken a part. He may then let the next ones wait for
-// more.
+// send blocks until the consumer has received part, and then adds more to the wait budget. It
+// returns ErrSlowReader if the budget runs out.
 func (r *partSender[T]) send(part T, more time.Duration) error {
 	began := time.Now()
 	late := time.NewTimer(r.waitBudget)
@@ -100,15 +98,15 @@ func (r *partSender[T]) send(part T, more time.Duration) error {
 	return nil
 }
 
-// answerStreamer hands over the parts of an answer. An answer that is held has none.
+// answerStreamer sends the parts of a streamed response.
 type answerStreamer struct {
 	*partSender[window.Answer]
 
-	merged int // rows that the whole answer will have read
-	nodes  int // that were answered for last at once
+	totalRows     int // number of rows that the whole query will merge
+	lastBatchSize int // size of the last batch of nodes
 }
 
-// sendHeader hands over the part without results.
+// sendHeader sends the first part of a streamed response, which has no results.
 func (s *search) sendHeader(groups []resultGroup) error {
 	if s.streamer == nil {
 		return nil
@@ -119,9 +117,8 @@ func (s *search) sendHeader(groups []resultGroup) error {
 	return s.streamer.send(s.buildAnswer(), 0)
 }
 
-// precount counts the rows and results of an answer by node, without a look at the
-// rows themselves: the sets of nodes tell. So what is too much is refused before
-// anything was handed over.
+// precount counts the rows and results of a query by node from the node sets alone. An oversized
+// query is thus rejected before anything is sent.
 func (s *search) precount(groups []resultGroup) error {
 	results := 0
 	for i := range groups {
@@ -146,26 +143,26 @@ func (s *search) precount(groups []resultGroup) error {
 			return limitExceeded("step", maxEstimates, "estimates of one node")
 		}
 	}
-	s.streamer.merged, s.rowsMerged, s.rows = s.rowsMerged, 0, 0
+	s.streamer.totalRows, s.rowsMerged, s.rows = s.rowsMerged, 0, 0
 	return nil
 }
 
-// nextNodeBatchSize returns for how many nodes to answer next, of each of which there are so
-// many numbers.
+// nextNodeBatchSize returns how many nodes to evaluate next, at most most, given the number of
+// estimates per node.
 func (s *answerStreamer) nextNodeBatchSize(most, numbers int) int {
-	s.nodes = min(max(s.db.batching.firstPartNodes, 2*s.nodes), s.db.batching.partEstimates/max(1, numbers), most)
-	return s.nodes
+	s.lastBatchSize = min(max(s.db.batching.firstPartNodes, 2*s.lastBatchSize), s.db.batching.partEstimates/max(1, numbers), most)
+	return s.lastBatchSize
 }
 
-// sendResults gives the results so far to who waits for them.
+// sendResults passes the results so far to the consumer, if the query is streamed.
 func (s *search) sendResults() error {
-	if s.explicit != nil {
+	if s.windowsQuery != nil {
 		return s.sendWindows()
 	}
 	if s.streamer == nil || len(s.results) == 0 {
 		return nil
 	}
 	part := s.buildAnswer()
-	s.results = nil // they are his
+	s.results = nil // the consumer owns the slice now
 	return s.streamer.send(part, time.Duration(len(part.Results)*s.query.Estimates())*waitPerEstimate)
 }

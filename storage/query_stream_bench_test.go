@@ -8,9 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// BenchmarkQueryStream asks for each of 10,000 nodes over an hour, held and in parts:
-// when the first results are there, when the last, and what the garbage collector has
-// to keep meanwhile beside the DB.
+// BenchmarkQueryStream queries 10,000 nodes by node over an hour, buffered and streamed. It reports
+// the time to the first and last result, and the live heap beyond the DB's own.
 func BenchmarkQueryStream(b *testing.B) {
 	from := time.Unix(0, 0).Add(3*time.Minute + 20*time.Second)
 	span := window.Between(from, from.Add(time.Hour))
@@ -33,7 +32,7 @@ func BenchmarkQueryStream(b *testing.B) {
 	}{
 		{"medians/held", medians, held}, {"medians/parts", medians, parts}, {"series/held", series, held}, {"series/parts", series, parts},
 	} {
-		b.Run(c.name, func(b *testing.B) { benchParts(b, ask(b, c.query), c.ask) })
+		b.Run(c.name, func(b *testing.B) { benchParts(b, checkedQuery(b, c.query), c.ask) })
 	}
 }
 
@@ -64,7 +63,7 @@ func benchParts(b *testing.B, q window.Query, ask func(window.Query, func(window
 	b.ReportMetric(float64(most-min(before, most))/(1<<20), "MiB-live")
 }
 
-// liveBytes is what the garbage collector has to keep.
+// liveBytes returns the size of the live heap.
 func liveBytes() uint64 {
 	runtime.GC()
 	var m runtime.MemStats

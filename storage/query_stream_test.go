@@ -13,8 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// sameStreamed compares the parts of a streamed answer with the one that Query has
-// given.
+// sameStreamed compares the parts of a streamed response with the result of Query.
 func sameStreamed(t failer, db *DB, q window.Query, want window.Answer) {
 	t.Helper()
 	var got window.Answer
@@ -44,8 +43,8 @@ func sameStreamed(t failer, db *DB, q window.Query, want window.Answer) {
 	}
 }
 
-// crowdDB has one value each of so many nodes.
-func crowdDB(t testing.TB, o Options, nodes int) *DB {
+// manyNodesDB returns a DB with one value for each of the given number of nodes.
+func manyNodesDB(t testing.TB, o Options, nodes int) *DB {
 	t.Helper()
 	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), o)
 	mustApply(t, db, initEntry())
@@ -58,10 +57,10 @@ func crowdDB(t testing.TB, o Options, nodes int) *DB {
 	return db
 }
 
-func TestQueryStream_ComesInPartsThatGrow(t *testing.T) {
-	db := crowdDB(t, manual(t), 5000)
+func TestQueryStream_PartsGrow(t *testing.T) {
+	db := manyNodesDB(t, manualFlush(t), 5000)
 	var sizes []int
-	err := db.QueryStream(ctx, ask(t, window.Query{Metric: "m", ByNode: true}), func(a window.Answer) error {
+	err := db.QueryStream(ctx, checkedQuery(t, window.Query{Metric: "m", ByNode: true}), func(a window.Answer) error {
 		if a.BucketsMerged != 5000 || a.AppliedIndex != 2 {
 			return fmt.Errorf("%d buckets at %d", a.BucketsMerged, a.AppliedIndex)
 		}
@@ -73,11 +72,11 @@ func TestQueryStream_ComesInPartsThatGrow(t *testing.T) {
 	}
 }
 
-// Whoever leaves takes everything with him: the goroutine and the transaction.
+// When the consumer stops, the goroutine and the transaction end too.
 func TestQueryStream_EndsWithItsReader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { // which fails where a goroutine is left
-		db := crowdDB(t, manual(t), 1000)
-		q := ask(t, window.Query{Metric: "m", ByNode: true})
+	synctest.Test(t, func(t *testing.T) { // fails if a goroutine leaks
+		db := manyNodesDB(t, manualFlush(t), 1000)
+		q := checkedQuery(t, window.Query{Metric: "m", ByNode: true})
 		enough := errors.New("enough")
 		f := func(name string, want error, leave func(cancel func()) error) {
 			t.Helper()
@@ -110,10 +109,10 @@ func TestQueryStream_EndsWithItsReader(t *testing.T) {
 	})
 }
 
-func TestQueryStream_SlowReaderKeepsNothing(t *testing.T) {
+func TestQueryStream_SlowReaderReleasesTheView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := crowdDB(t, manual(t), 1000)
-		q := ask(t, window.Query{Metric: "m", ByNode: true})
+		db := manyNodesDB(t, manualFlush(t), 1000)
+		q := checkedQuery(t, window.Query{Metric: "m", ByNode: true})
 		read := func(wait time.Duration) (results int, err error) {
 			err = db.QueryStream(ctx, q, func(a window.Answer) error {
 				results += len(a.Results)
@@ -128,7 +127,7 @@ func TestQueryStream_SlowReaderKeepsNothing(t *testing.T) {
 		if n, err := read(20 * time.Second); n >= 1000 || !errors.Is(err, ErrSlowReader) {
 			t.Errorf("a slow reader: %d results, %v, want ErrSlowReader", n, err)
 		}
-		// One that hangs for ever holds up nobody.
+		// A consumer that hangs for ever does not block Close.
 		hang, ended := make(chan struct{}), make(chan error)
 		go func() {
 			ended <- db.QueryStream(ctx, q, func(window.Answer) error { <-hang; return nil })
@@ -151,10 +150,10 @@ func TestQueryStream_SlowReaderKeepsNothing(t *testing.T) {
 	})
 }
 
-func TestQueryStream_CloseWaitsForNoReader(t *testing.T) {
+func TestQueryStream_CloseDoesNotWaitForTheReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := crowdDB(t, manual(t), 1000)
-		err := db.QueryStream(ctx, ask(t, window.Query{Metric: "m", ByNode: true}), func(window.Answer) error {
+		db := manyNodesDB(t, manualFlush(t), 1000)
+		err := db.QueryStream(ctx, checkedQuery(t, window.Query{Metric: "m", ByNode: true}), func(window.Answer) error {
 			began := time.Now()
 			if err := db.Close(); err != nil {
 				t.Errorf("Close: %v", err)
@@ -170,15 +169,15 @@ func TestQueryStream_CloseWaitsForNoReader(t *testing.T) {
 	})
 }
 
-// Too much is refused before anything was handed over.
+// An oversized query is rejected before any part is sent.
 func TestQueryStream_IsBounded(t *testing.T) {
-	db := crowdDB(t, manual(t), 10_000)
+	db := manyNodesDB(t, manualFlush(t), 10_000)
 	quantiles := make([]float64, window.MaxQuantiles)
 	f := func(q window.Query, field string) {
 		t.Helper()
 		q.Metric, q.ByNode = "m", true
 		var in *window.InputError
-		err := db.QueryStream(ctx, ask(t, q), func(window.Answer) error { return errors.New("something came") })
+		err := db.QueryStream(ctx, checkedQuery(t, q), func(window.Answer) error { return errors.New("something came") })
 		if !errors.As(err, &in) || in.Field != field || in.Reason != window.ReasonTooMany {
 			t.Errorf("%s: %v", field, err)
 		}

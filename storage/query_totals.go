@@ -7,15 +7,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// totalsPlan is totals of one grouping that hold exactly the selected metrics.
+// totalsPlan lists totals of one grouping that together contain exactly the selected metrics.
 type totalsPlan struct {
 	grouping        *grouping
 	totals          []*total
-	representatives []*metric // by total: a member, whose labels stand for all in this query
+	representatives []*metric // per total, an included metric that supplies the result's labels
 }
 
-// totalTargets returns the totals that answer the query in a span. It returns false if the
-// metrics have to be read.
+// totalTargets returns totals that can serve the query in a span. It returns false if the
+// individual metrics must be read.
 func (s *search) totalTargets(span window.Span) ([]*queryTarget, bool, error) {
 	for _, p := range s.totalsPlans(span) {
 		record, err := readGrouping(s.tx, p.grouping.number)
@@ -45,16 +45,16 @@ func (s *search) totalsPlans(span window.Span) (plans []totalsPlan) {
 	}
 	s.db.mu.RLock()
 	defer s.db.mu.RUnlock()
-	// Results have to tell these labels apart.
+	// A total must not mix different values of these labels.
 	distinct := s.query.GroupBy
 	if units := c.family.labels[window.UnitLabel]; units != nil && len(units.values) > 1 {
 		distinct = append(slices.Clip(distinct), window.UnitLabel)
 	}
 	for _, g := range c.family.groupings {
-		if g.retired || g.number >= s.fileState.groupings || !s.fleet && !g.byNode || !s.headsInclude(g) {
+		if g.retired || g.number >= s.fileState.groupings || !s.readsFleetRows && !g.byNode || !s.headsInclude(g) {
 			continue
 		}
-		// With so many, only the metrics can tell whether there are too many groups.
+		// With more totals, only the individual metrics show whether the group limit is exceeded.
 		if p, ok := g.plan(c.filters, distinct, span); ok && len(p.totals) <= window.MaxGroups {
 			plans = append(plans, p)
 		}
@@ -63,28 +63,29 @@ func (s *search) totalsPlans(span window.Span) (plans []totalsPlan) {
 	return plans
 }
 
-// headsInclude reports whether the heads of the view have the deltas of a grouping's totals.
+// headsInclude reports whether the snapshot's heads contain the deltas of a grouping's totals.
 // DB.mu is held.
 func (v *view) headsInclude(g *grouping) bool {
 	return !slices.ContainsFunc(v.heads[:], func(h headView) bool { return h.deltas > 0 && h.head.serial < g.firstHead })
 }
 
-// plan selects totals. It fails if the filters may accept only some members of one, or if
-// the members of a selected one differ in a distinct label. DB.mu is held.
+// plan selects the totals that pass the filters. It fails if the filters may accept only some
+// metrics of a total, or if the metrics of a selected total differ in a label of distinct. DB.mu is
+// held.
 func (g *grouping) plan(filters []labelFilter, distinct []string, span window.Span) (totalsPlan, bool) {
 	p := totalsPlan{grouping: g}
 	for _, t := range g.totals {
 		rejects := func(f labelFilter) bool {
-			return !t.varying[f.Label()] && !f.accepts(valueOrEmpty(t.labels, f.Label()))
+			return !t.varyingLabels[f.Label()] && !f.accepts(valueOrEmpty(t.labels, f.Label()))
 		}
-		if len(t.members) == 0 || !t.extent.Overlaps(span) || slices.ContainsFunc(filters, rejects) {
+		if len(t.sourceMetrics) == 0 || !t.extent.Overlaps(span) || slices.ContainsFunc(filters, rejects) {
 			continue
 		}
-		if slices.ContainsFunc(filters, func(f labelFilter) bool { return t.varying[f.Label()] }) ||
-			slices.ContainsFunc(distinct, func(label string) bool { return t.varying[label] }) {
+		if slices.ContainsFunc(filters, func(f labelFilter) bool { return t.varyingLabels[f.Label()] }) ||
+			slices.ContainsFunc(distinct, func(label string) bool { return t.varyingLabels[label] }) {
 			return totalsPlan{}, false
 		}
-		p.totals, p.representatives = append(p.totals, t), append(p.representatives, t.members[0])
+		p.totals, p.representatives = append(p.totals, t), append(p.representatives, t.sourceMetrics[0])
 	}
 	return p, true
 }

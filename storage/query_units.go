@@ -7,9 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// findUnits sets s.units to the units that meet in a group. Only metrics with values of
-// the chosen nodes in the covered span count, so a change of unit stops being reported
-// once it has left the window.
+// findUnits sets s.units to the conflicting units that are merged within a group. It considers only
+// metrics with values of the selected nodes in the covered span, so a change of unit is no longer
+// reported once it has left the window.
 func (s *search) findUnits(groups []resultGroup) error {
 	for i := range groups {
 		units, err := s.unitsOf(&groups[i])
@@ -40,7 +40,7 @@ func (s *search) unitsOf(g *resultGroup) (units []string, err error) {
 	if len(byUnit) < 2 {
 		return nil, nil
 	}
-	probe := &search{view: s.view, ctx: s.ctx, query: s.query, fleet: s.fleet, group: g, coarsened: s.coarsened, coarse: s.coarse}
+	probe := &search{view: s.view, ctx: s.ctx, query: s.query, readsFleetRows: s.readsFleetRows, group: g, coarsened: s.coarsened, coarse: s.coarse}
 	probe.span = window.Span{From: s.firstWindowStart(), To: s.covered.To}
 	probe.planCover()
 	for unit, targets := range byUnit {
@@ -56,10 +56,10 @@ func (s *search) unitsOf(g *resultGroup) (units []string, err error) {
 // errFound ends a scan at its first row.
 var errFound = errors.New("found")
 
-// hasValues reports whether a target has a row of the chosen nodes in the planned span.
+// hasValues reports whether any target has a row of the selected nodes in the planned span.
 func (s *search) hasValues(targets []*queryTarget) (bool, error) {
 	visit := func(bucketSource) error { return errFound }
-	if !s.fleet {
+	if !s.readsFleetRows {
 		g := s.newGatherer(s.group.nodes, func(int, gatheredRow) error { return errFound })
 		g.skipSketches = true
 		visit = g.gatherBucket

@@ -5,14 +5,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxWeighted bounds nodes times quantiles of one result. Where each quantile is a tie
-// of nodes whose counts share no factor, so many take 12 s of CPU
-// (TestMixture_ManyDenominators has such), which nothing interrupts.
+// maxWeighted bounds nodes times quantiles for one weighted result. In the worst case, where each
+// quantile is a tie between nodes with coprime counts, this takes 12 s of CPU and cannot be
+// interrupted; see TestMixture_ManyDenominators.
 const maxWeighted = 1 << 22
 
-// evaluateWeighted answers for all chosen nodes together, weighed against each other. It reads
-// the rows that an answer by node does, and holds the sketches of the nodes for one
-// result at a time.
+// evaluateWeighted computes results for all selected nodes with per-node weights. It reads the same
+// rows as a query by node, and holds the nodes' sketches for one result at a time.
 func (s *search) evaluateWeighted() error {
 	m := s.newMerger()
 	defer m.close()
@@ -36,18 +35,17 @@ func (s *search) evaluateWeighted() error {
 		if err != nil || !wantCompleteness {
 			return err
 		}
-		wantCompleteness = false // the only result
+		wantCompleteness = false // a query with completeness has only one result
 		return s.computeCompleteness(before, func(c *window.Completeness) { c.BoundVotes(mixture) })
 	}})
-	if err == nil && wantCompleteness { // nobody reported
+	if err == nil && wantCompleteness { // no node had values in the window
 		err = s.computeCompleteness(before, func(*window.Completeness) {})
 	}
 	return err
 }
 
-// weighNodes makes a result of what the pending results have, one of each node, and
-// empties them. It returns the mixture that the result is of, nil where they have
-// nothing.
+// weighNodes computes one weighted result from the pending results, one per node, and empties them.
+// It returns the underlying mixture, or nil if there are no values.
 func (m *merger) weighNodes(pending []pendingResult) (*sketch.Mixture, error) {
 	held := nodeSketches{precision: m.cluster.Precision}
 	if err := m.mergePerNode(&held, pending); err != nil || len(held.sketches) == 0 {
@@ -68,7 +66,7 @@ func (m *merger) weighNodes(pending []pendingResult) (*sketch.Mixture, error) {
 	return mixture, nil
 }
 
-// mergePerNode merges what the pending results have, and empties them.
+// mergePerNode merges each pending result into held, and empties it.
 func (m *merger) mergePerNode(held *nodeSketches, pending []pendingResult) error {
 	size := 0
 	for i := range pending {

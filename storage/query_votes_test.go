@@ -14,7 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// weigh fills in a result from the facts in its span.
+// weigh fills in a weighted result from the model's deltas in its span.
 func weigh(q window.Query, r *window.Result, facts []fact) *sketch.Mixture {
 	byNode := map[string]*sketch.Sketch{}
 	for _, f := range facts {
@@ -36,15 +36,14 @@ func weigh(q window.Query, r *window.Result, facts []fact) *sketch.Mixture {
 	return q.Weigh(r, testPrecision, ids, parts)
 }
 
-// mixtureOf is weigh for those facts in a span that a question is about.
+// mixtureOf is weigh for the deltas that a query selects in a span.
 func mixtureOf(q window.Query, facts []fact, span window.Span, about func(fact) bool) *sketch.Mixture {
 	facts = slices.DeleteFunc(slices.Clone(facts), func(f fact) bool { return !about(f) })
 	return weigh(q, &window.Result{Span: span}, facts)
 }
 
-// One node has a hundred times the values of the others, and is not heard a hundred
-// times as much.
-func TestVotes_OfUnevenNodes(t *testing.T) {
+// One node has a hundred times the values of the others, but not a hundred times the weight.
+func TestVotes_UnevenNodes(t *testing.T) {
 	db := newDB(t)
 	var loud []int64
 	for i := range int64(300) {
@@ -77,12 +76,12 @@ func TestVotes_OfUnevenNodes(t *testing.T) {
 		t.Errorf("in steps: %+v", steps)
 	}
 	if a := mustQuery(t, db, window.Query{Metric: "m", Vote: window.PerNode, Nodes: []string{"x*"}}); len(a.Results) != 0 {
-		t.Errorf("of nobody: %+v", a)
+		t.Errorf("query without nodes = %+v", a)
 	}
 }
 
-// With one vote each, a missing node counts as one, however much it had.
-func TestVotes_TellsWhoIsMissing(t *testing.T) {
+// With one vote per node, a missing node counts once, however many values it had.
+func TestVotes_ReportsMissingNodes(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0, newDelta("m", "gone", 0, make([]int64, 5000)...), newDelta("m", "b", 0, 1),
 		newDelta("m", "a", 10, 1), newDelta("m", "b", 10, 2, 2, 2), newDelta("m", "c", 10, 3, 3))))
@@ -93,7 +92,7 @@ func TestVotes_TellsWhoIsMissing(t *testing.T) {
 	}
 	q.Span = spanOf(20, 30)
 	if a := mustQuery(t, db, q); len(a.Results) != 0 || a.Completeness == nil || a.Completeness.Missing != 3 || a.Completeness.Bounded {
-		t.Errorf("with nobody there: %+v, completeness %+v", a, a.Completeness)
+		t.Errorf("query of an empty window: %+v, completeness %+v", a, a.Completeness)
 	}
 	q.Vote, q.MaxShare, q.Span = window.PerValue, sketch.Whole/2, spanOf(10, 20)
 	if a := mustQuery(t, db, q); a.Completeness != nil {
@@ -101,10 +100,10 @@ func TestVotes_TellsWhoIsMissing(t *testing.T) {
 	}
 }
 
-func TestVotes_NamesDamage(t *testing.T) {
+func TestVotes_ReportsDamage(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0, newDelta("m", "a", 0, 1), Delta{Metric: "m", Node: "b", Start: 0, Count: 1, Sketch: []byte("no sketch")})))
-	_, err := db.Query(ctx, ask(t, window.Query{Metric: "m", Vote: window.PerNode}))
+	_, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: "m", Vote: window.PerNode}))
 	var damaged *DamagedError
 	if !errors.As(err, &damaged) || !strings.Contains(err.Error(), `"b"`) {
 		t.Errorf("Query: %v", err)
@@ -119,7 +118,7 @@ func TestVotes_AreBounded(t *testing.T) {
 		deltas = append(deltas, newDelta("m", fmt.Sprint("node-", i), 0, int64(i)))
 	}
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0, deltas...)))
-	_, err := db.Query(ctx, ask(t, window.Query{Metric: "m", Vote: window.PerNode, Quantiles: qs}))
+	_, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: "m", Vote: window.PerNode, Quantiles: qs}))
 	var in *window.InputError
 	if !errors.As(err, &in) || in.Field != "quantiles" || in.Reason != window.ReasonTooMany {
 		t.Errorf("Query: %v", err)
@@ -127,12 +126,12 @@ func TestVotes_AreBounded(t *testing.T) {
 	mustQuery(t, db, window.Query{Metric: "m", Vote: window.PerNode, Quantiles: qs[:900]})
 }
 
-// votes compares the median of a random window, with one vote for each node, with the
-// sorted values. With a maximum share of 1 it must equal the pooled median.
-func (c *selected) votes() {
+// checkVotes compares the median of a random window, with one vote per node, with the sorted
+// values. With a maximum share of 1 it must equal the pooled median.
+func (c *selectChecker) checkVotes() {
 	q := c.draw()
 	q.ByNode, q.GroupBy, q.Quantiles, q.Vote = false, nil, nil, window.PerNode
-	q = ask(c, q)
+	q = checkedQuery(c, q)
 	a := mustQuery(c, c.db, q)
 	values := map[string][]sketch.Number{}
 	for _, s := range c.matching(q) {
@@ -170,7 +169,7 @@ func medianOfVotes(byNode map[string][]sketch.Number) (low, high sketch.Number) 
 	}
 	slices.SortFunc(all, sketch.Number.Cmp)
 	half := big.NewRat(int64(len(byNode)), 2)
-	upTo := func(x sketch.Number) int { // compared with half
+	upTo := func(x sketch.Number) int { // compares the weight up to x with one half
 		sum := new(big.Rat)
 		for _, vs := range byNode {
 			n, _ := slices.BinarySearchFunc(vs, x, func(v, x sketch.Number) int { return 2*v.Cmp(x) - 1 })
@@ -193,7 +192,7 @@ func medianOfVotes(byNode map[string][]sketch.Number) (low, high sketch.Number) 
 	return all[i], all[next]
 }
 
-// The cost beside that of an answer by node, which reads the same rows.
+// BenchmarkVotes compares a weighted query with a query by node, which reads the same rows.
 func BenchmarkVotes(b *testing.B) {
 	from := time.Unix(0, 0).Add(3*time.Minute + 20*time.Second)
 	span := window.Between(from, from.Add(time.Hour))

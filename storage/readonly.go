@@ -9,10 +9,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 )
 
-// OpenReadOnly opens a file that nobody writes, a backup perhaps, for questions. The
-// file stays as it is, byte for byte. What would change it fails with ErrReadOnly:
-// questions too, where a delete was under way that the file has not carried out yet.
-// A file of an earlier release is read through a converted, temporary copy.
+// OpenReadOnly opens a state file, such as a backup, for queries. No process may be writing it, and
+// it is never modified. Writes fail with ErrReadOnly, and so do queries of a metric with an
+// unfinished delete. A file of an earlier release is read through a temporary converted copy.
 func OpenReadOnly(path string) (*DB, error) {
 	g, err := boltfile.OpenToRead(path)
 	if err == nil {
@@ -35,8 +34,8 @@ func OpenReadOnly(path string) (*DB, error) {
 	return db, nil
 }
 
-// openConverted closes a file of an earlier release, and opens a converted copy. It returns the path
-// of that unless the system has allowed to remove it while it is open.
+// openConverted closes a file of an earlier release and opens a converted copy. It returns the
+// copy's path, or "" if the open copy could already be unlinked.
 func openConverted(old *boltfile.File) (g *boltfile.File, path string, err error) {
 	path, err = temporaryCopy(newConversion(context.Background(), old))
 	if err = errors.Join(err, old.Close()); err == nil {

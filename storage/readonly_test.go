@@ -10,9 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A file that is opened to be read answers all that its DB does, is not changed, not
-// even where it is more than half empty, and may be opened by several.
-func TestOpenReadOnly_AnswersAndChangesNothing(t *testing.T) {
+// A read-only DB gives the same results as the original. Its file is not modified, even if it is
+// more than half empty, and can be opened several times.
+func TestOpenReadOnly_QueriesWithoutModifying(t *testing.T) {
 	db := newDB(t)
 	for i := range int64(400) {
 		mustApply(t, db, batches(uint64(2+i), 1000, batch(1, uint64(i)+1, 0, newDelta("m", "a", 10*i, i), newDelta("n", "b", 10*i, i, -i))))
@@ -54,7 +54,7 @@ func TestOpenReadOnly_AnswersAndChangesNothing(t *testing.T) {
 	}
 }
 
-func TestOpenReadOnly_Refuses(t *testing.T) {
+func TestOpenReadOnly_Errors(t *testing.T) {
 	t.Parallel()
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta("m", "a", 0, 1))))
@@ -84,8 +84,8 @@ func TestOpenReadOnly_Refuses(t *testing.T) {
 		if err != nil {
 			t.Fatalf("Hold(%s) = %v", name, err)
 		}
-		if _, err := Open(path, manual(t)); !errors.Is(err, ErrLocked) {
-			t.Errorf("%s is opened while it is held: %v", name, err)
+		if _, err := Open(path, manualFlush(t)); !errors.Is(err, ErrLocked) {
+			t.Errorf("%s is opened while Hold locks it: %v", name, err)
 		}
 		if err := release(); err != nil {
 			t.Error(err)

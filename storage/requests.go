@@ -6,81 +6,80 @@ import (
 	"time"
 )
 
-// A request whose caller gives it an id, and no number, takes a free number of a
-// producer that all such requests share. So ids cost a bounded part of the table of
-// producers, however many there are, and no new kind of log entry.
+// A request with an idempotency key, rather than a sequence number, is assigned a free sequence
+// number of a producer that such requests share. Keys therefore use a bounded part of the
+// deduplication table, and need no new kind of log entry.
 //
-// The id picks a ring of producers. In each producer of it, the first number that is
-// missing stays open, and the numbers above are places: the record of a place says
-// which request has it. They are filled in order, one producer after the other, and the
-// first number is settled, which empties the producer, once its requests are old enough
-// to forget.
+// The key selects a ring of producers. In each producer the first missing sequence number is left
+// open, and the numbers above it are slots. The record of a slot identifies the request that took
+// it. Slots are filled in order, one producer after another. Once a producer's requests are old
+// enough to expire, its open number is applied, which empties the producer.
 //
 //	ring   producer 0      producer 1      producer 2      producer 3 …
 //	       (emptied)       o x x x x x x   o x x - - - -   (empty)
-//	                       full            ^ open: next place
+//	                       full            ^ has the next slot
 //
-// This is exactly once by construction, whoever proposes, from however old a state:
+// A request is ingested exactly once, even if it is proposed from a stale state:
 //
-//   - A place is taken once, for good: the table settles a number once, and a second
-//     batch under it is a conflict.
-//   - Who proposes a place has seen every place before it taken by other requests, or
-//     forgotten. Which place comes next is a function of those before it alone: a ring
-//     has one run of producers that are not empty, and only its old end is emptied.
-//   - So if one request were counted at two places, the proposer of the later one had
-//     seen the earlier one taken: by this request, which it answers as a duplicate, or
-//     forgotten, which takes RequestMemory.
+//   - A slot is taken only once, because a second batch with the same sequence number is a
+//     conflict.
+//   - The proposer of a slot has seen every earlier slot taken by another request, or expired.
+//     The next slot depends only on the earlier ones: the non-empty producers of a ring are
+//     contiguous, and only the oldest is ever emptied.
+//   - So if a request took two slots, the proposer of the later slot had seen the earlier one.
+//     It would have reported a duplicate, unless that slot had expired after RequestMemory.
 const (
-	// RequestMemory is how long a request id is remembered at least, by the log clock.
-	// Twice as long halves the rate at which ids are taken, 6,600 a second.
+	// RequestMemory is the minimum time, by the log clock, for which an idempotency key is
+	// remembered. Doubling it halves the sustainable rate of 6,600 keys per second.
 	RequestMemory = 10 * time.Minute
 
-	// MaxRequests is how many ids are remembered at most. Each takes some 50 bytes of
-	// memory, and 11 of each flush.
+	// MaxRequests is the maximum number of idempotency keys that are remembered. Each takes about
+	// 50 bytes of memory, and 11 bytes per flush.
 	MaxRequests = requestRings * (producersPerRing - 1) * slotsPerProducer
 
 	requestRings     = 2048
-	producersPerRing = 32 // producers in it; one stays empty, which tells the old end from the new
+	producersPerRing = 32 // one producer stays empty, to separate the oldest from the newest
 	slotsPerProducer = WindowSize - 1
 
-	// minFullProducers is how many full producers of a ring are kept however old: some
-	// 250,000 ids in all, so that those of before an outage are known after it.
+	// minFullProducers is how many full producers of a ring are kept regardless of age. That is
+	// about 250,000 keys in all, so that keys from before an outage are still known after it.
 	minFullProducers = 2
 )
 
-// RequestName tells requests apart. Ring and ID are of a hash over what names the
-// request, 59 bits together. Content is of a hash over what it says: the same request with other
-// content is found out but for one time in 65,536.
+// RequestName is the hashed idempotency key of a request. Ring and ID hold 59 bits of the key's
+// hash. Content holds 16 bits of the body's hash, so reuse of a key with a different body is
+// detected in all but one of 65,536 cases.
 type RequestName struct {
 	Ring    uint16 // below 2048
 	ID      uint64 // below 2^48
 	Content uint16
 }
 
-// NameRequest makes a name of two hashes.
+// NameRequest builds a RequestName from the hashes of an idempotency key and of the request's
+// content.
 func NameRequest(id, content uint64) RequestName {
 	return RequestName{Ring: uint16(id>>48) % requestRings, ID: id & (1<<48 - 1), Content: uint16(content)}
 }
 
 func (r RequestName) hash() uint64 { return r.ID<<16 | uint64(r.Content) }
 
-// RequestPlace says what the state knows of a request.
+// RequestPlace is the result of looking up an idempotency key: a status, and the slot to use for a
+// new request.
 type RequestPlace struct {
-	// Status is Duplicate for one that is counted, Conflict for one that was with other
-	// content, SeqWindow when there is no room, and Applied when the batch of the request
-	// may be proposed.
+	// Status is Applied if the request may be proposed, Duplicate if it was already ingested,
+	// Conflict if its key was used with different content, and SeqWindow if no slot is free.
 	Status Status
-	// Settle are the batches to propose, in one entry: the last is without deltas, and is
-	// to get those of the request. A conflict about it says that another request was
-	// quicker: ask again.
+	// Settle lists the batches to propose in one entry. The caller adds the request's deltas to the
+	// last batch. If that batch gets a conflict, another request took the slot first, and the
+	// caller must call PlaceRequest again.
 	Settle []Batch
 }
 
-// PlaceRequest looks for a request, and for a place to count it.
+// PlaceRequest looks up an idempotency key, and finds a free slot for it if it is new.
 func (db *DB) PlaceRequest(r RequestName) RequestPlace {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.producers.findRequestSlot(r, db.live.clockMs, db.live.expiryMs)
+	return db.producers.findRequestSlot(r, db.liveState.clockMs, db.liveState.expiryMs)
 }
 
 func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) RequestPlace {
@@ -101,8 +100,8 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 		}
 		ring[i] = p
 		if len(p.outOfOrder) == slotsPerProducer {
-			// Later ones were filled later, whatever was done to the clock: the least
-			// time is not before the oldest one was full.
+			// Producers fill up in order, even if the clock was rewound. So the minimum is no
+			// earlier than the time at which the oldest producer became full.
 			filledMs = min(filledMs, p.lastMs)
 		}
 	}
@@ -132,8 +131,8 @@ func (t producers) findRequestSlot(r RequestName, clockMs, expiryMs int64) Reque
 	return place
 }
 
-// producerWithNextSlot returns which one has the next place: the one that is partly filled, else
-// the empty one behind the full ones.
+// producerWithNextSlot returns the position of the partly filled producer of a ring, or else of the
+// empty one after the full ones.
 func producerWithNextSlot(ring *[producersPerRing]*producer) int {
 	open := 0
 	for i := range ring {
@@ -147,7 +146,7 @@ func producerWithNextSlot(ring *[producersPerRing]*producer) int {
 	return open
 }
 
-// sharedProducerPrefix begins the names of producers that requests share. Those of clients are
+// sharedProducerPrefix starts the IDs of the producers that requests share. Client producer IDs are
 // random.
 const sharedProducerPrefix = "dmt requests"
 
@@ -164,13 +163,13 @@ func requestProducer(ring uint16, i int) (id ProducerID) {
 	return id
 }
 
-// SharedByRequests reports whether a producer is one that requests share. There are
-// 65,536, which no limit of producers counts.
+// SharedByRequests reports whether p is one of the 65,536 producers shared by requests with
+// idempotency keys. They do not count towards the producer limit.
 func (p ProducerID) SharedByRequests() bool {
 	return string(p[:12]) == sharedProducerPrefix && binary.BigEndian.Uint16(p[12:]) < requestRings && binary.BigEndian.Uint16(p[14:]) < producersPerRing
 }
 
-// countShared counts those that requests share.
+// countShared returns the number of producers that are shared by requests.
 func (t producers) countShared() (n int) {
 	for id := range t {
 		if id.SharedByRequests() {

@@ -2,7 +2,7 @@ package storage
 
 import "testing"
 
-// The worst case: a ring with as many requests as it can hold, none of them this one.
+// The worst case: a full ring that does not contain the request.
 func BenchmarkPlaceRequest_FullRing(b *testing.B) {
 	table, clockMs := make(producers), int64(1e12)
 	for id := uint64(0); ; id++ {
@@ -10,7 +10,7 @@ func BenchmarkPlaceRequest_FullRing(b *testing.B) {
 		if p.Status != Applied {
 			break
 		}
-		table.settleAll(p.Settle, clockMs)
+		table.applyAll(p.Settle, clockMs)
 	}
 	for b.Loop() {
 		if p := table.findRequestSlot(RequestName{ID: 1 << 47}, clockMs, clockMs); p.Status != SeqWindow {

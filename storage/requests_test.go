@@ -7,8 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
-// settleAll applies batches to a table as an entry does, and returns the last outcome.
-func (t producers) settleAll(batches []Batch, clockMs int64) (last Status) {
+// applyAll applies batches to a deduplication table as an entry does, and returns the last outcome.
+func (t producers) applyAll(batches []Batch, clockMs int64) (last Status) {
 	for i := range batches {
 		b := &batches[i]
 		last, _ = t.classifyBatch(b, clockMs, clockMs-SeenHorizon.Milliseconds())
@@ -19,17 +19,16 @@ func (t producers) settleAll(batches []Batch, clockMs int64) (last Status) {
 	return last
 }
 
-// Requests are tried up to four times at once, and what was proposed from an old state is
-// applied late and in any order. All of them are in one ring, which is filled and emptied
-// many times over.
-func TestPlaceRequest_CountsOnceWhateverIsLate(t *testing.T) {
+// Each request has up to four concurrent attempts, and proposals from a stale state are applied
+// late and in any order. All requests share one ring, which fills and empties many times.
+func TestPlaceRequest_IngestsOnceDespiteLateProposals(t *testing.T) {
 	seed := testenv.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	const (
 		requests = 12_000
-		every    = 3 // ticks there is a new one; a ring counts one in each
+		every    = 3 // ticks between new requests; the ring applies one proposal per tick
 		tickMs   = 1000
-		lateMost = 60 // ticks, of one proposal in 50
+		lateMost = 60 // maximum delay in ticks, for one proposal in 50
 	)
 	type proposal struct {
 		id    uint64
@@ -37,7 +36,7 @@ func TestPlaceRequest_CountsOnceWhateverIsLate(t *testing.T) {
 	}
 	table := make(producers)
 	counted := make([]int, requests)
-	late := make(map[int][]proposal) // by the tick at which it is applied
+	late := make(map[int][]proposal) // keyed by the tick at which the proposal is applied
 	clockMs := int64(1e12)
 	full := 0
 	try := func(tick int, id uint64) {
@@ -69,7 +68,7 @@ func TestPlaceRequest_CountsOnceWhateverIsLate(t *testing.T) {
 		now := late[tick]
 		delete(late, tick)
 		for _, p := range now {
-			if p.place != nil && table.settleAll(p.place, clockMs) == Applied {
+			if p.place != nil && table.applyAll(p.place, clockMs) == Applied {
 				counted[p.id]++
 			} else {
 				try(tick, p.id)
@@ -90,7 +89,7 @@ func TestPlaceRequest_CountsOnceWhateverIsLate(t *testing.T) {
 	}
 }
 
-func TestPlaceRequest_RefusesRatherThanForgetsEarly(t *testing.T) {
+func TestPlaceRequest_RejectsRatherThanExpiringEarly(t *testing.T) {
 	table, clockMs := make(producers), int64(1e12)
 	id := uint64(0)
 	fill := func(want int) {
@@ -103,7 +102,7 @@ func TestPlaceRequest_RefusesRatherThanForgetsEarly(t *testing.T) {
 				}
 				return
 			}
-			if got := table.settleAll(p.Settle, clockMs); got != Applied {
+			if got := table.applyAll(p.Settle, clockMs); got != Applied {
 				t.Fatalf("request %d = %v", id, got)
 			}
 			id++
@@ -122,13 +121,13 @@ func TestPlaceRequest_RefusesRatherThanForgetsEarly(t *testing.T) {
 	fill(0)
 	f(0, 0, Duplicate)
 	clockMs++
-	f(0, 0, Duplicate) // until there is need of its place
+	f(0, 0, Duplicate) // the key is remembered until its slot is needed
 	if p := table.findRequestSlot(RequestName{ID: id}, clockMs, clockMs); p.Status != Applied || len(p.Settle) != 2 {
 		t.Errorf("a request after %v = %+v", RequestMemory, p)
 	}
 }
 
-func TestPlaceRequest_SurvivesAFlushAndIsNoProducer(t *testing.T) {
+func TestPlaceRequest_IsDurableAndNotCountedAsProducer(t *testing.T) {
 	db := newDB(t)
 	name := NameRequest(1<<60+7, 9)
 	p := db.PlaceRequest(name)
@@ -150,6 +149,6 @@ func TestPlaceRequest_SurvivesAFlushAndIsNoProducer(t *testing.T) {
 	if err := db.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	again := mustOpen(t, path, manual(t))
+	again := mustOpen(t, path, manualFlush(t))
 	f(again)
 }

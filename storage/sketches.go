@@ -13,33 +13,32 @@ import (
 )
 
 const (
-	// exportPartBytes is about how many bytes of sketches are handed over together.
+	// exportPartBytes is the approximate size of the sketches in one part.
 	exportPartBytes = 256 << 10
 
-	// exportBatchNodes is of how many nodes the rows of a bucket are gathered together. An
-	// hour may be there in 360 buckets of ten seconds: 15 MiB. More means fewer looks at
-	// the sets of nodes.
+	// exportBatchNodes is how many nodes' rows of a bucket are buffered together. An hour may
+	// consist of 360 buckets of ten seconds, which takes 15 MiB. A larger value decodes the node
+	// sets less often.
 	exportBatchNodes = 512
 
-	// waitPerSketch is how much longer a reader may let us wait for each sketch that he
-	// has taken. Who writes text of it, through a compressor, takes some 0.1 ms.
+	// waitPerSketch is the extra time that a consumer may block for each sketch delivered.
+	// Formatting and compressing a sketch takes about 0.1 ms.
 	waitPerSketch = time.Millisecond
 
-	// exportKeepAlive is after which time a part is handed over, be it empty: the
-	// reader sees that work goes on.
+	// exportKeepAlive is the time after which a part is sent even if it is empty, so that the
+	// consumer sees progress.
 	exportKeepAlive = 5 * time.Second
 )
 
-// Sketches hands over what is stored of the metrics, nodes and time of a checked query,
-// and returns the index that all of it is of. There is a row for each metric, node and
-// bucket of the finest tier that still keeps its time, sorted by metric, time and node.
-// Where less is known of the times of some values (see Coarse), the bucket of the row is
-// as wide as that. What else a query may ask for does not count.
+// Sketches exports the stored sketches for the metrics, nodes and span of a validated query, and
+// returns the index of the snapshot. Other fields of the query are ignored. There is one row per
+// metric, node and bucket of the finest retained tier, sorted by metric, time and node. A row with
+// coarse values has their bucket width; see Coarse.
 //
-// Errors are those of Query. A reader who lets the rows wait gets ErrSlowReader once
-// take returns. The rows are his.
-func (db *DB) Sketches(ctx context.Context, q window.Query, take func([]Row) error) (index uint64, err error) {
-	err = streamParts(ctx, db, take, func(ctx context.Context, to *partSender[[]Row]) error {
+// It returns the same errors as Query. If onPart is too slow, it returns ErrSlowReader once onPart
+// returns. onPart owns the rows.
+func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
+	err = streamParts(ctx, db, onPart, func(ctx context.Context, to *partSender[[]Row]) error {
 		e := &exporter{search: search{query: q}, sender: to, lastSent: time.Now()}
 		if err := e.begin(ctx, db); err != nil {
 			return err
@@ -52,23 +51,23 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, take func([]Row) err
 	return index, err
 }
 
-// exporter hands over node rows.
+// exporter holds the state of one call of Sketches.
 type exporter struct {
 	search
 	sender      *partSender[[]Row]
 	acc         *sketch.Accumulator
-	nodeBatches []*nodeBatch // the nodes of the metric at hand
+	nodeBatches []*nodeBatch // nodes of the current metric
 
 	part     []Row
-	bytes    int // of the sketches in part
+	bytes    int // total size of the sketches in part
 	lastSent time.Time
 }
 
-// nodeBatch is some nodes whose rows are gathered together.
+// nodeBatch is a set of nodes whose rows are buffered together.
 type nodeBatch struct {
 	*rowGatherer
-	sorted []int // positions in gatherer.chosen, by the ids of the nodes
-	pieces [][]gatheredRow
+	orderByID    []int // indexes in selectedNodes, sorted by node ID
+	bufferedRows [][]gatheredRow
 }
 
 func (e *exporter) run() error {
@@ -89,7 +88,7 @@ func (e *exporter) run() error {
 	return e.sendPart()
 }
 
-// exportMetric hands over the rows of one metric.
+// exportMetric exports the rows of one metric.
 func (e *exporter) exportMetric(t *queryTarget) error {
 	g := resultGroup{targets: []*queryTarget{t}}
 	if err := e.chooseNodes(&g, e.covered); err != nil {
@@ -110,19 +109,19 @@ func (e *exporter) exportMetric(t *queryTarget) error {
 	return nil
 }
 
-// batchNodes divides nodes, by their ids, into parts whose rows fit into memory.
+// batchNodes sorts nodes by ID and divides them into batches whose rows fit in memory.
 func (e *exporter) batchNodes(numbers []uint32) (parts []*nodeBatch) {
 	byID := func(a, b uint32) int { return strings.Compare(e.nodes.id(a), e.nodes.id(b)) }
 	slices.SortFunc(numbers, byID)
 	for chosen := range slices.Chunk(numbers, exportBatchNodes) {
-		p := &nodeBatch{sorted: make([]int, len(chosen)), pieces: make([][]gatheredRow, len(chosen))}
+		p := &nodeBatch{orderByID: make([]int, len(chosen)), bufferedRows: make([][]gatheredRow, len(chosen))}
 		slices.Sort(chosen)
 		for i := range chosen {
-			p.sorted[i] = i
+			p.orderByID[i] = i
 		}
-		slices.SortFunc(p.sorted, func(a, b int) int { return byID(chosen[a], chosen[b]) })
+		slices.SortFunc(p.orderByID, func(a, b int) int { return byID(chosen[a], chosen[b]) })
 		p.rowGatherer = e.newGatherer(chosen, func(at int, g gatheredRow) error {
-			p.pieces[at] = append(p.pieces[at], g)
+			p.bufferedRows[at] = append(p.bufferedRows[at], g)
 			return nil
 		})
 		parts = append(parts, p)
@@ -130,8 +129,8 @@ func (e *exporter) batchNodes(numbers []uint32) (parts []*nodeBatch) {
 	return parts
 }
 
-// eachBucket hands over the rows of the span at hand, in buckets of a width. The file
-// may have them in several finer ones, which are merged.
+// eachBucket exports the rows of the current span in buckets of the given width. It merges finer
+// stored rows where a bucket is not rolled up yet.
 func (e *exporter) eachBucket(width window.Width) error {
 	var at window.Bucket
 	var finer []bucketSource
@@ -151,7 +150,7 @@ func (e *exporter) eachBucket(width window.Width) error {
 	return e.exportBucket(at, finer)
 }
 
-// exportBucket hands over the rows of one bucket.
+// exportBucket exports the rows of one bucket.
 func (e *exporter) exportBucket(b window.Bucket, finer []bucketSource) error {
 	for _, p := range e.nodeBatches {
 		for _, src := range finer {
@@ -159,14 +158,14 @@ func (e *exporter) exportBucket(b window.Bucket, finer []bucketSource) error {
 				return err
 			}
 		}
-		for _, at := range p.sorted {
-			if len(p.pieces[at]) == 0 {
+		for _, at := range p.orderByID {
+			if len(p.bufferedRows[at]) == 0 {
 				continue
 			}
-			if err := e.exportRow(b, p.pieces[at]); err != nil {
+			if err := e.exportRow(b, p.bufferedRows[at]); err != nil {
 				return err
 			}
-			p.pieces[at] = p.pieces[at][:0]
+			p.bufferedRows[at] = p.bufferedRows[at][:0]
 		}
 	}
 	if time.Since(e.lastSent) < exportKeepAlive {
@@ -175,7 +174,7 @@ func (e *exporter) exportBucket(b window.Bucket, finer []bucketSource) error {
 	return e.sendPart()
 }
 
-// exportRow hands over what a bucket has of one node.
+// exportRow merges one node's pieces of a bucket and adds the row to the current part.
 func (e *exporter) exportRow(b window.Bucket, pieces []gatheredRow) error {
 	e.acc.Reset(e.cluster.Precision)
 	for _, p := range pieces {
@@ -188,7 +187,7 @@ func (e *exporter) exportRow(b window.Bucket, pieces []gatheredRow) error {
 		return err
 	}
 	for _, c := range e.coarse {
-		// Coarse values are counted at the beginning of their bucket.
+		// Coarse values are stored at the start of their wide bucket.
 		if c.Width > b.Width && c.Span.Contains(b.Start) && c.Width.Floor(b.Start) == b.Start {
 			b.Width = c.Width
 		}
@@ -200,7 +199,7 @@ func (e *exporter) exportRow(b window.Bucket, pieces []gatheredRow) error {
 	return e.sendPart()
 }
 
-// sendPart hands over the rows so far.
+// sendPart sends the buffered rows to the consumer.
 func (e *exporter) sendPart() error {
 	part := e.part
 	e.part, e.bytes = nil, 0

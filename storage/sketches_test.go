@@ -9,8 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// sameSketches compares what Sketches hands over with the rows of Walk that a query
-// selects.
+// sameSketches compares the rows from Sketches with the rows from Walk that a query selects.
 func sameSketches(t failer, db *DB, q window.Query) {
 	t.Helper()
 	sel, err := window.ParseSelector(string(q.Metric))
@@ -45,7 +44,7 @@ func sameSketches(t failer, db *DB, q window.Query) {
 	}
 }
 
-// A time that is known to the hour only is not told more exactly.
+// A value whose time is known only to the hour is exported in a bucket of an hour.
 func TestSketches_CoarseTimes(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, &Entry{Index: 2, Term: 1, Kind: KindCoarse, Coarse: []Coarse{{Name: "m", Width: window.Hour, Span: window.Hour.Bucket(7200).Span()}}})
@@ -53,7 +52,7 @@ func TestSketches_CoarseTimes(t *testing.T) {
 	f := func(metric window.Metric, want ...window.Width) {
 		t.Helper()
 		var got []window.Width
-		_, err := db.Sketches(ctx, ask(t, window.Query{Metric: metric, Span: window.Span{From: 7205, To: 7206}}), func(part []Row) error {
+		_, err := db.Sketches(ctx, checkedQuery(t, window.Query{Metric: metric, Span: window.Span{From: 7205, To: 7206}}), func(part []Row) error {
 			for _, r := range part {
 				got = append(got, r.Bucket.Width)
 			}

@@ -11,7 +11,7 @@ import (
 
 // TableSpace is the space that one table takes in a database file.
 type TableSpace struct {
-	Name      string // internal to a format, and only meant for display
+	Name      string // table name, for display only; it depends on the file format
 	UsedBytes int64  // keys, values and their headers
 	PageBytes int64  // the pages that hold them, including their unused parts
 }

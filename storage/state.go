@@ -2,104 +2,105 @@ package storage
 
 import (
 	"encoding/binary"
+	"fmt"
 	"math"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// FormatVersion is the first byte of the format record of a file, in all releases. A file of
-// another version is refused, never guessed at. The rest of the record tells the layouts of
-// the releases apart.
+// FormatVersion is the first byte of a file's format record in all releases. A file with another
+// version is rejected. The rest of the record identifies the table layout.
 const FormatVersion = 3
 
-// Keys of table meta. All values are sealed.
+// Keys of the meta table. All values are checksummed.
 const (
 	metaFormat        = "format"        // see appendFormat
 	metaCluster       = "cluster"       // see Cluster.append; empty before init
 	metaState         = "state"         // see state.append
-	metaConfiguration = "configuration" // uvarint index, then the bytes; empty before the first
+	metaConfiguration = "configuration" // uvarint index, then the Raft configuration; empty until one is set
 )
 
-// Limits of what is decoded.
+// Size limits for decoding, in bytes.
 const (
 	maxClusterID     = 256
 	maxConfiguration = 1 << 20
 )
 
-// state is what the state machine counts, as of one index.
+// state holds the state machine's counters, clocks and small lists as of one log index. Its
+// encoding is:
 //
-//	uvarint index . uvarint term . zigzag clock (ms) . uvarint total
+//	uvarint index . uvarint term . zigzag clock (ms) . uvarint total values
 //	uvarint metrics . uvarint nodes              in the catalogue
 //	uvarint tiers . per tier: zigzag rolled up to (s)
-//	per tier: uvarint metric . uvarint node, the progress . zigzag kept from, nodes (s) . same, fleet
-//	zigzag expiry clock (ms) . zigzag held at (ms)
-//	zigzag peak of the clock (ms) . zigzag peak of the expiry clock (ms)
+//	per tier: uvarint metric . uvarint node (rollup progress) . zigzag node cutoff (s) . zigzag fleet cutoff (s)
+//	zigzag expiry clock (ms) . zigzag suspended at (ms)
+//	zigzag peak of the log clock (ms) . zigzag peak of the expiry clock (ms)
 //	uvarint removals . per removal: see removal.append
-//	per removal: see removal.appendMove . uvarint rulings . per ruling: see Ruling.append
+//	per removal: see removal.appendMove . uvarint quarantine rules . per rule: see Ruling.append
 //	uvarint coarse spans . per span: see Coarse.append
 //	uvarint tokens . per token: see Token.AppendBinary
-//	uvarint rows of the table of marks
-//	uvarint rows of the table of liveness . zigzag start of its records (s)
+//	uvarint rows in the marks table
+//	uvarint rows in the liveness table . zigzag start of liveness records (s)
 //	uvarint groupings . uvarint totals
 //
-// What comes behind the line of tiers is missing before init, the peaks while the
-// clock is at or beyond them, the removals where there are none, the line behind
-// them where no removal moves anything and there are no rulings, the coarse spans
-// where there are none, the tokens and the marks likewise, and the last two lines where their numbers are 0. What
-// comes behind something that is missing comes behind a 0 in its place. A program that does
-// not know what comes last refuses the file.
+// Before init the record ends after the third line. The lines from the peaks on are optional:
+// unused lines at the end are omitted, and an unused line before a used one is written as zero. The
+// peaks are unused unless the clock is below them after a rewind. A release that does not know the
+// trailing fields rejects the file.
 type state struct {
 	index, term    uint64
 	clockMs        int64
-	totalValues    uint64 // of all values ever counted, at most MaxTotal
+	totalValues    uint64 // number of values ever ingested, at most MaxTotal
 	metrics, nodes uint32
-	// rolledUp says per tier up to when its buckets are in the file. The base tier's
-	// is not looked at. Nothing is rolled up: window.MinTime. It follows the log clock
-	// as fast as flushes can roll up, and no answer depends on it.
+	// rolledUp is, per tier, the time up to which its buckets are in the file, or window.MinTime if
+	// none are. The base tier's entry is unused. It follows the log clock as fast as flushes allow,
+	// and query results do not depend on it.
 	rolledUp []int64
-	// rollupProgress says per tier that the bucket which begins at rolledUp is in the file
-	// too, for series below that one. The metric of it has no fleet row there yet.
+	// rollupProgress records, per tier, a partly rolled-up bucket: the bucket starting at rolledUp
+	// is in the file for all series before this key. The key's metric has no fleet row there yet.
 	rollupProgress []rows.SeriesKey
-	// cutoffs is from when on the rows of each tier are seen. The slices are
-	// replaced, never written to.
+	// cutoffs holds the retention cutoff of each tier; older rows are hidden. The slices are
+	// replaced, never modified.
 	cutoffs retentionCutoffs
-	// expiryMs is the log clock that expiry goes by: it stands still while the
-	// log clock is held, since the jump to heldMs. 0: not held.
+	// expiryMs is the expiry clock, which drives retention. It equals the log clock, except that it
+	// stops after a suspicious jump. suspendedAtMs is the log clock after that jump, or 0 if expiry
+	// is running.
 	expiryMs, suspendedAtMs int64
-	// peakMs and peakExpiryMs are the greatest that clockMs and expiryMs were before
-	// the clock was put back. peakMs 0: it has reached them again, or never was.
+	// peakMs and peakExpiryMs are the highest values of clockMs and expiryMs before a clock rewind.
+	// peakMs is 0 if there was no rewind, or both clocks have caught up.
 	peakMs, peakExpiryMs int64
-	// removals are the deletes that are not carried out in all rows yet, in the
-	// order of the log. No answer depends on them: readers wait.
+	// removals lists, in log order, the deletes and quarantines whose rows are not fully rewritten
+	// yet. Readers wait for them, so results do not depend on their progress.
 	removals []removal
-	// quarantineRules say what is quarantined, and what was. They are replaced, never written
-	// to.
+	// quarantineRules lists the active and recently ended quarantine rules. The slice is replaced,
+	// never modified.
 	quarantineRules ruleList
-	// coarse says of which values the time is not known as well as it is for others.
+	// coarse lists the spans that contain coarse values.
 	coarse coarseList
-	// tokens say who may do what. Without any, everybody may do everything.
+	// tokens lists the access tokens. If it is empty, all requests are allowed.
 	tokens tokenList
-	// marks is how many there are, forgotten ones that have a row still included.
+	// marks is the number of marks, including expired ones that still have a row.
 	marks uint32
-	// livenessRows is how many rows the table of liveness has. Only the flush maintains it.
+	// livenessRows is the number of rows in the liveness table. Only the flush maintains it.
 	livenessRows uint64
 	// livenessSince is the log clock, in seconds, at the upgrade to ClusterFormat2. It is
 	// 0 before that, and in a cluster that was created with the format.
 	livenessSince int64
-	// groupings and totals are how many the member has made. They are not replicated.
+	// groupings and totals count the groupings and totals that this member has created. They are
+	// not replicated.
 	groupings, totals uint32
 }
 
-// hasLiveness reports whether the record has the line of liveness.
+// hasLiveness reports whether the encoded state includes the liveness fields.
 func (s *state) hasLiveness() bool {
 	return s.livenessRows > 0 || s.livenessSince != 0 || s.groupings > 0
 }
 
-// retentionCutoffs are times per tier, for the sketches of single nodes and for those of
-// all together.
+// retentionCutoffs holds, per tier, the time before which node rows and fleet rows have expired.
 type retentionCutoffs struct{ node, fleet []int64 }
 
 func (h retentionCutoffs) forRows(fleet bool) []int64 {
@@ -109,8 +110,8 @@ func (h retentionCutoffs) forRows(fleet bool) []int64 {
 	return h.node
 }
 
-// dropCutoffs returns from when on the file has the rows of each tier: what the next
-// tier has not taken up yet is there, though it may be hidden already.
+// dropCutoffs returns, per tier, the time before which rows may be deleted from the file. Expired
+// rows stay until they are rolled up into the next tier.
 func (s *state) dropCutoffs(fleet bool) []int64 {
 	dropped := make([]int64, len(s.cutoffs.forRows(fleet)))
 	for tier := range dropped {
@@ -119,23 +120,23 @@ func (s *state) dropCutoffs(fleet bool) []int64 {
 	return dropped
 }
 
-// dropCutoff is dropped for one tier.
+// dropCutoff is dropCutoffs for one tier.
 func (s *state) dropCutoff(tier int, fleet bool) int64 {
-	kept := s.cutoffs.forRows(fleet)
-	if tier == len(kept)-1 {
-		return kept[tier]
+	cutoffs := s.cutoffs.forRows(fleet)
+	if tier == len(cutoffs)-1 {
+		return cutoffs[tier]
 	}
-	return min(kept[tier], s.rolledUp[tier+1])
+	return min(cutoffs[tier], s.rolledUp[tier+1])
 }
 
-// inPartialRollup reports whether a node row is one of a bucket that is rolled up for some of
-// the nodes, so that it has no fleet row yet.
+// inPartialRollup reports whether a node row belongs to a partly rolled-up bucket, which has no
+// fleet row yet.
 func (s *state) inPartialRollup(tier int, w window.Width, k rows.Key) bool {
 	p := s.rollupProgress[tier]
 	return k.Metric == p.Metric && k.Node < p.Node && k.Start == w.Floor(s.rolledUp[tier])
 }
 
-// initTiers sets the tiers of a state to nothing rolled up and everything kept.
+// initTiers resets the per-tier state: nothing is rolled up and nothing has expired.
 func (s *state) initTiers(tiers int) {
 	s.rolledUp = slices.Repeat([]int64{window.MinTime}, tiers)
 	s.rollupProgress = make([]rows.SeriesKey, tiers)
@@ -182,7 +183,7 @@ func (s *state) append(b []byte) []byte {
 	return append(b, rest...)
 }
 
-// appendOptional appends what a state has behind its removals.
+// appendOptional appends the optional fields that follow the removals.
 func (s *state) appendOptional(b []byte) []byte {
 	marks := s.marks > 0 || s.hasLiveness()
 	if len(s.coarse) == 0 && len(s.tokens) == 0 && !marks && len(s.quarantineRules) == 0 && !slices.ContainsFunc(s.removals, func(r removal) bool { return r.movesRows }) {
@@ -222,21 +223,21 @@ func parseState(b []byte) (state, error) {
 		nodes:       uint32(r.Number("nodes", math.MaxUint32)),
 	}
 	for range r.Number("tiers", rows.MaxTiers) {
-		s.rolledUp = append(s.rolledUp, r.Varint("sealed"))
+		s.rolledUp = append(s.rolledUp, r.Varint("rolled up to"))
 	}
 	if s.expiryMs = s.clockMs; r.Err != nil || len(r.Rest) == 0 {
 		return s, r.Done()
 	}
 	if len(s.rolledUp) == 0 {
-		if string(r.Rest) == "\x00\x00" { // what the first release wrote there
+		if string(r.Rest) == "\x00\x00" { // trailing bytes written by the first release
 			r.Rest = nil
 		}
 		return s, r.Done()
 	}
 	for range s.rolledUp {
 		s.rollupProgress = append(s.rollupProgress, rows.SeriesKey{Metric: uint32(r.Number("progress", math.MaxUint32)), Node: uint32(r.Number("progress", math.MaxUint32))})
-		s.cutoffs.node = append(s.cutoffs.node, r.Varint("kept from"))
-		s.cutoffs.fleet = append(s.cutoffs.fleet, r.Varint("kept from"))
+		s.cutoffs.node = append(s.cutoffs.node, r.Varint("retention cutoff"))
+		s.cutoffs.fleet = append(s.cutoffs.fleet, r.Varint("retention cutoff"))
 	}
 	s.expiryMs, s.suspendedAtMs = r.Varint("expiry clock"), r.Varint("held at")
 	if r.Err != nil || len(r.Rest) == 0 {
@@ -250,7 +251,7 @@ func parseState(b []byte) (state, error) {
 	}
 	n := r.Number("deletes", uint64(len(r.Rest)))
 	if n == 0 && len(r.Rest) == 0 {
-		r.Fail("deletes: none")
+		r.Fail("deletes: section is present but empty")
 	}
 	for range n {
 		s.removals = append(s.removals, readRemoval(&r, s.metrics, s.nodes, len(s.rolledUp)))
@@ -264,7 +265,7 @@ func parseState(b []byte) (state, error) {
 	return s, r.Done()
 }
 
-// rest reads what a state has behind its removals.
+// readOptional reads the optional fields that follow the removals.
 func readOptional(r *binread.Reader, s *state) {
 	some := false
 	for i := range s.removals {
@@ -281,36 +282,36 @@ func readOptional(r *binread.Reader, s *state) {
 	if r.Err == nil && len(r.Rest) > 0 {
 		s.coarse = readCoarse(r)
 		if r.Err == nil && len(s.coarse) == 0 && len(r.Rest) == 0 {
-			r.Fail("coarse spans: none")
+			r.Fail("coarse spans: section is present but empty")
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
 		s.tokens = readTokens(r)
 		if r.Err == nil && len(s.tokens) == 0 && len(r.Rest) == 0 {
-			r.Fail("tokens: none")
+			r.Fail("tokens: section is present but empty")
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
 		if s.marks = uint32(r.Number("marks", math.MaxUint32)); s.marks == 0 && len(r.Rest) == 0 {
-			r.Fail("marks: none")
+			r.Fail("marks: section is present but empty")
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
 		if s.livenessRows, s.livenessSince = r.Uvarint("liveness rows"), r.Varint("start of liveness"); !s.hasLiveness() && len(r.Rest) == 0 {
-			r.Fail("liveness: none")
+			r.Fail("liveness: section is present but empty")
 		}
 	}
 	if r.Err == nil && len(r.Rest) > 0 {
 		if s.groupings, s.totals = uint32(r.Number("groupings", math.MaxUint32)), uint32(r.Number("totals", rows.FirstTotal-1)); s.groupings == 0 {
-			r.Fail("groupings: none")
+			r.Fail("groupings: section is present but empty")
 		}
 	}
 	if r.Err == nil && n == 0 && !some && len(s.coarse) == 0 && len(s.tokens) == 0 && s.marks == 0 && !s.hasLiveness() {
-		r.Fail("quarantines: none")
+		r.Fail("quarantines: section is present but empty")
 	}
 }
 
-// raftConfiguration is that of the consensus above, opaque here.
+// raftConfiguration is the encoded Raft configuration, which this package does not interpret.
 type raftConfiguration struct {
 	index uint64
 	bytes []byte
@@ -325,7 +326,63 @@ func parseConfiguration(b []byte) (raftConfiguration, error) {
 	c := raftConfiguration{index: r.Uvarint("configuration index")}
 	c.bytes = r.Next("configuration", min(len(r.Rest), maxConfiguration+1))
 	if len(c.bytes) > maxConfiguration {
-		r.Fail("configuration of more than %d bytes", maxConfiguration)
+		r.Fail("configuration is longer than %d bytes", maxConfiguration)
 	}
 	return c, r.Done()
+}
+
+// append writes
+//
+//	uvarint length . id . uvarint precision
+//	uvarint tiers . per tier: uvarint width, uvarint node and fleet retention (s)
+//
+// The format has a record of its own, see appendFormat.
+func (c *Cluster) append(b []byte) []byte {
+	b = rows.AppendBytes(b, c.ID)
+	b = binary.AppendUvarint(b, uint64(c.Precision))
+	b = binary.AppendUvarint(b, uint64(len(c.Tiers)))
+	for _, t := range c.Tiers {
+		b = binary.AppendUvarint(b, uint64(t.Width))
+		b = binary.AppendUvarint(b, uint64(t.KeepNode))
+		b = binary.AppendUvarint(b, uint64(t.KeepFleet))
+	}
+	return b
+}
+
+func parseCluster(b []byte) (Cluster, error) {
+	r := binread.Reader{Rest: b}
+	c := Cluster{ID: string(r.Bytes("cluster id", maxClusterID)), Precision: int(r.Number("precision", sketch.MaxPrecision))}
+	for range r.Number("tiers", rows.MaxTiers) {
+		c.Tiers = append(c.Tiers, window.Tier{
+			Width:    window.Width(r.Number("width", math.MaxInt64)),
+			KeepNode: int64(r.Number("node retention", math.MaxInt64)), KeepFleet: int64(r.Number("fleet retention", math.MaxInt64)),
+		})
+	}
+	if err := r.Done(); err != nil {
+		return Cluster{}, err
+	}
+	return c, c.check()
+}
+
+func (c *Cluster) check() error {
+	if c.ID == "" || len(c.ID) > maxClusterID {
+		return fmt.Errorf("invalid cluster id length of %d bytes", len(c.ID))
+	}
+	if c.Precision < sketch.MinPrecision || c.Precision > sketch.MaxPrecision {
+		return fmt.Errorf("precision %d is outside the range %d to %d", c.Precision, sketch.MinPrecision, sketch.MaxPrecision)
+	}
+	if err := c.Format.check(); err != nil {
+		return err
+	}
+	return c.Tiers.Check()
+}
+
+// sameIdentity reports whether c and o can describe the same cluster. Retention and format may
+// differ.
+func (c Cluster) sameIdentity(o Cluster) bool {
+	return c.ID == o.ID && c.Precision == o.Precision && c.Tiers.SameWidths(o.Tiers)
+}
+
+func (c Cluster) equal(o Cluster) bool {
+	return c.Format == o.Format && string(c.append(nil)) == string(o.append(nil))
 }

@@ -11,19 +11,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 
-// loadedFile is what Open reads into memory.
+// loadedFile is the part of a state file that Open reads into memory.
 type loadedFile struct {
 	state           state
 	cluster         Cluster
 	config          raftConfiguration
 	catalogue       *catalogue
 	producers       producers
-	storedProducers *storedProducers // a second table of the same content
+	storedProducers *storedProducers // separate copy of producers that tracks the file
 	marks           *markIndex
 	groupings       []storedGrouping
 }
 
-// loadFile reads a file, after it has made an empty one into one of ours.
+// loadFile loads a state file. It first creates the tables if the file is empty.
 func loadFile(g *boltfile.File) (*loadedFile, error) {
 	l := new(loadedFile)
 	err := fileops.Guard(func() error {
@@ -55,14 +55,14 @@ func createTables(tx *bbolt.Tx) error {
 	w.CreateBlocks(rows.TableSeries)
 	w.Put(rows.TableMeta, []byte(metaFormat), appendFormat(nil, 0))
 	w.Put(rows.TableMeta, []byte(metaState), new(state).append(nil))
-	// Empty, so that missing is damaged.
+	// Write empty values, so that a missing key always means corruption.
 	w.Put(rows.TableMeta, []byte(metaCluster), nil)
 	w.Put(rows.TableMeta, []byte(metaConfiguration), nil)
 	newStoredProducers().write(w)
 	return w.Err
 }
 
-// readChecksummed reads a sealed value of the file.
+// readChecksummed reads a value, verifies its checksum and returns the payload.
 func readChecksummed(tx *bbolt.Tx, table string, key []byte) ([]byte, error) {
 	t := tx.Bucket([]byte(table))
 	if t == nil {
@@ -75,12 +75,12 @@ func readChecksummed(tx *bbolt.Tx, table string, key []byte) ([]byte, error) {
 	return payload, nil
 }
 
-// read reads everything but rows and counters.
+// read loads everything except the sketch rows.
 func (l *loadedFile) read(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(rows.TableMeta)) == nil {
-		return errors.New("not a state file: it has no table meta")
+		return errors.New("not a state file: it has no meta table")
 	}
-	_, err := readFormat(tx) // first: a later format may change any other record
+	_, err := readFormat(tx) // check the format first: a newer one may change any other record
 	if err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (l *loadedFile) read(tx *bbolt.Tx) error {
 		return err
 	}
 	if n := len(l.state.rolledUp); n != len(l.cluster.Tiers) {
-		return newDamagedError(rows.TableMeta, metaState, fmt.Errorf("%d tiers of %d", n, len(l.cluster.Tiers)))
+		return newDamagedError(rows.TableMeta, metaState, fmt.Errorf("record has %d tiers, want %d", n, len(l.cluster.Tiers)))
 	}
 	if l.config, err = readConfiguration(tx); err != nil {
 		return err
@@ -123,7 +123,7 @@ func readState(tx *bbolt.Tx) (state, error) {
 	if err != nil {
 		return state{}, newDamagedError(rows.TableMeta, metaState, err)
 	}
-	if s.cutoffs.node == nil { // a file from before there were tiers
+	if s.cutoffs.node == nil { // the file predates retention cutoffs
 		s.initTiers(len(s.rolledUp))
 	}
 	return s, nil
@@ -156,7 +156,7 @@ func readConfiguration(tx *bbolt.Tx) (raftConfiguration, error) {
 	return c, nil
 }
 
-// readCatalogue reads the names. Their numbers have no gaps.
+// readCatalogue reads the metric names and node IDs, which are numbered without gaps.
 func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 	c := newCatalogue()
 	for _, table := range []string{rows.TableMetrics, rows.TableNodes, rows.TableSeries, rows.TableProducers} {
@@ -175,7 +175,7 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 			m.markCoarsened()
 		}
 		if !isNew {
-			return nil, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("%q has two numbers", row.Name))
+			return nil, newDamagedError(rows.TableMetrics, fmt.Sprintf("metric %d", n), fmt.Errorf("metric %q is in the catalogue twice", row.Name))
 		}
 	}
 	for n := range s.nodes {
@@ -189,14 +189,14 @@ func readCatalogue(tx *bbolt.Tx, s state) (*catalogue, error) {
 			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), err)
 		}
 		if _, isNew := c.ensureNode(id); !isNew {
-			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), fmt.Errorf("%q has two numbers", id))
+			return nil, newDamagedError(rows.TableNodes, fmt.Sprintf("node %d", n), fmt.Errorf("node %q is in the catalogue twice", id))
 		}
 	}
 	c.readSeries(tx)
 	return c, nil
 }
 
-// readMetricRow reads the record of a metric. That of a total has only ends.
+// readMetricRow reads the catalogue record of a metric. For a total, only Ends is set.
 func readMetricRow(tx *bbolt.Tx, n uint32) (rows.MetricRow, error) {
 	if n >= rows.FirstTotal {
 		row, err := readTotalRow(tx, n)
@@ -214,7 +214,7 @@ func readMetricRow(tx *bbolt.Tx, n uint32) (rows.MetricRow, error) {
 	return row, nil
 }
 
-// readFlushedState is the file's own account of itself.
+// readFlushedState reads the FlushedState from the meta table.
 func readFlushedState(tx *bbolt.Tx) (FlushedState, error) {
 	s, err := readState(tx)
 	if err != nil {
@@ -232,7 +232,7 @@ func readFlushedState(tx *bbolt.Tx) (FlushedState, error) {
 	return f, err
 }
 
-// newWriter returns a writer for which damaged blocks are *DamagedErrors.
+// newWriter returns a writer that reports corrupt blocks as *DamagedError.
 func newWriter(tx *bbolt.Tx) *rows.Writer {
 	return rows.NewWriter(tx, func(table, key string, err error) error { return newDamagedError(table, key, err) })
 }

@@ -10,49 +10,50 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// removal is a delete on its way through the file. It is taken up by the flush
-// that follows it, which works out what it changes in the counters and which
-// resolution is lost, and then carried out in the rows, as many per flush as the
-// rolling up may read. Readers of the metric wait until it is done.
+// removal is a pending delete, quarantine or release for one metric. It has two phases. The next
+// flush plans it: it updates the counters and determines which resolution is lost. Flushes then
+// execute it on the rows, within the same row budget as rollups. Readers of the metric wait until
+// it is done.
 //
-// That of a quarantine, or of a release, hands the rows over to another metric on
-// its way, see quarantine_move.go.
+// A quarantine or release also moves the rows to another metric; see quarantine.go. The encoding
+// is:
 //
 //	uvarint index . uvarint metric . zigzag from . uvarint (to - from) (s)
-//	zigzag until (s) . uvarint tier . zigzag at (s)
+//	zigzag rows end (s) . uvarint tier . zigzag clean before (s)
 //	uvarint size . node set; size 0: all nodes
-//	uvarint tiers . per tier: zigzag kept from (s)
-//	uvarint ahead . per bucket, by tier and start: uvarint tier . zigzag start (s)
+//	uvarint tiers . per tier: zigzag node cutoff (s)
+//	uvarint buckets cleaned early . per bucket, by tier and start: uvarint tier . zigzag start (s)
 type removal struct {
 	index   uint64
 	metric  uint32
 	span    window.Span
-	nodeSet []byte // the nodes; empty: all
-	// nodesFrom is from when on each tier has node rows. Nothing is dropped before
+	nodeSet []byte // encoded set of the selected nodes; empty means all nodes
+	// nodesFrom is the retention cutoff of node rows per tier. No expired rows are dropped until
 	// the removal is done.
 	nodesFrom []int64
 
-	// Rows that start at until or later came after it.
-	until int64
-	// It is done in all tiers before tier, in that one before at, and in the
-	// buckets ahead, which had to be clean before something was merged into them.
+	// Rows that start at or after rowsEnd were written after the removal.
+	rowsEnd int64
+	// These fields track progress. The removal is done in all tiers below tier, in that tier before
+	// cleanBefore, and in the buckets of cleanedEarly, which were processed out of order because
+	// new values had to be merged into them.
 	tier         int
 	cleanBefore  int64
 	cleanedEarly []tierBucket
 
-	// movesRows says that what goes is counted for the metric into, as if it had been
-	// from the start. kept are the horizons at index, which a delete only needs in
-	// memory, until it is taken up.
+	// movesRows is true if the removed values are added to targetMetric. cutoffs holds the
+	// retention cutoffs at index; a delete needs them only in memory, until it is planned.
 	movesRows    bool
 	targetMetric uint32
 	cutoffs      retentionCutoffs
 
-	// In memory, until it is taken up.
+	// These fields are not stored. They are needed only until the removal is planned.
 	wholeMetric bool
 	result      *removalResult
 }
 
-// affects reports whether one of some metrics changes by it; nil is any.
+// affects reports whether the removal changes a metric that chosen accepts. A nil chosen accepts
+// all.
 func (r *removal) affects(chosen func(metric uint32) bool) bool {
 	return chosen == nil || chosen(r.metric) || r.movesRows && chosen(r.targetMetric)
 }
@@ -76,13 +77,13 @@ func compareBuckets(a, b tierBucket) int {
 	return 0
 }
 
-// allNodes reports whether every node goes.
+// allNodes reports whether the removal selects every node.
 func (r *removal) allNodes() bool { return len(r.nodeSet) == 0 }
 
-// isClean reports whether it is carried out in a bucket of a tier.
+// isClean reports whether the removal has no work left in a bucket of a tier.
 func (r *removal) isClean(tier int, start int64, w window.Width) bool {
 	switch {
-	case start >= r.until, start >= r.span.To, start+int64(w) <= r.span.From:
+	case start >= r.rowsEnd, start >= r.span.To, start+int64(w) <= r.span.From:
 		return true
 	case tier < r.tier, tier == r.tier && start < r.cleanBefore:
 		return true
@@ -91,7 +92,7 @@ func (r *removal) isClean(tier int, start int64, w window.Width) bool {
 	return ok
 }
 
-// markCleaned notes that it is carried out in a bucket ahead of its turn.
+// markCleaned records that the removal was executed in a bucket out of order.
 func (r *removal) markCleaned(tier int, start int64) {
 	b := tierBucket{tier, start}
 	if at, ok := slices.BinarySearchFunc(r.cleanedEarly, b, compareBuckets); !ok {
@@ -99,7 +100,8 @@ func (r *removal) markCleaned(tier int, start int64) {
 	}
 }
 
-// advanceTo moves its turn on, and forgets the buckets ahead that it has passed.
+// advanceTo records the progress of the removal, and drops the entries of cleanedEarly that it has
+// passed.
 func (r *removal) advanceTo(tier int, at int64) {
 	r.tier, r.cleanBefore = tier, at
 	n, _ := slices.BinarySearchFunc(r.cleanedEarly, tierBucket{tier, at}, compareBuckets)
@@ -123,7 +125,7 @@ func (r *removal) append(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(r.metric))
 	b = binary.AppendVarint(b, r.span.From)
 	b = binary.AppendUvarint(b, uint64(r.span.To-r.span.From))
-	b = binary.AppendVarint(b, r.until)
+	b = binary.AppendVarint(b, r.rowsEnd)
 	b = binary.AppendUvarint(b, uint64(r.tier))
 	b = binary.AppendVarint(b, r.cleanBefore)
 	b = rows.AppendBytes(b, r.nodeSet)
@@ -138,9 +140,9 @@ func (r *removal) append(b []byte) []byte {
 	return b
 }
 
-// appendMove appends what a removal of a quarantine has beside that of a delete:
+// appendMove appends the fields that only a quarantine or release has:
 //
-//	uvarint (into + 1), 0 for a delete . per tier: zigzag fleet kept from (s)
+//	uvarint (target metric + 1), 0 for a delete . per tier: zigzag fleet cutoff (s)
 func (r *removal) appendMove(b []byte) []byte {
 	if !r.movesRows {
 		return append(b, 0)
@@ -152,33 +154,34 @@ func (r *removal) appendMove(b []byte) []byte {
 	return b
 }
 
-// removal reads one removal of a state with so many metrics, nodes and tiers.
+// readRemoval decodes one removal, and checks it against the state's numbers of metrics, nodes and
+// tiers.
 func readRemoval(r *binread.Reader, metrics, nodes uint32, tiers int) removal {
 	m := removal{index: r.Uvarint("index of a delete"), metric: uint32(r.Number("metric", math.MaxUint32))}
 	m.span.From = r.Varint("deleted from")
 	m.span.To = m.span.From + int64(r.Number("deleted to", rows.MaxSeconds))
-	m.until = r.Varint("deleted until")
+	m.rowsEnd = r.Varint("deleted until")
 	m.tier = int(r.Number("tier", rows.MaxTiers))
 	m.cleanBefore = r.Varint("deleted up to")
 	m.nodeSet = slices.Clone(r.Bytes("deleted nodes", len(r.Rest)))
 	if n := r.Number("tiers", rows.MaxTiers); n != uint64(tiers) {
-		r.Fail("delete: %d tiers of %d", n, tiers)
+		r.Fail("delete record has %d tiers, want %d", n, tiers)
 	}
 	for range tiers {
-		m.nodesFrom = append(m.nodesFrom, r.Varint("kept from"))
+		m.nodesFrom = append(m.nodesFrom, r.Varint("retention cutoff"))
 	}
 	if r.Err == nil && (m.metric >= metrics || m.tier >= tiers) {
-		r.Fail("delete: metric %d of %d, tier %d of %d", m.metric, metrics, m.tier, tiers)
+		r.Fail("delete record is out of range: metric %d of %d, tier %d of %d", m.metric, metrics, m.tier, tiers)
 	}
 	if r.Err == nil && len(m.nodeSet) > 0 {
 		if _, err := rows.CheckNodeSet(m.nodeSet, nodes); err != nil {
 			r.Fail("deleted nodes: %w", err)
 		}
 	}
-	for range r.Number("buckets ahead", uint64(len(r.Rest))) {
+	for range r.Number("cleaned buckets", uint64(len(r.Rest))) {
 		b := tierBucket{int(r.Number("tier", uint64(tiers))), r.Varint("start")}
 		if n := len(m.cleanedEarly); n > 0 && compareBuckets(m.cleanedEarly[n-1], b) >= 0 {
-			r.Fail("buckets ahead: out of order")
+			r.Fail("cleaned buckets: out of order")
 		}
 		m.cleanedEarly = append(m.cleanedEarly, b)
 	}
@@ -192,6 +195,6 @@ func readMove(r *binread.Reader, m *removal, metrics uint32) {
 	}
 	m.movesRows, m.targetMetric, m.cutoffs.node = true, uint32(into-1), m.nodesFrom
 	for range m.nodesFrom {
-		m.cutoffs.fleet = append(m.cutoffs.fleet, r.Varint("kept from"))
+		m.cutoffs.fleet = append(m.cutoffs.fleet, r.Varint("retention cutoff"))
 	}
 }

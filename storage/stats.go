@@ -6,61 +6,60 @@ import (
 	"time"
 )
 
-// Stats are figures for people who watch a DB. Those that end in a time or a
-// size are of the moment; Flushes and what follows count from Open.
+// Stats holds the metrics of a DB. Flushes and the fields after it are counters since Open; the
+// others are gauges.
 type Stats struct {
-	Index, FlushedIndex uint64 // that is applied, and that the file holds
+	Index, FlushedIndex uint64 // applied index, and last index in the file
 	ClockMs             int64  // log clock, unix milliseconds
-	ExpiryMs            int64  // the clock that expiry goes by
-	ClockHeld           bool   // ExpiryMs waits for KindAcceptClock
+	ExpiryMs            int64  // expiry clock, which drives retention
+	ClockHeld           bool   // expiry is suspended after a clock jump; see KindAcceptClock
 
-	Values uint64 // ever counted
+	Values uint64 // values ever ingested
 	Census
-	Quarantines int // that are in force, releases of parts of them included
+	Quarantines int // active quarantine rules, including partial releases
 	Marks       int
 
-	// Totals is the number of automatic totals. UnbuiltTotals counts the names, and labels
-	// of names, whose totals are still being built for some time.
+	// Totals is the number of totals. UnbuiltTotals counts the sets of totals, one per name or per
+	// name and label, that are not fully built yet.
 	Totals, UnbuiltTotals int
 
 	FileBytes, FreeBytes int64
-	HeadBytes            int64 // of the current head
-	HeadLimit            int64 // from which HeadBytes ask for a flush
+	HeadBytes            int64 // size of the current head
+	HeadLimit            int64 // head size that triggers a flush
 	Flushing             bool
 
-	Views      int           // read transactions that are open, for queries
-	OldestView time.Duration // since it was opened; it keeps pages from being used again
-	Streams    int           // snapshots on their way out
+	Views      int           // open read transactions of queries
+	OldestView time.Duration // age of the oldest one, which prevents the reuse of freed pages
+	Streams    int           // open snapshot readers
 
-	// Sealed says per tier up to when its buckets are rolled up, unix seconds,
-	// window.MinTime where nothing is. It has no entry for the base tier, which is
-	// never rolled up, and none before the cluster is initialised.
+	// Sealed holds the rollup watermark of each tier except the base tier. It is empty before the
+	// cluster is initialised.
 	Sealed []SealedTier
 
 	Flushes      uint64
-	FlushedBytes uint64 // of deltas and names, with what holding them in memory cost
+	FlushedBytes uint64 // in-memory size of all flushed heads
 	RowsWritten  uint64
-	RowsRolledUp uint64 // read to build coarser rows
-	RowsDropped  uint64 // that had expired
+	RowsRolledUp uint64 // rows read by rollups
+	RowsDropped  uint64 // rows deleted by expiry or by deletes
 	Compactions  uint64
 }
 
-// SealedTier is how far one tier is rolled up.
+// SealedTier is the rollup watermark of one tier.
 type SealedTier struct {
-	Width string // as the command line writes it
-	Upto  int64  // unix seconds
+	Width string // bucket width in command-line syntax
+	Upto  int64  // Unix seconds; window.MinTime if nothing is rolled up
 }
 
-// FlushInfo describes a flush that is committed.
+// FlushInfo describes a committed flush.
 type FlushInfo struct {
 	Took time.Duration
-	// Bytes of deltas and names, with what holding them in memory cost.
+	// Bytes is the in-memory size of the flushed head.
 	Bytes int64
 	// RowsWritten, RowsRolledUp and RowsDropped are as in Stats.
 	RowsWritten, RowsRolledUp, RowsDropped int
 }
 
-// flushCounters counts what was done since Open.
+// flushCounters counts flushes, rows and compactions since Open.
 type flushCounters struct {
 	flushes, bytes, written, rolledUp, dropped, compactions atomic.Uint64
 }
@@ -73,7 +72,7 @@ func (t *flushCounters) recordFlush(i FlushInfo) {
 	t.dropped.Add(uint64(i.RowsDropped))
 }
 
-// openViews knows the read transactions of queries.
+// openViews tracks the open read transactions of queries.
 type openViews struct {
 	mu       sync.Mutex
 	openedAt map[*view]time.Time
@@ -103,7 +102,7 @@ func (o *openViews) stats() (n int, oldest time.Duration) {
 	return len(o.openedAt), oldest
 }
 
-// Stats returns the figures of now. It waits for no disk and no flush.
+// Stats returns the current metrics. It does not wait for a flush.
 func (db *DB) Stats() Stats {
 	s := Stats{
 		FileBytes: db.SizeBytes(), FreeBytes: db.FreeBytes(), HeadLimit: db.headLimit,
@@ -114,14 +113,14 @@ func (db *DB) Stats() Stats {
 	s.Views, s.OldestView = db.views.stats()
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	s.Index, s.FlushedIndex = db.live.index, db.stored.index
-	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.live.clockMs, db.live.expiryMs, db.live.suspendedAtMs != 0
-	s.Values, s.Census, s.Streams = db.live.totalValues, db.census(), len(db.streams)
-	s.Quarantines, s.Marks = db.live.quarantineRules.countActive(), db.marks.streams
+	s.Index, s.FlushedIndex = db.liveState.index, db.storedState.index
+	s.ClockMs, s.ExpiryMs, s.ClockHeld = db.liveState.clockMs, db.liveState.expiryMs, db.liveState.suspendedAtMs != 0
+	s.Values, s.Census, s.Streams = db.liveState.totalValues, db.census(), len(db.streams)
+	s.Quarantines, s.Marks = db.liveState.quarantineRules.countActive(), db.marks.streams
 	s.Totals, s.UnbuiltTotals = len(db.catalogue.totals), int(db.unbuiltGroupings.Load())
-	s.HeadBytes, s.Flushing = db.current.bytes, db.flushing != nil
-	for i := 1; i < len(db.stored.rolledUp) && i < len(db.cluster.Tiers); i++ {
-		s.Sealed = append(s.Sealed, SealedTier{db.cluster.Tiers[i].Width.String(), db.stored.rolledUp[i]})
+	s.HeadBytes, s.Flushing = db.currentHead.bytes, db.frozenHead != nil
+	for i := 1; i < len(db.storedState.rolledUp) && i < len(db.cluster.Tiers); i++ {
+		s.Sealed = append(s.Sealed, SealedTier{db.cluster.Tiers[i].Width.String(), db.storedState.rolledUp[i]})
 	}
 	return s
 }

@@ -8,7 +8,7 @@ import (
 )
 
 func TestStats_FollowTheState(t *testing.T) {
-	o := manual(t)
+	o := manualFlush(t)
 	var flushes []FlushInfo
 	o.OnFlush = func(i FlushInfo) { flushes = append(flushes, i) }
 	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), o)
@@ -23,12 +23,12 @@ func TestStats_FollowTheState(t *testing.T) {
 	}
 	mustFlush(t, db)
 	s = db.Stats()
-	// Two base rows, and of the minute both nodes and, late by then, nothing more.
+	// Expect two base rows, and the rows of both nodes in the minute.
 	if s.FlushedIndex != 2 || s.HeadBytes != 0 || s.Flushes != 1 || s.RowsWritten == 0 || s.RowsRolledUp == 0 || s.FileBytes == 0 {
 		t.Errorf("after a flush: %+v", s)
 	}
 	if len(flushes) != 1 || uint64(flushes[0].RowsWritten) != s.RowsWritten || uint64(flushes[0].Bytes) != s.FlushedBytes || flushes[0].Took <= 0 {
-		t.Errorf("OnFlush was told %+v, Stats say %+v", flushes, s)
+		t.Errorf("OnFlush received %+v, Stats = %+v", flushes, s)
 	}
 	if len(s.Sealed) != 4 || s.Sealed[0].Width != "1m" || s.Sealed[0].Upto != 120 {
 		t.Errorf("Sealed = %v, want 1m up to 120 first of four", s.Sealed)

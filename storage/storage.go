@@ -1,20 +1,21 @@
-// Package storage keeps one member's state: a bbolt file, and in memory the
-// head, which is what the log holds and the file does not yet.
+// Package storage holds the state of one member: a bbolt file and the head, which is the applied
+// data that is in memory but not yet in the file. Its exported names are stable, but the package is
+// not meant for applications; use package client instead.
 //
-// It promises that a batch is counted once: data, producer windows, catalogue,
-// log clock, configuration and applied index are written by one fsynced
-// transaction, all as of one index, and entries at or below that index are
-// skipped when the log is replayed. That a query sees the file and the head as
-// one state at one index. That two members which applied the same entries hold
-// the same logical content, byte for byte. And that a damaged record gives a
-// *DamagedError which names it, never a wrong number.
+// It guarantees the following:
 //
-// The state machine side (Apply, SetConfiguration) is called from one goroutine
-// in the order of the log; everything else from any. There is no clock in the
-// state machine but that of the entries.
+//   - A batch is ingested exactly once. One fsynced transaction writes the data, the
+//     deduplication state, the catalogue, the log clock, the Raft configuration and the
+//     applied index, all as of one log index. A replay skips entries up to that index.
+//   - A query sees the file and the head as one state at one index.
+//   - Members that applied the same entries have the same logical content, byte for byte.
+//   - A corrupt record yields a *DamagedError that names it, never a wrong result.
 //
-// It leaves the log, consensus and the judging of input to others: what Apply
-// is given was checked before it entered the log. DESIGN.md draws the file.
+// Apply and SetConfiguration must be called from one goroutine, in log order. All other methods are
+// safe for concurrent use. The state machine uses no clock except the log clock in the entries.
+//
+// The Raft log, consensus and input validation belong to other packages: entries are validated
+// before they enter the log. DESIGN.md describes the mechanisms and the file format.
 package storage
 
 import (
@@ -35,90 +36,92 @@ import (
 
 // Options tune a DB. The zero value is right for production.
 type Options struct {
-	// HeadLimit is how many bytes of deltas in memory ask for a flush. 0 means
-	// 64 MiB. More means fewer, longer flushes and a longer replay.
+	// HeadLimit is the head size, in bytes, that triggers a flush. 0 means 64 MiB. A larger limit
+	// means fewer, longer flushes and a longer replay after a crash.
 	HeadLimit int64
-	// Logger receives what an operator should read. Nil discards.
+	// Logger receives messages for operators. Nil discards them.
 	Logger *slog.Logger
-	// FlushEvery is the time between background flushes. 0 means 5 s; negative
-	// leaves it to HeadLimit and to calls of Flush. A head with many streams of few
-	// points each waits up to twelve times as long.
+	// FlushEvery is the interval between background flushes. 0 means 5 s. A negative value disables
+	// periodic flushes, leaving only HeadLimit and calls of Flush. A head with many metric streams
+	// and few points per stream waits up to twelve intervals.
 	FlushEvery time.Duration
 	// Stagger is the time until the first background flush, so that the members of
 	// a cluster do not flush at once. 0 means FlushEvery.
 	Stagger time.Duration
-	// OnFlush is called after every flush, before the next one begins. It must not
-	// wait for the DB. Nil is not called.
+	// OnFlush, if not nil, is called after every flush, before the next one begins. It must not
+	// block on the DB.
 	OnFlush func(FlushInfo)
-	// DiskLow reports whether the disk is nearly full, which pauses the building of
-	// totals. Nil never does.
+	// DiskLow reports whether the disk is nearly full, which pauses the building of totals. If it
+	// is nil, building never pauses.
 	DiskLow func() bool
-	// OnFatal is called once, on a goroutine of its own, after the first write
-	// or sync that failed. It should end the process. Nil panics.
+	// OnFatal is called once, on its own goroutine, after the first failed write or sync. It should
+	// end the process. If it is nil, the DB panics.
 	OnFatal func(error)
 }
 
-// FlushedState is what the file alone knows.
+// FlushedState describes the state file without the head.
 type FlushedState struct {
-	// Index and Term are those of the last entry that the file holds.
+	// Index and Term identify the last log entry that the file contains.
 	Index, Term uint64
 	// ClockMs is the log clock at Index.
 	ClockMs int64
-	// Configuration is what SetConfiguration was given last, at
-	// ConfigurationIndex. Nil when it never was.
+	// Configuration is the last Raft configuration passed to SetConfiguration, and
+	// ConfigurationIndex is its log index. Configuration is nil if none was set.
 	Configuration      []byte
 	ConfigurationIndex uint64
 	// Cluster is the zero Cluster in a file that is not initialised.
 	Cluster Cluster
 }
 
-// MetricInfo describes a metric by everything ever counted for it, expired or not.
+// MetricInfo summarises all values ever ingested for a metric, including expired ones.
 type MetricInfo struct {
 	Metric  window.Metric
-	Nodes   int    // that ever sent a value of it
-	Count   uint64 // values
+	Nodes   int    // number of nodes that ever sent a value of the metric
+	Count   uint64 // number of values
 	Span    window.Span
-	Buckets uint64 // base buckets with a value that came while the fleet's was kept
+	Buckets uint64 // non-empty base buckets; values that arrived after their base bucket expired add none
 }
 
-// NodeInfo describes what a node ever sent of one metric, expired or not.
+// NodeInfo summarises all values that a node ever sent for one metric, including expired ones.
 type NodeInfo struct {
 	Node    string
-	Count   uint64 // values
+	Count   uint64 // number of values
 	Span    window.Span
-	Buckets uint64 // base buckets with a value that came while the fleet's was kept
+	Buckets uint64 // non-empty base buckets; values that arrived after their base bucket expired add none
 }
 
 // Row is one row of the logical content: head and file merged.
 type Row struct {
 	Metric window.Metric
-	// Quarantined says that the row holds what is aside of the metric.
+	// Quarantined is true if the row holds quarantined values of the metric.
 	Quarantined bool
 	// Node is window.AllNodes for a fleet row.
 	Node   string
 	Bucket window.Bucket
-	// Sketch is canonical. It is valid until the callback returns.
+	// Sketch is the canonical encoding. It is valid until the callback returns.
 	Sketch []byte
-	// Nodes are the ids that a fleet row stands for, in the order in which the
-	// log first named them. Nil for a node's row.
+	// Nodes lists the IDs of the nodes merged into a fleet row, in order of their first appearance
+	// in the log. It is nil for a node row.
 	Nodes []string
 }
 
-// ProducerState is what is remembered of a producer.
+// ProducerState is the deduplication state of a producer.
 type ProducerState struct {
-	// Low says that all batches up to this number are settled.
+	// Low is the sequence number up to which all batches have been applied.
 	Low uint64
 	// LastMs is the log clock of the last batch that was applied.
 	LastMs int64
-	// Ahead are the numbers above Low that are settled too.
+	// Ahead lists the sequence numbers above Low that were applied out of order.
 	Ahead []uint64
-	// Hashes are those of the batches of Ahead. Under a number of a producer that requests
-	// share, another history of the cluster has another request.
+	// Hashes holds the content hash of each batch in Ahead. For a producer shared by requests, the
+	// same sequence number can belong to a different request in another cluster epoch.
 	Hashes []uint64
 }
 
-// DB is one member's state. Its methods are safe for concurrent use, except
-// that Apply and SetConfiguration are to be called in the order of the log.
+// DB is one member's state. Its methods are safe for concurrent use, except that Apply and
+// SetConfiguration must be called in log order.
+//
+// Lock order: writeLock, then mu. metric.fleetMu is a leaf lock.
 type DB struct {
 	path          string
 	log           *slog.Logger
@@ -129,78 +132,77 @@ type DB struct {
 	onFatal       func(error)
 	diskLow       func() bool
 	openFile      boltfile.OpenFunc
-	readOnly      bool          // see OpenReadOnly
-	convertedPath string        // path of a temporary copy that Close removes
-	rowsPerTx     int           // defaultRowsPerTx; a test sets less
-	batching      queryBatching // defaultQueryBatching; a test sets less
+	readOnly      bool          // set by OpenReadOnly
+	convertedPath string        // temporary migrated copy of the file, which Close removes
+	rowsPerTx     int           // rows per maintenance transaction; tests lower it
+	batching      queryBatching // batch sizes of queries; tests lower them
 	limits        queryLimits
 
 	totalsPolicy     totalsPolicy
 	unbuiltGroupings atomic.Int64
-	builderTxCount   atomic.Int64 // transactions of the builder
+	builderTxCount   atomic.Int64 // number of transactions that the totals builder has started
 
 	counters flushCounters
 	views    openViews
 
-	writeLock chan struct{} // holds one token: to flush, swap or close
-	durable   durableState  // guarded by turn
+	writeLock chan struct{} // semaphore of size 1, held to flush, replace or close the file
+	durable   durableState  // guarded by writeLock
 
-	mu               sync.RWMutex // guards what follows
+	mu               sync.RWMutex // guards the fields below
 	file             *boltfile.File
 	catalogue        *catalogue
-	live             state
-	stored           state // as the last flush left it in the file
+	liveState        state
+	storedState      state // state in the file after the last flush
 	cluster          Cluster
 	config           raftConfiguration
 	producers        producers
-	sharedProducers  int // of them, by requests
+	sharedProducers  int // number of producers that are shared by requests with idempotency keys
 	marks            *markIndex
-	quarantineRouter *quarantineRouter // the rulings in force, compiled
-	lastEvictionMs   int64             // log clock when forgotten producers left memory
-	lastFlushIndex   uint64            // index of the last flush or swap
-	nextRollupAt     int64             // log clock, in seconds, when a bucket of the file can be rolled up
-	current          *head
-	flushing         *head         // frozen, being written; else nil
-	maintaining      bool          // the next flush has to wait for rows that are being rolled up
-	compacting       bool          // the file is being compacted: flushes wait
-	headDrained      chan struct{} // closed when Apply may look again whether there is room; nil while nobody waits
+	quarantineRouter *quarantineRouter // compiled form of the active quarantine rules
+	lastEvictionMs   int64             // expiry clock when expired producers were last evicted from memory
+	lastFlushIndex   uint64            // applied index at the last flush or file replacement
+	nextRollupAt     int64             // log clock, in seconds, at which the next rollup is due
+	currentHead      *head
+	frozenHead       *head         // frozen head that is being written, or nil
+	maintaining      bool          // a rollup or totals transaction is running, so the next flush must wait
+	compacting       bool          // the file is being compacted, so flushes must wait
+	headDrained      chan struct{} // closed to wake an Apply that is blocked on a full head; nil if none is blocked
 	waiters          []indexWaiter
 	streams          map[*snapshotReader]struct{}
 	closed           bool
 	failed           error
 
-	flushRequests chan struct{} // holds a token when the head is over its limit
+	flushRequests chan struct{} // signals the background goroutine to flush
 	done          chan struct{} // closed by Close and by the first failure
-	quit          chan struct{} // ends the background goroutine
+	quit          chan struct{} // closed to stop the background goroutine
 	background    sync.WaitGroup
 	closeOnce     sync.Once
 	closeErr      error
-	accumulators  sync.Pool // of *sketch.Accumulator
+	accumulators  sync.Pool // pool of *sketch.Accumulator
 
-	// onFrozen, when a test sets it, is called by a flush between freezing the
-	// head and writing it.
+	// onFrozen is a test hook. A flush calls it between freezing the head and writing it.
 	onFrozen func()
 
-	// onView and onCommit, when a test sets them, are called by a reader after each
-	// of the two steps of taking a view, and by a flush before its commit.
+	// onView and onCommit are test hooks. A reader calls onView after each of the two steps of
+	// opening a view, and a flush calls onCommit before it commits.
 	onView, onCommit func()
 }
 
-// durableState is what the file holds, as far as the next flush needs to know it.
+// durableState caches the parts of the file's content that the next flush needs.
 type durableState struct {
 	state            state
-	configIndex      uint64 // index of the stored configuration
+	configIndex      uint64 // log index of the stored Raft configuration
 	cluster          Cluster
-	hasBacklog       bool    // the last flush left something to roll up or to drop
-	corruptionLogged bool    // a damaged row was found and reported
-	oldestRecent     []int64 // by tier, of the last flush; see rows.Fleet
+	hasBacklog       bool    // the last flush left rows to roll up, pack or delete
+	corruptionLogged bool    // a corrupt row has been found and logged
+	oldestRecent     []int64 // per tier, the value of rows.Fleet.OldestRecent after the last flush
 	producers        *storedProducers
 	sweep            livenessSweep
-	groupings        []storedGrouping // by number
+	groupings        []storedGrouping // indexed by grouping number
 }
 
-// Open opens the state in a file, or creates it, empty and not initialised. It migrates
-// a file of an earlier release first; see Migrate.
+// Open opens the state file at path, or creates an empty, uninitialised one. A file of an earlier
+// release is migrated first; see Migrate.
 func Open(path string, o Options) (*DB, error) { return openWith(path, o, os.OpenFile) }
 
 func openWith(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
@@ -227,7 +229,7 @@ func openWith(path string, o Options, open boltfile.OpenFunc) (*DB, error) {
 	return db, nil
 }
 
-// emptyDB returns a DB without content.
+// emptyDB returns a DB with its options set and no file.
 func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
 	db := &DB{
 		path: path, log: o.Logger, headLimit: o.HeadLimit, flushEvery: o.FlushEvery, stagger: o.Stagger,
@@ -254,15 +256,15 @@ func emptyDB(path string, o Options, open boltfile.OpenFunc) *DB {
 	return db
 }
 
-// installFile makes the content of a file the state. DB.mu and turn are held, or
-// nobody else knows db yet.
+// installFile makes a loaded file the current state. The caller holds writeLock and DB.mu, unless
+// db is not shared yet.
 func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
-	db.file, db.catalogue, db.live, db.cluster, db.config = file, l.catalogue, l.state, l.cluster, l.config
+	db.file, db.catalogue, db.liveState, db.cluster, db.config = file, l.catalogue, l.state, l.cluster, l.config
 	db.catalogue.openedIndex, db.catalogue.changedIndex = l.state.index, l.state.index
 	db.producers, db.sharedProducers = l.producers, l.producers.countShared()
 	db.marks = l.marks
-	db.current, db.flushing, db.lastFlushIndex, db.nextRollupAt = newHead(), nil, l.state.index, 0
-	db.stored, db.quarantineRouter = l.state, l.state.quarantineRules.compile()
+	db.currentHead, db.frozenHead, db.lastFlushIndex, db.nextRollupAt = newHead(), nil, l.state.index, 0
+	db.storedState, db.quarantineRouter = l.state, l.state.quarantineRules.compile()
 	db.durable = durableState{state: l.state, configIndex: l.config.index, cluster: l.cluster, producers: l.storedProducers, hasBacklog: len(l.state.removals) > 0, groupings: l.groupings}
 	db.commitGroupings(nil)
 }
@@ -271,19 +273,19 @@ const (
 	defaultHeadLimit  = 64 << 20
 	defaultFlushEvery = 5 * time.Second
 
-	// closeTimeout is how long Close waits for queries to notice. A reader that
-	// hangs in its caller's code keeps the file open after that, not Close.
+	// closeTimeout is how long Close waits for running queries to abort. After that Close returns,
+	// and a reader that is blocked in a callback keeps the file open.
 	closeTimeout = 2 * time.Second
 )
 
-// Close flushes, cuts streams and queries short, and closes the file. What
-// could not be flushed is in the log. Calling it again returns the same.
+// Close flushes the head, aborts snapshot readers and queries, and closes the file. Data that could
+// not be flushed remains in the Raft log. Later calls return the same result.
 func (db *DB) Close() error {
 	db.closeOnce.Do(func() { db.closeErr = db.close(!db.readOnly) })
 	return db.closeErr
 }
 
-// Kill closes without flushing: what a crash leaves behind, for tests of it.
+// Kill closes the DB without flushing. Tests use it to simulate a crash.
 func (db *DB) Kill() error {
 	db.closeOnce.Do(func() { db.closeErr = db.close(false) })
 	return db.closeErr
@@ -296,7 +298,7 @@ func (db *DB) close(flush bool) error {
 	if flush {
 		err = db.Flush(context.Background())
 	}
-	db.writeLock <- struct{}{} // nobody flushes or swaps from here on
+	db.writeLock <- struct{}{} // blocks further flushes and file replacements
 	defer func() { <-db.writeLock }()
 	db.mu.Lock()
 	db.closed = true
@@ -314,12 +316,12 @@ func (db *DB) close(flush bool) error {
 	case <-file.Closed:
 		return errors.Join(err, file.CloseErr, removeConverted(db.convertedPath))
 	case <-time.After(closeTimeout):
-		db.log.Warn("a reader keeps the file open after close", "path", db.path)
+		db.log.Warn("state file is still open after close: a reader has not finished", "path", db.path)
 		return err
 	}
 }
 
-// checkUsable returns why nothing can be done any more. DB.mu is held.
+// checkUsable returns an error if the DB has failed or is closed. DB.mu is held.
 func (db *DB) checkUsable() error {
 	switch {
 	case db.failed != nil:
@@ -330,15 +332,15 @@ func (db *DB) checkUsable() error {
 	return nil
 }
 
-// stopReason returns why done is closed.
+// stopReason returns an error if the DB has failed or is closed. It locks DB.mu.
 func (db *DB) stopReason() error {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.checkUsable()
 }
 
-// fail stops everything after a failed write: what the disk holds is not known,
-// and the next sync may well report success without having it.
+// fail stops the DB after a failed write. The content of the disk is then unknown, and a later sync
+// may report success although data was lost.
 func (db *DB) fail(err error) error {
 	db.mu.Lock()
 	defer db.mu.Unlock()
@@ -348,7 +350,7 @@ func (db *DB) fail(err error) error {
 			close(db.done)
 		}
 		db.log.Error("stopped after a failed write", "path", db.path, "error", err)
-		// On its own, so that it may close this DB. It is meant to end the process.
+		// Use a new goroutine so that the callback can close this DB.
 		go db.onFatal(err)
 	}
 	return db.checkUsable()
@@ -359,13 +361,13 @@ func (db *DB) SizeBytes() int64 {
 	return db.fileBytes(func(g *boltfile.File) int64 {
 		info, err := g.Disk.Stat()
 		if err != nil {
-			return 0 // a file that is going away
+			return 0 // the file is being closed
 		}
 		return info.Size()
 	})
 }
 
-// FreeBytes returns how much of the file holds nothing and will be used again.
+// FreeBytes returns the size of the file's free pages, which bbolt will reuse.
 func (db *DB) FreeBytes() int64 {
 	return db.fileBytes(func(g *boltfile.File) int64 {
 		s := g.Stats()

@@ -38,7 +38,7 @@ var benchSketches = sync.OnceValue(func() [][]byte {
 type benchFeed struct {
 	nodes []string
 	index uint64
-	round uint64 // what every producer numbers its batch by
+	round uint64 // sequence number of every producer's next batch
 	size  int    // sketches per batch
 }
 
@@ -95,7 +95,7 @@ func BenchmarkApply(b *testing.B) {
 				start += 10
 				if current, _ := db.HeadBytes(); current > 128<<20 {
 					b.Logf("head dropped: %d bytes", current)
-					db.current = newHead()
+					db.currentHead = newHead()
 				}
 				b.StartTimer()
 				for _, e := range entries {
@@ -134,7 +134,7 @@ func BenchmarkFlush(b *testing.B) {
 	}
 }
 
-// used returns the bytes of the file that hold something.
+// used returns the size of the file's pages that are in use.
 func (db *DB) used(b *testing.B) int64 {
 	b.Helper()
 	_, _, size, err := db.OpenStream(ctx)
@@ -155,7 +155,7 @@ func BenchmarkQuery(b *testing.B) {
 	small, _ := benchDB(b, 10, day)
 	run := func(name string, db *DB, q window.Query) {
 		b.Run(name, func(b *testing.B) {
-			q := ask(b, q)
+			q := checkedQuery(b, q)
 			var a window.Answer
 			for b.Loop() {
 				var err error
@@ -182,14 +182,14 @@ func BenchmarkQuery(b *testing.B) {
 	run("bynode/nodes=10/24h", small, window.Query{Metric: m, ByNode: true})
 }
 
-// A fleet query while the bucket of the moment is only in the head.
+// BenchmarkQueryHead measures a fleet query whose current bucket is only in the head.
 func BenchmarkQueryHead(b *testing.B) {
 	db := newDB(b)
 	f := newFeed(10_000)
 	for _, e := range f.bucket(0) {
 		mustApply(b, db, e)
 	}
-	q := ask(b, window.Query{Metric: "latency_us"})
+	q := checkedQuery(b, window.Query{Metric: "latency_us"})
 	for b.Loop() {
 		if _, err := db.Query(ctx, q); err != nil {
 			b.Fatal(err)
@@ -204,7 +204,7 @@ func BenchmarkReopen(b *testing.B) {
 		b.Fatal(err)
 	}
 	for b.Loop() {
-		again := mustOpen(b, path, manual(b))
+		again := mustOpen(b, path, manualFlush(b))
 		if err := again.Kill(); err != nil {
 			b.Fatal(err)
 		}
@@ -233,8 +233,8 @@ func BenchmarkVerifyFile(b *testing.B) {
 	}
 }
 
-// What the head saves: the same entries, each in a bbolt transaction of its own,
-// node rows only, against applied and flushed with everything.
+// BenchmarkDirectAgainstHead shows the benefit of the head. It compares one bbolt transaction per
+// entry, writing only node rows, with a complete Apply and flush of the same entries.
 func BenchmarkDirectAgainstHead(b *testing.B) {
 	for _, size := range []int{10, 250} {
 		b.Run(fmt.Sprintf("direct/batch=%d", size), func(b *testing.B) { benchDirect(b, size) })
@@ -292,7 +292,7 @@ func benchHead(b *testing.B, size int) {
 	b.ReportMetric(float64(n)/b.Elapsed().Seconds(), "sketches/s")
 }
 
-// Memory that stays after everything is flushed: names and producers, one
+// BenchmarkMemory measures the memory that remains after a flush: names and producers, with one
 // producer per node.
 func BenchmarkMemory(b *testing.B) {
 	const nodes = 100_000

@@ -13,15 +13,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// fact is one delta that was applied.
+// fact is the model's record of one applied delta.
 type fact struct {
 	metric, node string
 	start        int64
 	values       []int64
-	late         bool // the fleet's base bucket was not kept any more
+	late         bool // the base bucket's fleet row had already expired on arrival
 }
 
-// tierModel is what must be so, computed from all deltas that were ever applied.
+// tierModel computes the expected state from all deltas that were ever applied.
 type tierModel struct {
 	tiers    window.Tiers
 	format   ClusterFormat
@@ -29,7 +29,7 @@ type tierModel struct {
 	clockMs  int64
 	expiryMs int64
 	heldMs   int64
-	peakMs   int64 // greatest expiryMs that there was
+	peakMs   int64 // highest expiryMs so far
 	kept     retentionCutoffs
 	index    uint64
 	entries  []*Entry
@@ -38,7 +38,7 @@ type tierModel struct {
 	signals map[seriesName][]signalAt // see liveness_model_test.go
 }
 
-// clock follows the rules of the guard.
+// clock advances the model's clocks, and suspends expiry after a jump.
 func (m *tierModel) clock(ms int64, accept bool) {
 	jump := m.clockMs != 0 && ms-m.clockMs > 3600_000
 	m.clockMs = max(m.clockMs, ms)
@@ -62,25 +62,25 @@ func (m *tierModel) expire() {
 	if m.kept.node == nil {
 		m.kept = retentionCutoffs{node, fleet}
 	}
-	kept := retentionCutoffs{slices.Clone(m.kept.node), slices.Clone(m.kept.fleet)}
+	cutoffs := retentionCutoffs{slices.Clone(m.kept.node), slices.Clone(m.kept.fleet)}
 	for i := range node {
-		kept.node[i], kept.fleet[i] = max(kept.node[i], node[i]), max(kept.fleet[i], fleet[i])
+		cutoffs.node[i], cutoffs.fleet[i] = max(cutoffs.node[i], node[i]), max(cutoffs.fleet[i], fleet[i])
 	}
-	m.kept = kept
+	m.kept = cutoffs
 	m.expireSignals()
 }
 
-// interval returns the step that holds t, joined with its neighbours where they
-// cut a bucket of the finest tier that is kept.
+// interval returns the step that contains t, joined with its neighbours where they split a bucket
+// of the finest retained tier.
 func (m *tierModel) interval(t int64, q window.Query, span window.Span, finest func(int64) int) window.Span {
 	step := int64(q.Step / time.Second)
 	if step == 0 {
 		return span
 	}
 	tells := func(b int64) bool { return b%int64(m.tiers[finest(b)].Width) == 0 }
-	ahead := aheadOf(q)
+	ahead := zoneOffset(q)
 	cuts := func(b int64) bool {
-		// Midnight of UTC stands for one of the zone that cannot be told.
+		// UTC midnight replaces a local midnight that lies inside a bucket.
 		return tells(b) && ((b+ahead)%step == 0 || b%step == 0 && !tells(b-ahead))
 	}
 	from, to := t, t+10
@@ -93,20 +93,20 @@ func (m *tierModel) interval(t int64, q window.Query, span window.Span, finest f
 	return window.Span{From: from, To: to}
 }
 
-// aheadOf returns how far the days of a question are from those of UTC, in a zone whose
-// clocks do not change.
-func aheadOf(q window.Query) int64 {
+// zoneOffset returns the offset of a query's time zone from UTC, for a zone without daylight
+// saving.
+func zoneOffset(q window.Query) int64 {
 	if q.Zone.IsUTC() || q.Step < 24*time.Hour {
 		return 0
 	}
 	return int64(q.Zone.Offsets[0].Seconds)
 }
 
-// sameDays checks what an answer says of its days, and takes it over. Steps without a
-// result may be cut, too.
+// sameDays checks the time zone fields of a result, and copies them to the expected one. Steps
+// without a result may split buckets too.
 func (m *tierModel) sameDays(q window.Query, got, want *window.Answer) bool {
 	fleet := len(q.Nodes)+len(q.Exclude) == 0 && !q.ByNode && !q.Weighs()
-	finest, ahead, step := m.finestOf(q, fleet), aheadOf(q), int64(q.Step/time.Second)
+	finest, ahead, step := m.finestOf(q, fleet), zoneOffset(q), int64(q.Step/time.Second)
 	stands := func(b int64) bool {
 		return ahead != 0 && b%step == 0 && (b-ahead)%int64(m.tiers[finest(b-ahead)].Width) != 0
 	}
@@ -121,9 +121,9 @@ func (m *tierModel) sameDays(q window.Query, got, want *window.Answer) bool {
 	return ok
 }
 
-// about returns the facts that a question is about, by the labels of their group,
-// and whether a metric has the name at all.
-func (m *tierModel) about(q window.Query) (groups map[string][]fact, labels map[string][]window.Label, known bool) {
+// selectFacts returns the deltas that a query selects, keyed by the labels of their group, and
+// whether any metric has the name.
+func (m *tierModel) selectFacts(q window.Query) (groups map[string][]fact, labels map[string][]window.Label, known bool) {
 	sel, err := window.ParseSelector(string(q.Metric))
 	if err != nil {
 		panic(err)
@@ -160,8 +160,7 @@ func (m *tierModel) about(q window.Query) (groups map[string][]fact, labels map[
 	return groups, labels, known
 }
 
-// finestOf is finest for all metrics of a question: where one of them has a
-// coarsened span, none is shown finer.
+// finestOf is finest for all metrics of a query. A coarsened span in one of them applies to all.
 func (m *tierModel) finestOf(q window.Query, fleet bool) func(int64) int {
 	sel, err := window.ParseSelector(string(q.Metric))
 	if err != nil {
@@ -185,12 +184,12 @@ func (m *tierModel) finestOf(q window.Query, fleet bool) func(int64) int {
 	}
 }
 
-// answer computes the answer from the values.
+// answer computes the expected result from the raw values.
 func (m *tierModel) answer(q window.Query) (window.Answer, error) {
 	a := window.Answer{Metric: q.Metric, Asked: q.Span, Read: q.Read, Method: q.Method, Vote: q.Vote, MaxShare: q.MaxShare}
 	fleet := len(q.Nodes)+len(q.Exclude) == 0 && !q.ByNode && !q.Weighs()
-	kept := m.kept.forRows(fleet)
-	groups, labels, known := m.about(q)
+	cutoffs := m.kept.forRows(fleet)
+	groups, labels, known := m.selectFacts(q)
 	finest := m.finestOf(q, fleet)
 	if !known {
 		return a, window.ErrUnknownMetric
@@ -204,12 +203,12 @@ func (m *tierModel) answer(q window.Query) (window.Answer, error) {
 		}
 	}
 	if !q.Span.IsAll() {
-		a.Span = m.outward(q.Span, kept, finest)
+		a.Span = m.outward(q.Span, cutoffs, finest)
 	} else if ever.From < ever.To {
-		a.Span = m.outward(ever, kept, finest)
+		a.Span = m.outward(ever, cutoffs, finest)
 	}
 	covered := a.Span
-	if spans, _ := m.windows(q, nil, covered, kept, finest); len(spans) > 0 {
+	if spans, _ := m.windows(q, nil, covered, cutoffs, finest); len(spans) > 0 {
 		a.Span.From = spans[0].From
 	}
 	a.Units = mixedUnits(groups, a.Span)
@@ -223,7 +222,7 @@ func (m *tierModel) answer(q window.Query) (window.Answer, error) {
 		if q.Range == 0 {
 			results = m.results(q, groups[key], covered, finest)
 		} else {
-			_, results = m.windows(q, groups[key], covered, kept, finest)
+			_, results = m.windows(q, groups[key], covered, cutoffs, finest)
 		}
 		slices.SortStableFunc(results, func(x, y window.Result) int { return strings.Compare(x.Node, y.Node) })
 		for _, r := range results {
@@ -242,7 +241,7 @@ func (m *tierModel) expired(metric, node string, fleet bool) bool {
 	})
 }
 
-// mixedUnits returns the units that meet in a group within a span.
+// mixedUnits returns the conflicting units within a group in a span.
 func mixedUnits(groups map[string][]fact, span window.Span) []string {
 	mixed := make(map[string]bool)
 	for _, facts := range groups {
@@ -259,8 +258,8 @@ func mixedUnits(groups map[string][]fact, span window.Span) []string {
 	return slices.Sorted(maps.Keys(mixed))
 }
 
-// windows answers for every window of a question that rolls.
-func (m *tierModel) windows(q window.Query, facts []fact, covered window.Span, kept []int64, finest func(int64) int) (spans []window.Span, results []window.Result) {
+// windows computes the result of every window of a query with a range.
+func (m *tierModel) windows(q window.Query, facts []fact, covered window.Span, cutoffs []int64, finest func(int64) int) (spans []window.Span, results []window.Result) {
 	if q.Range == 0 {
 		return nil, nil
 	}
@@ -269,7 +268,7 @@ func (m *tierModel) windows(q window.Query, facts []fact, covered window.Span, k
 		if (t+10)%step != 0 && t+10 != covered.To {
 			continue
 		}
-		span := m.outward(window.Span{From: t + 10 - length, To: t + 10}, kept, finest)
+		span := m.outward(window.Span{From: t + 10 - length, To: t + 10}, cutoffs, finest)
 		if span.Empty() || len(spans) > 0 && spans[len(spans)-1] == span {
 			continue
 		}
@@ -281,7 +280,7 @@ func (m *tierModel) windows(q window.Query, facts []fact, covered window.Span, k
 	return spans, results
 }
 
-// results answers for one group, by node and by step.
+// results computes the results of one group, by node and by step.
 func (m *tierModel) results(q window.Query, facts []fact, span window.Span, finest func(int64) int) []window.Result {
 	type key struct {
 		node string
@@ -323,7 +322,7 @@ func (m *tierModel) results(q window.Query, facts []fact, span window.Span, fine
 	return results
 }
 
-// genTierMetric draws what is measured; genSelector what is asked about.
+// genTierMetric draws metrics to write, and genSelector draws selectors to query.
 var (
 	genTierMetric = rapid.SampledFrom([]string{
 		"m", "m", "m", "m", "n", "n", "n", `m{a="1"}`, `m{a="1",b="x"}`, `m{a="2",b="x"}`, `m{a="2",b="y"}`,
@@ -335,8 +334,8 @@ var (
 	})
 )
 
-// askShape adds every kind of question about the shape.
-func askShape(t *rapid.T, q *window.Query) {
+// addShapeStats adds every kind of statistic about the distribution's shape to a query.
+func addShapeStats(t *rapid.T, q *window.Query) {
 	x, y := sketch.Int(rapid.Int64Range(-1000, 100_000).Draw(t, "x")), sketch.Int(200_000)
 	q.Counts = []window.Range{window.AtMost(x.Real()), window.Below(x.Real()), {From: x.Real(), To: y.Real(), OpenTo: true}}
 	q.Stats = []window.Stat{{Kind: window.Sum}, {Kind: window.Mean}, {Kind: window.Trimmed, From: 1, To: sketch.Whole}, {Kind: window.InterquartileRange}}
@@ -351,8 +350,8 @@ func (m *tierModel) rows() map[string][]byte {
 	values := make(map[string][]int64)
 	for _, f := range m.facts {
 		for _, fleet := range []bool{false, true} {
-			kept := m.kept.forRows(fleet)
-			if f.start < kept[len(kept)-1] {
+			cutoffs := m.kept.forRows(fleet)
+			if f.start < cutoffs[len(cutoffs)-1] {
 				continue
 			}
 			b := m.tiers[m.finest(f.metric, fleet)(f.start)].Width.Bucket(f.start)

@@ -8,8 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// tierDB returns a flushed DB of nodes x buckets from time 0 on, with the log
-// clock of its data when sealed, so that flushes roll up as they go.
+// tierDB returns a flushed DB of nodes x buckets from time 0 on. If sealed is set, the log clock
+// follows the data, so that flushes roll it up.
 func tierDB(b *testing.B, nodes, buckets int, sealed bool) *DB {
 	b.Helper()
 	db := newDB(b)
@@ -39,8 +39,8 @@ func tierDB(b *testing.B, nodes, buckets int, sealed bool) *DB {
 	return db
 }
 
-// Spans that begin and end in the middle of everything, by the rows of ten seconds
-// alone and by tiers.
+// BenchmarkQueryTiers queries spans that are aligned to no wider tier, using only base rows and
+// using all tiers.
 func BenchmarkQueryTiers(b *testing.B) {
 	span := func(from, length time.Duration) window.Span {
 		return window.Between(time.Unix(0, 0).Add(from), time.Unix(0, 0).Add(from+length))
@@ -52,7 +52,7 @@ func BenchmarkQueryTiers(b *testing.B) {
 	for _, sealed := range []bool{false, true} {
 		run := func(db *DB, name string, q window.Query) {
 			b.Run(fmt.Sprintf("%s/sealed=%v", name, sealed), func(b *testing.B) {
-				q := ask(b, q)
+				q := checkedQuery(b, q)
 				var a window.Answer
 				for b.Loop() {
 					var err error
@@ -71,7 +71,7 @@ func BenchmarkQueryTiers(b *testing.B) {
 			run(db, "glob100/nodes=1000/1h", window.Query{Metric: m, Span: hour, Nodes: []string{"node-0005*"}})
 			run(db, "bynode/nodes=1000/1h", window.Query{Metric: m, Span: hour, ByNode: true})
 			b.Run(fmt.Sprintf("outliers/nodes=1000/1h/sealed=%v", sealed), func(b *testing.B) {
-				q := window.OutliersQuery{Query: ask(b, window.Query{Metric: m, Span: hour}), Top: 10}
+				q := window.OutliersQuery{Query: checkedQuery(b, window.Query{Metric: m, Span: hour}), Top: 10}
 				for b.Loop() {
 					if o, err := db.Outliers(ctx, q); err != nil || o.Nodes != 1000 {
 						b.Fatal(o.Nodes, err)
@@ -88,8 +88,8 @@ func BenchmarkQueryTiers(b *testing.B) {
 	}
 }
 
-// What rolling up costs: an hour of buckets, flushed every minute, with and
-// without the log clock that seals them.
+// BenchmarkFlushTiers measures the cost of rollups: an hour of buckets is flushed every minute,
+// with and without an advancing log clock.
 func BenchmarkFlushTiers(b *testing.B) {
 	const nodes, buckets = 1000, 360
 	for _, sealed := range []bool{false, true} {
@@ -128,8 +128,8 @@ func BenchmarkFlushTiers(b *testing.B) {
 	}
 }
 
-// Late data: an hour that is sealed in four tiers gets one more value per bucket
-// and node.
+// BenchmarkFlushLate adds one late value per bucket and node to an hour that is rolled up in four
+// tiers.
 func BenchmarkFlushLate(b *testing.B) {
 	const nodes, buckets = 100, 360
 	db := tierDB(b, nodes, buckets, true)

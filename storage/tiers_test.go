@@ -27,7 +27,7 @@ var tierSets = []window.Tiers{
 	{{Width: 10, KeepNode: 3600, KeepFleet: 7200}},
 }
 
-// tierMachine runs a DB beside its model, over hours of log clock.
+// tierMachine runs a DB alongside its model, over hours of log clock.
 type tierMachine struct {
 	fileMachine
 	*tierModel
@@ -71,7 +71,7 @@ func (m *tierMachine) ingest() {
 	m.append(e, rapid.Int64Range(0, 10_000).Draw(m.t, "clock"))
 	for _, f := range facts {
 		f.late = f.start < m.kept.fleet[0]
-		if m.isAside(f) {
+		if m.isQuarantined(f) {
 			f.metric = rows.ShadowMark + f.metric
 		}
 		m.facts = append(m.facts, f)
@@ -84,7 +84,7 @@ func (m *tierMachine) ingest() {
 	}
 }
 
-// tick lets time pass: seconds to hours, now and then a jump.
+// tick advances the clock by seconds to hours, with occasional jumps.
 func (m *tierMachine) tick() {
 	steps := rapid.SampledFrom([]int64{1, 1, 2, 20, 70}).Draw(m.t, "steps")
 	step := rapid.SampledFrom([]int64{5, 31, 300, 1800}).Draw(m.t, "step")
@@ -105,7 +105,7 @@ func (m *tierMachine) flush() {
 			if rapid.Bool().Draw(m.t, "quarantine") {
 				m.quarantine(false)
 			}
-			if m.db.Removing() == 0 { // else it waits for this flush
+			if m.db.Removing() == 0 { // otherwise the query would wait for this flush
 				m.query()
 			}
 		}
@@ -140,7 +140,7 @@ func (m *tierMachine) retention() {
 		last = tiers[i].KeepNode
 		tiers[i].KeepFleet = 0
 	}
-	m.tiers = tiers // what the entry's clock expires goes by the old ones, which keep less or the same
+	m.tiers = tiers // the entry's clock expires data by the old tiers, whose retention is no longer
 	m.append(&Entry{Kind: KindRetention, Tiers: tiers}, 0)
 }
 
@@ -172,11 +172,11 @@ func (m *tierMachine) query() {
 			q.MaxShare = sketch.Whole / 4
 		}
 	} else if rapid.Bool().Draw(m.t, "shape") {
-		askShape(m.t, &q)
+		addShapeStats(m.t, &q)
 	}
 	q, err := q.Check(epoch, window.TenSeconds)
 	if err != nil {
-		return // more points than are answered
+		return // the query exceeds the limit on points
 	}
 	m.db.batching = rapid.SampledFrom([]queryBatching{defaultQueryBatching, {1, 1, 1, 1, 1, 1}, {5, 3, 40, 2, 7, 6}}).Draw(m.t, "pace")
 	m.outliers(q)
@@ -208,7 +208,8 @@ func (m *tierMachine) query() {
 		m.t.Fatalf("Query(%+v): days of %q, of UTC until %d, of %v", q, got.Zone, got.UTCUntil, want.Results)
 	}
 	if !reflect.DeepEqual(got, want) {
-		// With addresses in the text of a failure, rapid takes each for another one and does not minimise.
+		// Avoid pointers in the failure text: rapid would treat each failure as different and not
+		// minimise it.
 		m.t.Logf("Query(%+v) at clock %d, kept %v\n got %+v %+v\nwant %+v %+v", q, m.clockMs/1000, m.kept, got, got.Completeness, want, want.Completeness)
 		m.t.Fatalf("Query: another answer than that of all deltas, see above")
 	}
@@ -266,7 +267,7 @@ func (m *tierMachine) actions() map[string]func(*rapid.T) {
 			m.append(&Entry{Kind: KindTick}, rapid.Int64Range(3000_000, 9000_000).Draw(m.t, "jump"))
 		},
 		"accept":  func(*rapid.T) { m.append(&Entry{Kind: KindAcceptClock}, 0) },
-		"back":    func(*rapid.T) { m.setBack() },
+		"back":    func(*rapid.T) { m.rewindClock() },
 		"flush":   func(*rapid.T) { m.flush() },
 		"again":   func(*rapid.T) { m.flush() },
 		"crash":   func(*rapid.T) { m.crash() },
@@ -292,9 +293,9 @@ func (m *tierMachine) run() {
 	m.checkHash()
 }
 
-// Hours of log clock, data of any age, flushes that leave work behind, crashes,
-// installs, changes of retention, jumps of the clock: every answer and every row
-// is that of all deltas that were ever applied.
+// The test covers hours of log clock, data of any age, unfinished maintenance, crashes, snapshot
+// installs, retention changes and clock jumps. Every result and row must match a model of all
+// deltas ever applied.
 func TestTiers_AnyPathGivesTheSameAnswer(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {

@@ -12,30 +12,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Token says what those may do who know one of its secrets. Of a secret, which is
-// random, the state has only the hash: whoever reads a file or a backup learns none.
+// Token is an access token: a role and a scope, granted to the holders of its secrets. Secrets are
+// random and only their hashes are stored, so a state file or backup does not reveal them.
 type Token struct {
-	// Name is told in lists and logs. It is by the rules of nodes.
+	// Name identifies the token in listings and logs. It follows the syntax of node IDs.
 	Name string
-	// Role is a word of the layer above.
+	// Role is interpreted by the server, not by this package.
 	Role string
-	// Metrics and Nodes are patterns, as those of nodes in a question, of what the token
-	// is for. None is all.
+	// Metrics and Nodes limit the token's scope, with the pattern syntax of window.CompileNodes. An
+	// empty list allows all.
 	Metrics, Nodes []string
-	// CreatedMs and ExpiresMs are in unix milliseconds; 0 does not expire.
+	// CreatedMs and ExpiresMs are in Unix milliseconds. An ExpiresMs of 0 means no expiry.
 	CreatedMs, ExpiresMs int64
-	// Secrets are those that are valid, the newest last.
+	// Secrets lists the valid secrets, newest last.
 	Secrets []Secret
 }
 
-// Secret is one that a token is known by.
+// Secret is the hash of a token's secret, with its expiry time.
 type Secret struct {
 	Hash      [sha256.Size]byte
-	ExpiresMs int64 // unix milliseconds; 0 expires with the token
+	ExpiresMs int64 // Unix milliseconds; 0 means that the secret expires with the token
 }
 
 const (
-	// MaxTokens bounds how many there are. All of them are written by every flush.
+	// MaxTokens bounds the number of tokens. Every flush writes all of them.
 	MaxTokens = 1000
 	// MaxSecrets is how many secrets of a token are valid at once.
 	MaxSecrets = 2
@@ -43,13 +43,13 @@ const (
 	maxRoleBytes = 32
 )
 
-// Check refuses what no entry may hold.
+// Check validates the token before it enters the log.
 func (t *Token) Check() error {
 	if err := window.InField(window.CheckNode(t.Name), "name"); err != nil {
 		return err
 	}
 	if t.Role == "" || len(t.Role) > maxRoleBytes || len(t.Secrets) > MaxSecrets {
-		return fmt.Errorf("token %q: role of %d bytes, %d secrets", t.Name, len(t.Role), len(t.Secrets))
+		return fmt.Errorf("token %q has an invalid role length (%d bytes) or too many secrets (%d)", t.Name, len(t.Role), len(t.Secrets))
 	}
 	if _, err := window.CompileNodes(t.Metrics); err != nil {
 		return window.InField(err, "metrics")
@@ -81,7 +81,7 @@ func (t *Token) AppendBinary(b []byte) []byte {
 	return b
 }
 
-// ParseToken reads what AppendBinary wrote, and nothing behind it.
+// ParseToken decodes the output of AppendBinary. It rejects trailing bytes.
 func ParseToken(b []byte) (Token, error) {
 	r := binread.Reader{Rest: b}
 	t := readToken(&r)
@@ -110,11 +110,11 @@ func readToken(r *binread.Reader) (t Token) {
 	return t
 }
 
-// tokenList is sorted by name. It is replaced, never written to.
+// tokenList is sorted by name. It is replaced, never modified.
 type tokenList []Token
 
-// withToken returns the list with a token in place of the one of its name. One without
-// secrets is none. Beyond MaxTokens nothing is added.
+// withToken returns a copy of the list in which t replaces the token of the same name. If t has no
+// secrets, that token is removed. Nothing is added beyond MaxTokens.
 func (l tokenList) withToken(t *Token) tokenList {
 	next := slices.DeleteFunc(slices.Clone(l), func(o Token) bool { return o.Name == t.Name })
 	if len(t.Secrets) == 0 || len(next) >= MaxTokens {
@@ -136,7 +136,7 @@ func readTokens(r *binread.Reader) (l tokenList) {
 	for range r.Number("tokens", MaxTokens) {
 		t := readToken(r)
 		if r.Err == nil && len(l) > 0 && l[len(l)-1].Name >= t.Name {
-			r.Fail("tokens: not in order")
+			r.Fail("tokens are not sorted by name")
 		}
 		if r.Err != nil {
 			return nil
@@ -146,10 +146,10 @@ func readTokens(r *binread.Reader) (l tokenList) {
 	return l
 }
 
-// Tokens returns the tokens by name. The list is not to be written to; while none
-// changes, it is the same one.
+// Tokens returns the tokens, sorted by name. The caller must not modify the slice. The same slice
+// is returned until a token changes.
 func (db *DB) Tokens() []Token {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.live.tokens
+	return db.liveState.tokens
 }

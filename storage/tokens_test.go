@@ -62,7 +62,7 @@ func TestFlush_TokensAndFormatsDoNotWait(t *testing.T) {
 	})
 }
 
-// What is not visible does not exist: not in lists, not in errors, not beside others.
+// An invisible metric does not appear in listings, errors or merged results.
 func TestVisible_HidesMetrics(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta(`lat{a="1"}`, "n1", 10, 1), newDelta(`lat{a="2"}`, "n1", 10, 2), newDelta("salary", "n1", 10, 3))))

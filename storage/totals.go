@@ -11,23 +11,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A query over thousands of label sets would merge thousands of rows for each bucket. A
-// total is a hidden metric that holds this merge: of all metrics of a name, or of those
-// with one value of a label. Merging is exact, so totals change no result, only its cost.
+// A query over thousands of label sets would merge thousands of rows for each bucket. A total is a
+// hidden metric that stores this merge, for all metrics of a name or for those with one value of a
+// label. A grouping is the set of totals for one name and one label, or no label. Merging is exact,
+// so totals change only the cost of a query, not its result.
 //
-// Totals are not part of the replicated state. Each member chooses and numbers its own,
-// and hashes leave them out. Invariants:
+// Totals are not part of the replicated state. Each member chooses and numbers its own, and content
+// hashes omit them. Invariants:
 //
 //   - Apply appends each delta of a metric to its totals too. From there on a total is
 //     flushed, rolled up and expired by the same code as a metric.
 //   - The set of groupings changes only when a head is frozen, so a head has all deltas of
 //     a total or none.
-//   - Whatever else changes rows extends the unbuilt span of the name's groupings, in the
-//     same transaction. Queries that overlap this span read the metrics.
+//   - Any other change to rows extends the unbuilt span of the name's groupings, in the
+//     same transaction. Queries that overlap this span read the metrics instead.
 //   - The builder (totals_build.go) recomputes the rows in that span, and shortens it.
 
-// totalsPolicy says which totals a name gets. A grouping that exists is kept until it has
-// fallen to half of a ratio, so that it is not built and dropped in turns.
+// totalsPolicy decides which totals a metric name gets. Existing totals are kept until a ratio has
+// fallen to half its threshold, so that they are not repeatedly built and dropped.
 type totalsPolicy struct {
 	// setsPerValue is how many label sets a label needs for each of its values, and
 	// setsPerNode how many the nodes need on average for totals by node. With fewer, a total
@@ -35,40 +36,41 @@ type totalsPolicy struct {
 	// most: they decode every delta, where the others can use the leader's merge of a batch.
 	setsPerValue, setsPerNode int
 
-	// labels bounds the labels of a name that have totals. Each costs a merge per delta.
-	labels int
+	// maxLabels bounds the labels of a name that have totals. Each costs a merge per delta.
+	maxLabels int
 }
 
-var defaultTotalsPolicy = totalsPolicy{setsPerValue: 8, setsPerNode: 16, labels: 6}
+var defaultTotalsPolicy = totalsPolicy{setsPerValue: 8, setsPerNode: 16, maxLabels: 6}
 
-// grouping divides the metrics of a family among totals. DB.mu guards it.
+// grouping is a set of totals that partitions the metrics of one name by the value of one label.
+// DB.mu guards it.
 type grouping struct {
 	number uint32
 	family *metricFamily
-	label  string // empty if there is one total for all
+	label  string // empty if a single total covers the whole name
 	byNode bool
 
 	retired   bool
-	firstHead uint64 // serial of the first head with its deltas
+	firstHead uint64 // serial of the first head that contains deltas for these totals
 
-	totals  []*total // only appended to
+	totals  []*total // append-only
 	byValue map[string]*total
 }
 
-// total is the merge of the metrics that have one value of a grouping's label. DB.mu guards
-// what follows value.
+// total is the merge of the metrics that have one value of a grouping's label. DB.mu guards the
+// fields after value.
 type total struct {
 	metric
 	grouping *grouping
 	value    string
 
-	members []*metric       // by number; only appended to, and nil while retired
-	labels  []window.Label  // addressable, of the first member
-	varying map[string]bool // the labels whose value is not the same for all members
-	matches int             // scratch of activate
+	sourceMetrics []*metric       // included metrics, sorted by number; append-only, and nil while retired
+	labels        []window.Label  // addressableLabels of the first included metric
+	varyingLabels map[string]bool // labels whose value differs among the included metrics
+	matches       int             // scratch counter for activate
 }
 
-// byNumber returns a metric or a total, nil if there is none. DB.mu is held.
+// byNumber returns the metric or total with a number, or nil. DB.mu is held.
 func (c *catalogue) byNumber(number uint32) *metric {
 	switch {
 	case int(number) < len(c.metrics):
@@ -100,7 +102,7 @@ func (c *catalogue) newTotal(g *grouping, value string) *total {
 	return t
 }
 
-// totalOf returns the total of a label value, a new one where needed.
+// totalOf returns the total for a label value, creating it if needed.
 func (c *catalogue) totalOf(g *grouping, value string) *total {
 	if t := g.byValue[value]; t != nil {
 		return t
@@ -108,7 +110,7 @@ func (c *catalogue) totalOf(g *grouping, value string) *total {
 	return c.newTotal(g, value)
 }
 
-// addToTotals makes a new metric a member of its totals.
+// addToTotals includes a new metric in the totals of its name.
 func (c *catalogue) addToTotals(m *metric) {
 	if len(m.family.groupings) == 0 {
 		return
@@ -119,30 +121,30 @@ func (c *catalogue) addToTotals(m *metric) {
 			continue
 		}
 		t := c.totalOf(g, valueOrEmpty(labels, g.label))
-		t.addMember(m)
+		t.addSource(m)
 		for _, l := range slices.Concat(labels, t.labels) {
-			if !t.varying[l.Name] && valueOrEmpty(labels, l.Name) != valueOrEmpty(t.labels, l.Name) {
-				t.varying[l.Name] = true
+			if !t.varyingLabels[l.Name] && valueOrEmpty(labels, l.Name) != valueOrEmpty(t.labels, l.Name) {
+				t.varyingLabels[l.Name] = true
 			}
 		}
 	}
 }
 
-// addMember adds a member. The caller updates t.varying.
-func (t *total) addMember(m *metric) {
-	if len(t.members) == 0 {
-		t.labels, t.varying = addressableLabels(m.text()), make(map[string]bool)
+// addSource includes a metric in the total. The caller updates t.varyingLabels.
+func (t *total) addSource(m *metric) {
+	if len(t.sourceMetrics) == 0 {
+		t.labels, t.varyingLabels = addressableLabels(m.text()), make(map[string]bool)
 	}
-	t.members, m.totals = append(t.members, m), append(m.totals, t)
+	t.sourceMetrics, m.totals = append(t.sourceMetrics, m), append(m.totals, t)
 	t.extend(m.extent)
 }
 
-// activate gives the totals of a grouping their members, so that they receive deltas. DB.mu
-// is held, so it works on the label index, and parses only one metric for each total.
+// activate assigns the family's metrics to the totals of a grouping, so that these receive deltas.
+// Because DB.mu is held, it uses the label index and parses only one metric per total.
 func (c *catalogue) activate(g *grouping) {
 	f := g.family
 	g.retired = false
-	totals := make([]*total, len(f.metrics)) // by position
+	totals := make([]*total, len(f.metrics)) // total of each metric, by position in f.metrics
 	if index := f.labels[g.label]; index != nil {
 		for n, positions := range index.postings {
 			t := c.totalOf(g, index.values[n])
@@ -155,9 +157,9 @@ func (c *catalogue) activate(g *grouping) {
 		if totals[p] == nil {
 			totals[p] = c.totalOf(g, "")
 		}
-		totals[p].addMember(m)
+		totals[p].addSource(m)
 	}
-	// A label varies in a total unless its members all have one value, or all have none.
+	// A label varies in a total unless all its metrics have the same value, or all lack the label.
 	var found []*total
 	for label, index := range f.labels {
 		for _, positions := range index.postings {
@@ -168,8 +170,8 @@ func (c *catalogue) activate(g *grouping) {
 				totals[p].matches++
 			}
 			for _, t := range found {
-				if t.matches < len(t.members) {
-					t.varying[label] = true
+				if t.matches < len(t.sourceMetrics) {
+					t.varyingLabels[label] = true
 				}
 				t.matches = 0
 			}
@@ -182,14 +184,14 @@ func (c *catalogue) activate(g *grouping) {
 func (g *grouping) retire() {
 	g.retired = true
 	for _, t := range g.totals {
-		for _, m := range t.members {
+		for _, m := range t.sourceMetrics {
 			m.totals = slices.DeleteFunc(m.totals, func(o *total) bool { return o == t })
 		}
-		t.members, t.labels, t.varying = nil, nil, nil
+		t.sourceMetrics, t.labels, t.varyingLabels = nil, nil, nil
 	}
 }
 
-// requestTotalsPlan asks for the totals of a family to be planned again.
+// requestTotalsPlan queues a family so that its totals are planned again.
 func (c *catalogue) requestTotalsPlan(f *metricFamily) {
 	if !f.needsTotalsPlan && f.labels != nil && !strings.HasPrefix(f.name, rows.ShadowMark) {
 		f.needsTotalsPlan, c.familiesToPlan = true, append(c.familiesToPlan, f)
@@ -218,10 +220,10 @@ func (db *DB) planTotals() (changed []*grouping) {
 		changed, f.needsTotalsPlan = append(changed, p.changed...), false
 	}
 	for _, g := range changed {
-		g.firstHead = db.current.serial + 1
+		g.firstHead = db.currentHead.serial + 1
 	}
 	c.familiesToPlan = nil
-	db.live.groupings, db.live.totals = uint32(len(c.groupings)), uint32(len(c.totals))
+	db.liveState.groupings, db.liveState.totals = uint32(len(c.groupings)), uint32(len(c.totals))
 	return changed
 }
 
@@ -233,8 +235,8 @@ type totalsPlanner struct {
 	changed []*grouping
 
 	// Label sets that were only reported have no rows to merge, so the ratios leave them out.
-	hasValues []bool // by position
-	labelSets int    // that are valued
+	hasValues []bool // indexed by position in family.metrics
+	labelSets int    // number of label sets that have values
 }
 
 func (p *totalsPlanner) countLabelSets() {
@@ -246,7 +248,8 @@ func (p *totalsPlanner) countLabelSets() {
 	}
 }
 
-// countValues returns how many values a label has in the valued label sets. Absence counts as one.
+// countValues returns how many distinct values a label has among the label sets with data. An
+// absent label counts as one value.
 func (p *totalsPlanner) countValues(index *labelIndex) (values int) {
 	labelled := 0
 	for _, positions := range index.postings {
@@ -266,8 +269,8 @@ func (p *totalsPlanner) countValues(index *labelIndex) (values int) {
 	return values
 }
 
-// find returns a grouping of the family, nil if it never had it.
-func (p *totalsPlanner) find(label string, byNode bool) *grouping {
+// findGrouping returns the family's grouping for a label, or nil if it never existed.
+func (p *totalsPlanner) findGrouping(label string, byNode bool) *grouping {
 	for _, g := range p.family.groupings {
 		if g.label == label && g.byNode == byNode {
 			return g
@@ -276,9 +279,9 @@ func (p *totalsPlanner) find(label string, byNode bool) *grouping {
 	return nil
 }
 
-// setActive activates or retires a grouping, unless it is so already.
+// setActive activates or retires a grouping, unless it already is in that state.
 func (p *totalsPlanner) setActive(label string, byNode, active bool) {
-	g := p.find(label, byNode)
+	g := p.findGrouping(label, byNode)
 	switch {
 	case active == (g != nil && !g.retired):
 		return
@@ -293,10 +296,11 @@ func (p *totalsPlanner) setActive(label string, byNode, active bool) {
 	p.changed = append(p.changed, g)
 }
 
-// planName gives the name one total, with node rows if these are much fewer than its metrics'.
+// planName gives the name one overall total. The total gets node rows if it needs far fewer of them
+// than its metrics do.
 func (p *totalsPlanner) planName() {
 	series := p.family.series
-	if g := p.find("", true); g != nil && !g.retired {
+	if g := p.findGrouping("", true); g != nil && !g.retired {
 		series *= 2
 	}
 	byNode := series >= p.setsPerNode*p.family.nodeCount
@@ -304,8 +308,9 @@ func (p *totalsPlanner) planName() {
 	p.setActive("", false, !byNode)
 }
 
-// planLabels chooses among the labels with few values. Those with more come first, because
-// their totals also serve every label that they determine, as a job does its namespace.
+// planLabels chooses the labels that get totals, among those with few values. Labels with more
+// values come first, because their totals also serve every label that they determine, as a job
+// determines its namespace.
 func (p *totalsPlanner) planLabels() {
 	f := p.family
 	values := make(map[string]int, len(f.labels))
@@ -327,14 +332,14 @@ func (p *totalsPlanner) planLabels() {
 	})
 	slices.SortFunc(labels, func(a, b string) int { return cmp.Or(cmp.Compare(values[b], values[a]), strings.Compare(a, b)) })
 	for _, label := range labels {
-		if len(active) < p.labels && !slices.ContainsFunc(active, func(g *grouping) bool { return g.determines(label) }) {
+		if len(active) < p.maxLabels && !slices.ContainsFunc(active, func(g *grouping) bool { return g.determines(label) }) {
 			p.setActive(label, false, true)
-			active = append(active, p.find(label, false))
+			active = append(active, p.findGrouping(label, false))
 		}
 	}
 }
 
 // determines reports whether a label has one value within each total.
 func (g *grouping) determines(label string) bool {
-	return label == g.label || !slices.ContainsFunc(g.totals, func(t *total) bool { return t.varying[label] })
+	return label == g.label || !slices.ContainsFunc(g.totals, func(t *total) bool { return t.varyingLabels[label] })
 }

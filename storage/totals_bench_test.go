@@ -12,7 +12,7 @@ func BenchmarkTotals_BuildNames(b *testing.B) {
 		b.Run(fmt.Sprint(names), func(b *testing.B) {
 			var took time.Duration
 			for range b.N {
-				db := newFleetDB(b, manual(b), ClusterFormat4, 0)
+				db := newFleetDB(b, manualFlush(b), ClusterFormat4, 0)
 				for i := range names {
 					var deltas []Delta
 					for j := range minIndexed {
@@ -31,11 +31,12 @@ func BenchmarkTotals_BuildNames(b *testing.B) {
 	}
 }
 
-// Apply and all queries wait for this long when a name of 100,000 label sets gets its totals.
+// BenchmarkTotals_Plan measures how long Apply and all queries are blocked when a name with 100,000
+// label sets gets its totals.
 func BenchmarkTotals_Plan(b *testing.B) {
 	for range b.N {
 		b.StopTimer()
-		db := newFleetDB(b, manual(b), ClusterFormat4, 0)
+		db := newFleetDB(b, manualFlush(b), ClusterFormat4, 0)
 		for i := range 100_000 {
 			db.catalogue.ensureMetric(fmt.Sprintf(`lat{__res_cluster="c%d",__res_job="s%d",__res_namespace="n%d",__res_unit="s",__res_version="v%d",env="prod",method="m%d",route="/%d",status="%d"}`,
 				i%3, i%101, i%101%10, i%7, i%5, i%499, i%11))

@@ -13,19 +13,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The builder recomputes the rows of totals in their unbuilt spans, from the rows of their
-// members in the same tier. It goes from the newest time to the oldest, because dashboards
-// ask for the present. One transaction replaces all rows that begin in a slice of time, and
-// stores the shorter span. Replacing is idempotent, so it does not matter which deltas a row
-// has received meanwhile, and a crash loses only the transaction.
+// The builder recomputes the rows of totals in their unbuilt spans, from the rows of the included
+// metrics in the same tier. It works from the newest time to the oldest, because dashboards mostly
+// query recent data. One transaction replaces all rows that begin in a slice of time, and stores
+// the shortened span. Replacing is idempotent, so deltas that a row received meanwhile do no harm,
+// and a crash loses only the current transaction.
 
 // buildsPerTick is how many transactions of the builder may run between two periodic flushes. Each reads
-// about DB.work rows, in some 0.15 s. More builds faster, and leaves less CPU to the rest.
+// about DB.rowsPerTx rows, in some 0.15 s. More builds faster, and leaves less CPU to the rest.
 const buildsPerTick = 8
 
-// buildTotals runs up to so many transactions of the builder. It stops when there is nothing
-// to build, or when the head fills up. The first transaction runs even then, or a busy member
-// would maintain totals that it can never use.
+// buildTotals runs up to the given number of builder transactions. It stops when there is nothing
+// to build, or when the head fills up. The first transaction runs even then, or a busy member would
+// maintain totals that it can never use.
 func (db *DB) buildTotals(transactions int) error {
 	for range transactions {
 		if more, err := db.buildOnce(); err != nil || !more {
@@ -52,18 +52,18 @@ func (db *DB) buildOnce() (more bool, err error) {
 	if err := db.stopReason(); err != nil {
 		return false, err
 	}
-	// During a delete or within a roll-up, the members' rows are not final.
+	// During a delete or a partial rollup, the source rows are not final.
 	s := &db.durable.state
 	busy := len(s.removals) > 0 || slices.ContainsFunc(s.rollupProgress, func(p rows.SeriesKey) bool { return p != rows.SeriesKey{} })
-	b := &totalsBuilder{flusher: newFlusher(db, db.emptyStoredHead()), members: make(map[*metric]*queryTarget)}
-	if busy || len(b.pending()) == 0 || db.diskLow() {
+	b := &totalsBuilder{flusher: newFlusher(db, db.emptyStoredHead()), sourceTargets: make(map[*metric]*queryTarget)}
+	if busy || len(b.pendingGroupings()) == 0 || db.diskLow() {
 		return false, nil
 	}
 	db.mu.Lock()
 	db.maintaining = true
 	db.mu.Unlock()
 	db.builderTxCount.Add(1)
-	err = fileops.Guard(func() error { return b.run(db.file) }) // only who has the turn replaces gen
+	err = fileops.Guard(func() error { return b.run(db.file) }) // db.file changes only under writeLock
 	db.mu.Lock()
 	db.maintaining = false
 	db.wakeApply()
@@ -71,9 +71,9 @@ func (db *DB) buildOnce() (more bool, err error) {
 	db.releaseMapped(db.file)
 	damaged := errors.As(err, new(*DamagedError)) || errors.Is(err, fileops.ErrPages)
 	switch {
-	case damaged && b.current != nil: // the commit had not begun
+	case damaged && b.current != nil: // the error occurred before the commit, so the file is intact
 		db.durable.groupings[b.current.number].corrupt = true
-		db.log.Error("totals cannot be built from a damaged row; this member needs another snapshot", "path", db.path, "error", err)
+		db.log.Error("cannot build totals from a corrupt row; this member needs a new snapshot", "path", db.path, "error", err)
 	case err != nil:
 		return false, db.fail(err)
 	}
@@ -83,15 +83,15 @@ func (db *DB) buildOnce() (more bool, err error) {
 // totalsBuilder is one transaction of the builder.
 type totalsBuilder struct {
 	*flusher
-	reader  *search // reads the transaction as a query would, and so finds missing rows
-	members map[*metric]*queryTarget
-	round   []uint32  // what is left of the last result of pending
-	current *grouping // nil once all slices are built
+	reader           *search // reads the transaction as a query would, and so detects missing rows
+	sourceTargets    map[*metric]*queryTarget
+	remainingInRound []uint32  // groupings still to be visited in the current round
+	current          *grouping // nil once all slices are built
 }
 
-// pending returns the numbers of the groupings to be built, that with the newest unbuilt time
-// first. It returns retired ones only if there are no others.
-func (b *totalsBuilder) pending() []uint32 {
+// pendingGroupings returns the numbers of the groupings to build, newest unbuilt span first. It returns
+// retired groupings only if no others are pending.
+func (b *totalsBuilder) pendingGroupings() []uint32 {
 	record := func(n uint32) *storedGrouping { return cmp.Or(b.groupings[n], &b.db.durable.groupings[n]) }
 	var active, retired []uint32
 	for n := range b.fileState.groupings {
@@ -110,16 +110,15 @@ func (b *totalsBuilder) pending() []uint32 {
 	return active
 }
 
-// next returns the grouping that gets the next slice, nil if all are built. Each pending
-// grouping gets one before any gets a second.
-func (b *totalsBuilder) next() *grouping {
-	if len(b.round) == 0 {
-		if b.round = b.pending(); len(b.round) == 0 {
+// nextGrouping returns the grouping to work on, in round-robin order, or nil if all are built.
+func (b *totalsBuilder) nextGrouping() *grouping {
+	if len(b.remainingInRound) == 0 {
+		if b.remainingInRound = b.pendingGroupings(); len(b.remainingInRound) == 0 {
 			return nil
 		}
 	}
-	number := b.round[0]
-	b.round = b.round[1:]
+	number := b.remainingInRound[0]
+	b.remainingInRound = b.remainingInRound[1:]
 	b.db.mu.RLock()
 	defer b.db.mu.RUnlock()
 	return b.db.catalogue.groupings[number]
@@ -130,15 +129,15 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 	if err != nil {
 		return err
 	}
-	// After a commit this does nothing.
+	// Rollback does nothing after a commit.
 	defer func() { _ = tx.Rollback() }()
 	b.w = newWriter(tx)
-	defer b.useTiers()()
+	defer b.beginRowWrites()()
 	b.db.mu.RLock()
 	v := &view{db: b.db, tx: tx, rows: &b.w.Reader, fileState: b.fileState, visibleState: &b.fileState, cluster: b.frozen.cluster, nodes: b.db.catalogue.nodes}
 	b.db.mu.RUnlock()
 	b.reader = &search{view: v, ctx: context.Background()}
-	for b.current = b.next(); b.current != nil; b.current = b.next() {
+	for b.current = b.nextGrouping(); b.current != nil; b.current = b.nextGrouping() {
 		if err := b.buildSlice(); err != nil {
 			return err
 		}
@@ -161,7 +160,7 @@ func (b *totalsBuilder) run(file *boltfile.File) error {
 	return nil
 }
 
-// unbuiltTotal is a total with the members that may have rows in its unbuilt span.
+// unbuiltTotal is a total with its source metrics that may have rows in the unbuilt span.
 type unbuiltTotal struct {
 	*total
 	sources []*queryTarget
@@ -177,7 +176,7 @@ func (b *totalsBuilder) buildSlice() error {
 	}
 	limit := b.db.rowsPerTx
 	for _, t := range totals {
-		limit += 8 * len(t.sources) // or seeking them would be most of the work
+		limit += 8 * len(t.sources) // otherwise seeking to each source would dominate the work
 	}
 	base, unbuilt := int64(b.tiers.Base()), record.Unbuilt
 	for length := max(record.sliceSeconds, base); ; length /= 2 {
@@ -204,8 +203,8 @@ func (b *totalsBuilder) buildSlice() error {
 	}
 }
 
-// unbuiltTotals returns the totals of the current grouping that the file has. It narrows the
-// unbuilt span to the time in which rows of them or their members begin.
+// unbuiltTotals returns the stored totals of the current grouping. It narrows the unbuilt span to
+// the time in which they or their source metrics have rows.
 func (b *totalsBuilder) unbuiltTotals(record *storedGrouping) ([]unbuiltTotal, error) {
 	wide := record.Unbuilt.Outward(b.tiers[len(b.tiers)-1].Width)
 	var totals []unbuiltTotal
@@ -215,7 +214,7 @@ func (b *totalsBuilder) unbuiltTotals(record *storedGrouping) ([]unbuiltTotal, e
 	for _, t := range b.current.totals {
 		if b.fileState.hasRecord(t.number) {
 			totals, used = append(totals, unbuiltTotal{total: t}), enclosingSpan(used, t.extent)
-			members = append(members, slices.DeleteFunc(slices.Clone(t.members), func(m *metric) bool { return !m.extent.Overlaps(wide) }))
+			members = append(members, slices.DeleteFunc(slices.Clone(t.sourceMetrics), func(m *metric) bool { return !m.extent.Overlaps(wide) }))
 		}
 	}
 	b.db.mu.RUnlock()
@@ -230,24 +229,24 @@ func (b *totalsBuilder) unbuiltTotals(record *storedGrouping) ([]unbuiltTotal, e
 			}
 		}
 		for _, m := range members[i] {
-			if b.members[m] == nil {
-				if b.members[m], err = b.reader.view.target(m); err != nil {
+			if b.sourceTargets[m] == nil {
+				if b.sourceTargets[m], err = b.reader.view.target(m); err != nil {
 					return nil, err
 				}
 			}
-			totals[i].sources = append(totals[i].sources, b.members[m])
+			totals[i].sources = append(totals[i].sources, b.sourceTargets[m])
 		}
 		b.reader.rows += 1 + len(members[i])
 	}
-	// At least a second stays: a wide row may reach into the span from outside.
+	// Keep at least one second, because a wide bucket that starts earlier may overlap the span.
 	u := &record.Unbuilt
 	u.To = max(min(u.To, used.To), u.From+1)
 	u.From = min(max(u.From, used.From), u.To-1)
 	return totals, nil
 }
 
-// runsOf returns, by tier, the buckets that belong to a slice: those that begin in it, and
-// with the oldest slice of a span those that reach into it. A run may be empty.
+// runsOf returns, per tier, the buckets that begin in a slice of time. The oldest slice also gets
+// the buckets that begin earlier and overlap it. A run may be empty.
 func (b *totalsBuilder) runsOf(slice window.Span, oldest int64) []window.Run {
 	runs, dropped := make([]window.Run, len(b.tiers)), b.fileState.dropCutoffs(true)
 	for tier, t := range b.tiers {
@@ -269,7 +268,7 @@ func (b *totalsBuilder) eachRow(t *queryTarget, run window.Run, fn func(bucketSo
 	return b.reader.eachTargetSource(fn)
 }
 
-// storedTarget returns a total as the transaction has left it so far.
+// storedTarget returns a total with its catalogue record as modified by this transaction.
 func (b *totalsBuilder) storedTarget(t *total) (*queryTarget, error) {
 	row, err := b.metricRow(&t.metric)
 	if err != nil {
@@ -309,7 +308,7 @@ func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limi
 	return n, nil
 }
 
-// nodesOf appends the nodes of the fleet row that the reader is at.
+// nodesOf appends the nodes of the fleet row in src to dst.
 func (b *totalsBuilder) nodesOf(dst []uint32, src bucketSource) ([]uint32, error) {
 	dst, err := rows.AppendNumbers(dst, src.row.Set, b.fileState.nodes)
 	if err != nil {
@@ -318,11 +317,11 @@ func (b *totalsBuilder) nodesOf(dst []uint32, src bucketSource) ([]uint32, error
 	return dst, nil
 }
 
-// totalBucket is the rows of a total's members in one bucket.
+// totalBucket holds the rows of a total's source metrics in one bucket.
 type totalBucket struct {
 	fleets [][]byte
-	nodes  []uint32 // in any order, with repetitions
-	rows   []delta  // of nodes, if the total has such
+	nodes  []uint32 // unsorted, with duplicates
+	rows   []delta  // node rows, if the total has any
 }
 
 // rebuild replaces the rows of a total in one run.
@@ -349,13 +348,14 @@ func (b *totalsBuilder) rebuild(t unbuiltTotal, tier int, run window.Run) error 
 	return nil
 }
 
-// readMemberRows reads the rows of a total's members, those of nodes from a time on.
+// readMemberRows reads the fleet rows of a total's source metrics in a run, and their node rows
+// from nodesFrom on.
 func (b *totalsBuilder) readMemberRows(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalBucket, error) {
 	buckets := make(map[int64]*totalBucket)
 	add := func(src bucketSource) (err error) {
 		m := b.reader.queryTarget
 		if coarsenedTo(m.row.Coarsened, src.Start) > src.tier {
-			return nil // left over, and read by no query
+			return nil // a stale row in a coarsened span, which no query reads
 		}
 		into := buckets[src.Start]
 		if into == nil {
@@ -388,7 +388,7 @@ func (b *totalsBuilder) readMemberRows(t unbuiltTotal, run window.Run, nodesFrom
 	return buckets, nil
 }
 
-// deleteRows deletes the rows of a total in a run, those of nodes from a time on.
+// deleteRows deletes a total's fleet rows in a run, and its node rows from nodesFrom on.
 func (b *totalsBuilder) deleteRows(t *total, tier int, run window.Run, nodesFrom int64) error {
 	stored, err := b.storedTarget(t)
 	if err != nil {
@@ -429,12 +429,12 @@ func (b *totalsBuilder) writeBucket(m *metric, tier int, start int64, from *tota
 		}
 		b.nodeRows(tier).Put(rows.Key{Start: start, Metric: m.number, Node: node}, b.merged)
 	}
-	if err := b.merge(&b.fleet, from.fleets...); err != nil {
+	if err := b.merge(&b.fleetSketch, from.fleets...); err != nil {
 		return b.rowError(tier, m, allNodes, start, err)
 	}
-	b.set.Reset()
+	b.nodeSet.Reset()
 	for _, node := range from.nodes {
-		b.set.Add(node)
+		b.nodeSet.Add(node)
 	}
 	return b.putFleet(tier, m, start)
 }

@@ -15,15 +15,15 @@ import (
 
 // The builder reads old pages that no flush would touch, and does so again after a restart.
 func TestTotals_DamagedPageDoesNotStopTheMember(t *testing.T) {
-	path := streamTo(t, newFleetDB(t, manual(t), ClusterFormat4, 300).DB)
+	path := streamTo(t, newFleetDB(t, manualFlush(t), ClusterFormat4, 300).DB)
 	file, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	key := rows.Key{Start: 2500}.Append(nil)[:8] // of its blocks
+	key := rows.Key{Start: 2500}.Append(nil)[:8] // key prefix of that bucket's blocks
 	for _, at := range pagesIn(t, file, flagLeaf) {
 		if bytes.Contains(file[at:at+boltfile.PageSize], key) {
-			file[at] ^= 1 // the number of the page
+			file[at] ^= 1 // corrupt the page ID
 		}
 	}
 	if err := os.WriteFile(path, file, 0o600); err != nil {
@@ -33,7 +33,7 @@ func TestTotals_DamagedPageDoesNotStopTheMember(t *testing.T) {
 	if err := db.buildTotals(100); err != nil || db.Stats().UnbuiltTotals == 0 {
 		t.Errorf("buildTotals: %v, %d groupings left, want no error and some left", err, db.Stats().UnbuiltTotals)
 	}
-	if _, err := db.Query(ctx, ask(t, window.Query{Metric: `lat{env="prod",job="s0",route="/0",status="0"}`, Span: spanOf(0, 10)})); err != nil {
+	if _, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: `lat{env="prod",job="s0",route="/0",status="0"}`, Span: spanOf(0, 10)})); err != nil {
 		t.Errorf("Query of undamaged rows: %v", err)
 	}
 }
@@ -52,25 +52,25 @@ func TestRollUp_DoesNotHideALostRow(t *testing.T) {
 		{"last row of a total", rows.FirstTotal + 1, 2, 10, `lat{route="/0",*}`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			before := newFleetDB(t, manual(t), ClusterFormat4, c.buckets)
+			before := newFleetDB(t, manualFlush(t), ClusterFormat4, c.buckets)
 			mustBuild(t, before.DB)
 			q := window.Query{Metric: c.selector, Span: spanOf(0, 60)}
 			want := mustQuery(t, before.DB, q).Count()
 			path := streamTo(t, before.DB)
 			editRow(t, path, rows.Key{Start: c.lost, Metric: c.metric, Node: allNodes}, nil)
-			db := mustOpen(t, path, manual(t))
+			db := mustOpen(t, path, manualFlush(t))
 			index, _ := db.Applied()
 			mustApply(t, db, &Entry{Index: index + 1, Term: 1, ClockMs: 100_000, Kind: KindTick})
 			mustFlush(t, db)
-			if a, err := db.Query(ctx, ask(t, q)); !errors.As(err, new(*DamagedError)) && (err != nil || a.Count() != want) {
+			if a, err := db.Query(ctx, checkedQuery(t, q)); !errors.As(err, new(*DamagedError)) && (err != nil || a.Count() != want) {
 				t.Errorf("Query counts %d values, %v, want %d or a damaged row", a.Count(), err, want)
 			}
 		})
 	}
 }
 
-func TestTotals_DeleteSparesTheTimeWithoutTheMetric(t *testing.T) {
-	db := newFleetDB(t, manual(t), ClusterFormat4, 6)
+func TestTotals_DeleteInvalidatesOnlyTheMetricsExtent(t *testing.T) {
+	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 6)
 	const stray = `lat{__res_job="s0",env="prod",route="/1",status="typo"}`
 	db.add(newDelta(stray, "s0-0", 0, 1))
 	mustFlush(t, db.DB)
@@ -81,9 +81,9 @@ func TestTotals_DeleteSparesTheTimeWithoutTheMetric(t *testing.T) {
 	}
 }
 
-func TestTotals_AreBuiltAfterTheClockWasPutBack(t *testing.T) {
-	db := newFleetDB(t, manual(t), ClusterFormat4, 2)
-	for i := range int64(40) { // too much to roll up beside a head
+func TestTotals_AreBuiltAfterClockRewind(t *testing.T) {
+	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 2)
+	for i := range int64(40) { // too much to roll up in the flush's own transaction
 		db.add(fleetDeltas(20 + 10*i)...)
 	}
 	mustFlush(t, db.DB)
@@ -97,8 +97,8 @@ func TestTotals_AreBuiltAfterTheClockWasPutBack(t *testing.T) {
 	mustBuild(t, db.DB)
 }
 
-func TestTotals_LabelWithoutShortNameIsNoGrouping(t *testing.T) {
-	db := newFleetDB(t, manual(t), ClusterFormat4, 0)
+func TestTotals_SkipLabelWithoutShortName(t *testing.T) {
+	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 0)
 	add := func(i int) {
 		m, err := window.ParseMetric(fmt.Sprintf(`lat{__res_="%d",id="%d"}`, i%2, i))
 		if err != nil {
@@ -120,12 +120,12 @@ func TestTotals_LabelWithoutShortNameIsNoGrouping(t *testing.T) {
 
 func TestTotals_AreBuiltUnderLoadButNotOnAFullDisk(t *testing.T) {
 	low := true
-	o := manual(t)
+	o := manualFlush(t)
 	o.FlushEvery, o.DiskLow = time.Hour, func() bool { return low }
 	db := newFleetDB(t, o, ClusterFormat4, 1)
 	db.add(fleetDeltas(10)...)
 	db.mu.Lock()
-	db.headLimit = db.current.bytes // crowded
+	db.headLimit = db.currentHead.bytes // the head now counts as filling up
 	db.mu.Unlock()
 	if err := db.buildTotals(buildsPerTick); err != nil || db.Stats().UnbuiltTotals != 4 {
 		t.Errorf("buildTotals on a full disk: %v, %d groupings left, want all 4", err, db.Stats().UnbuiltTotals)

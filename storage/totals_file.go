@@ -15,8 +15,8 @@ import (
 // storedGrouping is the record of a grouping in the file, with the state of its builder.
 type storedGrouping struct {
 	rows.Grouping
-	sliceSeconds int64 // to be built next; 0 before the first slice
-	corrupt      bool  // the builder has met a damaged row, and has given up
+	sliceSeconds int64 // length of the next time slice to build; 0 before the first
+	corrupt      bool  // the builder stopped at a corrupt row
 }
 
 func readGrouping(tx *bbolt.Tx, number uint32) (rows.Grouping, error) {
@@ -62,7 +62,8 @@ func (s *state) metricNumbers(yield func(uint32) bool) {
 	}
 }
 
-// readTotals adds the groupings and totals of the file to the catalogue, which has its metrics.
+// readTotals adds the stored groupings and totals to the catalogue, which must already contain the
+// metrics.
 func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 	c := l.catalogue
 	for n := range l.state.groupings {
@@ -72,7 +73,7 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 		}
 		f := c.families[record.Name]
 		if f == nil || f.labels == nil || record.Label != "" && f.labels[record.Label] == nil {
-			return newDamagedError(rows.TableGroupings, fmt.Sprint("grouping ", n), fmt.Errorf("no metrics %q with the label %q", record.Name, record.Label))
+			return newDamagedError(rows.TableGroupings, fmt.Sprint("grouping ", n), fmt.Errorf("catalogue has no metrics named %q with the label %q", record.Name, record.Label))
 		}
 		c.newGrouping(f, record.Label, record.ByNode)
 		l.groupings = append(l.groupings, storedGrouping{Grouping: record})
@@ -83,7 +84,7 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 			return err
 		}
 		if row.Grouping >= l.state.groupings || c.groupings[row.Grouping].byValue[row.Value] != nil || len(row.Ends) != len(l.cluster.Tiers) {
-			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("of an unknown grouping, listed twice, or with other tiers"))
+			return newDamagedError(rows.TableTotals, fmt.Sprint("total ", n), errors.New("total has an unknown grouping, is listed twice, or has the wrong number of tiers"))
 		}
 		c.newTotal(c.groupings[row.Grouping], row.Value)
 	}
@@ -98,7 +99,7 @@ func (l *loadedFile) readTotals(tx *bbolt.Tx) error {
 	return nil
 }
 
-// totalRow returns the ends of a total in the file, as the row of a metric without counters.
+// totalRow returns the stored record of a total as a MetricRow in which only Ends is set.
 func (f *flusher) totalRow(t *total) (*rows.MetricRow, error) {
 	if !f.db.durable.state.hasRecord(t.number) {
 		return &rows.MetricRow{Ends: make([]rows.Ends, len(f.tiers))}, nil
@@ -107,7 +108,7 @@ func (f *flusher) totalRow(t *total) (*rows.MetricRow, error) {
 	return &row, err
 }
 
-// grouping returns the record of a grouping as it is to be stored.
+// grouping returns the record that this transaction will store for a grouping.
 func (f *flusher) grouping(g *grouping) *storedGrouping {
 	if f.groupings[g.number] == nil {
 		record := storedGrouping{Grouping: rows.Grouping{Name: g.family.name, Label: g.label, ByNode: g.byNode}}
@@ -119,11 +120,11 @@ func (f *flusher) grouping(g *grouping) *storedGrouping {
 	return f.groupings[g.number]
 }
 
-// beginTotals notes the totals and groupings that the head has added or changed.
+// beginTotals prepares the records of the totals and groupings that the head has added or changed.
 func (f *flusher) beginTotals() error {
 	for _, g := range f.frozen.groupings {
 		record := f.grouping(g)
-		record.Retired, record.Unbuilt = g.retired, allTime // only a freeze changes g.retired
+		record.Retired, record.Unbuilt = g.retired, allTime // safe without DB.mu: only freezeHead changes g.retired
 	}
 	for n := f.fileState.totals; n < f.newState.totals; n++ {
 		if _, err := f.metricRow(f.db.metricByNumber(rows.FirstTotal + n)); err != nil {
@@ -156,7 +157,7 @@ func (f *flusher) invalidateTotals(number uint32, r *removal) error {
 	return nil
 }
 
-// enclosingSpan returns the smallest span that holds two others.
+// enclosingSpan returns the smallest span that contains a and b.
 func enclosingSpan(a, b window.Span) window.Span {
 	switch {
 	case a.Empty():
@@ -173,7 +174,7 @@ func (f *flusher) writeGroupings() {
 	}
 }
 
-// commitGroupings takes over the records that a transaction has committed. turn is held.
+// commitGroupings updates the cached grouping records after a commit. writeLock is held.
 func (db *DB) commitGroupings(changed map[uint32]*storedGrouping) {
 	d := &db.durable
 	d.groupings = append(d.groupings, make([]storedGrouping, int(d.state.groupings)-len(d.groupings))...)

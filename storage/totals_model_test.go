@@ -12,7 +12,7 @@ import (
 )
 
 // eagerTotals gives the few label sets of a test every kind of total.
-var eagerTotals = totalsPolicy{setsPerValue: 2, setsPerNode: 2, labels: 2}
+var eagerTotals = totalsPolicy{setsPerValue: 2, setsPerNode: 2, maxLabels: 2}
 
 // genLabelSet draws label sets of m that arrive over time, so that labels gain and lose
 // their totals.
@@ -25,7 +25,7 @@ var genOpenSelector = rapid.SampledFrom([]string{
 	"m{*}", "m{*}", "m{*}", `m{a="1",*}`, `m{a=~".*"}`, `m{a=~"1|2"}`, `m{b!~"x"}`, `m{b="x",c="",*}`, `m{a!="1",b=~"x|y"}`, `m{job!="x"}`, `m{__res_job="x",*}`,
 })
 
-// build runs the builder of totals for a part of its work, or for all of it.
+// build runs the totals builder, partly or to completion.
 func (m *tierMachine) build() {
 	m.db.rowsPerTx = rapid.SampledFrom([]int{0, 3, 1 << 16, 1 << 16}).Draw(m.t, "work")
 	if err := m.db.buildTotals(rapid.SampledFrom([]int{1, 5, 30}).Draw(m.t, "transactions")); err != nil {
@@ -39,10 +39,10 @@ func (m *tierMachine) verify() {
 	}
 }
 
-// The model of the tiers, on one name with enough label sets for totals. They are built, in
-// part or in whole, among late data, deletes, quarantines, changes of retention, crashes and
-// installs, and no answer, row or hash shows them.
-func TestTotals_NeverChangeAnAnswer(t *testing.T) {
+// This runs the tier model on one name with enough label sets for totals. They are partly or fully
+// built amid late data, deletes, quarantines, retention changes, crashes and installs, and must not
+// change any result, row or hash.
+func TestTotals_NeverChangeResults(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "check")

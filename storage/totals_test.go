@@ -32,8 +32,8 @@ func fleetDeltas(start int64) (deltas []Delta) {
 	return deltas
 }
 
-// newFleetDB returns a store with so many buckets of the fleet, flushed. At ClusterFormat4 it
-// has totals that are not built yet.
+// newFleetDB returns a flushed store with the given number of buckets of fleetDeltas. At
+// ClusterFormat4 it has totals that are not built yet.
 func newFleetDB(t testing.TB, o Options, format ClusterFormat, buckets int64) variantsDB {
 	db := variantsDB{mustOpen(t, filepath.Join(t.TempDir(), "state.db"), o), t}
 	cluster := testCluster()
@@ -56,12 +56,12 @@ func mustBuild(t testing.TB, db *DB) {
 // withoutTotals is a context whose queries read every metric.
 var withoutTotals = Visible(ctx, func(window.Metric) bool { return true })
 
-// rowsRead returns how many rows a query merges, after it has compared the answer with that
-// from the metrics.
+// rowsRead returns how many rows a query merges. It first checks that the result is the same
+// without totals.
 func rowsRead(ctx context.Context, t *testing.T, db *DB, q window.Query) int {
 	t.Helper()
-	got, err := db.Query(ctx, ask(t, q))
-	want, wantErr := db.Query(withoutTotals, ask(t, q))
+	got, err := db.Query(ctx, checkedQuery(t, q))
+	want, wantErr := db.Query(withoutTotals, checkedQuery(t, q))
 	read := got.BucketsMerged
 	if got.BucketsMerged, want.BucketsMerged = 0, 0; err != nil || wantErr != nil || !reflect.DeepEqual(got, want) {
 		t.Fatalf("Query(%+v) = %+v, %v; without totals %+v, %v", q, got, err, want, wantErr)
@@ -70,13 +70,13 @@ func rowsRead(ctx context.Context, t *testing.T, db *DB, q window.Query) int {
 }
 
 func TestTotals_CoverTheUsualPanels(t *testing.T) {
-	db := newFleetDB(t, manual(t), ClusterFormat4, 1)
+	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 1)
 	mustBuild(t, db.DB)
 	db.add(fleetDeltas(10)...) // stays in the head
 	byName := VisibleNames(ctx, func(name string) bool { return name == "lat" })
 	for _, c := range []struct {
 		q    window.Query
-		rows int // for each bucket
+		rows int // rows read per bucket
 	}{
 		{window.Query{Metric: "lat{*}"}, 1},
 		{window.Query{Metric: `lat{env="prod",route=~".*",status!="9"}`}, 1},
@@ -88,7 +88,7 @@ func TestTotals_CoverTheUsualPanels(t *testing.T) {
 		{window.Query{Metric: `lat{__res_job="s1",*}`}, 1},
 		{window.Query{Metric: `lat{env="prod",route=~"/[123]"}`, GroupBy: []string{"route"}}, 3},
 		{window.Query{Metric: `lat{status!="0"}`}, 3},
-		// No total covers these.
+		// No total covers these queries.
 		{window.Query{Metric: `lat{job="s1",*}`, GroupBy: []string{"route"}}, 32},
 		{window.Query{Metric: `lat{route="/1",status!="0"}`}, 6},
 		{window.Query{Metric: `lat{route="/1",*}`, Nodes: []string{"s1-0"}}, 4},
@@ -102,11 +102,11 @@ func TestTotals_CoverTheUsualPanels(t *testing.T) {
 		}
 	}
 	hidden := VisibleNames(ctx, func(name string) bool { return name != "lat" })
-	if _, err := db.Query(hidden, ask(t, window.Query{Metric: "lat{*}"})); !errors.Is(err, window.ErrUnknownMetric) {
+	if _, err := db.Query(hidden, checkedQuery(t, window.Query{Metric: "lat{*}"})); !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("Query of a hidden name: %v, want an unknown metric", err)
 	}
 	part := Visible(ctx, func(m window.Metric) bool { return strings.Contains(string(m), `status="0"`) })
-	if a, err := db.Query(part, ask(t, window.Query{Metric: "lat{*}"})); err != nil || a.Count() != fleetSets {
+	if a, err := db.Query(part, checkedQuery(t, window.Query{Metric: "lat{*}"})); err != nil || a.Count() != fleetSets {
 		t.Errorf("Query of a quarter of the label sets counts %d values, %v, want %d", a.Count(), err, fleetSets)
 	}
 }
@@ -114,7 +114,7 @@ func TestTotals_CoverTheUsualPanels(t *testing.T) {
 // Members of earlier formats reject a snapshot with totals.
 func TestTotals_AreBuiltInTheBackgroundFromFormat4On(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := manual(t)
+		o := manualFlush(t)
 		o.FlushEvery = time.Second
 		db := newFleetDB(t, o, ClusterFormat3, 3)
 		all := window.Query{Metric: "lat{*}"}
@@ -134,10 +134,10 @@ func TestTotals_AreBuiltInTheBackgroundFromFormat4On(t *testing.T) {
 	})
 }
 
-// A crash after any transaction of the builder leaves a sound file, and the work goes on from
-// the newest time that was left.
+// A crash after any builder transaction leaves a valid file, and building resumes at the newest
+// unbuilt time.
 func TestTotals_BuilderSurvivesCrashes(t *testing.T) {
-	db := newFleetDB(t, manual(t), ClusterFormat4, 4)
+	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 4)
 	newest, all := window.Query{Metric: "lat{*}", Span: spanOf(30, 40), ByNode: true}, window.Query{Metric: "lat{*}", ByNode: true}
 	newestFirst := false
 	for crashes := 0; db.Stats().UnbuiltTotals > 0; crashes++ {
@@ -150,7 +150,7 @@ func TestTotals_BuilderSurvivesCrashes(t *testing.T) {
 		if _, err := VerifyFile(path); errors.Join(err, db.Kill()) != nil {
 			t.Fatalf("VerifyFile after %d crashes: %v", crashes, err)
 		}
-		db.DB = mustOpen(t, path, manual(t))
+		db.DB = mustOpen(t, path, manualFlush(t))
 		newestFirst = newestFirst || rowsRead(ctx, t, db.DB, newest) == 4 && rowsRead(ctx, t, db.DB, all) > 16
 	}
 	if n := rowsRead(ctx, t, db.DB, all); n != 16 || !newestFirst {
@@ -159,7 +159,7 @@ func TestTotals_BuilderSurvivesCrashes(t *testing.T) {
 }
 
 func TestTotals_DeleteRebuildsOnlyItsTime(t *testing.T) {
-	db := newFleetDB(t, manual(t), ClusterFormat4, 6)
+	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 6)
 	mustBuild(t, db.DB)
 	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: `lat{env="prod",route="/1",status="1"}`, Nodes: []string{"s0-1"}, Span: spanOf(0, 10)}})
 	deleted, other := window.Query{Metric: "lat{*}", Span: spanOf(0, 10)}, window.Query{Metric: "lat{*}", Span: spanOf(50, 60)}
@@ -172,8 +172,8 @@ func TestTotals_DeleteRebuildsOnlyItsTime(t *testing.T) {
 	}
 }
 
-func TestTotals_LabelWithManyValuesLosesThem(t *testing.T) {
-	db := newFleetDB(t, manual(t), ClusterFormat4, 1)
+func TestTotals_AreRetiredForALabelWithManyValues(t *testing.T) {
+	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 1)
 	mustBuild(t, db.DB)
 	for i := range 30 {
 		db.add(newDelta(fmt.Sprintf(`lat{__res_job="s0",env="prod",route="/user/%d",status="0"}`, i), "s0-0", 0, 1))
@@ -198,7 +198,7 @@ func TestTotals_LabelWithManyValuesLosesThem(t *testing.T) {
 
 // totalsFixture returns the path of a closed file with totals in two tiers.
 func totalsFixture(t testing.TB) string {
-	db := newFleetDB(t, manual(t), ClusterFormat4, 2)
+	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 2)
 	index, _ := db.Applied()
 	mustApply(t, db.DB, &Entry{Index: index + 1, Term: 1, ClockMs: 100_000, Kind: KindTick})
 	mustFlush(t, db.DB)
@@ -214,23 +214,23 @@ func TestVerify_ComparesTotalsWithTheirMetrics(t *testing.T) {
 	}
 }
 
-// A total that lacked a lost row would give a wrong answer, where the metric gives an error.
+// A total built without a lost row would give a wrong result, where the metric gives an error.
 func TestTotals_AreNotBuiltFromDamagedRows(t *testing.T) {
-	path := streamTo(t, newFleetDB(t, manual(t), ClusterFormat4, 3).DB)
+	path := streamTo(t, newFleetDB(t, manualFlush(t), ClusterFormat4, 3).DB)
 	edit(t, path, rows.RecentTable(window.TenSeconds), rows.Key{Start: 10, Metric: 5}.Append(nil), removeValue)
-	db := mustOpen(t, path, manual(t))
+	db := mustOpen(t, path, manualFlush(t))
 	if err := db.buildTotals(100); err != nil || db.Stats().UnbuiltTotals != 4 {
 		t.Errorf("buildTotals: %v, %d groupings left, want all 4", err, db.Stats().UnbuiltTotals)
 	}
-	if _, err := db.Query(ctx, ask(t, window.Query{Metric: "lat{*}"})); !errors.As(err, new(*DamagedError)) {
+	if _, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: "lat{*}"})); !errors.As(err, new(*DamagedError)) {
 		t.Errorf("Query = %v, want a damaged row", err)
 	}
 }
 
 // Queries see whole entries while totals are planned, built, flushed and invalidated.
-func TestTotals_AreOneStateUnderLoad(t *testing.T) {
+func TestTotals_AreConsistentUnderLoad(t *testing.T) {
 	t.Parallel()
-	db := newFleetDB(t, manual(t), ClusterFormat4, 1)
+	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 1)
 	const entries = 40
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
@@ -251,10 +251,10 @@ func TestTotals_AreOneStateUnderLoad(t *testing.T) {
 	}
 	repeat(func() error { return errors.Join(db.Flush(ctx), db.buildTotals(1)) })
 	for _, q := range []window.Query{{Metric: "lat{*}"}, {Metric: "lat{*}", ByNode: true}, {Metric: "lat{*}", GroupBy: []string{"route"}}} {
-		q = ask(t, q)
+		q = checkedQuery(t, q)
 		repeat(func() error {
 			a, err := db.Query(ctx, q)
-			// From index 2 on, every second entry adds the fleet.
+			// From index 2 on, every second entry adds fleetDeltas.
 			if want := a.AppliedIndex / 2 * 2 * fleetSets; err == nil && a.Count() != want {
 				err = fmt.Errorf("Query(%+v) counts %d values at index %d, want %d", q, a.Count(), a.AppliedIndex, want)
 			}
@@ -268,7 +268,7 @@ func TestTotals_AreOneStateUnderLoad(t *testing.T) {
 			db.apply(Entry{Kind: KindTick})
 		}
 		db.add(fleetDeltas(i / 4 * 10)...)
-		mustQuery(t, db.DB, window.Query{Metric: "lat{*}"}) // lets the others run
+		mustQuery(t, db.DB, window.Query{Metric: "lat{*}"}) // yields to the other goroutines
 	}
 	close(stop)
 	wg.Wait()
@@ -277,7 +277,7 @@ func TestTotals_AreOneStateUnderLoad(t *testing.T) {
 func TestState_WithTotalsIsPinned(t *testing.T) {
 	s := state{groupings: 2, totals: 300}
 	s.initTiers(1)
-	// No removals, rulings, coarse spans, tokens, marks or liveness, then both numbers.
+	// The record has empty optional sections, followed by the numbers of groupings and totals.
 	const end = "0000" + "00" + "00" + "00" + "00" + "0000" + "02" + "ac02"
 	got, err := parseState(s.append(nil))
 	if text := fmt.Sprintf("%x", s.append(nil)); !strings.HasSuffix(text, end) || err != nil || got.groupings != 2 || got.totals != 300 {
@@ -287,7 +287,7 @@ func TestState_WithTotalsIsPinned(t *testing.T) {
 
 func TestTotals_AreReadyAfterTheFirstPeriodicFlush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := manual(t)
+		o := manualFlush(t)
 		o.FlushEvery, o.Stagger = 5*time.Second, 4*time.Second
 		db := newFleetDB(t, o, ClusterFormat4, 0)
 		db.add(fleetDeltas(0)...)
@@ -299,13 +299,13 @@ func TestTotals_AreReadyAfterTheFirstPeriodicFlush(t *testing.T) {
 }
 
 func TestTotals_UseTheSumsOfBatches(t *testing.T) {
-	db := newFleetDB(t, manual(t), ClusterFormat4, 1)
+	db := newFleetDB(t, manualFlush(t), ClusterFormat4, 1)
 	mustBuild(t, db.DB)
-	all := fleetDeltas(10) // two of each metric, side by side
+	all := fleetDeltas(10) // two adjacent deltas per metric
 	index, _ := db.Applied()
 	mustApply(t, db.DB, batches(index+1, 1000, batch(100, 1, 0, all[0], all[1]), batch(101, 1, 0, all[2], all[4], all[3], all[5])))
 	var summed []int
-	for i, d := range db.current.bucket(rows.FirstTotal, 10).deltas {
+	for i, d := range db.currentHead.bucket(rows.FirstTotal, 10).deltas {
 		if d.batchMerge != nil {
 			summed = append(summed, i)
 		}

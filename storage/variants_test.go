@@ -23,7 +23,7 @@ func (db variantsDB) add(deltas ...Delta) {
 	db.apply(Entry{Kind: KindBatches, Batches: []Batch{batch(int(index), 2, 0, deltas...)}})
 }
 
-func TestVariants_Rulings(t *testing.T) {
+func TestVariants_QuarantineRules(t *testing.T) {
 	db := variantsDB{newDB(t), t}
 	rule := func(metric string, release bool) {
 		db.apply(Entry{Kind: KindQuarantine, Quarantine: &Quarantine{Deletion: Deletion{Metric: metric, Span: allTime}, Release: release}})
@@ -31,7 +31,7 @@ func TestVariants_Rulings(t *testing.T) {
 	check := func(step string, values uint64, inForce int) {
 		t.Helper()
 		if got, n := mustQuery(t, db.DB, window.Query{Metric: "lat{*}"}).Count(), db.Stats().Quarantines; got != values || n != inForce {
-			t.Errorf("%s: %d values and %d rulings, want %d and %d", step, got, n, values, inForce)
+			t.Errorf("%s: %d values and %d rules, want %d and %d", step, got, n, values, inForce)
 		}
 	}
 	const cart = `lat{job="cart"}`

@@ -16,26 +16,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Report is what a check of a file found.
+// Report is the result of checking a state file.
 type Report struct {
-	// State is what the file holds; the zero value where the records that say so
-	// are damaged.
+	// State describes the file. It is the zero value if the meta records are corrupt.
 	State FlushedState
-	// Records is how many were looked at.
+	// Records is the number of records checked.
 	Records uint64
-	// Damaged are the first MaxDamaged that are not what was written, More how many
-	// there are beyond those.
+	// Damaged lists the first MaxDamaged corrupt records, and More counts the rest.
 	Damaged []*DamagedError
 	More    int
 }
 
-// MaxDamaged is how many damaged records a Report lists.
+// MaxDamaged is how many corrupt records a Report lists.
 const MaxDamaged = 100
 
-// VerifyFile reads a whole file that nobody else writes, and returns what it
-// holds. It checks the structure of the pages, every checksum, that keys name
-// something, that each bucket has the node rows which its fleet row counts, and
-// that the counters are those of the rows.
+// VerifyFile checks a whole state file, which must not be open for writing, and returns its
+// FlushedState or the first corruption. It checks the page structure, every checksum, that keys
+// refer to known metrics and nodes, that each bucket has the node rows listed in its fleet row, and
+// that the counters match the rows.
 func VerifyFile(path string) (FlushedState, error) {
 	r, err := checkFile(context.Background(), path, nil)
 	if err == nil && len(r.Damaged) > 0 {
@@ -47,9 +45,9 @@ func VerifyFile(path string) (FlushedState, error) {
 	return r.State, nil
 }
 
-// CheckFile reads a whole file that nobody writes, as VerifyFile does, and lists what is
-// damaged. progress, unless it is nil, is told now and then how many records were looked
-// at. The error is for a file that cannot be checked: ErrLocked where a process has it open.
+// CheckFile performs the checks of VerifyFile and lists the corrupt records. progress, if not nil,
+// is called periodically with the number of records checked. An error means that the file could not
+// be checked; it is ErrLocked if a process has the file open.
 func CheckFile(ctx context.Context, path string, progress func(records uint64)) (Report, error) {
 	r, err := checkFile(ctx, path, progress)
 	if err != nil {
@@ -71,12 +69,12 @@ func checkFile(ctx context.Context, path string, progress func(uint64)) (Report,
 	return v.Report, err
 }
 
-// convertOld returns the path of a converted copy if a file is of an earlier release. It
-// returns none if it has found damage, which it adds to the report.
+// convertOld returns the path of a converted copy if the file is from an earlier release. If it
+// finds corruption, it adds that to the report and returns "".
 func (v *verifier) convertOld(path string) (converted string, err error) {
 	g, err := boltfile.OpenToRead(path)
-	if err != nil || g.Check() != nil { // which closes it
-		return "", nil //nolint:nilerr // the check proper reports it
+	if err != nil || g.Check() != nil { // a failed Check closes the file
+		return "", nil //nolint:nilerr // the main check reports the error
 	}
 	defer func() { err = errors.Join(err, g.Close()) }()
 	if !hasOldLayout(g) {
@@ -85,7 +83,7 @@ func (v *verifier) convertOld(path string) (converted string, err error) {
 	c := newConversion(v.ctx, g)
 	c.onCorrupt = func(d *DamagedError) error { v.addCorrupt(d); return nil }
 	if v.progress != nil {
-		c.progress = func() { v.progress(0) } // the records are counted in the copy
+		c.progress = func() { v.progress(0) } // records are counted later, in the converted copy
 	}
 	converted, err = temporaryCopy(c)
 	var damaged *DamagedError
@@ -108,9 +106,8 @@ func (v *verifier) convertOld(path string) (converted string, err error) {
 	return "", nil
 }
 
-// Check is CheckFile for the file of a member that runs, after a flush. Queries,
-// Apply and flushes go on meanwhile, for which reason it leaves out whether each
-// page that is not used is free.
+// Check flushes and then runs CheckFile on the open file. Queries, Apply and flushes continue
+// meanwhile, so it does not check that every unused page is on the free list.
 func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report, error) {
 	if err := db.Flush(ctx); err != nil {
 		return Report{}, err
@@ -133,49 +130,51 @@ func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report,
 	return v.Report, nil
 }
 
-// verifier checks every record of a file, and what no single one can tell: that all of
-// them are there, and agree. The first that does not agree ends the second, since more
-// would follow from it.
+// verifier checks each record of a file, and also that the records are complete and consistent with
+// each other. The consistency checks stop at the first failure, because later ones would follow
+// from it.
 type verifier struct {
 	Report
 	ctx            context.Context
-	db             *DB // nil for a file that nobody has open
+	db             *DB // nil when checking a closed file
 	progress       func(uint64)
-	checkFreePages bool // nobody writes, so that pages can be checked
+	checkFreePages bool // true if the file has no writer, so its free list is stable
 	abortErr       error
-	inconsistency  *DamagedError // the first that does not agree
+	inconsistency  *DamagedError // the first failed consistency check
 
 	loadedFile
-	tx           *bbolt.Tx
-	series       map[rows.SeriesKey]*rows.Counters // of the base tier's node rows
-	metrics      map[uint32]*rows.MetricRow        // of the base tier's fleet rows
-	nodes        map[uint32]uint32                 // series by metric
-	totals       []totalCheck
-	rows         *rows.Reader
-	dropped      []int64                   // by tier: from when on it has fleet rows
-	rollupChecks []map[uint32]*rollUpCheck // by tier and metric
-	coarsened    map[uint32][]rows.Coarsened
+	tx               *bbolt.Tx
+	series           map[rows.SeriesKey]*rows.Counters // counters recomputed from the base tier's node rows
+	metrics          map[uint32]*rows.MetricRow        // counters recomputed from the base tier's fleet rows
+	nodes            map[uint32]uint32                 // number of series per metric
+	totals           []totalCheck
+	rows             *rows.Reader
+	fleetDropCutoffs []int64                   // per tier, the time from which fleet rows must exist
+	rollupChecks     []map[uint32]*rollUpCheck // indexed by tier, then keyed by metric number
+	coarsened        map[uint32][]rows.Coarsened
 
-	// of the tier at hand
+	// State of the tier being checked.
 	tier                    int
 	width                   window.Width
-	fleetCutoff, nodeCutoff int64                        // from when on it has rows
-	ends                    map[uint32]rows.Ends         // of the metrics' fleet rows
-	cursors                 map[uint32]*rows.FleetCursor // through these, beside the node rows of one span
-	fleetValues, nodeValues uint64                       // values of its fleet rows that have node rows, and of those
-	remainingNodes          []uint32                     // nodes of the bucket at hand that are still to come
-	bucketValues            uint64                       // values of its nodes so far
-	bucketKey               rows.Key                     // the bucket
-	wantBucketValues        uint64                       // values of its fleet row
+	fleetCutoff, nodeCutoff int64                // times from which fleet rows and node rows must exist
+	ends                    map[uint32]rows.Ends // first and last fleet row found per metric
+	// per metric, finds the fleet row for each bucket of node rows
+	cursors                 map[uint32]*rows.FleetCursor
+	fleetValues, nodeValues uint64   // values in the fleet rows that have node rows, and in those node rows
+	remainingNodes          []uint32 // nodes still expected in the current bucket
+	bucketValues            uint64   // values in the current bucket's node rows so far
+	bucketKey               rows.Key // key of the current bucket
+	wantBucketValues        uint64   // values in the current bucket's fleet row
 }
 
-// rollUpCheck has the values of a metric in the time for which both a tier and the next finer one have rows.
+// rollUpCheck counts a metric's values in a tier and in the next finer one, over the time for which
+// both have rows.
 type rollUpCheck struct{ coarse, fine uint64 }
 
-// progressEvery is how many records lie between two looks at the context.
+// progressEvery is the number of records between two progress reports and checks for cancellation.
 const progressEvery = 4096
 
-// countRecord counts a record.
+// countRecord counts a record, and periodically reports progress and checks for cancellation.
 func (v *verifier) countRecord() error {
 	if v.Records++; v.Records%progressEvery != 0 {
 		return nil
@@ -186,7 +185,8 @@ func (v *verifier) countRecord() error {
 	return v.checkAborted()
 }
 
-// checkAborted returns why the check has to end, and keeps it in stop.
+// checkAborted returns an error if the context is done or the DB has stopped, and stores it in
+// abortErr.
 func (v *verifier) checkAborted() error {
 	if v.abortErr = v.ctx.Err(); v.abortErr == nil && v.db != nil {
 		select {
@@ -198,13 +198,13 @@ func (v *verifier) checkAborted() error {
 	return v.abortErr
 }
 
-// metaRecords are the four that table meta always has, and the one that counts the rows of producers.
-// Like these rows, the names of nodes, and marks, they are checked when they are read.
+// metaRecords counts the four fixed records of the meta table, and the row count of the producers
+// table. Like producer rows, node IDs and marks, they are verified when the file is loaded.
 const metaRecords = 5
 
-// check fills in the report. Its error is for a file that cannot be checked.
+// check fills in the report. It returns an error only if the file cannot be checked.
 func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
-	// First of all, since nothing can be read without harm where it finds something.
+	// Check the pages first, because bbolt may crash on a corrupt one.
 	if err := boltfile.CheckPages(tx, file, v.checkFreePages, v.checkAborted); err != nil {
 		if v.abortErr == nil {
 			v.addCorrupt(newDamagedError("all", "pages", err))
@@ -214,7 +214,7 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	v.tx, v.rows = tx, &rows.Reader{Tx: tx}
 	err := fileops.Guard(func() error { return v.read(tx) })
 	if err != nil && !errors.As(err, new(*DamagedError)) && !errors.Is(err, fileops.ErrPages) {
-		return err // not a file of ours, or of another version
+		return err // not a state file, or an unsupported version
 	}
 	v.checkConsistency(func() error { return err })
 	if err == nil {
@@ -230,14 +230,15 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 	}
 	for _, d := range v.Damaged {
 		if d.Table == v.inconsistency.Table {
-			return nil // that one, most likely, or what follows from it
+			return nil // the inconsistency most likely follows from this corrupt record
 		}
 	}
-	v.addCorrupt(v.inconsistency) // every record is right by itself, and one is missing, or too many
+	v.addCorrupt(v.inconsistency) // every record is valid, but one is missing or extra
 	return nil
 }
 
-// checkConsistency notes what a check finds that no single record can tell.
+// checkConsistency runs a check across records and keeps its failure, unless an earlier one has
+// failed.
 func (v *verifier) checkConsistency(check func() error) {
 	if v.inconsistency != nil || v.abortErr != nil {
 		return
@@ -247,30 +248,30 @@ func (v *verifier) checkConsistency(check func() error) {
 	}
 }
 
-// addCorrupt adds a damaged record to the report.
+// addCorrupt adds a corrupt record to the report.
 func (v *verifier) addCorrupt(d *DamagedError) {
 	v.inconsistency = cmp.Or(v.inconsistency, d)
 	if len(v.Damaged) >= MaxDamaged {
 		v.More++
 		return
 	}
-	// What it names may lie in the mapping of the file.
+	// Copy the strings, which may point into the file's mapping.
 	v.Damaged = append(v.Damaged, newDamagedError(strings.Clone(d.Table), strings.Clone(d.Key), d.Err))
 }
 
-// checkTables checks all tables of a file whose names and state are right.
+// checkTables checks all tables of a file whose catalogue and state were loaded successfully.
 func (v *verifier) checkTables() {
 	v.checkConsistency(func() (err error) {
 		v.State, err = readFlushedState(v.tx)
 		return err
 	})
 	v.series, v.metrics, v.nodes = make(map[rows.SeriesKey]*rows.Counters), make(map[uint32]*rows.MetricRow), make(map[uint32]uint32)
-	v.dropped = v.state.dropCutoffs(true)
+	v.fleetDropCutoffs = v.state.dropCutoffs(true)
 	v.checkConsistency(v.readCoarsened)
 	v.beginTotals()
 	for tier := range v.cluster.Tiers {
 		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
-		v.fleetCutoff, v.nodeCutoff = v.dropped[tier], v.state.dropCutoffs(false)[tier]
+		v.fleetCutoff, v.nodeCutoff = v.fleetDropCutoffs[tier], v.state.dropCutoffs(false)[tier]
 		v.ends, v.cursors = make(map[uint32]rows.Ends), make(map[uint32]*rows.FleetCursor)
 		v.fleetValues, v.nodeValues, v.remainingNodes, v.bucketValues, v.wantBucketValues = 0, 0, v.remainingNodes[:0], 0, 0
 		v.eachFleetRow()
@@ -285,7 +286,7 @@ func (v *verifier) checkTables() {
 	v.checkConsistency(v.checkUnexpected)
 }
 
-// checkRecordsOnly checks each record of a file by itself.
+// checkRecordsOnly checks each record in isolation, for a file that could not be loaded.
 func (v *verifier) checkRecordsOnly() {
 	var tables []string
 	if err := fileops.Guard(func() error {
@@ -305,12 +306,12 @@ func (v *verifier) checkRecordsOnly() {
 	}
 }
 
-// endTier checks that the fleet's rows hold as many values as those of the nodes, the last
-// row of each metric, and that a tier holds as many values as the finer rows that it was
-// rolled up from.
+// endTier runs the checks for a whole tier. Fleet rows and node rows must hold the same number of
+// values, each metric's first and last row must exist, and the tier must hold as many values as the
+// finer rows it was rolled up from.
 func (v *verifier) endTier() error {
 	if v.fleetValues != v.nodeValues {
-		return newDamagedError(rows.NodeTable(v.width), "all", fmt.Errorf("rows of %d values, the fleet rows have %d", v.nodeValues, v.fleetValues))
+		return newDamagedError(rows.NodeTable(v.width), "all", fmt.Errorf("node rows hold %d values, but the fleet rows hold %d", v.nodeValues, v.fleetValues))
 	}
 	table := rows.FleetTable(v.width)
 	for n := range v.state.metricNumbers {
@@ -323,15 +324,16 @@ func (v *verifier) endTier() error {
 		}
 		// During a removal the tiers are cleaned one after the other.
 		if c := v.rollupChecks[v.tier][n]; c != nil && c.coarse != c.fine && !v.beingRemoved(n) {
-			return newDamagedError(table, fmt.Sprintf("metric %q", row.Name), fmt.Errorf("%d values, the finer tier has %d", c.coarse, c.fine))
+			return newDamagedError(table, fmt.Sprintf("metric %q", row.Name), fmt.Errorf("tier holds %d values, but the finer tier holds %d", c.coarse, c.fine))
 		}
 	}
 	return nil
 }
 
-var errEndsMissing = errors.New("its first or last rows are missing")
+var errEndsMissing = errors.New("the metric's first or last rows are missing")
 
-// endsAgree compares the ends that the record of a metric names with those of its rows from a time on.
+// endsAgree reports whether the first and last row in a metric's record match the rows found at or
+// after from.
 func endsAgree(named, found rows.Ends, from int64) bool {
 	if found.Some {
 		return named.Some && named.Last == found.Last && (named.First == found.First || named.First < from)
@@ -339,7 +341,7 @@ func endsAgree(named, found rows.Ends, from int64) bool {
 	return !named.Some || named.Last < from
 }
 
-// readCoarsened prepares the comparison of the tiers.
+// readCoarsened loads the coarsened spans, which the comparison of tiers must skip.
 func (v *verifier) readCoarsened() error {
 	for range v.cluster.Tiers {
 		v.rollupChecks = append(v.rollupChecks, make(map[uint32]*rollUpCheck))
@@ -360,7 +362,7 @@ func (v *verifier) readCoarsened() error {
 // rollUpCheckOf returns the check that compares a tier with the next finer one, nil if these do not
 // both have rows of a metric at a time.
 func (v *verifier) rollUpCheckOf(tier int, metric uint32, start int64) *rollUpCheck {
-	if tier == 0 || tier == len(v.rollupChecks) || start < v.dropped[tier-1] || start >= v.state.rolledUp[tier] || coarsenedTo(v.coarsened[metric], start) >= tier {
+	if tier == 0 || tier == len(v.rollupChecks) || start < v.fleetDropCutoffs[tier-1] || start >= v.state.rolledUp[tier] || coarsenedTo(v.coarsened[metric], start) >= tier {
 		return nil
 	}
 	c := v.rollupChecks[tier][metric]
@@ -371,14 +373,14 @@ func (v *verifier) rollUpCheckOf(tier int, metric uint32, start int64) *rollUpCh
 	return c
 }
 
-// beingRemoved reports whether rows of a metric are still to go that its counters
-// do not count any more.
+// beingRemoved reports whether a pending removal still has to delete rows that the metric's
+// counters already exclude.
 func (v *verifier) beingRemoved(metric uint32) bool {
 	return anyRemovalAffects(v.state.removals, func(n uint32) bool { return n == metric })
 }
 
-// checkRecord checks one record: with together until something does not agree, and from then on by
-// itself. Their errors are about the record of a key.
+// checkRecord checks one record. It uses together until a consistency check has failed, and alone
+// from then on. damaged wraps their errors with the record's key.
 func (v *verifier) checkRecord(damaged func(error) *DamagedError, together, alone func() error) error {
 	if err := v.countRecord(); err != nil {
 		return err
@@ -396,7 +398,7 @@ func (v *verifier) checkRecord(damaged func(error) *DamagedError, together, alon
 	return nil
 }
 
-// checkTable runs the check of one table.
+// checkTable runs the check of one table, and reports an error or panic as corrupt pages.
 func (v *verifier) checkTable(name string, check func() error) {
 	if v.abortErr != nil {
 		return
@@ -406,7 +408,7 @@ func (v *verifier) checkTable(name string, check func() error) {
 	}
 }
 
-// checkValues checks every record of a table of sealed values.
+// checkValues checks every record of a table of checksummed values.
 func (v *verifier) checkValues(table string, fn func(table string, key, value []byte) error) {
 	v.checkTable(table, func() error {
 		t := v.tx.Bucket([]byte(table))
@@ -421,7 +423,7 @@ func (v *verifier) checkValues(table string, fn func(table string, key, value []
 	})
 }
 
-// checkBlocks checks every block of a table, and its records as record does. alone may be nil.
+// checkBlocks checks every block of a table, and each record with checkRecord. alone may be nil.
 func (v *verifier) checkBlocks(table string, together, alone func(rows.Record) error) {
 	if alone == nil {
 		alone = func(rows.Record) error { return nil }
@@ -434,7 +436,7 @@ func (v *verifier) checkBlocks(table string, together, alone func(rows.Record) e
 	})
 }
 
-// eachFleetRow checks the fleet rows of the tier at hand.
+// eachFleetRow checks the fleet rows of the current tier.
 func (v *verifier) eachFleetRow() {
 	table := rows.FleetTable(v.width)
 	v.checkTable(table, func() error {

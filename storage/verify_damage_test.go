@@ -23,11 +23,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// damageFixture returns the path of a closed file with a bit of everything.
+// damageFixture returns the path of a closed file with every kind of record.
 func damageFixture(t testing.TB) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "state.db")
-	db := mustOpen(t, path, manual(t))
+	db := mustOpen(t, path, manualFlush(t))
 	mustApply(t, db, initEntry())
 	db.SetConfiguration(2, 1, []byte("configuration"))
 	index := uint64(2)
@@ -42,14 +42,14 @@ func damageFixture(t testing.TB) string {
 	}
 	mustApply(t, db, &Entry{Index: index + 1, Term: 1, ClockMs: 700_000, Kind: KindTick}) // rolls up minutes and ten minutes
 	mustFlush(t, db)
-	path = streamTo(t, db) // without the space that bbolt allocates ahead
+	path = streamTo(t, db) // the copy omits bbolt's preallocated space
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
 	return path
 }
 
-// answers are all that a reader could be told.
+// answers holds the results of all read operations on a file.
 type answers struct {
 	queries []window.Answer
 	metrics []MetricInfo
@@ -57,7 +57,7 @@ type answers struct {
 	flushed FlushedState
 }
 
-// difference tells where answers differ.
+// difference describes the first difference between two sets of results.
 func difference(got, want answers) string {
 	for i := range got.queries {
 		if !reflect.DeepEqual(got.queries[i], want.queries[i]) {
@@ -79,7 +79,7 @@ func readAll(path string) (a answers, err error) {
 		{Metric: "m"}, {Metric: "m", ByNode: true}, {Metric: "n", Nodes: []string{"node-1*"}},
 		{Metric: "m", Span: minute}, {Metric: "m", Span: minute, ByNode: true}, {Metric: "n", Span: tenMinutes, Nodes: []string{"node-1*"}},
 	}, window.Metric("m")
-	if db.Stats().Totals > 0 { // a totalsFixture
+	if db.Stats().Totals > 0 { // the file comes from totalsFixture
 		queries, name = []window.Query{
 			{Metric: "lat{*}"}, {Metric: "lat{*}", Span: minute, ByNode: true}, {Metric: "lat{*}", Span: minute, GroupBy: []string{"route"}},
 			{Metric: `lat{status!="1"}`, Step: 10 * time.Second}, {Metric: `lat{job="s1",*}`, GroupBy: []string{"route"}},
@@ -109,11 +109,10 @@ func readAll(path string) (a answers, err error) {
 	return a, nil
 }
 
-// One flipped bit anywhere: the same answers or an error, never others. bbolt
-// keeps small tables inside a page of their parent and copies those to the heap,
-// where a damaged offset can make the runtime end the process: that is a stop, not
-// an answer, and the reason for the child processes.
-func TestDamage_FlippedBitNeverChangesAnAnswer(t *testing.T) {
+// A flipped bit anywhere gives the same results or an error, never different results. The test uses
+// child processes, because bbolt copies inline tables to the heap, where a corrupt offset can crash
+// the runtime. A crash is not a wrong result.
+func TestDamage_FlippedBitNeverChangesAResult(t *testing.T) {
 	t.Parallel()
 	if text := os.Getenv("DMT_FLIP_SEED"); text != "" {
 		seed, err := strconv.ParseUint(text, 10, 64)
@@ -156,15 +155,14 @@ func TestDamage_FlippedBitNeverChangesAnAnswer(t *testing.T) {
 	}
 }
 
-// deletingFixture is a damageFixture in which a delete has begun, and goes on when
-// somebody reads.
+// deletingFixture is a damageFixture with an unfinished delete, which the first read continues.
 func deletingFixture(t testing.TB) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "deleting.db")
 	if err := os.Rename(damageFixture(t), path); err != nil {
 		t.Fatal(err)
 	}
-	db := mustOpen(t, path, manual(t))
+	db := mustOpen(t, path, manualFlush(t))
 	db.rowsPerTx = 1
 	index, _ := db.Applied()
 	mustApply(t, db, deletion(index+1, 700_000, "m", window.Span{From: 0, To: 10}, "node-1*"))
@@ -180,7 +178,7 @@ func deletingFixture(t testing.TB) string {
 }
 
 func flipBits(t *testing.T, seed uint64, path string) {
-	clean, err := os.ReadFile(path) // before a reader goes on with a delete
+	clean, err := os.ReadFile(path) // read the file before a query continues the delete
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -194,7 +192,7 @@ func flipBits(t *testing.T, seed uint64, path string) {
 	const flips = 100
 	for range flips {
 		at, bit := random.IntN(len(clean)), random.IntN(8)
-		for clean[at] == 0 && random.IntN(8) > 0 { // empty space is most of a small file
+		for clean[at] == 0 && random.IntN(8) > 0 { // mostly skip empty space, which is most of a small file
 			at = random.IntN(len(clean))
 		}
 		bad := append([]byte(nil), clean...)
@@ -221,7 +219,7 @@ func flipBits(t *testing.T, seed uint64, path string) {
 	}
 }
 
-func TestDamage_TruncatedFileIsRefused(t *testing.T) {
+func TestDamage_TruncatedFileIsRejected(t *testing.T) {
 	t.Parallel()
 	path := damageFixture(t)
 	clean, err := os.ReadFile(path)
@@ -242,7 +240,7 @@ func TestDamage_TruncatedFileIsRefused(t *testing.T) {
 	}
 }
 
-// editFile changes a closed file behind the back of everything.
+// editFile modifies a closed file directly through bbolt.
 func editFile(t *testing.T, path string, change func(w *rows.Writer) error) {
 	t.Helper()
 	b, err := bbolt.Open(path, 0o600, nil)
@@ -281,8 +279,8 @@ func flipBit(b []byte) []byte { b[len(b)/2] ^= 4; return b }
 
 func removeValue([]byte) []byte { return nil }
 
-// editRow changes a row of the base tier, or with nil deletes it, and leaves all checksums right.
-// The node of a fleet row is allNodes.
+// editRow changes a row of the base tier, or deletes it for nil, and keeps all checksums valid. The
+// node of a fleet row is allNodes.
 func editRow(t *testing.T, path string, k rows.Key, sketch []byte) {
 	t.Helper()
 	editFile(t, path, func(w *rows.Writer) error {
@@ -305,7 +303,7 @@ func editRow(t *testing.T, path string, k rows.Key, sketch []byte) {
 	})
 }
 
-func TestDamage_IsNamed(t *testing.T) {
+func TestDamage_ErrorNamesTheRecord(t *testing.T) {
 	t.Parallel()
 	fleet, byNode := window.Query{Metric: "m"}, window.Query{Metric: "m", ByNode: true}
 	node3 := window.Query{Metric: "m", Nodes: []string{"node-3"}}
@@ -318,8 +316,8 @@ func TestDamage_IsNamed(t *testing.T) {
 		if _, err := VerifyFile(path); !errors.As(err, &damaged) {
 			t.Errorf("%s: VerifyFile = %v, want a DamagedError", words, err)
 		}
-		db := mustOpen(t, path, manual(t))
-		_, err := db.Query(ctx, ask(t, q))
+		db := mustOpen(t, path, manualFlush(t))
+		_, err := db.Query(ctx, checkedQuery(t, q))
 		if !errors.As(err, &damaged) || damaged.Table != table || !strings.Contains(err.Error(), words) {
 			t.Errorf("Query = %v, want a DamagedError in %s that names %s", err, table, words)
 		}
@@ -335,19 +333,18 @@ func TestDamage_IsNamed(t *testing.T) {
 	}
 	const ofNode, ofFleet = `metric "m", node "node-3", bucket 10s@1970-01-01T00:00:10Z`, `metric "m", node "*", bucket 10s@1970-01-01T00:00:`
 	f("nodes/10s", block(nodeRow, flipBit), node3, ofNode+": wrong checksum")
-	f("nodes/10s", block(nodeRow, removeValue), node3, ofNode+": the block that should hold it is missing")
+	f("nodes/10s", block(nodeRow, removeValue), node3, ofNode+": the block that should hold the record is missing")
 	f("nodes/10s", row(nodeRow, flipBit(encode(1, 2))), byNode, ofNode)
 	f("nodes/10s", row(nodeRow, nil), byNode, ofNode+": the record is missing")
 	f("nodes/10s", row(nodeRow, nil), node3, ofNode+": the record is missing")
 	f("fleet/10s", block(rows.Key{}, flipBit), fleet, ofFleet+"00Z: wrong checksum")
-	f("fleet/10s", block(rows.Key{}, removeValue), fleet, ofFleet+"00Z: the block that should hold it is missing")
+	f("fleet/10s", block(rows.Key{}, removeValue), fleet, ofFleet+"00Z: the block that should hold the record is missing")
 	f("fleet/10s", row(fleetRow, flipBit(encode(1, 2))), fleet, ofFleet+"10Z")
 	f("fleet/10s", row(fleetRow, nil), fleet, ofFleet+"10Z: the record is missing")
 }
 
-// A write that the disk has lost leaves older blocks, with right checksums. Later rows must not
-// cover that up.
-func TestDamage_LostLastRowIsNotCoveredUp(t *testing.T) {
+// A lost write leaves older blocks with valid checksums. Later rows must not hide that loss.
+func TestDamage_LostLastRowStaysDetectable(t *testing.T) {
 	path := damageFixture(t)
 	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: allNodes}, nil)
 	db := mustOpen(t, path, Options{FlushEvery: -1, OnFatal: func(error) {}})
@@ -358,14 +355,14 @@ func TestDamage_LostLastRowIsNotCoveredUp(t *testing.T) {
 	}
 }
 
-func TestOpen_RefusesDamagedMeta(t *testing.T) {
+func TestOpen_RejectsDamagedMeta(t *testing.T) {
 	t.Parallel()
 	flip := func(b []byte) []byte { b[0] ^= 1; return b }
 	f := func(table string, key []byte, words string) {
 		t.Helper()
 		path := damageFixture(t)
 		edit(t, path, table, key, flip)
-		_, err := Open(path, manual(t))
+		_, err := Open(path, manualFlush(t))
 		if err == nil || !strings.Contains(err.Error(), words) {
 			t.Errorf("Open = %v, want an error with %q", err, words)
 		}
@@ -381,27 +378,27 @@ func TestOpen_RefusesDamagedMeta(t *testing.T) {
 	edit(t, path, rows.TableMeta, []byte(metaFormat), func([]byte) []byte {
 		return rows.Seal(rows.TableMeta, []byte(metaFormat), []byte{FormatVersion + 1})
 	})
-	if _, err := Open(path, manual(t)); err == nil || !strings.Contains(err.Error(), "update this member") {
+	if _, err := Open(path, manualFlush(t)); err == nil || !strings.Contains(err.Error(), "update this member") {
 		t.Errorf("Open of a newer format = %v", err)
 	}
 }
 
-func TestOpen_SecondOneIsLockedOut(t *testing.T) {
+func TestOpen_FailsIfLocked(t *testing.T) {
 	t.Parallel()
 	db := newDB(t)
-	if _, err := Open(db.path, manual(t)); !errors.Is(err, ErrLocked) {
+	if _, err := Open(db.path, manualFlush(t)); !errors.Is(err, ErrLocked) {
 		t.Errorf("second Open = %v, want ErrLocked", err)
 	}
 }
 
-func TestOpen_CountsTheSeriesBehindDamagedOnes(t *testing.T) {
+func TestOpen_CountsTheSeriesAfterDamagedOnes(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(0, 1, 0, newDelta("m", "a", 0, 1), newDelta("n", "a", 0, 2), newDelta("n", "b", 0, 3))))
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
 	edit(t, db.path, rows.TableSeries, rows.Key{}.Append(nil), flipBit)
-	db = mustOpen(t, db.path, manual(t))
+	db = mustOpen(t, db.path, manualFlush(t))
 	if got := db.CensusAt(1).Series; got != 2 {
 		t.Errorf("%d active series, want the 2 of the intact metric", got)
 	}

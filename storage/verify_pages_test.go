@@ -15,7 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 )
 
-// What storage/internal/boltfile draws of bbolt's pages.
+// The layout of bbolt's pages, as drawn in storage/internal/boltfile.
 var native = binary.NativeEndian
 
 const (
@@ -28,7 +28,7 @@ const (
 	longCounter = 0xffff
 )
 
-// pagesIn returns where the pages with the flags begin.
+// pagesIn returns the offsets of the pages with the given flags.
 func pagesIn(t testing.TB, b []byte, flags uint16) (at []int) {
 	t.Helper()
 	for i := firstPage * boltfile.PageSize; i < len(b); i += boltfile.PageSize {
@@ -42,7 +42,7 @@ func pagesIn(t testing.TB, b []byte, flags uint16) (at []int) {
 	return at
 }
 
-// usedPage returns where a page of a type is that is not free.
+// usedPage returns the offset of a page of the given type that is in use.
 func usedPage(t testing.TB, path, kind string) (at int) {
 	t.Helper()
 	b, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, PreLoadFreelist: true})
@@ -68,8 +68,8 @@ func usedPage(t testing.TB, path, kind string) (at int) {
 	return at
 }
 
-// Each of these made bbolt's own check count for minutes, or read anywhere.
-func TestVerifyFile_RefusesPagesThatHarm(t *testing.T) {
+// Each of these corruptions makes bbolt's own check run for minutes, or read out of bounds.
+func TestVerifyFile_RejectsUnsafePages(t *testing.T) {
 	fixture := damageFixture(t)
 	clean, err := os.ReadFile(fixture)
 	if err != nil {
@@ -94,25 +94,25 @@ func TestVerifyFile_RefusesPagesThatHarm(t *testing.T) {
 	u16 := func(at int, v uint16) func([]byte) { return func(b []byte) { native.PutUint16(b[at:], v) } }
 	u32 := func(at int, v uint32) func([]byte) { return func(b []byte) { native.PutUint32(b[at:], v) } }
 	u64 := func(at int, v uint64) func([]byte) { return func(b []byte) { native.PutUint64(b[at:], v) } }
-	f("goes on for 2147483648 pages", leaf, u32(12, 1<<31))
-	f("goes on for 4294967295 pages", free, u32(12, 1<<32-1))
+	f("has 2147483648 overflow pages", leaf, u32(12, 1<<31))
+	f("has 4294967295 overflow pages", free, u32(12, 1<<32-1))
 	f("is used twice", leaf, u32(12, 1))
-	f("says that it is page", leaf, u64(0, 1<<40))
+	f("header has page id", leaf, u64(0, 1<<40))
 	f("has flags 0x", leaf, u16(8, 3))
-	f("cannot have 65535 elements", leaf, u16(10, 0xffff))
-	f("points behind its end", leaf, u32(pageHeader+4, 1<<31))
-	f("points behind its end", leaf, u32(pageHeader+8, 1<<32-1))
-	f("points behind its end", leaf, u32(pageHeader+12, 1<<32-1))
+	f("cannot hold 65535 elements", leaf, u16(10, 0xffff))
+	f("points past the end of the page", leaf, u32(pageHeader+4, 1<<31))
+	f("points past the end of the page", leaf, u32(pageHeader+8, 1<<32-1))
+	f("points past the end of the page", leaf, u32(pageHeader+12, 1<<32-1))
 	f("an element has flags", leaf, u32(pageHeader, 0x100))
 	f("cannot have", free, func(b []byte) { native.PutUint16(b[10:], longCounter); native.PutUint64(b[pageHeader:], 1<<60) })
 }
 
-// A small table lies in a page of its parent: an offset in it that points far away
-// is refused when the file is opened, before bbolt follows it.
-func TestOpen_RefusesADamagedSmallTable(t *testing.T) {
+// An inline table is stored in its parent's page. Open rejects an out-of-range offset in it before
+// bbolt follows it.
+func TestOpen_RejectsADamagedInlineTable(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "state.db")
-	db := mustOpen(t, path, manual(t)) // all tables of a new file are small
+	db := mustOpen(t, path, manualFlush(t)) // all tables of a new file are inline
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -138,7 +138,7 @@ func TestOpen_RefusesADamagedSmallTable(t *testing.T) {
 			if err := os.WriteFile(path, bad, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if db, err := Open(path, manual(t)); err == nil {
+			if db, err := Open(path, manualFlush(t)); err == nil {
 				t.Errorf("Open takes a file with a wild offset in table %q", page[at:])
 				db.Kill()
 			} else if !errors.Is(err, fileops.ErrPages) {
@@ -151,7 +151,8 @@ func TestOpen_RefusesADamagedSmallTable(t *testing.T) {
 	}
 }
 
-// Any bytes in place of a page: an end, and no fault, no panic and no long wait.
+// FuzzCheckPages replaces a page with arbitrary bytes. The check must end promptly, without a fault
+// or panic.
 func FuzzCheckPages(f *testing.F) {
 	path := filepath.Join(f.TempDir(), "seed.db")
 	db, err := Open(path, Options{FlushEvery: -1, OnFatal: func(error) {}})
@@ -185,7 +186,7 @@ func FuzzCheckPages(f *testing.F) {
 		if err := os.WriteFile(target, bad, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		// Right or wrong, it ends; that it is found where it matters others test.
+		// Only termination matters here; other tests check that corruption is detected.
 		_, _ = VerifyFile(target)
 	})
 }

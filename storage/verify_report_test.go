@@ -41,19 +41,19 @@ func TestCheckFile_NamesEveryDamagedRecord(t *testing.T) {
 	if len(r.Damaged) != 4 {
 		t.Errorf("%d damaged records, want 4: %v", len(r.Damaged), r.Damaged)
 	}
-	if want := clean.Records - (40 + 2 + 40) + 3; r.Records != want { // a damaged block counts as one
+	if want := clean.Records - (40 + 2 + 40) + 3; r.Records != want { // a corrupt block counts as one record
 		t.Errorf("%d records were looked at, want %d", r.Records, want)
 	}
 }
 
-// A record that is missing damages none of the others.
-func TestCheckFile_NamesWhatIsMissing(t *testing.T) {
+// A missing record is reported without marking other records as corrupt.
+func TestCheckFile_ReportsMissingRecords(t *testing.T) {
 	t.Parallel()
 	path := damageFixture(t)
 	editRow(t, path, rows.Key{Start: 0, Metric: 0, Node: 39}, nil)
 	r, err := CheckFile(ctx, path, nil)
 	if err != nil || len(r.Damaged) != 1 || !strings.Contains(r.Damaged[0].Error(), "node 39") {
-		t.Errorf("CheckFile = %v, %v, want one that says that the row of node 39 is missing", r.Damaged, err)
+		t.Errorf("CheckFile = %v, %v, want an error that the row of node 39 is missing", r.Damaged, err)
 	}
 }
 
@@ -76,13 +76,13 @@ func TestCheckFile_DamagedNamesAndTooMany(t *testing.T) {
 	}
 }
 
-func TestCheckFile_RefusesWhatItCannotCheck(t *testing.T) {
+func TestCheckFile_FailsForUncheckableFiles(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "state.db")
 	if _, err := CheckFile(ctx, path, nil); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("CheckFile of a missing file = %v", err)
 	}
-	db := mustOpen(t, path, manual(t))
+	db := mustOpen(t, path, manualFlush(t))
 	mustApply(t, db, initEntry())
 	mustFlush(t, db)
 	if _, err := CheckFile(ctx, path, nil); !errors.Is(err, ErrLocked) {
@@ -90,11 +90,11 @@ func TestCheckFile_RefusesWhatItCannotCheck(t *testing.T) {
 	}
 }
 
-// The member goes on while its file is checked, and the damage is found there too.
-func TestCheck_OfAnOpenFile(t *testing.T) {
+// The member keeps running while its file is checked, and the check still finds the corruption.
+func TestCheck_OpenFile(t *testing.T) {
 	path := damageFixture(t)
 	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: 3}, flipBit(encode(1)))
-	db := mustOpen(t, path, manual(t))
+	db := mustOpen(t, path, manualFlush(t))
 	index, _ := db.Applied()
 	mustApply(t, db, batches(index+1, 800_000, batch(1, 100, 0, newDelta("m", "late", 790, 1))))
 	r, err := db.Check(ctx, nil)
@@ -122,16 +122,15 @@ func TestCheck_EndsWithItsContext(t *testing.T) {
 		mustApply(t, db, batches(round+2, 2000, batch(1, round+1, 0, deltas...)))
 	}
 	ended, cancel := context.WithCancel(ctx)
-	wantCompleteness := 0
-	_, err := db.Check(ended, func(uint64) { wantCompleteness++; cancel() })
-	if !errors.Is(err, context.Canceled) || wantCompleteness != 1 {
-		t.Errorf("Check = %v after progress was told %d times, want it to be cancelled after the first", err, wantCompleteness)
+	calls := 0
+	_, err := db.Check(ended, func(uint64) { calls++; cancel() })
+	if !errors.Is(err, context.Canceled) || calls != 1 {
+		t.Errorf("Check = %v after progress was called %d times, want it to be cancelled after the first", err, calls)
 	}
 }
 
-// What is pinned stays what it was at its index, whatever is applied, flushed,
-// compacted or dropped later.
-func TestPin_IsOneIndex(t *testing.T) {
+// A Pin keeps the content at its index, whatever is applied, flushed, compacted or dropped later.
+func TestPin_IsAStableSnapshot(t *testing.T) {
 	db := newDB(t)
 	var pins []*Pin
 	var want [][32]byte
@@ -185,7 +184,7 @@ func BenchmarkHash(b *testing.B) {
 	b.ReportMetric(float64(rows)*float64(b.N)/b.Elapsed().Seconds(), "rows/s")
 }
 
-// What Apply waits for when its entry asks for a verification.
+// BenchmarkPin measures how long a KindVerify entry delays Apply.
 func BenchmarkPin(b *testing.B) {
 	for _, producers := range []int{1000, 100_000} {
 		b.Run(fmt.Sprint("producers=", producers), func(b *testing.B) {

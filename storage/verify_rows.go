@@ -15,7 +15,7 @@ import (
 
 func (v *verifier) checkBucket(metric uint32, start int64) error {
 	if !v.state.hasRecord(metric) || start+int64(v.width) <= window.MinTime || start >= window.MaxTime || v.width.Floor(start) != start {
-		return fmt.Errorf("metric %d at %d is no bucket", metric, start)
+		return fmt.Errorf("invalid row key: metric %d, start %d", metric, start)
 	}
 	return nil
 }
@@ -28,7 +28,7 @@ func (v *verifier) sketchCount(b []byte) (uint64, error) {
 	case h.Precision != v.cluster.Precision:
 		return 0, sketch.ErrPrecision
 	case h.Count == 0:
-		return 0, errors.New("an empty sketch")
+		return 0, errors.New("row holds an empty sketch")
 	}
 	return h.Count, nil
 }
@@ -45,7 +45,7 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 		return err
 	}
 	if k.Start < v.fleetCutoff {
-		return nil // expired, and to be dropped
+		return nil // the row has expired and will be dropped
 	}
 	ends := v.ends[k.Metric]
 	ends.Extend(k.Start)
@@ -53,7 +53,8 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 	if k.Start >= v.nodeCutoff && v.catalogue.byNumber(k.Metric).hasNodeRows() {
 		v.fleetValues += count
 	}
-	if v.addToTotalChecks(k, count); k.Metric >= rows.FirstTotal { // a total is compared with its members
+	// a total is compared with its source metrics instead
+	if v.addToTotalChecks(k, count); k.Metric >= rows.FirstTotal {
 		return nil
 	}
 	if c := v.rollUpCheckOf(v.tier, k.Metric, k.Start); c != nil {
@@ -78,7 +79,7 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 	k, value := r.Key, r.Value
 	if k.Start < v.nodeCutoff || v.state.inPartialRollup(v.tier, v.width, k) {
 		_, err := v.sketchCount(value)
-		return err // expired and to be dropped, or not used yet
+		return err // the row has expired, or belongs to a partial rollup
 	}
 	if k.Start != v.bucketKey.Start || k.Metric != v.bucketKey.Metric || v.wantBucketValues == 0 {
 		if err := v.endBucket(); err != nil {
@@ -89,7 +90,7 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 		}
 	}
 	if len(v.remainingNodes) == 0 || v.remainingNodes[0] != k.Node {
-		return fmt.Errorf("node %d is not the next one that the fleet row counts", k.Node)
+		return fmt.Errorf("node %d is not the next node listed in the fleet row", k.Node)
 	}
 	v.remainingNodes = v.remainingNodes[1:]
 	count, err := v.sketchCount(value)
@@ -111,13 +112,13 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 	return nil
 }
 
-// beginBucket looks up which nodes a bucket must have.
+// beginBucket reads a bucket's fleet row to learn which node rows must follow.
 func (v *verifier) beginBucket(k rows.Key) error {
 	if err := v.checkBucket(k.Metric, k.Start); err != nil {
 		return err
 	}
 	if span := rows.ChunkBuckets * v.width; span.Floor(k.Start) != span.Floor(v.bucketKey.Start) {
-		clear(v.cursors) // each holds a block
+		clear(v.cursors) // each cursor keeps a decoded block in memory
 	}
 	cursor := v.cursors[k.Metric]
 	if cursor == nil {
@@ -141,18 +142,18 @@ func (v *verifier) endBucket() error {
 		return fmt.Errorf("the row of node %d is missing", v.remainingNodes[0])
 	}
 	if v.bucketValues != v.wantBucketValues {
-		return fmt.Errorf("the nodes of a bucket hold %d values, its fleet row %d", v.bucketValues, v.wantBucketValues)
+		return fmt.Errorf("the node rows of a bucket hold %d values, but its fleet row holds %d", v.bucketValues, v.wantBucketValues)
 	}
 	return nil
 }
 
-// nothingExpired reports whether the base tier has all that was ever counted.
+// nothingExpired reports whether the base tier still has all values ever ingested.
 func (v *verifier) nothingExpired() bool {
 	return len(v.cluster.Tiers) > 0 && v.state.cutoffs.node[0] == window.MinTime && v.state.cutoffs.fleet[0] == window.MinTime
 }
 
-// checkCounters compares counters with those of the rows that are left, nil for
-// none.
+// checkCounters compares stored counters with the counters recomputed from the retained rows. rows
+// is nil if there are no rows.
 func (v *verifier) checkCounters(c rows.Counters, rows *rows.Counters) error {
 	switch {
 	case rows == nil && v.nothingExpired(), rows != nil && v.nothingExpired() && *rows != c:
@@ -160,7 +161,7 @@ func (v *verifier) checkCounters(c rows.Counters, rows *rows.Counters) error {
 	default:
 		return nil
 	}
-	return errors.New("the counters are not those of the rows")
+	return errors.New("the counters do not match the rows")
 }
 
 func (v *verifier) checkSeriesRow(r rows.Record) error {
@@ -177,7 +178,7 @@ func (v *verifier) checkSeriesRow(r rows.Record) error {
 	return nil
 }
 
-// endSeries checks that no series has rows and no counters.
+// endSeries checks that every series with rows has counters.
 func (v *verifier) endSeries() error {
 	for k := range v.series {
 		if v.beingRemoved(k.Metric) {
@@ -192,7 +193,7 @@ func (v *verifier) endSeries() error {
 
 func (v *verifier) checkMetricRow(table string, key, value []byte) error {
 	if len(key) != 4 {
-		return fmt.Errorf("a key of %d bytes", len(key))
+		return fmt.Errorf("key has %d bytes, want 4", len(key))
 	}
 	payload, err := rows.Unseal(table, key, value)
 	if err != nil {
@@ -208,15 +209,15 @@ func (v *verifier) checkMetricRow(table string, key, value []byte) error {
 		rows = &m.Counters
 	}
 	if row.Nodes != v.nodes[n] {
-		return fmt.Errorf("%d series, %d are right", v.nodes[n], row.Nodes)
+		return fmt.Errorf("found %d series, want %d", v.nodes[n], row.Nodes)
 	}
 	if row.Count == 0 && rows == nil || v.beingRemoved(n) {
-		return nil // all of it was deleted, or some is yet to go
+		return nil // the metric was deleted, or a delete is pending
 	}
 	return v.checkCounters(row.Counters, rows)
 }
 
-// checkUnexpected looks for tables and records that nothing explains.
+// checkUnexpected looks for unknown tables and wrong record counts.
 func (v *verifier) checkUnexpected() error {
 	want := map[string]uint32{rows.TableMetrics: v.state.metrics, rows.TableNodes: v.state.nodes, rows.TableProducers: uint32(v.storedProducers.fileRows) + 1}
 	known := map[string]bool{rows.TableMeta: true, rows.TableSeries: true}
@@ -238,7 +239,7 @@ func (v *verifier) checkUnexpected() error {
 			return fmt.Errorf("table %q is not known", name)
 		}
 		if counted && uint32(t.Stats().KeyN) != n {
-			return newDamagedError(string(name), "all", fmt.Errorf("%d records, %d are right", t.Stats().KeyN, n))
+			return newDamagedError(string(name), "all", fmt.Errorf("table has %d records, want %d", t.Stats().KeyN, n))
 		}
 		return nil
 	})
@@ -249,8 +250,8 @@ func checkSketch(compact []byte) error {
 	return err
 }
 
-// rowError is the error for a record of a table of blocks that is not right. It names a
-// row in words, where its numbers name something.
+// rowError returns the error for a corrupt record in a table of blocks. It names the metric, node
+// and bucket if the key's numbers are valid.
 func (v *verifier) rowError(table string, k rows.Key, err error) *DamagedError {
 	text := "key " + rows.KeyText(k.Append(nil))
 	if v.catalogue == nil || table == rows.TableSeries || v.catalogue.byNumber(k.Metric) == nil {
@@ -263,8 +264,8 @@ func (v *verifier) rowError(table string, k rows.Key, err error) *DamagedError {
 	return newDamagedError(table, text+": "+rowName(v.catalogue.byNumber(k.Metric).name, id, window.Bucket{Start: k.Start, Width: v.width}), err)
 }
 
-// reportCorruptBlock reports a block that cannot be read, with the metric or the time of its records.
-// The key is nil if the table as a whole is at fault.
+// reportCorruptBlock reports an unreadable block, with the metric or time of its records. key is
+// nil if the whole table is affected.
 func (v *verifier) reportCorruptBlock(table string, key []byte, err error) error {
 	text := "key " + rows.KeyText(key)
 	switch k, bad := rows.ParseKey(key); {

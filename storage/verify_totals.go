@@ -9,14 +9,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// totalCheck compares the rows of a total in one tier with those of its members, without
-// holding any. Each row adds its count times a random weight of its bucket and node, and
-// the total's own rows subtract theirs. So the sum is 0 if all counts agree, and almost
-// never otherwise. The checksums of the sketches cover their bins.
+// totalCheck compares a total's rows in one tier with the rows of its source metrics, without
+// buffering them. Each source row adds its count times a random weight for its bucket and node, and
+// each row of the total subtracts the same product. The sum is 0 if all counts agree, and almost
+// never otherwise. The sketches' checksums cover their bins.
 type totalCheck struct {
-	unbuilt   window.Span
-	coarsened []rows.Coarsened // of its members
-	balance   uint64
+	unbuilt     window.Span
+	coarsened   []rows.Coarsened // union of the source metrics' coarsened spans
+	weightedSum uint64
 }
 
 var weightSeed = maphash.MakeSeed()
@@ -26,7 +26,7 @@ func (v *verifier) beginTotals() {
 	v.totals = make([]totalCheck, len(v.catalogue.totals))
 	for i, t := range v.catalogue.totals {
 		v.totals[i].unbuilt = v.groupings[t.grouping.number].Unbuilt
-		for _, m := range t.members {
+		for _, m := range t.sourceMetrics {
 			if m.coarsened {
 				v.totals[i].coarsened = unionCoarsened(v.totals[i].coarsened, v.coarsened[m.number])
 			}
@@ -34,8 +34,8 @@ func (v *verifier) beginTotals() {
 	}
 }
 
-// addToTotalChecks enters a row of the tier at hand into the checks that it concerns. The node of a
-// fleet row is allNodes.
+// addToTotalChecks adds a row of the current tier to the check of each total that it belongs to.
+// k.Node is allNodes for a fleet row.
 func (v *verifier) addToTotalChecks(k rows.Key, count uint64) {
 	m, b := v.catalogue.byNumber(k.Metric), window.Span{From: k.Start, To: k.Start + int64(v.width)}
 	if m.total == nil && len(m.totals) == 0 || v.tier > 0 && b.To > v.state.rolledUp[v.tier] { // totals are rolled up last
@@ -49,16 +49,16 @@ func (v *verifier) addToTotalChecks(k rows.Key, count uint64) {
 	for _, t := range totals {
 		c := &v.totals[t.number-rows.FirstTotal]
 		if (k.Node == allNodes || t.grouping.byNode) && !c.unbuilt.Overlaps(b) && coarsenedTo(c.coarsened, k.Start) <= v.tier {
-			c.balance += weight
+			c.weightedSum += weight
 		}
 	}
 }
 
-// endTotals reports a total that differs from its members in the tier at hand.
+// endTotals reports a total that differs from its source metrics in the current tier.
 func (v *verifier) endTotals() error {
 	for i := range v.totals {
-		if v.totals[i].balance != 0 {
-			return newDamagedError(rows.TableTotals, fmt.Sprintf("%s, buckets of %v", v.catalogue.totals[i].name, v.width), errors.New("its rows are not the merge of its metrics' rows"))
+		if v.totals[i].weightedSum != 0 {
+			return newDamagedError(rows.TableTotals, fmt.Sprintf("%s, buckets of %v", v.catalogue.totals[i].name, v.width), errors.New("the total's rows are not the merge of its metrics' rows"))
 		}
 	}
 	return nil

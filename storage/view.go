@@ -15,48 +15,49 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// view is the state at one index: a read transaction, and how long the deltas
-// of both heads were. It holds the file open and is to be closed.
+// view is a consistent snapshot of the state at one log index: a read transaction, plus the lengths
+// of both heads. It keeps the file open until it is closed.
 type view struct {
 	db           *DB
 	handle       *boltfile.File
 	tx           *bbolt.Tx
-	fileState    state  // of the transaction
-	liveState    state  // when the heads were taken
-	index        uint64 // that the view shows
-	visibleState *state // at that index: file or live
+	fileState    state  // state stored in the read transaction
+	liveState    state  // in-memory state when the heads were captured
+	index        uint64 // log index of the snapshot
+	visibleState *state // the newer of fileState and liveState
 	cluster      Cluster
 	catalogue    *catalogue
-	selection    *selection // what it is a view of; nil for everything
-	metrics      []*metric  // at least those of the view
-	nodes        nodeIDs    // likewise
+	selection    *selection // metrics that the reader needs; nil means all
+	metrics      []*metric  // includes every metric of the snapshot, and maybe later ones
+	nodes        nodeIDs    // includes every node of the snapshot, and maybe later ones
 
-	// table is that of the producers when the heads were taken, encoded. Only
-	// begin with producers sets it.
+	// producers is the encoded deduplication table when the heads were captured. Only
+	// openViewWithProducers sets it.
 	producers []byte
-	marks     []markRecord // likewise
+	marks     []markRecord // set only by openViewWithProducers
 
-	heads [2]headView // the flushing and the current one, oldest first
+	heads [2]headView // the flushing head, then the current head
 
-	rows *rows.Reader // of tx
+	rows *rows.Reader // reads the row tables of tx
 }
 
-// headView is one head as of the view. A head that the transaction holds has no deltas.
+// headView is a snapshot of one head. It is empty if the read transaction already contains the
+// head.
 type headView struct {
 	head      *head
-	lastIndex uint64 // index of its last entry
+	lastIndex uint64 // log index of the head's last entry
 	deltas    uint32
 	liveness  livenessLog
 }
 
-// openView takes a view for the metrics of a selection, or for all when c is nil. Its cost
-// does not depend on their number.
+// openView opens a snapshot for the metrics of a selection, or for all metrics if c is nil. Its
+// cost does not depend on the number of metrics.
 //
-// The order makes it consistent without a lock: first the heads, then the
-// transaction, then away with each head that the transaction already holds. A
-// flush that commits in between is seen as a whole, in the file.
+// The order of the steps makes it consistent without holding a lock throughout: capture the heads,
+// begin the transaction, then drop each head that the transaction already contains. A flush that
+// commits in between is seen entirely in the file.
 //
-// Who asks for metrics of which a delete is under way waits for it, and helps.
+// If a delete of a selected metric is pending, openView flushes until it is done.
 func (db *DB) openView(ctx context.Context, c *selection) (*view, error) {
 	for {
 		v := &view{db: db, selection: c}
@@ -79,15 +80,15 @@ func (db *DB) openView(ctx context.Context, c *selection) (*view, error) {
 	}
 }
 
-// openViewWithProducers is begin for everything, with the producers at the index of
-// the view.
+// openViewWithProducers is openView for all metrics. It also captures the deduplication table and
+// the marks at the snapshot's index.
 func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
 	for {
 		v := &view{db: db}
 		db.mu.RLock()
 		err := v.captureHeads()
 		if err == nil {
-			v.producers, v.marks = db.producers.append(nil, db.live.expiryMs), db.marks.list(db.markClockMs())
+			v.producers, v.marks = db.producers.append(nil, db.liveState.expiryMs), db.marks.list(db.markClockMs())
 		}
 		db.mu.RUnlock()
 		if err == nil {
@@ -110,11 +111,11 @@ func (db *DB) openViewWithProducers(ctx context.Context) (*view, error) {
 		if v.fileState.index <= v.liveState.index {
 			return v, nil
 		}
-		v.close() // a flush of later entries came between
+		v.close() // a flush of later entries committed in between; retry
 	}
 }
 
-// beginRead begins the transaction and drops the heads that it holds.
+// beginRead begins the read transaction and drops the heads that it already contains.
 func (v *view) beginRead() error {
 	if err := fileops.Guard(v.beginTx); err != nil {
 		v.close()
@@ -130,21 +131,22 @@ func (v *view) beginRead() error {
 		v.visibleState = &v.fileState
 	}
 	v.index = v.visibleState.index
-	// The transaction may know names that came after the heads were taken.
+	// The transaction may contain names that were added after the heads were captured.
 	v.db.mu.RLock()
 	v.metrics, v.nodes = slices.Clip(v.catalogue.metrics), v.catalogue.nodes
 	if v.selection != nil && v.visibleState == &v.fileState {
 		v.selection.findCandidates(v.catalogue)
 	}
 	v.db.mu.RUnlock()
-	if anyRemovalAffects(v.fileState.removals, v.metricFilter()) { // of those too
+	// the file may have a pending delete that the heads did not show
+	if anyRemovalAffects(v.fileState.removals, v.metricFilter()) {
 		v.close()
 		return errRemovalPending
 	}
 	return nil
 }
 
-// captureHeads takes the heads. DB.mu is held.
+// captureHeads records the current length of both heads and acquires the file. DB.mu is held.
 func (v *view) captureHeads() error {
 	db, c := v.db, v.selection
 	if err := db.checkUsable(); err != nil {
@@ -162,11 +164,11 @@ func (v *view) captureHeads() error {
 	if !db.file.Acquire() {
 		return ErrClosed
 	}
-	v.handle, v.cluster, v.catalogue, v.liveState, v.index = db.file, db.cluster, db.catalogue, db.live, db.live.index
-	if h := db.flushing; h != nil {
+	v.handle, v.cluster, v.catalogue, v.liveState, v.index = db.file, db.cluster, db.catalogue, db.liveState, db.liveState.index
+	if h := db.frozenHead; h != nil {
 		v.heads[0] = headView{h, h.endState.index, h.deltaCount, h.liveness}
 	}
-	v.heads[1] = headView{db.current, db.live.index, db.current.deltaCount, db.current.liveness}
+	v.heads[1] = headView{db.currentHead, db.liveState.index, db.currentHead.deltaCount, db.currentHead.liveness}
 	return nil
 }
 
@@ -182,7 +184,7 @@ func (v *view) beginTx() error {
 	return err
 }
 
-// metricFilter chooses the metrics of the view; nil is all.
+// metricFilter returns a predicate for the metrics that the reader depends on, or nil for all.
 func (v *view) metricFilter() func(uint32) bool {
 	if v.selection == nil {
 		return nil
@@ -198,7 +200,7 @@ func (v *view) callViewHook() {
 
 func (v *view) close() {
 	if v.tx != nil {
-		// A read transaction that ends twice is the only error there is.
+		// Rollback fails only if the transaction has already ended.
 		_ = v.tx.Rollback()
 		v.tx = nil
 		v.db.views.remove(v)
@@ -209,7 +211,7 @@ func (v *view) close() {
 	}
 }
 
-// checkAborted returns why a reader has to stop.
+// checkAborted returns an error if ctx is done or the DB has stopped.
 func (v *view) checkAborted(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
@@ -221,29 +223,29 @@ func (v *view) checkAborted(ctx context.Context) error {
 	}
 }
 
-// headBuckets returns the head's buckets of a metric, oldest first. Several of one
-// start, from both heads, are neighbours. DB.mu is not held.
+// headBuckets returns the head buckets of a metric, oldest first. Buckets with the same start, from
+// different heads, are adjacent. DB.mu must not be held.
 func (v *view) headBuckets(number uint32) []bucketView {
 	if v.heads[0].deltas == 0 && v.heads[1].deltas == 0 {
 		return nil
 	}
-	var cells []bucketView
+	var headBuckets []bucketView
 	v.db.mu.RLock()
 	for _, h := range v.heads {
 		if h.deltas > 0 {
-			cells = h.head.appendBucketViews(cells, number, h.deltas)
+			headBuckets = h.head.appendBucketViews(headBuckets, number, h.deltas)
 		}
 	}
 	v.db.mu.RUnlock()
-	slices.SortStableFunc(cells, func(a, b bucketView) int { return cmp.Compare(a.start, b.start) })
-	return cells
+	slices.SortStableFunc(headBuckets, func(a, b bucketView) int { return cmp.Compare(a.start, b.start) })
+	return headBuckets
 }
 
-// storedSeries returns the counters of the series in the file.
-func (v *view) storedSeries() rows.Series { return v.rows.Series(v.fileState.nodes) }
+// seriesTable returns the counters of the series in the file.
+func (v *view) seriesTable() rows.Series { return v.rows.Series(v.fileState.nodes) }
 
-// baseRow returns the fleet row of a base bucket in the file, with a nil sketch if there is none.
-// record is that of the metric in the file.
+// baseRow returns the stored fleet row of a base bucket; its sketch is nil if there is no row.
+// record is the metric's stored catalogue record.
 func (v *view) baseRow(m *metric, record *rows.MetricRow, start int64) (rows.FleetRow, error) {
 	bucket := v.cluster.Tiers.Base().Bucket(start)
 	if record.EndsOf(0).Clip(window.Span{From: start, To: start + 1}).Empty() {
@@ -256,8 +258,8 @@ func (v *view) baseRow(m *metric, record *rows.MetricRow, start int64) (rows.Fle
 	return row, nil
 }
 
-// fileRow returns the catalogue row of a metric in the file, the zero one when it
-// has none.
+// fileRow returns the stored catalogue record of a metric, or an empty record if the metric has not
+// been flushed yet.
 func (v *view) fileRow(m *metric) (rows.MetricRow, error) {
 	if !v.fileState.hasRecord(m.number) {
 		return rows.MetricRow{Name: m.name}, nil

@@ -17,8 +17,7 @@ func once(fn func()) func() {
 	}
 }
 
-// A flush that commits between the steps of taking a view: its data are seen
-// once, neither lost nor both in the head and in the file.
+// A flush commits between the steps of opening a snapshot. Its data must be seen exactly once.
 func TestView_FlushBetweenItsSteps(t *testing.T) {
 	read := map[string]func(*testing.T, *DB) uint64{
 		"together": func(t *testing.T, db *DB) uint64 {
@@ -56,8 +55,8 @@ func TestView_FlushBetweenItsSteps(t *testing.T) {
 				}
 				return
 			}
-			// A fleet view holds off the part of the flush that merges the
-			// metric: let it begin when that is done.
+			// A fleet query blocks the part of the flush that merges the metric, so start it after
+			// that part.
 			first, committed := make(chan struct{}), make(chan struct{})
 			count := make(chan uint64)
 			db.onView = once(func() { close(first); <-committed })
@@ -74,8 +73,8 @@ func TestView_FlushBetweenItsSteps(t *testing.T) {
 	}
 }
 
-// The same with entries that come after the heads were taken: the view shows the
-// index of the file.
+// The flush also contains entries applied after the heads were captured. The snapshot then has the
+// file's index.
 func TestView_LaterEntriesFlushedBetweenItsSteps(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(0, 1, 0, newDelta("m", "a", 0, 1))))
@@ -88,7 +87,7 @@ func TestView_LaterEntriesFlushedBetweenItsSteps(t *testing.T) {
 	if a.AppliedIndex != 3 || a.Count() != 2 || len(a.Results) != 2 {
 		t.Errorf("%d values of %d nodes at index %d, want 2 of 2 at 3", a.Count(), len(a.Results), a.AppliedIndex)
 	}
-	db.onView = once(func() { // now with producers, which are those of one index
+	db.onView = once(func() { // repeat with producers, which must match the snapshot's index
 		mustFlush(t, db)
 		mustApply(t, db, batches(5, 0, batch(0, 4, 0, newDelta("m", "e", 0, 2))))
 		mustFlush(t, db)

@@ -6,16 +6,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// visibility is the metrics that a reader may see.
+// visibility restricts the metrics that a reader may see.
 type visibility struct {
-	match  func(window.Metric) bool // nil for all
-	byName bool                     // the metrics of a name are all visible, or none of them
+	match  func(window.Metric) bool // nil allows all metrics
+	byName bool                     // match depends only on the metric name, not on labels
 }
 
 type visibilityKey struct{}
 
-// Visible returns a context in which the metrics that match refuses do not exist:
-// questions, lists and errors are what they would be without them.
+// Visible returns a context that hides the metrics for which match returns false. Queries, listings
+// and errors behave as if those metrics did not exist.
 func Visible(ctx context.Context, match func(window.Metric) bool) context.Context {
 	return context.WithValue(ctx, visibilityKey{}, visibility{match: match})
 }
@@ -33,5 +33,6 @@ func visibilityOf(ctx context.Context) visibility {
 	return visibility{byName: true}
 }
 
-// includes reports whether a metric is visible. A shadow is if its metric is.
+// includes reports whether a metric is visible. Quarantined values have the visibility of their
+// metric.
 func (s visibility) includes(m *metric) bool { return s.match == nil || s.match(m.text()) }

@@ -12,11 +12,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Walk calls fn for every row of the logical content, head and file merged, as
-// of the index that it returns: first the fleet rows, by metric and time, then
-// the node rows by time, metric and node, where metrics and nodes come in the
-// order in which the log first named them. Every time comes once, in the finest
-// tier that still keeps it. It ends at the first error of fn.
+// Walk calls fn for every row of the logical content, with head and file merged, and returns the
+// index of the snapshot. Fleet rows come first, by metric and time, and then node rows, by time,
+// metric and node. Metrics and nodes are ordered by their first appearance in the log. Each time is
+// covered once, in the finest tier that retains it. Walk stops at the first error from fn.
 func (db *DB) Walk(ctx context.Context, fn func(Row) error) (index uint64, err error) {
 	v, err := db.openView(ctx, nil)
 	if err != nil {
@@ -29,7 +28,7 @@ func (db *DB) Walk(ctx context.Context, fn func(Row) error) (index uint64, err e
 func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 	acc := v.db.getAccumulator(v.cluster.Precision)
 	defer v.db.accumulators.Put(acc)
-	w := &walker{search: search{view: v, ctx: ctx, fleet: true}, acc: acc}
+	w := &walker{search: search{view: v, ctx: ctx, readsFleetRows: true}, acc: acc}
 	w.fn = func(r Row) error { return fileops.Unguarded(func() error { return fn(r) }) }
 	return fileops.Guard(func() error {
 		for _, m := range v.metrics {
@@ -40,12 +39,12 @@ func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 				return err
 			}
 		}
-		w.fleet = false
+		w.readsFleetRows = false
 		return w.eachTier(w.walkNodeRows)
 	})
 }
 
-// walker walks over all rows.
+// walker holds the state of one call of Walk.
 type walker struct {
 	search
 	acc     *sketch.Accumulator
@@ -53,13 +52,13 @@ type walker struct {
 	encoded []byte
 }
 
-// eachTier calls fn for each tier, the coarsest and so the oldest first, after it
-// has set span and runs to the times that no finer tier keeps.
+// eachTier calls fn for each tier, coarsest and thus oldest first. Before each call it sets span
+// and runs to the time for which that tier is the finest retained.
 func (w *walker) eachTier(fn func(tier int) error) error {
 	for _, r := range w.resolver().tierSpans() {
 		w.span = r.span
 		rolledUp := w.fileState.rolledUp[:min(r.tier+1, len(w.fileState.rolledUp))]
-		w.runs = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.maskFinerTiers(w.fileState.dropCutoffs(w.fleet)))
+		w.runs = w.cluster.Tiers.CoverKept(w.span, rolledUp, r.maskFinerTiers(w.fileState.dropCutoffs(w.readsFleetRows)))
 		if err := fn(r.tier); err != nil {
 			return err
 		}
@@ -67,7 +66,7 @@ func (w *walker) eachTier(fn func(tier int) error) error {
 	return nil
 }
 
-// walkFleetRows hands over the fleet rows of a metric in the buckets of one tier.
+// walkFleetRows emits the current metric's fleet rows in the buckets of one tier.
 func (w *walker) walkFleetRows(tier int) error {
 	width := w.cluster.Tiers[tier].Width
 	var at window.Bucket
@@ -100,15 +99,16 @@ func (w *walker) walkFleetRows(tier int) error {
 	return w.emitFleet(at)
 }
 
-// row returns a row of the metric, or of the one that it is the shadow of.
+// row builds a Row for the metric. A hidden quarantine metric gives the original metric's name,
+// with Quarantined set.
 func (m *metric) row(node string, b window.Bucket, sketch []byte) Row {
 	name := window.Metric(strings.TrimPrefix(m.name, rows.ShadowMark))
 	return Row{Metric: name, Quarantined: m.isShadow, Node: node, Bucket: b, Sketch: sketch}
 }
 
 // mergeHeadBuckets merges the head's deltas of one bucket.
-func (w *walker) mergeHeadBuckets(cells []bucketView, nodes *rows.NodeSet) error {
-	for _, c := range cells {
+func (w *walker) mergeHeadBuckets(headBuckets []bucketView, nodes *rows.NodeSet) error {
+	for _, c := range headBuckets {
 		for _, d := range c.deltas {
 			if err := w.acc.MergeCompact(d.sketch); err != nil {
 				return w.rowError(w.metric, "head", w.nodes.id(d.node), w.cluster.Tiers.Base().Bucket(c.start), err)
@@ -119,7 +119,7 @@ func (w *walker) mergeHeadBuckets(cells []bucketView, nodes *rows.NodeSet) error
 	return nil
 }
 
-// emitFleet hands over what was merged, if anything was.
+// emitFleet emits the accumulated fleet row, unless it is empty.
 func (w *walker) emitFleet(b window.Bucket) error {
 	if w.acc.Count() == 0 {
 		return nil
@@ -137,19 +137,18 @@ func (w *walker) emitFleet(b window.Bucket) error {
 	return w.fn(row)
 }
 
-// rowFragment is a node row of the file, or a delta of the head.
+// rowFragment is a stored node row or a delta in the head.
 type rowFragment struct {
 	metric, node uint32
 	bucket       window.Bucket
 	sketch       []byte
 }
 
-// walkNodeRows hands over the node rows of all metrics in the buckets of one tier,
-// a bucket at a time.
+// walkNodeRows emits the node rows of all metrics in the buckets of one tier, one bucket at a time.
 func (w *walker) walkNodeRows(tier int) error {
 	width := w.cluster.Tiers[tier].Width
 	head := w.headFragments()
-	for len(head) > 0 && head[0].bucket.Start < w.span.From { // they are sorted by time
+	for len(head) > 0 && head[0].bucket.Start < w.span.From { // head is sorted by time
 		head = head[1:]
 	}
 	var pieces []rowFragment
@@ -189,7 +188,7 @@ func (w *walker) walkNodeRows(tier int) error {
 	return w.emitNodes(at, pieces)
 }
 
-// headFragments returns the deltas of the head by time.
+// headFragments returns all deltas in the heads, sorted by time.
 func (w *walker) headFragments() []rowFragment {
 	base := w.cluster.Tiers.Base()
 	var pieces []rowFragment
@@ -217,7 +216,7 @@ func (w *walker) nodeScan(run window.Run, fn func(rowFragment) error) error {
 		case r.Metric >= rows.FirstTotal && w.fileState.hasRecord(r.Metric):
 			continue
 		case int(r.Metric) >= len(w.metrics) || r.Node >= w.nodes.len():
-			return newDamagedError(table, "a key that names nothing", rows.ErrNodeSet)
+			return newDamagedError(table, "key with an unknown metric or node number", rows.ErrNodeSet)
 		}
 		if err := fn(rowFragment{r.Metric, r.Node, window.Bucket{Start: r.Start, Width: run.Width}, r.Value}); err != nil {
 			return err
@@ -226,7 +225,7 @@ func (w *walker) nodeScan(run window.Run, fn func(rowFragment) error) error {
 	return nil
 }
 
-// emitNodes merges the pieces of one bucket row by row and hands the rows over.
+// emitNodes merges the fragments of one bucket by metric and node, and emits the rows.
 func (w *walker) emitNodes(b window.Bucket, pieces []rowFragment) error {
 	byRow := func(x, y rowFragment) int {
 		return cmp.Or(cmp.Compare(x.metric, y.metric), cmp.Compare(x.node, y.node))
@@ -267,7 +266,7 @@ func (w *walker) emitNodes(b window.Bucket, pieces []rowFragment) error {
 	return nil
 }
 
-// emitNode hands over a row of one piece, as most are. It needs no merge.
+// emitNode emits a row that consists of a single fragment, which needs no merge.
 func (w *walker) emitNode(p rowFragment, b window.Bucket) error {
 	h, err := sketch.ReadCompactHeader(p.sketch)
 	if err == nil && h.Precision != w.cluster.Precision {
@@ -282,15 +281,14 @@ func (w *walker) emitNode(p rowFragment, b window.Bucket) error {
 	return w.fn(w.metric.row(w.nodes.id(p.node), b, w.encoded))
 }
 
-// Producers calls fn for every producer that is remembered, in no order. fn must
-// not call methods of db.
+// Producers calls fn for every unexpired producer, in no order. fn must not call methods of db.
 func (db *DB) Producers(fn func(ProducerID, ProducerState)) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	db.producers.each(db.live.expiryMs, fn)
+	db.producers.each(db.liveState.expiryMs, fn)
 }
 
-// each calls fn for those that are not forgotten at a log clock.
+// each calls fn for the producers that have not expired at a log clock.
 func (t producers) each(clockMs int64, fn func(ProducerID, ProducerState)) {
 	for id, p := range t {
 		if !p.isExpired(clockMs) {
@@ -299,27 +297,27 @@ func (t producers) each(clockMs int64, fn func(ProducerID, ProducerState)) {
 	}
 }
 
-// ProducersOf returns those of some producers that are remembered, and the index that
-// it is true of.
+// ProducersOf returns the state of each given producer that is known and unexpired, and the applied
+// index.
 func (db *DB) ProducersOf(ids []ProducerID) (map[ProducerID]ProducerState, uint64) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	known := make(map[ProducerID]ProducerState, len(ids))
 	for _, id := range ids {
-		if p := db.producers[id]; p != nil && !p.isExpired(db.live.expiryMs) {
+		if p := db.producers[id]; p != nil && !p.isExpired(db.liveState.expiryMs) {
 			known[id] = p.state()
 		}
 	}
-	return known, db.live.index
+	return known, db.liveState.index
 }
 
-// Unsettled returns how many batches of a producer up to a number are not counted, as far
-// as the producer is remembered.
+// Unsettled returns how many of a producer's batches up to sequence number upTo have not been
+// ingested. For an unknown or expired producer it returns upTo.
 func (db *DB) Unsettled(id ProducerID, upTo uint64) uint64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	p := db.producers[id]
-	if p == nil || p.isExpired(db.live.expiryMs) {
+	if p == nil || p.isExpired(db.liveState.expiryMs) {
 		return upTo
 	}
 	if upTo <= p.low {

@@ -10,7 +10,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// rollingFleet is services of 50 label sets and 10 pods each. All pods are replaced every day.
+// rollingFleet simulates services of 50 label sets and 10 pods each. All pods are replaced every
+// day.
 type rollingFleet struct {
 	t        testing.TB
 	db       *DB
@@ -20,7 +21,7 @@ type rollingFleet struct {
 }
 
 func newRollingFleet(t testing.TB, services int) *rollingFleet {
-	f := &rollingFleet{t: t, db: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manual(t)), services: services, now: window.Day.Floor(epoch.Unix())}
+	f := &rollingFleet{t: t, db: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t)), services: services, now: window.Day.Floor(epoch.Unix())}
 	f.apply(Entry{Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: window.StandardTiers(), Format: latestClusterFormat}})
 	return f
 }
@@ -47,14 +48,14 @@ func (f *rollingFleet) scrape(then time.Duration) {
 	index, _ := f.db.Applied()
 	f.apply(Entry{Kind: KindBatches, Batches: []Batch{batch(int(index), 2, f.now*1000, deltas...)}})
 	f.now += int64(then / time.Second)
-	f.apply(Entry{Kind: KindAcceptClock}) // or a step of a day would hold expiry
+	f.apply(Entry{Kind: KindAcceptClock}) // otherwise a step of a day would suspend expiry
 	for mustFlush(f.t, f.db); f.db.durable.hasBacklog; {
 		mustFlush(f.t, f.db)
 	}
 	mustBuild(f.t, f.db)
 }
 
-// runUntil adds one value to each series of the days before one, and then a value every ten
+// runUntil adds one value per series for each day before the given one, and then a value every ten
 // minutes for two hours.
 func (f *rollingFleet) runUntil(day int) {
 	for ; f.day < day; f.day++ {
@@ -134,7 +135,7 @@ func BenchmarkYearOfRollouts(b *testing.B) {
 			b.StopTimer()
 			before := liveHeapMiB()
 			b.StartTimer()
-			db, err := Open(f.db.path, manual(b))
+			db, err := Open(f.db.path, manualFlush(b))
 			if err != nil {
 				b.Fatal(err)
 			}

@@ -12,12 +12,12 @@ func TestRollouts_LeaveNothingInTheCensus(t *testing.T) {
 	f.runUntil(16)
 	for _, when := range []string{"running", "restarted"} {
 		names := f.db.catalogue
-		groups := slices.DeleteFunc(slices.Clone(names.active.byNode), func(a *nodeActivity) bool { return a == nil })
+		groups := slices.DeleteFunc(slices.Clone(names.activeIndex.byNode), func(a *nodeActivity) bool { return a == nil })
 		indexed := 0
-		for _, g := range names.active.metricsOf {
+		for _, g := range names.activeIndex.metricsByNode {
 			indexed += bits.OnesCount64(g.present)
 		}
-		if len(groups) != 1 || indexed > 40 || len(names.active.metricsOf) > 2 {
+		if len(groups) != 1 || indexed > 40 || len(names.activeIndex.metricsByNode) > 2 {
 			t.Errorf("%s: %d active node groups and %d indexed nodes, want 1 and at most those of two days", when, len(groups), indexed)
 		}
 		for _, m := range names.metrics {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Steps between two yields, each about 100 µs of work. More makes requests wait longer;
-// fewer adds scheduling overhead.
+// Number of steps between two yields, each about 100 µs of work. Larger values make requests wait
+// longer; smaller ones add scheduling overhead.
 const (
 	yieldDeltas = 64 // deltas merged or rows written
 	yieldRows   = 8  // rows rolled up

@@ -16,7 +16,7 @@ func BenchmarkYield(b *testing.B) {
 	b.Run("busy", func(b *testing.B) { benchFlushBeside(b, 4, func() {}) })
 	b.Run("queries", func(b *testing.B) {
 		db, _ := benchDB(b, 10, 60)
-		q := ask(b, window.Query{Metric: "latency_us"})
+		q := checkedQuery(b, window.Query{Metric: "latency_us"})
 		var latencies []time.Duration
 		benchFlushBeside(b, 1, func() {
 			due := time.Now().Add(2 * time.Millisecond)

@@ -1,7 +1,7 @@
-// Package boltfile keeps one file of bbolt open: locked, counted, so that the last
-// reader closes a file that another one has replaced, and checked before bbolt
-// follows what its pages say. A panic of bbolt, or a fault in the mapped file, is an
-// error below Guard. What the tables hold is the business of others.
+// Package boltfile manages an open bbolt file. It locks the file, counts references so that the
+// last reader closes a replaced file, and validates pages before bbolt follows their offsets. Under
+// fileops.Guard, a bbolt panic or a fault in the mapped file becomes an error. The package does not
+// interpret the content of tables.
 package boltfile
 
 import (
@@ -22,35 +22,35 @@ import (
 )
 
 const (
-	// PageSize of the file: written only by bulk flushes, for which 16 KiB is
-	// 1.4 times faster to read than 4 KiB; 64 KiB multiplies small commits.
+	// PageSize is the page size of the file. The file is written in bulk, and 16 KiB pages read 1.4
+	// times faster than 4 KiB pages. 64 KiB pages would inflate small commits.
 	PageSize = 16 << 10
 
-	// lockTimeout is how long Open waits for another process to let go.
+	// lockTimeout is how long Open waits for another process to release the file lock.
 	lockTimeout = 500 * time.Millisecond
 )
 
-// mmapSizes are how much address space is tried to be reserved, so that growing
-// the file never has to wait for readers. It costs no memory.
+// mmapSizes lists the amounts of address space that Open tries to reserve, so that growing the file
+// need not wait for readers. The reservation uses no memory.
 var mmapSizes = []int64{1 << 40, 64 << 30, 8 << 30, 0}
 
-// OpenFunc opens the file below bbolt. Tests put a failing disk there.
+// OpenFunc opens the underlying file for bbolt. Tests use it to inject disk failures.
 type OpenFunc func(name string, flag int, perm fs.FileMode) (*os.File, error)
 
-// ErrLocked says that another process has the file open.
+// ErrLocked means that another process has the file open.
 var ErrLocked = errors.New("storage: the file is in use by another process")
 
-// File is one open file. Who has retired it leaves closing to its last reader; Close
-// is for a file that nobody has acquired.
+// File is an open, reference-counted bbolt file. After Retire, its last reader closes it. Call
+// Close directly only if it has no readers.
 type File struct {
 	*bbolt.DB
 	// Disk is bbolt's own handle.
 	Disk *os.File
-	// Closed is closed when a retired file is, after CloseErr is set.
+	// Closed is closed once a retired file has been closed and CloseErr is set.
 	Closed   chan struct{}
 	CloseErr error
 
-	mu      sync.Mutex // guards the two below
+	mu      sync.Mutex // guards readers and retired
 	readers int
 	retired bool
 }
@@ -69,7 +69,8 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 	f := &File{Closed: make(chan struct{})}
 	var err error
 	for _, size := range mmapSizes {
-		if size > 0 && (strconv.IntSize < 64 || runtime.GOOS == "windows") { // there the file would grow to it
+		// on Windows the file would grow to the mapped size
+		if size > 0 && (strconv.IntSize < 64 || runtime.GOOS == "windows") {
 			continue
 		}
 		err = fileops.Guard(func() error {
@@ -92,31 +93,30 @@ func openMapped(path string, open OpenFunc) (*File, error) {
 		}
 	}
 	if f.DB == nil && f.Disk != nil {
-		// After a panic bbolt has left the file open, and locked. After an error
-		// it has not, and these fail for that reason.
+		// After a panic, bbolt leaves the file open and locked. After an ordinary error it is
+		// already closed, so these calls fail harmlessly.
 		_ = unlock(f.Disk)
 		_ = f.Disk.Close()
 	}
 	switch {
 	case errors.Is(err, berrors.ErrTimeout):
-		return nil, fmt.Errorf("%w: %s: stop that one, or choose another directory", ErrLocked, path)
+		return nil, fmt.Errorf("%w: %s: stop that process, or choose another directory", ErrLocked, path)
 	case err != nil:
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
 	return f, f.Check()
 }
 
-// isMmapRefused tells the system's refusal of so much address space from the
-// errors that less of it would not cure.
+// isMmapRefused reports whether err may mean that the system denied the address space, so that a
+// smaller mapping could succeed.
 func isMmapRefused(err error) bool {
 	var path *fs.PathError
 	var number syscall.Errno
 	return errors.As(err, &number) && !errors.As(err, &path)
 }
 
-// Check refuses a file that is shorter than its own count of pages, since reading
-// behind its end would be a fault, and one that another process has replaced while
-// this one waited for the lock. A file that is refused is closed.
+// Check rejects a truncated file, because reading past its end would fault. It also rejects a file
+// that another process replaced while this one waited for the lock. On error it closes the file.
 func (f *File) Check() error {
 	err := f.View(func(tx *bbolt.Tx) error {
 		info, err := f.Disk.Stat()
@@ -127,7 +127,7 @@ func (f *File) Check() error {
 			return errors.Join(fmt.Errorf("%w: %s was replaced", ErrLocked, f.Path()), err)
 		}
 		if info.Size() < tx.Size() {
-			return fmt.Errorf("%s is cut off: %d bytes of %d", f.Path(), info.Size(), tx.Size())
+			return fmt.Errorf("%s is truncated: it has %d bytes, want %d", f.Path(), info.Size(), tx.Size())
 		}
 		return checkTables(tx, f.Disk)
 	})
@@ -137,7 +137,7 @@ func (f *File) Check() error {
 	return nil
 }
 
-// Acquire keeps the file open until Release. It is false once retired.
+// Acquire keeps the file open until Release. It returns false if the file is retired.
 func (f *File) Acquire() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -148,26 +148,26 @@ func (f *File) Acquire() bool {
 	return true
 }
 
-// Readers returns how many keep the file open.
+// Readers returns the number of references held through Acquire.
 func (f *File) Readers() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.readers
 }
 
-// Release ends what a successful Acquire began.
+// Release drops a reference taken by Acquire.
 func (f *File) Release() {
 	f.mu.Lock()
 	f.readers--
 	last := f.retired && f.readers == 0
 	f.mu.Unlock()
 	if last {
-		go f.closeRetired() // its end is seen by whoever waits for Closed
+		go f.closeRetired() // callers can wait for it on f.Closed
 	}
 }
 
-// Retire lets nobody in any more and closes the file once the last reader has
-// left. Closed tells when.
+// Retire makes further Acquire calls fail, and closes the file after the last Release. Wait on
+// Closed for that.
 func (f *File) Retire() {
 	f.mu.Lock()
 	idle := !f.retired && f.readers == 0

@@ -12,12 +12,11 @@ import (
 )
 
 const (
-	// A file of at least minCompactBytes of which more than half holds nothing is
-	// compacted when it is opened. Free pages are used again, so that less than
-	// half is not worth the copy.
+	// A file of at least minCompactBytes is compacted at Open if more than half of it is free.
+	// bbolt reuses free pages, so a smaller share is not worth the copy.
 	minCompactBytes = 1 << 20
 
-	// compactTxBytes is how many bytes a transaction of the copy holds in memory.
+	// compactTxBytes is how many bytes one transaction of the copy holds in memory.
 	compactTxBytes = 16 << 20
 
 	compactSuffix = ".compact"
@@ -29,21 +28,21 @@ func (f *File) Wasteful() bool {
 	return size >= minCompactBytes && free > size/2
 }
 
-// SizeAndFree returns the size of the file's pages and how much of them holds nothing.
+// SizeAndFree returns the total size of the file's pages, and the size of the free ones.
 func (f *File) SizeAndFree() (size, free int64) {
 	s := f.Stats()
-	// The size of the pages is that of a transaction; the file may be longer.
+	// Use the size that a transaction sees; the file on disk may be longer.
 	err := f.View(func(tx *bbolt.Tx) error {
 		size = tx.Size()
 		return nil
 	})
 	if err != nil {
-		return 0, 0 // it is going away
+		return 0, 0 // the file is being closed
 	}
 	return size, int64(s.FreePageN+s.PendingPageN) * int64(f.Info().PageSize)
 }
 
-// RemoveCompacted removes what a crash in the middle of compacting left behind.
+// RemoveCompacted removes the temporary file of an interrupted compaction.
 func RemoveCompacted(path string) error { return RemoveCopy(path + compactSuffix) }
 
 // RemoveCopy removes the temporary file of a Rewrite, if there is one.
@@ -54,7 +53,7 @@ func RemoveCopy(temporary string) error {
 	return nil
 }
 
-// Compacted is Rewrite with a copy of f, which is the file at path.
+// Compacted replaces f, which is the file at path, with a compacted copy; see Rewrite.
 func (f *File) Compacted(path string, open OpenFunc) (*File, error) {
 	into, err := Rewrite(path, path+compactSuffix, open, func(into *File) error { return bbolt.Compact(into.DB, f.DB, compactTxBytes) })
 	if err != nil {
@@ -64,8 +63,8 @@ func (f *File) Compacted(path string, open OpenFunc) (*File, error) {
 }
 
 // Rewrite lets fill write a new file under a temporary name, syncs it, renames it to path, and
-// returns it open. The old file stays open and is the caller's to close. An error leaves
-// it in place, unless it is an ErrUnknownFile.
+// returns it open. The caller still has to close the old file. After an error the old file is still
+// in place, unless the error is ErrUnknownFile.
 func Rewrite(path, temporary string, open OpenFunc, fill func(into *File) error) (*File, error) {
 	if err := RemoveCopy(temporary); err != nil {
 		return nil, err
@@ -74,7 +73,7 @@ func Rewrite(path, temporary string, open OpenFunc, fill func(into *File) error)
 	if err != nil {
 		return nil, err
 	}
-	into.NoSync = true // until all is written
+	into.NoSync = true // sync once, at the end
 	err = fileops.Guard(func() error { return fill(into) })
 	if err == nil {
 		into.NoSync = false
@@ -92,5 +91,6 @@ func Rewrite(path, temporary string, open OpenFunc, fill func(into *File) error)
 	return into, nil
 }
 
-// ErrUnknownFile says that which of two files a restart would find is not known.
-var ErrUnknownFile = errors.New("a rename may not last")
+// ErrUnknownFile means that the directory sync after a rename failed, so a restart could find
+// either file.
+var ErrUnknownFile = errors.New("the rename may not be durable")

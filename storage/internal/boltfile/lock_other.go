@@ -4,8 +4,8 @@ package boltfile
 
 import "os"
 
-// Lock has nothing to take where a file that is open cannot be moved.
+// Lock does nothing on these systems, where an open file cannot be moved anyway.
 func Lock(*os.File) error { return nil }
 
-// unlock has nothing to do where locks end with the handle.
+// unlock does nothing on these systems, where closing the handle releases the lock.
 func unlock(*os.File) error { return nil }

@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-// Lock takes the lock that bbolt takes, or says ErrLocked.
+// Lock takes the same exclusive lock as bbolt, or returns ErrLocked.
 func Lock(f *os.File) error {
 	err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
@@ -17,6 +17,6 @@ func Lock(f *os.File) error {
 	return err
 }
 
-// unlock gives up the lock of a file that bbolt has left open in a panic.
-// Closing is not enough: the mapping it left behind keeps the lock alive.
+// unlock releases the lock of a file that bbolt left open after a panic. Closing is not enough,
+// because the leaked mapping keeps the lock alive.
 func unlock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_UN) }

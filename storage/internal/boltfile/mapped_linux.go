@@ -9,13 +9,12 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// maxMapped bytes of the file stay mapped into memory between flushes. Rolling up
-// reads every row once, and all of them would count as memory of this process for
-// as long as nobody else wants the pages.
+// maxMapped is how many bytes of the file may stay resident between flushes. Rollups read every row
+// once, and those pages would count as memory of this process until the kernel reclaims them.
 const maxMapped = 64 << 20
 
-// ReleaseMapped takes the pages of the file out of this process where they are
-// many. They stay in the page cache, and come back when they are touched.
+// ReleaseMapped drops the file's pages from the resident set if that exceeds maxMapped. They stay
+// in the page cache and are faulted in again on access.
 func (f *File) ReleaseMapped() error {
 	if mapped, ok := mappedBytes(); !ok || mapped < maxMapped {
 		return nil
@@ -24,7 +23,7 @@ func (f *File) ReleaseMapped() error {
 }
 
 func (f *File) dontNeed() error {
-	// A transaction keeps the mapping where it is.
+	// An open transaction prevents bbolt from remapping the file.
 	return f.View(func(tx *bbolt.Tx) error {
 		info := f.Info()
 		if info.Data == 0 || tx.Size() <= 0 {
@@ -37,7 +36,7 @@ func (f *File) dontNeed() error {
 	})
 }
 
-// mappedBytes returns how much of files this process has in memory.
+// mappedBytes returns the size of the process's resident file-backed pages.
 func mappedBytes() (int64, bool) {
 	b, err := os.ReadFile("/proc/self/statm")
 	fields := bytes.Fields(b)

@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-func TestReleaseMapped_ContentStays(t *testing.T) {
+func TestReleaseMapped_KeepsContent(t *testing.T) {
 	g, err := Open(filepath.Join(t.TempDir(), "any.db"), os.OpenFile)
 	if err != nil {
 		t.Fatal(err)

@@ -2,5 +2,5 @@
 
 package boltfile
 
-// ReleaseMapped is for Linux only: other systems trim what a process maps.
+// ReleaseMapped does nothing outside Linux; other systems trim a process's mapped pages themselves.
 func (f *File) ReleaseMapped() error { return nil }

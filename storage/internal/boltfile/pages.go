@@ -13,12 +13,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
-// bbolt trusts its pages. One flipped bit in the length of a page makes its own
-// check count pages for minutes and take all memory; one in an offset within a page
-// becomes a pointer to anywhere, and where bbolt has copied the page to the heap,
-// as it does with small tables, the process ends. So a file that may be damaged is
-// read by this first, with a bound on everything. The layout is that of bbolt 1,
-// in the byte order of the machine:
+// bbolt trusts its pages. One flipped bit in a page's length makes bbolt's own
+// check run for minutes and exhaust memory. A flipped bit in an offset becomes a wild
+// pointer, which crashes the process if bbolt has copied the page to the heap, as it
+// does for inline tables. This file therefore validates pages first, with bounds checks
+// on every field. The layout is bbolt 1's, in native byte order:
 //
 //	page    0          8          10         12          16
 //	        +----------+----------+----------+-----------+------------------
@@ -44,10 +43,10 @@ const (
 	flagFreelist = 16
 	elementTable = 1
 
-	metaSize      = 64 // with the checksum
+	metaSize      = 64 // includes the checksum
 	noFreelist    = ^uint64(0)
-	maxDepth      = 48 // of a tree: far more than a file of any size has
-	firstPage     = 2  // behind the two meta pages
+	maxDepth      = 48 // tree depth; far more than any valid file has
+	firstPage     = 2  // first page after the two meta pages
 	countOverflow = 0xffff
 )
 
@@ -56,14 +55,14 @@ var native = binary.NativeEndian
 // pageChecker walks the pages that a transaction sees.
 type pageChecker struct {
 	r            io.ReaderAt
-	pageSize     uint64 // of a page
-	pageCount    uint64 // pages in the file
+	pageSize     uint64 // in bytes
+	pageCount    uint64 // number of pages in the file
 	used         []uint64
-	checkAborted func() error // called for every page, unless it is nil; its error ends the check
+	checkAborted func() error // if not nil, called for every page; an error ends the check
 }
 
-// newPageChecker returns a checker of what a transaction sees, and where it begins: the
-// root of the tables, and the free list.
+// newPageChecker returns a checker for the pages of a transaction, with the IDs of the root page
+// and the free list page.
 func newPageChecker(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChecker, root, freelist uint64, err error) {
 	size := tx.DB().Info().PageSize
 	front, err := MetaPages(tx, 2*size)
@@ -72,21 +71,21 @@ func newPageChecker(tx *bbolt.Tx, r io.ReaderAt, stop func() error) (c *pageChec
 	}
 	m := front[pageHeader : pageHeader+metaSize]
 	h := fnv.New64a()
-	h.Write(m[:metaSize-8]) // a hash never fails
+	h.Write(m[:metaSize-8]) // writing to a hash never fails
 	if native.Uint64(m[metaSize-8:]) != h.Sum64() {
 		return nil, 0, 0, fmt.Errorf("%w: the meta page has a wrong checksum", fileops.ErrPages)
 	}
 	c = &pageChecker{r: r, pageSize: uint64(size), pageCount: native.Uint64(m[40:]), checkAborted: stop}
 	if uint64(tx.Size()) != c.pageCount*c.pageSize {
-		return nil, 0, 0, fmt.Errorf("%w: %d pages in %d bytes", fileops.ErrPages, c.pageCount, tx.Size())
+		return nil, 0, 0, fmt.Errorf("%w: meta page counts %d pages, but the size is %d bytes", fileops.ErrPages, c.pageCount, tx.Size())
 	}
 	c.used = make([]uint64, (c.pageCount+63)/64)
 	return c, native.Uint64(m[16:]), native.Uint64(m[32:]), nil
 }
 
-// CheckPages checks every page of a file that nobody writes: that it can be read
-// without harm, and is used once, or free. With writers it is whole false: what is
-// free changes, and only what the transaction sees is checked.
+// CheckPages checks that every page of a transaction is safe to read. If whole is true, it also
+// checks that each page is either used exactly once or free. Pass false if the file has a writer,
+// because the free list then changes.
 func CheckPages(tx *bbolt.Tx, r io.ReaderAt, whole bool, stop func() error) error {
 	c, root, freelist, err := newPageChecker(tx, r, stop)
 	if err != nil {
@@ -109,8 +108,8 @@ func CheckPages(tx *bbolt.Tx, r io.ReaderAt, whole bool, stop func() error) erro
 	return nil
 }
 
-// checkTables checks only the pages that name the tables, with the small tables
-// in them, which is what bbolt may copy to the heap.
+// checkTables checks only the pages that list the tables, including inline tables, which bbolt may
+// copy to the heap.
 func checkTables(tx *bbolt.Tx, r io.ReaderAt) error {
 	c, root, _, err := newPageChecker(tx, r, nil)
 	if err != nil {
@@ -123,7 +122,7 @@ func pageError(id uint64, format string, args ...any) error {
 	return fmt.Errorf("%w: page %d: %s", fileops.ErrPages, id, fmt.Sprintf(format, args...))
 }
 
-// markUsed marks pages, each once.
+// markUsed marks n pages as used, and fails if one already is.
 func (c *pageChecker) markUsed(id, n uint64) error {
 	for ; n > 0; id, n = id+1, n-1 {
 		if c.used[id/64]&(1<<(id%64)) != 0 {
@@ -134,7 +133,7 @@ func (c *pageChecker) markUsed(id, n uint64) error {
 	return nil
 }
 
-// readPage returns a page with those that it goes on in.
+// readPage returns a page together with its overflow pages.
 func (c *pageChecker) readPage(id uint64) ([]byte, error) {
 	if c.checkAborted != nil {
 		if err := c.checkAborted(); err != nil {
@@ -142,18 +141,18 @@ func (c *pageChecker) readPage(id uint64) ([]byte, error) {
 		}
 	}
 	if id < firstPage || id >= c.pageCount {
-		return nil, pageError(id, "is none of the %d of the file", c.pageCount)
+		return nil, pageError(id, "is out of range: the file has %d pages", c.pageCount)
 	}
 	p := make([]byte, c.pageSize)
 	if _, err := c.r.ReadAt(p, int64(id*c.pageSize)); err != nil {
 		return nil, pageError(id, "%v", err)
 	}
 	if got := native.Uint64(p); got != id {
-		return nil, pageError(id, "says that it is page %d", got)
+		return nil, pageError(id, "header has page id %d", got)
 	}
 	more := uint64(native.Uint32(p[12:]))
 	if more >= c.pageCount-id {
-		return nil, pageError(id, "goes on for %d pages, %d are left", more, c.pageCount-id-1)
+		return nil, pageError(id, "has %d overflow pages, but only %d pages follow", more, c.pageCount-id-1)
 	}
 	if err := c.markUsed(id, 1+more); err != nil {
 		return nil, err
@@ -167,18 +166,18 @@ func (c *pageChecker) readPage(id uint64) ([]byte, error) {
 	return p, nil
 }
 
-// childPage is a page below a branch, or the root of a table, and the keys that may
-// be in it: from low on, and below high unless that is nil.
+// childPage is a child of a branch page, or the root of a table. Its keys must lie in [low, high);
+// a nil high is unbounded.
 type childPage struct {
 	id        uint64
 	low, high []byte
 }
 
-// checkTree checks a page and those below it. Keys lie in [low, high). Tables in it are
-// entered if deep says so; small ones are always checked.
+// checkTree checks a page and its descendants, whose keys must lie in [low, high). It descends into
+// tables only if deep is set, but always checks inline tables.
 func (c *pageChecker) checkTree(id uint64, depth int, low, high []byte, deep bool) error {
 	if depth > maxDepth {
-		return pageError(id, "lies %d pages deep", depth)
+		return pageError(id, "tree depth %d exceeds the limit", depth)
 	}
 	p, err := c.readPage(id)
 	if err != nil {
@@ -205,37 +204,37 @@ func (c *pageChecker) checkTree(id uint64, depth int, low, high []byte, deep boo
 	return nil
 }
 
-// elementCount returns how many elements a page has, whose table must fit.
+// elementCount returns the number of elements in a page, and checks that their headers fit.
 func elementCount(id uint64, p []byte) (int, error) {
 	n := int(native.Uint16(p[10:]))
 	if pageHeader+n*elementSize > len(p) {
-		return 0, pageError(id, "of %d bytes cannot have %d elements", len(p), n)
+		return 0, pageError(id, "%d bytes cannot hold %d elements", len(p), n)
 	}
 	return n, nil
 }
 
-// elementBytes cuts bytes at pos, counted from the element at.
+// elementBytes returns size bytes at offset pos from the element that starts at offset at.
 func elementBytes(id uint64, p []byte, at int, pos, size uint64) ([]byte, error) {
 	from := uint64(at) + pos
 	if from+size > uint64(len(p)) {
-		return nil, pageError(id, "an element points behind its end")
+		return nil, pageError(id, "an element points past the end of the page")
 	}
 	return p[from : from+size], nil
 }
 
-// checkKeyOrder checks that a key comes behind the one before, and in its bounds.
+// checkKeyOrder checks that a key is greater than the previous one, and within its bounds.
 func checkKeyOrder(id uint64, first bool, before, key, low, high []byte) error {
 	switch {
 	case !first && bytes.Compare(before, key) >= 0:
 		return pageError(id, "keys out of order")
 	case bytes.Compare(key, low) < 0, high != nil && bytes.Compare(key, high) >= 0:
-		return pageError(id, "a key that belongs elsewhere")
+		return pageError(id, "a key is outside the range of its parent")
 	}
 	return nil
 }
 
-// checkBranch checks a branch page and returns the pages below. bbolt does not lower
-// the first key when a lower one is put below it later.
+// checkBranch checks a branch page and returns its children. The first key is not a lower bound,
+// because bbolt does not update it when a lower key is inserted.
 func (c *pageChecker) checkBranch(id uint64, p, low, high []byte) (below []childPage, err error) {
 	n, err := elementCount(id, p)
 	if err != nil {
@@ -267,8 +266,8 @@ func (c *pageChecker) checkBranch(id uint64, p, low, high []byte) (below []child
 	return below, nil
 }
 
-// checkLeaf checks a leaf page, or with tables false a small table in one, and returns the
-// roots of the tables in it.
+// checkLeaf checks a leaf page, or an inline table if tables is false. It returns the root pages of
+// the tables in it.
 func (c *pageChecker) checkLeaf(id uint64, p, low, high []byte, tables bool) (roots []childPage, err error) {
 	n, err := elementCount(id, p)
 	if err != nil {
@@ -305,30 +304,30 @@ func (c *pageChecker) checkLeaf(id uint64, p, low, high []byte, tables bool) (ro
 	return roots, nil
 }
 
-// checkTable checks a small table, and returns the root of a large one.
+// checkTable checks an inline table, or returns the root page of a larger one.
 func (c *pageChecker) checkTable(id uint64, value []byte) (root uint64, err error) {
 	if len(value) < tableHeader {
-		return 0, pageError(id, "a table of %d bytes", len(value))
+		return 0, pageError(id, "table header has only %d bytes", len(value))
 	}
 	if root = native.Uint64(value); root != 0 {
 		return root, nil
 	}
 	inline := value[tableHeader:]
 	if len(inline) < pageHeader || native.Uint16(inline[8:]) != flagLeaf {
-		return 0, pageError(id, "a small table that is no leaf")
+		return 0, pageError(id, "an inline table is not a leaf page")
 	}
 	_, err = c.checkLeaf(id, inline, nil, nil, false)
 	return 0, err
 }
 
-// checkFreelist marks the free list and the pages in it.
+// checkFreelist checks the free list, and marks its pages as accounted for.
 func (c *pageChecker) checkFreelist(id uint64) error {
 	p, err := c.readPage(id)
 	if err != nil {
 		return err
 	}
 	if native.Uint16(p[8:]) != flagFreelist {
-		return pageError(id, "is no free list")
+		return pageError(id, "is not a free list page")
 	}
 	n, ids := uint64(native.Uint16(p[10:])), p[pageHeader:]
 	if n == countOverflow {
@@ -340,7 +339,7 @@ func (c *pageChecker) checkFreelist(id uint64) error {
 	for ; n > 0; n, ids = n-1, ids[8:] {
 		free := native.Uint64(ids)
 		if free < firstPage || free >= c.pageCount {
-			return pageError(id, "page %d is free, and none of the %d of the file", free, c.pageCount)
+			return pageError(id, "free page %d is out of range: the file has %d pages", free, c.pageCount)
 		}
 		if err := c.markUsed(free, 1); err != nil {
 			return err
@@ -349,23 +348,23 @@ func (c *pageChecker) checkFreelist(id uint64) error {
 	return nil
 }
 
-// MetaPages returns the two pages at the front of the file as they were when the
-// transaction began. In the file they may be newer; all others are as they were.
+// MetaPages returns the two meta pages as of the start of the transaction. In the file they may
+// have been overwritten since, unlike the transaction's other pages.
 func MetaPages(tx *bbolt.Tx, size int) ([]byte, error) {
 	w := &prefixWriter{limit: size}
 	if _, err := tx.WriteTo(w); len(w.b) < size {
-		return nil, errors.Join(errors.New("no meta pages"), err)
+		return nil, errors.Join(errors.New("cannot read the meta pages"), err)
 	}
 	return w.b, nil
 }
 
-// prefixWriter keeps the first limit bytes and ends the copy there.
+// prefixWriter keeps the first limit bytes, and then returns an error to end the copy.
 type prefixWriter struct {
 	b     []byte
 	limit int
 }
 
-var errPrefixComplete = errors.New("enough")
+var errPrefixComplete = errors.New("prefix is complete")
 
 func (w *prefixWriter) Write(p []byte) (int, error) {
 	if len(w.b) >= w.limit {

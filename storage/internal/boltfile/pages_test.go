@@ -9,8 +9,8 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// What this reads must be what bbolt writes: trees with branches, long pages, freed
-// pages, small tables and large ones, and the order of keys after inserts in front.
+// CheckPages must accept everything that bbolt writes: branch pages, overflow pages, freed pages,
+// inline and large tables, and keys inserted at the front.
 func TestCheckPages_AgreesWithBbolt(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "any.db")
 	b, err := bbolt.Open(path, 0o600, &bbolt.Options{PageSize: 4096})

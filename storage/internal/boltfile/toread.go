@@ -12,15 +12,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
-// OpenToRead opens a file that nobody writes, and says ErrLocked where a process does.
+// OpenToRead opens a file read-only. It returns ErrLocked if a process has it open for writing.
 func OpenToRead(path string) (*File, error) {
-	// Without this bbolt would make a missing or empty file into a database.
+	// Check first, or bbolt would initialise a missing or empty file.
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err
 	}
 	if !info.Mode().IsRegular() || info.Size() == 0 {
-		return nil, errors.New("not a file with content")
+		return nil, errors.New("file is empty or not a regular file")
 	}
 	f := &File{Closed: make(chan struct{})}
 	err = fileops.Guard(func() error {
@@ -45,21 +45,21 @@ func OpenToRead(path string) (*File, error) {
 	return f, err
 }
 
-// View calls fn with the content of a file that nobody has open, and with the file.
-// Guard is around it.
+// View opens a file read-only and calls fn with a read transaction and the file handle, under
+// fileops.Guard.
 func View(path string, fn func(*bbolt.Tx, *os.File) error) error {
 	f, err := OpenToRead(path)
 	if err != nil {
 		return err
 	}
-	err = fileops.Guard(func() error { // so that a panic, too, is followed by Close
+	err = fileops.Guard(func() error { // close the file after a panic too
 		return f.View(func(tx *bbolt.Tx) error {
 			info, err := f.Disk.Stat()
 			if err != nil {
 				return err
 			}
 			if info.Size() < tx.Size() {
-				return fmt.Errorf("cut off: %d bytes of %d", info.Size(), tx.Size())
+				return fmt.Errorf("file is truncated: it has %d bytes, want %d", info.Size(), tx.Size())
 			}
 			return fn(tx, f.Disk)
 		})

@@ -39,11 +39,11 @@ func FleetKey(metric uint32, start int64) []byte {
 // ParseFleetKey is the inverse of FleetKey.
 func ParseFleetKey(key []byte) (metric uint32, start int64, err error) {
 	if len(key) != fleetKeySize {
-		return 0, 0, fmt.Errorf("a key of %d bytes, %d are right", len(key), fleetKeySize)
+		return 0, 0, fmt.Errorf("key has %d bytes, want %d", len(key), fleetKeySize)
 	}
 	metric, start = binary.BigEndian.Uint32(key), int64(binary.BigEndian.Uint64(key[4:])^1<<63)
 	if start < 2*window.MinTime || start >= window.MaxTime {
-		return 0, 0, errors.New("start out of range")
+		return 0, 0, errors.New("bucket start is out of range")
 	}
 	return metric, start, nil
 }
@@ -61,7 +61,7 @@ func ParseFleetRow(table string, key, value []byte) (row rows.FleetRow, gap int6
 	front := value[:len(value)-len(r.Rest)]
 	sum := r.Next("checksum", checksumSize)
 	if row.Sketch = r.Rest; len(row.Sketch) < checksumSize {
-		r.Fail("sketch: cut off")
+		r.Fail("sketch is truncated")
 		return rows.FleetRow{}, 0, r.Err
 	}
 	_, err = rows.Unseal(table, key, slices.Concat(front, row.Sketch[len(row.Sketch)-checksumSize:], sum))
@@ -78,7 +78,7 @@ func ParseFleetRow(table string, key, value []byte) (row rows.FleetRow, gap int6
 // hold. The checksum covers table, key and all before it.
 func EachRecord(table string, key, value []byte, fn func(key, value []byte) error) error {
 	if len(key) < nodeSize {
-		return fmt.Errorf("a key of %d bytes", len(key))
+		return fmt.Errorf("key has an invalid length of %d bytes", len(key))
 	}
 	r := binread.Reader{Rest: value}
 	n := r.Number("records", uint64(len(value)/2))
@@ -95,7 +95,7 @@ func EachRecord(table string, key, value []byte, fn func(key, value []byte) erro
 	own, last := slices.Clone(key), uint64(binary.BigEndian.Uint32(key[len(key)-nodeSize:]))
 	for node := uint64(0); n > 0; n, node = n-1, node+1 {
 		if node += list.Uvarint("gap"); node > last {
-			r.Fail("node %d is beyond the key", node)
+			r.Fail("node %d is greater than the block's key allows", node)
 		}
 		record := r.Next("value", int(list.Uvarint("size")))
 		if r.Err != nil {
@@ -112,7 +112,7 @@ func EachRecord(table string, key, value []byte, fn func(key, value []byte) erro
 // ParseSeries reads a record of a block of series.
 func ParseSeries(key, value []byte) (rows.SeriesRow, error) {
 	if len(key) != 2*nodeSize {
-		return rows.SeriesRow{}, fmt.Errorf("a key of %d bytes", len(key))
+		return rows.SeriesRow{}, fmt.Errorf("key has an invalid length of %d bytes", len(key))
 	}
 	row := rows.SeriesRow{SeriesKey: rows.SeriesKey{Metric: binary.BigEndian.Uint32(key), Node: binary.BigEndian.Uint32(key[nodeSize:])}}
 	payload, err := rows.Unseal(rows.TableSeries, key, value)

@@ -7,7 +7,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
-// A block is one bbolt value that holds consecutive records of one start. Its key is the
+// blockFrame is an encoded block: a bbolt value with consecutive records of one Key.Start. Its key is the
 // greatest Key that it may hold.
 //
 //	+------------------+---------------------+---------------------+------+-----------------+
@@ -66,12 +66,12 @@ func parseFrame(table string, key, value []byte) (blockFrame, error) {
 	return f, r.Err
 }
 
-// contains reports whether a key belongs to the range of the block.
+// contains reports whether a key lies in the block's range.
 func (f *blockFrame) contains(k Key) bool {
 	return (f.previous.less(k) || f.previous == firstKey) && !f.key.less(k)
 }
 
-// firstID returns the least id of a start that lies behind the previous block.
+// firstID returns the lowest ID with the given start that comes after the previous block.
 func (f *blockFrame) firstID(start int64) uint64 {
 	if f.previous.Start == start {
 		return f.previous.id() + 1

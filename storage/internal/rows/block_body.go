@@ -25,14 +25,14 @@ const (
 	sizeBits = 5
 	longGap  = 1<<(8-sizeBits) - 1
 
-	// recordOverhead is about the size of an entry.
+	// recordOverhead is the approximate size of a record's entry in the body, in bytes.
 	recordOverhead = 2
 
 	// Blocks are compressed only if their records average at most maxCompressedRecord bytes.
 	// Larger sketches are entropy-coded already.
 	maxCompressedRecord = 128
 
-	// maxCompressedBody bounds the memory that decompression may ask for.
+	// maxCompressedBody bounds the size of a decompressed body.
 	maxCompressedBody = 64 << 10
 
 	// A compressed body must be shorter by 1/minSaving. With less, readers would pay for
@@ -44,7 +44,7 @@ var emptyBody = []byte{0}
 
 var errBlock = errors.New("malformed block")
 
-// Both are safe for concurrent use. They hold channels, so they must not be initialised
+// The codecs are safe for concurrent use. They contain channels, so they must not be initialised
 // inside a synctest bubble.
 var compressor, decompressor = newCodecs()
 
@@ -54,10 +54,10 @@ func newCodecs() (*zstd.Encoder, *zstd.Decoder) {
 	if err != nil {
 		panic(err) // the options are constants
 	}
-	e.EncodeAll([]byte{0}, nil) // initialises it
+	e.EncodeAll([]byte{0}, nil) // forces the encoder's lazy initialisation
 	d, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxCompressedBody), zstd.WithDecoderConcurrency(0))
 	if err != nil {
-		panic(err) // likewise
+		panic(err) // the options are constants
 	}
 	return e, d
 }
@@ -68,25 +68,25 @@ type record struct {
 	at, size uint32
 }
 
-// bodyEncoder holds the memory that encoding uses again.
+// bodyEncoder encodes block bodies, reusing its buffers.
 type bodyEncoder struct {
-	nodes         []uint32
-	plain, packed []byte
+	nodes                    []uint32
+	uncompressed, compressed []byte
 }
 
 // encode returns the body of some records, which is valid until the next call.
 func (e *bodyEncoder) encode(records []record, data []byte, mayCompress bool) (body []byte, compressed bool) {
-	b := e.appendEntries(e.appendNodes(e.plain[:0], records), records)
+	b := e.appendEntries(e.appendNodes(e.uncompressed[:0], records), records)
 	for _, r := range records {
 		b = append(b, data[r.at:][:r.size]...)
 	}
-	if e.plain = b; !mayCompress || len(records) < 2 || len(b) > min(maxCompressedRecord*len(records), maxCompressedBody) {
+	if e.uncompressed = b; !mayCompress || len(records) < 2 || len(b) > min(maxCompressedRecord*len(records), maxCompressedBody) {
 		return b, false
 	}
-	if e.packed = compressor.EncodeAll(b, e.packed[:0]); len(e.packed) > len(b)-len(b)/minSaving {
+	if e.compressed = compressor.EncodeAll(b, e.compressed[:0]); len(e.compressed) > len(b)-len(b)/minSaving {
 		return b, false
 	}
-	return e.packed, true
+	return e.compressed, true
 }
 
 // appendNodes sets e.nodes to the distinct nodes of the records, and appends them.
@@ -133,8 +133,8 @@ func (f *blockFrame) decode() (records []record, data []byte, err error) {
 			return nil, nil, fmt.Errorf("%w: %w", errBlock, err)
 		}
 	}
-	var room [64]uint32
-	nodes, body, ok := decodeNodes(room[:0], body)
+	var buf [64]uint32
+	nodes, body, ok := decodeNodes(buf[:0], body)
 	if !ok || f.records > len(body) || len(nodes) > f.records || len(nodes) == 0 && f.records > 0 {
 		return nil, nil, errBlock
 	}
@@ -192,8 +192,8 @@ func decodeEntries(records []record, nodes []uint32, b []byte) (data []byte, ok 
 	return b, total == uint64(len(b))
 }
 
-// uvarint reads a number, and returns the rest. Where there is none, it returns the greatest
-// number, which no field allows. It is a few times faster than binread.
+// uvarint decodes a number and returns the remaining bytes. On malformed input it returns
+// MaxUint64, which no field allows. It is a few times faster than binread.
 func uvarint(b []byte) (uint64, []byte) {
 	if len(b) > 0 && b[0] < 0x80 {
 		return uint64(b[0]), b[1:]

@@ -7,27 +7,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// MaxTotal bounds the number of all values ever counted. Every row and answer is a
-// part of that total, so that merging needs no check of its own.
+// MaxTotal bounds the number of values ever ingested. Every row and query result is a subset of
+// them, so merging needs no overflow check.
 const MaxTotal uint64 = 1 << 62
 
-// Counters say what was ever counted for a metric, or for one node of it, so
-// that listings need not read sketches. They are written by the flush that
-// writes the sketches.
+// Counters summarise all values ever ingested for a metric or a series, so that listings need not
+// read sketches. They are written in the same transaction as the sketches.
 //
 //	uvarint count . uvarint buckets . zigzag first . uvarint (last - first)
 //
-// first and last are the starts of base buckets. Expiry takes nothing away. A
-// value that comes when the fleet's base bucket is not kept any more counts as
-// one value and for first and last, but for no bucket: whether it had one is not
-// known.
+// First and Last are starts of base buckets. Expiry does not reduce the counters. A value that
+// arrives after its base fleet row has expired updates Count, First and Last, but not Buckets,
+// because it is unknown whether the bucket already had values.
 type Counters struct {
-	Count, Buckets uint64 // values, and base buckets that have some
+	Count, Buckets uint64 // number of values, and of non-empty base buckets
 	First, Last    int64
 }
 
-// Add counts values in the bucket at start; stored says that the bucket has
-// values already.
+// Add counts values in the bucket at start. stored is true if the bucket already has values.
 func (c *Counters) Add(count uint64, start int64, stored bool) {
 	if c.Count == 0 {
 		c.First, c.Last = start, start
@@ -39,7 +36,7 @@ func (c *Counters) Add(count uint64, start int64, stored bool) {
 	}
 }
 
-// Span returns the time from the first to the last bucket, of the base width.
+// Span returns the time from the start of the first base bucket to the end of the last.
 func (c *Counters) Span(base window.Width) window.Span {
 	return window.Span{From: c.First, To: c.Last + int64(base)}
 }
@@ -64,7 +61,7 @@ func readCounters(r *binread.Reader) Counters {
 	}
 	c.Last = c.First + int64(length)
 	if r.Err == nil && c.Buckets > c.Count {
-		r.Fail("%d values in %d buckets", c.Count, c.Buckets)
+		r.Fail("%d values cannot fill %d buckets", c.Count, c.Buckets)
 	}
 	return c
 }
@@ -74,7 +71,7 @@ func ParseCounters(b []byte) (Counters, error) {
 	r := binread.Reader{Rest: b}
 	c := readCounters(&r)
 	if r.Err == nil && c.Count == 0 {
-		r.Fail("no values")
+		r.Fail("series has no values")
 	}
 	return c, r.Done()
 }

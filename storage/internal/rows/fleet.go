@@ -7,9 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// FleetRow is the merge of all nodes of a metric in one bucket, and which
-// nodes they are, so that an answer says how many it stands for, and who is
-// missing, without a look at node rows.
+// FleetRow is the merge of all nodes of a metric in one bucket, with the set of these nodes. A
+// query can thus count its nodes and find missing ones without reading node rows.
 //
 //	0
 //	+-------------------------+----------+----------------+
@@ -38,12 +37,13 @@ type FleetRowAt struct {
 	FleetRow
 }
 
-// ChunkBuckets is how many buckets a chunk spans. More saves seeks in long queries. It costs
-// seeks in queries of the present, and keeps expired rows on the disk for longer.
+// ChunkBuckets is how many buckets a chunk spans; a chunk is a run of one metric's fleet rows that
+// are stored together. A larger value saves seeks in long queries, but adds seeks for recent data
+// and keeps expired rows on disk for longer.
 const ChunkBuckets = 60
 
 // Fleet holds the fleet rows of one tier, in two tables. New rows go to the recent table, by
-// time, so that a flush appends to it. Pack moves those of a closed span to the packed table, where
+// time, so that a flush appends to it. Pack moves a finished span's rows to the packed table, where
 // the rows of a metric in that span lie together as a chunk.
 //
 //	         Key.Start            Key.Metric   Key.Node
@@ -55,14 +55,15 @@ type Fleet struct {
 	width          int64
 	recent, chunks fleetTable
 	packed         Packed
-	err            error // of reading packed
+	err            error // error from reading the packed watermark
 	row            []byte
 
-	// OldestRecent is the least start of the rows that were put into the recent table.
+	// OldestRecent is the earliest start among the rows that this transaction put into the recent
+	// table.
 	OldestRecent int64
 }
 
-// fleetTable is a table in which one start holds the rows of length seconds.
+// fleetTable is a table of fleet rows in which each Key.Start covers length seconds.
 type fleetTable struct {
 	*Table
 	length window.Width
@@ -76,7 +77,7 @@ func (f *Fleet) packedBefore(metric uint32) int64 {
 	return f.packed.Start
 }
 
-// locate returns the table and the key of the bucket that holds a time.
+// locate returns the table and the key of the bucket that contains time at.
 func (f *Fleet) locate(metric uint32, at int64) (*fleetTable, Key) {
 	t := &f.recent
 	if at < f.packedBefore(metric) {
@@ -117,24 +118,24 @@ func (f *Fleet) Delete(metric uint32, start int64) {
 	}
 }
 
-// Drop is Table.Drop for the rows before a time. The chunks that the time cuts stay.
+// Drop is Table.Drop for the rows before a time. A chunk that contains that time is kept whole.
 func (f *Fleet) Drop(before int64, limit int) (rows int, done bool) {
 	packed, packedDone := f.chunks.Drop(math.MinInt64, f.chunks.length.Floor(before), limit)
 	rows, done = f.recent.Drop(math.MinInt64, before, limit-packed)
 	return packed + rows, packedDone && done
 }
 
-// FleetCursor reads the rows of one metric, forwards only. It holds on to its block, so that
-// the cursors of many metrics can advance side by side.
+// FleetCursor iterates forwards over the rows of one metric. It keeps its own decoded block, so
+// that cursors of many metrics can advance together.
 type FleetCursor struct {
 	fleet  *Fleet
 	metric uint32
-	from   int64 // no row before it is still to come
+	from   int64 // lower bound for the start of the next row
 
 	table   *fleetTable
 	block   *block // nil if the next row has to be looked up
-	at      int    // in block: no record before it is still to come
-	changes uint64 // of table, when at was found
+	at      int    // index of the next record to examine in block
+	changes uint64 // value of table.changes when at was computed
 }
 
 // Cursor returns a cursor before the first row of a metric.
@@ -145,8 +146,8 @@ func (f *Fleet) Cursor(metric uint32) FleetCursor {
 // Valid reports whether the cursor came from Fleet.Cursor.
 func (c *FleetCursor) Valid() bool { return c.fleet != nil }
 
-// Next returns the next row that starts in a span; its sketch is nil if there is none. Rows
-// before the span are skipped for good. With an error it returns the start that it looked for.
+// Next returns the next row that starts in span; its sketch is nil if there is none. Rows before
+// the span are skipped permanently. On error, Start is the time that it looked for.
 func (c *FleetCursor) Next(span window.Span) (FleetRowAt, error) {
 	f := c.fleet
 	if c.from < span.From {
@@ -203,7 +204,8 @@ func (c *FleetCursor) seek() error {
 // leaveBlock advances the cursor to the end of the range of its block.
 func (c *FleetCursor) leaveBlock() {
 	b, length := c.block, int64(c.table.length)
-	if last := keyOf(0, b.last); c.at == len(b.records) && last.Metric == c.metric { // the chunk goes on in the next block
+	// the chunk continues in the next block
+	if last := keyOf(0, b.last); c.at == len(b.records) && last.Metric == c.metric {
 		length = min(length, (int64(last.Node)+1)*c.fleet.width)
 	}
 	c.from, c.block = max(c.from, b.start+length), nil
@@ -226,7 +228,7 @@ func (f *Fleet) Rows(metric uint32, span window.Span) iter.Seq2[FleetRowAt, erro
 func (f *Fleet) RowsBackward(metric uint32, span window.Span) iter.Seq2[FleetRowAt, error] {
 	return func(yield func(FleetRowAt, error) bool) {
 		var found []FleetRowAt
-		for length := f.width; span.From < span.To; length *= 2 { // so that a long gap takes few steps
+		for length := f.width; span.From < span.To; length *= 2 { // doubling crosses a long gap in few steps
 			part := window.Span{From: max(span.From, span.To-length), To: span.To}
 			found = found[:0]
 			for row, err := range f.Rows(metric, part) {

@@ -10,9 +10,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Packed says which fleet rows of a tier are packed: all before Start, and in the span that
-// begins there those of metrics below Metric. It is a sealed record of table meta, under the name
-// of the packed table:
+// Packed is the watermark of a tier's packed fleet rows. All rows before Start are packed, and so
+// are the rows of metrics below Metric in the chunk span that begins at Start. It is stored in the
+// meta table, under the name of the packed table:
 //
 //	zigzag start . uvarint metric
 type Packed struct {
@@ -32,7 +32,7 @@ func (f *Fleet) readPacked(r *Reader) (Packed, error) {
 	in := binread.Reader{Rest: payload, Err: err}
 	p := Packed{Start: in.Varint("start"), Metric: uint32(in.Number("metric", math.MaxUint32))}
 	if err := in.Done(); err != nil {
-		return Packed{}, fmt.Errorf("its record in table meta: %w", err)
+		return Packed{}, fmt.Errorf("read packing watermark from the meta table: %w", err)
 	}
 	return p, nil
 }
@@ -42,12 +42,12 @@ func (f *Fleet) setPacked(p Packed) {
 	f.chunks.writer.Put(TableMeta, []byte(f.chunks.name), binary.AppendUvarint(binary.AppendVarint(nil, p.Start), uint64(p.Metric)))
 }
 
-// Pack moves the rows of all spans that end by closed to their chunks. Spans without rows count as
-// packed if they end by abandoned, or lie before others with rows.
+// Pack moves the rows of all chunk spans that end by closed to the packed table. An empty span is
+// marked as packed if it ends by abandoned, or precedes a span with rows.
 //
-// It stops after the metric with which it has moved limit rows, and reports whether it is done. An
-// error is of reading the recent rows; the tables are consistent after it. Cursors must not be used
-// across a call.
+// It stops after the metric with which it reaches limit rows, and reports whether it is done. An
+// error comes from reading the recent rows, and leaves the tables consistent. Cursors must not be
+// used across a call.
 func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, err error) {
 	if f.err != nil {
 		return 0, false, f.err
@@ -58,7 +58,7 @@ func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, 
 			f.setPacked(p)
 		}
 	}()
-	// A span that was begun is finished even if the clock was put back.
+	// Finish a partly packed span even if the clock was rewound.
 	for end := length.Floor(closed); p.Start < end || p.Metric > 0; {
 		if p.Metric == 0 {
 			first, err := f.recent.First(Key{Start: p.Start}, end)
@@ -84,9 +84,9 @@ func (f *Fleet) Pack(abandoned, closed int64, limit int) (moved int, done bool, 
 	return moved, true, nil
 }
 
-// packSpan moves rows of the span that p names, metric by metric, and advances p.Metric.
+// packSpan moves the rows of the span at p.Start, metric by metric, and advances p.Metric.
 func (f *Fleet) packSpan(p *Packed, limit int) (moved int, done bool, err error) {
-	var heads, chunk [ChunkBuckets]Record // by bucket: its next row, and that of the metric at hand
+	var heads, chunk [ChunkBuckets]Record // per bucket: its next row, and the current metric's row
 	advance := func(i int, metric uint32) (err error) {
 		start := p.Start + int64(i)*f.width
 		heads[i], err = f.recent.First(Key{Start: start, Metric: metric}, start+1)
@@ -107,7 +107,7 @@ func (f *Fleet) packSpan(p *Packed, limit int) (moved int, done bool, err error)
 		if !some || moved >= limit {
 			return moved, !some, nil
 		}
-		for i := range heads { // all reading comes first, so that damage leaves no half chunk
+		for i := range heads { // read before writing, so that corruption cannot leave a partial chunk
 			if chunk[i].Value = nil; heads[i].Value != nil && heads[i].Metric == metric {
 				chunk[i] = heads[i]
 				if err := advance(i, metric+1); err != nil {
@@ -125,8 +125,8 @@ func (f *Fleet) packSpan(p *Packed, limit int) (moved int, done bool, err error)
 	}
 }
 
-// Check is Table.Check for both tables. It leaves out recent rows that have been packed already,
-// and reports a record that is no fleet row in its place as damaged.
+// Check is Table.Check for both tables. It skips recent rows that have already been packed, and
+// reports a malformed or misplaced row as corrupt.
 func (f *Fleet) Check(visit func(metric uint32, row FleetRowAt) error, damaged func(table string, key []byte, err error) error) error {
 	if f.err != nil {
 		return damaged(f.chunks.name, nil, f.err)
@@ -140,7 +140,7 @@ func (f *Fleet) Check(visit func(metric uint32, row FleetRowAt) error, damaged f
 			case place != t && t == &f.recent && start >= f.packed.Start:
 				return nil
 			case place != t || key != r.Key:
-				return damaged(t.name, r.Key.Append(nil), errors.New("a row in the wrong place"))
+				return damaged(t.name, r.Key.Append(nil), errors.New("fleet row is in the wrong table or under the wrong key"))
 			case err != nil:
 				return damaged(t.name, r.Key.Append(nil), err)
 			}

@@ -48,7 +48,7 @@ func (m *fleetModel) compare(t *testing.T, r *rand.Rand, f *Fleet, metric uint32
 }
 
 func TestFleet_PackingChangesNoRow(t *testing.T) {
-	const first, length = -1500, 6000 // ten spans, around 1970
+	const first, length = -1500, 6000 // ten chunk spans around 1970
 	for seed := range uint64(20) {
 		r, db := rand.New(rand.NewPCG(seed, 2)), newFile(t)
 		want, closed, halfPacked := fleetModel{{}, {}, {}, {}, {}}, int64(first), 0
@@ -97,7 +97,7 @@ func TestFleet_PackingChangesNoRow(t *testing.T) {
 	}
 }
 
-func TestFleet_DropKeepsTheChunksThatItCuts(t *testing.T) {
+func TestFleet_DropKeepsPartlyExpiredChunks(t *testing.T) {
 	db := newFile(t)
 	update(t, db, func(w *Writer) {
 		f := w.Fleet(testWidth)

@@ -1,10 +1,9 @@
-// Package rows knows the bytes of the state's file: the names of its tables, keys,
-// values and their checksums. What the values mean, and when they change, is the
-// business of package storage.
+// Package rows defines the encoding of the state file: table names, keys, values and checksums.
+// Package storage defines their meaning and when they change.
 //
-// Each kind of value has an Append, or a function of that name, that writes it and a
-// Parse that reads it. Table hides that rows and series lie in blocks, and Fleet that
-// fleet rows move from one table to another.
+// Each kind of value has an Append method or function that encodes it, and a Parse function that
+// decodes it. Table hides that records are stored in blocks, and Fleet hides that fleet rows move
+// between two tables.
 package rows
 
 import (
@@ -16,19 +15,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Tables of the file. Those of a tier carry its width in the name, as "nodes/10s" does.
+// Names of the tables. The tables of a tier include its width, as in "nodes/10s".
 const (
 	TableMeta      = "meta"
 	TableMetrics   = "catalogue/metrics" // number -> name and counters
 	TableNodes     = "catalogue/nodes"   // number -> id
 	TableSeries    = "catalogue/series"  // see Series
-	TableProducers = "producers"         // number -> some producers
-	TableMarks     = "marks"             // key -> last change and value; only where there are some
+	TableProducers = "producers"         // row number -> up to 16 producers
+	TableMarks     = "marks"             // key -> time of last change and value; exists only while there are marks
 	PrefixNodes    = "nodes/"
 	PrefixFleet    = "fleet/"
 )
 
-// NodeTable returns the name of the table of single nodes with buckets of a width.
+// NodeTable returns the name of the table of node rows for a bucket width.
 func NodeTable(w window.Width) string { return PrefixNodes + w.String() }
 
 // FleetTable returns the name of the table of packed fleet rows.
@@ -63,7 +62,7 @@ type Key struct {
 
 const keySize = 16
 
-// All records lie between these two.
+// All record keys lie between firstKey and lastKey.
 var firstKey, lastKey = Key{Start: math.MinInt64}, keyOf(math.MaxInt64, math.MaxUint64)
 
 func keyOf(start int64, id uint64) Key { return Key{start, uint32(id >> 32), uint32(id)} }
@@ -72,7 +71,7 @@ func (k Key) id() uint64 { return uint64(k.Metric)<<32 | uint64(k.Node) }
 
 func (k Key) less(o Key) bool { return k.Start < o.Start || k.Start == o.Start && k.id() < o.id() }
 
-// next returns the least key behind k.
+// next returns the smallest key after k.
 func (k Key) next() Key {
 	if k.id() == math.MaxUint64 {
 		return Key{Start: k.Start + 1}
@@ -96,7 +95,7 @@ func ParseKey(b []byte) (Key, error) {
 type keySizeError int
 
 func (e keySizeError) Error() string {
-	return fmt.Sprintf("a key of %d bytes, %d are right", int(e), keySize)
+	return fmt.Sprintf("key has %d bytes, want %d", int(e), keySize)
 }
 
 // NumberKey appends the key of a metric or node in the catalogue: its number,

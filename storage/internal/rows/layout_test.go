@@ -12,8 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The bytes below are in files: they may not change without another version of the
-// format.
+// These bytes exist in released files, and must not change without a new format version.
 func TestRows_ArePinned(t *testing.T) {
 	f := func(name string, got []byte, want string) {
 		t.Helper()
@@ -63,7 +62,7 @@ func TestRows_ArePinned(t *testing.T) {
 	})
 }
 
-func TestKeys_SortAsTheyMean(t *testing.T) {
+func TestKeys_ByteOrderMatchesLogicalOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		times := rapid.Int64Range(window.MinTime, window.MaxTime)
 		a := Key{times.Draw(t, "a"), rapid.Uint32().Draw(t, "metric a"), rapid.Uint32().Draw(t, "node a")}

@@ -34,10 +34,10 @@ type LivenessKey struct{ Group, Metric uint32 }
 // Append appends the encoding.
 func (k LivenessKey) Append(b []byte) []byte { return NumberKey(NumberKey(b, k.Group), k.Metric) }
 
-// ParseLivenessKey reads what Append writes.
+// ParseLivenessKey is the inverse of LivenessKey.Append.
 func ParseLivenessKey(b []byte) (LivenessKey, error) {
 	if len(b) != 8 {
-		return LivenessKey{}, fmt.Errorf("a key of %d bytes, 8 are right", len(b))
+		return LivenessKey{}, fmt.Errorf("key has %d bytes, want 8", len(b))
 	}
 	return LivenessKey{binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[4:])}, nil
 }
@@ -55,10 +55,10 @@ const (
 	SignalEnd
 )
 
-// LiveSpan is a run of signals without a long gap.
+// LiveSpan is a period in which a series had values or reports without a long gap.
 type LiveSpan struct {
 	First, Last int64  // starts of base buckets
-	Signal      Signal // the one at Last
+	Signal      Signal // signal in the bucket at Last
 	Reported    bool   // the span includes a SignalReport
 }
 
@@ -78,7 +78,7 @@ type SeriesLiveness struct {
 // before. In other spans it is the uvarint distance from the last of the span before. The
 // first series is relative to 0.
 type LivenessRow struct {
-	Present uint64 // bit i: Series[i] is valid and has a span
+	Present uint64 // bit i is set if Series[i] is valid; it then has at least one span
 	Series  [GroupSize]SeriesLiveness
 }
 
@@ -122,12 +122,12 @@ func PresentIn(b []byte) (uint64, error) {
 	return present, r.Err
 }
 
-// Parse replaces row with what Append wrote. It reuses the memory of the spans.
+// Parse decodes the output of Append into row, reusing the memory of its spans.
 func (row *LivenessRow) Parse(b []byte) error {
 	const allTime = uint64(window.MaxTime - window.MinTime)
 	r := binread.Reader{Rest: b}
 	if row.Present = r.Uint64("series"); row.Present == 0 {
-		r.Fail("no series")
+		r.Fail("liveness row has no series")
 	}
 	var written, first int64
 	for slot := range Slots(row.Present) {
@@ -150,7 +150,7 @@ func (row *LivenessRow) Parse(b []byte) error {
 			s.Spans = append(s.Spans, span)
 		}
 		if len(s.Spans) == 0 {
-			r.Fail("a series without spans")
+			r.Fail("liveness row has a series without spans")
 		}
 	}
 	return r.Done()

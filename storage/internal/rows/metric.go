@@ -9,24 +9,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// ShadowMark begins the name of a shadow, the hidden metric that holds what is
-// quarantined of another one. Nothing that can be counted is named so.
+// ShadowMark is the name prefix of a shadow, the hidden metric that holds another metric's
+// quarantined values. No valid metric name begins with it.
 const ShadowMark = "!"
 
 // MaxTiers bounds the tiers of a cluster.
 const MaxTiers = 64
 
-// MaxSeconds is the length of all time.
+// MaxSeconds is the length of the supported time range, in seconds.
 const MaxSeconds = uint64(window.MaxTime - window.MinTime)
 
-// Ends names the first and the last fleet row of a metric in one tier. Dropping
-// expired rows does not change it.
+// Ends holds the starts of a metric's first and last fleet row in one tier. Dropping expired rows
+// does not change it.
 type Ends struct {
-	Some        bool // there are, or were, rows
+	Some        bool // the tier has or had rows of the metric
 	First, Last int64
 }
 
-// Extend adds a row.
+// Extend widens e to include a row at start.
 func (e *Ends) Extend(start int64) {
 	if !e.Some {
 		*e = Ends{true, start, start}
@@ -42,11 +42,12 @@ func (e Ends) Clip(span window.Span) window.Span {
 	return window.Span{From: max(span.From, e.First), To: min(span.To, e.Last+1)}
 }
 
-// Skipped returns an end that a cursor has passed without a row, if it was asked for a span and
-// returned row. The span must not include dropped rows.
+// Skipped detects a missing first or last row. Given that a cursor returned row for span, it
+// returns the start of an end that should have come earlier. The span must not include dropped
+// rows.
 //
-// Blocks vouch for each other, but so do older ones that a lost write has left in their place.
-// The ends lie on another page, and reveal that.
+// The chain of blocks cannot detect a lost write, because the older blocks form a valid chain too.
+// The ends are stored on another page, and so reveal it.
 func (e Ends) Skipped(span window.Span, row FleetRowAt) (start int64, ok bool) {
 	if row.Sketch != nil {
 		span.To = row.Start
@@ -57,24 +58,24 @@ func (e Ends) Skipped(span window.Span, row FleetRowAt) (start int64, ok bool) {
 	return e.Last, e.Some && span.Contains(e.Last)
 }
 
-// MetricRow is a metric in the catalogue.
+// MetricRow is the catalogue record of a metric.
 //
 //	uvarint length . name . uvarint nodes . counters
 //	uvarint tiers . per tier: 0, or 1 . zigzag first . uvarint (last - first)
 //	uvarint coarsened spans . per span: uvarint tier . zigzag from . uvarint (to - from)
 //
-// Without tiers, as the first files were, there are base rows from the first to
-// the last bucket that the counters name. A metric whose values were all deleted has
-// neither coarsened spans nor nodes: only its number stays.
+// The oldest files omit the tiers; their base rows then reach from the counters' first to their
+// last bucket. A metric whose values were all deleted keeps its number, but has no nodes or
+// coarsened spans.
 type MetricRow struct {
 	Name  string
-	Nodes uint32 // that ever sent a value of it
+	Nodes uint32 // number of nodes that ever sent a value of the metric
 	Counters
 	Ends      []Ends
 	Coarsened []Coarsened
 }
 
-// EndsOf returns the ends of a tier's rows.
+// EndsOf returns the starts of the metric's first and last fleet row in a tier.
 func (m *MetricRow) EndsOf(tier int) Ends {
 	switch {
 	case tier < len(m.Ends):
@@ -113,14 +114,14 @@ func appendEnds(b []byte, ends []Ends) []byte {
 	return b
 }
 
-// Coarsened is a span of a metric in which its fleet rows finer than a tier are
-// gone, since a node was deleted there whose finer rows were not kept any more: what
-// the fleet held finer could not be told apart. Its ends are those of buckets of the
-// tier. The coarsened spans of a metric are apart and ascend; they follow from the
-// log alone, and hide finer rows until those would have expired anyway.
+// Coarsened is a span in which a metric has no usable fleet rows finer than Tier. It arises when a
+// node is deleted or quarantined after its finer rows have expired, so that its values cannot be
+// removed from the finer fleet rows. Its bounds are bucket boundaries of Tier. A metric's coarsened
+// spans are disjoint and ascending, and depend only on the log. They hide the finer rows until
+// those would have expired anyway.
 type Coarsened struct {
 	Span window.Span
-	Tier int // finest that is left
+	Tier int // finest remaining tier
 }
 
 func appendCoarsened(b []byte, spans []Coarsened) []byte {
@@ -139,7 +140,7 @@ func readCoarsened(r *binread.Reader) (spans []Coarsened) {
 	}
 	n := r.Number("coarsened spans", uint64(len(r.Rest)))
 	if r.Err == nil && n == 0 {
-		r.Fail("coarsened spans: none")
+		r.Fail("coarsened spans: section is present but empty")
 	}
 	for range n {
 		h := Coarsened{Tier: int(r.Number("tier of a coarsened span", MaxTiers-1))}
@@ -159,7 +160,7 @@ func readEnds(r *binread.Reader) (ends []Ends) {
 	}
 	n := r.Number("tiers", MaxTiers)
 	if r.Err == nil && n == 0 {
-		r.Fail("tiers: none")
+		r.Fail("tiers: section is present but empty")
 	}
 	ends = make([]Ends, 0, min(n, MaxTiers))
 	for range n {
@@ -173,7 +174,7 @@ func readEnds(r *binread.Reader) (ends []Ends) {
 	return ends
 }
 
-// ParseMetricRow reads a metric in the catalogue.
+// ParseMetricRow decodes the catalogue record of a metric.
 func ParseMetricRow(b []byte) (MetricRow, error) {
 	r := binread.Reader{Rest: b}
 	m := MetricRow{Name: string(r.Bytes("name", len(ShadowMark)+window.MaxMetricBytes)), Nodes: uint32(r.Number("nodes", math.MaxUint32))}
@@ -181,7 +182,7 @@ func ParseMetricRow(b []byte) (MetricRow, error) {
 	m.Ends = readEnds(&r)
 	m.Coarsened = readCoarsened(&r)
 	if r.Err == nil && m.Count == 0 && m.Nodes > 0 {
-		r.Fail("%d nodes without values", m.Nodes)
+		r.Fail("metric has %d nodes but no values", m.Nodes)
 	}
 	if r.Err == nil && m.Name == "" {
 		r.Fail("name: empty")
@@ -189,10 +190,10 @@ func ParseMetricRow(b []byte) (MetricRow, error) {
 	return m, r.Done()
 }
 
-// ParseNodeRow reads a node in the catalogue: its id.
+// ParseNodeRow decodes the catalogue record of a node, which is its ID.
 func ParseNodeRow(b []byte) (string, error) {
 	if len(b) == 0 || len(b) > window.MaxNodeBytes {
-		return "", fmt.Errorf("node id of %d bytes", len(b))
+		return "", fmt.Errorf("node id has an invalid length of %d bytes", len(b))
 	}
 	return string(b), nil
 }

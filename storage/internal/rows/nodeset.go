@@ -11,9 +11,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
-// A node set is the numbers of the nodes that a fleet row stands for. It is
-// canonical: one set has one encoding, the smaller of two, the list when both
-// are of one size.
+// A node set lists the numbers of the nodes merged into a fleet row. Its encoding is
+// canonical: the smaller of two forms, or the list if they have the same size.
 //
 //	0      1
 //	+------+---------------------------------------------------+
@@ -30,11 +29,10 @@ const (
 	setBitmap = 1
 )
 
-// ErrNodeSet says that bytes are no node set, or one of nodes that there are not.
+// ErrNodeSet means that a node set is malformed or contains an unknown node number.
 var ErrNodeSet = errors.New("bad node set")
 
-// AppendNodeSet appends the encoding of a set: not empty, ascending, no number
-// twice.
+// AppendNodeSet appends the encoding of a set, which must be non-empty and strictly ascending.
 func AppendNodeSet(b []byte, set []uint32) []byte {
 	least, greatest := set[0], set[len(set)-1]
 	list, bitmap := uvarintSize(least), uvarintSize(least)+int(greatest-least)/8+1
@@ -59,12 +57,11 @@ func AppendNodeSet(b []byte, set []uint32) []byte {
 
 func uvarintSize(n uint32) int { return (bits.Len32(n|1) + 6) / 7 }
 
-// AppendNumbers appends the numbers of an encoded set to dst, ascending. It
-// accepts any well-formed encoding whose numbers are below limit; CheckNodeSet
-// also asks for the canonical one.
+// AppendNumbers appends the numbers of an encoded set to dst, ascending. It accepts any well-formed
+// encoding whose numbers are below limit; CheckNodeSet also requires the canonical one.
 func AppendNumbers(dst []uint32, b []byte, limit uint32) ([]uint32, error) {
 	if len(b) < 2 {
-		return dst, fmt.Errorf("%w: cut off", ErrNodeSet)
+		return dst, fmt.Errorf("%w: truncated", ErrNodeSet)
 	}
 	r := binread.Reader{Rest: b[1:]}
 	n := r.Number("least", math.MaxUint32)
@@ -72,14 +69,14 @@ func AppendNumbers(dst []uint32, b []byte, limit uint32) ([]uint32, error) {
 	case r.Err != nil:
 		return dst, fmt.Errorf("%w: %w", ErrNodeSet, r.Err)
 	case n >= uint64(limit):
-		return dst, fmt.Errorf("%w: number %d of %d", ErrNodeSet, n, limit)
+		return dst, fmt.Errorf("%w: node number %d is not below %d", ErrNodeSet, n, limit)
 	}
 	switch b[0] {
 	case setList:
 		dst = append(dst, uint32(n))
 		for len(r.Rest) > 0 {
 			if n += r.Number("gap", math.MaxUint32) + 1; n >= uint64(limit) {
-				r.Fail("number %d of %d", n, limit)
+				r.Fail("node number %d is not below %d", n, limit)
 			}
 			if r.Err != nil {
 				return dst, fmt.Errorf("%w: %w", ErrNodeSet, r.Err)
@@ -93,13 +90,13 @@ func AppendNumbers(dst []uint32, b []byte, limit uint32) ([]uint32, error) {
 	return dst, fmt.Errorf("%w: unknown form %d", ErrNodeSet, b[0])
 }
 
-// IsBitmap reports whether an encoded set is a bitmap, in which HasNumber is one look.
+// IsBitmap reports whether an encoded set is a bitmap, for which HasNumber takes constant time.
 func IsBitmap(b []byte) bool { return len(b) > 0 && b[0] == setBitmap }
 
-// HasNumber reports whether an encoded set holds n, without the list of them all.
+// HasNumber reports whether an encoded set contains n, without decoding the whole set.
 func HasNumber(b []byte, n uint32) (bool, error) {
 	if len(b) < 2 || b[0] > setBitmap {
-		return false, fmt.Errorf("%w: cut off or of unknown form", ErrNodeSet)
+		return false, fmt.Errorf("%w: truncated or of unknown form", ErrNodeSet)
 	}
 	r := binread.Reader{Rest: b[1:]}
 	at := r.Number("least", math.MaxUint32)
@@ -115,10 +112,10 @@ func HasNumber(b []byte, n uint32) (bool, error) {
 
 func appendBitmap(dst []uint32, b []byte, least uint64, limit uint32) ([]uint32, error) {
 	if len(b) == 0 || b[0]&1 == 0 || b[len(b)-1] == 0 {
-		return dst, fmt.Errorf("%w: bitmap with an empty end", ErrNodeSet)
+		return dst, fmt.Errorf("%w: bitmap starts or ends with zeros", ErrNodeSet)
 	}
 	if greatest := least + uint64(len(b)*8-bits.LeadingZeros8(b[len(b)-1])) - 1; greatest >= uint64(limit) {
-		return dst, fmt.Errorf("%w: number %d of %d", ErrNodeSet, greatest, limit)
+		return dst, fmt.Errorf("%w: node number %d is not below %d", ErrNodeSet, greatest, limit)
 	}
 	for i, x := range b {
 		for ; x != 0; x &= x - 1 {
@@ -128,14 +125,14 @@ func appendBitmap(dst []uint32, b []byte, least uint64, limit uint32) ([]uint32,
 	return dst, nil
 }
 
-// CheckNodeSet decodes a set and refuses an encoding that is not canonical.
+// CheckNodeSet decodes a set and rejects an encoding that is not canonical.
 func CheckNodeSet(b []byte, limit uint32) ([]uint32, error) {
 	set, err := AppendNumbers(nil, b, limit)
 	if err != nil {
 		return nil, err
 	}
 	if again := AppendNodeSet(nil, set); string(again) != string(b) {
-		return nil, fmt.Errorf("%w: not the smaller form", ErrNodeSet)
+		return nil, fmt.Errorf("%w: encoding is not canonical", ErrNodeSet)
 	}
 	return set, nil
 }
@@ -146,13 +143,13 @@ func CheckNodeSet(b []byte, limit uint32) ([]uint32, error) {
 // so the live ones are a small part of all. The cost of a set depends on the words that it
 // uses, and hardly on how large its numbers are.
 type NodeSet struct {
-	pages []*nodePage // by number / pageNodes; nil if never used
-	Count int         // numbers in the set
+	pages []*nodePage // indexed by number / pageNodes; nil if never used
+	Count int         // size of the set
 }
 
 // nodePage is the bitmap of pageNodes numbers.
 type nodePage struct {
-	used  uint64     // bit i: words[i] is not 0
+	used  uint64     // bit i is set if words[i] is not 0
 	words [64]uint64 // bit n%64 of word n/64%64 stands for n
 }
 
@@ -168,7 +165,7 @@ func (s *NodeSet) Reset() {
 	s.Count = 0
 }
 
-// Word returns the numbers from 64*i to 64*i+63, a bit each.
+// Word returns the membership of the numbers 64*i to 64*i+63 as a bit mask.
 func (s *NodeSet) Word(i uint32) uint64 {
 	if int(i/64) >= len(s.pages) || s.pages[i/64] == nil {
 		return 0
@@ -258,7 +255,7 @@ func (s *NodeSet) Union(b []byte, limit uint32) error {
 	case IsBitmap(b):
 		return s.unionBitmap(b, limit)
 	case len(b) < 2 || b[0] != setList:
-		return fmt.Errorf("%w: cut off or of unknown form", ErrNodeSet)
+		return fmt.Errorf("%w: truncated or of unknown form", ErrNodeSet)
 	}
 	for next, rest := uint64(0), b[1:]; len(rest) > 0; next++ {
 		var gap uint64
@@ -271,8 +268,8 @@ func (s *NodeSet) Union(b []byte, limit uint32) error {
 	return nil
 }
 
-// unionBitmap adds 64 numbers at a time: an answer over a day unites thousands
-// of these.
+// unionBitmap adds an encoded bitmap 64 numbers at a time, because a query over a day unites
+// thousands of sets.
 func (s *NodeSet) unionBitmap(b []byte, limit uint32) error {
 	r := binread.Reader{Rest: b[1:]}
 	least := r.Number("least", math.MaxUint32)

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// genSet draws sets that are thin, dense, and both.
+// genSet draws sparse, dense and mixed sets.
 var genSet = rapid.Custom(func(t *rapid.T) []uint32 {
 	gap := rapid.OneOf(rapid.Uint32Range(1, 2), rapid.Uint32Range(1, 40), rapid.Uint32Range(1, 100_000))
 	n := rapid.OneOf(rapid.Just(uint32(0)), rapid.Uint32Range(0, math.MaxUint32/2)).Draw(t, "least")
@@ -27,7 +27,7 @@ func TestNodeSet_IsCanonicalUnderUnion(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := genSet.Draw(t, "a"), genSet.Draw(t, "b")
 		if rapid.Bool().Draw(t, "near") {
-			for i := range b { // so that they overlap
+			for i := range b { // make the sets overlap
 				b[i] %= 4096
 			}
 			slices.Sort(b)
@@ -36,7 +36,7 @@ func TestNodeSet_IsCanonicalUnderUnion(t *testing.T) {
 		}
 		limit := max(a[len(a)-1], b[len(b)-1]) + 1
 		if limit > 1<<22 {
-			// A dense set of so many numbers is memory for nothing.
+			// Skip huge dense sets, which would only waste memory.
 			checkRoundTrip(t, a)
 			return
 		}

@@ -11,12 +11,12 @@ import (
 type Reader struct {
 	Tx *bbolt.Tx
 
-	writer *Writer // nil if it only reads
+	writer *Writer // nil in a read-only transaction
 	tables map[string]*Table
 	tiers  []*tierTables
 }
 
-// tierTables holds the tables of one width that are open.
+// tierTables caches the open tables of one tier.
 type tierTables struct {
 	width window.Width
 	nodes *Table
@@ -70,5 +70,5 @@ func (r *Reader) Fleet(w window.Width) *Fleet {
 	return t.fleet
 }
 
-// Series returns the counters of series, in a file with so many nodes.
+// Series returns the table of series counters. nodes is the number of nodes in the catalogue.
 func (r *Reader) Series(nodes uint32) Series { return Series{r.Blocks(TableSeries), nodes} }

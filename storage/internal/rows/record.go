@@ -7,8 +7,8 @@ import (
 	"hash/crc32"
 )
 
-// Every stored value ends in a CRC-32C. It also covers the names of table and key, so that a
-// value which turns up under another key is found out too:
+// Every stored value ends in a CRC-32C. It also covers the table name and the key, so that a
+// value stored under the wrong key is detected too:
 //
 //	+---------------------------+-----------------------------------+
 //	| payload                   | CRC-32C of table . key . payload, |
@@ -19,17 +19,17 @@ const checksumSize = 4
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 var (
-	// ErrMissing says that a record is not there which others rely on.
+	// ErrMissing means that a record is absent although other records imply that it exists.
 	ErrMissing = errors.New("the record is missing")
-	// ErrNoTable says that a table is not there which every file has.
+	// ErrNoTable means that a required table is absent.
 	ErrNoTable = errors.New("the table is missing")
-	// ErrOrder says that a key does not come behind the one before it.
+	// ErrOrder means that a key is not greater than the previous one.
 	ErrOrder = errors.New("keys out of order")
 
 	errChecksum = errors.New("wrong checksum")
 )
 
-// checksum covers what the seal of a payload covers.
+// checksum returns the CRC-32C of a table name, key and payload.
 func checksum(table string, key, payload []byte) uint32 {
 	sum := ^uint32(0)
 	for i := range len(table) { // crc32.Update would copy the name to the heap, for every row
@@ -44,13 +44,13 @@ func Seal(table string, key, payload []byte) []byte {
 	return binary.LittleEndian.AppendUint32(payload, checksum(table, key, payload))
 }
 
-// Unseal returns the payload of a sealed value, which it shares memory with.
+// Unseal verifies the checksum of a value and returns its payload, which aliases value.
 func Unseal(table string, key, value []byte) ([]byte, error) {
 	if value == nil {
 		return nil, ErrMissing
 	}
 	if len(value) < checksumSize {
-		return nil, errors.New("shorter than its checksum")
+		return nil, errors.New("value is shorter than its checksum")
 	}
 	payload := value[:len(value)-checksumSize]
 	if binary.LittleEndian.Uint32(value[len(payload):]) != checksum(table, key, payload) {
@@ -64,7 +64,8 @@ func AppendBytes[B ~string | ~[]byte](b []byte, s B) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// KeyText writes a key for people. A damaged page may claim one of a gigabyte.
+// KeyText formats a key for error messages. It truncates long keys, because a corrupt page may
+// claim a key of a gigabyte.
 func KeyText(key []byte) string {
 	if len(key) > maxKeyText {
 		return fmt.Sprintf("%x… of %d bytes", key[:maxKeyText], len(key))
@@ -72,5 +73,5 @@ func KeyText(key []byte) string {
 	return fmt.Sprintf("%x", key)
 }
 
-// maxKeyText is longer than any key that is not damaged.
+// maxKeyText is longer than any valid key.
 const maxKeyText = 32

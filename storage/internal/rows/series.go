@@ -6,11 +6,11 @@ import (
 	"math"
 )
 
-// Series holds the counters of all series. The start of a key is the number of its metric, so
-// that no block holds two metrics: a lookup decodes little, and a metric can be dropped whole.
+// Series holds the counters of all series. It uses the metric number as Key.Start, so that no block
+// holds two metrics. A lookup therefore decodes little, and a metric can be dropped as a whole.
 type Series struct {
 	table *Table
-	nodes uint32 // in the catalogue
+	nodes uint32 // number of nodes in the catalogue
 }
 
 // SeriesKey names a series: one metric of one node.
@@ -28,7 +28,7 @@ type SeriesRow struct {
 func (s Series) Parse(r Record) (SeriesRow, error) {
 	row := SeriesRow{SeriesKey: SeriesKey{Metric: uint32(r.Start), Node: r.Node}}
 	if row.key() != r.Key || r.Node >= s.nodes {
-		return row, fmt.Errorf("node %d of %d, or a key that names no series", r.Node, s.nodes)
+		return row, fmt.Errorf("invalid series key: node %d, with %d nodes in the catalogue", r.Node, s.nodes)
 	}
 	var err error
 	row.Counters, err = ParseCounters(r.Value)
@@ -61,12 +61,12 @@ func (s Series) Of(metric uint32) iter.Seq2[SeriesRow, error] {
 
 // Put stores the counters of a series. Like Delete and Drop, it reports errors in Writer.Err.
 func (s Series) Put(k SeriesKey, c Counters) {
-	var room [40]byte
-	s.table.Put(k.key(), c.Append(room[:0]))
+	var buf [40]byte
+	s.table.Put(k.key(), c.Append(buf[:0]))
 }
 
 // Delete removes the counters of a series.
 func (s Series) Delete(k SeriesKey) { s.table.Delete(k.key()) }
 
-// Drop removes all series of a metric, even if they are damaged.
+// Drop removes all series of a metric, even if they are corrupt.
 func (s Series) Drop(metric uint32) { s.table.Drop(int64(metric), int64(metric)+1, math.MaxInt) }

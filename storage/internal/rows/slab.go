@@ -2,21 +2,22 @@ package rows
 
 import "slices"
 
-// A slab takes twice as much memory each time, up to slabSize. Larger wastes more at the end,
-// smaller is more work for the garbage collector.
+// Each allocation of a Slab is twice as large as the previous one, up to slabSize. A larger limit
+// wastes more unused space; a smaller one is more work for the garbage collector.
 const (
 	firstSlabSize = 4 << 10
 	slabSize      = 1 << 20
 )
 
-// Slab copies small byte slices into large ones, which live as long as any of them.
+// Slab copies small byte slices into large allocations. An allocation stays in memory as long as
+// any of its slices.
 type Slab struct{ free []byte }
 
-// Copy returns a copy that stays as it is.
+// Copy returns a copy of b that later calls do not overwrite.
 func (s *Slab) Copy(b []byte) []byte { return s.commit(append(s.reserve(len(b)), b...)) }
 
-// reserve returns an empty slice that n bytes can be appended to, and keep keeps what
-// was.
+// reserve returns an empty slice with capacity for n bytes. Pass the filled slice to commit to keep
+// it.
 func (s *Slab) reserve(n int) []byte {
 	if n > cap(s.free)-len(s.free) {
 		s.free = make([]byte, 0, max(firstSlabSize, min(2*cap(s.free), slabSize), n))

@@ -9,31 +9,31 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// Table is a sorted map from Key to bytes within one transaction. Records are small and
-// many, so they are stored in blocks, which are the values of a bbolt bucket.
+// Table is a sorted map from Key to bytes within one transaction. Records are small and numerous,
+// so they are stored in blocks, which are the values of a bbolt bucket.
 //
-// The blocks tile the key space. Each names the key of the one before it under its checksum,
-// and an empty block under lastKey ends the table. A lookup therefore finds a block that
-// vouches for the key, whether or not it has a record of it. Any other outcome is damage.
+// The blocks cover the key space without gaps. Each stores the key of the previous block under its
+// checksum, and an empty block under lastKey ends the table. A lookup therefore finds a block that
+// proves the key present or absent. Any other outcome means corruption.
 //
-// A Table keeps one decoded block for each start that it has used. Access is fast if keys
-// ascend within each start, however the starts alternate. Values that it returns are valid
-// until the transaction ends, and must not be changed. It is not safe for concurrent use.
+// A Table caches one decoded block for each Key.Start that it has used. Access is fast if keys
+// ascend within each start, however the starts alternate. Returned values are valid until the
+// transaction ends, and must not be modified. A Table is not safe for concurrent use.
 type Table struct {
 	name   string
 	bucket *bbolt.Bucket // nil if the table is missing
-	writer *Writer       // nil if it is only read
+	writer *Writer       // nil in a read-only transaction
 
 	cursor       *bbolt.Cursor
-	locatedFrame blockFrame // at the cursor, if located
+	locatedFrame blockFrame // block at the cursor; valid if located is set
 	located      bool
 	key          []byte
 
 	open     map[int64]*block
-	lastUsed *block // the one that was used last
+	lastUsed *block // most recently used block
 
-	changes uint64 // of records; positions in blocks are valid while it stays the same
-	created uint64 // blocks; an unstored block is valid while it stays the same
+	changes uint64 // counts record changes, which invalidate positions within blocks
+	created uint64 // counts created blocks, which invalidate cached gaps
 }
 
 // maxOpenBlocks bounds Table.open, at about 5 KiB each. It exceeds the 2,880 buckets of node rows that
@@ -41,20 +41,21 @@ type Table struct {
 // metric after another decodes a block for each row.
 const maxOpenBlocks = 4096
 
-var errBlockMissing = errors.New("the block that should hold it is missing")
+var errBlockMissing = errors.New("the block that should hold the record is missing")
 
-// block is a decoded block, or a range of ids for which the table has none.
+// block is a decoded block, or a gap: a range of IDs that has no stored block.
 type block struct {
 	start       int64
-	first, last uint64 // the ids that it may hold
+	first, last uint64 // inclusive range of IDs that the block may hold
 	records     []record
-	data        []byte // only appended to
+	data        []byte // record values; append-only
 	hint        int    // the position after the last record that was looked up
 
 	stored bool // the bucket has a block under the key (start, last)
-	dirty  bool // and that is out of date
+	dirty  bool // the stored block is out of date
 
-	// Of a block that is not stored: the starts of its neighbours, and Table.created.
+	// For a gap: the starts of the neighbouring blocks, and the value of Table.created when it was
+	// found.
 	previous, next int64
 	created        uint64
 }
@@ -64,7 +65,7 @@ func (b *block) value(at int) []byte {
 	return b.data[r.at:][:r.size:r.size]
 }
 
-// search returns the position of the first record at or behind an id, and whether it has that id.
+// search returns the position of the first record at or after id, and whether it has that ID.
 func (b *block) search(id uint64) (at int, ok bool) {
 	low, high := 0, len(b.records)
 	if h := b.hint; h <= high && (h == 0 || b.records[h-1].id < id) && (h == high || id <= b.records[h].id) {
@@ -94,7 +95,7 @@ func (t *Table) locate(k Key) (blockFrame, error) {
 		t.cursor = t.bucket.Cursor()
 	}
 	var key, value []byte
-	if t.located && t.locatedFrame.key.less(k) { // often it is the next one
+	if t.located && t.locatedFrame.key.less(k) { // try the next block before seeking
 		key, value = t.cursor.Next()
 	}
 	if next, err := ParseKey(key); err != nil || next.less(k) {
@@ -175,8 +176,8 @@ type Record struct {
 	Value []byte
 }
 
-// Records yields the records from a key on whose start is before end, in order. It stops after
-// an error, with which it yields the key that it looked for. The table may be changed meanwhile.
+// Records yields, in order, the records at or after from that start before end. On error it yields
+// the key that it looked for and stops. The table may be modified during the iteration.
 func (t *Table) Records(from Key, end int64) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		for k := from; k.Start < end; {
@@ -209,18 +210,18 @@ func (t *Table) First(from Key, end int64) (Record, error) {
 	return Record{}, nil
 }
 
-// SkipGap returns the least start that may have records from a key on. It decodes no block of a
-// later start, so the one that is open there stays open.
+// SkipGap returns the earliest start that may have records at or after from. It decodes no block of
+// a later start, so the blocks cached there stay cached.
 func (t *Table) SkipGap(from Key) int64 {
 	if b, err := t.block(from); err == nil && !b.stored {
 		return b.next
 	}
-	return from.Start // reading it reports an error
+	return from.Start // after an error, the next read reports it
 }
 
-// Check visits all blocks of a table that nobody changes. It calls damaged for each block that
-// cannot be read or follows a missing one, and visit for the records of the others. It stops at
-// the first error of either.
+// Check visits all blocks of a table, which must not be modified meanwhile. It calls damaged for
+// each block that is unreadable or follows a missing one, and visit for the records of the others.
+// It stops at the first error from either.
 func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err error) error) error {
 	if t.bucket == nil {
 		return damaged(nil, ErrNoTable)
@@ -234,7 +235,7 @@ func (t *Table) Check(visit func(Record) error, damaged func(key []byte, err err
 		}
 		follows := !known || f.previous == previous
 		if previous, known = f.key, err == nil; err == nil && !follows {
-			err = errors.New("the block before it is missing")
+			err = errors.New("the previous block is missing")
 		}
 		if err != nil {
 			return damaged(key, err)

@@ -110,7 +110,7 @@ func changeTable(t *testing.T, r *rand.Rand, table *Table, want map[Key][]byte, 
 	}
 }
 
-func TestTable_HoldsWhatAMapWould(t *testing.T) {
+func TestTable_AgreesWithMap(t *testing.T) {
 	for seed := range uint64(6) {
 		r, db, want := rand.New(rand.NewPCG(seed, 1)), newFile(t), make(map[Key][]byte)
 		starts := []int{1, 6, 400}[seed%3]
@@ -135,7 +135,7 @@ func TestTable_HoldsWhatAMapWould(t *testing.T) {
 	}
 }
 
-// Whichever block is lost, no record turns into a missing one.
+// If any block is lost, a lookup of its records returns an error rather than "not found".
 func TestTable_ReportsALostBlock(t *testing.T) {
 	db, r := newFile(t), rand.New(rand.NewPCG(1, 1))
 	want := make(map[Key][]byte)
@@ -226,17 +226,18 @@ func FuzzBlock(f *testing.F) {
 	})
 }
 
-// A damaged block does not name the one before it, and earlier drops may have emptied the pages between them.
-func TestTable_DropsADamagedBlockBehindEmptyPages(t *testing.T) {
+// A corrupt block does not identify its predecessor, and earlier drops may have emptied the pages
+// between them.
+func TestTable_DropsADamagedBlockAfterEmptyPages(t *testing.T) {
 	const damaged = 40
 	db, table := newFile(t), NodeTable(testWidth)
-	value := make([]byte, 20<<10) // few to a page
+	value := make([]byte, 20<<10) // only a few values fit in a page
 	update(t, db, func(w *Writer) {
 		for start := range int64(damaged + 2) {
 			w.Nodes(testWidth).Put(Key{Start: start}, value)
 		}
 	})
-	for last := int64(damaged - 4); last <= damaged; last++ { // one of them begins a page
+	for last := int64(damaged - 4); last <= damaged; last++ { // one of these blocks is the first of a page
 		tx, err := db.Begin(true)
 		if err != nil {
 			t.Fatal(err)

@@ -6,13 +6,14 @@ import (
 	"slices"
 )
 
-// Changes go to open blocks, and reach the bucket when these are closed. The bucket is tiled at
-// all times: a new block is stored empty before it gets its first record.
+// Changes are made to cached blocks, and reach the bbolt bucket when a block is closed. The chain
+// of stored blocks is always valid, because a new block is stored empty before it gets its first
+// record.
 //
 // The methods in this file are for the tables of a Writer. They report errors in Writer.Err.
 
-// maxOpenSize is the size at which a growing block is stored, in parts. The next change decodes
-// the last part again, which a smaller limit would make more frequent.
+// maxOpenSize is the size at which a growing block is split and stored. The next change decodes the
+// last part again, which a smaller limit would make more frequent.
 const maxOpenSize = 32 * blockSize
 
 // Put sets the value of a key to a copy of value, which must not be empty.
@@ -59,7 +60,7 @@ func (t *Table) blockToChange(k Key) *block {
 	return b
 }
 
-// recordCorruption records an error of reading, and reports whether there was one.
+// recordCorruption stores a read error in Writer.Err, and reports whether err is non-nil.
 func (t *Table) recordCorruption(k Key, err error) bool {
 	if err != nil && t.writer.Err == nil {
 		t.writer.Err = t.writer.Damaged(t.name, "key "+KeyText(k.Append(nil)), err)
@@ -67,7 +68,7 @@ func (t *Table) recordCorruption(k Key, err error) bool {
 	return err != nil
 }
 
-// createBlock stores a block empty, and reports whether that worked.
+// createBlock stores a new, empty block, and reports whether it succeeded.
 func (t *Table) createBlock(b *block) bool {
 	key := keyOf(b.start, b.last)
 	next, err := t.locate(key)
@@ -91,7 +92,7 @@ func (t *Table) putFrame(f blockFrame) {
 	w.fail(t.name, t.bucket.Put(t.key, w.slab.commit(f.append(w.slab.reserve(f.size()), t.name, t.key))))
 }
 
-// closeBlock forgets an open block, after storing it if it has changed.
+// closeBlock evicts a cached block, storing it first if it has changed.
 func (t *Table) closeBlock(b *block) {
 	delete(t.open, b.start)
 	if t.lastUsed = nil; !b.dirty {
@@ -109,8 +110,8 @@ func (t *Table) closeBlock(b *block) {
 	}
 }
 
-// removeBlock deletes a stored block. The next one takes its range over. If that is damaged, the
-// block stays, empty.
+// removeBlock deletes a stored block and extends the next block over its range. If the next block
+// is corrupt, it stores the block empty instead.
 func (t *Table) removeBlock(f blockFrame) {
 	next, err := t.locate(f.key.next())
 	if err != nil {
@@ -122,7 +123,7 @@ func (t *Table) removeBlock(f blockFrame) {
 	t.writer.fail(t.name, t.bucket.Delete(f.key.Append(nil)))
 }
 
-// storeBlock writes a block, as several of like size if it has grown.
+// storeBlock writes a block, split into blocks of similar size if it has grown.
 func (t *Table) storeBlock(b *block, previous Key) {
 	rest, size := b.records, 0
 	for _, r := range rest {
@@ -137,7 +138,8 @@ func (t *Table) storeBlock(b *block, previous Key) {
 		if n == len(rest) {
 			f.key = keyOf(b.start, b.last)
 		}
-		// Listings look up series one by one, and counters are a small part of the file.
+		// Do not compress series counters: listings look them up one by one, and they are a small
+		// part of the file.
 		f.body, f.compressed = t.writer.encoder.encode(rest[:n], b.data, t.name != TableSeries)
 		t.putFrame(f)
 		previous, rest, size = f.key, rest[n:], size-taken
@@ -156,9 +158,9 @@ func (t *Table) flush() {
 	}
 }
 
-// Drop deletes the records whose start lies in [from, to), in order, until the block with which it
-// has deleted limit. It returns their number, and whether none are left. It gets rid of damaged
-// blocks too, which count as one record.
+// Drop deletes the records whose start lies in [from, to), whole blocks at a time, until it has
+// deleted at least limit. It returns their number, and whether none are left. It also deletes
+// corrupt blocks, which count as one record.
 func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
 	if t.bucket == nil {
 		t.recordCorruption(Key{Start: from}, ErrNoTable)
@@ -186,7 +188,8 @@ func (t *Table) Drop(from, to int64, limit int) (records int, done bool) {
 	return records, done
 }
 
-// keyBefore returns the key of the block before the first one that does not start before from.
+// keyBefore returns the key of the block that precedes first, which is the first block at or after
+// from.
 func (t *Table) keyBefore(first []byte, from int64) Key {
 	if from == firstKey.Start {
 		return firstKey
@@ -194,7 +197,8 @@ func (t *Table) keyBefore(first []byte, from int64) Key {
 	if f, err := parseFrame(t.name, first, t.bucket.Get(first)); err == nil && f.previous.Start < from {
 		return f.previous
 	}
-	// Only damage leads here. Cursor.Prev would stop at a page that this transaction has emptied.
+	// Only corruption leads here. Scan from the front, because Cursor.Prev would stop at a page
+	// that this transaction has emptied.
 	previous, cursor := firstKey, t.bucket.Cursor()
 	for key, _ := cursor.First(); key != nil && !bytes.Equal(key, first); key, _ = cursor.Next() {
 		if k, err := ParseKey(key); err == nil && k.Start < from {
@@ -204,8 +208,9 @@ func (t *Table) keyBefore(first []byte, from int64) Key {
 	return previous
 }
 
-// deleteBlocks deletes consecutive blocks that start before to. The next block takes their range
-// over, unless it is damaged or follows a missing one of a later start: it goes on reporting that.
+// deleteBlocks deletes consecutive blocks that start before to, and extends the next block over
+// their range. If that block is corrupt, or follows a missing block of a later start, it is left
+// unchanged so that the corruption stays detectable.
 func (t *Table) deleteBlocks(keys [][]byte, previous Key, to int64) {
 	t.located = false
 	t.changes++

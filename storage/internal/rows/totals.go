@@ -15,7 +15,7 @@ const (
 	TableTotals    = "catalogue/totals"    // number -> TotalRow
 )
 
-// FirstTotal is the number of the first total. Those of metrics lie below it.
+// FirstTotal is the number of the first total. Metric numbers are lower.
 const FirstTotal = 1 << 31
 
 // Grouping describes the totals of one name: a single one, or one for each value of a label.
@@ -25,12 +25,12 @@ const FirstTotal = 1 << 31
 type Grouping struct {
 	Name  string
 	Label string // empty for the total of the whole name
-	// ByNode says that the totals have node rows beside fleet rows.
+	// ByNode is true if the totals have node rows as well as fleet rows.
 	ByNode bool
-	// Retired says that the totals get no values any more, and that their rows are to go.
+	// Retired is true if the totals no longer receive values, and their rows are to be deleted.
 	Retired bool
-	// Unbuilt is where the totals cannot be trusted: every row that overlaps it may be
-	// wrong, missing or left over.
+	// Unbuilt is the span in which the totals are invalid: any row that overlaps it may be wrong,
+	// missing or stale.
 	Unbuilt window.Span
 }
 
@@ -94,7 +94,7 @@ func ParseTotalRow(b []byte) (TotalRow, error) {
 	r := binread.Reader{Rest: b}
 	t := TotalRow{Grouping: uint32(r.Number("grouping", math.MaxUint32)), Value: string(r.Bytes("value", window.MaxMetricBytes))}
 	if t.Ends = readEnds(&r); r.Err == nil && len(t.Ends) == 0 {
-		r.Fail("tiers: none")
+		r.Fail("total record has no tiers")
 	}
 	return t, r.Done()
 }

@@ -12,26 +12,26 @@ import (
 func fillPercentOf(table string) float64 {
 	switch {
 	case table == TableMarks:
-		// They come in no order. With full pages each split leaves a small one, and
-		// 100,000 marks take 1.8 times the space (BenchmarkMarked).
+		// Marks arrive in random key order. With full pages, each split would leave a nearly empty
+		// one, and 100,000 marks would take 1.8 times the space (BenchmarkMarked).
 		return 0.5
 	case InBlocks(table) && table != TableSeries:
-		return 1 // they are appended in order, and are most of the file
+		return 1 // rows are appended in key order, and make up most of the file
 	}
-	return 0.95 // the rest is room for counters to grow
+	return 0.95 // leave space for counters to grow
 }
 
-// Writer changes the tables of one write transaction. Changes of tables of blocks reach the
-// transaction by Flush; its Reader sees them at once.
+// Writer modifies the tables of one write transaction. Changes to tables of blocks are buffered
+// until Flush, but its Reader sees them immediately.
 type Writer struct {
 	Reader
 	// Err is the first error. Nothing is written after it.
 	Err error
-	// Damaged makes the error for a damaged block that was to be changed.
+	// Damaged builds the error for a corrupt block that a write needed.
 	Damaged func(table, key string, err error) error
 
 	buckets map[string]*bbolt.Bucket
-	slab    Slab // of the blocks, which bbolt keeps until the transaction ends
+	slab    Slab // holds encoded blocks, which bbolt references until the transaction ends
 	encoder bodyEncoder
 }
 
@@ -42,8 +42,8 @@ func NewWriter(tx *bbolt.Tx, damaged func(table, key string, err error) error) *
 	return w
 }
 
-// Table returns a table of sealed values, a new one where needed. bbolt does not store the fill
-// percentage, so every handle gets it.
+// Table returns a table of checksummed values, creating it if needed. It sets the fill percentage
+// on every handle, because bbolt does not store it.
 func (w *Writer) Table(name string) *bbolt.Bucket {
 	if t := w.buckets[name]; t != nil || w.Err != nil {
 		return t
@@ -84,21 +84,21 @@ func (w *Writer) fail(table string, err error) {
 	}
 }
 
-// Put seals and stores a payload.
+// Put appends a checksum to a payload and stores it.
 func (w *Writer) Put(table string, key, payload []byte) {
 	w.PutSealed(table, key, Seal(table, key, payload))
 }
 
-// PutSealed stores a value that carries its checksum. bbolt keeps the value, not
-// a copy, until the transaction ends: it must stay as it is, and must not point
-// into the file's own mapping, which a growing file may move.
+// PutSealed stores a value that already has its checksum. bbolt references the value until the
+// transaction ends. It must not be modified, and must not point into the file's own mapping, which
+// may move when the file grows.
 func (w *Writer) PutSealed(table string, key, value []byte) {
 	if t := w.Table(table); w.Err == nil {
 		w.fail(table, t.Put(key, value))
 	}
 }
 
-// Value returns a sealed value with its checksum, nil when there is none.
+// Value returns a stored value including its checksum, or nil if there is none.
 func (w *Writer) Value(table string, key []byte) ([]byte, error) {
 	t := w.Table(table)
 	if w.Err != nil {
@@ -107,7 +107,7 @@ func (w *Writer) Value(table string, key []byte) ([]byte, error) {
 	return t.Get(key), nil
 }
 
-// Get returns the payload of a sealed value, nil when there is none.
+// Get returns the verified payload of a stored value, or nil if there is none.
 func (w *Writer) Get(table string, key []byte) ([]byte, error) {
 	value, err := w.Value(table, key)
 	if value == nil {
@@ -116,7 +116,7 @@ func (w *Writer) Get(table string, key []byte) ([]byte, error) {
 	return Unseal(table, key, value)
 }
 
-// Delete removes a sealed value, if it is there.
+// Delete removes a value, if it exists.
 func (w *Writer) Delete(table string, key []byte) {
 	if t := w.Table(table); w.Err == nil {
 		w.fail(table, t.Delete(key))

@@ -8,20 +8,20 @@ import (
 )
 
 const (
-	// A log clock that advances by more than maxClockStep in one entry may be wrong,
-	// and what expires by it is gone: it is held until it is accepted, or until it
-	// has gone on for clockProbation in smaller steps. A larger step forgives longer
-	// standstills and believes worse clocks.
+	// A log clock that advances by more than maxClockStep in one entry may be wrong, and expiry
+	// cannot be undone. Such a jump suspends expiry until an operator accepts it, or until the
+	// clock has advanced by clockProbation in smaller steps. A larger maxClockStep tolerates longer
+	// downtime, but trusts worse clocks.
 	maxClockStep   = time.Hour
 	clockProbation = 24 * time.Hour
 )
 
-// advanceClock takes the clock of an entry.
+// advanceClock updates the log clock and the expiry clock from an entry's timestamp.
 func (s *state) advanceClock(ms int64) {
 	before := s.clockMs
 	s.clockMs = max(before, ms)
 	switch {
-	case before != 0 && s.clockMs-before > maxClockStep.Milliseconds(): // 0: there was no clock yet
+	case before != 0 && s.clockMs-before > maxClockStep.Milliseconds(): // 0 means that this is the first entry
 		s.suspendedAtMs = s.clockMs
 	case s.clockMs-s.suspendedAtMs >= clockProbation.Milliseconds():
 		s.suspendedAtMs = 0
@@ -32,37 +32,38 @@ func (s *state) advanceClock(ms int64) {
 	s.clearReachedPeaks()
 }
 
-// acceptClock lets expiry go on after a jump of the log clock.
+// acceptClock resumes expiry after a jump of the log clock.
 func (db *DB) acceptClock() {
-	db.live.suspendedAtMs, db.live.expiryMs = 0, db.live.clockMs
-	db.live.clearReachedPeaks()
+	db.liveState.suspendedAtMs, db.liveState.expiryMs = 0, db.liveState.clockMs
+	db.liveState.clearReachedPeaks()
 	db.evictExpiredProducers()
 	db.advanceCutoffs()
 }
 
-// changeRetention replaces how long tiers are kept.
+// changeRetention replaces the retention periods of the tiers.
 func (db *DB) changeRetention(tiers window.Tiers) {
 	if db.cluster.ID == "" || !db.cluster.Tiers.SameWidths(tiers) {
 		return
 	}
 	db.cluster.Tiers = slices.Clone(tiers)
-	db.current.needsFlush = true
+	db.currentHead.needsFlush = true
 	db.advanceCutoffs()
 }
 
-// advanceCutoffs moves the horizons on to the expiry clock. They never move back: what
-// lies before them may be dropped already.
+// advanceCutoffs updates the retention cutoffs from the expiry clock. They never move back, because
+// older rows may already be deleted.
 func (db *DB) advanceCutoffs() {
 	if db.cluster.ID == "" {
 		return
 	}
-	kept, moved := db.live.cutoffs, db.live.cutoffsFor(db.cluster.Tiers)
-	if !slices.Equal(moved.node, kept.node) || !slices.Equal(moved.fleet, kept.fleet) {
-		db.live.cutoffs = moved
+	cutoffs, moved := db.liveState.cutoffs, db.liveState.cutoffsFor(db.cluster.Tiers)
+	if !slices.Equal(moved.node, cutoffs.node) || !slices.Equal(moved.fleet, cutoffs.fleet) {
+		db.liveState.cutoffs = moved
 	}
 }
 
-// cutoffsFor are those of tiers at the expiry clock, or where they are already.
+// cutoffsFor returns the retention cutoffs of tiers at the expiry clock, but no earlier than the
+// current cutoffs.
 func (s *state) cutoffsFor(tiers window.Tiers) retentionCutoffs {
 	now := s.expiryMs / 1000
 	if s.expiryMs%1000 < 0 {
@@ -75,21 +76,21 @@ func (s *state) cutoffsFor(tiers window.Tiers) retentionCutoffs {
 	return retentionCutoffs{node, fleet}
 }
 
-// ClockHeld reports whether the log clock has jumped and expiry waits for
-// KindAcceptClock, and the clock it stands at meanwhile, in unix milliseconds.
+// ClockHeld returns the expiry clock in Unix milliseconds, and whether expiry is suspended after a
+// clock jump; see KindAcceptClock.
 func (db *DB) ClockHeld() (expiryMs int64, held bool) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.live.expiryMs, db.live.suspendedAtMs != 0
+	return db.liveState.expiryMs, db.liveState.suspendedAtMs != 0
 }
 
-// Kept says from when on a tier has buckets, in unix seconds, for single nodes and
-// for all together: window.MinTime where nothing ever expired.
+// Kept holds the retention cutoffs of a tier for node rows and fleet rows, in Unix seconds. A
+// cutoff is window.MinTime if nothing has ever expired.
 type Kept struct{ Node, Fleet int64 }
 
-// Retention returns the tiers, and for each from when on it has buckets now and
-// would have with other tiers, which are nil for none. What lies between the two is
-// hidden by the change at once.
+// Retention returns the tiers, their current retention cutoffs (now), and the cutoffs that the
+// tiers in other would give (then). A nil other means the current tiers. Changing the retention
+// immediately hides the data between the two cutoffs.
 func (db *DB) Retention(other window.Tiers) (tiers window.Tiers, now, then []Kept, err error) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -108,9 +109,9 @@ func (db *DB) Retention(other window.Tiers) (tiers window.Tiers, now, then []Kep
 			Message: "the widths of the tiers are fixed when the cluster is formed, those of this one are:\n" + db.cluster.Tiers.String(),
 		}
 	}
-	kept, moved := db.live.cutoffs, db.live.cutoffsFor(other)
+	cutoffs, moved := db.liveState.cutoffs, db.liveState.cutoffsFor(other)
 	for i := range db.cluster.Tiers {
-		now = append(now, Kept{kept.node[i], kept.fleet[i]})
+		now = append(now, Kept{cutoffs.node[i], cutoffs.fleet[i]})
 		then = append(then, Kept{moved.node[i], moved.fleet[i]})
 	}
 	return slices.Clone(db.cluster.Tiers), now, then, nil

@@ -19,7 +19,7 @@ func checkpointOf(sender uint64, lastMs int64, ended bool) []byte {
 	return append(b, "body"...)
 }
 
-func TestMarks_AreForgottenThroughTheLog(t *testing.T) {
+func TestMarks_AreEvictedThroughTheLog(t *testing.T) {
 	const now, hour = int64(10 * time.Hour / time.Millisecond), int64(time.Hour / time.Millisecond)
 	db := newDB(t)
 	mustApply(t, db, &Entry{Index: 2, Term: 1, ClockMs: now, Kind: KindFormat, Format: ClusterFormat2})
@@ -33,7 +33,7 @@ func TestMarks_AreForgottenThroughTheLog(t *testing.T) {
 	}
 	check := func(want string) {
 		t.Helper()
-		for range 2 { // as applied, and as read from the file
+		for range 2 { // check in memory, then after reloading the file
 			_, group := db.StreamGroup(1, 1, 10)
 			_, family := db.StreamFamily(1, 10)
 			var ended []byte
@@ -63,7 +63,7 @@ func TestMarks_AreForgottenThroughTheLog(t *testing.T) {
 	apply(Applied, Marked{Marks: []Mark{remove(0)}})
 	check(`streams 1 live 1 group 1 family 1 ended [] sender "s" forgotten 8h`)
 
-	// Time alone forgets nothing.
+	// Without a log entry, no mark is evicted.
 	index++
 	mustApply(t, db, &Entry{Index: index, Term: 1, ClockMs: now + MarkMemory.Milliseconds(), Kind: KindAcceptClock})
 	if list := db.ExpiredStreams(10); len(list) != 1 || marksOf(t, db, list[0].Key)[0] == nil {

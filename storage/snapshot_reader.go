@@ -16,15 +16,15 @@ import (
 )
 
 const (
-	// streamStallTimeout is how long a stream may stand still before it is cut: it keeps pages of
-	// the file from being used again.
+	// streamStallTimeout is how long a snapshot reader may make no progress before it is aborted.
+	// An open reader prevents the reuse of freed pages.
 	streamStallTimeout = 30 * time.Second
 
 	streamBuffer = 1 << 20
 )
 
-// Stream writes the flushed file to w, from one read transaction and without a
-// copy of the database. What the head holds is not part of it.
+// Stream writes the state file to w from one read transaction, without making a copy on disk. The
+// head is not included.
 func (db *DB) Stream(ctx context.Context, w io.Writer) (n int64, err error) {
 	r, _, _, err := db.OpenStream(ctx)
 	if err != nil {
@@ -34,20 +34,19 @@ func (db *DB) Stream(ctx context.Context, w io.Writer) (n int64, err error) {
 	return n, errors.Join(err, r.Close())
 }
 
-// onlyReader keeps io.Copy to the buffer that it was given.
+// onlyReader hides WriteTo, so that io.CopyBuffer uses the given buffer.
 type onlyReader struct{ io.Reader }
 
-// OpenStream returns the flushed file as a stream of size bytes, and what it
-// holds. The stream has to be closed. Close of the DB, the end of ctx, a reader that
-// takes nothing for 30 s and BoundStreams cut it: Read then returns ErrClosed, the
-// error of ctx, or ErrSlow.
+// OpenStream returns a reader for a snapshot of the state file, with its FlushedState and its size
+// in bytes. The caller must close the reader. Read returns ErrClosed after the DB is closed, ctx's
+// error after ctx is done, and ErrSlow after 30 s without progress or when BoundStreams aborts it.
 func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int64, error) {
 	s := &snapshotReader{db: db}
 	db.mu.Lock()
 	err := db.checkUsable()
 	if err == nil {
 		s.file = db.file
-		s.file.Acquire() // the current generation is not retired
+		s.file.Acquire() // cannot fail, because the current file is never retired
 		db.streams[s] = struct{}{}
 	}
 	db.mu.Unlock()
@@ -58,7 +57,7 @@ func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int6
 	s.mu.Lock()
 	err = fileops.Guard(func() error {
 		if s.err != nil {
-			return s.err // cut already
+			return s.err // already aborted
 		}
 		var err error
 		if s.tx, err = s.file.Begin(false); err != nil {
@@ -81,21 +80,21 @@ func (db *DB) OpenStream(ctx context.Context) (io.ReadCloser, FlushedState, int6
 	return s, f, s.size, nil
 }
 
-// snapshotReader reads the pages of one transaction. No lock is held while its reader
-// does something else, so that it can be cut at any time.
+// snapshotReader reads the pages of one transaction. It holds no lock between reads, so it can be
+// aborted at any time.
 type snapshotReader struct {
 	db               *DB
 	stopContextWatch func() bool
 	watchdog         *time.Timer
 
-	mu                sync.Mutex // guards what follows
+	mu                sync.Mutex // guards the fields below
 	file              *boltfile.File
 	tx                *bbolt.Tx
-	ended             bool // tx and gen are given back
+	ended             bool // tx and file have been released
 	metaPages         []byte
 	size              int64
 	offset            int64
-	lastCheckedOffset int64 // at when the watchdog last looked
+	lastCheckedOffset int64 // offset at the watchdog's last check
 	err               error
 }
 
@@ -116,7 +115,7 @@ func (s *snapshotReader) Read(p []byte) (int, error) {
 	s.offset += int64(n)
 	switch {
 	case errors.Is(err, io.EOF):
-		err = io.ErrUnexpectedEOF // the file is shorter than its pages
+		err = io.ErrUnexpectedEOF // the file is truncated
 	case err == nil && s.offset == s.size:
 		s.err = io.EOF
 		s.release()
@@ -124,7 +123,7 @@ func (s *snapshotReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close gives back what the stream holds.
+// Close releases the transaction and the file.
 func (s *snapshotReader) Close() error {
 	s.abort(ErrClosed)
 	s.stopContextWatch()
@@ -135,7 +134,7 @@ func (s *snapshotReader) Close() error {
 	return nil
 }
 
-// abort ends the stream: its reader gets err.
+// abort releases the snapshot and makes later reads return err.
 func (s *snapshotReader) abort(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -151,7 +150,7 @@ func (s *snapshotReader) release() {
 	}
 	s.ended = true
 	if s.tx != nil {
-		// A read transaction that ends twice is the only error there is.
+		// Rollback fails only if the transaction has already ended.
 		_ = s.tx.Rollback()
 	}
 	s.file.Release()
@@ -165,15 +164,15 @@ func (s *snapshotReader) checkProgress() {
 	switch {
 	case ended:
 	case stuck:
-		s.db.log.Warn("stream cut: it does not move", "at", s.lastCheckedOffset, "size", s.size)
+		s.db.log.Warn("snapshot stream aborted: no progress", "at", s.lastCheckedOffset, "size", s.size)
 		s.abort(ErrSlow)
 	default:
 		s.watchdog.Reset(streamStallTimeout)
 	}
 }
 
-// BoundStreams cuts the streams that keep more than most bytes of the disk from being
-// used again: pages that only streams still read, or a file that was replaced.
+// BoundStreams aborts the snapshot readers that pin more than most bytes of disk space, either as
+// freed pages or as a replaced file.
 func (db *DB) BoundStreams(most int64) {
 	pages := db.fileBytes(func(g *boltfile.File) int64 {
 		return int64(g.Stats().PendingPageN) * int64(g.Info().PageSize)
@@ -189,7 +188,7 @@ func (db *DB) BoundStreams(most int64) {
 		}
 		s.mu.Unlock()
 		if held > most && !ended {
-			db.log.Warn("stream cut: it keeps too much of the disk", "held_bytes", held, "most", most)
+			db.log.Warn("snapshot stream aborted: it pins too much disk space", "held_bytes", held, "most", most)
 			s.abort(ErrSlow)
 		}
 	}

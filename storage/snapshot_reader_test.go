@@ -19,7 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// streamTo writes a stream to a new file beside the DB's own.
+// streamTo writes a snapshot to a new file in the DB's directory.
 func streamTo(t failer, db *DB) string {
 	t.Helper()
 	path := filepath.Join(filepath.Dir(db.path), "incoming.db")
@@ -34,7 +34,7 @@ func streamTo(t failer, db *DB) string {
 	return path
 }
 
-func TestStream_SlowReaderBlocksNobody(t *testing.T) {
+func TestStream_SlowReaderDoesNotBlockWriters(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(0, 1, 0, newDelta("m", "a", 0, 1))))
 	mustFlush(t, db)
@@ -50,7 +50,7 @@ func TestStream_SlowReaderBlocksNobody(t *testing.T) {
 	if _, err := io.ReadFull(r, first); err != nil {
 		t.Fatal(err)
 	}
-	// The reader hangs. Everybody else goes on, and the file grows.
+	// While the reader hangs, all other operations continue and the file grows.
 	for i := range uint64(50) {
 		var ds []Delta
 		for n := range 200 {
@@ -72,9 +72,9 @@ func TestStream_SlowReaderBlocksNobody(t *testing.T) {
 	}
 }
 
-func TestClose_DoesNotWaitForReaders(t *testing.T) { synctest.Test(t, closeBesideReaders) }
+func TestClose_DoesNotWaitForReaders(t *testing.T) { synctest.Test(t, closeWithOpenReaders) }
 
-func closeBesideReaders(t *testing.T) {
+func closeWithOpenReaders(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(0, 1, 0, newDelta("m", "a", 0, 1))))
 	mustFlush(t, db)
@@ -116,7 +116,7 @@ func closeBesideReaders(t *testing.T) {
 	}
 }
 
-func TestStream_CutWhenSlowOrCancelled(t *testing.T) {
+func TestStream_AbortsWhenStalledOrCancelled(t *testing.T) {
 	db := newDB(t)
 	mustFlush(t, db)
 	synctest.Test(t, func(t *testing.T) {
@@ -124,7 +124,7 @@ func TestStream_CutWhenSlowOrCancelled(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(streamStallTimeout + time.Second) // the bubble's clock
+		time.Sleep(streamStallTimeout + time.Second) // sleeps in fake time
 		synctest.Wait()
 		if _, err := r.Read(make([]byte, 10)); !errors.Is(err, ErrSlow) {
 			t.Errorf("Read = %v, want ErrSlow", err)
@@ -150,8 +150,8 @@ func TestStream_CutWhenSlowOrCancelled(t *testing.T) {
 	}
 }
 
-// A stream that moves may take for ever, until it keeps too much of the disk.
-func TestStream_MayTakeItsTimeAndSomeOfTheDisk(t *testing.T) {
+// A snapshot reader that makes progress has no time limit, until it pins too much disk space.
+func TestStream_IsBoundedByDiskSpaceNotTime(t *testing.T) {
 	db := newDB(t)
 	mustFlush(t, db)
 	synctest.Test(t, func(t *testing.T) {
@@ -210,25 +210,25 @@ func TestReplace_ReadersKeepTheOldFile(t *testing.T) {
 		t.Error(err)
 	}
 	<-old.Closed
-	// What is applied now lasts in the new file.
+	// Entries applied from now on persist in the new file.
 	mustApply(t, db, batches(3, 0, batch(0, 2, 0, newDelta("m", "a", 0, 2, 3))))
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
-	again := mustOpen(t, db.path, manual(t))
+	again := mustOpen(t, db.path, manualFlush(t))
 	defer again.Close()
 	if n := countOf(t, again); n != 3 {
 		t.Errorf("%d values after a restart, want 3", n)
 	}
 }
 
-func TestReplace_RefusesForeignAndDamagedFiles(t *testing.T) {
+func TestReplace_RejectsForeignAndDamagedFiles(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(0, 1, 0, newDelta("m", "a", 0, 1))))
 	mustFlush(t, db)
 	dir := filepath.Dir(db.path)
 	foreign := filepath.Join(dir, "foreign.db")
-	other := mustOpen(t, foreign, manual(t))
+	other := mustOpen(t, foreign, manualFlush(t))
 	e := initEntry()
 	e.Cluster.ID = "foreign"
 	mustApply(t, other, e)
@@ -249,7 +249,7 @@ func TestReplace_RefusesForeignAndDamagedFiles(t *testing.T) {
 	}
 	for _, path := range []string{foreign, damaged} {
 		if _, err := os.Stat(path); err != nil {
-			t.Errorf("a refused file is gone: %v", err)
+			t.Errorf("a rejected file was removed: %v", err)
 		}
 	}
 	if a := mustQuery(t, db, window.Query{Metric: "m"}); a.Count() != 1 {
@@ -257,10 +257,10 @@ func TestReplace_RefusesForeignAndDamagedFiles(t *testing.T) {
 	}
 }
 
-// A stream that cannot be opened is forgotten.
+// A snapshot reader that fails to open is not left registered.
 func TestOpenStream_FailedLeavesNothingBehind(t *testing.T) {
 	path := damageFixture(t)
-	db := mustOpen(t, path, manual(t))
+	db := mustOpen(t, path, manualFlush(t))
 	edit := func(tx *bbolt.Tx) error {
 		return tx.Bucket([]byte(rows.TableMeta)).Put([]byte(metaState), []byte("damaged"))
 	}

@@ -2,18 +2,19 @@ package storage
 
 import "slices"
 
-// Books say which batches of a log were counted. They begin with the producers of a
-// state and follow the entries behind it as Apply would, without their content.
+// Books replays the deduplication table to determine which batches of a log were ingested. It
+// starts from a copy of a DB's producers and follows later entries as Apply would, ignoring their
+// deltas.
 type Books struct {
 	state     state
 	producers producers
 }
 
-// Books returns those of the state as it is now.
+// Books returns a copy of the current deduplication table, for replay.
 func (db *DB) Books() *Books {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	b := &Books{state: db.live, producers: make(producers, len(db.producers))}
+	b := &Books{state: db.liveState, producers: make(producers, len(db.producers))}
 	for id, p := range db.producers {
 		own := *p
 		own.outOfOrder = slices.Clone(p.outOfOrder)
@@ -22,23 +23,23 @@ func (db *DB) Books() *Books {
 	return b
 }
 
-// Index is the last entry that the books hold.
+// Index returns the index of the last entry that was replayed.
 func (b *Books) Index() uint64 { return b.state.index }
 
-// Has says whether a batch of an entry up to Index was counted. Of numbers long
-// settled it is not known any more which content they had.
+// Has reports whether the batch was ingested at or before Index. For old sequence numbers the
+// content hash is no longer known, so only the number is compared.
 func (b *Books) Has(x *Batch) bool {
 	p := b.producers[x.Producer]
 	if p == nil {
 		return false
 	}
-	r, settled, known := p.find(x.Seq)
-	return settled && (!known || r.hash == x.Hash)
+	r, resolved, known := p.find(x.Seq)
+	return resolved && (!known || r.hash == x.Hash)
 }
 
-// Follow takes the entry behind Index, and says what became of its batches. It does
-// not follow a clock that was put back, which matters only for producers that were
-// silent for days, nor the number of all values.
+// Follow replays the next entry after Index and returns the status of each of its batches. It
+// ignores MaxTotal, and also clock rewinds, which matter only for producers that were idle for
+// days.
 func (b *Books) Follow(e *Entry) []Status {
 	s := &b.state
 	s.index = e.Index
@@ -57,5 +58,5 @@ func (b *Books) Follow(e *Entry) []Status {
 	return statuses
 }
 
-// Producers calls fn for every producer that is remembered, in no order.
+// Producers calls fn for every unexpired producer, in no order.
 func (b *Books) Producers(fn func(ProducerID, ProducerState)) { b.producers.each(b.state.expiryMs, fn) }

@@ -12,11 +12,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// expired returns a DB whose file is mostly empty: twelve hours of data of 80 nodes, of
-// which retention has left the last minutes.
-func expired(t *testing.T) *DB {
+// newMostlyExpiredDB returns a DB whose file is mostly free pages: twelve hours of data from 80
+// nodes, of which only the last minutes are retained.
+func newMostlyExpiredDB(t *testing.T) *DB {
 	t.Helper()
-	db := mustOpen(t, t.TempDir()+"/state.db", manual(t))
+	db := mustOpen(t, t.TempDir()+"/state.db", manualFlush(t))
 	tiers := window.Tiers{{Width: 10, KeepNode: 600, KeepFleet: 600}, {Width: 3600, KeepNode: 7200, KeepFleet: 7200}}
 	mustApply(t, db, &Entry{Index: 1, Term: 1, ClockMs: 1000, Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers}})
 	index := uint64(1)
@@ -35,9 +35,9 @@ func expired(t *testing.T) *DB {
 	return db
 }
 
-func TestExpiry_FreedPagesAreUsedAgain(t *testing.T) {
+func TestExpiry_FreedPagesAreReused(t *testing.T) {
 	t.Parallel()
-	db := expired(t)
+	db := newMostlyExpiredDB(t)
 	size, _ := db.file.SizeAndFree()
 	if rows := int64(12 * 3600 / 10 * 80); size > rows*15 {
 		t.Errorf("%d bytes for %d rows that have come and mostly gone", size, rows)
@@ -50,10 +50,10 @@ func TestExpiry_FreedPagesAreUsedAgain(t *testing.T) {
 	}
 }
 
-func TestOpen_CompactsWhatIsMostlyEmpty(t *testing.T) {
+func TestOpen_CompactsAMostlyEmptyFile(t *testing.T) {
 	t.Parallel()
-	db := expired(t)
-	// What retention has left, and then nothing of it.
+	db := newMostlyExpiredDB(t)
+	// Check with the retained data, and again after that has expired too.
 	mustApply(t, db, &Entry{Index: 1 << 20, Term: 1, ClockMs: 100 * 3600_000, Kind: KindAcceptClock})
 	mustFlush(t, db)
 	want := hashOf(t, db)
@@ -66,7 +66,7 @@ func TestOpen_CompactsWhatIsMostlyEmpty(t *testing.T) {
 		t.Fatal(err)
 	}
 	var log bytes.Buffer
-	o := manual(t)
+	o := manualFlush(t)
 	o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	again := mustOpen(t, path, o)
 	if size, _ := again.file.SizeAndFree(); size*2 > before || !strings.Contains(log.String(), "msg=compacted") {
@@ -78,7 +78,7 @@ func TestOpen_CompactsWhatIsMostlyEmpty(t *testing.T) {
 	if _, err := os.Stat(path + ".compact"); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the temporary file is still there: %v", err)
 	}
-	if _, err := Open(path, manual(t)); !errors.Is(err, ErrLocked) {
+	if _, err := Open(path, manualFlush(t)); !errors.Is(err, ErrLocked) {
 		t.Errorf("Open of a compacted file that is in use = %v, want ErrLocked", err)
 	}
 	mustApply(t, again, batches(1<<21, 0, batch(7, 1, 100*3600_000, newDelta("m", "a", 100*3600-10, 1))))
@@ -90,9 +90,9 @@ func TestOpen_CompactsWhatIsMostlyEmpty(t *testing.T) {
 	}
 }
 
-func TestCompact_WhileReadersGoOn(t *testing.T) {
+func TestCompact_WithConcurrentReaders(t *testing.T) {
 	t.Parallel()
-	db := expired(t)
+	db := newMostlyExpiredDB(t)
 	want := hashOf(t, db)
 	v, err := db.openView(ctx, nil) // a reader of the old file
 	if err != nil {
@@ -121,9 +121,9 @@ func TestCompact_WhileReadersGoOn(t *testing.T) {
 	}
 }
 
-// The entries of a view may be older than its file, whose horizons then count.
-func TestView_OfALaterFlushHasItsHorizons(t *testing.T) {
-	db := mustOpen(t, t.TempDir()+"/state.db", manual(t))
+// A snapshot's heads may be older than its file. The file's retention cutoffs then apply.
+func TestView_UsesCutoffsOfALaterFlush(t *testing.T) {
+	db := mustOpen(t, t.TempDir()+"/state.db", manualFlush(t))
 	tiers := window.Tiers{{Width: 10, KeepNode: 60, KeepFleet: 60}, {Width: 60, KeepNode: 600, KeepFleet: 600}}
 	mustApply(t, db, &Entry{Index: 1, Term: 1, ClockMs: 1000, Kind: KindInit, Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers}})
 	mustApply(t, db, batches(2, 1000, batch(0, 1, 0, newDelta("m", "a", 0, 1), newDelta("m", "a", 50, 2))))

@@ -14,11 +14,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 )
 
-// compactAtOpen compacts a file that is more than half empty. One that cannot be
-// compacted is used as it is.
+// compactAtOpen compacts a file that is more than half empty. If compaction fails, the file is used
+// unchanged.
 func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
 	if err := boltfile.RemoveCompacted(db.path); err != nil {
-		db.log.Warn("what is left of compacting cannot be removed", "path", db.path, "error", err)
+		db.log.Warn("cannot remove the temporary file of an interrupted compaction", "path", db.path, "error", err)
 	}
 	if !g.Wasteful() {
 		return g, nil
@@ -39,9 +39,9 @@ func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
 	return into, g.Close()
 }
 
-// Compact rewrites the file without the space that holds nothing, while queries,
-// Apply and streams go on; flushes wait. ctx ends the wait for its turn. The copy
-// is synced before it takes the place of the file.
+// Compact rewrites the file without its free pages. Queries, Apply and snapshot readers continue
+// meanwhile; flushes wait. ctx cancels only the wait for the write lock. The copy is synced before
+// it replaces the file.
 func (db *DB) Compact(ctx context.Context) error {
 	select {
 	case db.writeLock <- struct{}{}:
@@ -54,7 +54,7 @@ func (db *DB) Compact(ctx context.Context) error {
 	}
 	db.setCompacting(true)
 	defer db.setCompacting(false)
-	old := db.file // only who has the turn replaces it
+	old := db.file // db.file changes only under writeLock
 	before, _ := old.SizeAndFree()
 	into, err := old.Compacted(db.path, db.openFile)
 	switch {
@@ -73,11 +73,10 @@ func (db *DB) Compact(ctx context.Context) error {
 	return nil
 }
 
-// Replace makes the file at path the state, and takes it over: it is renamed to
-// the DB's own path, so it must be on the same file system. The file is migrated and
-// verified first; a damaged one, or one of another cluster, is refused and changes
-// nothing. The head is dropped. Readers that have begun go on reading the old
-// file, which the last of them closes.
+// Replace installs the file at path as the new state and discards the head. The file is renamed to
+// the DB's path, so it must be on the same file system. It is migrated and verified first; a
+// corrupt file, or one from another cluster, is rejected and the state stays unchanged. Running
+// readers continue on the old file, and the last of them closes it.
 func (db *DB) Replace(path string) error {
 	if err := Migrate(context.Background(), path, db.log); err != nil {
 		return err
@@ -110,7 +109,7 @@ func (db *DB) Replace(path string) error {
 		return errors.Join(fmt.Errorf("replace %s: %w", db.path, err), file.Close())
 	}
 	if err := fileops.SyncDir(filepath.Dir(db.path)); err != nil {
-		// Which file a restart would find is not known.
+		// The rename may not be durable, so a restart could find either file.
 		return errors.Join(db.fail(err), file.Close())
 	}
 	db.mu.Lock()
@@ -123,16 +122,17 @@ func (db *DB) Replace(path string) error {
 	return nil
 }
 
-// CoveredBy returns ErrForgotten if the state in a file, which nobody else writes, lacks
-// batches that are counted here, but for those of producers that it has forgotten since.
-// A later state of the same log lacks none. A file of an earlier release needs Migrate first.
+// CoveredBy returns ErrForgotten if the state file at path lacks batches that this DB has ingested.
+// Producers that have expired in that file are ignored. A later state of the same log always
+// passes. The file must not be open for writing, and a file of an earlier release needs Migrate
+// first.
 func (db *DB) CoveredBy(path string) error {
 	var later *storedProducers
 	var clockMs int64
 	if err := boltfile.View(path, func(tx *bbolt.Tx, _ *os.File) error {
 		s, err := readState(tx)
 		if err == nil {
-			clockMs = max(s.expiryMs, s.peakExpiryMs) // by which producers were forgotten
+			clockMs = max(s.expiryMs, s.peakExpiryMs) // clock at which that file expired its producers
 			later, err = readProducers(tx)
 		}
 		return err
@@ -143,7 +143,7 @@ func (db *DB) CoveredBy(path string) error {
 	defer db.mu.RUnlock()
 	for id, p := range db.producers {
 		if missing := p.countMissingIn(later.producers[id]); missing > 0 && !p.isExpired(clockMs) {
-			return fmt.Errorf("%w: %d of producer %s, among others", ErrForgotten, missing, id)
+			return fmt.Errorf("%w: at least %d from producer %s", ErrForgotten, missing, id)
 		}
 	}
 	return nil

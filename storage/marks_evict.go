@@ -9,22 +9,22 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/binread"
 )
 
-// From ClusterFormat2 on, streams are forgotten only through the log: the leader chooses
-// them, and a Marked with Forget removes them. The state keeps a watermark of all that
-// was removed, so that a replay of their points can be recognised.
+// From ClusterFormat2 on, streams are evicted only through the log: the leader chooses them, and a
+// Marked with Forget removes them. The state keeps a watermark of the evicted streams, so that a
+// replay of their points can be recognised.
 
-// StreamSilence is how long a stream has no point before it may make room for a new one.
-// It must exceed the export interval of live senders by stream.Refresh. A longer time
-// needs more room during a roll-out.
+// StreamSilence is how long a stream must be idle before it may be evicted for a new one. It must
+// exceed the export interval of live senders by stream.Refresh. A longer time needs a higher stream
+// limit during a roll-out.
 const StreamSilence = time.Hour
 
 // watermarkKey is the key of the mark that holds the watermark.
 var watermarkKey = MarkKey([]byte("\xffforgotten marks"))
 
-// watermark holds the greatest times of all forgotten streams, in Unix milliseconds.
+// watermark holds the latest times of all evicted streams, in Unix milliseconds.
 type watermark struct {
-	lastMs    int64 // of a point
-	changedMs int64 // log clock
+	lastMs    int64 // time of the newest point
+	changedMs int64 // log clock of the latest change
 }
 
 // encode writes the value of the watermark's mark:
@@ -40,14 +40,14 @@ func parseWatermark(b []byte) watermark {
 	return watermark{r.Varint("point time"), r.Varint("log clock")}
 }
 
-// raiseWatermark includes a forgotten stream in the watermark.
+// raiseWatermark includes an evicted stream in the watermark.
 func (db *DB) raiseWatermark(m markHeader) {
 	w := db.marks.watermark
 	db.setWatermark(watermark{max(w.lastMs, m.lastMs), max(w.changedMs, m.changedMs)})
 }
 
-// lowerWatermark follows a log clock that is set back. A watermark in the future would
-// make every new stream look like a replay.
+// lowerWatermark adjusts the watermark after a clock rewind. A watermark in the future would make
+// every new stream look like a replay.
 func (db *DB) lowerWatermark(clockMs int64) {
 	if w := db.marks.watermark; w != (watermark{}) {
 		db.setWatermark(watermark{min(w.lastMs, clockMs), w.changedMs})
@@ -60,34 +60,34 @@ func (db *DB) setWatermark(w watermark) {
 	}
 }
 
-// ForgottenMs returns the time of the newest point of all streams that were forgotten
-// through the log, in Unix milliseconds, or 0.
+// ForgottenMs returns the time of the newest point of all evicted streams, in Unix milliseconds, or
+// 0.
 func (db *DB) ForgottenMs() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.marks.watermark.lastMs
 }
 
-// MarksKnownFrom returns the log clock, in unix milliseconds, after which no mark was set that
-// is forgotten by now.
+// MarksKnownFrom returns a log clock, in Unix milliseconds, such that no mark set after it has been
+// evicted or has expired.
 func (db *DB) MarksKnownFrom() int64 {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return max(db.marks.watermark.changedMs, db.live.dedupCutoffMs()+(SeenHorizon-MarkMemory).Milliseconds())
+	return max(db.marks.watermark.changedMs, db.liveState.dedupCutoffMs()+(SeenHorizon-MarkMemory).Milliseconds())
 }
 
-// LiveStreams returns how many streams cannot make room for new ones: they have not ended,
-// and have had a point within StreamSilence. Before ClusterFormat2 that is all of them.
+// LiveStreams returns how many streams cannot be evicted, because they have not ended and had a
+// point within StreamSilence. Before ClusterFormat2 it counts all streams.
 func (db *DB) LiveStreams() int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	if db.cluster.Format < ClusterFormat2 {
 		return db.marks.streams
 	}
-	return db.marks.countActiveSince(firstActiveSlot(db.live.clockMs))
+	return db.marks.countActiveSince(firstActiveSlot(db.liveState.clockMs))
 }
 
-// firstActiveSlot returns the first slot of the streams that are not silent at a time.
+// firstActiveSlot returns the oldest activity slot whose streams are not yet idle at time ms.
 func firstActiveSlot(ms int64) int64 { return (ms - StreamSilence.Milliseconds()) / activeSlotMs }
 
 func (t *markIndex) countActiveSince(slot int64) (n int) {
@@ -99,10 +99,10 @@ func (t *markIndex) countActiveSince(slot int64) (n int) {
 	return n
 }
 
-// IdleStream is a stream that may be forgotten.
+// IdleStream is a stream that may be evicted.
 type IdleStream struct {
 	Key    MarkKey
-	Hash   uint64 // of its checkpoint
+	Hash   uint64 // MarkHash of the checkpoint
 	Sender uint64 // 0 for a checkpoint of ClusterFormat1
 	LastMs int64  // time of its newest point
 }
@@ -111,11 +111,11 @@ type IdleStream struct {
 // atMs, oldest first. Their newest points are all before atMs.
 func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 	db.mu.RLock()
-	atMs = min(atMs, db.live.clockMs)
+	atMs = min(atMs, db.liveState.clockMs)
 	slot := firstActiveSlot(atMs)
 	none := db.marks.countActiveSince(slot) == db.marks.streams
 	db.mu.RUnlock()
-	if none { // spares a cluster at its limit the scan
+	if none { // avoids a full scan on every request while the cluster is at its limit
 		return nil
 	}
 	return db.idleStreams(limit, func(m *markHeader) bool { return m.activitySlot() < slot || m.ended && m.lastMs < atMs })
@@ -124,10 +124,11 @@ func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 // ExpiredStreams returns up to limit streams that have not changed for MarkMemory, oldest
 // first.
 func (db *DB) ExpiredStreams(limit int) []IdleStream {
-	return db.idleStreams(limit, func(m *markHeader) bool { return m.expired(db.live.expiryMs) })
+	return db.idleStreams(limit, func(m *markHeader) bool { return m.expired(db.liveState.expiryMs) })
 }
 
-// idleStreams calls match while it holds DB.mu.
+// idleStreams returns up to limit streams that satisfy match, oldest first. It calls match with
+// DB.mu held.
 func (db *DB) idleStreams(limit int, match func(*markHeader) bool) []IdleStream {
 	var list []IdleStream
 	db.mu.RLock()

@@ -8,10 +8,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Rolling up waits while the head fills up faster than that, up to ten minutes of
-// log clock, and no answer tells.
+// Rollups wait while the head fills up quickly, for up to ten minutes of log clock. Query results
+// do not change.
 func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
-	o := manual(t)
+	o := manualFlush(t)
 	o.FlushEvery, o.Stagger, o.HeadLimit = time.Hour, time.Hour, 4<<20
 	db := mustOpen(t, t.TempDir()+"/state.db", o)
 	t.Cleanup(func() { _ = db.Close() })
@@ -35,7 +35,7 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 	f := func(what string, rolledUp bool) {
 		t.Helper()
 		mustFlush(t, db)
-		for db.durable.hasBacklog && !db.crowdedNow() {
+		for db.durable.hasBacklog && !db.headFillingUpNow() {
 			mustFlush(t, db)
 		}
 		if got := db.durable.state.rolledUp[1] >= 60; got != rolledUp || db.durable.hasBacklog == rolledUp {
@@ -54,7 +54,7 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 	db.onFrozen = nil
 	f("room again", true)
 
-	// The next minute, and a head that stays crowded for too long.
+	// In the next minute, the head stays full for longer than rollups may lag.
 	for bucket := range int64(6) {
 		apply(60+bucket*10, 120_000, metrics, nodes)
 	}
@@ -67,7 +67,7 @@ func TestTidy_WaitsWhileTheHeadFillsUp(t *testing.T) {
 	}
 }
 
-func (db *DB) crowdedNow() bool {
+func (db *DB) headFillingUpNow() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.isHeadFillingUp()

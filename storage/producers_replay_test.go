@@ -8,15 +8,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testenv"
 )
 
-// TestBooks_SayWhatApplyDoes follows random batches, repeated, mixed up, too far ahead
-// and of producers that were forgotten, beside a database.
-func TestBooks_SayWhatApplyDoes(t *testing.T) {
+// Books must agree with Apply for random batches: repeated, reordered, beyond the window, and from
+// expired producers.
+func TestBooks_AgreeWithApply(t *testing.T) {
 	seed := testenv.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	db := newDB(t)
 	clock := int64(100 * 24 * 3600_000)
 	var books *Books
-	var early []Batch // of entries that the books begin behind
+	var early []Batch // batches applied before the replay starts
 	seen := map[Status]int{}
 	for index := uint64(2); index < 3000; index++ {
 		clock += r.Int64N(20 * 60_000)
@@ -28,11 +28,11 @@ func TestBooks_SayWhatApplyDoes(t *testing.T) {
 			if r.IntN(50) == 0 {
 				seq += 70
 			}
-			wantCompleteness := clock - r.Int64N(60_000)
+			seenMs := clock - r.Int64N(60_000)
 			if r.IntN(50) == 0 {
-				wantCompleteness -= SeenHorizon.Milliseconds()
+				seenMs -= SeenHorizon.Milliseconds()
 			}
-			e.Batches = append(e.Batches, batch(p, uint64(seq), wantCompleteness, newDelta("m", "a", 0, int64(r.IntN(20)/19))))
+			e.Batches = append(e.Batches, batch(p, uint64(seq), seenMs, newDelta("m", "a", 0, int64(r.IntN(20)/19))))
 		}
 		if index%500 == 0 {
 			e = &Entry{Index: index, Term: 1, ClockMs: clock + 3*24*3600_000, Kind: KindAcceptClock}

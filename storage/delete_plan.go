@@ -1,0 +1,505 @@
+package storage
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// counterDecrement is the amount that a delete subtracts from the counters of a series.
+type counterDecrement struct{ count, buckets uint64 }
+
+// planRemoval runs the first phase of a removal, when the file contains all values applied before
+// it and no later ones. It updates the counters and coarsened spans immediately. It reads only rows
+// that every member has, so the result does not depend on flush timing. The rows are deleted later,
+// by executeRemovals.
+func (f *flusher) planRemoval(r *removal) error {
+	if anyRemovalAffects(f.fileState.removals, func(n uint32) bool { return n == r.metric || r.movesRows && n == r.targetMetric }) {
+		if err := f.executeRemovals(math.MaxInt); err != nil { // otherwise its rows would be subtracted twice
+			return err
+		}
+	}
+	if err := f.rollUpToCutoffs(r.cutoffs); err != nil {
+		return err
+	}
+	if err := f.undoPartialRollups(); err != nil {
+		return err
+	}
+	if err := f.writeCounters(); err != nil { // includes the rows that were just moved
+		return err
+	}
+	f.seriesChanges = f.seriesChanges[:0]
+	f.fileState.cutoffs = r.cutoffs
+	if err := f.invalidateTotals(r.metric, r); err != nil {
+		return err
+	}
+	if r.movesRows {
+		if err := f.invalidateTotals(r.targetMetric, r); err != nil {
+			return err
+		}
+	}
+	t, err := f.newRemovalPlanner(r)
+	if err != nil {
+		return err
+	}
+	if r.wholeMetric {
+		err = t.planWholeMetric()
+	} else {
+		err = t.planPartial()
+	}
+	if err != nil {
+		return err
+	}
+	r.rowsEnd = window.MinTime
+	for i, c := range t.row.Ends {
+		if c.Some {
+			r.rowsEnd = max(r.rowsEnd, c.Last+int64(f.tiers[i].Width))
+		}
+	}
+	r.tier, r.cleanBefore = 0, window.MinTime
+	if err := f.cleanEdgeBuckets(r, t.m); err != nil {
+		return err
+	}
+	f.fileState.removals = append(f.fileState.removals, *r)
+	f.plannedRemovals = append(f.plannedRemovals, plannedRemoval{t.m, r})
+	return nil
+}
+
+// plannedRemoval is a removal that was planned in the current transaction.
+type plannedRemoval struct {
+	metric *metric
+	r      *removal
+}
+
+// logMessage returns the log message for the removal.
+func (t *plannedRemoval) logMessage() string {
+	switch {
+	case !t.r.movesRows:
+		return "deleted"
+	case t.metric.isShadow:
+		return "released"
+	}
+	return "quarantined"
+}
+
+// reportRemovals logs the removals that a flush has planned, and wakes the callers of Removal.Wait.
+func (f *flusher) reportRemovals() {
+	for _, t := range f.plannedRemovals {
+		res := t.r.result
+		f.db.log.Info(t.logMessage(), "metric", strings.TrimPrefix(t.metric.name, rows.ShadowMark), "index", t.r.index, "from", window.FormatTime(t.r.span.From),
+			"to", window.FormatTime(t.r.span.To), "whole", t.r.wholeMetric, "nodes", res.removed.Nodes, "values", res.removed.Values,
+			"rows", res.removed.Rows, "coarser_spans", len(res.removed.Lost))
+		close(res.done)
+	}
+}
+
+// rollUpToCutoffs completes the rollups of all data that has expired from a finer tier. There is
+// rarely anything to do, because retention cutoffs are hours older than the rollup watermarks.
+func (f *flusher) rollUpToCutoffs(cutoffs retentionCutoffs) error {
+	need := func(tier int) int64 { return max(cutoffs.node[tier-1], cutoffs.fleet[tier-1]) }
+	late := false
+	for tier := 1; tier < len(f.tiers); tier++ {
+		late = late || f.fileState.rolledUp[tier] < need(tier)
+	}
+	if !late {
+		return nil
+	}
+	// Rollups must not run while a removal is partly executed.
+	if err := f.executeRemovals(math.MaxInt); err != nil {
+		return err
+	}
+	for tier := 1; tier < len(f.tiers); tier++ {
+		// After a clock rewind the cutoff may be later than the log clock, so do not use
+		// rollupTarget.
+		for f.fileState.rolledUp[tier] < need(tier) {
+			if err := f.rollUpNext(tier, need(tier), math.MaxInt); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// removalPlanner computes the effect of a removal on the counters and on the resolution of a
+// metric.
+type removalPlanner struct {
+	*flusher
+	r             *removal
+	m             *metric
+	row           *rows.MetricRow // catalogue record of m
+	selectedNodes []uint32        // nodes selected by r, ascending; empty means all
+	decrements    map[uint32]*counterDecrement
+
+	// destination is the metric that receives the rows of a quarantine or release. It is nil for a
+	// delete.
+	destination    *metric
+	destinationRow *rows.MetricRow
+}
+
+func (f *flusher) newRemovalPlanner(r *removal) (*removalPlanner, error) {
+	t := &removalPlanner{flusher: f, r: r, m: f.db.metricByNumber(r.metric), decrements: make(map[uint32]*counterDecrement)}
+	var err error
+	if t.row, err = f.metricRow(t.m); err != nil || !r.movesRows {
+		return t, err
+	}
+	t.destination = f.db.metricByNumber(r.targetMetric)
+	t.destinationRow, err = f.metricRow(t.destination) // also makes the flush store the record if it is new
+	return t, err
+}
+
+// planWholeMetric resets all counters of the metric.
+func (t *removalPlanner) planWholeMetric() error {
+	removed := &t.r.result.removed
+	removed.Values, removed.Nodes = t.row.Count, int(t.row.Nodes)
+	for tier := range t.tiers {
+		err := t.eachAffectedRow(tier, tierSpanOf(t.r.cutoffs.node, tier), func(_ int64, _ []uint32, removedNodes []uint32) error {
+			removed.Rows += uint64(len(removedNodes))
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	t.recordAllNodes()
+	t.row.Counters, t.row.Nodes, t.row.Coarsened = rows.Counters{}, 0, nil
+	t.w.Series(t.frozen.endState.nodes).Drop(t.r.metric)
+	return t.w.Err
+}
+
+// recordAllNodes adds every node of the metric to the result. It ignores a corrupt series record,
+// so that deleting the metric can repair the file.
+func (t *removalPlanner) recordAllNodes() {
+	for s, err := range t.w.Series(t.frozen.endState.nodes).Of(t.r.metric) {
+		if err == nil {
+			t.r.result.parent.nodes.Add(s.Node)
+		}
+	}
+}
+
+// planPartial subtracts the rows of the selected nodes and span from the counters.
+func (t *removalPlanner) planPartial() error {
+	if !t.r.allNodes() {
+		var err error
+		if t.selectedNodes, err = rows.AppendNumbers(nil, t.r.nodeSet, t.frozen.endState.nodes); err != nil {
+			return err
+		}
+	}
+	buckets, err := t.countBuckets() // must run before countValues adds coarsened spans
+	if err != nil {
+		return err
+	}
+	for tier := range t.tiers {
+		if err := t.countValues(tier); err != nil {
+			return err
+		}
+	}
+	return t.decrementCounters(buckets)
+}
+
+// tierSpanOf returns the span in which a tier is the finest one retained.
+func tierSpanOf(cutoffs []int64, tier int) window.Span {
+	span := window.Span{From: cutoffs[tier], To: window.MaxTime}
+	if tier > 0 {
+		span.To = cutoffs[tier-1]
+	}
+	return span
+}
+
+// eachAffectedRow calls fn for each fleet row of a tier that lies in both span and the removal's
+// span and has a selected node. fn receives the row's nodes and the selected subset.
+func (t *removalPlanner) eachAffectedRow(tier int, span window.Span, fn func(start int64, nodes, removedNodes []uint32) error) error {
+	span.From, span.To = max(span.From, t.r.span.From), min(span.To, t.r.span.To)
+	var removedNodes []uint32
+	return t.eachFleetRow(t.m, tier, span, func(row rows.FleetRowAt, nodes []uint32) error {
+		if removedNodes = appendIntersection(removedNodes[:0], nodes, t.selectedNodes, t.r.allNodes()); len(removedNodes) == 0 {
+			return nil
+		}
+		return fn(row.Start, nodes, removedNodes)
+	})
+}
+
+// appendIntersection appends the numbers that are in both ascending sets, or all of a if all is
+// true.
+func appendIntersection(dst, a, b []uint32, all bool) []uint32 {
+	if all {
+		return append(dst, a...)
+	}
+	for _, n := range a {
+		var ok bool
+		if b, ok = seekNumber(b, n); ok {
+			dst = append(dst, n)
+		}
+	}
+	return dst
+}
+
+// countValues counts the removed values in the span where tier is the finest with node rows. If
+// fleet rows are retained at a finer resolution there, it adds a coarsened span.
+func (t *removalPlanner) countValues(tier int) error {
+	w, removed := t.tiers[tier].Width, &t.r.result.removed
+	var hull window.Span
+	err := t.eachAffectedRow(tier, tierSpanOf(t.r.cutoffs.node, tier), func(start int64, _, removedNodes []uint32) error {
+		if hull.From == hull.To {
+			hull.From = start
+		}
+		hull.To = start + int64(w)
+		for _, n := range removedNodes {
+			value, err := t.nodeRow(tier, t.m, n, start)
+			if err != nil {
+				return err
+			}
+			count, err := sketch.CompactCount(value)
+			if err != nil {
+				return t.rowError(tier, t.m, n, start, err)
+			}
+			t.decrementOf(n).count += count
+			removed.Rows++
+		}
+		return nil
+	})
+	if err != nil || tier == 0 || hull.From == hull.To || hull.To <= t.r.cutoffs.fleet[tier-1] {
+		return err
+	}
+	if !t.r.allNodes() {
+		t.coarsen(t.m, t.row, rows.Coarsened{Span: hull, Tier: tier})
+	}
+	if t.destination != nil { // the moved rows are no finer than this tier either
+		t.coarsen(t.destination, t.destinationRow, rows.Coarsened{Span: hull, Tier: tier})
+	}
+	return nil
+}
+
+func (t *removalPlanner) decrementOf(node uint32) *counterDecrement {
+	l := t.decrements[node]
+	if l == nil {
+		l = new(counterDecrement)
+		t.decrements[node] = l
+	}
+	return l
+}
+
+// coarsen adds a coarsened span to a metric. It records the lost resolution in the result, unless
+// the metric holds quarantined values.
+func (t *removalPlanner) coarsen(m *metric, row *rows.MetricRow, h rows.Coarsened) {
+	before := tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleet, coarsened: row.Coarsened}
+	for _, c := range before.tierSpans() {
+		span := window.Span{From: max(c.span.From, h.Span.From), To: min(c.span.To, h.Span.To)}
+		if m.isShadow || c.tier >= h.Tier || span.From >= span.To {
+			continue
+		}
+		lost := &t.r.result.removed.Lost
+		if n := len(*lost); n > 0 && (*lost)[n-1].Span.To == span.From && (*lost)[n-1].Width == t.tiers[h.Tier].Width {
+			(*lost)[n-1].Span.To = span.To
+			continue
+		}
+		*lost = append(*lost, LostResolution{span, t.tiers[h.Tier].Width})
+	}
+	row.Coarsened = withCoarsened(liveCoarsened(row.Coarsened, t.r.cutoffs.fleet), h)
+	t.db.mu.Lock()
+	m.markCoarsened() // set before the commit, so that every snapshot with the span sees the flag
+	t.db.mu.Unlock()
+}
+
+// countBuckets counts the base buckets that each series loses, and returns how many the metric
+// loses. It can count only buckets whose base fleet row is retained.
+func (t *removalPlanner) countBuckets() (whole uint64, err error) {
+	for _, c := range (&tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleet, coarsened: t.row.Coarsened}).splitAtCoarsened(window.Span{From: t.r.cutoffs.fleet[0], To: window.MaxTime}) {
+		if c.finestTier > 0 {
+			continue
+		}
+		err := t.eachAffectedRow(0, c.span, func(_ int64, nodes, removedNodes []uint32) error {
+			for _, n := range removedNodes {
+				t.decrementOf(n).buckets++
+			}
+			if len(removedNodes) == len(nodes) {
+				whole++
+			}
+			return nil
+		})
+		if err != nil {
+			return 0, err
+		}
+	}
+	return whole, nil
+}
+
+// decrementCounters applies the decrements to the counters of the series and of the metric.
+func (t *removalPlanner) decrementCounters(buckets uint64) error {
+	removed := &t.r.result.removed
+	nodes := make([]uint32, 0, len(t.decrements))
+	for n := range t.decrements {
+		nodes = append(nodes, n)
+	}
+	slices.Sort(nodes)
+	left := make(map[uint32]*rows.Counters)
+	for _, n := range nodes {
+		l := t.decrements[n]
+		c, err := t.seriesCounters(n)
+		if err == nil && c.Count < l.count {
+			err = fmt.Errorf("series has %d values, but %d are to be deleted", c.Count, l.count)
+		}
+		if err != nil {
+			return t.seriesError(n, err)
+		}
+		if l.count > 0 {
+			removed.Nodes++
+			t.r.result.parent.nodes.Add(n)
+		}
+		removed.Values += l.count
+		subtract(&c, *l)
+		left[n] = &c
+	}
+	if err := t.updateSeriesBounds(left); err != nil {
+		return err
+	}
+	for _, n := range nodes {
+		if err := t.putSeries(n, left[n]); err != nil {
+			return err
+		}
+	}
+	subtract(&t.row.Counters, counterDecrement{removed.Values, buckets})
+	return t.updateMetricBounds()
+}
+
+// subtract applies a decrement to counters. Buckets that could not be counted stay included.
+func subtract(c *rows.Counters, l counterDecrement) {
+	c.Count -= min(l.count, c.Count)
+	c.Buckets = min(c.Buckets-min(l.buckets, c.Buckets), c.Count)
+	if c.Count == 0 {
+		*c = rows.Counters{}
+	}
+}
+
+func (t *removalPlanner) seriesError(node uint32, err error) error {
+	return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q, node %d", t.m.name, node), err)
+}
+
+func (t *removalPlanner) seriesCounters(node uint32) (rows.Counters, error) {
+	c, err := t.w.Series(t.frozen.endState.nodes).Get(rows.SeriesKey{Metric: t.r.metric, Node: node})
+	if c.Count == 0 {
+		return c, cmp.Or(err, rows.ErrMissing)
+	}
+	return c, err
+}
+
+func (t *removalPlanner) putSeries(node uint32, c *rows.Counters) error {
+	series, key := t.w.Series(t.frozen.endState.nodes), rows.SeriesKey{Metric: t.r.metric, Node: node}
+	if c.Count > 0 {
+		series.Put(key, *c)
+		return t.w.Err
+	}
+	t.row.Nodes--
+	series.Delete(key)
+	return t.w.Err
+}
+
+// updateSeriesBounds recomputes the first and last bucket of each series where they fall in the
+// deleted span. The result is as precise as the retained fleet rows allow.
+func (t *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) error {
+	span, base := t.r.span, int64(t.tiers.Base())
+	firsts, lasts := make(map[uint32]bool), make(map[uint32]bool)
+	for n, c := range left {
+		firsts[n] = c.Count > 0 && span.Contains(c.First)
+		lasts[n] = c.Count > 0 && span.Contains(c.Last)
+	}
+	shown := &tierResolver{tiers: t.tiers, cutoffs: t.r.cutoffs.fleet, coarsened: t.row.Coarsened}
+	spans := shown.tierSpans()
+	err := t.findNearestBuckets(firsts, spans, window.Span{From: span.To, To: window.MaxTime}, false, func(n uint32, b window.Bucket) {
+		left[n].First = max(b.Start, span.To)
+	})
+	if err != nil {
+		return err
+	}
+	err = t.findNearestBuckets(lasts, spans, window.Span{From: window.MinTime, To: span.From}, true, func(n uint32, b window.Bucket) {
+		left[n].Last = min(b.End(), span.From) - base
+	})
+	if err != nil {
+		return err
+	}
+	for n, c := range left {
+		if lasts[n] { // all remaining values have expired, so use the latest possible time
+			c.Last = max(c.First, min(span.From, t.r.cutoffs.fleet[len(t.tiers)-1])-base)
+		}
+		if firsts[n] {
+			c.First = c.Last
+		}
+		c.First = min(c.First, c.Last)
+	}
+	return nil
+}
+
+// findNearestBuckets finds the first bucket of each wanted node in a span, or the last if back is
+// set. It calls found and clears the node in want.
+func (t *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSpan, span window.Span, back bool, found func(uint32, window.Bucket)) error {
+	var nodes []uint32
+	for n, wanted := range want {
+		if wanted {
+			nodes = append(nodes, n)
+		}
+	}
+	slices.Sort(nodes)
+	if back {
+		slices.Reverse(spans)
+		defer slices.Reverse(spans)
+	}
+	for _, c := range spans {
+		in := window.Span{From: max(c.span.From, span.From), To: min(c.span.To, span.To)}
+		if len(nodes) == 0 || in.From >= in.To {
+			continue
+		}
+		w := t.tiers[c.tier].Width
+		in.From = w.Floor(in.From) // include a bucket that only overlaps the span
+		read := t.fleetTable(c.tier).Rows
+		if back {
+			read = t.fleetTable(c.tier).RowsBackward
+		}
+		for row, err := range read(t.r.metric, t.row.Ends[c.tier].Clip(in)) {
+			nodes = slices.DeleteFunc(nodes, func(n uint32) bool {
+				if err != nil {
+					return false
+				}
+				var ok bool
+				if ok, err = rows.HasNumber(row.Set, n); ok {
+					want[n] = false
+					found(n, w.Bucket(row.Start))
+				}
+				return ok
+			})
+			if err != nil {
+				return t.rowError(c.tier, t.m, allNodes, row.Start, err)
+			}
+			if len(nodes) == 0 {
+				return nil
+			}
+		}
+	}
+	return nil
+}
+
+// updateMetricBounds recomputes the metric's first and last bucket from its series, if either lies
+// in the deleted span.
+func (t *removalPlanner) updateMetricBounds() error {
+	row, span := t.row, t.r.span
+	if row.Nodes == 0 && row.Count > 0 {
+		return newDamagedError(rows.TableSeries, fmt.Sprintf("metric %q", t.m.name), errors.New("metric has values but no series"))
+	}
+	if row.Count == 0 || !span.Contains(row.First) && !span.Contains(row.Last) {
+		return nil
+	}
+	first, last := window.MaxTime, window.MinTime
+	for s, err := range t.w.Series(t.frozen.endState.nodes).Of(t.r.metric) {
+		if err != nil {
+			return t.seriesError(s.Node, err)
+		}
+		first, last = min(first, s.First), max(last, s.Last)
+	}
+	row.First, row.Last = first, last
+	return nil
+}

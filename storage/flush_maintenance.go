@@ -1,0 +1,152 @@
+package storage
+
+import (
+	"math"
+
+	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// defaultRowsPerTx is the maintenance budget of one transaction, in rows. A flush as a whole
+	// may process this many plus twice the rows that it wrote. With a large backlog, a larger value
+	// means longer transactions and more memory, and a smaller one more transactions.
+	defaultRowsPerTx = 1 << 16
+
+	// smallHeadRows is the largest head, in rows, whose transaction also does maintenance, and the
+	// budget for that work. Small stores thus need only one transaction, while a large head is
+	// released from memory quickly.
+	smallHeadRows = 1 << 12
+
+	// maxRollupLag is how far, in seconds, rollups may lag the log clock while the head is filling
+	// up quickly. The lag affects only query speed, because queries read finer rows instead.
+	maxRollupLag = 600
+)
+
+// runMaintenance performs the rollups, packing, deletes and expiry that a flush left over, in
+// separate transactions. The flushed head has been released by then. writeLock is held.
+func (db *DB) runMaintenance(file *boltfile.File, f *flusher, info *FlushInfo) error {
+	left := f.totalBudget - f.rowsRolledUp - f.rowsPacked - f.rowsDropped - f.rowsScanned
+	for db.durable.hasBacklog && left > 0 {
+		if !db.tryBeginMaintenance() {
+			return nil
+		}
+		step := newFlusher(db, db.emptyStoredHead())
+		step.isMaintenance, step.txBudget = true, min(left, max(1, db.rowsPerTx))
+		err := step.run(file)
+		db.mu.Lock()
+		db.maintaining = false
+		db.wakeApply()
+		if err == nil {
+			db.nextRollupAt, db.storedState = step.nextRollupAt, step.newState
+		}
+		db.mu.Unlock()
+		if err != nil {
+			return err
+		}
+		db.releaseMapped(file)
+		left -= max(1, step.rowsRolledUp+step.rowsPacked+step.rowsDropped+step.rowsScanned)
+		info.RowsRolledUp += step.rowsRolledUp
+		info.RowsDropped += step.rowsDropped
+	}
+	return nil
+}
+
+// releaseMapped drops the file's mapped pages from the resident memory of the process.
+func (db *DB) releaseMapped(file *boltfile.File) {
+	if err := file.ReleaseMapped(); err != nil {
+		// harmless: the kernel reclaims the pages when it needs them
+		db.log.Debug("cannot release mapped pages of the state file", "error", err)
+	}
+}
+
+// tryBeginMaintenance sets DB.maintaining and returns true, unless the DB is closing or the head is
+// filling up.
+func (db *DB) tryBeginMaintenance() bool {
+	select {
+	case <-db.quit:
+		return false
+	default:
+	}
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	db.maintaining = !db.isHeadFillingUp()
+	return db.maintaining
+}
+
+// emptyStoredHead returns an empty head whose state equals the file's.
+func (db *DB) emptyStoredHead() *head {
+	h, d := newHead(), &db.durable
+	h.endState, h.cluster, h.config.index = d.state, d.cluster, d.configIndex
+	return h
+}
+
+// isHeadFillingUp reports whether maintenance should yield to the next flush. DB.mu is held.
+func (db *DB) isHeadFillingUp() bool {
+	switch {
+	case len(db.storedState.removals) > 0: // queries are waiting for these deletes
+		return false
+	case db.flushEvery <= 0 || db.currentHead.bytes <= db.headLimit/4 || len(db.storedState.rolledUp) < 2:
+		return false
+	case db.currentHead.bytes > db.headLimit:
+		return true
+	}
+	due := db.storedState.clockMs/1000 - int64(window.SealGrace.Seconds())
+	return due-db.storedState.rolledUp[1] < maxRollupLag
+}
+
+// maxPackDelay is how long, in seconds, packing of a finished span is postponed while it still
+// receives rows. Prometheus sends at most two hours of backlog after an outage. Later rows are
+// merged into their chunk, which rewrites it and leaves its page less full. A longer delay would
+// cost queries more seeks.
+const maxPackDelay = 2 * 3600
+
+// packClosedSpans moves the fleet rows of finished spans from the recent table to the packed table,
+// within the transaction's row budget. It stops at a corrupt block.
+func (f *flusher) packClosedSpans() {
+	d := &f.db.durable
+	if !f.isMaintenance || d.oldestRecent == nil {
+		d.oldestRecent = make([]int64, len(f.tiers))
+		for tier := range f.tiers {
+			d.oldestRecent[tier] = f.fleetTable(tier).OldestRecent
+		}
+	}
+	for tier, t := range f.tiers {
+		closed := f.newState.closedBefore(tier)
+		abandoned := closed - maxPackDelay
+		moved, done, err := f.fleetTable(tier).Pack(abandoned, min(closed, max(abandoned, d.oldestRecent[tier])), f.txBudget-f.rowsPacked)
+		f.rowsPacked += moved
+		if err != nil {
+			f.db.logCorruptionOnce(newDamagedError(rows.RecentTable(t.Width), "rows to be packed", err))
+		} else if !done {
+			f.hasBacklog = true
+		}
+	}
+}
+
+// closedBefore returns the time before which a tier receives only late values.
+func (s *state) closedBefore(tier int) int64 {
+	if tier > 0 {
+		return s.rolledUp[tier]
+	}
+	return s.clockMs/1000 - int64(window.SealGrace.Seconds())
+}
+
+// dropExpired deletes rows that have expired and are rolled up, oldest first, within the
+// transaction's row budget.
+func (f *flusher) dropExpired() {
+	nodes, fleets := f.newState.dropCutoffs(false), f.newState.dropCutoffs(true)
+	note := func(n int, done bool) {
+		f.rowsDropped += n
+		f.hasBacklog = f.hasBacklog || !done
+	}
+	for tier := range f.tiers {
+		if nodes[tier] > window.MinTime {
+			note(f.nodeRows(tier).Drop(math.MinInt64, nodes[tier], f.txBudget-f.rowsDropped))
+		}
+		if fleets[tier] > window.MinTime {
+			note(f.fleetTable(tier).Drop(fleets[tier], f.txBudget-f.rowsDropped))
+		}
+	}
+}
