@@ -13,20 +13,20 @@ import (
 // plantedBugs are lines that put a bug into storage, each in front of one that is
 // there. found is the test of storage that must fail with it, beside the simulation.
 var plantedBugs = []struct{ name, file, before, bug, found string }{
-	{"batches count again", "apply.go", "if status != Applied {", "status, refused = Applied, b.Refused", ""},
-	{"each member goes by its own clock", "horizons.go", "before := s.clockMs", "ms = time.Now().UnixMilli()", ""},
+	{"batches count again", "apply.go", "if status != Applied {", "status, rejected = Applied, b.Refused", ""},
+	{"each member goes by its own clock", "retention.go", "before := s.clockMs", "ms = time.Now().UnixMilli()", ""},
 	{"deltas come in the order of a map", "apply.go", "var m *metric", `byNode := map[string]Delta{}
 		for _, d := range deltas { byNode[d.Node] = d }
 		deltas = nil
 		for _, d := range byNode { deltas = append(deltas, d) }`, ""},
 	{"no producers in the file", "producers_file.go", "t.write(f.w)", "return", "TestModel_AnyInterleaving"},
 	{"the producers of the live head in the file", "producers_file.go", "t.write(f.w)",
-		"f.db.mu.RLock(); for id, p := range f.db.producers.clone() { t.producers[id] = p; t.touch(id) }; f.db.mu.RUnlock()", "TestCrash_WhileTheNextHeadIsFilled"},
-	{"an install merges into the head", "storage.go", "db.producers, db.shared = l.producers,",
-		"if head := db.current; head != nil { defer func() { db.current = head }() }", "TestModel_AnyInterleaving"},
-	{"a delete takes what came behind it", "flush_rows.go", "if err := f.beginDelete(c.removal); err != nil {",
-		"if err := f.writeRows(f.h.metrics); err != nil { return err }; h := *f.h; h.metrics = nil; f.h = &h", "TestTiers_AnyPathGivesTheSameAnswer"},
-	{"late values meet a delete", "delete_rows.go", "for i := range f.before.removals {\n\t\tr := &f.before.removals[i]\n\t\tfor j := range parts {",
+		"f.db.mu.RLock(); for id, p := range f.db.producers.clone() { t.producers[id] = p; t.markDirty(id) }; f.db.mu.RUnlock()", "TestCrash_WhileTheNextHeadIsFilled"},
+	{"an install merges into the head", "storage.go", "db.producers, db.sharedProducers = l.producers,",
+		"if head := db.currentHead; head != nil { defer func() { db.currentHead = head }() }", "TestModel_AnyInterleaving"},
+	{"a delete takes what came behind it", "flush_rows.go", "if err := f.planRemoval(c.removal); err != nil {",
+		"if err := f.writeRows(f.frozen.metrics); err != nil { return err }; h := *f.frozen; h.metrics = nil; f.frozen = &h", "TestTiers_AnyPathGivesTheSameAnswer"},
+	{"late values meet a delete", "delete_rows.go", "for i := range f.fileState.removals {\n\t\tr := &f.fileState.removals[i]\n\t\tfor j := range parts {",
 		"return nil", "TestTiers_AnyPathGivesTheSameAnswer"},
 }
 
