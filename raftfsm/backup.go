@@ -8,17 +8,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Backup returns the state file of this member as a stream of so many bytes, and
-// what it holds: all that was acknowledged before the call, or with window.Stale
-// what this member knows. See storage.DB.OpenStream for what cuts the stream.
+// Backup returns a reader for the state file of this member, with its metadata and size in bytes.
+// The file contains every write acknowledged before the call, or with window.Stale every write
+// applied locally. See storage.DB.OpenStream for when the reader is aborted.
 func (n *Node) Backup(ctx context.Context, read window.Read) (io.ReadCloser, storage.FlushedState, int64, error) {
-	if err := n.gate(ctx, read, 0); err != nil {
+	if err := n.readBarrier(ctx, read, 0); err != nil {
 		return nil, storage.FlushedState{}, 0, err
 	}
 	if !n.isInitialised() {
 		return nil, storage.FlushedState{}, 0, storage.ErrNotInitialised
 	}
-	// A delete that is under way would keep readers of the file from answering.
+	// Flush until no delete is pending, because a file with an unfinished delete cannot be queried.
 	for first := true; first || n.db.Removing() > 0; first = false {
 		if err := n.db.Flush(ctx); err != nil {
 			return nil, storage.FlushedState{}, 0, err

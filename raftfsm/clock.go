@@ -7,83 +7,82 @@ import (
 	"time"
 )
 
-// sampleAge is how long a member's wall clock counts after it was asked.
-const sampleAge = 5 * heartbeatEvery
+// maxSampleAge is how long a member's health check response and clock sample remain valid.
+const maxSampleAge = 5 * heartbeatEvery
 
-// quorumClock is the time that a leader writes into entries: the median of the
-// wall clocks of a quorum, never the leader's own alone unless it is the quorum.
-// Wall clocks of others come from heartbeats and are carried forward by the
-// leader's monotonic clock, so that a jump of the leader's wall clock between
-// two heartbeats does not move them.
+// quorumClock provides the time that a leader writes into entries: the median wall clock of a
+// quorum. The other members report their clocks in heartbeats. The leader extrapolates these
+// samples with its monotonic clock, so a jump of its own wall clock does not affect them.
 //
-// Without a quorum of clocks, at the start of a term or while heartbeats fail,
-// the log clock runs on from where it stood at the rate of the monotonic clock.
+// Without samples from a quorum, at the start of a term or while heartbeats fail, the log clock
+// advances from its last value at the rate of the monotonic clock.
 type quorumClock struct {
 	now func() time.Time // wall clock of this member
 
-	mu      sync.Mutex // guards the six below
-	samples map[string]clockSample
-	toldMs  int64     // how far this clock is off, as the leader has said
-	toldAt  time.Time // when
-	baseMs  int64     // log clock at base
-	base    time.Time
-	firstMs int64 // first clock of a quorum in this term; 0 before
+	mu             sync.Mutex // guards the fields below
+	samples        map[string]clockSample
+	reportedSkewMs int64     // skew of this member's clock, as reported by the leader
+	reportedAt     time.Time // time at which reportedSkewMs was received
+	baseMs         int64     // value of the log clock at the time base
+	base           time.Time
+	firstMedianMs  int64 // first quorum median of this term; 0 until there is one
 }
 
 type clockSample struct {
 	wallMs int64
-	at     time.Time // by time.Now, halfway through the question
+	at     time.Time // local time at the midpoint of the RPC
 }
 
 func newQuorumClock(now func() time.Time) *quorumClock {
 	return &quorumClock{now: now, samples: make(map[string]clockSample)}
 }
 
-// begin starts a term, at log clock ms. Samples stay, as long as they are fresh:
-// the first round of heartbeats may have come before the first entry.
-func (c *quorumClock) begin(ms int64) {
+// reset restarts the clock at log clock ms, as at the start of a term. It keeps the samples,
+// because the first round of heartbeats may precede the first entry.
+func (c *quorumClock) reset(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.baseMs, c.base, c.firstMs = ms, time.Now(), 0
+	c.baseMs, c.base, c.firstMedianMs = ms, time.Now(), 0
 }
 
-// settled says whether a log clock that stands at logMs has seen a clock of a
-// quorum in this term.
-func (c *quorumClock) settled(logMs int64) bool {
+// isSynchronised reports whether the log clock logMs has reached the first quorum median of this
+// term.
+func (c *quorumClock) isSynchronised(logMs int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.firstMs != 0 && logMs >= c.firstMs
+	return c.firstMedianMs != 0 && logMs >= c.firstMedianMs
 }
 
-// ClockSettled says, on the leader, whether the log clock is that of a quorum.
-// Until it is, at the start of a term, it may stand where an outage stopped it,
-// and what is measured now looks as if it came from the future.
+// ClockSettled reports, on the leader, whether the log clock is synchronised with a quorum. Early
+// in a term it may still show the time at which an outage began, so that current values would
+// appear to be from the future.
 func (n *Node) ClockSettled() bool {
 	_, term := n.db.Applied()
-	return term == n.raft.CurrentTerm() && n.clock.settled(n.db.ClockMs())
+	return term == n.raft.CurrentTerm() && n.clock.isSynchronised(n.db.ClockMs())
 }
 
-// heard takes the wall clock of another member, asked at asked and answered now.
-func (c *quorumClock) heard(id string, wallMs int64, asked time.Time) {
+// addSample records the wall clock of another member, from an RPC that was sent at sentAt and has
+// just returned.
+func (c *quorumClock) addSample(id string, wallMs int64, sentAt time.Time) {
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.samples[id] = clockSample{wallMs: wallMs, at: asked.Add(now.Sub(asked) / 2)}
+	c.samples[id] = clockSample{wallMs: wallMs, at: sentAt.Add(now.Sub(sentAt) / 2)}
 }
 
-// wallClock is what the wall clock of a member says now.
+// wallClock is the estimated current time on one member.
 type wallClock struct {
-	id string // empty for this member
+	id string // server ID; empty for the local member
 	ms int64
 }
 
-// median is the clock in the middle of this member's, which says own, and those of
-// the other voters. It is false without a quorum of clocks. c.mu is held.
+// median returns the median of the local clock, own, and the clocks of the other voters. It returns
+// false without fresh samples from a quorum. The caller holds c.mu.
 func (c *quorumClock) median(own int64, others []string) (wallClock, bool) {
 	now := time.Now()
 	clocks := []wallClock{{ms: own}}
 	for _, id := range others {
-		if s, ok := c.samples[id]; ok && now.Sub(s.at) < sampleAge {
+		if s, ok := c.samples[id]; ok && now.Sub(s.at) < maxSampleAge {
 			clocks = append(clocks, wallClock{id, s.wallMs + now.Sub(s.at).Milliseconds()})
 		}
 	}
@@ -91,13 +90,13 @@ func (c *quorumClock) median(own int64, others []string) (wallClock, bool) {
 		return wallClock{}, false
 	}
 	slices.SortFunc(clocks, func(a, b wallClock) int { return cmp.Or(cmp.Compare(a.ms, b.ms), cmp.Compare(a.id, b.id)) })
-	// The lower of two middles: one clock that runs ahead moves nothing, and whoever
-	// is the median stays leader.
+	// Of two middle values use the lower, so that a single fast clock cannot advance the log clock,
+	// and a leader whose clock is the median stays leader.
 	return clocks[(len(clocks)-1)/2], true
 }
 
-// nowMs is the clock for an entry. others are the other voters; logMs is the
-// log clock, below which the result never is.
+// nowMs returns the time for the next entry, which is never before the current log clock logMs.
+// others lists the other voters.
 func (c *quorumClock) nowMs(others []string, logMs int64) int64 {
 	own := c.now().UnixMilli()
 	now := time.Now()
@@ -106,8 +105,8 @@ func (c *quorumClock) nowMs(others []string, logMs int64) int64 {
 	ms := c.baseMs + now.Sub(c.base).Milliseconds()
 	if median, ok := c.median(own, others); ok {
 		ms = median.ms
-		if c.firstMs == 0 {
-			c.firstMs = ms
+		if c.firstMedianMs == 0 {
+			c.firstMedianMs = ms
 		}
 	}
 	ms = max(ms, logMs)

@@ -22,26 +22,26 @@ func TestQuorumClock(t *testing.T) {
 		f("one member is its own quorum", nil, 0, now())
 
 		start := now() - 50*hour
-		c.begin(start)
+		c.reset(start)
 		skew = 24 * time.Hour * 3650
 		f("a leader alone of three goes on from the log clock", others, start, start)
 		time.Sleep(time.Second)
 		f("at the rate of time", others, start, start+1000)
 
-		c.heard("b", now(), time.Now())
+		c.addSample("b", now(), time.Now())
 		f("of two clocks the earlier", others, start, now())
-		c.heard("c", now()+5000, time.Now())
+		c.addSample("c", now()+5000, time.Now())
 		f("of three the middle", others, start, now()+5000)
 		skew = 0
 		f("never back", others, now()+9000, now()+9000)
-		c.begin(start)
-		c.heard("b", now(), time.Now())
+		c.reset(start)
+		c.addSample("b", now(), time.Now())
 		time.Sleep(4 * time.Second)
 		f("a sample moves on", others, start, now())
 		skew = -3650 * 24 * time.Hour
-		c.heard("c", now(), time.Now())
+		c.addSample("c", now(), time.Now())
 		f("a leader years behind moves nothing", others, start, now())
-		time.Sleep(sampleAge)
+		time.Sleep(maxSampleAge)
 		want := now()
 		f("without fresh samples it runs on", others, start, want)
 	})
@@ -55,7 +55,7 @@ func TestQuorumClock_HalfTheRoundTrip(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 		wall := time.Now().UnixMilli()
 		time.Sleep(100 * time.Millisecond)
-		c.heard("b", wall, asked)
+		c.addSample("b", wall, asked)
 		if got, want := c.nowMs([]string{"b", "c"}, 0), time.Now().UnixMilli(); got != want {
 			t.Errorf("nowMs is %d ms off", got-want)
 		}

@@ -12,12 +12,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// SetRetention changes how long the tiers are kept, on every member, and returns
-// once the change is applied here. The widths must be those of the cluster: an
-// *window.InputError in the field "retention" says what is wrong. A shorter
-// retention hides what has expired by it at once; a longer one brings nothing back.
-// Only the leader accepts; others return a NotLeaderError. ErrIndeterminate means
-// that the change may or may not happen, and may be asked for again.
+// SetRetention changes the retention of the tiers on all members, and returns once the change is
+// applied locally. The widths must match the cluster's, or it returns a *window.InputError for the
+// field "retention". A shorter retention hides expired data immediately; a longer one does not
+// restore any.
+//
+// Followers return a NotLeaderError. After ErrIndeterminate the change may or may not be committed,
+// and can be retried.
 func (n *Node) SetRetention(ctx context.Context, tiers window.Tiers) error {
 	if err := tiers.Check(); err != nil {
 		return err
@@ -25,68 +26,68 @@ func (n *Node) SetRetention(ctx context.Context, tiers window.Tiers) error {
 	if _, _, _, err := n.db.Retention(tiers); err != nil && n.isInitialised() {
 		return err
 	}
-	return n.command(ctx, codec.KindRetention, func(clockMs int64) []byte { return codec.EncodeRetention(clockMs, tiers) })
+	return n.commitCommand(ctx, codec.KindRetention, func(clockMs int64) []byte { return codec.EncodeRetention(clockMs, tiers) })
 }
 
-// AcceptClock says that a jump of the log clock by more than an hour was right:
-// what has expired by it, rows and producers, may go. Without a jump it changes
-// nothing. Errors are those of SetRetention.
+// AcceptClock confirms that a jump of the log clock by more than an hour was correct, so that
+// expiry of rows and producers resumes. Without such a jump it has no effect. It returns the same
+// errors as SetRetention.
 func (n *Node) AcceptClock(ctx context.Context) error {
-	return n.command(ctx, codec.KindAcceptClock, codec.EncodeAcceptClock)
+	return n.commitCommand(ctx, codec.KindAcceptClock, codec.EncodeAcceptClock)
 }
 
-// Clock is what the leader knows of time.
+// Clock describes the log clock and the wall clocks of the cluster.
 type Clock struct {
-	LogMs    int64 // log clock, unix milliseconds
-	ExpiryMs int64 // the clock that expiry goes by
-	Held     bool  // expiry waits for AcceptClock
+	LogMs    int64 // log clock in Unix milliseconds
+	ExpiryMs int64 // time up to which expiry has advanced, in Unix milliseconds
+	Held     bool  // expiry is suspended until AcceptClock
 
-	// QuorumMs is the median wall clock of a quorum, which the log clock follows
-	// where it is not ahead of it. Known is false without a quorum of clocks.
+	// QuorumMs is the median wall clock of a quorum. The log clock follows it unless the log clock
+	// is later. Known is false if no quorum has reported its clocks.
 	QuorumMs int64
 	Known    bool
 }
 
-// Clock returns what this member knows of time. Only the leader hears the clocks
-// of the others.
+// Clock returns the clocks as seen by this member. QuorumMs is known only on the leader, which
+// polls the other members.
 func (n *Node) Clock() Clock {
 	s := n.db.Stats()
 	c := Clock{LogMs: s.ClockMs, ExpiryMs: s.ExpiryMs, Held: s.ClockHeld}
 	own := n.o.Now().UnixMilli()
-	if skew, _, ok := n.clock.skew(n.voterClocks()); ok && n.leads() {
+	if skew, _, ok := n.clock.skew(n.otherVoterIDs()); ok && n.isActiveLeader() {
 		c.QuorumMs, c.Known = own-skew.Milliseconds(), true
 	}
 	return c
 }
 
-// maxClockSet is how far from the members' clocks the log clock may be put: it
-// follows them from there.
+// maxClockSet limits the distance between the time given to SetClock and the members' median clock,
+// which the log clock follows afterwards.
 const maxClockSet = 10 * time.Minute
 
-// SetClock puts a log clock back that is ahead of the members' clocks, and that
-// would stand until they have reached it. It loses nothing, see storage's
-// clock.go; a *ClockError says why it cannot be done. Errors are otherwise those of SetRetention.
+// SetClock sets back a log clock that has run ahead of the members' clocks and would otherwise
+// stand still until they catch up. No data is lost. It returns a *ClockError if the time is not
+// acceptable, and otherwise the same errors as SetRetention.
 func (n *Node) SetClock(ctx context.Context, toMs int64) error {
-	if !n.leads() || !n.isInitialised() {
-		return n.notLeader()
+	if !n.isActiveLeader() || !n.isInitialised() {
+		return n.notLeaderError()
 	}
 	c := n.Clock()
 	at := func(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 	switch off := time.Duration(toMs-c.QuorumMs) * time.Millisecond; {
 	case !c.Known:
-		return fmt.Errorf("%w that hears the clocks of a quorum", ErrNoLeader)
+		return fmt.Errorf("%w has received the clocks of a quorum yet", ErrNoLeader)
 	case off.Abs() > maxClockSet:
-		return clockErrorf("%s is more than %v from the members' clocks, whose median says %s: set those right first", at(toMs), maxClockSet, at(c.QuorumMs))
+		return clockErrorf("%s is more than %v from the members' clocks, whose median is %s: correct the members' clocks first", at(toMs), maxClockSet, at(c.QuorumMs))
 	}
 	if err := n.db.CheckSetClock(toMs); err != nil {
-		if n.wasDone(ctx, setClockOrder(toMs)) {
+		if n.alreadyApplied(ctx, setClockKey(toMs)) {
 			return nil
 		}
-		return clockErrorf("the log clock is at %s and cannot be put back to %s: %v", at(c.LogMs), at(toMs), err)
+		return clockErrorf("the log clock is at %s and cannot be set back to %s: %v", at(c.LogMs), at(toMs), err)
 	}
 	if _, err := n.submitCommand(ctx, codec.KindSetClock, &request{
-		command: func(clockMs int64) []byte { return codec.EncodeSetClock(clockMs, toMs) },
-		settled: func() { n.clock.begin(n.db.ClockMs()) },
+		command:        func(clockMs int64) []byte { return codec.EncodeSetClock(clockMs, toMs) },
+		afterExclusive: func() { n.clock.reset(n.db.ClockMs()) },
 	}); err != nil {
 		return err
 	}
@@ -96,10 +97,9 @@ func (n *Node) SetClock(ctx context.Context, toMs int64) error {
 	return nil
 }
 
-// Coarsen says of values that are to be ingested next that less is known of their
-// time, unless the state says so already. Answers then widen their windows. While a
-// member does not know of that, it returns a *FormatError. Other errors are those of
-// SetRetention.
+// Coarsen records spans whose upcoming values have a reduced time resolution, so that queries widen
+// their windows accordingly. It skips spans that are already recorded. It returns a *FormatError
+// while a member does not support coarse spans, and otherwise the same errors as SetRetention.
 func (n *Node) Coarsen(ctx context.Context, list []storage.Coarse) error {
 	if list = n.db.News(list); len(list) == 0 {
 		return nil
@@ -109,7 +109,7 @@ func (n *Node) Coarsen(ctx context.Context, list []storage.Coarse) error {
 			return err
 		}
 	}
-	return n.command(ctx, codec.KindCoarse, func(clockMs int64) []byte { return codec.EncodeCoarse(clockMs, list) })
+	return n.commitCommand(ctx, codec.KindCoarse, func(clockMs int64) []byte { return codec.EncodeCoarse(clockMs, list) })
 }
 
 // CheckCoarsen returns a *FormatError while the cluster cannot store coarse spans. Unlike
@@ -121,15 +121,15 @@ func (n *Node) CheckCoarsen() error {
 	return n.checkOldLeaderCoarsens()
 }
 
-// command commits an entry of its own, if every member reads its kind; a
-// *FormatError says who does not.
-func (n *Node) command(ctx context.Context, kind byte, encode func(clockMs int64) []byte) error {
+// commitCommand commits a command in a separate entry. It returns a *FormatError if a member does
+// not support the kind of entry.
+func (n *Node) commitCommand(ctx context.Context, kind byte, encode func(clockMs int64) []byte) error {
 	_, err := n.submitCommand(ctx, kind, &request{command: encode})
 	return err
 }
 
-// decide is command for an entry that has one outcome.
-func (n *Node) decide(ctx context.Context, kind byte, encode func(clockMs int64) []byte) (storage.Outcome, error) {
+// commitWithOutcome is like commitCommand, but returns the single outcome of the entry.
+func (n *Node) commitWithOutcome(ctx context.Context, kind byte, encode func(clockMs int64) []byte) (storage.Outcome, error) {
 	outcomes, err := n.submitCommand(ctx, kind, &request{command: encode, count: 1})
 	if err != nil {
 		return storage.Outcome{}, err
@@ -138,39 +138,39 @@ func (n *Node) decide(ctx context.Context, kind byte, encode func(clockMs int64)
 }
 
 func (n *Node) submitCommand(ctx context.Context, kind byte, r *request) ([]storage.Outcome, error) {
-	if err := n.mayCommand(kind); err != nil {
+	if err := n.checkCanPropose(kind); err != nil {
 		return nil, err
 	}
 	r.done = make(chan response, 1)
-	return n.prop.ask(ctx, n.ctx.Done(), r)
+	return n.proposer.enqueueAndWait(ctx, n.ctx.Done(), r)
 }
 
-// mayCommand says why no entry of a kind can be written here.
-func (n *Node) mayCommand(kind byte) error {
+// checkCanPropose returns an error if this member cannot propose an entry of the given kind now.
+func (n *Node) checkCanPropose(kind byte) error {
 	switch {
 	case n.closing.Load():
 		return ErrClosed
 	case n.raft.State() != raft.Leader || !n.isInitialised():
-		return n.notLeader()
+		return n.notLeaderError()
 	}
 	return n.checkKind(kind)
 }
 
-// Tokens returns the tokens as of all that was acknowledged before the call. A member that
-// has just begun to lead may not have applied the last changes yet.
+// Tokens returns the access tokens after a linearizable read. The read is needed even on the
+// leader, which may not have applied the latest changes right after its election.
 func (n *Node) Tokens(ctx context.Context) ([]storage.Token, error) {
-	if err := n.gate(ctx, window.Linearizable, 0); err != nil {
+	if err := n.readBarrier(ctx, window.Linearizable, 0); err != nil {
 		return nil, err
 	}
 	return n.db.Tokens(), nil
 }
 
-// SetToken puts a token in place of the one of its name, on every member; one without
-// secrets takes that away. Errors are those of SetRetention, and a *FormatError while a
-// member does not know of tokens.
+// SetToken creates or replaces the token with t's name on all members. A token without secrets
+// revokes it. It returns the same errors as SetRetention, and a *FormatError while a member does
+// not support tokens.
 func (n *Node) SetToken(ctx context.Context, t *storage.Token) error {
 	if err := t.Check(); err != nil {
 		return err
 	}
-	return n.command(ctx, codec.KindToken, func(clockMs int64) []byte { return codec.EncodeToken(clockMs, t) })
+	return n.commitCommand(ctx, codec.KindToken, func(clockMs int64) []byte { return codec.EncodeToken(clockMs, t) })
 }

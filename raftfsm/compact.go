@@ -13,25 +13,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// ErrNoSpace says that a file was not compacted, because the copy would leave the
-// disk too full.
+// ErrNoSpace means that a file was not compacted because its copy would leave too little free disk
+// space.
 var ErrNoSpace = errors.New("raftfsm: not enough free disk to compact")
 
-// Compaction is what it did to the state file.
+// Compaction is the result of compacting one file.
 type Compaction struct {
-	Before, After int64 // bytes
+	Before, After int64 // file size in bytes
 	Took          time.Duration
 }
 
-// DirCompaction is what CompactDir did.
+// DirCompaction is the result of CompactDir.
 type DirCompaction struct {
-	ID         string // of the member
+	ID         string // member ID
 	State, Log Compaction
 }
 
-// CompactDir compacts the state file and the log of a member that does not run,
-// whatever they hold. storage.ErrLocked says that it does. A state file of an earlier
-// release is migrated.
+// CompactDir compacts the state file and the log of a stopped member. It returns storage.ErrLocked
+// if the member is running. A state file of an earlier release is migrated.
 func CompactDir(dir string) (DirCompaction, error) {
 	ident, err := readIdentity(dir)
 	if err != nil {
@@ -45,12 +44,12 @@ func CompactDir(dir string) (DirCompaction, error) {
 	}
 	began := time.Now()
 	r.State.Before = fileops.Size(path)
-	// Its lock keeps the member from being started until the log is done too.
+	// The lock on the state file keeps the member from starting until the log is compacted too.
 	db, err := storage.Open(path, storage.Options{FlushEvery: -1, OnFatal: func(error) {}})
 	if err != nil {
 		return r, fmt.Errorf("raftfsm: compact: %w", err)
 	}
-	defer func() { _ = db.Close() }() // nothing was applied
+	defer func() { _ = db.Close() }() // nothing was applied, so a close error loses no data
 	if err := db.Compact(context.Background()); err != nil {
 		return r, fmt.Errorf("raftfsm: compact: %w", err)
 	}
@@ -73,11 +72,10 @@ func compactLog(group string) (c Compaction, err error) {
 	return c, nil
 }
 
-// Compact rewrites the state file of this member without the space that holds
-// nothing. Questions and writes go on; flushes wait, so that a leader refuses
-// values (ErrOverloaded) when more than two head limits come in meanwhile. It is
-// refused with ErrNoSpace where the copy would leave less free disk than
-// Options.MinFreeDisk. ctx ends the wait for a flush, not the copy.
+// Compact rewrites the state file of this member without its free pages. Queries and writes
+// continue, but flushes wait, so a leader returns ErrOverloaded once more than twice the head limit
+// has accumulated. Compact returns ErrNoSpace if the copy would leave less than Options.MinFreeDisk
+// free. ctx cancels the wait for a running flush, but not the copy.
 func (n *Node) Compact(ctx context.Context) (Compaction, error) {
 	if n.closing.Load() {
 		return Compaction{}, ErrClosed

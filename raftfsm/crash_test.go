@@ -52,7 +52,7 @@ func TestCrash_AllMembersUnderLoad(t *testing.T) {
 		c := startCluster(t, 3, func(o *Options) {
 			o.TrailingLogs = 1
 			o.Storage.FlushEvery = 30 * time.Millisecond
-			o.opened = func(db *storage.DB) { *onFrozen(db) = func() { overtake(db) } }
+			o.onOpened = func(db *storage.DB) { *onFrozen(db) = func() { overtake(db) } }
 		})
 		l := &load{c: c, buckets: 60}
 		for range testenv.Rounds(3, 10) {

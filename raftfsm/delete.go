@@ -11,49 +11,50 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Delete asks for what was counted so far for some nodes of a metric in a span to
-// be counted no more.
+// Delete is a request to remove the values ingested so far for some nodes of a metric within a
+// span.
 type Delete struct {
 	Metric window.Metric
-	// Nodes are names or patterns, as NodeSyntax says. None means every node.
+	// Nodes lists node names or patterns, interpreted according to NodeSyntax. An empty list
+	// selects all nodes.
 	Nodes      []string
 	NodeSyntax window.NodeSyntax
-	// Span is resolved or not. All time of every node is the whole metric.
+	// Span may be absolute or relative to the current time. Selecting all time and all nodes
+	// deletes the whole metric.
 	Span window.Span
-	// Align says what happens when the span cuts buckets of the finest tier that
-	// keeps single nodes: it is refused, or widened.
+	// Align selects whether a span is rejected or widened if it is not aligned to the finest tier
+	// that has node rows.
 	Align window.Align
 }
 
-// Deleted is what was deleted.
+// Deleted is the result of a delete, quarantine or release.
 type Deleted struct {
 	storage.Removed
-	// Span is what the delete was for.
+	// Span is the affected span, after alignment.
 	Span window.Span
-	// Index is that of the log entry.
+	// Index is the log index of the command.
 	Index uint64
-	// Uncounted says that what was removed was not known within countWithin, or was
-	// forgotten with an answer that was lost: the delete is done nevertheless.
+	// Uncounted is set if the command succeeded but the number of removed values is unknown:
+	// counting took longer than removalCountTimeout, or the result of an earlier attempt was lost.
 	Uncounted bool
-	// Known says that a quarantine, or a release, was in force already.
+	// Known is set if the same quarantine or release was already in effect.
 	Known bool
 	// Matches has an entry for each of Nodes that was read as a pattern or matches no node.
 	Matches []window.NodeMatch
 }
 
-// countWithin is how long the answer to a delete waits for the flush that counts
-// what goes: some millions of rows. The delete itself is done before.
-const countWithin = 3 * time.Second
+// removalCountTimeout is how long a delete waits for the flush that counts the removed values,
+// enough for a few million rows. The delete takes effect regardless.
+const removalCountTimeout = 3 * time.Second
 
-// Delete takes values out of every member, for good and as if they had never been
-// counted; the batches they came in stay known, so that none is counted again.
-// Fleet rows that are finer than what is kept of single nodes are lost over the
-// span, which the result says. What is not there is not an error.
+// Delete permanently removes values from all members. Their batches stay in the deduplication
+// table, so a retry does not ingest them again. Within the span, fleet rows that are finer than the
+// retained node rows are lost, which the result reports. Deleting values that do not exist is not
+// an error.
 //
-// An *window.InputError says what cannot be deleted, and names the span that could
-// in its limit. Only the leader accepts; others return a NotLeaderError.
-// ErrIndeterminate means that the delete may or may not happen. It may be asked for
-// again: then it takes away what was counted meanwhile, too.
+// A *window.InputError explains why the span cannot be deleted, and its Limit names a span that
+// can. Followers return a NotLeaderError. After ErrIndeterminate the delete may or may not be
+// committed. It can be retried, and then also removes values ingested in between.
 func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 	deletion := &storage.Deletion{Metric: string(d.Metric), Nodes: d.Nodes}
 	var err error
@@ -67,159 +68,163 @@ func (n *Node) Delete(ctx context.Context, d Delete) (Deleted, error) {
 	if err := deletion.Check(); err != nil {
 		return Deleted{}, err
 	}
-	order := takeOut{
-		kind: codec.KindDelete, done: "deleted", align: d.Align, whole: deletion.Whole(), what: deleteOrder(deletion), matches: matches,
+	cmd := removalCommand{
+		kind: codec.KindDelete, verb: "deleted", align: d.Align, wholeMetric: deletion.Whole(), cacheKey: deleteKey(deletion), matches: matches,
 		encode: func(clockMs int64) []byte { return codec.EncodeDelete(clockMs, deletion) },
 	}
-	return n.takeOut(ctx, deletion, order)
+	return n.commitRemoval(ctx, deletion, cmd)
 }
 
-// resolveNodes replaces the names in d.Nodes with patterns, which is all that the log holds.
+// resolveNodes converts the node names in d.Nodes to patterns, because log entries store only
+// patterns.
 func (n *Node) resolveNodes(ctx context.Context, d *storage.Deletion, syntax window.NodeSyntax) ([]window.NodeMatch, error) {
 	if syntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
 		// A new leader may not have applied the entry that first named the node, and
 		// would read the name as a pattern.
 		if !n.IsLeader() {
-			return nil, n.notLeader()
+			return nil, n.notLeaderError()
 		}
-		if err := n.gate(ctx, window.Linearizable, 0); err != nil {
+		if err := n.readBarrier(ctx, window.Linearizable, 0); err != nil {
 			return nil, err
 		}
 	}
 	return n.db.ResolveDeletion(ctx, d, syntax)
 }
 
-// MatchNodes returns, for each text, the nodes that it would select in a delete or quarantine
-// of the metrics of sel. Any member answers, after a linearizable read.
+// MatchNodes returns, for each text, the nodes that it would select in a delete or quarantine of
+// the metrics of sel. It works on any member and performs a linearizable read.
 func (n *Node) MatchNodes(ctx context.Context, sel window.Selector, syntax window.NodeSyntax, texts []string) ([]window.NodeMatch, error) {
-	if err := n.gate(ctx, window.Linearizable, 0); err != nil {
+	if err := n.readBarrier(ctx, window.Linearizable, 0); err != nil {
 		return nil, err
 	}
 	return n.db.MatchNodes(ctx, sel, syntax, texts)
 }
 
-// takeOut is an entry that takes values out of a metric.
-type takeOut struct {
-	kind   byte
-	done   string // what it does, in errors
-	align  window.Align
-	whole  bool   // the metric as if it had never been: nothing has to be aligned
-	older  bool   // values from before single nodes are kept may stay
-	what   string // for doneBefore
-	encode func(clockMs int64) []byte
+// removalCommand describes a delete, quarantine or release to be committed.
+type removalCommand struct {
+	kind        byte
+	verb        string // past participle for error messages, such as "deleted"
+	align       window.Align
+	wholeMetric bool   // the whole metric is deleted, so the span needs no alignment
+	allowOlder  bool   // tolerate values that are older than the retention of node rows
+	cacheKey    string // key in the command cache; see earlierAttempts
+	encode      func(clockMs int64) []byte
 
-	matches []window.NodeMatch // for the result
+	matches []window.NodeMatch // copied to Deleted.Matches
 }
 
-// takeOut commits an entry with a deletion, whose span it aligns.
-func (n *Node) takeOut(ctx context.Context, deletion *storage.Deletion, o takeOut) (Deleted, error) {
-	if err := n.mayCommand(o.kind); err != nil {
+// commitRemoval aligns the span of deletion, commits the command and returns its result.
+func (n *Node) commitRemoval(ctx context.Context, deletion *storage.Deletion, o removalCommand) (Deleted, error) {
+	if err := n.checkCanPropose(o.kind); err != nil {
 		return Deleted{}, err
 	}
 	if err := n.CheckMetric(deletion.Metric); err != nil {
 		return Deleted{}, err
 	}
-	asked := deletion.Span
+	requested := deletion.Span
 	for tries := 0; ; tries++ {
-		if err := n.alignDelete(ctx, deletion, asked, o); err != nil {
+		if err := n.alignDelete(ctx, deletion, requested, o); err != nil {
 			return Deleted{}, err
 		}
-		out, err := n.decide(ctx, o.kind, o.encode)
+		out, err := n.commitWithOutcome(ctx, o.kind, o.encode)
 		if err != nil {
 			return Deleted{}, err
 		}
 		res := out.Removal
 		switch {
 		case res == nil:
-			return Deleted{}, fmt.Errorf("%w: the entry has no outcome", ErrIndeterminate)
+			return Deleted{}, fmt.Errorf("%w: the delete or quarantine entry returned no result", ErrIndeterminate)
 		case res.Full:
 			return Deleted{}, tooManyQuarantines()
 		case res.Refused && tries < 3:
-			continue // the clock of the entry has moved the horizons: align again
+			continue // the entry's clock has advanced the retention cutoffs, so align again
 		case res.Refused:
-			return Deleted{}, o.notAligned(asked, res.Aligned)
+			return Deleted{}, o.notAlignedError(requested, res.Aligned)
 		}
 		done := Deleted{Span: res.Aligned, Index: out.Index, Known: res.Known, Matches: o.matches}
 		removals := []*storage.Removal{res}
-		earlier, forgotten := n.doneBefore(ctx, o.what, out.Index)
+		earlier, incomplete := n.earlierAttempts(ctx, o.cacheKey, out.Index)
 		for _, before := range earlier {
 			removals = append(removals, before.removal)
 		}
-		wait, cancel := context.WithTimeout(ctx, countWithin)
+		wait, cancel := context.WithTimeout(ctx, removalCountTimeout)
 		defer cancel()
 		for _, r := range removals {
 			removed, err := r.Wait(wait)
 			if err != nil {
-				n.log.Warn("what an entry takes out of a metric is not known yet", "index", out.Index, "error", err)
+				n.log.Warn("number of removed values is not known yet", "index", out.Index, "error", err)
 				done.Removed, done.Uncounted = storage.Removed{}, true
 				break
 			}
 			done.add(&removed)
 			done.Known = done.Known && r.Known
 		}
-		if forgotten && done.Values == 0 { // an earlier try may have taken it all
+		if incomplete && done.Values == 0 { // an earlier attempt may have removed all values
 			done.Known, done.Uncounted = false, true
 		}
 		return done, nil
 	}
 }
 
-// add adds what an earlier try has removed. It is of the same nodes.
+// add accumulates the counts of another attempt of the same command. Attempts cover the same nodes,
+// so node counts are not summed.
 func (d *Deleted) add(r *storage.Removed) {
 	d.Values, d.Aside, d.Rows, d.Nodes = d.Values+r.Values, d.Aside+r.Aside, d.Rows+r.Rows, max(d.Nodes, r.Nodes)
 	d.Lost = append(d.Lost, r.Lost...)
 }
 
-// alignDelete sets the span to what can be deleted, or refuses it.
-func (n *Node) alignDelete(ctx context.Context, d *storage.Deletion, asked window.Span, o takeOut) error {
-	d.Span = asked
-	// One at a time per metric, so that no flush has to carry out two at once.
-	if err := n.db.Settled(ctx, window.Metric(d.Metric)); err != nil || o.whole {
+// alignDelete sets d.Span to the aligned form of the requested span, or returns an error if it
+// cannot be removed.
+func (n *Node) alignDelete(ctx context.Context, d *storage.Deletion, requested window.Span, o removalCommand) error {
+	d.Span = requested
+	// Wait for earlier removals from this metric, so that a flush never executes two at once.
+	if err := n.db.Settled(ctx, window.Metric(d.Metric)); err != nil || o.wholeMetric {
 		return err
 	}
-	aligned, err := n.db.DeletableOf(d.Metric, asked)
+	aligned, err := n.db.DeletableOf(d.Metric, requested)
 	if err != nil {
 		return err
 	}
 	if aligned.Empty() {
-		return o.notAligned(asked, aligned)
+		return o.notAlignedError(requested, aligned)
 	}
 	if o.align == window.Strict {
-		if asked.From != window.MinTime && aligned.From != asked.From || asked.To != window.MaxTime && aligned.To != asked.To {
-			return o.notAligned(asked, aligned)
+		if requested.From != window.MinTime && aligned.From != requested.From || requested.To != window.MaxTime && aligned.To != requested.To {
+			return o.notAlignedError(requested, aligned)
 		}
 	}
-	if asked.From == window.MinTime {
+	if requested.From == window.MinTime {
 		older, err := n.db.Older(ctx, d, aligned.From)
 		if err != nil {
 			return err
 		}
-		if older && !o.older {
+		if older && !o.allowOlder {
 			return &window.InputError{
 				Field: "from", Reason: window.ReasonNotAligned, Limit: window.FormatTime(aligned.From),
-				Message: fmt.Sprintf("there are values from before %s, when single nodes are not kept any more: say from, that or later", window.FormatTime(aligned.From)),
+				Message: fmt.Sprintf("there are values from before %s, for which per-node data has expired: set from to that time or later", window.FormatTime(aligned.From)),
 			}
 		}
 	} else {
 		d.Span.From = aligned.From
 	}
-	if asked.To != window.MaxTime {
+	if requested.To != window.MaxTime {
 		d.Span.To = aligned.To
 	}
 	return nil
 }
 
-// notAligned refuses a span and names the one that could be taken.
-func (o *takeOut) notAligned(asked, aligned window.Span) error {
+// notAlignedError returns the error for an unaligned span. It names the aligned span that would be
+// accepted.
+func (o *removalCommand) notAlignedError(requested, aligned window.Span) error {
 	e := &window.InputError{Field: "from", Reason: window.ReasonNotAligned}
 	switch {
 	case aligned.Empty():
-		e.Message = "no tier keeps single nodes of that time any more"
+		e.Message = "per-node data for that span has expired in all tiers"
 		return e
-	case asked.From == aligned.From || asked.From == window.MinTime:
+	case requested.From == aligned.From || requested.From == window.MinTime:
 		e.Field = "to"
 	}
 	e.Limit = window.FormatTime(aligned.From) + " to " + window.FormatTime(min(aligned.To, window.MaxTime-1))
-	e.Message = "the span cuts a bucket, or reaches beyond what is kept of single nodes: " + e.Limit + " can be " + o.done
+	e.Message = "the span splits a bucket or exceeds the retention of per-node data: " + e.Limit + " can be " + o.verb
 	return e
 }

@@ -11,42 +11,42 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// fsm hands committed entries to storage, in order. It decides nothing: what an
-// entry does is a function of the entry and the state. What it cannot read or
-// storage cannot write stops the process.
+// fsm implements raft.BatchingFSM by passing committed entries to storage in order. The effect of
+// an entry depends only on the entry and the state. An undecodable entry or a storage error stops
+// the process.
 type fsm struct {
-	db    *storage.DB
-	logs  *logStore
-	fatal func(error)
-	moved func(configuration bool) // after entries were applied
+	db        *storage.DB
+	logs      *logStore
+	fatal     func(error)
+	onApplied func(configuration bool) // called after entries were applied
 
-	installed func() // after a snapshot was swapped in
+	onInstalled func() // called after a snapshot was installed
 
-	orders *orderBook
-	// replacing is called before a snapshot that ends at index takes the place of the
-	// state.
-	replacing func(index uint64) error
+	commands *commandCache
+	// beforeInstall is called before a snapshot that ends at index replaces the state.
+	beforeInstall func(index uint64) error
 
-	// forgotten is called with the reason when a snapshot lacks what the state holds.
-	forgotten func(error)
+	// onDataLoss is called with the cause when a received snapshot lacks batches that the local
+	// state has.
+	onDataLoss func(error)
 
-	// verify is called after a Verify entry, before the next one.
+	// verify is called after a Verify entry is applied and before the next entry is.
 	verify func(id VerificationID, index uint64)
 
-	// moving holds a token while storage's applied index moves. That may wait for a
-	// flush. A mutex would do but for tests: in a bubble of fake time, in which
-	// flushes take some, who waits for a mutex stops the clock.
-	moving chan struct{}
+	// applySem is held while the applied index of storage changes, which may wait for a flush. It
+	// is a channel because a goroutine blocked on a mutex would stop the fake clock of
+	// testing/synctest.
+	applySem chan struct{}
 
-	broken error // the first fatal error; nothing is applied after it
+	fatalErr error // the first fatal error; nothing is applied after it
 }
 
-func (f *fsm) lock()   { f.moving <- struct{}{} }
-func (f *fsm) unlock() { <-f.moving }
+func (f *fsm) lock()   { f.applySem <- struct{}{} }
+func (f *fsm) unlock() { <-f.applySem }
 
 var _ raft.BatchingFSM = (*fsm)(nil)
 
-// Apply is ApplyBatch of one.
+// Apply is ApplyBatch for one entry.
 func (f *fsm) Apply(entry *raft.Log) any { return f.ApplyBatch([]*raft.Log{entry})[0] }
 
 // ApplyBatch applies commands and configurations. The response to a command is
@@ -56,35 +56,35 @@ func (f *fsm) ApplyBatch(entries []*raft.Log) []any {
 	configuration := false
 	f.lock()
 	for i, entry := range entries {
-		if f.broken != nil {
-			responses[i] = f.broken
+		if f.fatalErr != nil {
+			responses[i] = f.fatalErr
 			continue
 		}
 		switch entry.Type {
 		case raft.LogConfiguration:
-			if applied, _ := f.db.Applied(); entry.Index > applied { // else a replay
-				f.orders.configured(memberIDs(f.db.Configuration()), memberIDs(entry.Data), entry.Index, f.db.ClockMs())
+			if applied, _ := f.db.Applied(); entry.Index > applied { // skip a replayed entry
+				f.commands.recordRemovedMembers(memberIDs(f.db.Configuration()), memberIDs(entry.Data), entry.Index, f.db.ClockMs())
 			}
 			f.db.SetConfiguration(entry.Index, entry.Term, entry.Data)
 			configuration = true
 		case raft.LogCommand:
-			responses[i] = f.command(entry)
+			responses[i] = f.applyCommand(entry)
 		default:
 			responses[i] = f.stop(&EntryError{Index: entry.Index, Reason: fmt.Sprintf("raft type %d is unknown", entry.Type)})
 		}
 	}
-	if f.broken == nil && len(entries) > 0 {
+	if f.fatalErr == nil && len(entries) > 0 {
 		f.logs.AdvanceCommitted(entries[len(entries)-1].Index)
 	}
 	f.unlock()
-	f.moved(configuration)
+	f.onApplied(configuration)
 	return responses
 }
 
-// command applies one entry of ours.
-func (f *fsm) command(entry *raft.Log) any {
+// applyCommand decodes and applies one command entry.
+func (f *fsm) applyCommand(entry *raft.Log) any {
 	if applied, _ := f.db.Applied(); entry.Index <= applied {
-		return []storage.Outcome(nil) // a replay, see storage.DB.Apply
+		return []storage.Outcome(nil) // replayed entry; see storage.DB.Apply
 	}
 	e, err := decodeEntry(entry.Data)
 	if err != nil {
@@ -102,22 +102,23 @@ func (f *fsm) command(entry *raft.Log) any {
 	if e.Kind == storage.KindVerify {
 		f.verify(e.Verification, e.Index)
 	}
-	f.orders.applied(&e, outcomes)
+	f.commands.recordEntry(&e, outcomes)
 	return outcomes
 }
 
 func (f *fsm) stop(err error) error {
-	f.broken = err
+	f.fatalErr = err
 	f.fatal(err)
 	return err
 }
 
-// raise moves the state to an index at which Raft takes a snapshot, if no entry
-// for the state machine stands between: then the state at both is the same.
-func (f *fsm) raise(index, term uint64, conf raft.Configuration) {
+// advanceIndex raises the applied index to the index of a snapshot that Raft is taking. Only
+// entries that Raft hides from the state machine lie in between, so the content is the same at both
+// indices.
+func (f *fsm) advanceIndex(index, term uint64, conf raft.Configuration) {
 	f.lock()
 	defer f.unlock()
-	if applied, _ := f.db.Applied(); applied < index && f.broken == nil {
+	if applied, _ := f.db.Applied(); applied < index && f.fatalErr == nil {
 		f.db.SetConfiguration(index, term, raft.EncodeConfiguration(conf))
 	}
 }
@@ -127,20 +128,20 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) { return flushSnapshot{}, nil
 
 type flushSnapshot struct{}
 
-// Persist flushes. Raft cuts the log when it returns, so that everything up to
-// the index of the sink must be in the state file by then.
+// Persist flushes the state. Raft truncates the log afterwards, so the state file must then contain
+// all entries up to the index of the sink.
 func (flushSnapshot) Persist(sink raft.SnapshotSink) error {
 	k, ok := sink.(*snapshotSink)
 	if !ok {
-		return fmt.Errorf("raftfsm: snapshot sink is a %T", sink)
+		return fmt.Errorf("raftfsm: unexpected snapshot sink type %T", sink)
 	}
 	return k.flush(context.Background())
 }
 
 func (flushSnapshot) Release() {}
 
-// Restore swaps in a received snapshot. Raft goes on with the old state if it
-// fails, so that the old state stays whole until the new one is verified.
+// Restore installs a received snapshot. If it fails, Raft continues with the old state, so the old
+// state stays intact until the snapshot is verified.
 func (f *fsm) Restore(rc io.ReadCloser) error {
 	for {
 		w, ok := rc.(raft.ReadCloserWrapper)
@@ -151,31 +152,31 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 	}
 	r, ok := rc.(*receivedReader)
 	if !ok {
-		return fmt.Errorf("raftfsm: restore from a %T", rc)
+		return fmt.Errorf("raftfsm: restore: unexpected snapshot reader type %T", rc)
 	}
-	defer r.forget()
+	defer r.discard()
 	err := f.db.CoveredBy(r.path)
 	if errors.Is(err, storage.ErrForgotten) {
-		f.forgotten(err)
+		f.onDataLoss(err)
 	}
 	if err == nil {
-		err = f.replacing(r.meta.Index)
+		err = f.beforeInstall(r.meta.Index)
 	}
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	f.logs.swaps.Add(1)
-	defer f.logs.swaps.Add(1)
+	f.logs.installSeq.Add(1)
+	defer f.logs.installSeq.Add(1)
 	f.lock()
 	err = f.db.Replace(r.path)
 	f.unlock()
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	if err := f.logs.installed(r.meta.Index, r.meta.Term); err != nil {
+	if err := f.logs.alignToSnapshot(r.meta.Index, r.meta.Term); err != nil {
 		return fmt.Errorf("raftfsm: restore snapshot at %d: %w", r.meta.Index, err)
 	}
-	f.installed()
-	f.moved(true)
+	f.onInstalled()
+	f.onApplied(true)
 	return nil
 }

@@ -8,63 +8,65 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// alarmMissing says that batches are missing which were acknowledged: members came back
-// with less than they had promised. Producers say with each batch up to where they were
-// acknowledged, so that the leader hears of it also when no member is left that knows more.
+// alarmMissing is raised when acknowledged batches are missing because members lost data. Producers
+// report their last acknowledged sequence number with each batch, so the leader detects the loss
+// even if no member has the batches any more.
 const alarmMissing = "acknowledged_missing"
 
-// maxMissing bounds for how many producers it is remembered what is missing.
-const maxMissing = 1 << 16
+// maxMissingProducers limits the number of producers tracked in missingBatchTable.
+const maxMissingProducers = 1 << 16
 
-// ackedMissing are the producers of which the leader misses batches.
-type ackedMissing struct {
-	mu        sync.Mutex // guards what follows
-	producers map[storage.ProducerID]acknowledged
-	raised    bool // and logged
+// missingBatchTable tracks the producers whose acknowledged batches are missing on the leader.
+type missingBatchTable struct {
+	mu        sync.Mutex // guards the fields below
+	producers map[storage.ProducerID]ackReport
+	raised    bool // the alarm is active and has been logged
 }
 
-type acknowledged struct {
-	upTo   uint64
-	toldMs int64 // log clock
+type ackReport struct {
+	upTo       uint64
+	reportedMs int64 // log clock when the producer reported upTo
 }
 
-// Acknowledged is called on the leader with what a producer says: all its batches up to a
-// number were acknowledged. The state must hold everything that was acknowledged before
-// the producer said it, as it does once a batch is settled that came with this. If batches
-// are missing there, an alarm is raised until they are not.
+// Acknowledged records a producer's report that all its batches up to upTo were acknowledged. If
+// the state lacks any of them, an alarm is raised until they arrive.
+//
+// Call it on the leader once the batch that carried the report is resolved, so that the state
+// includes every write acknowledged before the report.
 func (n *Node) Acknowledged(id storage.ProducerID, upTo uint64) {
 	missing := n.db.Unsettled(id, upTo)
 	if missing == 0 {
-		return // alarms finds out
+		return // describeMissingBatches removes a stale record
 	}
-	f := &n.acked
+	f := &n.missingBatches
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.producers == nil {
-		f.producers = make(map[storage.ProducerID]acknowledged)
+		f.producers = make(map[storage.ProducerID]ackReport)
 	}
-	if _, ok := f.producers[id]; !ok && len(f.producers) >= maxMissing {
+	if _, ok := f.producers[id]; !ok && len(f.producers) >= maxMissingProducers {
 		return
 	}
-	f.producers[id] = acknowledged{upTo, n.db.ClockMs()}
+	f.producers[id] = ackReport{upTo, n.db.ClockMs()}
 	if !f.raised {
 		f.raised = true
-		n.log.Error("batches are missing that were acknowledged: members came back with less than they had", "producer", id, "missing", missing, "acknowledged", upTo)
+		n.log.Error("acknowledged batches are missing: members have lost data", "producer", id, "missing", missing, "acknowledged", upTo)
 	}
 }
 
-// missing says in words what is missing, and is empty when nothing is.
-func (n *Node) missing() string {
-	f := &n.acked
+// describeMissingBatches drops resolved records and returns the alarm text for the rest, or "" if
+// no batch is missing.
+func (n *Node) describeMissingBatches() string {
+	f := &n.missingBatches
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Who has said nothing for so long may be forgotten for its age.
+	// A producer that has been silent this long may have expired from the deduplication table.
 	old := n.db.ClockMs() - storage.SeenHorizon.Milliseconds()
 	var all, most uint64
 	var worst storage.ProducerID
 	for id, a := range f.producers {
 		missing := n.db.Unsettled(id, a.upTo)
-		if missing == 0 || a.toldMs < old {
+		if missing == 0 || a.reportedMs < old {
 			delete(f.producers, id)
 			continue
 		}
@@ -84,7 +86,7 @@ func (n *Node) missing() string {
 	switch others := len(f.producers) - 1; others {
 	case 0:
 	case 1:
-		text += fmt.Sprintf(", and %d of another one", all-most)
+		text += fmt.Sprintf(", and %d of another producer", all-most)
 	default:
 		text += fmt.Sprintf(", and %d of %d others", all-most, others)
 	}

@@ -6,13 +6,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxSkew is how far the wall clock of a leader may be off the median of a
-// quorum. The log clock does not follow it in any case; but what else on that
-// machine reads its clock is wrong, the judging of ages in the server included.
+// maxSkew is how far a leader's wall clock may deviate from the median of a quorum. The log clock
+// is unaffected by skew, but the server also uses the leader's wall clock, for example to check the
+// age of values.
 const maxSkew = time.Minute
 
-// skew returns how far this member's wall clock is off the median of a quorum,
-// and whose of the others is closest to it. It is false without a quorum of clocks.
+// skew returns the offset of the local wall clock from the median of a quorum, and the ID of the
+// voter with the median clock ("" for this member). ok is false without samples from a quorum.
 func (c *quorumClock) skew(others []string) (own time.Duration, closest string, ok bool) {
 	ownMs := c.now().UnixMilli()
 	c.mu.Lock()
@@ -24,36 +24,37 @@ func (c *quorumClock) skew(others []string) (own time.Duration, closest string, 
 	return time.Duration(ownMs-median.ms) * time.Millisecond, median.id, true
 }
 
-// voterClocks names the samples that count beside this member's own clock.
-func (n *Node) voterClocks() []string {
+// otherVoterIDs returns the server IDs of the other voters, whose clocks count towards the median.
+func (n *Node) otherVoterIDs() []string {
 	var others []string
 	for _, s := range n.servers() {
-		if s.Suffrage == raft.Voter && s.ID != n.server {
+		if s.Suffrage == raft.Voter && s.ID != n.localID {
 			others = append(others, string(s.ID))
 		}
 	}
 	return others
 }
 
-// skewOf is how many milliseconds the wall clock of a member is off the median of a
-// quorum. It is false where that is not known.
+// skewOf returns the offset in milliseconds of a member's wall clock from the median of a quorum,
+// and whether it is known.
 func (n *Node) skewOf(server raft.ServerID) (ms int64, known bool) {
-	own, _, quorum := n.clock.skew(n.voterClocks())
+	own, _, quorum := n.clock.skew(n.otherVoterIDs())
 	n.clock.mu.Lock()
 	defer n.clock.mu.Unlock()
-	if server == n.server {
+	if server == n.localID {
 		if quorum {
 			return own.Milliseconds(), true
 		}
-		return n.clock.toldMs, time.Since(n.clock.toldAt) < sampleAge
+		return n.clock.reportedSkewMs, time.Since(n.clock.reportedAt) < maxSampleAge
 	}
 	sample := n.clock.samples[string(server)]
 	since := time.Since(sample.at)
 	median := n.clock.now().Add(-own).UnixMilli()
-	return sample.wallMs + since.Milliseconds() - median, quorum && since < sampleAge
+	return sample.wallMs + since.Milliseconds() - median, quorum && since < maxSampleAge
 }
 
-// ClockSkewAt is skewOf by address, for the leader to tell the members.
+// ClockSkewAt returns the clock skew of the member at address, and whether it is known. The leader
+// sends it to that member.
 func (n *Node) ClockSkewAt(address string) (ms int64, known bool) {
 	for _, s := range n.servers() {
 		if string(s.Address) == address {
@@ -63,30 +64,30 @@ func (n *Node) ClockSkewAt(address string) (ms int64, known bool) {
 	return 0, false
 }
 
-// HearClockSkew takes from the leader, which alone hears the clocks of all, how far
-// this member's is off. A difference stays true when the message is late; a time does not.
+// HearClockSkew records the skew of this member's clock as measured by the leader. The leader sends
+// an offset rather than a time, because an offset stays correct if the message is delayed.
 func (n *Node) HearClockSkew(ms int64) {
 	n.clock.mu.Lock()
 	defer n.clock.mu.Unlock()
-	n.clock.toldMs, n.clock.toldAt = ms, time.Now()
+	n.clock.reportedSkewMs, n.clock.reportedAt = ms, time.Now()
 }
 
-// guardClock makes a leader whose clock is off refuse values, and hands
-// leadership to the voter whose clock is the median.
-func (n *Node) guardClock() {
-	own, closest, ok := n.clock.skew(n.voterClocks())
+// checkClockSkew runs on the leader. If its clock exceeds maxSkew, it rejects writes and transfers
+// leadership to the voter with the median clock.
+func (n *Node) checkClockSkew() {
+	own, closest, ok := n.clock.skew(n.otherVoterIDs())
 	off := ok && own.Abs() > maxSkew
 	if n.members.setSkewed(off) {
-		n.log.Warn("wall clock of the leader against the median of a quorum", "skew", own, "refuses_values", off)
+		n.log.Warn("leader's clock skew crossed the limit", "skew", own, "refuses_values", off)
 	}
 	if !off || closest == "" {
 		return
 	}
 	id, _ := splitServerID(raft.ServerID(closest))
 	if n.needsUpgrade(raft.ServerID(closest)) {
-		id = "" // it cannot lead, so try any other
+		id = "" // that voter cannot lead, so try any other
 	}
-	n.handOver(id)
+	n.tryTransfer(id)
 }
 
 func (t *memberTable) clockSkewed() bool {

@@ -16,7 +16,7 @@ func TestQuorumClock_Skew(t *testing.T) {
 		off := time.Duration(0)
 		c := newQuorumClock(func() time.Time { return time.Now().Add(off) })
 		others := []string{"b", "c"}
-		hear := func(id string, skew time.Duration) { c.heard(id, time.Now().Add(skew).UnixMilli(), time.Now()) }
+		hear := func(id string, skew time.Duration) { c.addSample(id, time.Now().Add(skew).UnixMilli(), time.Now()) }
 		f := func(what string, wantOff time.Duration, wantID string, wantOK bool) {
 			t.Helper()
 			if own, id, ok := c.skew(others); own != wantOff || id != wantID || ok != wantOK {
@@ -32,7 +32,7 @@ func TestQuorumClock_Skew(t *testing.T) {
 		f("ahead of two", time.Hour-9*time.Second, "c", true)
 		off = -time.Hour
 		f("behind two", -time.Hour-5*time.Second, "b", true)
-		time.Sleep(sampleAge)
+		time.Sleep(maxSampleAge)
 		f("old samples do not count", 0, "", false)
 	})
 }

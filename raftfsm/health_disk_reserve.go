@@ -7,9 +7,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/fileops"
 )
 
-// reserveDivisor limits the default reserve to a quarter of the volume. On a volume of
-// 1 GiB that is still three heads and the log. A larger divisor leaves more space for
-// data, but a burst may then fill the disk before the leader notices.
+// reserveDivisor limits the default reserve to a quarter of the volume, which on 1 GiB still covers
+// three times the head limit plus the log. A larger divisor leaves more space for data, but a burst
+// may then fill the disk before the leader notices.
 const reserveDivisor = 4
 
 // defaultReserve returns the default of MinFreeDisk for a volume of the given size,

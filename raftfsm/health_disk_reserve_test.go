@@ -6,7 +6,7 @@ import (
 )
 
 func TestDefaultReserve_ScalesWithTheVolume(t *testing.T) {
-	o := Options{}.defaults()
+	o := Options{}.withDefaults()
 	for volume, want := range map[int64]int64{
 		-1: 1 << 30, 0: 1 << 30, 64 << 20: 16 << 20, 1 << 30: 256 << 20, 4 << 30: 1 << 30, 1 << 40: 1 << 30,
 	} {

@@ -7,48 +7,49 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Every write waits for the disk of the leader, but only for the faster ones of the
-// others. A leader whose appends take slowAppend or longer hands over if a quorum of the
-// others is muchFaster. A larger value of either leaves writers with a slow leader, a
-// smaller one changes the leader for a disk that is merely busy.
+// Every write waits for the leader's disk, but only for the fastest followers. A leader whose
+// appends take slowAppend or longer therefore transfers leadership if a quorum of followers is
+// faster by a factor of minSpeedup. Larger values keep a slow leader in place; smaller values
+// replace a leader whose disk is merely busy.
 const (
 	slowAppend = 100 * time.Millisecond
-	muchFaster = 5
+	minSpeedup = 5
 )
 
-// pace is how long an append to the log takes: the fastest one of two seconds, so that a
-// flush in between is not taken for a slow disk. Raft appends from one goroutine.
-type pace struct {
-	since   time.Duration // when the first append of these two seconds began
-	fastest time.Duration // of them; 0 before the first
-	last    atomic.Int64  // fastest of the two seconds before, 0 while not known
+// appendLatency tracks the minimum duration of a log append over periods of two seconds. The
+// minimum ignores appends that were delayed by a flush. Raft appends from a single goroutine.
+type appendLatency struct {
+	periodStart time.Duration // start of the current period
+	fastest     time.Duration // minimum in the current period; 0 before its first append
+	lastMin     atomic.Int64  // minimum of the previous period in nanoseconds; 0 if unknown
 }
 
-func (p *pace) took(began, ended time.Duration) {
+func (p *appendLatency) observe(began, ended time.Duration) {
 	if p.fastest == 0 {
-		p.since, p.fastest = began, ended-began
-		return // one alone may be an accident
+		p.periodStart, p.fastest = began, ended-began
+		return // a single sample may be an outlier
 	}
 	p.fastest = min(p.fastest, ended-began)
-	if ended-p.since >= 2*time.Second {
-		p.last.Store(int64(p.fastest))
+	if ended-p.periodStart >= 2*time.Second {
+		p.lastMin.Store(int64(p.fastest))
 		p.fastest = 0
 	}
 }
 
-// guardPace hands leadership over if the disk of this leader is slow.
-func (n *Node) guardPace(servers []raft.Server) {
-	own := time.Duration(n.logs.pace.last.Load())
+// checkDiskLatency transfers leadership if the leader's disk is much slower than the disks of a
+// quorum.
+func (n *Node) checkDiskLatency(servers []raft.Server) {
+	own := time.Duration(n.logs.latency.lastMin.Load())
 	voters, faster := 0, 0
 	var fastest raft.ServerID
-	least := own / muchFaster
+	least := own / minSpeedup
 	for _, s := range servers {
 		if s.Suffrage != raft.Voter {
 			continue
 		}
 		voters++
-		h, answers := n.members.get(s.ID)
-		if !answers || h.DiskStalled || n.members.isAside(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/muchFaster {
+		h, responding := n.members.get(s.ID)
+		if !responding || h.DiskStalled || n.members.isSuspended(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/minSpeedup {
 			continue
 		}
 		faster++
@@ -60,6 +61,6 @@ func (n *Node) guardPace(servers []raft.Server) {
 		return
 	}
 	id, _ := splitServerID(fastest)
-	n.log.Warn("the disk of this leader is slow", "append", own, "hands_over_to", id, "its_append", least)
-	n.handOver(id)
+	n.log.Warn("leader's disk is slow, transferring leadership", "append", own, "hands_over_to", id, "its_append", least)
+	n.tryTransfer(id)
 }

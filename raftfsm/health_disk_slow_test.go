@@ -14,7 +14,7 @@ func TestPace_LeadershipLeavesASlowDisk(t *testing.T) {
 		c := startInmemCluster(t, 3, func(o *Options) {
 			id := o.ID
 			o.TimeoutScale = 5 // on this transport heartbeats wait for appends
-			o.writing = func() {
+			o.beforeAppend = func() {
 				d, slow := takes.Load(id)
 				if !slow {
 					d = 5 * time.Millisecond

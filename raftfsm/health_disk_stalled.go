@@ -10,56 +10,56 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
-// stallAfter is how long an append to the log may take. Longer, and a leader
-// falls silent so that another one is elected: Raft would go on with heartbeats
-// and lead a cluster that cannot write (hashicorp/raft#503). Less takes a slow
-// disk for a stalled one, more makes writers wait longer.
+// stallAfter is how long a log append may take before the leader stops sending, so that another
+// member is elected. Raft would otherwise keep sending heartbeats for a leader that cannot write
+// (hashicorp/raft#503). A smaller value mistakes a slow disk for a stalled one; a larger value
+// blocks writers for longer.
 const stallAfter = 2 * time.Second
 
 var (
 	errStalled = errors.New("raftfsm: the disk of the log is stalled")
-	errDeposed = errors.New("raftfsm: entries of a later term than that of this leader")
+	errDeposed = errors.New("raftfsm: request not sent: it has entries of a later term than the leader's")
 )
 
-// began notes that an append begins, and returns what notes its end. Raft
-// appends from one goroutine.
-func (l *logStore) began() (ended func()) {
+// beginAppend records the start of an append and returns a function that records its end. Raft
+// appends from a single goroutine.
+func (l *logStore) beginAppend() (ended func()) {
 	began := max(1, time.Since(l.opened))
-	l.appending.Store(int64(began))
+	l.appendStart.Store(int64(began))
 	return func() {
-		l.appending.Store(0)
-		l.pace.took(began, time.Since(l.opened))
+		l.appendStart.Store(0)
+		l.latency.observe(began, time.Since(l.opened))
 	}
 }
 
-// stalled says whether an append has been under way for too long.
-func (l *logStore) stalled() bool {
-	since := l.appending.Load()
+// isStalled reports whether the current append has taken longer than stallAfter.
+func (l *logStore) isStalled() bool {
+	since := l.appendStart.Load()
 	return since != 0 && time.Since(l.opened)-time.Duration(since) > stallAfter
 }
 
-// leads says whether this member leads and could write.
-func (n *Node) leads() bool { return n.raft.State() == raft.Leader && !n.logs.stalled() }
+// isActiveLeader reports whether this member is the leader and its disk is not stalled.
+func (n *Node) isActiveLeader() bool { return n.raft.State() == raft.Leader && !n.logs.isStalled() }
 
-// silentTransport is a transport on which a leader with a stalled disk is not
-// heard. Its own loop hangs in the append, so that it cannot step down; it does
-// when the append returns and its lease is found to have run out. Voters that are short
-// of disk hear heartbeats only, see health_disk_short.go.
-type silentTransport struct {
+// guardedTransport blocks requests that a leader must not send. With a stalled disk it sends
+// nothing, so that the followers hold an election. Its main loop hangs in the append, and steps
+// down once that returns and the lease has expired. Voters that are low on disk space receive only
+// heartbeats; see checkDiskSpace.
+type guardedTransport struct {
 	raft.Transport
 	preVote raft.WithPreVote
 	node    *Node
 }
 
-func (t silentTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if t.node.logs.stalled() {
+func (t guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if t.node.logs.isStalled() {
 		return errStalled
 	}
-	if len(req.Entries) > 0 && t.node.members.isAside(id) {
-		return errAside
+	if len(req.Entries) > 0 && t.node.members.isSuspended(id) {
+		return errSuspended
 	}
-	// The log of a leader that is being deposed may hold entries of the next one already.
-	// Who got them under the old term would know entries of a term that it never heard of.
+	// The log of a deposed leader may already contain entries of its successor. Sending them under
+	// the old term would give a follower entries from a term later than its own.
 	if k := len(req.Entries); k > 0 && req.Entries[k-1].Term > req.Term {
 		return errDeposed
 	}
@@ -67,28 +67,27 @@ func (t silentTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, 
 	return t.Transport.AppendEntries(id, to, req, resp)
 }
 
-// AppendEntriesPipeline refuses, so that Raft waits for the answer to each append
-// before it sends the next. A pipeline of hashicorp/raft 1.7.3 hangs for ever when its
-// decoder has ended after a refusal and the sender has not seen that yet: the follower
-// then gets no entries any more, and Shutdown does not return. Entries that come
-// meanwhile share the next append, so that it costs no throughput.
-func (t silentTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+// AppendEntriesPipeline disables pipelining, so that Raft waits for each response before the next
+// append. In hashicorp/raft 1.7.3 a pipeline deadlocks if its decoder exits after a rejection
+// before the sender notices; replication then stops and Shutdown hangs. Throughput is unaffected,
+// because entries that arrive meanwhile share the next append.
+func (t guardedTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-func (t silentTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	if t.node.logs.stalled() {
+func (t guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	if t.node.logs.isStalled() {
 		return errStalled
 	}
-	if t.node.members.isAside(id) {
-		return errAside
+	if t.node.members.isSuspended(id) {
+		return errSuspended
 	}
 	return t.Transport.InstallSnapshot(id, to, req, resp, data)
 }
 
-// RequestPreVote and Close are what Raft looks for beside raft.Transport.
-func (t silentTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+// RequestPreVote implements raft.WithPreVote.
+func (t guardedTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	return t.preVote.RequestPreVote(id, to, req, resp)
 }
 
-func (t silentTransport) Close() error { return closeTransport(t.Transport) }
+func (t guardedTransport) Close() error { return closeTransport(t.Transport) }

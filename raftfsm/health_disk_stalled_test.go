@@ -51,7 +51,7 @@ func TestStall_LeaderLosesLeadership(t *testing.T) {
 		var disk stuckDisk
 		c := startInmemCluster(t, 3, func(o *Options) {
 			id := o.ID
-			o.writing = func() { disk.writing(id) }
+			o.beforeAppend = func() { disk.writing(id) }
 		})
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		old := c.leader()
@@ -107,7 +107,7 @@ func TestStall_SlowDiskKeepsLeadership(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var slow atomic.Bool
 		c := startInmemCluster(t, 1, func(o *Options) {
-			o.writing = func() {
+			o.beforeAppend = func() {
 				if slow.Load() {
 					time.Sleep(stallAfter - time.Millisecond)
 				}

@@ -18,7 +18,7 @@ func TestStall_OfAFollowerIsAnAlarm(t *testing.T) {
 		var disk stuckDisk
 		c := startInmemCluster(t, 3, func(o *Options) {
 			id := o.ID
-			o.writing = func() { disk.writing(id) }
+			o.beforeAppend = func() { disk.writing(id) }
 		})
 		leader := c.leader()
 		release := disk.stick(c.followers()[0].id)

@@ -10,54 +10,54 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Stats are figures of a member for people who watch it, beside Status. All but
-// the first three and Storage count from Open.
+// Stats holds a member's monitoring counters and gauges. The counters, Elections to SnapshotsSent,
+// start at zero in Open.
 type Stats struct {
-	// SinceLeader is the time since this member heard from a leader: 0 on the
-	// leader, negative when it never did.
+	// SinceLeader is the time since the last contact with a leader. It is 0 on the leader, and
+	// negative if there has been no contact.
 	SinceLeader   time.Duration
-	EntriesFlying int   // given to Raft and not applied yet
-	BytesQueued   int64 // in calls to Ingest that are not answered yet
+	EntriesFlying int   // entries proposed but not yet applied
+	BytesQueued   int64 // payload bytes of pending calls to Ingest
 
-	Elections     uint64 // this member stood for
+	Elections     uint64 // elections that this member started
 	ElectionsWon  uint64
-	LeaderChanges uint64 // seen
-	Entries       uint64 // this member proposed and that were committed
-	Batches       uint64 // that those entries carried
-	EntryBytes    uint64 // of those entries
-	Snapshots     uint64 // this member took, which is a flush and a cut of the log
-	Installs      uint64 // of a snapshot of another member
-	SnapshotsSent uint64 // to other members, begun
+	LeaderChanges uint64 // leader changes observed
+	Entries       uint64 // entries that this member proposed and committed
+	Batches       uint64 // batches in the committed entries
+	EntryBytes    uint64 // total size of the committed entries
+	Snapshots     uint64 // local snapshots, each a flush and a log truncation
+	Installs      uint64 // snapshots installed from a leader
+	SnapshotsSent uint64 // outgoing snapshots started
 
 	Storage storage.Stats
 }
 
-// EntryInfo describes a log entry that this member proposed and that is applied.
+// EntryInfo describes a log entry that this member has proposed and applied.
 type EntryInfo struct {
-	Batches int // that share it; 0 for an entry of the leader's own, or a command
+	Batches int // number of batches in the entry; 0 for a tick or a command
 	Bytes   int
-	Took    time.Duration // from the proposal until it was applied
+	Took    time.Duration // time from proposing the entry to applying it
 }
 
-// tally counts what was done since Open.
-type tally struct {
-	elections, won, leaderChanges atomic.Uint64
-	entries, batches, bytes       atomic.Uint64
-	snapshots, installs           atomic.Uint64
+// counters holds the event counts for Stats.
+type counters struct {
+	elections, electionsWon, leaderChanges atomic.Uint64
+	entries, batches, bytes                atomic.Uint64
+	snapshots, installs                    atomic.Uint64
 
 	mu     sync.Mutex
-	leader raft.ServerID // that was counted last
+	leader raft.ServerID // most recently observed leader
 }
 
-// observed counts what Raft observes. Raft calls it from its own goroutines.
-func (t *tally) observed(data any) {
+// observe counts elections and leader changes. Raft calls it from its own goroutines.
+func (t *counters) observe(data any) {
 	switch o := data.(type) {
 	case raft.RaftState:
 		switch o {
 		case raft.Candidate:
 			t.elections.Add(1)
 		case raft.Leader:
-			t.won.Add(1)
+			t.electionsWon.Add(1)
 		}
 	case raft.LeaderObservation:
 		t.mu.Lock()
@@ -69,24 +69,24 @@ func (t *tally) observed(data any) {
 	}
 }
 
-// entry counts an entry that was applied.
-func (n *Node) entry(i EntryInfo) {
-	n.tally.entries.Add(1)
-	n.tally.batches.Add(uint64(i.Batches))
-	n.tally.bytes.Add(uint64(i.Bytes))
+// recordEntry updates the counters for an applied entry and calls Options.OnEntry.
+func (n *Node) recordEntry(i EntryInfo) {
+	n.counters.entries.Add(1)
+	n.counters.batches.Add(uint64(i.Batches))
+	n.counters.bytes.Add(uint64(i.Bytes))
 	if n.o.OnEntry != nil {
 		n.o.OnEntry(i)
 	}
 }
 
-// Stats returns the figures of now. It waits for nothing.
+// Stats returns the current statistics. It does not block.
 func (n *Node) Stats() Stats {
-	t := &n.tally
+	t := &n.counters
 	s := Stats{
-		SinceLeader: -1, EntriesFlying: len(n.prop.slots), BytesQueued: n.prop.queued.Load(),
-		Elections: t.elections.Load(), ElectionsWon: t.won.Load(), LeaderChanges: t.leaderChanges.Load(),
+		SinceLeader: -1, EntriesFlying: len(n.proposer.slots), BytesQueued: n.proposer.queuedBytes.Load(),
+		Elections: t.elections.Load(), ElectionsWon: t.electionsWon.Load(), LeaderChanges: t.leaderChanges.Load(),
 		Entries: t.entries.Load(), Batches: t.batches.Load(), EntryBytes: t.bytes.Load(),
-		Snapshots: t.snapshots.Load(), Installs: t.installs.Load(), SnapshotsSent: n.snaps.begun.Load(),
+		Snapshots: t.snapshots.Load(), Installs: t.installs.Load(), SnapshotsSent: n.snapshots.sentCount.Load(),
 		Storage: n.db.Stats(),
 	}
 	if n.raft.State() == raft.Leader {

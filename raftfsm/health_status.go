@@ -9,44 +9,44 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Status is what a member knows of itself and, on the leader, of the others.
+// Status describes a member and, on the leader, the health of the other members.
 type Status struct {
-	ClusterID         string // empty while the cluster has not formed
-	History           string // of the cluster, see member_epoch.go; empty for the first
+	ClusterID         string // empty until the cluster is bootstrapped
+	History           string // cluster epoch; empty for the first epoch
 	ID, UUID, Address string
 	LeaderID          string // empty while no leader is known
 	LeaderAddress     string
-	State             string // leader, follower, candidate, shutdown
+	State             string // Raft role: leader, follower, candidate or shutdown
 	Ready             bool
-	WaitingFor        string // what Ready waits for, in words
+	WaitingFor        string // description of why the member is not ready
 
 	Term          uint64
-	AppliedIndex  uint64 // of the state
+	AppliedIndex  uint64 // last index applied to the state machine
 	CommitIndex   uint64
-	LastIndex     uint64 // of the log
-	FlushedIndex  uint64 // of the state file
-	ClockMs       int64  // log clock
+	LastIndex     uint64 // last index in the log
+	FlushedIndex  uint64 // last index in the state file
+	ClockMs       int64  // log clock in Unix milliseconds
 	Precision     int
 	Tiers         window.Tiers
-	ClusterFormat storage.ClusterFormat // enabled in the local state
+	ClusterFormat storage.ClusterFormat // format enabled in the local state
 	Members       []Member
-	Quarantines   int      // in force, releases of parts of them included
-	Alarms        []string // of those that AlarmNames lists
-	AlarmDetails  []Alarm  // what they are about, as far as there is more to say
+	Quarantines   int      // number of active quarantines, including partial releases
+	Alarms        []string // names of the active alarms; see AlarmNames
+	AlarmDetails  []Alarm  // the active alarms that have a text
 	HeldBack      []HeldBack
-	DataBytes     int64 // of the state file
-	HeadBytes     int64 // of the state in memory
+	DataBytes     int64 // size of the state file
+	HeadBytes     int64 // size of the head in memory
 	LogBytes      int64
 	LogEntries    uint64
-	LogHolds      []LogHold // of this member's log, sorted by member
+	LogHolds      []LogHold // entries retained for lagging members, sorted by member ID
 	FreeDiskBytes int64     // -1 when unknown
 
-	// FailuresTolerated is how many more voters may fail while the cluster goes on.
-	// It is -1 where that is not known, as on members that do not lead.
+	// FailuresTolerated is how many more voters can fail without loss of quorum. It is -1 if
+	// unknown, as on followers.
 	FailuresTolerated int
 }
 
-// Status describes the member. It waits for nothing.
+// Status returns the current status of the member. It does not block.
 func (n *Node) Status() Status {
 	applied, _ := n.db.Applied()
 	flushed, _ := n.db.FlushedState()
@@ -56,7 +56,8 @@ func (n *Node) Status() Status {
 	s := Status{
 		ClusterID: n.ClusterID(), History: n.Identity().History, ID: n.ident.ID, UUID: n.ident.UUID, Address: n.o.Address,
 		LeaderID: leaderID, LeaderAddress: leaderAddr, State: stateName(n.raft.State()),
-		Term: n.raft.CurrentTerm(), AppliedIndex: applied, CommitIndex: max(applied, n.raft.CommitIndex()), // Raft's own is 0 after a start
+		// Raft's commit index is 0 after a restart
+		Term: n.raft.CurrentTerm(), AppliedIndex: applied, CommitIndex: max(applied, n.raft.CommitIndex()),
 		LastIndex: n.raft.LastIndex(), FlushedIndex: flushed.Index, ClockMs: n.db.ClockMs(),
 		Members: n.Members(), DataBytes: n.db.SizeBytes(), HeadBytes: head,
 		Quarantines: n.db.Stats().Quarantines,
@@ -69,7 +70,7 @@ func (n *Node) Status() Status {
 	case <-n.ready:
 		s.Ready = true
 	default:
-		s.WaitingFor = n.waitingFor()
+		s.WaitingFor = n.notReadyReason()
 	}
 	s.HeldBack = n.heldBack()
 	var voters []Alarm
@@ -98,15 +99,15 @@ func stateName(s raft.RaftState) string {
 	}
 }
 
-// Leader is the id and the address of the leader, empty while none is known.
+// Leader returns the ID and address of the leader, or empty strings if it is unknown.
 func (n *Node) Leader() (id, address string) {
 	addr, server := n.raft.LeaderWithID()
 	id, _ = splitServerID(server)
 	return id, string(addr)
 }
 
-// Changed returns a channel that is closed once the leader, the members or the state of
-// this one may be others than at the time of the call.
+// Changed returns a channel that is closed when the leader, the membership or this member's role
+// may have changed.
 func (n *Node) Changed() <-chan struct{} { return n.changed.wait() }
 
 func (n *Node) hasLeader() bool {
@@ -114,40 +115,40 @@ func (n *Node) hasLeader() bool {
 	return addr != ""
 }
 
-// IsLeader says whether this member leads, as far as it knows, and its log can
-// be written.
-func (n *Node) IsLeader() bool { return n.leads() }
+// IsLeader reports whether this member considers itself the leader and its disk is not stalled.
+func (n *Node) IsLeader() bool { return n.isActiveLeader() }
 
-// notLeader is the error for work that only the leader does.
-func (n *Node) notLeader() error {
+// notLeaderError returns the error for an operation that needs the leader: a NotLeaderError, or
+// ErrClosed during shutdown.
+func (n *Node) notLeaderError() error {
 	if n.closing.Load() {
 		return ErrClosed
 	}
 	addr, server := n.raft.LeaderWithID()
-	if server == n.server {
-		addr = "" // on the way in or out
+	if server == n.localID {
+		addr = "" // this member is not ready to lead, or is stepping down
 	}
 	return NotLeaderError{Leader: string(addr)}
 }
 
-// ID is the name of the member.
+// ID returns the member ID.
 func (n *Node) ID() string { return n.ident.ID }
 
-// UUID is the identity of its data directory.
+// UUID returns the ID of the member's data directory.
 func (n *Node) UUID() string { return n.ident.UUID }
 
-// Address is where others reach it.
+// Address returns the address that the member advertises.
 func (n *Node) Address() string { return n.o.Address }
 
-// Identity is all of it.
+// Identity returns the member's ID, UUID, address, cluster ID and epoch.
 func (n *Node) Identity() Identity {
 	n.identMu.Lock()
 	defer n.identMu.Unlock()
 	return n.ident
 }
 
-// ClusterID is the cluster that this member belongs to or has promised to join,
-// empty before.
+// ClusterID returns the ID of the cluster that this member belongs to or has begun to join, or ""
+// before that.
 func (n *Node) ClusterID() string {
 	if c, ok := n.db.Cluster(); ok {
 		return c.ID

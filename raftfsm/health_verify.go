@@ -17,12 +17,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A verification is an entry in the log. A member that applies it pins its content
-// at that index, which takes as long as a query takes to begin, and goes on; beside
-// it, it hashes what is pinned and then checks its file. Each keeps what it found,
-// and whoever is asked asks all of them and compares.
+// A verification compares the content of all members at one log index. On applying a Verify entry,
+// each member pins a consistent view, which costs as much as starting a query. In the background it
+// hashes that view and then checks its state file. Each member keeps its result in memory, and any
+// member can collect and compare the results.
 
-// VerificationID names a verification.
+// VerificationID identifies a verification.
 type VerificationID [16]byte
 
 // String returns the id in hex.
@@ -37,117 +37,116 @@ func ParseVerificationID(s string) (id VerificationID, err error) {
 	return VerificationID(b), nil
 }
 
-// Phase is how far a member has come with a verification.
+// Phase is the progress of a verification on one member.
 type Phase string
 
-// The phases.
+// Phases of a verification.
 const (
-	PhaseWaiting  Phase = "waiting"  // has not applied the entry yet
-	PhaseHashing  Phase = "hashing"  // its content at the index
-	PhaseChecking Phase = "checking" // its file
+	PhaseWaiting  Phase = "waiting"  // the member has not applied the entry yet
+	PhaseHashing  Phase = "hashing"  // the member is hashing its content at the index
+	PhaseChecking Phase = "checking" // the member is checking its state file
 	PhaseDone     Phase = "done"
-	PhaseFailed   Phase = "failed"  // could not be carried out, Error says why
-	PhaseSkipped  Phase = "skipped" // is past the entry without a result: it was started again, or got a snapshot
-	PhaseSilent   Phase = "silent"  // did not answer
+	PhaseFailed   Phase = "failed"  // the check could not run; see MemberVerification.Error
+	PhaseSkipped  Phase = "skipped" // the member passed the entry without a result, by a restart or a snapshot
+	PhaseSilent   Phase = "silent"  // the member did not respond
 )
 
-// running says whether there is something to wait for.
-func (p Phase) running() bool {
+// isRunning reports whether a result is still to come.
+func (p Phase) isRunning() bool {
 	return p == PhaseWaiting || p == PhaseHashing || p == PhaseChecking
 }
 
-// Damage is a record that is not what was written.
+// Damage describes a corrupt record.
 type Damage struct{ Table, Key, Error string }
 
-// MemberVerification is what one member found.
+// MemberVerification is one member's result of a verification.
 type MemberVerification struct {
 	ID, Address string
-	UUID        string // of the data directory; empty for a member from before it was said
+	UUID        string // ID of the data directory; empty if the member is too old to report it
 	Phase       Phase
-	Index       uint64        // of the entry; while waiting or skipped, what the member has applied
-	Hash        string        // hex, of the logical content; empty while there is none
-	Differs     bool          // from the hash that most members have, or from any where none has most
-	Rows        uint64        // that were hashed, so far
-	Records     uint64        // of the file that were checked, so far
-	Damaged     []Damage      // the first ones
-	MoreDamaged int           // beyond those
-	Took        time.Duration // so far
+	Index       uint64        // index of the Verify entry, or the applied index if waiting or skipped
+	Hash        string        // hash of the logical content in hex; empty until computed
+	Differs     bool          // Hash is not the most common hash, or there is a tie
+	Rows        uint64        // rows hashed so far
+	Records     uint64        // records of the state file checked so far
+	Damaged     []Damage      // the first corrupt records found
+	MoreDamaged int           // number of corrupt records not listed in Damaged
+	Took        time.Duration // time spent so far
 	Error       string
 }
 
-// Verdict is what a verification amounts to.
+// Verdict is the overall result of a verification.
 type Verdict string
 
-// The verdicts, the worse before the better.
+// Verdicts in order of precedence: the first that applies is reported.
 const (
 	VerdictRunning    Verdict = "running"
 	VerdictDiffer     Verdict = "differ"     // members hold different content
-	VerdictDamaged    Verdict = "damaged"    // a member holds damaged records
-	VerdictIncomplete Verdict = "incomplete" // those that answered hold the same, others did not answer
-	VerdictVerified   Verdict = "verified"   // all hold the same, and no record is damaged
+	VerdictDamaged    Verdict = "damaged"    // a member has corrupt records
+	VerdictIncomplete Verdict = "incomplete" // the available hashes match, but some members have no result
+	VerdictVerified   Verdict = "verified"   // all hashes match and no record is corrupt
 )
 
-// Verification is what all members found.
+// Verification holds the results of all members.
 type Verification struct {
 	ID      VerificationID
-	Index   uint64 // at which members compare
+	Index   uint64 // log index at which the members are compared
 	Verdict Verdict
-	Members []MemberVerification // sorted by id
+	Members []MemberVerification // sorted by member ID
 }
 
-// ErrUnknownVerification says that no member that answers knows a verification: it
-// never was, another one took its place, or they were all started again.
+// ErrUnknownVerification means that no reachable member has a result for the ID: the ID is wrong, a
+// later verification has replaced it, or all members have restarted.
 var ErrUnknownVerification = errors.New("raftfsm: no member knows this verification")
 
-// verifications is the latest one here, and what its members found.
+// verifications holds the latest local verification and the faults found on all members.
 type verifications struct {
-	asking chan struct{} // holds a token while a call starts one
-	faults verifyFaults
+	starting chan struct{} // semaphore held while Verify starts a verification
+	faults   verifyFaults
 
-	mu     sync.Mutex // guards latest and its field found
+	mu     sync.Mutex // guards latest and latest.result
 	latest *verification
 }
 
-// verification is one, on this member.
+// verification is the local state of one verification.
 type verification struct {
 	id     VerificationID
 	began  time.Time
 	cancel context.CancelFunc
-	found  MemberVerification
+	result MemberVerification
 }
 
-// Verify begins a verification on every member, and returns its name and index. While
-// one is under way it returns that one. Only the leader accepts; others return a
-// NotLeaderError.
+// Verify starts a verification on all members and returns its ID and log index. If a verification
+// is already running, it returns that one instead. Followers return a NotLeaderError.
 func (n *Node) Verify(ctx context.Context) (VerificationID, uint64, error) {
 	select {
-	case n.verify.asking <- struct{}{}:
-		defer func() { <-n.verify.asking }()
+	case n.verify.starting <- struct{}{}:
+		defer func() { <-n.verify.starting }()
 	case <-ctx.Done():
 		return VerificationID{}, 0, fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
 	}
-	if id, found, ok := n.verify.last(); ok && found.Phase.running() && n.leads() {
+	if id, found, ok := n.verify.last(); ok && found.Phase.isRunning() && n.isActiveLeader() {
 		return id, found.Index, nil
 	}
 	var id VerificationID
-	_, _ = rand.Read(id[:]) // never fails: it ends the process instead
-	err := n.command(ctx, codec.KindVerify, func(clockMs int64) []byte { return codec.EncodeVerify(clockMs, id) })
+	_, _ = rand.Read(id[:]) // crypto/rand.Read never returns an error
+	err := n.commitCommand(ctx, codec.KindVerify, func(clockMs int64) []byte { return codec.EncodeVerify(clockMs, id) })
 	if err != nil {
 		return id, 0, err
 	}
 	got, found, ok := n.verify.last()
 	if !ok || got != id {
-		return id, 0, fmt.Errorf("%w: another one took its place", ErrUnknownVerification)
+		return id, 0, fmt.Errorf("%w: a later verification has replaced it", ErrUnknownVerification)
 	}
 	return id, found.Index, nil
 }
 
-// beginVerification is called by the state machine when it has applied the entry at
-// index, and nothing after it.
+// beginVerification pins the state and starts the local check. The state machine calls it right
+// after applying the Verify entry at index.
 func (n *Node) beginVerification(id VerificationID, index uint64) {
 	ctx, cancel := context.WithCancel(n.ctx)
 	v := &verification{id: id, began: time.Now(), cancel: cancel}
-	v.found = MemberVerification{Phase: PhaseHashing, Index: index}
+	v.result = MemberVerification{Phase: PhaseHashing, Index: index}
 	n.verify.mu.Lock()
 	if old := n.verify.latest; old != nil {
 		old.cancel()
@@ -157,10 +156,10 @@ func (n *Node) beginVerification(id VerificationID, index uint64) {
 	pin, err := n.db.Pin(ctx)
 	if err == nil && pin.Index() != index {
 		pin.Close()
-		err = fmt.Errorf("raftfsm: the state is at %d", pin.Index())
+		err = fmt.Errorf("raftfsm: cannot pin the verified index: the state is at %d", pin.Index())
 	}
 	if err != nil {
-		n.verify.update(v, failed(err))
+		n.verify.update(v, setFailed(err))
 		cancel()
 		return
 	}
@@ -169,17 +168,17 @@ func (n *Node) beginVerification(id VerificationID, index uint64) {
 		defer cancel()
 		n.runVerification(ctx, v, pin)
 	})
-	if !started { // closing
+	if !started { // the member is shutting down
 		cancel()
 		pin.Close()
 	}
 }
 
-func failed(err error) func(*MemberVerification) {
+func setFailed(err error) func(*MemberVerification) {
 	return func(m *MemberVerification) { m.Phase, m.Error = PhaseFailed, err.Error() }
 }
 
-// runVerification hashes what is pinned, then checks the file.
+// runVerification hashes the pinned view, then checks the state file.
 func (n *Node) runVerification(ctx context.Context, v *verification, pin *storage.Pin) {
 	sum, rows, err := pin.Hash(ctx, func(rows uint64) {
 		n.verify.update(v, func(m *MemberVerification) { m.Rows = rows })
@@ -187,7 +186,7 @@ func (n *Node) runVerification(ctx context.Context, v *verification, pin *storag
 	pin.Close()
 	var damaged *storage.DamagedError
 	if err != nil && !errors.As(err, &damaged) {
-		n.verify.update(v, failed(err))
+		n.verify.update(v, setFailed(err))
 		return
 	}
 	n.verify.update(v, func(m *MemberVerification) {
@@ -202,7 +201,7 @@ func (n *Node) runVerification(ctx context.Context, v *verification, pin *storag
 		n.verify.update(v, func(m *MemberVerification) { m.Records = records })
 	})
 	if err != nil {
-		n.verify.update(v, failed(err))
+		n.verify.update(v, setFailed(err))
 		return
 	}
 	if damaged != nil && len(report.Damaged) == 0 {
@@ -223,11 +222,11 @@ func (n *Node) runVerification(ctx context.Context, v *verification, pin *storag
 func (t *verifications) update(v *verification, change func(*MemberVerification)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	change(&v.found)
-	v.found.Took = time.Since(v.began)
+	change(&v.result)
+	v.result.Took = time.Since(v.began)
 }
 
-// last returns the latest verification here.
+// last returns the ID and a copy of the result of the latest local verification.
 func (t *verifications) last() (id VerificationID, found MemberVerification, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -235,19 +234,20 @@ func (t *verifications) last() (id VerificationID, found MemberVerification, ok 
 		return id, found, false
 	}
 	v := t.latest
-	found = v.found
-	if found.Phase.running() {
+	found = v.result
+	if found.Phase.isRunning() {
 		found.Took = time.Since(v.began)
 	}
 	found.Damaged = slices.Clone(found.Damaged)
 	return v.id, found, true
 }
 
-// HandleVerification tells another member what this one found. Of a verification
-// that it knows nothing of it says how far it is, as waiting.
+// HandleVerification returns this member's result to a peer. For an unknown ID it returns
+// PhaseWaiting with the index that this member has reached.
 func (n *Node) HandleVerification(id VerificationID) MemberVerification {
-	// A member past the entry without a verification counts as skipped. So the index is read
-	// first, and is not that of the state, which moves before the verification begins.
+	// A member past the entry without a result is reported as skipped. So read the index first, and
+	// take it from the log: the applied index of storage advances before the verification is
+	// registered.
 	index := n.logs.Committed()
 	last, found, ok := n.verify.last()
 	if !ok || last != id {
@@ -257,8 +257,8 @@ func (n *Node) HandleVerification(id VerificationID) MemberVerification {
 	return found
 }
 
-// Verification asks all members what they found, and compares. Any member can be
-// asked, at any time.
+// Verification collects the results of all members and compares them. It works on any member, at
+// any time.
 func (n *Node) Verification(ctx context.Context, id VerificationID) (Verification, error) {
 	servers := n.servers()
 	found := make([]MemberVerification, len(servers))
@@ -266,7 +266,7 @@ func (n *Node) Verification(ctx context.Context, id VerificationID) (Verificatio
 	defer cancel()
 	var wg sync.WaitGroup
 	for i, s := range servers {
-		wg.Go(func() { found[i] = n.askVerification(ctx, s, id) })
+		wg.Go(func() { found[i] = n.fetchVerification(ctx, s, id) })
 	}
 	wg.Wait()
 	v := Verification{ID: id, Members: found}
@@ -279,25 +279,25 @@ func (n *Node) Verification(ctx context.Context, id VerificationID) (Verificatio
 		return v, ErrUnknownVerification
 	}
 	slices.SortFunc(v.Members, func(a, b MemberVerification) int { return strings.Compare(a.ID, b.ID) })
-	v.judge()
+	v.computeVerdict()
 	return v, nil
 }
 
-func (n *Node) askVerification(ctx context.Context, s raft.Server, id VerificationID) MemberVerification {
-	if s.ID == n.server {
+func (n *Node) fetchVerification(ctx context.Context, s raft.Server, id VerificationID) MemberVerification {
+	if s.ID == n.localID {
 		return n.HandleVerification(id)
 	}
 	member, uuid := splitServerID(s.ID)
-	m, err := MemberVerification{}, errors.New("raftfsm: no way to reach members")
+	m, err := MemberVerification{}, errors.New("raftfsm: cannot reach members: Options.Peers is not set")
 	if n.o.Peers != nil {
 		m, err = n.o.Peers.Verification(ctx, string(s.Address), id)
 	}
 	switch {
 	case err != nil:
 	case m.ID != member:
-		err = fmt.Errorf("member %q answered", m.ID)
+		err = fmt.Errorf("a different member, %q, responded at its address", m.ID)
 	case m.UUID != "" && m.UUID != uuid:
-		err = errors.New("it runs on another data directory than the one that has its vote")
+		err = errors.New("the member runs on another data directory than the one it joined with")
 	}
 	if err != nil {
 		return MemberVerification{ID: member, Address: string(s.Address), Phase: PhaseSilent, Error: err.Error()}
@@ -306,8 +306,8 @@ func (n *Node) askVerification(ctx context.Context, s raft.Server, id Verificati
 	return m
 }
 
-// judge compares what the members found.
-func (v *Verification) judge() {
+// computeVerdict compares the members' results and sets Verdict and each member's Differs.
+func (v *Verification) computeVerdict() {
 	hashes := make(map[string]int)
 	most := 0
 	for i := range v.Members {
@@ -315,7 +315,7 @@ func (v *Verification) judge() {
 		if m.Phase == PhaseWaiting && m.Index >= v.Index {
 			m.Phase = PhaseSkipped
 		}
-		if m.Phase == PhaseDone && m.Index != v.Index { // not the same entry
+		if m.Phase == PhaseDone && m.Index != v.Index { // the result is for a different entry
 			m.Phase = PhaseSkipped
 		}
 		if m.Hash != "" && m.Phase != PhaseSkipped {
@@ -323,7 +323,7 @@ func (v *Verification) judge() {
 			most = max(most, hashes[m.Hash])
 		}
 	}
-	leaders := 0 // hashes that as many members have as any other
+	leaders := 0 // number of hashes tied for most common
 	for _, count := range hashes {
 		if count == most {
 			leaders++
@@ -340,7 +340,7 @@ func (v *Verification) judge() {
 		m := &v.Members[i]
 		m.Differs = m.Hash != "" && m.Phase != PhaseSkipped && len(hashes) > 1 && (leaders > 1 || hashes[m.Hash] < most)
 		switch {
-		case m.Phase.running():
+		case m.Phase.isRunning():
 			worst(VerdictRunning)
 		case m.Differs:
 			worst(VerdictDiffer)

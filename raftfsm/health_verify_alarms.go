@@ -18,7 +18,7 @@ const (
 // longer lists it. A member that is merely unreachable keeps its faults.
 type verifyFaults struct {
 	mu       sync.Mutex
-	byMember map[string]memberFaults // by member ID
+	byMember map[string]memberFaults // keyed by member ID
 	final    VerificationID          // the verification whose result can no longer change
 }
 
@@ -97,9 +97,9 @@ func (f *verifyFaults) alarms() []string {
 	return slices.Sorted(maps.Keys(raised))
 }
 
-// raised returns the verification alarms that this member reports. The leader reports
-// the faults of all members, a follower only its own damage.
-func (t *verifications) raised(leads bool) []string {
+// activeAlarms returns the verification alarms that this member reports. The leader reports the
+// faults of all members, a follower only its own corrupt records.
+func (t *verifications) activeAlarms(leads bool) []string {
 	if leads {
 		return t.faults.alarms()
 	}

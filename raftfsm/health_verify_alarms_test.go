@@ -94,7 +94,7 @@ func TestVerifyFaults_DifferenceClearedOnlyByComparison(t *testing.T) {
 		t.Helper()
 		a.ID, b.ID, c.ID = "a", "b", "c"
 		v := Verification{Members: []MemberVerification{a, b, c}}
-		v.judge()
+		v.computeVerdict()
 		if faults.record(&v); !slices.Equal(faults.alarms(), want) {
 			t.Errorf("after %+v: alarms %v, want %v", v.Members, faults.alarms(), want)
 		}

@@ -259,7 +259,7 @@ func TestVerification_Judge(t *testing.T) {
 	f := func(want Verdict, differ string, members ...MemberVerification) {
 		t.Helper()
 		v := Verification{Index: 7, Members: members}
-		v.judge()
+		v.computeVerdict()
 		got := ""
 		for i, m := range v.Members {
 			if m.Differs {

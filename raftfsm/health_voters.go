@@ -9,35 +9,35 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
-// behindAfter is how long ago an entry was committed that every voter should have
-// applied by now. Under load a healthy member is thousands of entries behind what the
-// leader commits while it answers, and has them applied milliseconds later: so age
-// counts, not number. Less would take a member that was just started again for one
-// that cannot follow, more hides one for longer.
+// behindAfter is how long a voter may take to apply a committed entry before the alarm "behind" is
+// raised. Lag is measured in time, because under load a healthy member trails by thousands of
+// entries for a few milliseconds. A smaller value flags a member that has just restarted; a larger
+// value hides a slow member for longer.
 const behindAfter = 30 * time.Second
 
-// commitMark is how far the log was committed at some time.
-type commitMark struct {
+// commitSample is the commit index at a point in time.
+type commitSample struct {
 	index uint64
 	at    time.Time
 }
 
-// committed notes how far the log is committed now.
-func (t *memberTable) committed(index uint64) {
+// recordCommitIndex adds a sample of the current commit index, and drops samples that are no longer
+// needed.
+func (t *memberTable) recordCommitIndex(index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
 	if k := len(t.commits); k > 0 && now.Sub(t.commits[k-1].at) < heartbeatEvery/2 {
-		return // a member catches up, and is asked often
+		return // health checks are more frequent while a member catches up
 	}
-	t.commits = append(t.commits, commitMark{index, now})
+	t.commits = append(t.commits, commitSample{index, now})
 	for len(t.commits) > 1 && now.Sub(t.commits[1].at) >= behindAfter {
 		t.commits = t.commits[1:]
 	}
 }
 
-// due is the index that was committed behindAfter ago; 0 while that is not known.
-func (t *memberTable) due() uint64 {
+// expectedIndex returns the commit index as of behindAfter ago, or 0 if it is unknown.
+func (t *memberTable) expectedIndex() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.commits) == 0 || time.Since(t.commits[0].at) < behindAfter {
@@ -46,54 +46,54 @@ func (t *memberTable) due() uint64 {
 	return t.commits[0].index
 }
 
-// checkVoters returns an alarm for each voter that is of no use to a quorum or too far
-// away, what members say is wrong with themselves, and how many more may fail while the cluster goes on. That is -1 where this
-// member does not know: on others than the leader, and there until every voter has
-// answered or counts as unreachable.
+// checkVoters returns alarms for unhealthy or distant voters, along with the alarms that members
+// report about themselves. tolerated is the number of further voter failures that the quorum
+// survives. It is -1 on followers, and on the leader until every voter has responded or is
+// considered unreachable.
 func (n *Node) checkVoters(s *Status) (alarms []Alarm, tolerated int) {
-	hears := s.State == "leader" || s.LeaderID == "" // else it asks nobody
+	polls := s.State == "leader" || s.LeaderID == "" // a follower with a leader does not poll its peers
 	voters, healthy, known := 0, 0, s.State == "leader"
-	due := n.members.due()
+	due := n.members.expectedIndex()
 	for _, server := range n.servers() {
-		h, answers := n.members.get(server.ID)
-		if server.ID == n.server {
-			h.DiskStalled, h.AppliedIndex, answers = n.logs.stalled(), s.AppliedIndex, true
-		} else if !hears {
+		h, responding := n.members.get(server.ID)
+		if server.ID == n.localID {
+			h.DiskStalled, h.AppliedIndex, responding = n.logs.isStalled(), s.AppliedIndex, true
+		} else if !polls {
 			continue
 		}
-		if answers {
+		if responding {
 			alarms = append(alarms, h.Alarms...)
 		}
 		id, _ := splitServerID(server.ID)
-		useful := answers && !n.differences.has(server.ID)
+		useful := responding && !n.diverged.has(server.ID)
 		raise := func(name, why string) {
 			useful = false
 			alarms = append(alarms, Alarm{name, fmt.Sprintf("%s at %s %s", id, server.Address, why)})
 		}
 		voter := server.Suffrage == raft.Voter
 		switch {
-		case answers && n.needsUpgrade(server.ID):
+		case responding && n.needsUpgrade(server.ID):
 			raise(alarmNeedsUpgrade, fmt.Sprintf("needs a snapshot, which its version %q cannot read: upgrade this member first; until then it stores no new values", h.Version))
-		case answers && h.DiskStalled:
+		case responding && h.DiskStalled:
 			raise("disk_stalled", "waits for its disk: an append to its log hangs")
-		case answers && n.members.shortOf(server.ID) != "":
-			raise("disk_full", n.members.shortOf(server.ID)+": "+makeRoom)
+		case responding && n.members.lowDiskText(server.ID) != "":
+			raise("disk_full", n.members.lowDiskText(server.ID)+": "+lowDiskAdvice)
 		case !voter:
-		case h.stranger && h.missed <= missedMost:
-			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one that has its vote: start it on that one, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))
-		case h.unreachable(), s.LeaderID == "" && !answers && h.missed > 0:
-			raise("unreachable", fmt.Sprintf("does not answer: start it, or look at the network; if it is lost for good, run \"dmt remove %s\"", shell.Quote(id)))
-		case answers && h.AppliedIndex < due:
-			raise("behind", fmt.Sprintf("has not applied %d log entries that were committed %v ago: it catches up, or its disk or its network is too slow", due-h.AppliedIndex, behindAfter))
+		case h.wrongDirectory && h.missed <= maxMissedChecks:
+			raise("wrong_directory", fmt.Sprintf("runs on another data directory than the one it joined with: start it on the original directory, or if that is lost, run \"dmt remove %s\", and it joins again", shell.Quote(id)))
+		case h.isUnreachable(), s.LeaderID == "" && !responding && h.missed > 0:
+			raise("unreachable", fmt.Sprintf("does not answer: start it, or check the network; if it is lost for good, run \"dmt remove %s\"", shell.Quote(id)))
+		case responding && h.AppliedIndex < due:
+			raise("behind", fmt.Sprintf("has not applied %d log entries that were committed %v ago: it is catching up, or its disk or network is too slow", due-h.AppliedIndex, behindAfter))
 		}
-		if most := n.o.roundTrip(); voter && answers && h.trip > most {
-			need := min((h.trip*6/5).Truncate(50*time.Millisecond)+50*time.Millisecond, MaxRoundTrip)
-			alarms = append(alarms, Alarm{"round_trip", fmt.Sprintf("%s at %s answers after %v, and leaders may not last beyond %v: start all members with --max-round-trip %v",
-				id, server.Address, h.trip.Round(time.Millisecond), most, need)})
+		if most := n.o.maxRoundTrip(); voter && responding && h.roundTrip > most {
+			need := min((h.roundTrip*6/5).Truncate(50*time.Millisecond)+50*time.Millisecond, MaxRoundTrip)
+			alarms = append(alarms, Alarm{"round_trip", fmt.Sprintf("%s at %s answers after %v, and leadership is unstable above %v: start all members with --max-round-trip %v",
+				id, server.Address, h.roundTrip.Round(time.Millisecond), most, need)})
 		}
 		if voter {
 			voters++
-			known = known && (answers || h.stranger || h.unreachable())
+			known = known && (responding || h.wrongDirectory || h.isUnreachable())
 		}
 		if voter && useful {
 			healthy++

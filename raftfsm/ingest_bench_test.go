@@ -40,7 +40,7 @@ func BenchmarkIngest(b *testing.B) {
 					continue
 				}
 				b.Run(fmt.Sprintf("members=%d/sketches=%d/callers=%d", members, size, callers), func(b *testing.B) {
-					benchIngest(b, members, size, callers, shareBytes)
+					benchIngest(b, members, size, callers, maxSharedEntryBytes)
 				})
 			}
 		}
@@ -84,7 +84,7 @@ func BenchmarkFailover(b *testing.B) {
 func benchIngest(b *testing.B, members, size, callers, share int) {
 	c := startTCPCluster(b, members, func(o *Options) { o.Storage.FlushEvery = 0 })
 	n := c.leader().running()
-	n.prop.shareBytes = share
+	n.proposer.maxSharedBytes = share
 	data := benchSketch(b)
 	before := n.raft.LastIndex()
 	var left atomic.Int64

@@ -16,75 +16,76 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// stopProcess reports the first fatal error.
+// stopProcess logs the first fatal error and passes it to Options.OnFatal.
 func (n *Node) stopProcess(err error) {
 	if n.killed.Load() {
-		return // by ourselves: the state was closed under the state machine
+		return // Kill caused the error by closing the state file
 	}
-	err = n.withCure(err)
-	n.fatal.Do(func() {
+	err = n.withRemedy(err)
+	n.fatalOnce.Do(func() {
 		n.o.Logger.Error("member stops", "member", n.ident.ID, "error", err)
 		n.o.OnFatal(err)
 	})
 }
 
-// withCure adds to an error about the directory what to do.
-func (n *Node) withCure(err error) error {
+// withRemedy appends the operator's next step to an error about a full disk or a corrupt data
+// directory.
+func (n *Node) withRemedy(err error) error {
 	switch {
 	case errors.Is(err, syscall.ENOSPC):
-		return fmt.Errorf("%w; nothing that was acknowledged is lost: make room for %s, then start this member again", err, n.o.Dir)
+		return fmt.Errorf("%w; no acknowledged write is lost: free disk space for %s, then start this member again", err, n.o.Dir)
 	case errors.Is(err, raftlog.ErrDamagedJournal), errors.Is(err, ErrIncomplete), errors.As(err, new(*storage.DamagedError)), errors.Is(err, fileops.ErrPages):
-		return fmt.Errorf("%w; this member cannot go on with it: \"dmt remove %s\", delete its directory, and start it again with --join, "+
-			"to get everything from the others; without others, \"dmt restore %s --dir NEW\" begins a cluster with what its state file holds",
+		return fmt.Errorf("%w; this member cannot continue: run \"dmt remove %s\", delete its directory, and start it again with --join, "+
+			"to copy the data from the other members; if there are none, \"dmt restore %s --dir NEW\" starts a new cluster from its state file",
 			err, shell.Quote(cmp.Or(n.ident.ID, n.o.ID, "ID")), shell.Quote(filepath.Join(n.dir, "state.db")))
 	}
 	return err
 }
 
-// Shutdown refuses new work, hands leadership to another voter, settles what is
-// under way, flushes and closes. It may be called twice. It goes on closing when
-// ctx ends, without waiting for a transfer any longer: no other member can hold it
-// up from there on, only the own disk can.
+// Shutdown rejects new work, transfers leadership to another voter, waits for writes in flight,
+// flushes and closes the files. It is idempotent. When ctx ends, it abandons the transfer and
+// continues closing; from then on only the local disk can delay it.
 func (n *Node) Shutdown(ctx context.Context) error {
-	n.stopped.Do(func() {
+	n.stopOnce.Do(func() {
 		n.closing.Store(true)
 		if n.raft.State() == raft.Leader && n.otherVoters() > 0 {
 			if err := n.Transfer(ctx, ""); err != nil {
-				n.log.Warn("leadership was not handed over", "error", err)
+				n.log.Warn("leadership transfer failed", "error", err)
 			}
 		}
 		// Pending writes never finish while followers answer heartbeats but no appends.
 		// Without its transport the leader steps down, which fails them.
-		defer context.AfterFunc(ctx, func() { _ = closeTransport(n.trans) })() // stop closes it again
+		// stop closes it again and reports the error
+		defer context.AfterFunc(ctx, func() { _ = closeTransport(n.trans) })()
 		n.stopErr = n.stop(false)
 	})
 	return n.stopErr
 }
 
-// Kill stops as kill -9 would, for tests within one process: no transfer, no
-// flush, writes under way end in ErrIndeterminate.
+// Kill simulates kill -9 for in-process tests. It neither transfers leadership nor flushes, and
+// writes in flight fail with ErrIndeterminate.
 func (n *Node) Kill() {
-	n.stopped.Do(func() {
+	n.stopOnce.Do(func() {
 		n.closing.Store(true)
 		n.stopErr = n.stop(true)
 	})
 }
 
-// stop ends everything that Open started. Futures of Raft are answered only
-// while Raft runs, so whoever waits for one is waited for first. That takes as
-// long as Raft takes to notice that it has no quorum, 300 ms at the default scale.
+// stop ends all goroutines and closes all files. Raft resolves futures only while it is running, so
+// goroutines that wait on a future must end first. That can take as long as Raft needs to notice
+// the loss of its quorum, 300 ms by default.
 func (n *Node) stop(kill bool) error {
 	var err error
 	if kill {
-		// The state first: what is applied from here on is lost to the file, as
-		// it is in a crash. A flush that ran beside the shutdown would save it.
+		// Kill the state first, so that no concurrent flush persists entries that a real crash
+		// would lose.
 		n.killed.Store(true)
 		err = errors.Join(n.db.Kill(), closeTransport(n.trans))
 	}
 	n.cancel()
 	n.changed.fire()
 	n.loops.Wait()
-	err = errors.Join(err, closeTransport(n.trans)) // ends the calls that Raft waits for, see silentTransport
+	err = errors.Join(err, closeTransport(n.trans)) // fails the RPCs that Raft is blocked on
 	n.calls.close()
 	err = errors.Join(err, n.raft.Shutdown().Error())
 	n.inbox.close()

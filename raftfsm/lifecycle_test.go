@@ -61,7 +61,7 @@ func TestShutdown_DoesNotWaitForStalledFollowers(t *testing.T) {
 		var disk stuckDisk
 		c := startCluster(t, 2, func(o *Options) {
 			id := o.ID
-			o.writing = func() { disk.writing(id) }
+			o.beforeAppend = func() { disk.writing(id) }
 		})
 		leader := c.leader()
 		defer disk.stick(c.followers()[0].id)()

@@ -17,36 +17,36 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 )
 
-// logStore is Raft's log and its vote, in group-0/raft.db. It adds three things
-// to raftlog.Store: it knows how many bytes each entry has, it ends the process
-// when a write fails, and it answers for the last entry of an installed snapshot.
+// logStore is Raft's log and stable store, in group-0/raft.db. It wraps raftlog.Store to track the
+// size of each entry, stop the process after a failed write, and synthesise the last entry of an
+// installed snapshot.
 type logStore struct {
 	*raftlog.Store
-	fatal func(error)
-	grown chan struct{} // one token when entries were appended
+	fatal    func(error)
+	appended chan struct{} // signalled after entries were appended
 
-	writing func() // of Options
+	beforeAppend func() // test hook; see Options.beforeAppend
 
-	raftRuns atomic.Bool // its goroutines may end, see halt
+	raftRunning atomic.Bool // set once Raft is running, so that failAndExit may end the calling goroutine
 
-	member *Node       // whose log it is; nil in tests of the log alone
-	mayEnd atomic.Bool // member.json says that the log may end before the state
+	member          *Node       // owner of the log; nil in tests of the log alone
+	shortLogAllowed atomic.Bool // member.json allows the log to end before the state's index
 
-	keepFrom atomic.Uint64 // first index that truncation must keep; 0 for none
+	keepFrom atomic.Uint64 // first index that truncation must keep; 0 for no limit
 
-	opened    time.Time
-	appending atomic.Int64 // when the append under way began, since opened; 0 for none
-	pace      pace
+	opened      time.Time
+	appendStart atomic.Int64 // start of the current append in nanoseconds since opened; 0 if idle
+	latency     appendLatency
 
-	swaps atomic.Uint64 // of the state for a snapshot, begun and ended; odd while one is under way
+	installSeq atomic.Uint64 // incremented before and after a snapshot replaces the state, so odd during an install
 
 	deleteMu sync.Mutex // serialises deleteRange; taken before mu
 
-	mu    sync.Mutex // guards the four below
+	mu    sync.Mutex // guards the fields below
 	first uint64     // index of sizes[0]
-	sizes []int64    // bytes per entry; the log has no gaps within
-	bytes int64      // their sum
-	base  raft.Log   // index and term up to which the state file reaches
+	sizes []int64    // size of each entry in bytes, by consecutive index
+	bytes int64      // sum of sizes
+	base  raft.Log   // index and term of the last installed snapshot, or of the state file at startup
 }
 
 func openLog(dir string, fatal func(error)) (*logStore, error) {
@@ -55,16 +55,16 @@ func openLog(dir string, fatal func(error)) (*logStore, error) {
 	if err != nil {
 		return nil, fmt.Errorf("raftfsm: open log %s: %w", path, err)
 	}
-	l := &logStore{Store: store, fatal: fatal, grown: make(chan struct{}, 1), opened: time.Now()}
-	if err := l.measure(); err != nil {
+	l := &logStore{Store: store, fatal: fatal, appended: make(chan struct{}, 1), opened: time.Now()}
+	if err := l.loadSizes(); err != nil {
 		return nil, errors.Join(fmt.Errorf("raftfsm: read log %s: %w", path, err), store.Close())
 	}
 	return l, nil
 }
 
-// measure adds up the entries that are in the file. It reads them all, so the limit
-// on a held log also bounds the time of a start.
-func (l *logStore) measure() error {
+// loadSizes reads every entry in the file to record its size. The size limit on a held log
+// therefore also bounds the startup time.
+func (l *logStore) loadSizes() error {
 	first, last, err := logBounds(l)
 	if err != nil || last == 0 {
 		return err
@@ -73,19 +73,20 @@ func (l *logStore) measure() error {
 		var entry raft.Log
 		err := l.Store.GetLog(i, &entry)
 		if errors.Is(err, raft.ErrLogNotFound) {
-			continue // a gap: an install went past the end of the log
+			continue // a snapshot install left a gap in the log
 		}
 		if err != nil {
 			return fmt.Errorf("entry %d: %w", i, err)
 		}
-		l.added(&entry)
+		l.trackAppend(&entry)
 	}
 	return nil
 }
 
-// added and removed keep the sizes. The caller holds mu, or nobody else runs yet.
-func (l *logStore) added(entry *raft.Log) {
-	size := int64(len(entry.Data) + 64) // index, term, type and framing
+// trackAppend records the size of an appended entry. The caller holds mu or has exclusive access,
+// as for trackDelete.
+func (l *logStore) trackAppend(entry *raft.Log) {
+	size := int64(len(entry.Data) + 64) // 64 bytes for index, term, type and framing
 	next := l.first + uint64(len(l.sizes))
 	switch {
 	case len(l.sizes) == 0:
@@ -95,13 +96,13 @@ func (l *logStore) added(entry *raft.Log) {
 			l.sizes = append(l.sizes, 0)
 		}
 	case entry.Index < next: // the suffix was overwritten
-		l.removed(entry.Index, next-1)
+		l.trackDelete(entry.Index, next-1)
 	}
 	l.sizes = append(l.sizes, size)
 	l.bytes += size
 }
 
-func (l *logStore) removed(lo, hi uint64) {
+func (l *logStore) trackDelete(lo, hi uint64) {
 	end := l.first + uint64(len(l.sizes)) // exclusive
 	lo, hi = max(lo, l.first), min(hi+1, end)
 	if lo >= hi {
@@ -115,47 +116,47 @@ func (l *logStore) removed(lo, hi uint64) {
 		l.first = hi
 		return
 	}
-	// Raft cuts a prefix or a suffix, never the middle.
+	// Raft deletes a prefix or a suffix, never the middle.
 	l.sizes = l.sizes[:lo-l.first]
 }
 
-// StoreLogs appends entries and returns once they are on disk. A log that
-// failed once may hold the entry or not, and may have lost what the kernel
-// dropped with the failed write: only a restart reads what is really there.
+// StoreLogs appends entries and returns once they are durable. A failure stops the process: the
+// entries may or may not be stored, and the kernel may have dropped dirty pages, so only a restart
+// shows the true content of the file.
 func (l *logStore) StoreLogs(entries []*raft.Log) error {
-	defer l.began()()
-	if l.writing != nil {
-		l.writing()
+	defer l.beginAppend()()
+	if l.beforeAppend != nil {
+		l.beforeAppend()
 	}
 	if err := l.Store.StoreLogs(entries); err != nil {
-		return l.failed("append to log", err)
+		return l.fail("append to log", err)
 	}
-	if l.member != nil && l.mayEnd.Load() {
-		if err := l.member.logGoesOn(); err != nil {
-			return l.failed("append to log", err)
+	if l.member != nil && l.shortLogAllowed.Load() {
+		if err := l.member.requireFullLog(); err != nil {
+			return l.fail("append to log", err)
 		}
-		l.mayEnd.Store(false)
+		l.shortLogAllowed.Store(false)
 	}
 	l.mu.Lock()
 	for _, entry := range entries {
-		l.added(entry)
+		l.trackAppend(entry)
 	}
 	l.mu.Unlock()
 	if l.member != nil {
 		l.member.inbox.retryNotice()
 	}
 	select {
-	case l.grown <- struct{}{}:
-	default: // one token is enough
+	case l.appended <- struct{}{}:
+	default: // a signal is already pending
 	}
 	return nil
 }
 
-// StoreLog is StoreLogs of one.
+// StoreLog is StoreLogs for one entry.
 func (l *logStore) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
 
-// DeleteRange removes the entries lo to hi: a prefix that the state holds, or a suffix
-// for which the leader has other entries.
+// DeleteRange removes the entries lo to hi: either a prefix that is already in the state file, or a
+// suffix that conflicts with the leader's log.
 func (l *logStore) DeleteRange(lo, hi uint64) error {
 	if !l.isTruncation(lo, hi) {
 		return l.deleteRange(lo, hi)
@@ -173,13 +174,13 @@ func (l *logStore) DeleteRange(lo, hi uint64) error {
 	return nil
 }
 
-// isTruncation reports whether lo to hi is a prefix that the state file holds.
+// isTruncation reports whether lo to hi is a prefix of the log that is already in the state file.
 func (l *logStore) isTruncation(lo, hi uint64) bool {
 	if l.member == nil {
 		return false
 	}
 	state, _ := l.member.db.FlushedState()
-	return lo <= l.firstMeasured() && hi <= state.Index
+	return lo <= l.cachedFirstIndex() && hi <= state.Index
 }
 
 // A long prefix is deleted in steps of this size, because appends wait for each one. An
@@ -202,8 +203,9 @@ func (l *logStore) stepEnd(lo uint64) uint64 {
 	return math.MaxUint64
 }
 
-// deleteRange checks and deletes one range. Truncation and the install of a snapshot call it
-// concurrently, and mayCut would take a log that the other has just emptied for divergence.
+// deleteRange validates and deletes one range under deleteMu. Truncation and snapshot installs call
+// it concurrently; without the lock, checkDeleteRange would mistake a log that was just emptied for
+// divergence.
 func (l *logStore) deleteRange(lo, hi uint64) error {
 	l.deleteMu.Lock()
 	defer l.deleteMu.Unlock()
@@ -211,23 +213,23 @@ func (l *logStore) deleteRange(lo, hi uint64) error {
 		return nil
 	}
 	if l.member != nil {
-		if err := l.member.mayCut(lo, hi); err != nil {
+		if err := l.member.checkDeleteRange(lo, hi); err != nil {
 			return err
 		}
 	}
 	if err := l.Store.DeleteRange(lo, hi); err != nil {
-		return l.failed("cut log", err)
+		return l.fail("truncate log", err)
 	}
 	l.mu.Lock()
-	l.removed(lo, hi)
+	l.trackDelete(lo, hi)
 	l.mu.Unlock()
 	return nil
 }
 
-// Set stores the vote.
+// Set implements raft.StableStore. Raft uses it to store the vote.
 func (l *logStore) Set(key, value []byte) error {
 	if err := l.Store.Set(key, value); err != nil {
-		return l.halt("store "+string(key), err)
+		return l.failAndExit("store "+string(key), err)
 	}
 	return nil
 }
@@ -245,10 +247,10 @@ func (l *logStore) SetUint64(key []byte, value uint64) error {
 	case err == nil:
 		return nil
 	case value == bootstrapTerm:
-		// Raft returns this error through a future, which halt would leave unanswered.
-		return l.failed("store "+string(key), err)
+		// Raft returns this error through a future, which failAndExit would leave unresolved.
+		return l.fail("store "+string(key), err)
 	default:
-		return l.halt("store "+string(key), err)
+		return l.failAndExit("store "+string(key), err)
 	}
 }
 
@@ -261,36 +263,35 @@ func storedUint64(log raftlog.Reader, key []byte) (uint64, error) {
 	return value, err
 }
 
-// halt is failed for errors at which Raft would panic and print a stack trace instead of
-// the reason. It ends the calling goroutine, and the process then stops by itself.
-func (l *logStore) halt(doing string, err error) error {
-	err = l.failed(doing, err)
-	if l.raftRuns.Load() {
+// failAndExit is like fail, but also ends the calling goroutine. It is for errors on which Raft
+// would panic and print a stack trace instead of the cause. Options.OnFatal then stops the process.
+func (l *logStore) failAndExit(op string, err error) error {
+	err = l.fail(op, err)
+	if l.raftRunning.Load() {
 		runtime.Goexit()
 	}
 	return err
 }
 
-func (l *logStore) failed(doing string, err error) error {
-	err = fmt.Errorf("raftfsm: %s: %w", doing, err)
-	if !errors.Is(err, bolterrors.ErrDatabaseNotOpen) { // closed by us
+func (l *logStore) fail(op string, err error) error {
+	err = fmt.Errorf("raftfsm: %s: %w", op, err)
+	if !errors.Is(err, bolterrors.ErrDatabaseNotOpen) { // expected after the store was closed
 		l.fatal(err)
 	}
 	return err
 }
 
-// GetLog reads an entry. The entry at which the state file ends may be gone
-// from the log, or be one that was never committed (an installed snapshot
-// replaced it): its index and term are known, which is all that Raft compares.
-// Without this a member with uncommitted entries of an old leader would have
-// the same snapshot installed again and again (hashicorp/raft#697).
+// GetLog reads an entry. If the last entry of an installed snapshot is missing from the log, it
+// returns a no-op with that index and term, which is all that Raft compares. Otherwise a member
+// with uncommitted entries of an old leader would be sent the same snapshot for ever
+// (hashicorp/raft#697).
 func (l *logStore) GetLog(index uint64, entry *raft.Log) error {
 	err := l.Store.GetLog(index, entry)
 	if err == nil {
 		return nil
 	}
 	if !errors.Is(err, raft.ErrLogNotFound) {
-		return l.halt(fmt.Sprintf("read entry %d", index), err)
+		return l.failAndExit(fmt.Sprintf("read entry %d", index), err)
 	}
 	l.mu.Lock()
 	base := l.base
@@ -302,9 +303,9 @@ func (l *logStore) GetLog(index uint64, entry *raft.Log) error {
 	return nil
 }
 
-// installed tells the log that the state now reaches index, and drops entries
-// up to there if they are not the ones that were committed.
-func (l *logStore) installed(index, term uint64) error {
+// alignToSnapshot records that the state now ends at the given index and term. Unless the log has
+// that same entry, its entries up to index may be uncommitted, and are deleted.
+func (l *logStore) alignToSnapshot(index, term uint64) error {
 	var entry raft.Log
 	err := l.Store.GetLog(index, &entry)
 	if err != nil && !errors.Is(err, raft.ErrLogNotFound) {
@@ -329,34 +330,34 @@ func (l *logStore) setBase(index, term uint64) {
 	l.mu.Unlock()
 }
 
-// size returns the entries and bytes that the log holds.
+// size returns the number of entries and bytes in the log.
 func (l *logStore) size() (entries uint64, bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return uint64(len(l.sizes)), l.bytes
 }
 
-// firstMeasured returns the first index of the log without reading the file.
-func (l *logStore) firstMeasured() uint64 {
+// cachedFirstIndex returns the first index of the log without reading the file.
+func (l *logStore) cachedFirstIndex() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.first
 }
 
-// sizeFrom is size for the entries from index on.
+// sizeFrom returns the number of entries and bytes from index to the end of the log.
 func (l *logStore) sizeFrom(index uint64) (entries uint64, bytes int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	sizes := l.sizesFrom(index)
 	bytes = l.bytes
-	for _, size := range l.sizes[:len(l.sizes)-len(sizes)] { // few, while the log is held
+	for _, size := range l.sizes[:len(l.sizes)-len(sizes)] { // few entries precede index while the log is held
 		bytes -= size
 	}
 	return uint64(len(sizes)), bytes
 }
 
-// backlogStart returns the index that must be applied for at most limit bytes to remain up
-// to commit, or 0 if no more than that remains after applied.
+// backlogStart returns the index that must be applied so that at most limit bytes of committed
+// entries remain unapplied. It returns 0 if the backlog is already within the limit.
 func (l *logStore) backlogStart(applied, commit uint64, limit int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -375,8 +376,8 @@ func (l *logStore) sizesFrom(index uint64) []int64 {
 	return l.sizes[min(max(index, l.first)-l.first, uint64(len(l.sizes))):]
 }
 
-// trailing returns how many of the last entries, at most n, fit in limit bytes.
-func (l *logStore) trailing(n uint64, limit int64) uint64 {
+// trailingEntries returns how many of the last entries, at most n, fit in limit bytes.
+func (l *logStore) trailingEntries(n uint64, limit int64) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var count uint64

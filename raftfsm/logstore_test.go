@@ -53,10 +53,10 @@ func TestLogStore_KnowsItsSize(t *testing.T) {
 	}
 	appendLogs(t, l, 2, 6, 7)
 	f(5)
-	if got := l.trailing(100, 164*3+10); got != 3 {
+	if got := l.trailingEntries(100, 164*3+10); got != 3 {
 		t.Errorf("trailing by bytes = %d, want 3", got)
 	}
-	if got := l.trailing(2, 1<<30); got != 2 {
+	if got := l.trailingEntries(2, 1<<30); got != 2 {
 		t.Errorf("trailing by entries = %d, want 2", got)
 	}
 	if err := l.Close(); err != nil {
@@ -79,7 +79,7 @@ func TestLogStore_AfterAnInstall(t *testing.T) {
 				appendLogs(t, l, terms[i], i)
 			}
 		}
-		if err := l.installed(index, term); err != nil {
+		if err := l.alignToSnapshot(index, term); err != nil {
 			t.Fatalf("%s: %v", what, err)
 		}
 		var left []uint64
@@ -126,7 +126,7 @@ func openWithFiles(t *testing.T, fatal func(error)) (*logStore, map[string]*os.F
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &logStore{Store: store, fatal: fatal, grown: make(chan struct{}, 1), opened: time.Now()}, files
+	return &logStore{Store: store, fatal: fatal, appended: make(chan struct{}, 1), opened: time.Now()}, files
 }
 
 func TestLogStore_SizeFollowsRandomAppendsAndTruncations(t *testing.T) {
@@ -225,7 +225,7 @@ func TestLogStore_AFailedCheckpointIsFatal(t *testing.T) {
 func startRaftOnFailingLog(t *testing.T, term uint64, fatal func(error)) *raft.Raft {
 	t.Helper()
 	l, files := openWithFiles(t, fatal)
-	if err := errors.Join(l.SetUint64(currentTerm, term), files[raftlog.FileName].Close()); err != nil {
+	if err := errors.Join(l.SetUint64(currentTermKey, term), files[raftlog.FileName].Close()); err != nil {
 		t.Fatal(err)
 	}
 	config := raft.DefaultConfig()
@@ -235,7 +235,7 @@ func startRaftOnFailingLog(t *testing.T, term uint64, fatal func(error)) *raft.R
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.raftRuns.Store(true)
+	l.raftRunning.Store(true)
 	t.Cleanup(func() {
 		if err := r.Shutdown().Error(); err != nil {
 			t.Error(err)
@@ -290,7 +290,7 @@ func TestLogStore_TruncationOfAnEmptiedLog(t *testing.T) {
 		if err := n.logs.deleteRange(first, last-1); err != nil {
 			t.Errorf("deleteRange(%d, %d) of an empty log = %v, want nil", first, last-1, err)
 		}
-		if got := n.differences.all(n.servers()); len(got) > 0 {
+		if got := n.diverged.texts(n.servers()); len(got) > 0 {
 			t.Errorf("divergence reports = %q, want none", got)
 		}
 		follower.kill() // Raft does not know that its log is gone

@@ -11,20 +11,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Raft's configuration stores the address of each member, and changing it takes a
-// quorum. While there is a leader, a member with a new address asks it for the change
-// (HandleJoin). If a majority has moved there is no leader, so:
+// Raft's configuration stores the address of each member, and changing it takes a quorum. While
+// there is a leader, a member with a new address requests the change by joining again (HandleJoin).
+// If a majority has moved there is no leader, so:
 //
-//  1. Members without a leader greet all addresses that they know of.
-//  2. If a peer consistently answers at a new address, and nowhere else, that address
+//  1. Members without a leader send a Hello to every known address.
+//  2. If a peer consistently responds at a new address, and nowhere else, that address
 //     overrides the stored one, in memory.
 //  3. Raft elects a leader, which commits its overrides. Followers drop theirs.
 //
-// An override only changes where a member dials. Every connection still passes the
-// handshake, which checks cluster, member, epoch and log.
+// An override only changes where a member dials. Every connection still passes the handshake, which
+// checks cluster, member, epoch and log.
 
 const (
-	// discoverEvery is the pause between two rounds of greetings.
+	// discoverEvery is the interval between rounds of address discovery.
 	discoverEvery = 500 * time.Millisecond
 
 	// discoverRounds is the number of consecutive rounds that confirm a new address. With
@@ -32,11 +32,11 @@ const (
 	discoverRounds = 4
 )
 
-// addressBook holds the addresses of peers that are not in the configuration.
+// addressBook holds peer addresses that are not yet in the Raft configuration.
 type addressBook struct {
 	mu        sync.Mutex                           // guards the maps
-	claimed   map[raft.ServerID]string             // from greetings; unconfirmed
-	overrides map[raft.ServerID]raft.ServerAddress // confirmed
+	claimed   map[raft.ServerID]string             // unconfirmed addresses from Hello messages
+	overrides map[raft.ServerID]raft.ServerAddress // confirmed addresses, used instead of the configured ones
 }
 
 func (b *addressBook) claim(id raft.ServerID, address string) {
@@ -87,7 +87,7 @@ func (b *addressBook) reset() {
 
 // currentAddress returns the best known address of a server of the stored configuration.
 func (n *Node) currentAddress(s raft.Server) raft.ServerAddress {
-	if s.ID == n.server {
+	if s.ID == n.localID {
 		return raft.ServerAddress(n.o.Address)
 	}
 	return n.addresses.resolve(s.ID, s.Address)
@@ -102,8 +102,8 @@ func (n *Node) knownAddresses() []string {
 	return list
 }
 
-// noteAddress remembers the address in a greeting from a peer. Two members thus find
-// each other even if only one has the other in its join list.
+// noteAddress records the address in a peer's Hello. Two members thus find each other even if only
+// one has the other in its join list.
 func (n *Node) noteAddress(h Hello) {
 	id := serverID(h.ID, h.UUID)
 	if validAddress(h.Address) && slices.ContainsFunc(n.storedServers(), func(s raft.Server) bool { return s.ID == id }) {
@@ -111,10 +111,10 @@ func (n *Node) noteAddress(h Hello) {
 	}
 }
 
-// sighting is one process of a member at its advertised address.
+// sighting records that one incarnation of a member responded at its advertised address.
 type sighting struct {
-	id            raft.ServerID
-	address, life string
+	id                   raft.ServerID
+	address, incarnation string
 }
 
 // discoverAddresses looks for peers that have moved, until the node stops.
@@ -122,20 +122,20 @@ func (n *Node) discoverAddresses() {
 	if n.o.Peers == nil {
 		return
 	}
-	var rounds map[sighting]int // consecutive ones
-	n.every(discoverEvery, func() {
+	var rounds map[sighting]int // number of consecutive rounds with each sighting
+	n.runEvery(discoverEvery, func() {
 		previous := rounds
 		rounds = nil
 		switch {
 		case n.raft.State() == raft.Leader:
 			if slices.ContainsFunc(n.servers(), n.isUnreachable) {
-				n.greetPeers() // the member may know no current address to join at
+				n.helloPeers() // an unreachable member may have moved and not know the leader's address
 			}
 		case n.hasLeader():
 			n.addresses.reset()
 		case n.otherVoters() > 0:
 			rounds = make(map[sighting]int)
-			seen := n.sightings(n.greetPeers())
+			seen := n.findSightings(n.helloPeers())
 			for _, s := range seen {
 				if rounds[s] = previous[s] + 1; rounds[s] >= discoverRounds {
 					n.adoptAddress(s, seen)
@@ -145,11 +145,12 @@ func (n *Node) discoverAddresses() {
 	})
 }
 
-// greetPeers returns the replies from members of this cluster, by dialed address.
-func (n *Node) greetPeers() map[string]Hello {
+// helloPeers sends a Hello to all known addresses, and returns the replies from members of this
+// cluster, keyed by dialed address.
+func (n *Node) helloPeers() map[string]Hello {
 	me := n.hello()
-	me.LeaderAddress = "" // a greeting from the leader would invite empty servers
-	replies := n.greet(n.knownAddresses(), me)
+	me.LeaderAddress = "" // an empty server would treat a Hello from the leader as an invitation
+	replies := n.sendHellos(n.knownAddresses(), me)
 	maps.DeleteFunc(replies, func(_ string, r Hello) bool { return r.ClusterID != me.ClusterID })
 	for _, r := range replies {
 		n.noteAddress(r)
@@ -157,11 +158,11 @@ func (n *Node) greetPeers() map[string]Hello {
 	return replies
 }
 
-// sightings returns the peers whose address is unambiguous in one round of replies. It
-// returns none if there is a leader to decide, or if this member may be outdated or a copy.
-func (n *Node) sightings(replies map[string]Hello) []sighting {
+// findSightings returns the peers whose address is unambiguous in one round of replies. It returns
+// nil if a leader exists, or if this member may be outdated or a copy.
+func (n *Node) findSightings(replies map[string]Hello) []sighting {
 	epoch := n.Identity().History
-	lives := map[raft.ServerID]string{n.server: n.life}
+	lives := map[raft.ServerID]string{n.localID: n.incarnation}
 	duplicated := make(map[raft.ServerID]bool)
 	var list []sighting
 	for dialed, r := range replies {
@@ -180,7 +181,7 @@ func (n *Node) sightings(replies map[string]Hello) []sighting {
 			list = append(list, sighting{id, r.Address, r.Life})
 		}
 	}
-	return slices.DeleteFunc(list, func(s sighting) bool { return duplicated[s.id] || duplicated[n.server] })
+	return slices.DeleteFunc(list, func(s sighting) bool { return duplicated[s.id] || duplicated[n.localID] })
 }
 
 func (n *Node) adoptAddress(found sighting, seen []sighting) {
@@ -194,13 +195,13 @@ func (n *Node) adoptAddress(found sighting, seen []sighting) {
 	}
 }
 
-// detachAbsent stops dialing members that neither answer nor are in the join list. The
-// moved members may be copies, whose leader must not replicate to a stopped original.
-// A real member returns by asking to join.
+// detachAbsent stops dialing members that neither respond nor are in the join list. The moved
+// members may be copies, whose leader must not replicate to a stopped original. A detached member
+// returns by joining again.
 func (n *Node) detachAbsent(seen []sighting) {
 	for _, s := range n.servers() {
 		answers := slices.ContainsFunc(seen, func(found sighting) bool { return found.id == s.ID })
-		if s.ID != n.server && !answers && !slices.Contains(n.o.Join, string(s.Address)) {
+		if s.ID != n.localID && !answers && !slices.Contains(n.o.Join, string(s.Address)) {
 			n.addresses.override(s.ID, placeholderAddress(s.ID))
 		}
 	}
@@ -235,15 +236,14 @@ func (n *Node) commitAddresses() error {
 	return nil
 }
 
-// moveMember commits the address at which a member has answered. The caller holds the
-// admission lock.
+// moveMember commits a member's new address. The caller holds the admission lock.
 //
-// Raft changes one member at a time and rejects duplicate addresses. So the previous
-// holder of the address first gets a placeholder, until its own new address is stored.
+// Raft changes one member at a time and rejects duplicate addresses. So the previous holder of the
+// address first gets a placeholder, until its own new address is stored.
 func (n *Node) moveMember(ctx context.Context, member raft.ServerID, address raft.ServerAddress) error {
 	store := func(server raft.ServerID, to raft.ServerAddress) error {
 		// For a member, AddNonvoter changes only the address: a voter keeps its vote.
-		return n.change(ctx, func() raft.Future { return n.raft.AddNonvoter(server, to, 0, peerTimeout) })
+		return n.changeMembership(ctx, func() raft.Future { return n.raft.AddNonvoter(server, to, 0, peerTimeout) })
 	}
 	for _, s := range n.storedServers() {
 		if s.ID == member {
@@ -276,7 +276,7 @@ type singleVoteStore struct{ raft.StableStore }
 func (s singleVoteStore) Get(key []byte) ([]byte, error) {
 	value, err := s.StableStore.Get(key)
 	if string(key) == "LastVoteCand" && value != nil {
-		value = []byte("voted") // matches no address
+		value = []byte("voted") // this value matches no candidate's address
 	}
 	return value, err
 }

@@ -149,11 +149,11 @@ func TestAddresses_CopiesLeaveStoppedOriginalsAlone(t *testing.T) {
 }
 
 func TestAddresses_AmbiguousRepliesAreIgnored(t *testing.T) {
-	n := &Node{identity: identity{server: "a@1", life: "x", ident: Identity{History: "2"}}}
+	n := &Node{identity: identity{localID: "a@1", incarnation: "x", ident: Identity{History: "2"}}}
 	moved := Hello{ID: "b", UUID: "2", Address: "new:1", Life: "y", History: "2"}
 	f := func(name string, other Hello, want int) {
 		t.Helper()
-		if got := n.sightings(map[string]Hello{"new:1": moved, "old:1": other}); len(got) != want {
+		if got := n.findSightings(map[string]Hello{"new:1": moved, "old:1": other}); len(got) != want {
 			t.Errorf("%s: sightings = %v, want %d", name, got, want)
 		}
 	}
@@ -191,7 +191,7 @@ func TestAddresses_DoNotIdentifyMembers(t *testing.T) {
 		c := startCluster(t, 3, nil)
 		a, b, voter := c.members[0].running(), c.members[1].running(), c.members[2]
 		c.moveAll(c.addrs()...)
-		id := voter.start().server
+		id := voter.start().localID
 		trans := transport.NewRaftTransport(transport.NewLayer(a.Address(), transportMember{voter.running()}, c.network.Dial), slog.New(slog.DiscardHandler))
 		defer trans.Close()
 		vote := func(target, candidate raft.ServerID) (bool, error) {
@@ -202,13 +202,13 @@ func TestAddresses_DoNotIdentifyMembers(t *testing.T) {
 			}, &resp)
 			return resp.Granted, err
 		}
-		if granted, err := vote(id, a.server); !granted || err != nil {
+		if granted, err := vote(id, a.localID); !granted || err != nil {
 			t.Fatalf("first vote = %v, %v, want it granted", granted, err)
 		}
-		if granted, err := vote(id, b.server); granted || err != nil {
+		if granted, err := vote(id, b.localID); granted || err != nil {
 			t.Errorf("vote for another candidate at the same address = %v, %v, want it denied", granted, err)
 		}
-		if _, err := vote(b.server, a.server); !errors.As(err, new(*RefusedError)) {
+		if _, err := vote(b.localID, a.localID); !errors.As(err, new(*RefusedError)) {
 			t.Errorf("request for another member at the address of a pooled connection: %v, want a RefusedError", err)
 		}
 	})

@@ -14,35 +14,34 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// formEvery is the time between two attempts to form or join.
-const formEvery = 200 * time.Millisecond
+// joinRetryInterval is the time between attempts to bootstrap or join.
+const joinRetryInterval = 200 * time.Millisecond
 
-// form runs until this member belongs to a cluster under its own address.
+// bootstrapOrJoin runs until this member is in a cluster's configuration with its current address.
 //
-// A directory without a log forms a cluster of one if it was given nobody to
-// join. Otherwise it says hello to everybody in the list. If anybody belongs to
-// a cluster, it may only join that. If all of them (as many as
-// BootstrapExpect) are as empty as this one and were started with the same
-// list and precision, the one whose id sorts first founds the cluster alone;
-// the others then find it, and join.
+// A directory without a log bootstraps a single-member cluster if the join list is empty. Otherwise
+// it sends a Hello to every listed address. If any server already belongs to a cluster, this member
+// joins that cluster. If all BootstrapExpect servers are empty and have the same join list and
+// precision, the server with the lowest ID bootstraps the cluster alone, and the others then join
+// it.
 //
-// A directory with a log only makes sure that its address is known. So starting
-// the same command lines again changes nothing.
-func (n *Node) form() {
-	var said string
+// A directory with a log only ensures that its address is up to date, so restarting with the same
+// flags changes nothing.
+func (n *Node) bootstrapOrJoin() {
+	var logged string
 	for {
-		waiting := n.formStep()
+		waiting := n.joinStep()
 		if waiting == "" {
-			n.forming.Store(nil)
+			n.joinStatus.Store(nil)
 			n.changed.fire()
 			return
 		}
-		n.forming.Store(&waiting)
-		if waiting != said {
-			said = waiting
+		n.joinStatus.Store(&waiting)
+		if waiting != logged {
+			logged = waiting
 			n.log.Info("waiting to become a member", "for", waiting)
 		}
-		timer := time.NewTimer(formEvery)
+		timer := time.NewTimer(joinRetryInterval)
 		select {
 		case <-timer.C:
 		case <-n.ctx.Done():
@@ -52,70 +51,74 @@ func (n *Node) form() {
 	}
 }
 
-// formStep returns what it waits for, or nothing when there is no more to do.
-func (n *Node) formStep() string {
+// joinStep makes one attempt. It returns a description of the condition to wait for, or "" when the
+// member has joined.
+func (n *Node) joinStep() string {
 	if n.raft.LastIndex() == 0 {
-		return n.formEmpty()
+		return n.joinStepEmpty()
 	}
 	for _, s := range n.storedServers() {
-		if s.ID != n.server {
+		if s.ID != n.localID {
 			continue
 		}
 		if string(s.Address) == n.o.Address || n.otherVoters() == 0 {
-			return "" // a leader alone moves its address itself
+			return "" // the address is current, or this sole voter will commit it as leader
 		}
-		return n.joinThrough(n.fromOthers(n.greetPeers()))
+		return n.joinThrough(n.repliesFromOthers(n.helloPeers()))
 	}
 	if applied, _ := n.db.Applied(); applied == n.raft.CommitIndex() && applied > 0 && !n.hasLeader() {
-		// A log that ends without this member: it was removed, or it still
-		// catches up with the entry that adds it. Only the first lasts.
+		// The latest configuration lacks this member. Either it was removed, or it has yet to
+		// receive the entry that adds it, which is a transient state.
 		n.removed.Store(true)
 		return "this member is not part of the cluster any more: it was removed"
 	}
 	return "the log entry that makes this a member"
 }
 
-// formEmpty is a step of a directory without a log.
-func (n *Node) formEmpty() string {
-	promised := n.Identity().ClusterID
+// joinStepEmpty is joinStep for a directory without a log.
+func (n *Node) joinStepEmpty() string {
+	boundTo := n.Identity().ClusterID
 	if len(n.o.Join) == 0 {
-		if promised != "" {
-			return fmt.Sprintf("somebody to join: this directory promised to join cluster %s", promised)
+		if boundTo != "" {
+			return fmt.Sprintf("a join address: this directory is bound to cluster %s", boundTo)
 		}
 		return n.bootstrap()
 	}
 	addrs := n.o.Join
-	if leader := n.invited.Load(); leader != nil {
+	if leader := n.invitedBy.Load(); leader != nil {
 		addrs = append(slices.Clone(addrs), *leader)
 	}
-	byAddress := n.greet(addrs, n.hello())
-	replies := n.fromOthers(byAddress)
+	byAddress := n.sendHellos(addrs, n.hello())
+	replies := n.repliesFromOthers(byAddress)
 	for _, r := range replies {
 		if r.ClusterID != "" && !r.Empty {
 			return n.joinThrough(replies)
 		}
 	}
-	if n.o.BootstrapExpect <= 1 || promised != "" {
+	if n.o.BootstrapExpect <= 1 || boundTo != "" {
 		return "a member of a cluster among " + strings.Join(n.o.Join, ", ")
 	}
-	if missing := n.canFound(byAddress); missing != "" {
+	if missing := n.bootstrapBlocker(byAddress); missing != "" {
 		return missing
 	}
 	return n.bootstrap()
 }
 
-// helloAll greets the addresses and returns the replies of other servers.
-func (n *Node) helloAll(addrs []string) []Hello { return n.fromOthers(n.greet(addrs, n.hello())) }
+// helloOthers sends a Hello to each address and returns the replies of other servers.
+func (n *Node) helloOthers(addrs []string) []Hello {
+	return n.repliesFromOthers(n.sendHellos(addrs, n.hello()))
+}
 
-// fromOthers sorts replies by advertised address. It omits those of this member, which
-// may have been dialed under another name.
-func (n *Node) fromOthers(replies map[string]Hello) []Hello {
+// repliesFromOthers returns the replies sorted by advertised address. It omits this member's own
+// replies, since it may have been dialed under another name.
+func (n *Node) repliesFromOthers(replies map[string]Hello) []Hello {
 	list := slices.SortedFunc(maps.Values(replies), func(a, b Hello) int { return cmp.Or(cmp.Compare(a.Address, b.Address), cmp.Compare(a.UUID, b.UUID)) })
 	return slices.DeleteFunc(list, func(r Hello) bool { return r.UUID == n.ident.UUID })
 }
 
-// greet sends me to the addresses concurrently, and returns the replies by dialed address.
-func (n *Node) greet(addrs []string, me Hello) map[string]Hello {
+// sendHellos sends me to all addresses concurrently, and returns the replies keyed by dialed
+// address.
+func (n *Node) sendHellos(addrs []string, me Hello) map[string]Hello {
 	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -128,8 +131,8 @@ func (n *Node) greet(addrs []string, me Hello) map[string]Hello {
 		wg.Go(func() {
 			r, err := n.o.Peers.Hello(ctx, addr, me)
 			if err != nil {
-				n.log.Debug("no hello", "address", addr, "error", err)
-				return // it is asked again
+				n.log.Debug("hello request failed", "address", addr, "error", err)
+				return // the next round retries
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -140,9 +143,10 @@ func (n *Node) greet(addrs []string, me Hello) map[string]Hello {
 	return replies
 }
 
-// canFound says what is missing before this member may found the cluster.
-func (n *Node) canFound(byAddress map[string]Hello) string {
-	ours, replies := sortedCopy(n.o.Join), n.fromOthers(byAddress)
+// bootstrapBlocker returns a description of the condition that must be met before this member may
+// bootstrap the cluster, or "" if it may.
+func (n *Node) bootstrapBlocker(byAddress map[string]Hello) string {
+	ours, replies := sortedCopy(n.o.Join), n.repliesFromOthers(byAddress)
 	for _, r := range replies {
 		switch {
 		case !r.Empty:
@@ -166,11 +170,12 @@ func (n *Node) canFound(byAddress map[string]Hello) string {
 	return ""
 }
 
-// checkJoinList returns "" if each address of the join list leads to a different server,
-// and one of them to this one. The list need not spell addresses as they are advertised.
+// checkJoinList returns "" if every address in the join list leads to a different server and one of
+// them to this member. Otherwise it describes the unmet condition. The list need not spell
+// addresses as they are advertised.
 func (n *Node) checkJoinList(replies map[string]Hello) string {
 	var silent []string
-	listed := make(map[string]string) // address by UUID
+	listed := make(map[string]string) // address keyed by server UUID
 	self := false
 	for _, addr := range sortedCopy(n.o.Join) {
 		r, answered := replies[addr]
@@ -183,7 +188,7 @@ func (n *Node) checkJoinList(replies map[string]Hello) string {
 		case listed[r.UUID] != "":
 			return fmt.Sprintf("a join list that names each member once: %s and %s are the same server", listed[r.UUID], addr)
 		default:
-			listed[r.UUID], self = addr, self || r.Life == n.life
+			listed[r.UUID], self = addr, self || r.Life == n.incarnation
 		}
 	}
 	switch {
@@ -201,40 +206,41 @@ func sortedCopy(list []string) []string {
 	return c
 }
 
-// bootstrap founds a cluster with this member alone in it.
+// bootstrap creates a single-member cluster and returns a description of the next condition to wait
+// for.
 func (n *Node) bootstrap() string {
-	if err := n.found(n.ctx); err != nil {
+	if err := n.writeFirstConfiguration(n.ctx); err != nil {
 		return "the cluster to be founded: " + err.Error()
 	}
 	return "the first entry of the log"
 }
 
-// found writes the first configuration. A directory that holds a log, or has
-// promised to join a cluster, is refused with ErrAlreadyFormed.
-func (n *Node) found(ctx context.Context) error {
+// writeFirstConfiguration bootstraps Raft with this member as the only voter. It returns
+// ErrAlreadyFormed if the directory has a log or is already bound to a cluster ID.
+func (n *Node) writeFirstConfiguration(ctx context.Context) error {
 	if n.Identity().ClusterID != "" {
-		return fmt.Errorf("%w: it promised to join %s", ErrAlreadyFormed, n.ClusterID())
+		return fmt.Errorf("%w: it is bound to cluster %s", ErrAlreadyFormed, n.ClusterID())
 	}
-	n.log.Info("founding a cluster", "members_expected", max(1, n.o.BootstrapExpect))
-	err := n.await(ctx, func() raft.Future {
+	n.log.Info("bootstrapping a cluster", "members_expected", max(1, n.o.BootstrapExpect))
+	err := n.awaitFuture(ctx, func() raft.Future {
 		return n.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
-			Suffrage: raft.Voter, ID: n.server, Address: raft.ServerAddress(n.o.Address),
+			Suffrage: raft.Voter, ID: n.localID, Address: raft.ServerAddress(n.o.Address),
 		}}})
 	})
 	if errors.Is(err, raft.ErrCantBootstrap) {
 		return ErrAlreadyFormed
 	}
 	if err == nil {
-		n.founder.Store(true)
+		n.bootstrapped.Store(true)
 	}
 	return err
 }
 
-// joinThrough asks the leader that the replies name to make this a member.
+// joinThrough sends a join request to the leader named in the replies, and returns a description of
+// the next condition to wait for.
 //
-// The cluster id is learned here, from a member's hello, and written down
-// before the leader is asked: from then on Raft streams of that cluster, and
-// of no other, are accepted, and this directory never joins another cluster.
+// The cluster ID from the replies is persisted before the request is sent. From then on the member
+// accepts Raft connections only from that cluster, and its directory can never join another.
 func (n *Node) joinThrough(replies []Hello) string {
 	ours := n.ClusterID()
 	me := n.hello()
@@ -249,7 +255,7 @@ func (n *Node) joinThrough(replies []Hello) string {
 		if r.ClusterID != ours {
 			return fmt.Sprintf("one cluster: the member at %s belongs to %s, others or this directory to %s", r.Address, r.ClusterID, ours)
 		}
-		if r.History > history { // who is of an earlier one will find out
+		if r.History > history { // follow the latest epoch; members of earlier epochs will stop themselves
 			history, leader = r.History, ""
 		}
 		if r.History == history {
@@ -262,7 +268,7 @@ func (n *Node) joinThrough(replies []Hello) string {
 	if leader == "" {
 		return "a leader"
 	}
-	if err := n.promise(ours, history); err != nil {
+	if err := n.bindToCluster(ours, history); err != nil {
 		n.stopProcess(err)
 		return "a disk that can be written: " + err.Error()
 	}
@@ -275,8 +281,8 @@ func (n *Node) joinThrough(replies []Hello) string {
 	if err != nil {
 		return fmt.Sprintf("the leader at %s to accept this member: %v", leader, err)
 	}
-	if !me.HoldsData && reply.History > history { // who told of the leader is of the first version
-		if err := n.promise(ours, reply.History); err != nil {
+	if !me.HoldsData && reply.History > history { // the Hello reply came from version 0.1.0, which reports no epoch
+		if err := n.bindToCluster(ours, reply.History); err != nil {
 			n.stopProcess(err)
 		}
 	}
@@ -287,12 +293,12 @@ func (n *Node) joinThrough(replies []Hello) string {
 }
 
 func (n *Node) joinRequest(cluster string) Join {
-	return Join{ID: n.ident.ID, UUID: n.ident.UUID, Address: n.o.Address, ClusterID: cluster, Precision: n.joinPrecision(), Life: n.life,
-		WasMember: n.isIn(n.db.Configuration())}
+	return Join{ID: n.ident.ID, UUID: n.ident.UUID, Address: n.o.Address, ClusterID: cluster, Precision: n.joinPrecision(), Life: n.incarnation,
+		WasMember: n.isInConfiguration(n.db.Configuration())}
 }
 
-// joinPrecision is 0, any, for a member that did not ask for one: what it was
-// started with counts only where it forms a cluster.
+// joinPrecision returns the precision that this member requires of the cluster, or 0 for any. The
+// default precision applies only at bootstrap.
 func (n *Node) joinPrecision() int {
 	if n.o.anyPrecision {
 		return 0
@@ -300,14 +306,14 @@ func (n *Node) joinPrecision() int {
 	return n.o.Precision
 }
 
-// promise writes down the cluster that this directory joins, and its history.
-func (n *Node) promise(cluster, history string) error {
+// bindToCluster persists the cluster ID and epoch of this directory in member.json.
+func (n *Node) bindToCluster(cluster, history string) error {
 	return n.saveMember(func(m *memberFile) { m.ClusterID, m.History = cluster, history })
 }
 
-// waitingFor says in words what keeps the member from being ready.
-func (n *Node) waitingFor() string {
-	if w := n.forming.Load(); w != nil {
+// notReadyReason describes why the member is not ready yet.
+func (n *Node) notReadyReason() string {
+	if w := n.joinStatus.Load(); w != nil {
 		return "waiting for " + *w
 	}
 	switch {
@@ -322,12 +328,12 @@ func (n *Node) waitingFor() string {
 	}
 }
 
-// checkReady closes Ready when there is nothing to wait for.
+// checkReady closes the Ready channel once all its conditions are met.
 func (n *Node) checkReady() {
 	if !n.hasLeader() || !n.isInitialised() || !n.isVoter() {
 		return
 	}
-	if n.founder.Load() && n.otherVoters()+1 < n.o.BootstrapExpect {
+	if n.bootstrapped.Load() && n.otherVoters()+1 < n.o.BootstrapExpect {
 		return
 	}
 	n.readyOnce.Do(func() { close(n.ready) })

@@ -152,7 +152,7 @@ func TestForm_FounderCrashesAtOnce(t *testing.T) {
 func TestForm_SecondBootstrapIsRefused(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
-		if err := c.members[0].running().found(context.Background()); !errors.Is(err, ErrAlreadyFormed) {
+		if err := c.members[0].running().writeFirstConfiguration(context.Background()); !errors.Is(err, ErrAlreadyFormed) {
 			t.Errorf("founding again = %v, want ErrAlreadyFormed", err)
 		}
 	})
@@ -261,7 +261,7 @@ func TestJoin_OtherClusterIsRefused(t *testing.T) {
 		dialed := transport.NewLayer("127.0.0.1:1", transportMember{two.members[0].running()}, one.network.Dial)
 		defer dialed.Close()
 		var refused *RefusedError
-		if _, err := dialed.Dial(transport.Endpoint(target.server, target.Address()), time.Second); !errors.As(err, &refused) || refused.Status != 409 {
+		if _, err := dialed.Dial(transport.Endpoint(target.localID, target.Address()), time.Second); !errors.As(err, &refused) || refused.Status != 409 {
 			t.Errorf("a raft stream of another cluster = %v, want a refusal", err)
 		}
 	})

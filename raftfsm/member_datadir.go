@@ -14,29 +14,29 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A member that lost a part of its directory must not start: it would vote, and count
-// for quorums, without what it has acknowledged. At start the parts are held against
-// each other:
+// A member that has lost part of its directory must not start, because it would vote and count
+// towards quorums without the entries that it has acknowledged. At startup the files are therefore
+// checked against each other:
 //
-//   - terms never fall, so that raft.db knows none below that of the state, unless that
-//     was installed;
-//   - the log begins no later than behind the state;
-//   - the log reaches the state, but for two: a snapshot was installed, which takes the
-//     place of the log, or there has been no entry yet. member.json lists the indices
-//     of the state at which that is so, written before the log is emptied and taken
-//     back with the first entry behind it, before that is acknowledged.
+//   - The term in raft.db is not lower than the term of the state file, unless that
+//     file is an installed snapshot.
+//   - There is no gap between the state file and the first log entry.
+//   - The log reaches the index of the state file, except after a snapshot install or
+//     before the first entry. member.json lists the state indices for which a shorter
+//     log is allowed. An index is added before the log is emptied, and removed with
+//     the next append, before that is acknowledged.
 //
-// The journals are looked at in journal.go.
+// Package raftlog checks the journals.
 
-// ErrIncomplete says that a part of the directory is missing, or older than the rest.
-var ErrIncomplete = errors.New("raftfsm: the directory lacks what the member held")
+// ErrIncomplete means that a file of the data directory is missing or older than the others.
+var ErrIncomplete = errors.New("raftfsm: the data directory is incomplete")
 
 func incompletef(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrIncomplete, fmt.Sprintf(format, args...))
 }
 
-// checkIdentity refuses a directory that holds data and does not say whose. The
-// identity is written before the log is made.
+// checkIdentity rejects a directory that has data but no member.json. That file is always written
+// before the log is created.
 func checkIdentity(dir string, state storage.FlushedState) error {
 	_, err := os.Stat(filepath.Join(dir, identityFile))
 	_, logErr := os.Stat(filepath.Join(dir, "group-0", raftlog.FileName))
@@ -49,10 +49,10 @@ func checkIdentity(dir string, state storage.FlushedState) error {
 // logPosition is the extent of a log and the term that Raft has stored with it.
 type logPosition struct{ first, last, term uint64 }
 
-// halfFounded reports whether the process died while it founded a cluster. That takes two
-// writes, the term and the first entry. No peer can have raised the term of a directory
-// that has not promised to join a cluster.
-func (p logPosition) halfFounded(m memberFile, state storage.FlushedState) bool {
+// isHalfBootstrapped reports whether the process died between the two writes of a bootstrap, the
+// term and the first entry. No peer can have raised the term of a directory that is not bound to a
+// cluster.
+func (p logPosition) isHalfBootstrapped(m memberFile, state storage.FlushedState) bool {
 	return p.last == 0 && state.Index == 0 && p.term > 0 && m.ClusterID == ""
 }
 
@@ -62,17 +62,17 @@ func checkConsistent(log raftlog.Reader, m memberFile, state storage.FlushedStat
 	if p.first, p.last, err = logBounds(log); err != nil {
 		return p, err
 	}
-	if p.term, err = storedUint64(log, currentTerm); err != nil || p.halfFounded(m, state) {
+	if p.term, err = storedUint64(log, currentTermKey); err != nil || p.isHalfBootstrapped(m, state) {
 		return p, err
 	}
 	known, installed := m.LogEnds != nil, slices.Contains(m.LogEnds, state.Index)
 	switch {
 	case p.term < state.Term && (p.term == 0 || known && !installed):
-		return p, incompletef("%s is missing or old: it knows term %d, the state file holds term %d", raftlog.FileName, p.term, state.Term)
+		return p, incompletef("%s is missing or old: it has term %d, the state file holds term %d", raftlog.FileName, p.term, state.Term)
 	case p.first > state.Index+1:
 		return p, incompletef("the state file is missing or old: it ends at entry %d, the log begins at %d", state.Index, p.first)
 	case known && (p.last == 0 || p.last < state.Index) && !installed:
-		return p, incompletef("the log ends at entry %d, and held entries behind the state file, which ends at %d", p.last, state.Index)
+		return p, incompletef("the log ends at entry %d, but must reach the state file, which ends at %d", p.last, state.Index)
 	}
 	// raft.NewRaft reads these entries, and panics at a gap or a corrupt configuration.
 	for index := state.Index + 1; index <= p.last; index++ {
@@ -92,7 +92,7 @@ func readEntry(log raftlog.Reader, index uint64) (entry raft.Log, err error) {
 	case raft.LogCommand, raft.LogNoop, raft.LogBarrier:
 	case raft.LogConfiguration:
 		if fileops.Guard(func() error { raft.DecodeConfiguration(entry.Data); return nil }) != nil {
-			return entry, errors.New("a configuration that cannot be read")
+			return entry, errors.New("configuration entry cannot be decoded")
 		}
 	default:
 		return entry, fmt.Errorf("raft type %d is unknown", entry.Type)
@@ -100,29 +100,29 @@ func readEntry(log raftlog.Reader, index uint64) (entry raft.Log, err error) {
 	return entry, nil
 }
 
-// checkLog refuses a log that does not fit the state, and completes what a crash left
-// half done.
+// checkLog rejects a log that is inconsistent with the state, and repairs the effects of an
+// interrupted bootstrap or snapshot install.
 func (n *Node) checkLog(state storage.FlushedState) error {
-	member := memberFile{n.ident, n.logEnds}
+	member := memberFile{n.ident, n.allowedLogEnds}
 	p, err := checkConsistent(n.logs.Store, member, state)
 	switch {
 	case err != nil:
 		return err
-	case p.halfFounded(member, state):
-		return n.logs.SetUint64(currentTerm, 0)
+	case p.isHalfBootstrapped(member, state):
+		return n.logs.SetUint64(currentTermKey, 0)
 	case p.term < state.Term:
-		// A leader that was deposed while it sent a snapshot had entries of its successor.
-		if err := n.logs.SetUint64(currentTerm, state.Term); err != nil {
+		// The snapshot came from a deposed leader that already had entries of the next term.
+		if err := n.logs.SetUint64(currentTermKey, state.Term); err != nil {
 			return err
 		}
 	}
 	switch {
-	case n.logEnds != nil && len(n.logEnds) == 0:
+	case n.allowedLogEnds != nil && len(n.allowedLogEnds) == 0:
 		return nil
 	case p.last > 0 && p.last >= state.Index:
-		return n.logGoesOn()
+		return n.requireFullLog()
 	}
-	return n.logMayEnd(state.Index)
+	return n.allowShortLog(state.Index)
 }
 
 // logBounds returns the first and the last index of a log, 0 for an empty one.
@@ -133,10 +133,10 @@ func logBounds(log raftlog.Reader) (first, last uint64, err error) {
 	return first, last, err
 }
 
-// logMayEnd writes down that the log may end before a state that is at index, or as the
-// state is now: this member may stop before that is replaced.
-func (n *Node) logMayEnd(index uint64) error {
-	n.logs.mayEnd.Store(true)
+// allowShortLog records in member.json that the log may end before a state at index. An existing
+// allowance for the current state is kept, in case the member stops before that state is replaced.
+func (n *Node) allowShortLog(index uint64) error {
+	n.logs.shortLogAllowed.Store(true)
 	state, _ := n.db.FlushedState()
 	return n.saveMember(func(m *memberFile) {
 		ends := []uint64{index}
@@ -147,34 +147,35 @@ func (n *Node) logMayEnd(index uint64) error {
 	})
 }
 
-// logGoesOn writes down that the log reaches the state from here on.
-func (n *Node) logGoesOn() error {
+// requireFullLog records in member.json that the log must reach the state's index from now on.
+func (n *Node) requireFullLog() error {
 	return n.saveMember(func(m *memberFile) { m.LogEnds = []uint64{} })
 }
 
-// saveMember changes member.json. Nobody who asks for the identity waits for the disk.
+// saveMember updates member.json. It does not hold identMu during the write, so Identity never
+// waits for the disk.
 func (n *Node) saveMember(change func(*memberFile)) error {
-	n.saving.Lock()
-	defer n.saving.Unlock()
-	m := memberFile{n.Identity(), n.logEnds}
+	n.saveMu.Lock()
+	defer n.saveMu.Unlock()
+	m := memberFile{n.Identity(), n.allowedLogEnds}
 	change(&m)
-	if m.Identity == n.Identity() && (m.LogEnds == nil) == (n.logEnds == nil) && slices.Equal(m.LogEnds, n.logEnds) {
+	if m.Identity == n.Identity() && (m.LogEnds == nil) == (n.allowedLogEnds == nil) && slices.Equal(m.LogEnds, n.allowedLogEnds) {
 		return nil
 	}
 	if err := m.save(n.o.Dir); err != nil {
 		return err
 	}
-	n.logEnds = m.LogEnds
+	n.allowedLogEnds = m.LogEnds
 	n.identMu.Lock()
 	defer n.identMu.Unlock()
-	n.ident.ClusterID, n.ident.History = m.ClusterID, m.History // what else there is, is read without the lock
+	n.ident.ClusterID, n.ident.History = m.ClusterID, m.History // the other fields are read without the lock
 	return nil
 }
 
-// mayCut is asked before the entries lo to hi leave the log: a prefix, which is in the
-// state, or a suffix for which the leader has other entries. That is refused where it was
-// committed: then the leader is one of members that forgot it.
-func (n *Node) mayCut(lo, hi uint64) error {
+// checkDeleteRange is called before the entries lo to hi are deleted from the log. A prefix that is
+// in the state file may always be deleted. Deleting any other committed entry is rejected, because
+// it means that the leader has lost that entry.
+func (n *Node) checkDeleteRange(lo, hi uint64) error {
 	first, last, err := logBounds(n.logs)
 	if err != nil {
 		return err
@@ -182,9 +183,9 @@ func (n *Node) mayCut(lo, hi uint64) error {
 	state, _ := n.db.FlushedState()
 	switch {
 	case lo <= n.logs.Committed() && (lo > first || hi > state.Index):
-		return n.contradicted(lo)
+		return n.rejectOverwrite(lo)
 	case lo <= first && hi >= last:
-		return n.logMayEnd(state.Index)
+		return n.allowShortLog(state.Index)
 	}
 	return nil
 }

@@ -14,21 +14,23 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 )
 
-// Raft takes it for granted that a member never forgets, so that entries with one
-// index and term are one entry. After a member came back with an old copy of its
-// directory two members may hold different entries there, both committed, and Raft
-// would overwrite one of them. So members tell each other the last entry that they
-// know to be committed, whenever one connects to another and with every heartbeat,
-// and whoever has the entry at that index compares. A term may have come twice by then,
-// so that Raft takes different entries for the same: entries that are not known to be
-// committed are compared too, as far as their terms are equal. What the log has cut already
-// is compared by the batches that were counted, when a snapshot comes (storage's Replace).
+// Raft assumes that a member never loses data, so that index and term identify an entry. If a
+// member restarts from an old copy of its directory, two members can commit different entries at
+// one index, and Raft would silently overwrite one of them. Members detect this in three ways:
 //
-// Members that differ do not talk Raft with each other. So those that agree and
-// are a quorum go on, and the others stop, see member_eviction.go.
+//  1. Every handshake and heartbeat carries the fingerprint of the sender's last
+//     committed entry. The receiver compares it with its own entry at that index.
+//  2. Members that lost data can reuse a term, so Raft may take different entries for
+//     the same. The handshake therefore also covers uncommitted entries, which are
+//     compared where their terms are equal.
+//  3. Truncated entries are covered when a snapshot arrives: it must contain every
+//     batch of the local state (storage.DB.CoveredBy).
+//
+// Diverged members exchange no Raft messages. A quorum of matching members continues, and the other
+// members stop; see member_eviction.go.
 
-// EntryMark tells an entry of the log from another one at the same index. The zero
-// mark is of an entry that is not known.
+// EntryMark is the fingerprint of a log entry: it distinguishes the entry from a different one at
+// the same index. The zero value stands for an unknown entry.
 type EntryMark struct {
 	Index, Term uint64
 	Sum         uint32 // CRC-32C of the data
@@ -39,92 +41,92 @@ func (m EntryMark) String() string { return transport.Fingerprint(m).String() }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-func markOf(e *raft.Log) EntryMark {
+func fingerprintOf(e *raft.Log) EntryMark {
 	m := EntryMark{Index: e.Index, Term: e.Term}
 	if n := len(e.Data) - crc32.Size; e.Type == raft.LogCommand && n >= 0 {
-		m.Sum = binary.BigEndian.Uint32(e.Data[n:]) // that of all before it, see package codec
+		m.Sum = binary.BigEndian.Uint32(e.Data[n:]) // a command ends with its own checksum; see package codec
 	} else {
 		m.Sum = crc32.Checksum(e.Data, castagnoli)
 	}
 	return m
 }
 
-// markAt returns the mark of the entry at index, or of the last one applied if that is
-// before it.
-func (n *Node) markAt(index uint64) EntryMark {
-	swaps := n.logs.swaps.Load() // while a snapshot is swapped in, the log holds what it replaces
+// fingerprintAt returns the fingerprint of the entry at index, or of the last applied entry if that
+// is earlier. It is zero if the entry is unavailable.
+func (n *Node) fingerprintAt(index uint64) EntryMark {
+	swaps := n.logs.installSeq.Load() // during a snapshot install the log still holds the old entries
 	applied, _ := n.db.Applied()
 	var e raft.Log
-	if n.logs.Store.GetLog(min(index, applied), &e) != nil || swaps%2 == 1 || swaps != n.logs.swaps.Load() {
+	if n.logs.Store.GetLog(min(index, applied), &e) != nil || swaps%2 == 1 || swaps != n.logs.installSeq.Load() {
 		return EntryMark{}
 	}
-	return markOf(&e)
+	return fingerprintOf(&e)
 }
 
-// tail returns the marks of the first entries behind the last one that is known to be
-// committed.
-func (n *Node) tail() (marks []transport.Fingerprint) {
-	swaps := n.logs.swaps.Load()
+// tailFingerprints returns the fingerprints of up to transport.MaxTail entries after the last
+// applied entry.
+func (n *Node) tailFingerprints() (marks []transport.Fingerprint) {
+	swaps := n.logs.installSeq.Load()
 	applied, _ := n.db.Applied()
 	for i := applied + 1; len(marks) < transport.MaxTail; i++ {
 		var e raft.Log
 		if n.logs.Store.GetLog(i, &e) != nil {
 			break
 		}
-		marks = append(marks, transport.Fingerprint(markOf(&e)))
+		marks = append(marks, transport.Fingerprint(fingerprintOf(&e)))
 	}
-	if swaps%2 == 1 || swaps != n.logs.swaps.Load() {
+	if swaps%2 == 1 || swaps != n.logs.installSeq.Load() {
 		return nil
 	}
 	return marks
 }
 
-// differs compares the mark of another member with the entry here. A difference is
-// remembered: it does not end while both have their logs.
-func (n *Node) differs(server raft.ServerID, theirs EntryMark) bool {
-	ours := n.markAt(theirs.Index)
+// checkDiverged compares a peer's committed fingerprint with the local entry, and reports whether
+// the peer is known to have diverged. Divergence is recorded permanently, because it cannot heal
+// while both keep their logs.
+func (n *Node) checkDiverged(server raft.ServerID, theirs EntryMark) bool {
+	ours := n.fingerprintAt(theirs.Index)
 	if theirs.Index > 0 && ours.Index == theirs.Index && ours != theirs {
 		id, _ := splitServerID(server)
-		n.differ(server, fmt.Sprintf("%s and %s hold different log entries at %d, both committed (terms %d and %d): one of them came back with an old copy of its directory; "+
-			"the one that stops keeps what the others lack, for \"dmt salvage\"",
+		n.markDiverged(server, fmt.Sprintf("%s and %s hold different log entries at %d, both committed (terms %d and %d): one of them came back with an old copy of its directory; "+
+			"the member that stops still has the lost writes; see \"dmt salvage\"",
 			id, n.ident.ID, ours.Index, theirs.Term, ours.Term))
 	}
-	return n.differences.has(server)
+	return n.diverged.has(server)
 }
 
-// tailDiffers compares entries that another member does not know to be committed. They
-// may have other terms than those here, and give way then. Those of one term are the same,
-// unless the term came twice.
-func (n *Node) tailDiffers(server raft.ServerID, tail []transport.Fingerprint) bool {
+// checkTailDiverged is like checkDiverged for a peer's uncommitted entries. Different terms are
+// normal, and Raft resolves them. Different entries of the same term mean that the term was reused.
+func (n *Node) checkTailDiverged(server raft.ServerID, tail []transport.Fingerprint) bool {
 	for _, theirs := range tail {
 		var e raft.Log
-		if n.logs.Store.GetLog(theirs.Index, &e) != nil || n.logs.swaps.Load()%2 == 1 {
+		if n.logs.Store.GetLog(theirs.Index, &e) != nil || n.logs.installSeq.Load()%2 == 1 {
 			break
 		}
-		if ours := markOf(&e); ours.Term == theirs.Term && ours != EntryMark(theirs) {
+		if ours := fingerprintOf(&e); ours.Term == theirs.Term && ours != EntryMark(theirs) {
 			id, _ := splitServerID(server)
-			n.differ(server, fmt.Sprintf("%s and %s hold different log entries at %d, of one term (%d): one of them came back with an old copy of its directory; "+
-				"the one that stops keeps what the others lack, for \"dmt salvage\"", id, n.ident.ID, ours.Index, ours.Term))
+			n.markDiverged(server, fmt.Sprintf("%s and %s hold different log entries at %d, of one term (%d): one of them came back with an old copy of its directory; "+
+				"the member that stops still has the lost writes; see \"dmt salvage\"", id, n.ident.ID, ours.Index, ours.Term))
 			break
 		}
 	}
-	return n.differences.has(server)
+	return n.diverged.has(server)
 }
 
-// differ notes a difference and keeps the two apart from here on.
-func (n *Node) differ(server raft.ServerID, text string) {
-	if n.differences.add(server, text) {
+// markDiverged records that a peer has diverged and closes the Raft connections to it.
+func (n *Node) markDiverged(server raft.ServerID, text string) {
+	if n.diverged.add(server, text) {
 		n.log.Error("members differ", "text", text)
 	}
-	if n.stream != nil {
-		n.stream.Disconnect(server)
+	if n.streamLayer != nil {
+		n.streamLayer.Disconnect(server)
 	}
 }
 
-// behind notes that a member has applied more than the log of this one holds, which
-// leads: a leader has all that was ever committed, unless it forgot some, or does not
-// know yet that it leads no more.
-func (n *Node) behind(ctx context.Context, server raft.ServerID, applied uint64) bool {
+// checkAheadOfLeader reports whether a member has applied entries beyond the end of this leader's
+// log, and if so marks it as diverged. It confirms leadership first, because a deposed leader may
+// legitimately lack committed entries.
+func (n *Node) checkAheadOfLeader(ctx context.Context, server raft.ServerID, applied uint64) bool {
 	term, last := n.raft.CurrentTerm(), n.raft.LastIndex()
 	if applied <= last {
 		return false
@@ -133,35 +135,36 @@ func (n *Node) behind(ctx context.Context, server raft.ServerID, applied uint64)
 		return false
 	}
 	id, _ := splitServerID(server)
-	n.differ(server, fmt.Sprintf("%s has applied entry %d, the log of %s, which leads, ends at %d", id, applied, n.ident.ID, last))
+	n.markDiverged(server, fmt.Sprintf("%s has applied entry %d, but the log of the leader %s ends at %d", id, applied, n.ident.ID, last))
 	return true
 }
 
-// forgotten is called when the snapshot of a leader lacks batches that are counted here.
-func (n *Node) forgotten(err error) {
+// onSnapshotLacksData marks the leader as diverged because its snapshot lacks batches that the
+// local state has.
+func (n *Node) onSnapshotLacksData(err error) {
 	_, leader := n.raft.LeaderWithID()
 	id, _ := splitServerID(leader)
-	n.differ(leader, fmt.Sprintf("%s leads with a state that lacks what %s holds (%v)", id, n.ident.ID, err))
+	n.markDiverged(leader, fmt.Sprintf("the snapshot of the leader %s lacks batches that %s has (%v)", id, n.ident.ID, err))
 }
 
-// contradicted is called when a leader has other entries from lo on than those that
-// were committed here. The error keeps them.
-func (n *Node) contradicted(lo uint64) error {
+// rejectOverwrite marks the leader as diverged because it tried to overwrite committed entries from
+// lo on. The returned error prevents their deletion.
+func (n *Node) rejectOverwrite(lo uint64) error {
 	_, leader := n.raft.LeaderWithID()
 	id, _ := splitServerID(leader)
-	err := fmt.Errorf("%w: %s leads, and has other entries from %d on", ErrForgotten, id, lo)
-	n.differ(leader, fmt.Sprintf("%s holds entries from %d on that %s, which leads, has forgotten", n.ident.ID, lo, id))
+	err := fmt.Errorf("%w: the leader %s has different entries from index %d on", ErrForgotten, id, lo)
+	n.markDiverged(leader, fmt.Sprintf("%s has entries from index %d on that the leader %s has lost", n.ident.ID, lo, id))
 	return err
 }
 
-// differences are the members that hold another log, each with a text for people.
-type differences struct {
+// divergedPeers holds the members whose logs conflict with the local log, each with its alarm text.
+type divergedPeers struct {
 	mu   sync.Mutex // guards text
 	text map[raft.ServerID]string
 }
 
-// add returns whether the member was not there yet.
-func (d *differences) add(server raft.ServerID, text string) bool {
+// add records a diverged member and reports whether it is new.
+func (d *divergedPeers) add(server raft.ServerID, text string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.text[server] != "" {
@@ -174,14 +177,14 @@ func (d *differences) add(server raft.ServerID, text string) bool {
 	return true
 }
 
-func (d *differences) has(server raft.ServerID) bool {
+func (d *divergedPeers) has(server raft.ServerID) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.text[server] != ""
 }
 
-// all returns the texts, of members that are in the configuration.
-func (d *differences) all(servers []raft.Server) []string {
+// texts drops the members that are not in servers, and returns the sorted alarm texts of the rest.
+func (d *divergedPeers) texts(servers []raft.Server) []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	maps.DeleteFunc(d.text, func(id raft.ServerID, _ string) bool {

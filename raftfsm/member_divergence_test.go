@@ -296,7 +296,7 @@ func TestForget_AWholeLogIsCutAfterAnInstall(t *testing.T) {
 		c.ingestMany(1, 1, 10, "n", 5)
 		m := c.members[0]
 		n := m.running()
-		if err := errors.Join(n.logMayEnd(5), n.db.Flush(t.Context())); err != nil {
+		if err := errors.Join(n.allowShortLog(5), n.db.Flush(t.Context())); err != nil {
 			t.Fatal(err)
 		}
 		first, _ := n.logs.FirstIndex()
@@ -323,7 +323,7 @@ func TestCheckHandshake_ComparesUncommittedEntries(t *testing.T) {
 				t.Errorf("CheckHandshake with tail %v = %v, want %v", theirs, err, want)
 			}
 		}
-		ours := m.markAt(index)
+		ours := m.fingerprintAt(index)
 		f(ours, nil)
 		f(EntryMark{index, ours.Term + 1, ours.Sum + 1}, nil)
 		f(EntryMark{index, ours.Term, ours.Sum + 1}, ErrForgotten)

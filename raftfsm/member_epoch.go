@@ -5,15 +5,14 @@ import (
 	"time"
 )
 
-// A cluster keeps its id, by which clients and spools know it, when Recover or Restore
-// makes it go on without a part of what it had acknowledged. What it lives through
-// from there on is another history, and a member of the one before must not take part
-// in it with its old log. So every history but the first has a name, which members keep
-// in member.json, learn when they join, and say before any byte of Raft.
+// Recover and Restore may discard acknowledged writes, but keep the cluster ID, which clients and
+// spools depend on. A member from before the recovery must not rejoin with its old log, so each
+// recovery starts a new epoch ("history" in exported names and messages). Members store the epoch
+// in member.json, learn it when they join, and compare it in every handshake. The first epoch is
+// the empty string.
 
-// newHistory names a history that follows another one, so that it sorts behind that,
-// whatever the clock says.
-func newHistory(before string) string {
+// newEpoch returns the name of a new epoch. It sorts after before, even if the clock is wrong.
+func newEpoch(before string) string {
 	next := time.Now().UTC().Format("20060102T150405Z") + "-" + randomHex(4)
 	if next <= before {
 		return before + "-" + randomHex(4)
@@ -21,7 +20,7 @@ func newHistory(before string) string {
 	return next
 }
 
-// HistoryError says that a member belongs to another history of the cluster.
+// HistoryError reports that a member belongs to a different epoch of the cluster.
 type HistoryError struct {
 	Ours, Theirs string
 }
@@ -29,13 +28,13 @@ type HistoryError struct {
 func (e *HistoryError) Error() string {
 	if e.Theirs < e.Ours {
 		return fmt.Sprintf("raftfsm: %s of the cluster, which was recovered or restored since and is at %s now: "+
-			"\"dmt salvage\" shows what that member still knows; then delete its directory and start it with --join, to get everything from the others",
-			historyName(e.Theirs), historyName(e.Ours))
+			"\"dmt salvage\" lists the writes that only that member has; then delete its directory and start it with --join, to copy the data from the other members",
+			describeEpoch(e.Theirs), describeEpoch(e.Ours))
 	}
-	return fmt.Sprintf("raftfsm: %s of the cluster, this member is of %s: it was recovered or restored since", historyName(e.Theirs), historyName(e.Ours))
+	return fmt.Sprintf("raftfsm: %s of the cluster, this member is of %s: it was recovered or restored since", describeEpoch(e.Theirs), describeEpoch(e.Ours))
 }
 
-func historyName(h string) string {
+func describeEpoch(h string) string {
 	if h == "" {
 		return "the first history"
 	}

@@ -151,7 +151,7 @@ func TestForm_FounderKilledBetweenTwoWrites(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(l.SetUint64(currentTerm, 1), l.Close()); err != nil {
+		if err := errors.Join(l.SetUint64(currentTermKey, 1), l.Close()); err != nil {
 			t.Fatal(err)
 		}
 		c.startAll()
@@ -224,7 +224,7 @@ func TestLogStore_AFailedTermEndsQuietly(t *testing.T) {
 		returned := make(chan bool, 1)
 		go func() {
 			defer close(returned)
-			_ = n.logs.SetUint64(currentTerm, 99) // Raft panics when this fails
+			_ = n.logs.SetUint64(currentTermKey, 99) // Raft panics when this fails
 			returned <- true
 		}()
 		if <-returned {

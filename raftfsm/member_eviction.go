@@ -12,23 +12,23 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
-// Nobody tells a member that the cluster goes on without it. It finds out by itself,
-// and stops, when somebody proves to lead the cluster and one of these is so:
+// Raft does not notify a member that the cluster has continued without it. The member checks this
+// itself, and stops if a confirmed leader exists and one of these holds:
 //
-//   - the log here, which once had it as a member, ends without it: it was removed;
-//   - the leader is of a later history: the cluster was recovered or restored;
-//   - the leader holds other entries than were committed here: the cluster has
-//     forgotten them, or this member has.
+//   - The member was removed: an earlier configuration includes it, but the latest
+//     does not.
+//   - The leader has a later epoch: the cluster was recovered or restored.
+//   - The leader's log conflicts with entries committed here: one side has lost data.
 //
-// Without a quorum it goes on. The directory stays as it is.
+// Without a quorum the member keeps running. Its directory is never changed.
 const (
-	removedAfter  = 5 * time.Second // without a word from a leader
-	standingEvery = time.Second
+	evictionCheckAfter = 5 * time.Second // time without contact from a leader before the check runs
+	evictionCheckEvery = time.Second
 )
 
-// watchStanding stops a process that the cluster goes on without.
-func (n *Node) watchStanding() {
-	ticker := time.NewTicker(standingEvery)
+// watchEviction stops the process once the cluster has continued without this member.
+func (n *Node) watchEviction() {
+	ticker := time.NewTicker(evictionCheckEvery)
 	defer ticker.Stop()
 	began := time.Now()
 	for {
@@ -41,17 +41,17 @@ func (n *Node) watchStanding() {
 		if heard.Before(began) {
 			heard = began
 		}
-		silent := time.Since(heard) >= removedAfter
+		silent := time.Since(heard) >= evictionCheckAfter
 		addrs := n.knownAddresses()
-		if suspects := n.suspects.Swap(nil); suspects != nil {
+		if suspects := n.suspectLeader.Swap(nil); suspects != nil {
 			addrs = append(addrs, *suspects)
-		} else if !silent && len(n.differences.all(n.servers())) == 0 {
+		} else if !silent && len(n.diverged.texts(n.servers())) == 0 {
 			continue
 		}
 		if n.raft.State() == raft.Leader {
 			continue
 		}
-		if err := n.expelled(addrs, silent); err != nil {
+		if err := n.checkEvicted(addrs, silent); err != nil {
 			n.removed.Store(errors.Is(err, ErrRemoved))
 			n.stopProcess(err)
 			return
@@ -59,20 +59,20 @@ func (n *Node) watchStanding() {
 	}
 }
 
-// expelled asks those at some addresses why the cluster goes on without this member. It
-// returns nil if it does not, or nobody proves it.
-func (n *Node) expelled(addrs []string, silent bool) error {
+// checkEvicted looks for the leader through the given addresses, and returns the reason why this
+// member must stop. It returns nil if there is no reason or no confirmed leader.
+func (n *Node) checkEvicted(addrs []string, silent bool) error {
 	if n.o.Peers == nil {
 		return nil
 	}
-	asked := make(map[string]bool)
-	for _, r := range n.helloAll(addrs) {
-		if r.LeaderAddress == "" || r.LeaderAddress == n.o.Address || r.ClusterID != n.ClusterID() || asked[r.LeaderAddress] {
+	contacted := make(map[string]bool)
+	for _, r := range n.helloOthers(addrs) {
+		if r.LeaderAddress == "" || r.LeaderAddress == n.o.Address || r.ClusterID != n.ClusterID() || contacted[r.LeaderAddress] {
 			continue
 		}
-		asked[r.LeaderAddress] = true
+		contacted[r.LeaderAddress] = true
 		applied, _ := n.db.Applied()
-		ctx, cancel := context.WithTimeout(n.ctx, n.o.proofTimeout())
+		ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
 		leader, err := n.o.Peers.Hello(ctx, r.LeaderAddress, n.hello())
 		var index ReadIndex
 		if err == nil {
@@ -80,20 +80,21 @@ func (n *Node) expelled(addrs []string, silent bool) error {
 		}
 		cancel()
 		if err != nil {
-			continue // it is asked again
+			continue // the next check retries
 		}
 		switch ours := n.Identity().History; {
 		case leader.History > ours:
 			return &HistoryError{Ours: leader.History, Theirs: ours}
 		case leader.History < ours:
-		case leader.Differs || n.differs(serverID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
+		case leader.Differs || n.checkDiverged(serverID(leader.ID, leader.UUID), leader.Committed) || index.Index < applied:
 			return fmt.Errorf("%w: the leader %s (commit index %d) lacks entries that %s has applied (index %d); "+
 				"run \"dmt salvage %s\" to recover them, then delete that directory and restart the member with --join",
 				ErrForgotten, leader.ID, index.Index, n.ident.ID, applied, shell.Quote(n.o.Dir))
 		case silent && index.Term >= n.raft.CurrentTerm() && n.isFormerMember():
 			return ErrRemoved
 		case silent && n.isMember():
-			// It may have been removed while it was down, or somebody else be heard in its place.
+			// This member may have been removed while it was down, or a copy may be running under
+			// its ID.
 			ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
 			_, err := n.o.Peers.Join(ctx, r.LeaderAddress, n.joinRequest(leader.ClusterID))
 			cancel()
@@ -104,32 +105,32 @@ func (n *Node) expelled(addrs []string, silent bool) error {
 				return err
 			}
 			if err != nil {
-				n.log.Info("the leader does not take this member", "error", err) // it is asked again
+				n.log.Info("the leader rejected this member's join request", "error", err) // the next check retries
 			}
 		}
 	}
 	return nil
 }
 
-// isMember says whether the latest configuration holds this member.
-func (n *Node) isMember() bool { return n.among(n.servers()) }
+// isMember reports whether the latest configuration includes this member.
+func (n *Node) isMember() bool { return n.isAmong(n.servers()) }
 
-func (n *Node) among(servers []raft.Server) bool {
-	return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == n.server })
+func (n *Node) isAmong(servers []raft.Server) bool {
+	return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == n.localID })
 }
 
-// isIn says whether a configuration, encoded as Raft does, holds this member.
-func (n *Node) isIn(conf []byte) bool {
-	return len(conf) > 0 && n.among(raft.DecodeConfiguration(conf).Servers)
+// isInConfiguration reports whether an encoded Raft configuration includes this member.
+func (n *Node) isInConfiguration(conf []byte) bool {
+	return len(conf) > 0 && n.isAmong(raft.DecodeConfiguration(conf).Servers)
 }
 
-// isFormerMember says whether the last configuration in the log lacks this member, and one
-// before it does not. The configuration that Raft goes by would not do: the log shows the
-// entry that adds a member while it is still being synced, and Raft takes it over later.
+// isFormerMember reports whether the last configuration in the log lacks this member while an
+// earlier one includes it. It does not use Raft's current configuration, which lags the log while
+// the entry that adds a member is being synced.
 func (n *Node) isFormerMember() bool {
 	first, last, err := logBounds(n.logs)
 	if err != nil || first == 0 {
-		return false // asked again; a log that cannot be read stops the process elsewhere
+		return false // the next check retries; an unreadable log stops the process elsewhere
 	}
 	lacks := false
 	for i := last; i >= first; i-- {
@@ -137,11 +138,11 @@ func (n *Node) isFormerMember() bool {
 		if n.logs.GetLog(i, &entry) != nil || entry.Type != raft.LogConfiguration {
 			continue
 		}
-		if n.isIn(entry.Data) {
+		if n.isInConfiguration(entry.Data) {
 			return lacks
 		}
 		lacks = true
 	}
 	state, ok := n.db.FlushedState()
-	return lacks && ok && n.isIn(state.Configuration)
+	return lacks && ok && n.isInConfiguration(state.Configuration)
 }

@@ -115,7 +115,7 @@ func TestRemoved_NotWhileItJoins(t *testing.T) {
 			}
 		}
 		f("the leader alone", 1, false, leader)
-		f("added", 2, false, leader, raft.Server{ID: n.server, Address: "d:1"})
+		f("added", 2, false, leader, raft.Server{ID: n.localID, Address: "d:1"})
 		f("removed", 3, true, leader)
 	})
 }

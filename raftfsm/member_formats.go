@@ -15,9 +15,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A member stops at a log entry that it cannot read, so a new kind of entry must wait
-// until all members are upgraded. The cluster format (storage.ClusterFormat) records
-// that point in the replicated state. Invariants:
+// A member stops at a log entry that it cannot read, so a new kind of entry must wait until all
+// members are upgraded. The cluster format (storage.ClusterFormat) records that point in the
+// replicated state. Invariants:
 //
 //   - The leader enables a format only if every member, voter or not, has just reported
 //     that it supports it. An earlier report does not count: the member may have been
@@ -26,17 +26,16 @@ import (
 //     exclude each other.
 //   - Once a format is enabled, its use does not depend on which members are reachable.
 //
-// Clusters of format 0 are the subject of member_formats_legacy.go. DESIGN.md explains
-// how to add a format.
+// member_formats_legacy.go handles clusters of format 0. DESIGN.md explains how to add a format.
 
-// gatedKind is a kind of entry that not every release reads.
+// gatedKind is a kind of entry that requires a minimum cluster format.
 type gatedKind struct {
-	name  string // in errors and status
+	name  string // name shown in errors and in the status
 	since storage.ClusterFormat
 }
 
-// gatedKinds has a row for each kind that was added after the first release, except
-// those that set the format.
+// gatedKinds has a row for each kind that was added after version 0.1.0, except the kinds that set
+// the format.
 var gatedKinds = map[byte]gatedKind{
 	codec.KindCoarse: {"coarse", storage.ClusterFormat1},
 	codec.KindToken:  {"token", storage.ClusterFormat1},
@@ -55,13 +54,13 @@ const (
 // A longer one delays the new format; a shorter one costs more requests.
 const formatPollEvery = 500 * time.Millisecond
 
-// FormatError reports that a member is too old for an entry, or may be. Nothing was
-// written.
+// FormatError reports that a member is too old for an entry, or that its version is unknown.
+// Nothing was written.
 type FormatError struct {
 	Entry   string // the kind of entry, such as "coarse"
-	Member  string // ID; empty if all members are upgraded and the format is about to be enabled
+	Member  string // ID of the member; empty if all members are upgraded and the format is about to be enabled
 	Address string
-	Version string // of the member's program, if known
+	Version string // program version of the member, if known
 
 	// Silent is set if the member does not answer, so that its formats are unknown.
 	Silent bool
@@ -72,7 +71,7 @@ func (e *FormatError) Error() string {
 	case e.Member == "":
 		return fmt.Sprintf("raftfsm: %q entries are not enabled yet: try again", e.Entry)
 	case e.Silent:
-		return fmt.Sprintf("raftfsm: %q entries: member %q at %s has not said yet whether it reads them; start it, or remove it", e.Entry, e.Member, e.Address)
+		return fmt.Sprintf("raftfsm: %q entries: member %q at %s has not reported yet whether it supports them; start it, or remove it", e.Entry, e.Member, e.Address)
 	}
 	return fmt.Sprintf("raftfsm: %q entries: member %q at %s is too old for them (version %q): update it first", e.Entry, e.Member, e.Address, e.Version)
 }
@@ -101,7 +100,7 @@ func (n *Node) supportedFormat() storage.ClusterFormat {
 	return storage.ClusterFormat(n.formats()[clusterFormatKey])
 }
 
-// formatReport is a member's statement of the formats that it supports.
+// formatReport lists the formats that a member supports, and its program version.
 type formatReport struct {
 	formats map[string]uint32
 	version string
@@ -111,14 +110,14 @@ func (r formatReport) clusterFormat() storage.ClusterFormat {
 	return storage.ClusterFormat(r.formats[clusterFormatKey])
 }
 
-// formatReports holds the reports of members. It is replaced, never modified.
+// formatReports holds the latest formatReport of each member. It is replaced, never modified.
 type formatReports map[raft.ServerID]formatReport
 
 func (n *Node) formatReportOf(server raft.ServerID) (r formatReport, known bool) {
-	if server == n.server {
+	if server == n.localID {
 		return formatReport{n.formats(), n.o.Version}, true
 	}
-	if reports := n.reports.Load(); reports != nil {
+	if reports := n.formatReports.Load(); reports != nil {
 		r, known = (*reports)[server]
 	}
 	return r, known
@@ -193,7 +192,7 @@ type HeldBack struct {
 // upgradeKind describes the entry that enables the format of this build.
 func (n *Node) upgradeKind() gatedKind { return gatedKind{clusterFormatKey, n.supportedFormat()} }
 
-// heldBack lists the kinds of entry that wait for members, sorted by name.
+// heldBack lists the kinds of entry that are blocked by old or unreachable members, sorted by name.
 func (n *Node) heldBack() []HeldBack {
 	var list []HeldBack
 	for _, g := range append(slices.Collect(maps.Values(gatedKinds)), layeredSketch, n.upgradeKind()) {
@@ -212,15 +211,15 @@ func (n *Node) heldBack() []HeldBack {
 	return list
 }
 
-// oldMember reports whether a member is known not to support the format of this build.
-func (n *Node) oldMember() bool { return slices.ContainsFunc(n.blockers(n.upgradeKind()), isTooOld) }
+// hasOldMember reports whether a member is known not to support the format of this build.
+func (n *Node) hasOldMember() bool { return slices.ContainsFunc(n.blockers(n.upgradeKind()), isTooOld) }
 
 // upgradeFormat polls the members and, while this one leads, enables the highest format
 // that all support. It returns once the format of this build is enabled.
 func (n *Node) upgradeFormat() {
 	for !n.FormatEnabled(storage.LatestClusterFormat()) {
 		changed := n.changed.wait()
-		if c, ok := n.db.Cluster(); ok && n.pollFormats(c.Format) > c.Format && n.leads() {
+		if c, ok := n.db.Cluster(); ok && n.pollFormats(c.Format) > c.Format && n.isActiveLeader() {
 			if err := n.enableFormat(); err != nil && n.ctx.Err() == nil {
 				n.log.Info("cluster format not enabled, will retry", "error", err)
 			}
@@ -234,7 +233,8 @@ func (n *Node) upgradeFormat() {
 	}
 }
 
-// enableFormat polls again while no server can join, and commits the result.
+// enableFormat polls the members again while holding the admission lock, and commits the highest
+// format that all support.
 func (n *Node) enableFormat() error {
 	term := n.raft.CurrentTerm()
 	unlock, err := n.lockAdmission(n.ctx)
@@ -247,33 +247,34 @@ func (n *Node) enableFormat() error {
 	if format <= c.Format {
 		return nil
 	}
-	if err := n.sameTerm(term); err != nil { // another leader may have added a member
+	if err := n.checkSameTerm(term); err != nil { // another leader may have added a member
 		return err
 	}
 	// No deadline: the lock must be held until the entry is applied or the term is over.
-	if err := n.command(n.ctx, codec.KindFormat, func(clockMs int64) []byte { return codec.EncodeFormat(clockMs, format) }); err != nil {
+	if err := n.commitCommand(n.ctx, codec.KindFormat, func(clockMs int64) []byte { return codec.EncodeFormat(clockMs, format) }); err != nil {
 		return err
 	}
 	n.log.Info("cluster format enabled: older versions can no longer run as members", "format", format)
 	return nil
 }
 
-// pollFormats updates the reports of all members. It returns the highest format that
-// all support, which is at most the enabled one unless all have answered.
+// pollFormats updates the reports of all members and returns the highest format that all support.
+// The result exceeds the enabled format only if every member has responded.
 func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat {
-	ctx, cancel := context.WithTimeout(n.ctx, n.o.proofTimeout())
+	ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
 	defer cancel()
 	var wg sync.WaitGroup
-	var mu sync.Mutex // guards the two below
+	var mu sync.Mutex // guards reports and common
 	reports, common := make(formatReports), n.supportedFormat()
 	for _, s := range n.servers() {
-		if s.ID == n.server {
+		if s.ID == n.localID {
 			continue
 		}
 		wg.Go(func() {
 			r, known := n.requestFormats(ctx, s)
 			if !known {
-				// A member that was ahead of the cluster may be down for a rollback.
+				// Reuse the previous report unless it exceeds the enabled format: the member may be
+				// down for a downgrade.
 				r, known = n.formatReportOf(s.ID)
 				known = known && r.clusterFormat() <= enabled
 			}
@@ -286,11 +287,12 @@ func (n *Node) pollFormats(enabled storage.ClusterFormat) storage.ClusterFormat 
 		})
 	}
 	wg.Wait()
-	n.reports.Store(&reports)
+	n.formatReports.Store(&reports)
 	return common
 }
 
-// requestFormats returns false if the member does not answer at its address.
+// requestFormats fetches a member's formats. It returns false if that member does not respond at
+// its address.
 func (n *Node) requestFormats(ctx context.Context, s raft.Server) (formatReport, bool) {
 	if n.o.Peers == nil {
 		return formatReport{}, false

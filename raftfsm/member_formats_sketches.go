@@ -54,7 +54,7 @@ func hasLayers(deltas []storage.Delta) bool {
 	return slices.ContainsFunc(deltas, func(d storage.Delta) bool { return isLayered(d.Sketch) })
 }
 
-// isLayered is false for bytes that are no sketch.
+// isLayered reports whether encoded is a layered sketch. It is false for invalid input.
 func isLayered(encoded []byte) bool {
 	h, err := sketch.ReadHeader(encoded)
 	return err == nil && h.Layered

@@ -13,19 +13,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A member converts its state file to the packed layout when it starts, whatever the cluster
-// format is. The file is its snapshot, so a member that does not support snapshotFormat would
-// download all of it, reject it, and be sent it again. Invariants:
+// A member converts its state file to the packed layout at startup, regardless of the cluster
+// format. That file is its snapshot, so a member that does not support snapshotFormat would
+// download it, reject it, and be sent it again. Invariants:
 //
-//   - Until snapshotFormat is enabled, a snapshot goes only to a member that has just reported
-//     that it supports that format. A member that does not answer gets none.
+//   - Until snapshotFormat is enabled, a snapshot is sent only to a member that has just
+//     reported support for that format.
 //   - Heartbeats continue, so the member keeps its data, its leader and its vote in elections.
-//   - A member that waits for its upgrade stores no entries. The leader counts it for no quorum
-//     of writes, never hands over to it, and raises alarmNeedsUpgrade.
+//   - A member that waits for its upgrade stores no entries. The leader excludes it from write
+//     quorums and leadership transfers, and raises alarmNeedsUpgrade.
 //
-// Raft opens a snapshot, which flushes the state, before it names the receiver, and it retries
-// a failed one for ever. So the transport does not fail at once: it parks the goroutine that
-// replicates to the member until that can read a snapshot. Raft then opens a new one.
+// Raft opens a snapshot, which flushes the state, before it names the receiver, and it retries a
+// failed snapshot for ever. So the transport does not fail at once: it parks the replication
+// goroutine until the member can read a snapshot. Raft then opens a new one.
 
 // snapshotFormat is the lowest cluster format whose members read the state file of this build.
 const snapshotFormat = storage.ClusterFormat5
@@ -40,10 +40,10 @@ var (
 // withheldSnapshots records the members that need a snapshot and are too old to read it.
 type withheldSnapshots struct {
 	mu    sync.Mutex               // guards terms
-	terms map[raft.ServerID]uint64 // in which this member, as leader, found that out
+	terms map[raft.ServerID]uint64 // term in which this leader found each member to be too old
 }
 
-// add reports whether the member was not recorded in this term yet.
+// add records a member for the term, and reports whether the record is new.
 func (w *withheldSnapshots) add(id raft.ServerID, term uint64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -75,22 +75,24 @@ func (n *Node) needsUpgrade(id raft.ServerID) bool {
 	return n.withheld.has(id, n.raft.CurrentTerm()) && !n.FormatEnabled(snapshotFormat)
 }
 
-// readsSnapshots reports whether a member with these formats can install the state of this one.
+// readsSnapshots reports whether a member with the given formats can install this member's
+// snapshots.
 func (n *Node) readsSnapshots(formats map[string]uint32) bool {
 	return formatReport{formats: formats}.clusterFormat() >= snapshotFormat || n.allReadSnapshots()
 }
 
-// allReadSnapshots reports whether there is no need to ask a member for its formats.
+// allReadSnapshots reports whether snapshots can be sent without checking the receiver's formats
+// first.
 func (n *Node) allReadSnapshots() bool {
 	return n.FormatEnabled(snapshotFormat) || n.supportedFormat() < snapshotFormat || n.o.Peers == nil
 }
 
-// checkReceiver asks a member that needs a snapshot whether it can read one, and records the answer.
+// checkReceiver reports whether a member that needs a snapshot can read it, and updates n.withheld.
 func (n *Node) checkReceiver(s raft.Server, term uint64) bool {
 	if n.allReadSnapshots() {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(n.ctx, n.o.proofTimeout())
+	ctx, cancel := context.WithTimeout(n.ctx, n.o.quorumRPCTimeout())
 	defer cancel()
 	r, known := n.requestFormats(ctx, s)
 	switch {
@@ -106,11 +108,13 @@ func (n *Node) checkReceiver(s raft.Server, term uint64) bool {
 	return false
 }
 
-// repeatedJoinPause delays the answer to a newcomer that needs an upgrade. It asks again at once,
-// and every request is audited. A longer pause would outlast the deadline of its request.
+// repeatedJoinPause delays the response to a joining server that needs an upgrade, because it
+// retries immediately and every request is audited. A longer pause would exceed the request's
+// deadline.
 const repeatedJoinPause = readDeadline * 3 / 4
 
-// checkRepeatedJoin tells a member that keeps asking to join why it gets no log.
+// checkRepeatedJoin returns a *FormatError, after repeatedJoinPause, if the joining member is too
+// old for the snapshot that it needs.
 func (n *Node) checkRepeatedJoin(ctx context.Context, j Join) error {
 	server := serverID(j.ID, j.UUID)
 	for began := time.Now(); n.needsUpgrade(server); {
@@ -119,7 +123,7 @@ func (n *Node) checkRepeatedJoin(ctx context.Context, j Join) error {
 			return &FormatError{Entry: "snapshot", Member: j.ID, Address: j.Address, Version: r.version}
 		}
 		select {
-		case <-time.After(formEvery):
+		case <-time.After(joinRetryInterval):
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", ErrNoLeader, ctx.Err())
 		case <-n.ctx.Done():
@@ -129,26 +133,26 @@ func (n *Node) checkRepeatedJoin(ctx context.Context, j Join) error {
 	return nil
 }
 
-// InstallSnapshot sends a snapshot to a member that can read it. For any other member it
-// returns an error, but not before that member can, or Raft needs the goroutine back.
-func (t *quietTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+// InstallSnapshot sends a snapshot to a member that can read it. For any other member it blocks
+// until the member is upgraded or Raft needs the goroutine, and then returns an error.
+func (t *pacedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	n := t.node
 	receives := func() bool {
 		s := raft.Server{ID: id, Address: to}
-		for _, current := range n.servers() { // it may come back at another address
+		for _, current := range n.servers() { // the member may return at another address
 			if current.ID == id {
 				s = current
 			}
 		}
 		return n.checkReceiver(s, req.Term)
 	}
-	if n.allReadSnapshots() || n.up.Load() && receives() {
-		return t.silentTransport.InstallSnapshot(id, to, req, resp, data)
+	if n.allReadSnapshots() || n.raftStarted.Load() && receives() {
+		return t.guardedTransport.InstallSnapshot(id, to, req, resp, data)
 	}
 	if stream, ok := data.(io.Closer); ok {
-		_ = stream.Close() // ends its read transaction and cannot fail; Raft closes it again
+		_ = stream.Close() // ends the read transaction and cannot fail; Raft closes the reader again
 	}
-	for t.mayWait(id, req.Term) {
+	for t.mayBlock(id, req.Term) {
 		select {
 		case <-time.After(formatPollEvery):
 		case <-n.ctx.Done():

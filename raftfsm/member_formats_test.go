@@ -53,7 +53,7 @@ func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 		var format *FormatError
 		eventually(t, 10*time.Second, func() string {
 			before := leader.Status().LastIndex
-			err := leader.command(t.Context(), codec.KindCoarse, coarseEntry)
+			err := leader.commitCommand(t.Context(), codec.KindCoarse, coarseEntry)
 			if !errors.As(err, &format) {
 				t.Fatalf("an entry that %q does not read: %v, want a FormatError", old.id, err)
 			}
@@ -85,7 +85,7 @@ func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 		old.stop()
 		old.start()
 		eventually(t, 10*time.Second, func() string {
-			if err := c.leader().running().command(t.Context(), codec.KindCoarse, coarseEntry); err != nil {
+			if err := c.leader().running().commitCommand(t.Context(), codec.KindCoarse, coarseEntry); err != nil {
 				return err.Error()
 			}
 			return ""
@@ -155,7 +155,7 @@ func startOldCluster(t *testing.T, release func(*Options)) *testCluster {
 }
 
 func (c *testCluster) writeCoarse() error {
-	return c.leader().running().command(c.t.Context(), codec.KindCoarse, coarseEntry)
+	return c.leader().running().commitCommand(c.t.Context(), codec.KindCoarse, coarseEntry)
 }
 
 func TestFormat_SurvivesAnOutageWithAMemberDown(t *testing.T) {

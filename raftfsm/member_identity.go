@@ -22,34 +22,34 @@ const (
 	identityFile = "member.json"
 )
 
-// Identity is who a member is: the id that people use, and the uuid of its data
-// directory. Raft knows a member by both, as "id@uuid": a directory that lost
-// its data cannot vote under its old name, because it is another server.
+// Identity identifies a member by its human-readable ID and the UUID of its data directory. Raft
+// uses both, as "id@uuid", so a member that lost its directory is a different server and cannot use
+// its old vote.
 type Identity struct {
 	ID      string `json:"id"`
 	UUID    string `json:"uuid"`
 	Address string `json:"-"`
 
-	// ClusterID is the cluster that the directory has promised to join, kept
-	// so that it never joins another one. Once the state machine is
-	// initialised, the cluster id stands there.
+	// ClusterID is the cluster that the directory is bound to, which prevents it from joining
+	// another. Once the state machine is initialised, it holds the cluster ID too.
 	ClusterID string `json:"cluster_id,omitempty"`
 
-	// History names what the cluster has lived through. Recover and Restore begin a
-	// new one, see member_epoch.go. Empty for the first.
+	// History is the cluster epoch, empty for the first. Recover and Restore start a new epoch; see
+	// member_epoch.go.
 	History string `json:"history,omitempty"`
 }
 
-// memberFile is what member.json holds.
+// memberFile is the content of member.json.
 type memberFile struct {
 	Identity
 
-	// LogEnds are the indices of the state at which the log may end before it, see
-	// member_datadir.go. Nil: not known, the file is from before this was written down.
+	// LogEnds lists the state indices for which the log may end before the state; see
+	// member_datadir.go. It is nil in files from before this field existed, which disables the
+	// check.
 	LogEnds []uint64 `json:"log_may_end_at,omitzero"`
 }
 
-// ServerID is the name that Raft uses.
+// ServerID returns the member's ID in Raft, "id@uuid".
 func (i Identity) ServerID() raft.ServerID { return serverID(i.ID, i.UUID) }
 
 func serverID(id, uuid string) raft.ServerID { return raft.ServerID(id + "@" + uuid) }
@@ -79,15 +79,15 @@ func validUUID(uuid string) bool {
 	return err == nil && len(b) == 16
 }
 
-// randomHex returns 2n characters.
+// randomHex returns n random bytes as 2n hex digits.
 func randomHex(n int) string {
 	b := make([]byte, n)
-	_, _ = rand.Read(b) // never fails: it ends the process instead
+	_, _ = rand.Read(b) // crypto/rand.Read never returns an error
 	return hex.EncodeToString(b)
 }
 
-// loadMember reads member.json in dir, or creates it. It refuses an id that differs from
-// the stored one.
+// loadMember reads member.json in dir, or creates it. It rejects an id that differs from the stored
+// ID.
 func loadMember(dir, id string) (memberFile, error) {
 	path := filepath.Join(dir, identityFile)
 	data, err := os.ReadFile(path)
@@ -114,10 +114,10 @@ func loadMember(dir, id string) (memberFile, error) {
 	return m, nil
 }
 
-// save writes the identity of a member whose log is yet to be looked at.
+// save writes member.json without LogEnds, which the next start derives from the log.
 func (i Identity) save(dir string) error { return memberFile{Identity: i}.save(dir) }
 
-// save writes the file so that it is there, whole, after a crash.
+// save replaces member.json atomically and durably.
 func (m memberFile) save(dir string) error {
 	data, err := json.MarshalIndent(m, "", "  ")
 	if err != nil {

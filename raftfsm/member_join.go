@@ -13,16 +13,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// HandleJoin makes a member of the sender: without a vote first, with one when
-// it has caught up (see promote). Asking again is harmless, and is how a member
-// tells that its address changed. Only the leader answers.
+// HandleJoin adds the sender as a non-voter; the leader promotes it once it has caught up (see
+// leaderRound). The request is idempotent, and an existing member repeats it to report a new
+// address. Followers return a NotLeaderError.
 func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 	cluster, ok := n.db.Cluster()
 	switch {
 	case n.closing.Load():
 		return JoinReply{}, ErrClosed
 	case n.raft.State() != raft.Leader:
-		return JoinReply{}, n.notLeader()
+		return JoinReply{}, n.notLeaderError()
 	case !ok:
 		return JoinReply{}, fmt.Errorf("%w: the cluster is not initialised yet", ErrNoLeader)
 	case j.ClusterID != "" && j.ClusterID != cluster.ID:
@@ -36,10 +36,10 @@ func (n *Node) HandleJoin(ctx context.Context, j Join) (JoinReply, error) {
 	case !validAddress(j.Address):
 		return JoinReply{}, &window.InputError{Field: "address", Reason: "bad_address", Message: "want host:port"}
 	}
-	// The founder writes its cluster's id down before there is a second member:
-	// it may restart with the entry that names the cluster in its log only, and
-	// must know which streams to accept to learn that the entry is committed.
-	if err := n.promise(cluster.ID, n.Identity().History); err != nil {
+	// Persist the cluster ID before adding a second member. After a restart the Init entry may be
+	// only in the log, and this member needs the ID to accept the Raft connections that confirm its
+	// commit.
+	if err := n.bindToCluster(cluster.ID, n.Identity().History); err != nil {
 		return JoinReply{}, err
 	}
 	if err := n.admitWhenReady(ctx, j); err != nil {
@@ -55,14 +55,15 @@ func validAddress(address string) bool {
 	return address != "" && len(address) <= 256 && !strings.ContainsAny(address, " \r\n/")
 }
 
-// errInvited means that a server has been told of the cluster, but has not yet adopted
-// its ID. Until then it answers no heartbeat, so its formats are unknown.
-var errInvited = errors.New("it has not accepted the invitation yet; see its log")
+// errInvited means that a server has been invited to the cluster, but has not yet adopted its ID.
+// Until then it responds to no heartbeat, so its formats are unknown.
+var errInvited = errors.New("the server has not accepted the invitation yet; see its log")
 
-// invitationTries bounds the wait for an invited server, in units of formEvery.
+// invitationTries bounds the wait for an invited server, in units of joinRetryInterval.
 const invitationTries = 15
 
-// admitWhenReady is admit, but waits for a server that an operator has named.
+// admitWhenReady calls admit, and retries while an invited server has not yet accepted the
+// invitation.
 func (n *Node) admitWhenReady(ctx context.Context, j Join) error {
 	for try := 1; ; try++ {
 		err := n.admit(ctx, j)
@@ -70,7 +71,7 @@ func (n *Node) admitWhenReady(ctx context.Context, j Join) error {
 			return err
 		}
 		select {
-		case <-time.After(formEvery):
+		case <-time.After(joinRetryInterval):
 		case <-ctx.Done():
 			return err
 		case <-n.ctx.Done():
@@ -95,9 +96,8 @@ func (n *Node) lockAdmission(ctx context.Context) (unlock func(), err error) {
 	return func() { <-n.admission }, nil
 }
 
-// admit changes the configuration so that it holds the joining member. One that the
-// configuration does not hold must be empty: what it has is of another history, or of
-// before it was removed.
+// admit adds the joining server to the configuration, or updates its address. A new server must be
+// empty, because any data would be from another epoch or from before its removal.
 func (n *Node) admit(ctx context.Context, j Join) error {
 	unlock, err := n.lockAdmission(ctx)
 	if err != nil {
@@ -125,43 +125,44 @@ func (n *Node) admit(ctx context.Context, j Join) error {
 	}
 	n.log.Info("member joins", "id", j.ID, "address", j.Address)
 	// The lock must outlast the change, even if the caller gives up.
-	return n.change(n.ctx, func() raft.Future { return n.raft.AddNonvoter(server, address, 0, peerTimeout) })
+	return n.changeMembership(n.ctx, func() raft.Future { return n.raft.AddNonvoter(server, address, 0, peerTimeout) })
 }
 
 // readmit handles the join request of a member, whose address may have changed.
 func (n *Node) readmit(ctx context.Context, j Join, stored raft.Server) error {
 	address, current := raft.ServerAddress(j.Address), n.currentAddress(stored)
-	if err := n.checkTwin(ctx, j, string(current)); err != nil {
+	if err := n.checkDuplicate(ctx, j, string(current)); err != nil {
 		return err
 	}
 	if address == stored.Address && address == current {
 		return nil
 	}
 	if n.o.Peers != nil {
-		if _, err := n.callBack(ctx, j); err != nil {
+		if _, err := n.checkAdvertisedAddress(ctx, j); err != nil {
 			return err
 		}
 	}
 	return n.moveMember(ctx, stored.ID, address)
 }
 
-// callBack checks that the sender of j answers at the address that it advertises.
-func (n *Node) callBack(ctx context.Context, j Join) (Hello, error) {
+// checkAdvertisedAddress checks that the sender of j responds at the address that it advertises,
+// and returns its Hello.
+func (n *Node) checkAdvertisedAddress(ctx context.Context, j Join) (Hello, error) {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	h, err := n.o.Peers.Hello(ctx, j.Address, n.hello())
 	if err != nil {
-		return h, fmt.Errorf("%w that reaches the server at %s: %w", ErrNoLeader, j.Address, err)
+		return h, fmt.Errorf("%w can reach the server at %s: %w", ErrNoLeader, j.Address, err)
 	}
 	if h.UUID != j.UUID {
-		return h, &window.InputError{Field: "address", Reason: "bad_address", Message: fmt.Sprintf("%s is that of server %q, not of %q", j.Address, h.ID, j.ID)}
+		return h, &window.InputError{Field: "address", Reason: "bad_address", Message: fmt.Sprintf("%s belongs to server %q, not to %q", j.Address, h.ID, j.ID)}
 	}
 	return h, nil
 }
 
-// checkTwin refuses a member that runs already, at the address where it is known: one
-// of the two is a copy, of the directory or of the whole machine.
-func (n *Node) checkTwin(ctx context.Context, j Join, address string) error {
+// checkDuplicate rejects a join request if another process of the same member is running at its
+// known address. One of the two then runs on a copy of the directory or machine.
+func (n *Node) checkDuplicate(ctx context.Context, j Join, address string) error {
 	if n.o.Peers == nil || j.Life == "" {
 		return nil
 	}
@@ -172,39 +173,41 @@ func (n *Node) checkTwin(ctx context.Context, j Join, address string) error {
 	switch {
 	case err == nil && h.UUID == j.UUID && h.Life != "" && h.Life != j.Life:
 		return &RunningError{ID: j.ID, Address: address, Copy: j.Address}
-	case err != nil && lately && heard.Life != j.Life: // it may have stopped since, or be slow
-		return fmt.Errorf("%w that knows whether %q still runs at %s: %w", ErrNoLeader, j.ID, address, err)
+	// another incarnation responded recently, and may be either stopped or slow
+	case err != nil && lately && heard.Life != j.Life:
+		return fmt.Errorf("%w can confirm whether %q still runs at %s: %w", ErrNoLeader, j.ID, address, err)
 	}
-	return nil // nobody is there, or it is the one that asks
+	return nil // no process responds there, or it is the sender itself
 }
 
-// checkEmpty refuses a server that holds data, or is too old for that of the cluster.
+// checkEmpty rejects a joining server that already has data, or is too old for the cluster format.
 func (n *Node) checkEmpty(ctx context.Context, j Join) error {
 	if n.o.Peers == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
-	h, err := n.callBack(ctx, j)
+	h, err := n.checkAdvertisedAddress(ctx, j)
 	if err != nil {
 		return err
 	}
-	if h.Empty && h.Life == "" { // of the first version, which tells only its own cluster what it reads
+	if h.Empty && h.Life == "" { // version 0.1.0 reports its formats only to its own cluster
 		return n.checkNewcomer(j, formatReport{})
 	}
 	if h.Empty {
-		return fmt.Errorf("%w that can add the server at %s: %w", ErrNoLeader, j.Address, errInvited)
+		return fmt.Errorf("%w can add the server at %s: %w", ErrNoLeader, j.Address, errInvited)
 	}
 	beat, err := n.o.Peers.Heartbeat(ctx, j.Address)
 	if err != nil {
-		return fmt.Errorf("%w that reaches the server at %s: %w", ErrNoLeader, j.Address, err)
+		return fmt.Errorf("%w can reach the server at %s: %w", ErrNoLeader, j.Address, err)
 	}
 	if err := n.checkNewcomer(j, formatReport{beat.Formats, beat.Version}); err != nil {
 		return err
 	}
-	h.HoldsData = h.HoldsData || beat.AppliedIndex > 0 // the first release does not report it
-	same := h.History == n.Identity().History && h.Committed.Index > 0 && h.Committed == n.markAt(h.Committed.Index)
-	if h.HoldsData && !same { // else a leader took it in that failed before a quorum knew
+	h.HoldsData = h.HoldsData || beat.AppliedIndex > 0 // version 0.1.0 does not report HoldsData
+	same := h.History == n.Identity().History && h.Committed.Index > 0 && h.Committed == n.fingerprintAt(h.Committed.Index)
+	// matching data comes from a leader that added the server but failed before the commit
+	if h.HoldsData && !same {
 		return &HoldsDataError{ID: j.ID, Address: j.Address}
 	}
 	return nil

@@ -10,15 +10,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// catchUpLag is how many entries a member without a vote may be behind when it
-// gets one. Fewer would never be reached under load.
+// catchUpLag is the maximum lag in entries at which a non-voter is promoted. A smaller lag might
+// never be reached under load.
 const catchUpLag = 64
 
-// watch turns what Raft observes into changes that others wait for.
-func (n *Node) watch() {
+// observeRaft turns Raft's observations of role, leader and peers into notifications on n.changed.
+func (n *Node) observeRaft() {
 	seen := make(chan raft.Observation, 64)
 	observer := raft.NewObserver(seen, false, func(o *raft.Observation) bool {
-		n.tally.observed(o.Data)
+		n.counters.observe(o.Data)
 		switch o.Data.(type) {
 		case raft.RaftState, raft.LeaderObservation, raft.PeerObservation:
 			return true
@@ -36,7 +36,7 @@ func (n *Node) watch() {
 				id, _ := splitServerID(l.LeaderID)
 				n.log.Info("leader", "id", id, "address", string(l.LeaderAddr), "term", n.raft.CurrentTerm())
 			}
-			n.prop.poke()
+			n.proposer.notify()
 			n.changed.fire()
 		case <-changed:
 		case <-n.ctx.Done():
@@ -45,9 +45,9 @@ func (n *Node) watch() {
 	}
 }
 
-// applied is called by the state machine after it applied entries.
-func (n *Node) applied(configuration bool) {
-	n.quiet.tellEarly()
+// onApplied is called by the state machine after it has applied entries.
+func (n *Node) onApplied(configuration bool) {
+	n.paced.sendCommitEarly()
 	_, term := n.db.Applied()
 	initialised := n.isInitialised()
 	if term != n.appliedTerm || initialised != n.initialised || configuration {
@@ -56,19 +56,19 @@ func (n *Node) applied(configuration bool) {
 	}
 }
 
-// entryClock is the clock of the next entry. Only the proposer calls it.
+// entryClock returns the log clock for the next entry. Only the proposer calls it.
 func (n *Node) entryClock() int64 {
 	logMs := n.db.ClockMs()
 	if term := n.raft.CurrentTerm(); term != n.clockTerm {
 		n.clockTerm = term
-		n.clock.begin(logMs)
+		n.clock.reset(logMs)
 	}
-	return n.clock.nowMs(n.voterClocks(), logMs)
+	return n.clock.nowMs(n.otherVoterIDs(), logMs)
 }
 
-// initialCluster is what a leader without an initialised state commits first:
-// the founder of the cluster, alone in it. One that restarted before its entry
-// was committed sends another; storage goes by the first in the log.
+// initialCluster returns the content of the Init entry that the bootstrapping leader commits first,
+// or nil if the state is initialised. A leader that restarts before the commit proposes another
+// Init entry; storage uses the first in the log.
 func (n *Node) initialCluster() *storage.Cluster {
 	if n.isInitialised() {
 		return nil
@@ -76,33 +76,33 @@ func (n *Node) initialCluster() *storage.Cluster {
 	return &storage.Cluster{ID: randomHex(16), Precision: n.o.Precision, Tiers: n.o.Tiers, Format: n.supportedFormat()}
 }
 
-// lead does, while this member leads, what goes on beside the log: it asks the
-// members for their clocks, disks and lag, gives a vote to those that caught up,
-// and guards their disks and its own clock. While nobody leads it asks them too.
-func (n *Node) lead() {
-	type standing struct {
+// monitorMembers runs the periodic health checks. On the leader it polls the members' clocks, disks
+// and lag, and acts on the results; see leaderRound. Without a leader it only polls, for the
+// status.
+func (n *Node) monitorMembers() {
+	type role struct {
 		leads, leaderless bool
-		term              uint64 // of a leader
+		term              uint64 // set only on the leader
 	}
-	var last standing
+	var last role
 	for {
 		changed := n.changed.wait()
-		// Raft takes the configuration of a snapshot over after Restore, and tells nobody.
+		// Raft adopts the configuration of a snapshot after Restore, without an observation.
 		n.checkReady()
 		wait := heartbeatEvery
-		now := standing{leaderless: !n.hasLeader()}
+		now := role{leaderless: !n.hasLeader()}
 		if n.raft.State() == raft.Leader {
-			now = standing{leads: true, term: n.raft.CurrentTerm()}
+			now = role{leads: true, term: n.raft.CurrentTerm()}
 		}
 		if now != last {
-			n.members.reset() // what was heard before is old
+			n.members.reset() // responses from before the role change are stale
 			last = now
 		}
-		if now.leads && n.leadRound() {
+		if now.leads && n.leaderRound() {
 			wait = catchUpEvery
 		}
 		if now.leaderless {
-			n.askMembers(n.servers()) // for those who look why there is no leader
+			n.pollMembers(n.servers()) // the status uses the results to explain why there is no leader
 		}
 		timer := time.NewTimer(wait)
 		select {
@@ -116,27 +116,28 @@ func (n *Node) lead() {
 	}
 }
 
-// leadRound says whether a member is still catching up.
-func (n *Node) leadRound() (catchingUp bool) {
+// leaderRound polls the members, checks disks and clocks, and promotes non-voters that have caught
+// up. It reports whether a member is still catching up.
+func (n *Node) leaderRound() (catchingUp bool) {
 	if err := n.commitAddresses(); err != nil && n.ctx.Err() == nil {
 		n.log.Info("new addresses not stored, will retry", "error", err)
 	}
 	servers := n.servers()
 	commit := n.raft.CommitIndex()
-	n.members.committed(commit)
-	n.askMembers(servers)
+	n.members.recordCommitIndex(commit)
+	n.pollMembers(servers)
 	if !n.ClockSettled() {
-		n.askTick() // with the clocks that were just heard
+		n.requestTick() // write the clock samples just received into the log
 	}
-	n.guardDisks(servers)
-	n.guardPace(servers)
-	n.guardClock()
+	n.checkDiskSpace(servers)
+	n.checkDiskLatency(servers)
+	n.checkClockSkew()
 	for _, s := range servers {
 		h, ok := n.members.get(s.ID)
 		switch {
 		case s.Suffrage != raft.Nonvoter, n.needsUpgrade(s.ID):
 		case ok && h.AppliedIndex+catchUpLag >= commit && h.AppliedIndex > 0:
-			n.tryChange("vote", func() raft.Future { return n.raft.AddVoter(s.ID, s.Address, 0, peerTimeout) })
+			n.tryMembershipChange("vote", func() raft.Future { return n.raft.AddVoter(s.ID, s.Address, 0, peerTimeout) })
 			catchingUp = true
 		default:
 			catchingUp = true
@@ -145,65 +146,68 @@ func (n *Node) leadRound() (catchingUp bool) {
 	return catchingUp
 }
 
-// handOver is Transfer by a leader that should not lead; the next round tries again.
-func (n *Node) handOver(id string) {
+// tryTransfer transfers leadership away from an unfit leader. It only logs a failure, because the
+// next round retries.
+func (n *Node) tryTransfer(id string) {
 	if err := n.Transfer(n.ctx, id); err != nil && n.ctx.Err() == nil {
-		n.log.Warn("leadership was not handed over, tried again", "to", id, "error", err)
+		n.log.Warn("leadership transfer failed, will retry", "to", id, "error", err)
 	}
 }
 
-// tryChange commits a change of membership; the next round tries again.
-func (n *Node) tryChange(what string, start func() raft.Future) {
+// tryMembershipChange commits a change of membership. It only logs a failure, because the next
+// round retries.
+func (n *Node) tryMembershipChange(kind string, start func() raft.Future) {
 	ctx, cancel := context.WithTimeout(n.ctx, readDeadline)
 	defer cancel()
-	if err := n.change(ctx, start); err != nil && n.ctx.Err() == nil {
-		n.log.Debug("change of membership is tried again", "what", what, "error", err)
+	if err := n.changeMembership(ctx, start); err != nil && n.ctx.Err() == nil {
+		n.log.Debug("membership change failed, will retry", "what", kind, "error", err)
 	}
 }
 
-// askMembers asks every other member for its heartbeat, all at once, and
-// returns who answered.
-func (n *Node) askMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
-	answered := make(map[raft.ServerID]Heartbeat)
+// pollMembers sends a heartbeat RPC to all other members concurrently, updates the member table,
+// and returns the responses.
+func (n *Node) pollMembers(servers []raft.Server) map[raft.ServerID]Heartbeat {
+	responses := make(map[raft.ServerID]Heartbeat)
 	if n.o.Peers == nil {
-		return answered
+		return responses
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	var mu sync.Mutex // guards answered
+	var mu sync.Mutex // guards responses
 	for _, s := range servers {
-		if s.ID == n.server {
+		if s.ID == n.localID {
 			continue
 		}
 		wg.Go(func() {
-			asked := time.Now()
+			sentAt := time.Now()
 			h, err := n.o.Peers.Heartbeat(ctx, string(s.Address))
 			id, uuid := splitServerID(s.ID)
 			if err != nil || h.ID != id {
-				n.log.Debug("no heartbeat", "id", id, "answered", h.ID, "error", err)
-				n.members.miss(s.ID)
+				n.log.Debug("heartbeat request failed", "id", id, "answered", h.ID, "error", err)
+				n.members.recordMiss(s.ID)
 				return
 			}
 			if h.UUID != "" && h.UUID != uuid {
-				n.members.set(s.ID, memberHeard{at: time.Now(), stranger: true})
+				n.members.set(s.ID, peerHealth{at: time.Now(), wrongDirectory: true})
 				return
 			}
-			n.members.set(s.ID, memberHeard{Heartbeat: h, at: asked.Add(time.Since(asked) / 2), trip: time.Since(asked)})
-			n.clock.heard(string(s.ID), h.WallMs, asked)
-			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.differs(s.ID, h.Committed) || n.behind(ctx, s.ID, h.AppliedIndex)) {
-				// It looks into that itself, and stops.
+			n.members.set(s.ID, peerHealth{Heartbeat: h, at: sentAt.Add(time.Since(sentAt) / 2), roundTrip: time.Since(sentAt)})
+			n.clock.addSample(string(s.ID), h.WallMs, sentAt)
+			if n.raft.State() == raft.Leader && h.History == n.Identity().History && (n.checkDiverged(s.ID, h.Committed) || n.checkAheadOfLeader(ctx, s.ID, h.AppliedIndex)) {
+				// A Hello from the leader triggers the member's eviction check, which stops it.
 				me := n.hello()
-				me.Committed = n.markAt(h.Committed.Index)
+				me.Committed = n.fingerprintAt(h.Committed.Index)
 				if _, err := n.o.Peers.Hello(ctx, string(s.Address), me); err != nil {
-					n.log.Debug("no hello", "address", string(s.Address), "error", err) // it is told again
+					// the next poll sends it again
+					n.log.Debug("hello request failed", "address", string(s.Address), "error", err)
 				}
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			answered[s.ID] = h
+			responses[s.ID] = h
 		})
 	}
 	wg.Wait()
-	return answered
+	return responses
 }

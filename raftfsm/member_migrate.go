@@ -10,8 +10,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Earlier releases cannot open a state file once it is migrated (storage.Migrate). So a start
-// that is refused for its options or its identity must be refused before that.
+// Earlier releases cannot open a migrated state file (storage.Migrate). So the options and the
+// identity are validated before the migration, and a rejected start leaves the file unchanged.
 
 func statePath(dir string) string { return filepath.Join(dir, "group-0", "state.db") }
 
@@ -51,14 +51,14 @@ func migrateDir(ctx context.Context, o *Options) error {
 	return nil
 }
 
-// removeLeftovers frees the space that a killed process has left beside a state file:
-// a received snapshot, or the converted copy of a command that only reads.
+// removeLeftovers deletes the temporary files that a killed process left next to the state file:
+// received snapshots, and converted copies made by read-only commands.
 func removeLeftovers(state string) error {
 	release, err := storage.Hold(state)
 	if err != nil {
 		return fmt.Errorf("raftfsm: %w", err)
 	}
-	defer func() { _ = release() }() // nothing was written
+	defer func() { _ = release() }() // nothing was written, so a failed unlock loses no data
 	dir := filepath.Dir(state)
 	files, err := os.ReadDir(dir)
 	for _, f := range files {
@@ -72,28 +72,28 @@ func removeLeftovers(state string) error {
 	return nil
 }
 
-// snapshotRoom is the free disk that a member needs for the snapshot of a leader of an earlier
-// release, after one did not fit.
-type snapshotRoom struct {
-	term  uint64 // of that leader
+// snapshotReserve is the free disk space that this member needs to convert the snapshot of an older
+// leader. It is recorded after a snapshot did not fit.
+type snapshotReserve struct {
+	term  uint64 // term of the leader that sent the snapshot
 	bytes int64
 }
 
-// migrateSnapshot converts a received snapshot if a leader of an earlier release has sent it.
+// migrateSnapshot converts a received snapshot if it has the layout of an earlier release.
 //
-// That leader knows nothing of the converted copy, and would send its snapshot for ever to a
-// member that has no room for one. So the member reports a larger reserve for the rest of the
-// term. The leader then sets it aside until it has that much, and the snapshot's size too.
+// An older leader does not account for the converted copy, and would resend its snapshot for ever
+// to a member that lacks the space. So the member reports a larger reserve for the rest of the
+// term. The leader then suspends replication until that reserve plus the snapshot's size is free.
 func (n *Node) migrateSnapshot(path string, sizeBytes int64) error {
 	need := storage.MigrationBytes(path)
 	if free := n.o.freeDisk(n.dir); need > 0 && free >= 0 && free < need {
-		if n.up.Load() {
-			// This is more than is free once the snapshot is removed again.
-			n.room.Store(&snapshotRoom{n.raft.CurrentTerm(), max(n.o.MinFreeDisk, sizeBytes) + need})
+		if n.raftStarted.Load() {
+			// This reserve exceeds the free space even after the snapshot file is removed.
+			n.snapshotReserve.Store(&snapshotReserve{n.raft.CurrentTerm(), max(n.o.MinFreeDisk, sizeBytes) + need})
 		}
 		return fmt.Errorf("%w: its converted copy needs up to %d MiB, and %d MiB are free", storage.ErrNoRoom, need>>20+1, free>>20)
 	}
-	n.room.Store(nil)
+	n.snapshotReserve.Store(nil)
 	if need == 0 {
 		return nil
 	}
@@ -102,7 +102,7 @@ func (n *Node) migrateSnapshot(path string, sizeBytes int64) error {
 
 // reportedReserve returns the value of Heartbeat.MinFreeDisk for this member.
 func (n *Node) reportedReserve() int64 {
-	if r := n.room.Load(); r != nil && r.term == n.raft.CurrentTerm() {
+	if r := n.snapshotReserve.Load(); r != nil && r.term == n.raft.CurrentTerm() {
 		return r.bytes
 	}
 	return n.o.MinFreeDisk

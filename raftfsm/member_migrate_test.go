@@ -53,7 +53,7 @@ func receiveOldSnapshot(t *testing.T, n *Node) (sizeBytes int64, err error) {
 	path := filepath.Join(releasedSample(t), "backup.db")
 	state, verifyErr := storage.VerifyFile(path)
 	data, readErr := os.ReadFile(path)
-	sink, createErr := n.snaps.Create(1, state.Index, state.Term, n.raft.GetConfiguration().Configuration(), 1, nil)
+	sink, createErr := n.snapshots.Create(1, state.Index, state.Term, n.raft.GetConfiguration().Configuration(), 1, nil)
 	if err := errors.Join(verifyErr, readErr, createErr); err != nil {
 		t.Fatal(err)
 	}

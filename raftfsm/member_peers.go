@@ -5,9 +5,8 @@ import (
 	"time"
 )
 
-// Peers is how a member asks others outside the Raft stream. The server
-// implements it over its API, tests in memory. Every method is safe for
-// concurrent use and returns when ctx ends.
+// Peers sends RPCs to other members, outside Raft. The server implements it over its API, and tests
+// implement it in memory. Every method is safe for concurrent use and returns when ctx ends.
 type Peers interface {
 	Hello(ctx context.Context, addr string, me Hello) (Hello, error)
 	Heartbeat(ctx context.Context, addr string) (Heartbeat, error)
@@ -16,69 +15,68 @@ type Peers interface {
 	Verification(ctx context.Context, addr string, id VerificationID) (MemberVerification, error)
 }
 
-// Hello is what a member says of itself, before there is a cluster too.
+// Hello describes a server to its peers. It is used for discovery, and works before the server
+// belongs to a cluster.
 type Hello struct {
 	ID, UUID, Address string
 
-	// ClusterID is empty while the member knows no cluster.
+	// ClusterID is empty until the server is bound to a cluster.
 	ClusterID string
 
-	// Empty says that the directory holds no cluster yet: no log, no state and
-	// no promise to join one.
+	// Empty is set if the directory has no log and no state, and is not bound to a cluster.
 	Empty bool
 
 	// LeaderAddress is empty while no leader is known.
 	LeaderAddress string
 
-	// History of the cluster, empty for the first; Life names the run of the process;
-	// Committed is the last log entry that it knows to be committed, in an answer the
-	// one at the index that was named, if that is before it. A member of the first
-	// version says nothing of these.
+	// History is the cluster epoch, empty for the first. Life is the random ID of this incarnation
+	// of the process. Committed is the fingerprint of the last committed entry; a reply uses the
+	// request's index if that is earlier. Version 0.1.0 sets none of these fields.
 	History, Life string
 	Committed     EntryMark
 
-	// HoldsData says that its log or state is not empty.
+	// HoldsData is set if the server's log or state is not empty.
 	HoldsData bool
 
-	// Differs says, in an answer, that the log of the one that asked is another one.
+	// Differs is set in a reply if the requester's log has diverged from the responder's.
 	Differs bool
 
-	// JoinList, BootstrapExpect and Precision are how the member was started.
+	// JoinList, BootstrapExpect and Precision are the options that the server was started with.
 	JoinList        []string
 	BootstrapExpect int
 	Precision       int
 }
 
-// Heartbeat is a member's answer to its leader, every two seconds.
+// Heartbeat is a member's response to the health check that the leader sends every two seconds.
 type Heartbeat struct {
 	ID            string
-	WallMs        int64 // the member's wall clock, unix milliseconds
-	FreeDiskBytes int64 // of the file system of its directory; -1 when unknown
+	WallMs        int64 // the member's wall clock in Unix milliseconds
+	FreeDiskBytes int64 // free space on the volume of the data directory; -1 if unknown
 	AppliedIndex  uint64
 	Version       string
-	DiskStalled   bool // an append to its log hangs
+	DiskStalled   bool // a log append is hanging
 
-	// MinFreeDisk is how much disk the member keeps free, as in Options, or more while
-	// it lacks room to convert a snapshot. 0 for a member from before it was said.
+	// MinFreeDisk is the member's Options.MinFreeDisk, or more while it lacks the space to convert
+	// a snapshot. It is 0 if the member is too old to report it.
 	MinFreeDisk int64
 
-	// AppendTakes is how long an append to its log takes, 0 while that is not known.
+	// AppendTakes is the latency of a log append, or 0 if unknown.
 	AppendTakes time.Duration
 
-	// Formats are the log entries and files that the member reads, by name. Nil
-	// for a member from before there was a choice.
+	// Formats maps the name of each supported kind of entry or file to its version. It is nil if
+	// the member is too old to report it.
 	Formats map[string]uint32
 
-	// Alarms are what only the member itself can see, and package raftfsm does not.
+	// Alarms are raised by the member's server, outside package raftfsm.
 	Alarms []Alarm
 
-	// As in Hello. UUID is empty for a member from before it was said.
+	// These fields are as in Hello. UUID is empty if the member is too old to report it.
 	UUID, History, Life string
 	Committed           EntryMark
 }
 
-// ReadIndex is a promise of the leader: a member that has applied Index sees
-// every write acknowledged before the question was asked.
+// ReadIndex is the leader's response for a linearizable read: a member that has applied Index sees
+// every write acknowledged before the request.
 type ReadIndex struct {
 	Index, Term uint64
 	LeaderID    string
@@ -86,24 +84,25 @@ type ReadIndex struct {
 	Committed   EntryMark
 }
 
-// Join asks the leader to make a member of the sender.
+// Join is a request to the leader to add a server to the cluster.
 type Join struct {
 	ID, UUID, Address string
 
-	// ClusterID is the cluster that is meant, empty for any.
+	// ClusterID is the expected cluster ID; empty accepts any cluster.
 	ClusterID string
 
-	// Precision is 0 for any.
+	// Precision is the expected sketch precision; 0 accepts any.
 	Precision int
 
-	// Life is that of Hello, empty for a member of the first version.
+	// Life is the incarnation ID, as in Hello. Version 0.1.0 leaves it empty.
 	Life string
 
-	// WasMember says that the sender has been a member. It is refused if it was removed.
+	// WasMember is set if the sender's state lists it as a member. The request is then rejected if
+	// the sender has been removed.
 	WasMember bool
 }
 
-// JoinReply says what the new member joined.
+// JoinReply describes the cluster that a server has joined.
 type JoinReply struct {
 	ClusterID string
 	History   string
@@ -111,18 +110,17 @@ type JoinReply struct {
 	Members   []Member
 }
 
-// Member is one member as this one sees it. What follows its role comes from
-// heartbeats, which the leader asks for, and others while they know no leader: it is
-// zero for a member that is not reachable.
+// Member describes a member of the cluster. The fields from AppliedIndex on come from heartbeats,
+// which only the leader and leaderless members collect. They are zero for an unreachable member.
 type Member struct {
 	ID, UUID, Address string
 	Voter, Leader     bool
 
 	AppliedIndex  uint64
-	Reachable     bool // the directory that has its place in the cluster answers
+	Reachable     bool // the member responds, with the expected data directory
 	FreeDiskBytes int64
-	ClockSkewMs   int64 // wall clock minus the median one of a quorum
-	ClockKnown    bool  // or ClockSkewMs is 0 because nobody knows
+	ClockSkewMs   int64 // the member's wall clock minus the median of a quorum
+	ClockKnown    bool  // ClockSkewMs is valid
 	Version       string
-	Formats       map[string]uint32 // as in Heartbeat
+	Formats       map[string]uint32 // see Heartbeat.Formats
 }

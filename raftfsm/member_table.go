@@ -14,89 +14,90 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// memberTable is what the leader heard from the others.
+// memberTable holds the results of this member's health checks of its peers.
 type memberTable struct {
-	mu      sync.Mutex // guards the five below
-	heard   map[raft.ServerID]memberHeard
-	commits []commitMark             // of this term, oldest first
-	short   map[raft.ServerID]string // voters that are short of disk, and by how much
-	full    error                    // why values are refused; nil when they are not
-	skewed  bool                     // the clock of this leader is off
+	mu          sync.Mutex // guards the fields below
+	health      map[raft.ServerID]peerHealth
+	commits     []commitSample           // recent commit indices of this term, oldest first
+	lowDisk     map[raft.ServerID]string // voters that are low on disk space, with a description of the shortage
+	diskFullErr error                    // error for writes while no quorum has disk space; otherwise nil
+	skewed      bool                     // this leader's clock exceeds maxSkew
 }
 
-// memberHeard is the last answer of a member, and what became of the questions since.
-type memberHeard struct {
+// peerHealth holds a member's last heartbeat and the health checks that have failed since.
+type peerHealth struct {
 	Heartbeat
-	at       time.Time     // by time.Now, halfway through the question; zero before the first answer
-	trip     time.Duration // to the member and back, see set
-	missed   int           // questions without an answer since
-	missedAt time.Time     // of the first of these
-	stranger bool          // another directory answers under the id of the member
+	at             time.Time     // local time at the midpoint of the last successful check; zero before the first
+	roundTrip      time.Duration // smoothed round-trip time; see memberTable.set
+	missed         int           // consecutive failed checks
+	missedAt       time.Time     // time of the first of the consecutive failed checks
+	wrongDirectory bool          // the member's ID responds with a different directory UUID
 }
 
-// missedMost is how many questions in a row a member may leave without an answer: one
-// can be lost on a busy machine.
-const missedMost = 1
+// maxMissedChecks is the number of consecutive health checks that a member may miss, since a single
+// check can time out on a busy machine.
+const maxMissedChecks = 1
 
-// answers says whether the member is there.
-func (h *memberHeard) answers() bool {
+// isResponding reports whether the member has responded recently, with the expected data directory.
+func (h *peerHealth) isResponding() bool {
 	age := time.Since(h.at)
-	return !h.stranger && age < sampleAge && (h.missed <= missedMost || age < heartbeatEvery)
+	return !h.wrongDirectory && age < maxSampleAge && (h.missed <= maxMissedChecks || age < heartbeatEvery)
 }
 
-// unreachable reports whether the member has missed enough health checks for an alarm.
-// Checks follow each other closely after an election, so the misses must also last.
-func (h *memberHeard) unreachable() bool {
-	return !h.answers() && h.missed > missedMost && time.Since(h.missedAt) >= heartbeatEvery/2
+// isUnreachable reports whether the member has missed enough health checks for an alarm. Checks are
+// frequent after an election, so the failures must also span a minimum time.
+func (h *peerHealth) isUnreachable() bool {
+	return !h.isResponding() && h.missed > maxMissedChecks && time.Since(h.missedAt) >= heartbeatEvery/2
 }
 
-// set notes an answer. One that takes long may come from a busy machine, many in a row
-// come a long way: so the round trip grows by half with each of them at most.
-func (t *memberTable) set(id raft.ServerID, h memberHeard) {
+// set records a successful health check. The stored round-trip time grows by at most half per
+// check, so that one slow response from a busy machine is not mistaken for distance.
+func (t *memberTable) set(id raft.ServerID, h peerHealth) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.heard == nil {
-		t.heard = make(map[raft.ServerID]memberHeard)
+	if t.health == nil {
+		t.health = make(map[raft.ServerID]peerHealth)
 	}
-	h.trip = min(h.trip, max(t.heard[id].trip, time.Millisecond)*3/2)
-	t.heard[id] = h
+	h.roundTrip = min(h.roundTrip, max(t.health[id].roundTrip, time.Millisecond)*3/2)
+	t.health[id] = h
 }
 
-// miss counts a question without an answer.
-func (t *memberTable) miss(id raft.ServerID) {
+// recordMiss counts a failed health check.
+func (t *memberTable) recordMiss(id raft.ServerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.heard == nil {
-		t.heard = make(map[raft.ServerID]memberHeard)
+	if t.health == nil {
+		t.health = make(map[raft.ServerID]peerHealth)
 	}
-	h := t.heard[id]
+	h := t.health[id]
 	if h.missed++; h.missed == 1 {
 		h.missedAt = time.Now()
 	}
-	t.heard[id] = h
+	t.health[id] = h
 }
 
-// get returns the last answer of a member, and whether the member is there.
-func (t *memberTable) get(id raft.ServerID) (memberHeard, bool) {
+// get returns the health of a member, and whether it is responding.
+func (t *memberTable) get(id raft.ServerID) (peerHealth, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	h := t.heard[id]
-	return h, h.answers()
+	h := t.health[id]
+	return h, h.isResponding()
 }
 
 func (t *memberTable) reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for id, h := range t.heard {
-		t.heard[id] = memberHeard{trip: h.trip} // where leaders do not last, it is the reason
+	for id, h := range t.health {
+		// keep the round-trip time, which may explain frequent leader changes
+		t.health[id] = peerHealth{roundTrip: h.roundTrip}
 	}
-	t.commits, t.short, t.full, t.skewed = nil, nil, nil, false
+	t.commits, t.lowDisk, t.diskFullErr, t.skewed = nil, nil, nil, false
 }
 
 // isUnreachable reports whether a server fails this member's health checks.
 func (n *Node) isUnreachable(s raft.Server) bool {
 	h, _ := n.members.get(s.ID)
-	return h.unreachable()
+	return h.isUnreachable()
 }
 
 // servers is storedServers with the current address of each member.
@@ -112,7 +113,7 @@ func (n *Node) servers() []raft.Server {
 func (n *Node) storedServers() []raft.Server {
 	f := n.raft.GetConfiguration()
 	if err := f.Error(); err != nil {
-		return nil // cannot happen: the future is already answered
+		return nil // cannot happen: the future is already resolved
 	}
 	return slices.Clone(f.Configuration().Servers)
 }
@@ -120,82 +121,83 @@ func (n *Node) storedServers() []raft.Server {
 func (n *Node) otherVoters() int {
 	count := 0
 	for _, s := range n.servers() {
-		if s.Suffrage == raft.Voter && s.ID != n.server {
+		if s.Suffrage == raft.Voter && s.ID != n.localID {
 			count++
 		}
 	}
 	return count
 }
 
-// isVoter says whether this member has a vote.
+// isVoter reports whether this member has a vote.
 func (n *Node) isVoter() bool {
 	return slices.ContainsFunc(n.servers(), func(s raft.Server) bool {
-		return s.ID == n.server && s.Suffrage == raft.Voter
+		return s.ID == n.localID && s.Suffrage == raft.Voter
 	})
 }
 
-// empty says that the directory holds no cluster and promised none.
-func (n *Node) empty() bool {
+// isEmpty reports whether the directory has no log and is not bound to a cluster.
+func (n *Node) isEmpty() bool {
 	return n.raft.LastIndex() == 0 && n.ClusterID() == ""
 }
 
-// HandleHello answers another member's Hello.
+// HandleHello responds to another member's Hello.
 func (n *Node) HandleHello(h Hello) Hello {
 	me := n.hello()
-	// A leader only says hello to an empty server that it was asked to take in.
+	// A leader sends a Hello to an empty server only when an operator has asked it to add that
+	// server.
 	if h.ClusterID != "" && h.LeaderAddress == h.Address && me.Empty {
-		n.invited.Store(&h.Address)
+		n.invitedBy.Store(&h.Address)
 	}
 	if h.ClusterID == "" || h.ClusterID != me.ClusterID {
 		return me
 	}
 	n.noteAddress(h)
-	if h.LeaderAddress == h.Address { // it says hello to a member if the two differ
-		n.suspects.Store(&h.Address)
+	if h.LeaderAddress == h.Address { // a leader sends a Hello to a member whose log may have diverged
+		n.suspectLeader.Store(&h.Address)
 	}
 	if h.History == me.History && h.Committed.Index > 0 {
-		me.Differs = n.differs(serverID(h.ID, h.UUID), h.Committed)
-		me.Committed = n.markAt(h.Committed.Index)
+		me.Differs = n.checkDiverged(serverID(h.ID, h.UUID), h.Committed)
+		me.Committed = n.fingerprintAt(h.Committed.Index)
 	}
 	return me
 }
 
-// hello is what this member says of itself.
+// hello returns the Hello that describes this member.
 func (n *Node) hello() Hello {
 	addr, _ := n.raft.LeaderWithID()
 	applied, _ := n.db.Applied()
 	return Hello{
-		History: n.Identity().History, Life: n.life, Committed: n.markAt(math.MaxUint64), HoldsData: applied > 0 || n.raft.LastIndex() > 0,
+		History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64), HoldsData: applied > 0 || n.raft.LastIndex() > 0,
 		ID: n.ident.ID, UUID: n.ident.UUID, Address: n.o.Address,
-		ClusterID: n.ClusterID(), Empty: n.empty(), LeaderAddress: string(addr),
+		ClusterID: n.ClusterID(), Empty: n.isEmpty(), LeaderAddress: string(addr),
 		JoinList: n.o.Join, BootstrapExpect: n.o.BootstrapExpect, Precision: n.o.Precision,
 	}
 }
 
-// HandleHeartbeat answers the leader.
+// HandleHeartbeat responds to a health check.
 func (n *Node) HandleHeartbeat() Heartbeat {
 	applied, _ := n.db.Applied()
 	return Heartbeat{
 		ID: n.ident.ID, WallMs: n.o.Now().UnixMilli(), FreeDiskBytes: n.o.freeDisk(n.dir),
-		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logs.stalled(), Formats: n.formats(),
-		MinFreeDisk: n.reportedReserve(), AppendTakes: time.Duration(n.logs.pace.last.Load()),
-		UUID: n.ident.UUID, History: n.Identity().History, Life: n.life, Committed: n.markAt(math.MaxUint64),
+		AppliedIndex: applied, Version: n.o.Version, DiskStalled: n.logs.isStalled(), Formats: n.formats(),
+		MinFreeDisk: n.reportedReserve(), AppendTakes: time.Duration(n.logs.latency.lastMin.Load()),
+		UUID: n.ident.UUID, History: n.Identity().History, Life: n.incarnation, Committed: n.fingerprintAt(math.MaxUint64),
 	}
 }
 
-// change commits one change of membership.
-func (n *Node) change(ctx context.Context, start func() raft.Future) error {
-	err := n.await(ctx, start)
+// changeMembership commits one change of membership.
+func (n *Node) changeMembership(ctx context.Context, start func() raft.Future) error {
+	err := n.awaitFuture(ctx, start)
 	n.changed.fire()
-	return n.memberError(ctx, err)
+	return n.membershipError(ctx, err)
 }
 
-func (n *Node) memberError(ctx context.Context, err error) error {
+func (n *Node) membershipError(ctx context.Context, err error) error {
 	switch {
 	case err == nil, errors.Is(err, ErrClosed):
 		return err
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
-		return n.notLeader()
+		return n.notLeaderError()
 	case errors.Is(err, raft.ErrLeadershipLost), errors.Is(err, raft.ErrEnqueueTimeout), ctx.Err() != nil:
 		return fmt.Errorf("%w: change of membership: %w", ErrNoLeader, err)
 	default:
@@ -203,17 +205,17 @@ func (n *Node) memberError(ctx context.Context, err error) error {
 	}
 }
 
-// Remove takes a member out of the cluster. It is refused where too few of the
-// remaining voters can be reached to go on. Only the leader can; a leader that
-// removes itself leads until the change is committed.
+// Remove removes a member from the cluster. It returns ErrQuorum if too few of the remaining voters
+// are reachable. Followers return a NotLeaderError. A leader that removes itself stays leader until
+// the change is committed.
 func (n *Node) Remove(ctx context.Context, id string) error {
 	if n.raft.State() != raft.Leader {
-		return n.notLeader()
+		return n.notLeaderError()
 	}
 	var target raft.ServerID
 	voters, reachable := 0, 0
 	servers := n.servers()
-	answered := n.askMembers(servers)
+	answered := n.pollMembers(servers)
 	for _, s := range servers {
 		if sid, _ := splitServerID(s.ID); sid == id {
 			target = s.ID
@@ -223,36 +225,36 @@ func (n *Node) Remove(ctx context.Context, id string) error {
 			continue
 		}
 		voters++
-		if _, ok := answered[s.ID]; ok && !n.needsUpgrade(s.ID) || s.ID == n.server {
+		if _, ok := answered[s.ID]; ok && !n.needsUpgrade(s.ID) || s.ID == n.localID {
 			reachable++
 		}
 	}
 	switch {
 	case target == "":
-		return n.wasRemoved(ctx, id)
+		return n.checkAlreadyRemoved(ctx, id)
 	case reachable < voters/2+1 || voters == 0:
 		return fmt.Errorf("%w: %d of the %d remaining voters answer and can store entries", ErrQuorum, reachable, voters)
 	}
-	unlock, err := n.lockAdmission(ctx) // a concurrent change of address would add it again
+	unlock, err := n.lockAdmission(ctx) // a concurrent change of address would add the member again
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	n.log.Info("member is removed", "id", id)
-	return n.change(ctx, func() raft.Future { return n.raft.RemoveServer(target, 0, peerTimeout) })
+	n.log.Info("removing member", "id", id)
+	return n.changeMembership(ctx, func() raft.Future { return n.raft.RemoveServer(target, 0, peerTimeout) })
 }
 
-// wasRemoved returns no error if the order to remove a member is repeated and done.
-// Raft goes by a configuration from the moment it is in the log: whether it is
-// committed shows when it is applied.
-func (n *Node) wasRemoved(ctx context.Context, id string) error {
+// checkAlreadyRemoved handles the removal of a member that is not in the configuration. It returns
+// nil if this is the retry of a successful removal, and otherwise ErrUnknownMember. Raft uses a
+// configuration before it is committed, so it first waits for a pending removal to be applied.
+func (n *Node) checkAlreadyRemoved(ctx context.Context, id string) error {
 	for {
 		changed := n.changed.wait()
 		switch {
 		case n.raft.State() != raft.Leader:
-			return n.notLeader()
+			return n.notLeaderError()
 		case slices.Contains(memberIDs(n.db.Configuration()), id):
-		case n.wasDone(ctx, removeOrder(id)):
+		case n.alreadyApplied(ctx, removeKey(id)):
 			return nil
 		default:
 			return fmt.Errorf("%w: %q", ErrUnknownMember, id)
@@ -267,12 +269,12 @@ func (n *Node) wasRemoved(ctx context.Context, id string) error {
 	}
 }
 
-// Transfer hands leadership to a voter, or if id is empty to one that answers and has
-// room on its disk, the most up to date first. Only the leader can. When it returns
-// without an error, this member knows the next leader.
+// Transfer transfers leadership to the voter id. If id is empty, it tries the reachable voters with
+// enough disk space, the most up to date first. Followers return a NotLeaderError. On success, the
+// next leader is known to this member.
 func (n *Node) Transfer(ctx context.Context, id string) error {
 	if n.raft.State() != raft.Leader {
-		return n.notLeader()
+		return n.notLeaderError()
 	}
 	targets, err := n.transferTargets(id)
 	if err != nil {
@@ -281,24 +283,25 @@ func (n *Node) Transfer(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, readDeadline)
 	defer cancel()
 	for _, target := range targets {
-		if target.ID == n.server {
+		if target.ID == n.localID {
 			return nil
 		}
-		// Raft gives up on one that it has not reached for a while, as it does not
-		// reach a member yet that was just started again.
+		// Raft gives up on a target that it has not reached recently, such as a member that has
+		// just restarted, so fall back to the next target.
 		err = n.transferTo(ctx, target)
 		if err == nil || n.raft.State() != raft.Leader {
 			return n.waitNextLeader(ctx)
 		}
 		n.log.Debug("transfer failed", "to", target.ID, "error", err)
 	}
-	return n.memberError(ctx, err)
+	return n.membershipError(ctx, err)
 }
 
-// transferTo tries one voter. Raft may be busy for a moment with the try before.
+// transferTo transfers leadership to one voter. It retries while Raft is still finishing a previous
+// attempt.
 func (n *Node) transferTo(ctx context.Context, target raft.Server) error {
 	for {
-		err := n.await(ctx, func() raft.Future {
+		err := n.awaitFuture(ctx, func() raft.Future {
 			n.transferTerm.Store(n.raft.CurrentTerm())
 			return n.raft.LeadershipTransferToServer(target.ID, target.Address)
 		})
@@ -315,20 +318,20 @@ func (n *Node) transferTo(ctx context.Context, target raft.Server) error {
 	}
 }
 
-// transferWait is how long the next leader has to be heard. It takes milliseconds,
-// unless it is being stopped too.
+// transferWait limits the wait for the first contact from the next leader. That takes milliseconds,
+// unless the next leader is being stopped too.
 const transferWait = 2 * time.Second
 
-// waitNextLeader waits until this member hears from a leader that is another.
-// Raft reports a transfer as done when it has stepped down, which an answer of a
-// third member may make it do before the next leader has reached it; whoever
-// closes the listener then never learns whom to send requests to.
+// waitNextLeader waits until another member is known to be the leader. Raft reports a transfer as
+// done on stepping down, which a third member's response can trigger before the new leader makes
+// contact. A caller that closed the listener at that point would never learn where to forward
+// requests.
 func (n *Node) waitNextLeader(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, transferWait)
 	defer cancel()
 	for {
 		changed := n.changed.wait()
-		if _, leader := n.raft.LeaderWithID(); leader != "" && leader != n.server {
+		if _, leader := n.raft.LeaderWithID(); leader != "" && leader != n.localID {
 			return nil
 		}
 		select {
@@ -341,8 +344,9 @@ func (n *Node) waitNextLeader(ctx context.Context) error {
 	}
 }
 
-// transferTargets asks before it picks: Raft itself may pick a member that is down,
-// and then waits for it until the transfer has failed.
+// transferTargets returns the candidates for a leadership transfer, best first. If id is empty it
+// polls the members, because Raft's own choice may be down, which blocks until the transfer times
+// out.
 func (n *Node) transferTargets(id string) ([]raft.Server, error) {
 	servers := n.servers()
 	if id != "" {
@@ -358,10 +362,10 @@ func (n *Node) transferTargets(id string) ([]raft.Server, error) {
 		}
 		return servers[i : i+1], nil
 	}
-	answered := n.askMembers(servers)
+	answered := n.pollMembers(servers)
 	targets := slices.DeleteFunc(servers, func(s raft.Server) bool {
 		_, ok := answered[s.ID]
-		return !ok || s.Suffrage != raft.Voter || n.members.isAside(s.ID) || n.needsUpgrade(s.ID)
+		return !ok || s.Suffrage != raft.Voter || n.members.isSuspended(s.ID) || n.needsUpgrade(s.ID)
 	})
 	if len(targets) == 0 {
 		return nil, fmt.Errorf("%w: no other voter answers and can store entries", ErrQuorum)
@@ -372,7 +376,7 @@ func (n *Node) transferTargets(id string) ([]raft.Server, error) {
 	return targets, nil
 }
 
-// Members are the members of the configuration, sorted by id.
+// Members returns the members in the latest configuration, sorted by ID.
 func (n *Node) Members() []Member {
 	_, leader := n.raft.LeaderWithID()
 	var list []Member
@@ -380,7 +384,7 @@ func (n *Node) Members() []Member {
 		id, uuid := splitServerID(s.ID)
 		m := Member{ID: id, UUID: uuid, Address: string(s.Address), Voter: s.Suffrage == raft.Voter, Leader: s.ID == leader}
 		h, ok := n.members.get(s.ID)
-		if s.ID == n.server {
+		if s.ID == n.localID {
 			h.Heartbeat, ok = n.HandleHeartbeat(), true
 		}
 		if ok {

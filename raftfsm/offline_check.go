@@ -15,28 +15,28 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// DirReport is what a check of the directory of a stopped member found.
+// DirReport is the result of CheckDir.
 type DirReport struct {
 	ID, UUID string
-	File     storage.Report // of the state file
+	File     storage.Report // result of checking the state file
 
-	// LogFirst and LogLast are the entries of the log, 0 for an empty one.
+	// LogFirst and LogLast are the first and last index of the log, or 0 if it is empty.
 	LogFirst, LogLast uint64
-	LogDamaged        []EntryError // the first storage.MaxDamaged
-	LogMore           int          // beyond those
+	LogDamaged        []EntryError // corrupt entries, at most storage.MaxDamaged
+	LogMore           int          // number of corrupt entries not listed in LogDamaged
 
-	// Incomplete wraps ErrIncomplete if every file is intact, but Open would refuse the
-	// directory because they do not fit together.
+	// Incomplete wraps ErrIncomplete if every file is intact, but Open would reject the directory
+	// because the files are inconsistent.
 	Incomplete error
 
-	clusterID        string // that the directory promised to join, or an entry names
-	configuration    []byte // the latest of the log, encoded; nil without one
-	configuredAt     uint64 // its index
-	diverged         bool   // the entry at the index of the state is not the one that the state holds
-	lastTerm         uint64 // of the last entry
-	termBeforeDamage uint64 // of the one before the first damaged one
+	clusterID        string // cluster ID from member.json or the Init entry
+	configuration    []byte // latest encoded configuration in the log; nil if it has none
+	configuredAt     uint64 // log index of configuration
+	diverged         bool   // the log and the state file have different terms at the state's index
+	lastTerm         uint64 // term of the last log entry
+	termBeforeDamage uint64 // term of the last entry before the first corrupt entry
 
-	tokenChanges []storage.Token // in the entries between the state and the first damage
+	tokenChanges []storage.Token // token entries after the state's index and before the first corrupt entry
 }
 
 // Damaged returns the number of corrupt records and entries, or 1 for an incomplete directory.
@@ -47,12 +47,11 @@ func (r *DirReport) Damaged() int {
 	return len(r.File.Damaged) + r.File.More + len(r.LogDamaged) + r.LogMore
 }
 
-// CheckDir reads the state file and the log of a member that does not run, and
-// checks every page, record and entry. progress, unless it is nil, is told now and
-// then how many records and entries were looked at. The error is for a directory
-// that cannot be checked: storage.ErrLocked where the member runs.
+// CheckDir checks every page, record and log entry of a stopped member. progress, if not nil, is
+// called periodically with the number of records and entries checked. An error means that the
+// directory could not be checked; it is storage.ErrLocked if the member is running.
 //
-// If Open would refuse the content of the directory, CheckDir fails or reports damage.
+// If Open would reject the content of the directory, CheckDir fails or reports damage.
 func CheckDir(ctx context.Context, dir string, progress func(uint64)) (DirReport, error) {
 	var r DirReport
 	member, err := readMember(dir)
@@ -68,7 +67,7 @@ func CheckDir(ctx context.Context, dir string, progress func(uint64)) (DirReport
 	return r, err
 }
 
-// readIdentity reads the identity of a directory that was a member's.
+// readIdentity reads the identity from an existing data directory.
 func readIdentity(dir string) (Identity, error) {
 	m, err := readMember(dir)
 	return m.Identity, err
@@ -89,10 +88,10 @@ func checkLogFile(ctx context.Context, group string, member memberFile, r *DirRe
 			return err
 		}
 		if damage != nil {
-			r.entryDamaged(&EntryError{Index: max(r.LogLast, r.File.State.Index) + 1, Reason: damage.Error()})
+			r.addCorruptEntry(&EntryError{Index: max(r.LogLast, r.File.State.Index) + 1, Reason: damage.Error()})
 		}
 		if r.Damaged() > 0 {
-			return nil // an inconsistency would only be a consequence
+			return nil // skip the consistency check, which would fail because of the corruption
 		}
 		_, err := checkConsistent(log, member, r.File.State)
 		return err
@@ -105,7 +104,7 @@ func checkLogFile(ctx context.Context, group string, member memberFile, r *DirRe
 	case errors.Is(err, ErrIncomplete):
 		r.Incomplete = err
 	case errors.Is(err, fileops.ErrPages), errors.As(err, new(*storage.DamagedError)):
-		r.entryDamaged(&EntryError{Reason: err.Error()})
+		r.addCorruptEntry(&EntryError{Reason: err.Error()})
 	case err != nil:
 		return fmt.Errorf("raftfsm: check log %s: %w", filepath.Join(group, raftlog.FileName), err)
 	}
@@ -117,7 +116,7 @@ func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progr
 		return err
 	}
 	if r.LogFirst > r.File.State.Index+1 {
-		r.entryDamaged(&EntryError{Index: r.File.State.Index + 1, Reason: fmt.Sprintf("it is missing, the log begins at %d", r.LogFirst)})
+		r.addCorruptEntry(&EntryError{Index: r.File.State.Index + 1, Reason: fmt.Sprintf("it is missing, the log begins at %d", r.LogFirst)})
 	}
 	for index := r.LogFirst; index <= r.LogLast; index++ {
 		if err := ctx.Err(); err != nil {
@@ -129,12 +128,12 @@ func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progr
 		entry, err := readEntry(store, index)
 		switch {
 		case errors.Is(err, raft.ErrLogNotFound):
-			if index > r.File.State.Index { // else an install went past the end of the log
-				r.entryDamaged(&EntryError{Index: index, Reason: "it is missing"})
+			if index > r.File.State.Index { // an earlier gap comes from a snapshot install
+				r.addCorruptEntry(&EntryError{Index: index, Reason: "it is missing"})
 			}
 			continue
 		case err != nil:
-			r.entryDamaged(&EntryError{Index: index, Reason: err.Error()})
+			r.addCorruptEntry(&EntryError{Index: index, Reason: err.Error()})
 			continue
 		case entry.Type == raft.LogConfiguration && len(r.LogDamaged) == 0:
 			r.configuration, r.configuredAt = entry.Data, index
@@ -142,7 +141,7 @@ func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progr
 			e, err := decodeEntry(entry.Data)
 			var bad *EntryError
 			if errors.As(err, &bad) {
-				r.entryDamaged(&EntryError{Index: index, Reason: bad.Reason})
+				r.addCorruptEntry(&EntryError{Index: index, Reason: bad.Reason})
 				continue
 			}
 			if e.Kind == storage.KindToken && index > r.File.State.Index && len(r.LogDamaged) == 0 && !r.diverged {
@@ -163,7 +162,7 @@ func checkEntries(ctx context.Context, store raftlog.Reader, r *DirReport, progr
 	return nil
 }
 
-func (r *DirReport) entryDamaged(e *EntryError) {
+func (r *DirReport) addCorruptEntry(e *EntryError) {
 	if len(r.LogDamaged) >= storage.MaxDamaged {
 		r.LogMore++
 		return

@@ -14,73 +14,70 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A cluster that has lost a quorum for ever cannot change its own membership. A
-// recovery does it from outside, on one member that is stopped: behind the last
-// entry of its log it writes a configuration with this member as the only voter.
-// Raft goes by the latest configuration of its log, committed or not, so that the
-// member elects itself when it is started and commits all that its log holds.
-// Nothing is applied, dropped or rewritten here, as raft.RecoverCluster would, for
-// which the state would have to be read into memory and stored again.
+// A cluster that has permanently lost its quorum cannot change its own membership. A recovery does
+// so offline, on one stopped member: it appends a configuration with that member as the only voter.
+// Raft uses the latest configuration in its log, committed or not, so on startup the member elects
+// itself and commits its whole log. Unlike raft.RecoverCluster, this applies and rewrites nothing
+// offline, so the state need not be loaded and stored again.
 //
-// The directory gets a new uuid, and with it the member a new name in Raft. Members
-// of the old configuration that are started after all, two of three perhaps, with a
-// quorum among them, reach nobody under the old name: they cannot overwrite what
-// was recovered.
+// The directory also gets a new UUID, and thus a new Raft server ID. Old members that are restarted
+// later may form a quorum among themselves, but cannot reach the recovered member under its old ID
+// and overwrite its log.
 
-// Recovery is what a recovery finds, and has done.
+// Recovery is the result of Recover.
 type Recovery struct {
 	ID, ClusterID string
-	Address       string // where the others knew the member
-	Voter         bool   // it had a vote
-	Alone         bool   // it is the only member already, and its directory is complete
+	Address       string // the member's address in the old configuration
+	Voter         bool   // the member was a voter
+	Alone         bool   // the member is already the only one, and its directory is complete
 	Others        []Member
 
-	StateIndex       uint64 // of the state file
-	LogLast, LogTerm uint64 // of the last entry of the log
-	// Kept is how many entries behind the state file will be applied when the member
-	// is started, known to be committed or not.
+	StateIndex       uint64 // last index in the state file
+	LogLast, LogTerm uint64 // index and term of the last log entry that is kept
+	// Kept is the number of entries after StateIndex, committed or not, that the member will apply
+	// when it starts.
 	Kept uint64
-	// Dropped is how many entries at the end of the log are dropped: from the first
-	// damaged one on, or where a snapshot has taken their place.
+	// Dropped is the number of entries removed from the end of the log, because they follow a
+	// corrupt entry or were superseded by a snapshot.
 	Dropped uint64
-	Damaged []*storage.DamagedError // records that stay damaged
+	Damaged []*storage.DamagedError // corrupt records, which recovery does not repair
 
-	// Tokens are those that the member will have once it has applied its log. It may have
+	// Tokens are the access tokens that will be valid once the log is applied. The member may have
 	// missed a revocation.
 	Tokens []storage.Token
 }
 
-// RecoverOptions tune Recover.
+// RecoverOptions configure Recover.
 type RecoverOptions struct {
-	// DryRun finds out and changes nothing.
+	// DryRun reports the result without changing the directory.
 	DryRun bool
-	// AcceptDamage recovers what is damaged: records stay so, and the log is cut
-	// before its first damaged entry.
+	// AcceptDamage allows the recovery of a corrupt directory. Corrupt records remain, and the log
+	// is truncated before its first corrupt entry.
 	AcceptDamage bool
-	// Progress, unless it is nil, is told how many records and entries were checked.
+	// Progress, if not nil, is called with the number of records and entries checked.
 	Progress func(uint64)
 }
 
-// ErrDamaged says that a directory is damaged and was left as it is.
+// ErrDamaged means that a directory or backup is corrupt. Nothing was changed.
 var ErrDamaged = errors.New("raftfsm: the directory is damaged")
 
-// ErrNotMember says that a directory belongs to nobody that could be recovered.
-var ErrNotMember = errors.New("raftfsm: the directory is not that of a member")
+// ErrNotMember means that the directory's server never joined a cluster or was removed, so it
+// cannot be recovered.
+var ErrNotMember = errors.New("raftfsm: the directory does not belong to a member")
 
-// Recover makes a member that does not run the only one of its cluster, with all
-// that its state and its log hold. It may be called again. storage.ErrLocked says
-// that the member runs.
+// Recover turns a stopped member into a single-member cluster that keeps its state and log. It is
+// safe to repeat. It returns storage.ErrLocked if the member is running.
 func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error) {
 	report, err := CheckDir(ctx, dir, o.Progress)
 	if err != nil {
 		return Recovery{}, err
 	}
-	r, servers, err := recovery(&report)
+	r, servers, err := planRecovery(&report)
 	if err != nil {
 		return r, err
 	}
 	if report.Damaged() > 0 && !o.AcceptDamage {
-		return r, fmt.Errorf("%w: %d records or log entries, first %s", ErrDamaged, report.Damaged(), report.first())
+		return r, fmt.Errorf("%w: %d records or log entries, first %s", ErrDamaged, report.Damaged(), report.firstProblem())
 	}
 	if r.Tokens, err = readTokens(filepath.Join(dir, "group-0", "state.db"), report.tokenChanges); err != nil {
 		return r, fmt.Errorf("raftfsm: recover: %w", err)
@@ -93,20 +90,21 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 		return r, err
 	}
 	ident.UUID = randomHex(16)
-	ident.ClusterID, ident.History = r.ClusterID, newHistory(ident.History)
+	ident.ClusterID, ident.History = r.ClusterID, newEpoch(ident.History)
 	alone := raft.Configuration{Servers: []raft.Server{{
-		Suffrage: raft.Voter, ID: ident.ServerID(), Address: servers[report.own(servers)].Address,
+		Suffrage: raft.Voter, ID: ident.ServerID(), Address: servers[report.indexIn(servers)].Address,
 	}}}
 	if err := appendConfiguration(filepath.Join(dir, "group-0"), &r, alone); err != nil {
 		return r, err
 	}
-	// Between the two the member is no part of the configuration: it would wait, and
-	// recovering it again helps.
+	// After a crash before this write, the configuration names a UUID that member.json lacks. The
+	// member then waits at startup, and repeating the recovery repairs it.
 	return r, ident.save(dir)
 }
 
-// recovery says from a report what there is to recover.
-func recovery(report *DirReport) (Recovery, []raft.Server, error) {
+// planRecovery derives the recovery from a directory report. It also returns the servers of the
+// latest configuration.
+func planRecovery(report *DirReport) (Recovery, []raft.Server, error) {
 	state := &report.File.State
 	r := Recovery{
 		ID: report.ID, ClusterID: state.Cluster.ID, StateIndex: state.Index, Damaged: report.File.Damaged,
@@ -123,13 +121,13 @@ func recovery(report *DirReport) (Recovery, []raft.Server, error) {
 		if first <= state.Index {
 			return r, nil, fmt.Errorf("%w: its log cannot be read: %w", ErrDamaged, &report.LogDamaged[0])
 		}
-		// How many a damaged journal held behind the last that can be read is not known.
+		// A corrupt journal may have held more entries, so Dropped is a lower bound.
 		r.Dropped, r.LogLast, r.LogTerm = max(1, r.LogLast-first+1), first-1, report.termBeforeDamage
 		if r.LogLast == state.Index {
 			r.LogTerm = state.Term
 		}
 	}
-	if report.diverged { // a snapshot was swapped in, and the log not cut yet
+	if report.diverged { // a snapshot was installed, but the superseded log was not yet deleted
 		r.Dropped, r.LogLast, r.LogTerm = report.LogLast-state.Index, state.Index, state.Term
 	}
 	r.Kept = r.LogLast - state.Index
@@ -140,9 +138,9 @@ func recovery(report *DirReport) (Recovery, []raft.Server, error) {
 	case len(state.Configuration) > 0:
 		servers = raft.DecodeConfiguration(state.Configuration).Servers
 	}
-	own := report.own(servers)
+	own := report.indexIn(servers)
 	if own < 0 {
-		return r, nil, fmt.Errorf("%w of a cluster: %q is not in the latest configuration that it knows: it never joined, or was removed", ErrNotMember, report.ID)
+		return r, nil, fmt.Errorf("%w of a cluster: %q is not in its latest configuration: it never joined, or was removed", ErrNotMember, report.ID)
 	}
 	r.Address, r.Voter = string(servers[own].Address), servers[own].Suffrage == raft.Voter
 	for i, s := range servers {
@@ -157,17 +155,17 @@ func recovery(report *DirReport) (Recovery, []raft.Server, error) {
 	return r, servers, nil
 }
 
-// own is the place of the member in a configuration, by its id: an interrupted
-// recovery may have written it down under the next uuid. -1: it is not in it.
-func (r *DirReport) own(servers []raft.Server) int {
+// indexIn returns the position of this member in servers, or -1. It matches only the ID, because an
+// interrupted recovery may have stored a new UUID.
+func (r *DirReport) indexIn(servers []raft.Server) int {
 	return slices.IndexFunc(servers, func(s raft.Server) bool {
 		id, _ := splitServerID(s.ID)
 		return id == r.ID
 	})
 }
 
-// first is the first damage, in words.
-func (r *DirReport) first() string {
+// firstProblem returns the message of the first problem found.
+func (r *DirReport) firstProblem() string {
 	if r.Incomplete != nil {
 		return r.Incomplete.Error()
 	}
@@ -177,17 +175,19 @@ func (r *DirReport) first() string {
 	return r.LogDamaged[0].Error()
 }
 
-// currentTerm is the key under which Raft keeps its term.
-var currentTerm = []byte("CurrentTerm")
+// currentTermKey is the key under which Raft keeps its term.
+var currentTermKey = []byte("CurrentTerm")
 
-// appendConfiguration writes a configuration behind the last entry of a log.
+// appendConfiguration truncates the log after r.LogLast and appends a configuration entry.
 func appendConfiguration(group string, r *Recovery, conf raft.Configuration) error {
-	// The lock keeps the member from being started meanwhile. Opening the file would migrate it.
+	// The lock keeps the member from starting meanwhile. storage.Open is avoided, because it would
+	// migrate the file.
 	release, err := storage.Hold(filepath.Join(group, "state.db"))
 	if err != nil {
 		return fmt.Errorf("raftfsm: recover: %w", err)
 	}
-	store, err := raftlog.Open(group, raftlog.Options{AcceptDamage: true}) // damage was accepted, if there is any
+	// the caller has already accepted any corruption
+	store, err := raftlog.Open(group, raftlog.Options{AcceptDamage: true})
 	if err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: recover: %w", err), release())
 	}
@@ -201,11 +201,12 @@ func appendConfiguration(group string, r *Recovery, conf raft.Configuration) err
 				return err
 			}
 		}
-		// A log that begins here has no term yet, and terms never fall.
-		if term, err := storedUint64(store, currentTerm); err != nil {
+		// A newly created log has no term yet, and the stored term must not be lower than the
+		// entry's.
+		if term, err := storedUint64(store, currentTermKey); err != nil {
 			return err
 		} else if term < r.LogTerm {
-			if err := store.SetUint64(currentTerm, r.LogTerm); err != nil {
+			if err := store.SetUint64(currentTermKey, r.LogTerm); err != nil {
 				return err
 			}
 		}

@@ -17,75 +17,72 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A restore makes a member of a backup, with the means of Recover: behind the last
-// entry that the file holds, the log begins with a configuration of this member
-// alone. Others join it with empty directories.
+// A restore turns a backup into a single-member cluster in the same way as Recover: the new log
+// starts after the backup's last index, with a configuration of this member alone. Other members
+// then join with empty directories.
 //
-// It writes the new member beside what the directory holds, into "restoring", and its
-// identity last. So a kill leaves one of these:
+// The files are staged in the subdirectory "restoring", and member.json is written last. A crash
+// therefore leaves one of these states:
 //
-//	restoring without member.json     no member is started but the one that was there
-//	restoring with member.json        it becomes group-0 once there is no other
-//	group-0 with member.json          it is moved to where it belongs
+//	restoring without member.json     incomplete; only a previous member can start
+//	restoring with member.json        complete; becomes group-0 if that is absent
+//	group-0 with member.json          member.json must move to the data directory
 //
-// endRestore, with which every start begins, does what is left to do.
+// Every start first calls resumeRestore, which completes or discards the restore.
 
-// RestoreOptions tune Restore.
+// RestoreOptions configure Restore.
 type RestoreOptions struct {
-	// ID of the member. Empty: that of the member that is replaced, or a random one.
+	// ID is the ID of the new member. It defaults to the ID of the replaced member, or a random ID.
 	ID string
-	// NewCluster gives the cluster another id, so that clients of the old one are
-	// refused.
+	// NewCluster assigns a new cluster ID, so that clients of the old cluster are rejected.
 	NewCluster bool
-	// Force deletes the member that the directory holds.
+	// Force allows an existing member in the directory to be deleted.
 	Force bool
-	// Progress, unless it is nil, is told how many records were checked.
+	// Progress, if not nil, is called with the number of records checked.
 	Progress func(uint64)
-	// Logger, unless it is nil, receives the progress of converting a backup of an earlier release.
+	// Logger, if not nil, receives the progress of converting a backup of an earlier release.
 	Logger *slog.Logger
 }
 
-// Restored is the member that a restore has made.
+// Restored is the result of Restore.
 type Restored struct {
 	ID    string
 	State storage.FlushedState
-	// Tokens are those of the backup, including any that were revoked since.
+	// Tokens are the access tokens in the backup, including any that were revoked since.
 	Tokens []storage.Token
-	// Again says that the directory held a restore that was interrupted, and that this
-	// one has begun anew.
+	// Again is set if the directory held an interrupted restore, which this call has restarted.
 	Again bool
 }
 
-// ErrNotEmpty says that a directory holds a member already, and was left as it is.
+// ErrNotEmpty means that the directory already holds a member. Nothing was changed.
 var ErrNotEmpty = errors.New("raftfsm: the directory holds a member")
 
-// ErrHalfRestored says that a restore into a directory was interrupted, or is not done
-// yet, and that no member was there before.
-var ErrHalfRestored = errors.New("raftfsm: the restore into this directory was interrupted, or still goes on")
+// ErrHalfRestored means that a restore into the directory was interrupted or is still running, and
+// there is no previous member to start.
+var ErrHalfRestored = errors.New("raftfsm: the restore into this directory was interrupted, or is still running")
 
-// Names beside group-0 while it is replaced.
+// Names of the temporary directories and files of a restore.
 const (
-	restoring = "restoring" // becomes group-0
-	replaced  = "replaced"  // was group-0
+	stagingDirName  = "restoring" // staging directory that becomes group-0
+	replacedDirName = "replaced"  // the previous group-0, until it is deleted
 
-	// restoreLock is locked in restoring by the restore that writes there.
+	// restoreLock is the lock file in the staging directory, held by the running restore.
 	restoreLock = "lock"
 )
 
-// Restore makes dir the directory of a member that is a cluster of its own, with all
-// that a backup holds: the values, and which batches were counted. A file that is
-// damaged, or none, changes nothing (ErrDamaged). A member that runs in dir
-// (storage.ErrLocked), or is started there meanwhile, is left alone. Where a restore was
-// interrupted, this one begins anew.
+// Restore creates a single-member cluster in dir from a backup file, including its deduplication
+// table. A corrupt or invalid file changes nothing (ErrDamaged). A member that is running in dir
+// (storage.ErrLocked), or starts there meanwhile, is not touched. An interrupted restore is
+// restarted from the beginning.
 func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored, error) {
 	if o.ID != "" && !validID(o.ID) {
 		return Restored{}, fmt.Errorf("raftfsm: id %q: want 1 to %d of A-Z a-z 0-9 . _ -", o.ID, maxIDLen)
 	}
-	if inside(file, dir) {
-		return Restored{}, fmt.Errorf("raftfsm: restore: %s lies in %s, which is replaced: move it out first", file, dir)
+	if isInside(file, dir) {
+		return Restored{}, fmt.Errorf("raftfsm: restore: %s is inside %s, which will be replaced: move it out first", file, dir)
 	}
 	r := &restore{file: file, dir: dir, o: o, unlock: func() error { return nil }}
-	release, err := r.claim()
+	release, err := r.lockExisting()
 	if err != nil {
 		return Restored{}, err
 	}
@@ -98,33 +95,33 @@ func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored,
 	return r.Restored, errors.Join(err, r.unlock(), release())
 }
 
-// restore is one on its way.
+// restore holds the state of one call to Restore.
 type restore struct {
-	file, dir string
-	o         RestoreOptions
-	old       bool   // the directory holds a member
-	replacing bool   // which has been touched
-	made      string // the outermost directory that was not there
-	unlock    func() error
+	file, dir  string
+	o          RestoreOptions
+	hasMember  bool   // the directory already holds a member
+	replacing  bool   // the existing member's files have been moved, so undo is no longer possible
+	createdDir string // outermost directory that this restore has created, for undo
+	unlock     func() error
 	Restored
 }
 
-func (r *restore) group() string  { return filepath.Join(r.dir, "group-0") }
-func (r *restore) beside() string { return filepath.Join(r.dir, restoring) }
+func (r *restore) groupDir() string   { return filepath.Join(r.dir, "group-0") }
+func (r *restore) stagingDir() string { return filepath.Join(r.dir, stagingDirName) }
 
-// claim finds out whether the directory holds a member, which is kept from being
-// started until release, and refuses to replace it without force. One that a restore
-// has not finished holds nothing that is not in a backup.
-func (r *restore) claim() (release func() error, err error) {
+// lockExisting checks for an existing member and locks it until release is called. It returns
+// ErrNotEmpty unless Force is set. A member from an unfinished restore needs no Force, because all
+// its data is in a backup.
+func (r *restore) lockExisting() (release func() error, err error) {
 	release = func() error { return nil }
 	ident, identErr := readIdentity(r.dir)
-	r.o.ID = cmp.Or(r.o.ID, ident.ID, "m-"+randomHex(4)) // the member's settings may name its id
-	state := filepath.Join(r.group(), "state.db")
+	r.o.ID = cmp.Or(r.o.ID, ident.ID, "m-"+randomHex(4)) // keep the old ID, which the member's flags may name
+	state := filepath.Join(r.groupDir(), "state.db")
 	some := exists(state)
-	r.Again = exists(filepath.Join(r.group(), identityFile)) || !some && exists(r.beside())
-	r.old = some || identErr == nil && !r.Again
+	r.Again = exists(filepath.Join(r.groupDir(), identityFile)) || !some && exists(r.stagingDir())
+	r.hasMember = some || identErr == nil && !r.Again
 	switch {
-	case r.old && !r.Again && !r.o.Force:
+	case r.hasMember && !r.Again && !r.o.Force:
 		return nil, fmt.Errorf("%w: %s, %q", ErrNotEmpty, r.dir, ident.ID)
 	case some:
 		release, err = storage.Hold(state)
@@ -135,12 +132,12 @@ func (r *restore) claim() (release func() error, err error) {
 	return release, nil
 }
 
-// inside reports whether a file lies in a directory, through links too.
-func inside(file, dir string) bool {
+// isInside reports whether file is within dir, after resolving symbolic links.
+func isInside(file, dir string) bool {
 	file, fileErr := filepath.EvalSymlinks(file)
 	dir, dirErr := filepath.EvalSymlinks(dir)
 	if fileErr != nil || dirErr != nil {
-		return false // one of them is not there
+		return false // the file or the directory does not exist
 	}
 	file, fileErr = filepath.Abs(file)
 	dir, dirErr = filepath.Abs(dir)
@@ -148,25 +145,26 @@ func inside(file, dir string) bool {
 	return fileErr == nil && dirErr == nil && err == nil && filepath.IsLocal(rest)
 }
 
-// steps may be interrupted between any two, and within each.
+// steps returns the steps of a restore in order. A crash within or between any of them is safe.
 func (r *restore) steps() []func(context.Context) error {
-	return []func(context.Context) error{r.begin, r.check, r.write, r.setAside, r.moveIn}
+	return []func(context.Context) error{r.createStaging, r.checkBackup, r.writeMember, r.moveOldAway, r.moveIntoPlace}
 }
 
-// begin makes the directory that keeps a member from being started where none was.
-func (r *restore) begin(context.Context) error {
+// createStaging creates and locks the staging directory, whose presence keeps a new member from
+// starting in dir.
+func (r *restore) createStaging(context.Context) error {
 	for d := filepath.Clean(r.dir); !exists(d); d = filepath.Dir(d) {
-		r.made = d
+		r.createdDir = d
 	}
-	lock := filepath.Join(r.beside(), restoreLock)
-	err := errors.Join(os.MkdirAll(r.beside(), 0o700), fileops.SyncDir(r.dir), fileops.SyncDir(filepath.Dir(r.dir)), os.WriteFile(lock, nil, 0o600))
+	lock := filepath.Join(r.stagingDir(), restoreLock)
+	err := errors.Join(os.MkdirAll(r.stagingDir(), 0o700), fileops.SyncDir(r.dir), fileops.SyncDir(filepath.Dir(r.dir)), os.WriteFile(lock, nil, 0o600))
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	}
 	unlock, err := storage.Hold(lock)
 	if errors.Is(err, storage.ErrLocked) {
-		r.Again = true // nothing of it is to be undone
-		return fmt.Errorf("raftfsm: another restore into %s is at work", r.dir)
+		r.Again = true // keeps undo from deleting the other restore's files
+		return fmt.Errorf("raftfsm: another restore into %s is running", r.dir)
 	}
 	if err != nil {
 		return fmt.Errorf("raftfsm: restore: %w", err)
@@ -175,24 +173,24 @@ func (r *restore) begin(context.Context) error {
 	return nil
 }
 
-// undo leaves the directory as it was found. Where that is not possible any more, or
-// was half restored already, the next restore goes on from there.
+// undo removes the files of a failed restore. It does nothing once the old member has been moved,
+// or if an earlier restore was interrupted; the next restore continues from there.
 func (r *restore) undo() error {
-	if r.replacing || r.Again || !exists(r.beside()) {
+	if r.replacing || r.Again || !exists(r.stagingDir()) {
 		return nil
 	}
-	err := os.RemoveAll(r.beside())
-	if r.made == "" {
+	err := os.RemoveAll(r.stagingDir())
+	if r.createdDir == "" {
 		return err
 	}
-	for d := filepath.Clean(r.dir); err == nil && d != filepath.Dir(r.made); d = filepath.Dir(d) {
+	for d := filepath.Clean(r.dir); err == nil && d != filepath.Dir(r.createdDir); d = filepath.Dir(d) {
 		err = os.Remove(d)
 	}
 	return err
 }
 
-// check reads the backup, every page and record.
-func (r *restore) check(ctx context.Context) error {
+// checkBackup verifies every page and record of the backup.
+func (r *restore) checkBackup(ctx context.Context) error {
 	report, err := storage.CheckFile(ctx, r.file, r.o.Progress)
 	r.ID, r.State = r.o.ID, report.State
 	switch {
@@ -209,9 +207,9 @@ func (r *restore) check(ctx context.Context) error {
 	return nil
 }
 
-// write writes the files of a member that stands alone.
-func (r *restore) write(ctx context.Context) error {
-	ident := Identity{ID: r.ID, UUID: randomHex(16), ClusterID: r.State.Cluster.ID, History: newHistory("")}
+// writeMember writes the files of the new member to the staging directory.
+func (r *restore) writeMember(ctx context.Context) error {
+	ident := Identity{ID: r.ID, UUID: randomHex(16), ClusterID: r.State.Cluster.ID, History: newEpoch("")}
 	if err := r.writeGroup(ctx, ident); err != nil {
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	}
@@ -219,10 +217,10 @@ func (r *restore) write(ctx context.Context) error {
 }
 
 func (r *restore) writeGroup(ctx context.Context, ident Identity) (err error) {
-	if err := r.empty(); err != nil {
+	if err := r.clearStaging(); err != nil {
 		return err
 	}
-	path := filepath.Join(r.beside(), "state.db")
+	path := filepath.Join(r.stagingDir(), "state.db")
 	if err := copyFile(path, r.file); err != nil {
 		return err
 	}
@@ -237,43 +235,43 @@ func (r *restore) writeGroup(ctx context.Context, ident Identity) (err error) {
 		return err
 	}
 	alone := raft.Configuration{Servers: []raft.Server{{
-		// A leader alone moves its address itself, to where it is started.
+		// A sole leader replaces this placeholder address with its own at startup.
 		Suffrage: raft.Voter, ID: ident.ServerID(), Address: "127.0.0.1:7171",
 	}}}
-	if err := appendConfiguration(r.beside(), &Recovery{LogLast: r.State.Index, LogTerm: r.State.Term}, alone); err != nil {
+	if err := appendConfiguration(r.stagingDir(), &Recovery{LogLast: r.State.Index, LogTerm: r.State.Term}, alone); err != nil {
 		return err
 	}
-	if err := errors.Join(os.Remove(filepath.Join(r.beside(), restoreLock)), fileops.SyncDir(r.beside())); err != nil {
+	if err := errors.Join(os.Remove(filepath.Join(r.stagingDir(), restoreLock)), fileops.SyncDir(r.stagingDir())); err != nil {
 		return err
 	}
-	return ident.save(r.beside())
+	return ident.save(r.stagingDir())
 }
 
-// empty removes what an interrupted restore has written, its identity first.
-func (r *restore) empty() error {
-	err := os.Remove(filepath.Join(r.beside(), identityFile))
+// clearStaging removes the files of an interrupted restore, starting with member.json.
+func (r *restore) clearStaging() error {
+	err := os.Remove(filepath.Join(r.stagingDir(), identityFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	names, err := os.ReadDir(r.beside())
+	names, err := os.ReadDir(r.stagingDir())
 	for _, name := range names {
 		if name.Name() != restoreLock {
-			err = errors.Join(err, os.RemoveAll(filepath.Join(r.beside(), name.Name())))
+			err = errors.Join(err, os.RemoveAll(filepath.Join(r.stagingDir(), name.Name())))
 		}
 	}
 	return err
 }
 
-// setAside makes room where a member is replaced.
-func (r *restore) setAside(context.Context) error {
-	if !r.old {
+// moveOldAway renames the group directory of an existing member, to make way for the new one.
+func (r *restore) moveOldAway(context.Context) error {
+	if !r.hasMember {
 		return nil
 	}
-	aside := filepath.Join(r.dir, replaced)
+	aside := filepath.Join(r.dir, replacedDirName)
 	err := os.RemoveAll(aside)
 	if err == nil {
 		r.replacing = true
-		err = os.Rename(r.group(), aside)
+		err = os.Rename(r.groupDir(), aside)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("raftfsm: restore: %w", err)
@@ -281,53 +279,55 @@ func (r *restore) setAside(context.Context) error {
 	return nil
 }
 
-// moveIn puts the new member in its place, unless another one was started there.
-func (r *restore) moveIn(context.Context) error {
-	err := os.Rename(r.beside(), r.group())
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // else a start has done it, see below
+// moveIntoPlace renames the staging directory to group-0. It fails if another member was started
+// there meanwhile.
+func (r *restore) moveIntoPlace(context.Context) error {
+	err := os.Rename(r.stagingDir(), r.groupDir())
+	// if the staging directory is gone, a starting member has renamed it
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("raftfsm: restore: %w", err)
 	}
-	return settleRestore(r.dir)
+	return finishRestore(r.dir)
 }
 
-// endRestore does what an interrupted restore has left to do in the directory of a
-// member, before anything is made there.
-func endRestore(dir string) error {
-	group, beside := filepath.Join(dir, "group-0"), filepath.Join(dir, restoring)
+// resumeRestore completes or discards an interrupted restore. Open calls it before it creates any
+// file.
+func resumeRestore(dir string) error {
+	group, staging := filepath.Join(dir, "group-0"), filepath.Join(dir, stagingDirName)
 	state := filepath.Join(group, "state.db")
 	switch {
-	case !exists(beside):
-	case exists(state): // of the member that was not replaced
+	case !exists(staging):
+	case exists(state): // the previous member was not replaced, so discard the restore
 		release, err := storage.Hold(state)
 		if err != nil {
-			return fmt.Errorf("raftfsm: %w", err) // a member runs, or a restore is at work
+			return fmt.Errorf("raftfsm: %w", err) // a member or a restore is running
 		}
-		if err := errors.Join(os.RemoveAll(beside), release()); err != nil {
-			return fmt.Errorf("raftfsm: rest of a restore: %w", err)
+		if err := errors.Join(os.RemoveAll(staging), release()); err != nil {
+			return fmt.Errorf("raftfsm: remove an unfinished restore: %w", err)
 		}
-	case !exists(filepath.Join(beside, identityFile)):
+	case !exists(filepath.Join(staging, identityFile)):
 		return fmt.Errorf("%w: %s: run the restore again, or delete the directory", ErrHalfRestored, dir)
 	default:
-		if err := os.Rename(beside, group); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("raftfsm: end of a restore: %w", err)
+		if err := os.Rename(staging, group); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("raftfsm: finish restore: %w", err)
 		}
 	}
-	return settleRestore(dir)
+	return finishRestore(dir)
 }
 
-// settleRestore ends a restore whose files are in their place: the identity follows, last
-// of all. A restore and a start may do so at the same time.
-func settleRestore(dir string) error {
+// finishRestore moves member.json from group-0 to dir, the last step of a restore. Restore and Open
+// may call it concurrently.
+func finishRestore(dir string) error {
 	group := filepath.Join(dir, "group-0")
 	if !exists(filepath.Join(group, identityFile)) {
 		return nil
 	}
-	err := errors.Join(fileops.SyncDir(dir), os.RemoveAll(filepath.Join(dir, replaced)))
+	err := errors.Join(fileops.SyncDir(dir), os.RemoveAll(filepath.Join(dir, replacedDirName)))
 	if err == nil {
 		err = os.Rename(filepath.Join(group, identityFile), filepath.Join(dir, identityFile))
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("raftfsm: end of a restore: %w", err)
+		return fmt.Errorf("raftfsm: finish restore: %w", err)
 	}
 	return errors.Join(fileops.SyncDir(group), fileops.SyncDir(dir))
 }
@@ -337,7 +337,7 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// copyFile copies a file to a new one, which is on the disk then.
+// copyFile copies from to the new file to, and syncs it.
 func copyFile(to, from string) (err error) {
 	in, err := os.Open(from)
 	if err != nil {

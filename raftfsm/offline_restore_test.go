@@ -200,7 +200,7 @@ func testInterruptedRestores(t *testing.T) {
 	killed := func(dir string, force bool, steps int, within func(*restore) error) {
 		t.Helper()
 		r := &restore{file: path, dir: dir, o: RestoreOptions{ID: "a", Force: force}}
-		release, err := r.claim()
+		release, err := r.lockExisting()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -271,7 +271,7 @@ func testInterruptedRestores(t *testing.T) {
 
 	// Two at a time do not write into each other's files.
 	first := &restore{file: path, dir: filepath.Join(tempDir(t), "data"), o: RestoreOptions{ID: "a"}}
-	if err := first.begin(t.Context()); err != nil {
+	if err := first.createStaging(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if r, err := Restore(t.Context(), path, first.dir, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), "another restore") {

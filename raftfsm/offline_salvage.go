@@ -15,133 +15,138 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Members that come back with less than they had acknowledged make a cluster forget,
-// and one that was stopped meanwhile is the only one that still knows. Its log has
-// batches under the names that their producers gave them, so that they can be handed
-// in like any retry: what is counted is a duplicate, what was forgotten is counted.
-// Batches whose entries the log no longer has are merged into the state, and cannot be
-// told apart there.
+// If a quorum restarts from old copies of its directories, the cluster loses acknowledged writes. A
+// member that was stopped meanwhile may still have them. Its log holds each batch with its producer
+// ID and sequence number, so a salvage can resubmit it like any retry: the cluster ingests the lost
+// batches and deduplicates the others. The steps:
+//
+//  1. OpenSalvage indexes the batches in the log that the member applied.
+//  2. Compare finds the batches that the cluster lacks (offline_salvage_compare.go).
+//  3. HandIn resubmits them (offline_salvage_resubmit.go, offline_salvage_streams.go)
+//     and saves rejected values in a file (offline_salvage_keep.go).
+//
+// Batches that were truncated from the log are merged into the state file, and cannot be
+// resubmitted.
 
-// SalvageCluster is the cluster that gets back what it has forgotten.
+// SalvageCluster is the running cluster to which a salvage resubmits lost batches.
 type SalvageCluster interface {
-	// Settled says which batches of some producers, at most SalvageProducers, are
-	// counted.
+	// Settled returns the resolved sequence numbers of up to SalvageProducers producers.
 	Settled(ctx context.Context, producers []storage.ProducerID) (SettledBatches, error)
 
-	// HandIn has a batch counted under its name, once, and says by index why deltas are
-	// left out, a word for each. The error is a *BatchRefusedError where the cluster will
-	// never count the batch; any other one ends the salvage.
+	// HandIn resubmits a batch under its producer ID and sequence number. It returns a one-word
+	// reason for each rejected delta, keyed by index. The error is a *BatchRefusedError if the
+	// cluster rejects the batch permanently; any other error ends the salvage.
 	HandIn(ctx context.Context, b *storage.Batch) (refused map[int]string, err error)
 }
 
-// SalvageProducers is how many producers one question of a salvage names.
+// SalvageProducers is the maximum number of producers in one call to SalvageCluster.Settled.
 const SalvageProducers = 4096
 
-// SettledBatches is what a cluster has counted of some producers.
+// SettledBatches is the part of a cluster's deduplication table for some producers.
 type SettledBatches struct {
 	ClusterID string
-	ClockMs   int64                                        // of its log
-	Producers map[storage.ProducerID]storage.ProducerState // those that it remembers
+	ClockMs   int64                                        // log clock of the cluster
+	Producers map[storage.ProducerID]storage.ProducerState // omits producers that the cluster has no record of
 }
 
-// Salvage is what the directory of a member that does not run still knows. The
-// directory is never changed, and the member cannot be started before Close.
+// Salvage reads lost writes from the data directory of a stopped member. It never changes the
+// directory, and the member cannot start until Close.
 type Salvage struct {
 	ID, ClusterID string
 
-	// Unreadable says what of the directory cannot be read, the first
-	// storage.MaxDamaged, and UnreadableMore how many there are beyond those.
+	// Unreadable describes up to storage.MaxDamaged unreadable parts of the directory.
+	// UnreadableMore counts the rest.
 	Unreadable     []string
 	UnreadableMore int
 
-	// What follows is set by Compare.
+	// Compare sets the remaining exported fields.
 
-	// Missing is how many batches of the log the cluster has not counted, and Values
-	// what is in them. What came at once by a stream of OpenTelemetry or Prometheus is a
-	// batch, too.
+	// Missing is the number of batches in the log that the cluster lacks, and Values summarises
+	// their content. Each update of an OpenTelemetry or Prometheus stream counts as one batch.
 	Missing int
 	Values  []SalvageValues
-	// Doubtful is how many of these may have been counted all the same: they are so old
-	// that the cluster has forgotten their producers. It refuses them.
+	// Doubtful is the number of missing batches that may in fact have been ingested: their
+	// producers have expired from the cluster's deduplication table. The cluster rejects them.
 	Doubtful int
-	// Merged is how many batches the cluster has not counted that are only in the state
-	// of the member, merged with all others.
+	// Merged is the number of batches that the cluster lacks and that cannot be resubmitted,
+	// because they remain only merged into the member's state file.
 	Merged uint64
-	// Unclear is values that came by streams, of which it cannot be told whether the cluster
-	// has counted them. They are not handed in. HandIn brings it up to date.
+	// Unclear lists values of metric streams that the cluster may or may not have ingested. They
+	// are not resubmitted. HandIn updates the list.
 	Unclear []SalvageValues
-	// MergedStreams is how many streams have values in the state of the member that the
-	// cluster may lack and the log does not have any more.
+	// MergedStreams is the number of metric streams with values that the cluster may lack and that
+	// remain only in the member's state file.
 	MergedStreams int
-	// Commands are the deletes, quarantines, and changes of retention and clock that the
-	// cluster may not know, without more than that.
+	// Commands are the deletes, quarantines, and changes of retention and clock that the cluster
+	// may have lost. They are only listed, not resubmitted.
 	Commands []storage.Entry
 
-	group   string
-	cluster storage.Cluster  // as far as it can be read
-	coarse  []storage.Coarse // likewise
-	db      *storage.DB      // nil where the state cannot be read
-	books   *storage.Books
-	holes   bool // entries are missing among those behind the state
-	cut     bool // the log does not begin with the first entry
-	logged  map[batchName]place
-	last    map[storage.ProducerID]uint64 // greatest number in the log
-	streams map[storage.MarkKey]struct{}  // of which the log has values
-	known   SettledBatches
+	groupDir  string
+	cluster   storage.Cluster  // cluster settings from the state file or the log, if readable
+	coarse    []storage.Coarse // coarse spans from the state file and the log
+	db        *storage.DB      // nil if the state file is unreadable
+	dedup     *storage.Books
+	hasGaps   bool // entries after the state's index are missing or unreadable
+	truncated bool // the log no longer begins at index 1
+	batches   map[batchID]batchLocation
+	lastSeq   map[storage.ProducerID]uint64 // highest sequence number of each producer in the log
+	streams   map[storage.MarkKey]struct{}  // metric streams that have values in the log
+	resolved  SettledBatches
 }
 
-// SalvageValues are values of one metric and node that the cluster has not counted.
+// SalvageValues summarises the values of one metric and node that the cluster lacks.
 type SalvageValues struct {
 	Metric, Node string
 	Span         window.Span
 	Values       uint64
 }
 
-// batchName is how a cluster knows a batch.
-type batchName struct {
+// batchID identifies a batch by producer and sequence number.
+type batchID struct {
 	producer storage.ProducerID
 	number   uint64
 }
 
-// place is where the log has a batch.
-type place struct {
-	entry uint64
-	nth   int
-	hash  uint64 // of the batch
+// batchLocation is the position of a batch in the log.
+type batchLocation struct {
+	entryIndex uint64
+	position   int
+	hash       uint64 // hash of the batch's content
 }
 
-// OpenSalvage reads the directory of a member that does not run, as far as it can be
-// read. storage.ErrLocked says that it does run. progress, unless it is nil, is told now
-// and then how many log entries were read.
+// OpenSalvage reads the directory of a stopped member, skipping unreadable parts. It returns
+// storage.ErrLocked if the member is running. progress, if not nil, is called with the number of
+// log entries read.
 func OpenSalvage(ctx context.Context, dir string, progress func(entries uint64)) (*Salvage, error) {
-	s := &Salvage{group: filepath.Join(dir, "group-0"), logged: make(map[batchName]place), last: make(map[storage.ProducerID]uint64), streams: make(map[storage.MarkKey]struct{})}
-	if _, err := os.ReadDir(s.group); err != nil {
+	s := &Salvage{groupDir: filepath.Join(dir, "group-0"), batches: make(map[batchID]batchLocation), lastSeq: make(map[storage.ProducerID]uint64), streams: make(map[storage.MarkKey]struct{})}
+	if _, err := os.ReadDir(s.groupDir); err != nil {
 		return nil, fmt.Errorf("raftfsm: %s is not the data directory of a member: %w", dir, err)
 	}
 	if ident, err := readIdentity(dir); err != nil {
-		s.unreadable(err)
+		s.addUnreadable(err)
 	} else {
 		s.ID, s.ClusterID = ident.ID, ident.ClusterID
 	}
-	db, err := storage.OpenReadOnly(filepath.Join(s.group, "state.db"))
-	if errors.Is(err, storage.ErrLocked) || errors.Is(err, storage.ErrNoRoom) { // the file itself is readable
+	db, err := storage.OpenReadOnly(filepath.Join(s.groupDir, "state.db"))
+	// these errors do not mean that the file is corrupt
+	if errors.Is(err, storage.ErrLocked) || errors.Is(err, storage.ErrNoRoom) {
 		return nil, fmt.Errorf("raftfsm: %w", err)
 	}
 	if err != nil {
-		s.unreadable(err)
+		s.addUnreadable(err)
 	} else {
-		s.db, s.books = db, db.Books()
+		s.db, s.dedup = db, db.Books()
 		s.cluster, _ = db.Cluster()
 		s.coarse = db.Coarse()
 		s.ClusterID = cmp.Or(s.cluster.ID, s.ClusterID)
 	}
-	if err := s.read(ctx, progress); err != nil {
+	if err := s.indexLog(ctx, progress); err != nil {
 		return nil, errors.Join(fmt.Errorf("raftfsm: read log: %w", err), s.Close())
 	}
 	return s, nil
 }
 
-// Close lets go of the directory.
+// Close releases the lock on the directory.
 func (s *Salvage) Close() error {
 	if s.db == nil {
 		return nil
@@ -149,7 +154,7 @@ func (s *Salvage) Close() error {
 	return s.db.Close()
 }
 
-func (s *Salvage) unreadable(err error) {
+func (s *Salvage) addUnreadable(err error) {
 	if len(s.Unreadable) >= storage.MaxDamaged {
 		s.UnreadableMore++
 		return
@@ -157,8 +162,8 @@ func (s *Salvage) unreadable(err error) {
 	s.Unreadable = append(s.Unreadable, err.Error())
 }
 
-// Width returns within how many seconds from the start of a bucket its values of a metric
-// may lie, as far as the directory knows: 0 where they are of that bucket.
+// Width returns the time resolution of a metric's coarse values in the bucket at start, or 0 if the
+// directory has no coarse span for them.
 func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	name := window.Metric(metric).Name()
 	for _, c := range s.coarse {
@@ -169,14 +174,15 @@ func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	return w
 }
 
-// read finds the batches of the log that were counted.
-func (s *Salvage) read(ctx context.Context, progress func(uint64)) error {
+// indexLog records the location of each batch in the log that the member ingested or would have
+// ingested.
+func (s *Salvage) indexLog(ctx context.Context, progress func(uint64)) error {
 	state := uint64(0)
-	if s.books != nil {
-		state = s.books.Index()
+	if s.dedup != nil {
+		state = s.dedup.Index()
 	}
 	entries := uint64(0)
-	return s.entries(ctx, func(e *storage.Entry) error {
+	return s.forEachEntry(ctx, func(e *storage.Entry) error {
 		if entries++; progress != nil {
 			progress(entries)
 		}
@@ -185,54 +191,56 @@ func (s *Salvage) read(ctx context.Context, progress func(uint64)) error {
 		}
 		s.coarse = append(s.coarse, e.Coarse...)
 		for i := range e.Marked {
-			if m := &e.Marked[i]; len(m.Marks) == 1 && values(m) > 0 {
+			if m := &e.Marked[i]; len(m.Marks) == 1 && countValues(m) > 0 {
 				s.streams[m.Marks[0].Key] = struct{}{}
 			}
 		}
 		var statuses []storage.Status
-		if s.books != nil && e.Index > state {
-			statuses = s.books.Follow(e)
+		if s.dedup != nil && e.Index > state {
+			statuses = s.dedup.Follow(e)
 		}
 		for i := range e.Batches {
 			b := &e.Batches[i]
 			if b.Producer.SharedByRequests() && len(b.Deltas) == 0 {
-				continue // it forgets requests, which the cluster does when it needs their numbers
+				continue // an empty batch only expires request IDs, which the cluster does by itself
 			}
-			s.last[b.Producer] = max(s.last[b.Producer], b.Seq)
-			name := batchName{b.Producer, b.Seq}
-			if _, ok := s.logged[name]; ok {
-				continue // again
+			s.lastSeq[b.Producer] = max(s.lastSeq[b.Producer], b.Seq)
+			name := batchID{b.Producer, b.Seq}
+			if _, ok := s.batches[name]; ok {
+				continue // a retry of a batch that is already indexed
 			}
-			if s.counted(b, statuses, i) {
-				s.logged[name] = place{e.Index, i, b.Hash}
+			if s.wasIngested(b, statuses, i) {
+				s.batches[name] = batchLocation{e.Index, i, b.Hash}
 			}
 		}
 		return nil
 	}, func(index uint64, err error) {
 		if index <= state && errors.Is(err, raft.ErrLogNotFound) {
-			return // a snapshot went past the end of the log
+			return // a snapshot install left a gap in the log
 		}
-		s.holes = s.holes || index > state
-		s.unreadable(fmt.Errorf("log entry %d: %w", index, err))
+		s.hasGaps = s.hasGaps || index > state
+		s.addUnreadable(fmt.Errorf("log entry %d: %w", index, err))
 	})
 }
 
-// counted says whether a batch that the log has for the first time was counted.
-func (s *Salvage) counted(b *storage.Batch, statuses []storage.Status, i int) bool {
+// wasIngested reports whether the first occurrence of a batch in the log was ingested rather than
+// rejected.
+func (s *Salvage) wasIngested(b *storage.Batch, statuses []storage.Status, i int) bool {
 	switch {
-	case s.books == nil: // the state cannot be read: nearly all were
+	case s.dedup == nil: // without the state file, assume so: few batches are rejected
 		return true
 	case statuses == nil:
-		return s.books.Has(b)
+		return s.dedup.Has(b)
 	}
-	// Behind a hole the books miss numbers, and find others too far ahead.
-	return statuses[i] == storage.Applied || s.holes && statuses[i] == storage.SeqWindow
+	// After a gap in the log the replay lacks sequence numbers, so later batches wrongly appear to
+	// be outside the window.
+	return statuses[i] == storage.Applied || s.hasGaps && statuses[i] == storage.SeqWindow
 }
 
-// entries calls fn for all entries of the log that can be read, in order, and damaged
-// for those that cannot. Where raft.db cannot be read at all, the journals may still be.
-func (s *Salvage) entries(ctx context.Context, fn func(*storage.Entry) error, damaged func(index uint64, err error)) error {
-	var ended error // of ctx or fn
+// forEachEntry calls fn for each readable command in the log, in order, and damaged for each
+// unreadable entry. If raft.db cannot be read, it falls back to the journals.
+func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) error, damaged func(index uint64, err error)) error {
+	var ended error // error from ctx or fn that ended the iteration
 	last := uint64(0)
 	one := func(l *raft.Log) error {
 		if last = l.Index; l.Type != raft.LogCommand {
@@ -249,14 +257,14 @@ func (s *Salvage) entries(ctx context.Context, fn func(*storage.Entry) error, da
 		}
 		return ended
 	}
-	err := raftlog.View(s.group, func(log raftlog.Reader, damage error) error {
+	err := raftlog.View(s.groupDir, func(log raftlog.Reader, damage error) error {
 		first, end, err := logBounds(log)
 		if err != nil {
 			return err
 		}
-		s.cut = first > 1
-		if s.books != nil && first > s.books.Index()+1 {
-			damaged(s.books.Index()+1, fmt.Errorf("it is missing, the log begins at %d", first))
+		s.truncated = first > 1
+		if s.dedup != nil && first > s.dedup.Index()+1 {
+			damaged(s.dedup.Index()+1, fmt.Errorf("it is missing, the log begins at %d", first))
 		}
 		for index := first; index <= end && end > 0; index++ {
 			var l raft.Log
@@ -275,7 +283,7 @@ func (s *Salvage) entries(ctx context.Context, fn func(*storage.Entry) error, da
 		return cmp.Or(ended, err)
 	}
 	damaged(last+1, fmt.Errorf("%s: %w", raftlog.FileName, err))
-	held, _, err := raftlog.ReadJournals(s.group)
+	held, _, err := raftlog.ReadJournals(s.groupDir)
 	for _, l := range held {
 		if l.Index > last {
 			if err := one(l); err != nil {

@@ -13,104 +13,107 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Compare asks the cluster which of the batches it has counted, and finds out what is in
-// the others. It refuses a cluster that is not the directory's.
+// Compare determines which batches the cluster lacks, and summarises their content in s. It returns
+// an *OtherClusterError if the directory belongs to a different cluster.
 func (s *Salvage) Compare(ctx context.Context, c SalvageCluster) error {
-	if err := s.ask(ctx, c); err != nil {
+	if err := s.fetchProducers(ctx, c); err != nil {
 		return err
 	}
-	logged := make(map[storage.ProducerID]uint64) // batches of the log that are missing
-	var second []batchName                        // that may be counted under their second names
-	for name, at := range s.logged {
-		p := s.known.Producers[name.producer]
-		if taken(p, name, at.hash) {
-			second = append(second, name)
+	logged := make(map[storage.ProducerID]uint64) // number of missing batches in the log, per producer
+	var fallback []batchID                        // batches that may have been ingested under their fallback producer IDs
+	for name, at := range s.batches {
+		p := s.resolved.Producers[name.producer]
+		if isNumberReused(p, name, at.hash) {
+			fallback = append(fallback, name)
 			continue
 		}
-		if settled(p, name.number) {
-			delete(s.logged, name)
+		if isResolved(p, name.number) {
+			delete(s.batches, name)
 			continue
 		}
 		logged[name.producer]++
 		if name.number > p.Low+storage.WindowSize {
-			second = append(second, name)
+			fallback = append(fallback, name)
 		}
 	}
-	if s.books != nil {
-		s.books.Producers(func(id storage.ProducerID, own storage.ProducerState) {
-			p, ok := s.known.Producers[id]
-			if !ok && own.LastMs < s.horizonMs() {
-				return // the cluster may have forgotten the producer, and not its batches
+	if s.dedup != nil {
+		s.dedup.Producers(func(id storage.ProducerID, own storage.ProducerState) {
+			p, ok := s.resolved.Producers[id]
+			if !ok && own.LastMs < s.producerCutoffMs() {
+				return // the producer may have expired from the cluster although its batches were ingested
 			}
-			n := settledBeyond(own, p)
+			n := countResolvedBeyond(own, p)
 			n -= min(n, logged[id])
 			s.Merged += n
 			for _, number := range possiblyResent(own) {
-				if _, ok := s.logged[batchName{id, number}]; n > 0 && !ok && number > p.Low+storage.WindowSize {
-					second = append(second, batchName{id, number})
+				if _, ok := s.batches[batchID{id, number}]; n > 0 && !ok && number > p.Low+storage.WindowSize {
+					fallback = append(fallback, batchID{id, number})
 				}
 			}
 		})
 	}
-	if err := s.dropSecond(ctx, c, second); err != nil {
+	if err := s.dropIngestedUnderFallback(ctx, c, fallback); err != nil {
 		return err
 	}
 	streams := &salvagedStreams{}
 	if c, ok := c.(StreamCluster); ok {
 		all := maps.Clone(s.streams)
-		if s.db != nil && s.cut {
+		if s.db != nil && s.truncated {
 			for _, key := range s.db.MarkKeys() {
 				all[key] = struct{}{}
 			}
 		}
 		var err error
-		if streams, err = askStreams(ctx, c, all); err != nil {
+		if streams, err = fetchCheckpoints(ctx, c, all); err != nil {
 			return err
 		}
 	}
-	if err := s.sum(ctx, streams); err != nil {
+	if err := s.summariseMissing(ctx, streams); err != nil {
 		return err
 	}
 	return s.compareMerged(ctx, streams)
 }
 
-// horizonMs is up to when the cluster cannot tell a batch of an unknown producer from one
-// that it has counted and forgotten.
-func (s *Salvage) horizonMs() int64 { return s.known.ClockMs - storage.SeenHorizon.Milliseconds() }
+// producerCutoffMs returns the log clock before which a producer may have expired from the
+// cluster's deduplication table.
+func (s *Salvage) producerCutoffMs() int64 {
+	return s.resolved.ClockMs - storage.SeenHorizon.Milliseconds()
+}
 
-// ask finds out what the cluster knows of all producers.
-func (s *Salvage) ask(ctx context.Context, c SalvageCluster) error {
-	producers := maps.Clone(s.last)
-	if s.books != nil {
-		s.books.Producers(func(id storage.ProducerID, _ storage.ProducerState) { producers[id] = 0 })
+// fetchProducers loads the cluster's deduplication state for all producers in the directory, and
+// checks the cluster ID.
+func (s *Salvage) fetchProducers(ctx context.Context, c SalvageCluster) error {
+	producers := maps.Clone(s.lastSeq)
+	if s.dedup != nil {
+		s.dedup.Producers(func(id storage.ProducerID, _ storage.ProducerState) { producers[id] = 0 })
 	}
 	var err error
-	s.known, err = settledOf(ctx, c, slices.Collect(maps.Keys(producers)))
+	s.resolved, err = fetchResolved(ctx, c, slices.Collect(maps.Keys(producers)))
 	if err != nil {
 		return err
 	}
-	if s.ClusterID != s.known.ClusterID {
-		return &OtherClusterError{Dir: s.ClusterID, Cluster: s.known.ClusterID}
+	if s.ClusterID != s.resolved.ClusterID {
+		return &OtherClusterError{Dir: s.ClusterID, Cluster: s.resolved.ClusterID}
 	}
 	return nil
 }
 
-// OtherClusterError says that a directory belongs to another cluster.
+// OtherClusterError reports that a directory belongs to a different cluster.
 type OtherClusterError struct {
-	Dir     string // the cluster of the directory, empty where that cannot be read
-	Cluster string // the one that answered
+	Dir     string // cluster ID of the directory; empty if unreadable
+	Cluster string // ID of the running cluster
 }
 
-// Error names both.
+// Error implements the error interface.
 func (e *OtherClusterError) Error() string {
 	if e.Dir == "" {
-		return "raftfsm: the directory does not say of which cluster it is"
+		return "raftfsm: the cluster ID of the directory cannot be read"
 	}
-	return fmt.Sprintf("raftfsm: the directory is of cluster %s, and the one that answers is cluster %s", e.Dir, e.Cluster)
+	return fmt.Sprintf("raftfsm: the directory belongs to cluster %s, but the server belongs to cluster %s", e.Dir, e.Cluster)
 }
 
-// settledOf asks about any number of producers.
-func settledOf(ctx context.Context, c SalvageCluster, ids []storage.ProducerID) (SettledBatches, error) {
+// fetchResolved calls c.Settled for any number of producers, in chunks of SalvageProducers.
+func fetchResolved(ctx context.Context, c SalvageCluster, ids []storage.ProducerID) (SettledBatches, error) {
 	all := SettledBatches{Producers: make(map[storage.ProducerID]storage.ProducerState, len(ids))}
 	for first := true; first || len(ids) > 0; first = false {
 		n := min(len(ids), SalvageProducers)
@@ -125,20 +128,20 @@ func settledOf(ctx context.Context, c SalvageCluster, ids []storage.ProducerID) 
 	return all, nil
 }
 
-func settled(p storage.ProducerState, number uint64) bool {
+func isResolved(p storage.ProducerState, number uint64) bool {
 	return number <= p.Low || slices.Contains(p.Ahead, number)
 }
 
-// taken says whether a number of a producer that requests share stands for another
-// request than that with the hash. The cluster has taken it again, after it had forgotten
-// this one.
-func taken(p storage.ProducerState, name batchName, hash uint64) bool {
+// isNumberReused reports whether the cluster has assigned a batch's sequence number to a different
+// request. That happens to the producers shared by requests with idempotency keys, after the
+// cluster has lost the original batch.
+func isNumberReused(p storage.ProducerState, name batchID, hash uint64) bool {
 	i := slices.Index(p.Ahead, name.number)
 	return name.producer.SharedByRequests() && i >= 0 && i < len(p.Hashes) && p.Hashes[i] != hash
 }
 
-// settledBeyond counts the numbers that are settled in own and not in p.
-func settledBeyond(own, p storage.ProducerState) (n uint64) {
+// countResolvedBeyond returns the number of sequence numbers that are resolved in own but not in p.
+func countResolvedBeyond(own, p storage.ProducerState) (n uint64) {
 	if own.Low > p.Low {
 		n = own.Low - p.Low
 		for _, number := range p.Ahead {
@@ -148,27 +151,27 @@ func settledBeyond(own, p storage.ProducerState) (n uint64) {
 		}
 	}
 	for _, number := range own.Ahead {
-		if !settled(p, number) {
+		if !isResolved(p, number) {
 			n++
 		}
 	}
 	return n
 }
 
-// possiblyResent returns the settled numbers whose acknowledgement the producer may have
-// missed: the last clientsAhead up to p.Low, and all above it.
+// possiblyResent returns the resolved sequence numbers whose acknowledgement the producer may have
+// missed: the last maxClientInFlight up to p.Low, and all above it.
 func possiblyResent(p storage.ProducerState) []uint64 {
 	numbers := slices.Clone(p.Ahead)
-	for back := range min(p.Low, clientsAhead) {
+	for back := range min(p.Low, maxClientInFlight) {
 		numbers = append(numbers, p.Low-back)
 	}
 	return numbers
 }
 
-// dropSecond leaves out those batches that are counted under their second names. They
-// are beyond the window of their producers, so that such a name is never a claim, see
-// handIn.claim.
-func (s *Salvage) dropSecond(ctx context.Context, c SalvageCluster, list []batchName) error {
+// dropIngestedUnderFallback excludes the listed batches that the cluster has ingested under their
+// fallback producer IDs. These batches are outside the sequence window, so such an ID is never a
+// mere claim; see resubmitter.submitOnce.
+func (s *Salvage) dropIngestedUnderFallback(ctx context.Context, c SalvageCluster, list []batchID) error {
 	if len(list) == 0 {
 		return nil
 	}
@@ -176,7 +179,7 @@ func (s *Salvage) dropSecond(ctx context.Context, c SalvageCluster, list []batch
 	for i, name := range list {
 		ids[i] = window.SecondName(name.producer, name.number)
 	}
-	known, err := settledOf(ctx, c, ids)
+	known, err := fetchResolved(ctx, c, ids)
 	if err != nil {
 		return err
 	}
@@ -184,8 +187,8 @@ func (s *Salvage) dropSecond(ctx context.Context, c SalvageCluster, list []batch
 		if _, ok := known.Producers[ids[i]]; !ok {
 			continue
 		}
-		if _, ok := s.logged[name]; ok {
-			delete(s.logged, name)
+		if _, ok := s.batches[name]; ok {
+			delete(s.batches, name)
 		} else {
 			s.Merged--
 		}
@@ -193,14 +196,15 @@ func (s *Salvage) dropSecond(ctx context.Context, c SalvageCluster, list []batch
 	return nil
 }
 
-// valueSums are values by metric and node.
+// valueSums accumulates value counts and spans, keyed by metric and node.
 type valueSums map[[2]string]*SalvageValues
 
 func (sums valueSums) add(deltas []storage.Delta) {
 	for _, d := range deltas {
 		sum := sums[[2]string{d.Metric, d.Node}]
 		if sum == nil {
-			sum = &SalvageValues{Metric: strings.Clone(d.Metric), Node: strings.Clone(d.Node), Span: window.Span{From: d.Start, To: d.Start}} // not with all of the entry
+			// clone the names, which would keep the whole entry in memory
+			sum = &SalvageValues{Metric: strings.Clone(d.Metric), Node: strings.Clone(d.Node), Span: window.Span{From: d.Start, To: d.Start}}
 			sums[[2]string{sum.Metric, sum.Node}] = sum
 		}
 		sum.Values += d.Count
@@ -208,7 +212,7 @@ func (sums valueSums) add(deltas []storage.Delta) {
 	}
 }
 
-// sorted returns them with the whole buckets that they are in.
+// sorted returns the sums ordered by metric and node, with spans widened to whole buckets.
 func (sums valueSums) sorted(base window.Width) []SalvageValues {
 	list := make([]SalvageValues, 0, len(sums))
 	for _, sum := range sums {
@@ -222,20 +226,20 @@ func (sums valueSums) sorted(base window.Width) []SalvageValues {
 	return list
 }
 
-// base is the width of the finest buckets.
-func (s *Salvage) base() window.Width {
+// baseWidth returns the bucket width of the finest tier.
+func (s *Salvage) baseWidth() window.Width {
 	if len(s.cluster.Tiers) > 0 {
 		return s.cluster.Tiers.Base()
 	}
 	return window.TenSeconds
 }
 
-// sum finds out what is in the batches that are missing, and which commands the cluster
-// may not know: those behind the last entry before the first missing batch of which it
-// has counted something.
-func (s *Salvage) sum(ctx context.Context, streams *salvagedStreams) error {
+// summariseMissing totals the values of the missing batches and lists the commands that the cluster
+// may have lost. The list starts after the last entry that the cluster is known to have before the
+// first missing batch.
+func (s *Salvage) summariseMissing(ctx context.Context, streams *salvagedStreams) error {
 	missing, unclear := make(valueSums), make(valueSums)
-	err := s.entries(ctx, func(e *storage.Entry) error {
+	err := s.forEachEntry(ctx, func(e *storage.Entry) error {
 		switch e.Kind {
 		case storage.KindDelete, storage.KindQuarantine, storage.KindRetention, storage.KindAcceptClock, storage.KindSetClock:
 			s.Commands = append(s.Commands, *e)
@@ -246,25 +250,25 @@ func (s *Salvage) sum(ctx context.Context, streams *salvagedStreams) error {
 				continue
 			}
 			s.Missing++
-			if _, ok := s.known.Producers[b.Producer]; !ok && b.SeenMs < s.horizonMs() {
+			if _, ok := s.resolved.Producers[b.Producer]; !ok && b.SeenMs < s.producerCutoffMs() {
 				s.Doubtful++
 			}
 			missing.add(b.Deltas)
 		}
 		known := len(e.Batches) > 0
 		for i := range e.Marked {
-			change, ok := streams.next(&e.Marked[i], e.ClockMs)
+			change, ok := streams.nextChange(&e.Marked[i], e.ClockMs)
 			if !ok {
 				continue
 			}
-			switch next, what := change.verdict(); what {
+			switch next, verdict := change.verdict(); verdict {
 			case stream.Counted:
 				s.Missing++
 				missing.add(e.Marked[i].Deltas)
-				change.stream.now = next // as if it had been handed in
+				change.stream.current = next // continue as if the values had been resubmitted
 			case stream.Conflict:
 				unclear.add(e.Marked[i].Deltas)
-			case stream.Repeated: // unlike Late, by which a later point may have brought the values
+			case stream.Repeated: // Late proves nothing here, because a later point may have carried the values
 				known = true
 			}
 		}
@@ -272,13 +276,13 @@ func (s *Salvage) sum(ctx context.Context, streams *salvagedStreams) error {
 			s.Commands = nil
 		}
 		return nil
-	}, func(uint64, error) {}) // read has told
-	s.Values, s.Unclear = missing.sorted(s.base()), unclear.sorted(s.base())
+	}, func(uint64, error) {}) // indexLog has already reported unreadable entries
+	s.Values, s.Unclear = missing.sorted(s.baseWidth()), unclear.sorted(s.baseWidth())
 	return err
 }
 
-// isMissing says whether batch i of an entry is one that the cluster has not counted.
+// isMissing reports whether the cluster lacks batch i of an entry.
 func (s *Salvage) isMissing(e *storage.Entry, i int) bool {
-	at, ok := s.logged[batchName{e.Batches[i].Producer, e.Batches[i].Seq}]
-	return ok && at.entry == e.Index && at.nth == i
+	at, ok := s.batches[batchID{e.Batches[i].Producer, e.Batches[i].Seq}]
+	return ok && at.entryIndex == e.Index && at.position == i
 }

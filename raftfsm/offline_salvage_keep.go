@@ -11,37 +11,37 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// keptFile is a state of its own for what a cluster refuses to take back. It can be
-// asked like a backup, and be made a cluster. Nothing in it expires.
-type keptFile struct {
+// rejectFile is a separate state file for salvaged values that the cluster rejects. Like a backup,
+// it can be queried or restored. Its data never expires.
+type rejectFile struct {
 	path  string
-	db    *storage.DB // nil until there is something to keep
+	db    *storage.DB // nil until the first rejected value
 	index uint64
 }
 
-// keptFlush is the time between two flushes: what is kept since the last one is lost by
-// a kill. The directory that it came from still has it.
-const keptFlush = time.Second
+// rejectFlushInterval is the flush interval of a rejectFile. A crash loses the values since the
+// last flush, but they remain in the salvaged directory.
+const rejectFlushInterval = time.Second
 
-// add keeps some deltas of a batch, once.
-func (k *keptFile) add(s *Salvage, b loggedBatch, deltas []storage.Delta) error {
+// add stores the given deltas of a batch. Adding the same batch again has no effect.
+func (k *rejectFile) add(s *Salvage, b loggedBatch, deltas []storage.Delta) error {
 	if k.db == nil {
 		if err := k.open(s, deltas[0].Sketch); err != nil {
-			return fmt.Errorf("raftfsm: keep what is refused: %w", err)
+			return fmt.Errorf("raftfsm: save rejected values: %w", err)
 		}
 	}
 	k.index++
 	kept := storage.Batch{
-		Producer: window.SecondName(b.Producer, b.Seq), Seq: 1, // a window of numbers makes no sense here
+		Producer: window.SecondName(b.Producer, b.Seq), Seq: 1, // one producer per batch avoids the sequence window
 		SeenMs: time.Now().UnixMilli(), Hash: b.Hash, Deltas: deltas,
 	}
 	_, err := k.db.Apply(&storage.Entry{Index: k.index, Term: 1, ClockMs: b.clockMs, Kind: storage.KindBatches, Batches: []storage.Batch{kept}})
 	return err
 }
 
-func (k *keptFile) open(s *Salvage, sample []byte) error {
+func (k *rejectFile) open(s *Salvage, sample []byte) error {
 	cluster := s.cluster
-	if cluster.ID == "" { // it cannot be read
+	if cluster.ID == "" { // the cluster settings were unreadable
 		header, err := sketch.ReadHeader(sample)
 		if err != nil {
 			return err
@@ -52,7 +52,8 @@ func (k *keptFile) open(s *Salvage, sample []byte) error {
 	for i := range cluster.Tiers {
 		cluster.Tiers[i].KeepNode, cluster.Tiers[i].KeepFleet = 0, 0
 	}
-	db, err := storage.Open(k.path, storage.Options{FlushEvery: keptFlush, OnFatal: func(error) {}}) // Apply and Close say it, too
+	// Apply and Close return the error too
+	db, err := storage.Open(k.path, storage.Options{FlushEvery: rejectFlushInterval, OnFatal: func(error) {}})
 	if err != nil {
 		return err
 	}
@@ -63,18 +64,18 @@ func (k *keptFile) open(s *Salvage, sample []byte) error {
 		}
 	}
 	if c, _ := db.Cluster(); c.ID != s.ClusterID {
-		return errors.Join(fmt.Errorf("%s is of cluster %q: name another file", k.path, c.ID), db.Close())
+		return errors.Join(fmt.Errorf("%s belongs to cluster %q: name another file", k.path, c.ID), db.Close())
 	}
 	k.db = db
 	return nil
 }
 
-func (k *keptFile) close() error {
+func (k *rejectFile) close() error {
 	if k.db == nil {
 		return nil
 	}
 	if err := k.db.Close(); err != nil {
-		return fmt.Errorf("raftfsm: keep what is refused: %w", err)
+		return fmt.Errorf("raftfsm: save rejected values: %w", err)
 	}
 	return nil
 }

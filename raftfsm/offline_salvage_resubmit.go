@@ -10,97 +10,97 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A batch is handed in under its own name, in the order of the log, as its producer did.
-// That fails where numbers before it are missing for good: their entries are gone from
-// the log, and the cluster takes no number more than storage.WindowSize above the first
-// missing one. Such a batch goes in under its second name (window.SecondName). The
-// producer does the same when it hears of that window and does not know whether an
-// earlier try was counted. So there are two names for one batch, and two who may use
-// them:
+// A batch is resubmitted under its original producer ID and sequence number, in log order. That
+// fails if earlier batches are lost for good, because the cluster rejects numbers more than
+// storage.WindowSize above the first missing one. Such a batch is submitted under a fallback
+// producer ID (window.SecondName). The client does the same when it gets that rejection and does
+// not know whether an earlier attempt succeeded. So a batch has two IDs and two possible senders,
+// and must still be ingested once:
 //
-//   - Above the window, everybody uses the second name. So does a request with an id whose
-//     number the cluster has given to another one since (storage.PlaceRequest): nobody
-//     but a salvage knows its names.
-//   - Within it, the producer may still be about to use the second name, because it was
-//     told of the window before a salvage has closed the gap. Before the own name is used,
-//     the second one is claimed: by an empty batch with another hash. Who comes first
-//     wins, and the other one hears of a conflict and uses the other name.
+//   - Above the window, both senders use the fallback ID. A salvage also uses it for a
+//     request whose number the cluster has since reused (storage.PlaceRequest); no
+//     client knows the IDs of such a batch.
+//   - Within the window, the client may be about to use the fallback ID, if it was
+//     rejected before the salvage closed the gap. So the salvage first claims the
+//     fallback ID with an empty batch that has a different hash. The first sender
+//     wins; the other gets a conflict and uses the original ID.
 
-// clientsAhead is how many numbers a client may have in doubt. It is as many as
-// client.sendAhead.
-const clientsAhead = 8
+// maxClientInFlight is the number of unacknowledged batches that a client may have. It equals the
+// limit in package client.
+const maxClientInFlight = 8
 
-// handInWorkers hand in batches at once. Those of one producer stay in order.
-const handInWorkers = 64
+// resubmitWorkers is the number of goroutines that resubmit batches. Each producer is assigned to
+// one worker, which keeps its batches in order.
+const resubmitWorkers = 64
 
-// BatchRefusedError says that a batch will never be counted.
+// BatchRefusedError reports that the cluster has permanently rejected a batch.
 type BatchRefusedError struct {
-	Reason  string // one word
+	Reason  string // machine-readable reason, one word
 	Message string
 }
 
-// Error is the message.
+// Error returns e.Message.
 func (e *BatchRefusedError) Error() string { return e.Message }
 
-// Reasons of a BatchRefusedError after which the other name is tried.
+// Reasons of a BatchRefusedError after which the batch is retried, possibly under its other ID.
 const (
-	reasonConflict = "conflict" // another batch has the name
-	reasonWindow   = "window"   // the number is too far above the first missing one
+	reasonConflict = "conflict" // a different batch has the same producer ID and sequence number
+	reasonWindow   = "window"   // the sequence number is too far above the first missing one
 )
 
-// handInTries is how often a batch is offered under changing names. Two are enough
-// while nobody else hands it in.
-const handInTries = 4
+// maxResubmitAttempts limits the attempts per batch. Two suffice unless another sender submits the
+// batch concurrently.
+const maxResubmitAttempts = 4
 
-// HandedIn is what became of all batches that were missing.
+// HandedIn is the result of Salvage.HandIn.
 type HandedIn struct {
-	Batches uint64 // that are counted now
-	Values  uint64 // in them
-	// Refused is how many values the cluster does not take, by reason. They are in the
-	// file.
+	Batches uint64 // missing batches that the cluster now has
+	Values  uint64 // number of values accepted
+	// Refused is the number of rejected values for each reason. They are saved in the file
+	// HandInOptions.Keep.
 	Refused map[string]uint64
 }
 
-// HandInOptions tune HandIn.
+// HandInOptions configure HandIn.
 type HandInOptions struct {
-	// Keep is the file for what the cluster refuses. It is made when there is something
-	// for it, and may be there from a salvage before.
+	// Keep is the path of a state file for rejected values. It is created on first use, and may
+	// exist from an earlier salvage.
 	Keep string
-	// Progress, unless it is nil, is told how many batches are done.
+	// Progress, if not nil, is called with the number of batches processed.
 	Progress func(batches uint64)
 }
 
-// HandIn hands in what Compare has found missing. It may be repeated, after an error too:
-// every batch is counted once. With an error it says what was done until then.
+// HandIn resubmits the batches that Compare has found missing. It is safe to repeat, even after an
+// error: every batch is ingested once. On error it returns the partial result.
 func (s *Salvage) HandIn(ctx context.Context, c SalvageCluster, o HandInOptions) (HandedIn, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	h := &handIn{salvage: s, cluster: c, o: o, kept: keptFile{path: o.Keep}}
+	h := &resubmitter{salvage: s, cluster: c, o: o, rejects: rejectFile{path: o.Keep}}
 	h.result.Refused = make(map[string]uint64)
 	var workers sync.WaitGroup
-	var queues [handInWorkers]chan loggedBatch
+	var queues [resubmitWorkers]chan loggedBatch
 	for i := range queues {
 		queues[i] = make(chan loggedBatch, 1)
 		workers.Go(func() {
-			if err := h.work(ctx, queues[i]); err != nil {
+			if err := h.runWorker(ctx, queues[i]); err != nil {
 				cancel(err)
 			}
 		})
 	}
-	err := s.entries(ctx, func(e *storage.Entry) error {
+	err := s.forEachEntry(ctx, func(e *storage.Entry) error {
 		for i := range e.Batches {
 			if !s.isMissing(e, i) {
 				continue
 			}
 			b := &e.Batches[i]
 			select {
-			case queues[b.Producer[0]%handInWorkers] <- loggedBatch{b, e.ClockMs}:
+			case queues[b.Producer[0]%resubmitWorkers] <- loggedBatch{b, e.ClockMs}:
 			case <-ctx.Done():
 				return ctx.Err()
 			}
 		}
 		return nil
-	}, func(uint64, error) {}) // read has told
+	}, func(uint64, error) {}) // indexLog has already reported unreadable entries
 	for _, q := range queues {
 		close(q)
 	}
@@ -109,9 +109,9 @@ func (s *Salvage) HandIn(ctx context.Context, c SalvageCluster, o HandInOptions)
 		err = cause
 	}
 	if err == nil {
-		err = h.handInStreams(ctx)
+		err = h.resubmitStreams(ctx)
 	}
-	return h.result, errors.Join(err, h.kept.close())
+	return h.result, errors.Join(err, h.rejects.close())
 }
 
 // loggedBatch is a batch with the clock of its entry.
@@ -120,29 +120,29 @@ type loggedBatch struct {
 	clockMs int64
 }
 
-// handIn is one run of HandIn.
-type handIn struct {
+// resubmitter holds the state of one call to HandIn.
+type resubmitter struct {
 	salvage *Salvage
 	cluster SalvageCluster
 	o       HandInOptions
 
-	mu     sync.Mutex // guards what follows
-	result HandedIn
-	done   uint64
-	kept   keptFile
+	mu      sync.Mutex // guards the fields below
+	result  HandedIn
+	done    uint64
+	rejects rejectFile
 }
 
-// work hands in the batches of some producers.
-func (h *handIn) work(ctx context.Context, queue <-chan loggedBatch) error {
-	states := make(map[storage.ProducerID]storage.ProducerState) // newer than the salvage's
+// runWorker resubmits the batches from queue in order.
+func (h *resubmitter) runWorker(ctx context.Context, queue <-chan loggedBatch) error {
+	states := make(map[storage.ProducerID]storage.ProducerState) // overrides the producer states fetched by Compare
 	for b := range queue {
 		if ctx.Err() != nil {
-			continue // until the queue is closed
+			continue // drain the queue until it is closed
 		}
-		lost, err := h.give(ctx, states, b.Batch)
+		lost, err := h.submitBatch(ctx, states, b.Batch)
 		var refused *BatchRefusedError
 		if err != nil && !errors.As(err, &refused) {
-			return fmt.Errorf("hand in batch %d of producer %v: %w", b.Seq, b.Producer, err)
+			return fmt.Errorf("resubmit batch %d of producer %v: %w", b.Seq, b.Producer, err)
 		}
 		if refused != nil {
 			lost = make(map[int]string, len(b.Deltas))
@@ -150,20 +150,21 @@ func (h *handIn) work(ctx context.Context, queue <-chan loggedBatch) error {
 				lost[i] = refused.Reason
 			}
 		}
-		if err := h.book(b, lost, refused == nil); err != nil {
+		if err := h.recordResult(b, lost, refused == nil); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// give has one batch counted, under one of its names.
-func (h *handIn) give(ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch) (map[int]string, error) {
+// submitBatch resubmits one batch under its original or fallback ID, and retries after a conflict
+// or a window error.
+func (h *resubmitter) submitBatch(ctx context.Context, states map[storage.ProducerID]storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	var refused *BatchRefusedError
-	for range handInTries {
+	for range maxResubmitAttempts {
 		state, ok := states[b.Producer]
 		if !ok {
-			state = h.salvage.known.Producers[b.Producer]
+			state = h.salvage.resolved.Producers[b.Producer]
 		}
 		if refused != nil || b.Seq > state.Low+storage.WindowSize {
 			now, err := h.cluster.Settled(ctx, []storage.ProducerID{b.Producer})
@@ -173,16 +174,17 @@ func (h *handIn) give(ctx context.Context, states map[storage.ProducerID]storage
 			state = now.Producers[b.Producer]
 			states[b.Producer] = state
 		}
-		// The producer may have been quicker, or an earlier try whose answer was lost:
-		// a number that is settled for long is refused without a word of that.
-		if settled(state, b.Seq) && !taken(state, batchName{b.Producer, b.Seq}, b.Hash) {
+		// The client, or an earlier attempt whose response was lost, may have resolved the number.
+		// Check the table, because the cluster rejects a long-resolved number without marking it as
+		// a duplicate.
+		if isResolved(state, b.Seq) && !isNumberReused(state, batchID{b.Producer, b.Seq}, b.Hash) {
 			return nil, nil
 		}
 		if refused != nil && refused.Reason != reasonConflict && refused.Reason != reasonWindow {
 			break
 		}
 		refused = nil
-		got, err := h.offer(ctx, state, b)
+		got, err := h.submitOnce(ctx, state, b)
 		if !errors.As(err, &refused) {
 			return got, err
 		}
@@ -190,20 +192,21 @@ func (h *handIn) give(ctx context.Context, states map[storage.ProducerID]storage
 	return nil, refused
 }
 
-// offer hands in a batch by what the cluster knows of its producer.
-func (h *handIn) offer(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
-	second := *b
-	second.Producer, second.Seq = window.SecondName(b.Producer, b.Seq), 1
-	if b.Seq > state.Low+storage.WindowSize || taken(state, batchName{b.Producer, b.Seq}, b.Hash) {
-		return h.cluster.HandIn(ctx, &second)
+// submitOnce makes one attempt to resubmit a batch, choosing its ID from the state of its producer.
+func (h *resubmitter) submitOnce(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
+	fallback := *b
+	fallback.Producer, fallback.Seq = window.SecondName(b.Producer, b.Seq), 1
+	if b.Seq > state.Low+storage.WindowSize || isNumberReused(state, batchID{b.Producer, b.Seq}, b.Hash) {
+		return h.cluster.HandIn(ctx, &fallback)
 	}
-	if !b.Producer.SharedByRequests() && b.Seq > storage.WindowSize && b.Seq+clientsAhead > h.salvage.last[b.Producer] {
-		second.Hash, second.Refused, second.Deltas = ^b.Hash, 0, nil
-		_, err := h.cluster.HandIn(ctx, &second)
+	if !b.Producer.SharedByRequests() && b.Seq > storage.WindowSize && b.Seq+maxClientInFlight > h.salvage.lastSeq[b.Producer] {
+		fallback.Hash, fallback.Refused, fallback.Deltas = ^b.Hash, 0, nil
+		_, err := h.cluster.HandIn(ctx, &fallback)
 		var refused *BatchRefusedError
 		switch {
 		case errors.As(err, &refused) && refused.Reason == reasonConflict:
-			// Counted under that name. What is left is to settle the number.
+			// The batch was ingested under its fallback ID. Resolve the original number with an
+			// empty batch.
 			settle := *b
 			settle.Deltas = nil
 			_, err = h.cluster.HandIn(ctx, &settle)
@@ -211,13 +214,14 @@ func (h *handIn) offer(ctx context.Context, state storage.ProducerState, b *stor
 		case err != nil && refused == nil:
 			return nil, err
 		}
-		// What is refused for another reason, for its age, is so for the producer too.
+		// Any other rejection, such as for age, would also apply to the client, so no claim is
+		// needed.
 	}
 	return h.cluster.HandIn(ctx, b)
 }
 
-// book writes down what became of a batch, and keeps what was refused.
-func (h *handIn) book(b loggedBatch, refused map[int]string, counted bool) error {
+// recordResult adds the outcome of a batch to the result, and saves its rejected deltas.
+func (h *resubmitter) recordResult(b loggedBatch, refused map[int]string, counted bool) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.done++; h.o.Progress != nil {
@@ -238,5 +242,5 @@ func (h *handIn) book(b loggedBatch, refused map[int]string, counted bool) error
 	if len(left) == 0 {
 		return nil
 	}
-	return h.kept.add(h.salvage, b, left)
+	return h.rejects.add(h.salvage, b, left)
 }

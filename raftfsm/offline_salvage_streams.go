@@ -12,63 +12,65 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// What came by streams of OpenTelemetry and Prometheus has no numbers. The log holds, with the
-// values, what the member remembered of the stream before and after them, its mark. Compared
-// with the mark of the cluster that says whether the values are counted there: see
-// stream.Regain. Missing ones go in together with the mark that then is right, and only as long
-// as the cluster's is what it was compared with. So they count once, whoever else brings them.
+// Values from OpenTelemetry and Prometheus streams have no sequence numbers. Instead, their log
+// entry holds the stream's new checkpoint and the hash of the previous one. stream.Regain compares
+// both with the cluster's checkpoint to decide whether the cluster has the values. Missing values
+// are submitted with a compare-and-swap on that checkpoint, so they are ingested once even if the
+// sender or another salvage submits them too.
 
-// StreamCluster is a SalvageCluster that also takes back what came by streams. To any other
-// one nothing of that is handed in.
+// StreamCluster is a SalvageCluster that also accepts values of metric streams. A salvage resubmits
+// such values only to a StreamCluster.
 type StreamCluster interface {
 	SalvageCluster
 
-	// HandInMarked has values counted, at most SalvageStreams, if their mark is as they say.
-	// Each has one mark, and none of them the same. One without a new value only asks for the
-	// mark.
+	// HandInMarked submits the values of up to SalvageStreams streams, each with a compare-and-swap
+	// on its checkpoint. Every element has exactly one mark, with a distinct key. A mark without a
+	// new value only reads the checkpoint.
 	HandInMarked(ctx context.Context, list []storage.Marked) (MarkedAnswers, error)
 }
 
 const (
-	// SalvageStreams is how many streams one call to HandInMarked has.
+	// SalvageStreams is the maximum number of streams in one call to HandInMarked.
 	SalvageStreams = 512
 
-	// salvageStreamBytes is how much such a call has at most, but for its last stream.
+	// salvageStreamBytes limits the size of one call to HandInMarked, not counting its last stream.
 	salvageStreamBytes = 4 << 20
 
-	// forgetting is how long before it has to a cluster is expected to forget a stream: it may
-	// do so while a salvage runs.
-	forgetting = time.Hour
+	// streamExpiryMargin treats a stream as expired this long before the cluster would drop its
+	// checkpoint, because that may happen during the salvage.
+	streamExpiryMargin = time.Hour
 )
 
-// MarkedAnswers are what a cluster says to some values with marks.
+// MarkedAnswers is the result of HandInMarked.
 type MarkedAnswers struct {
-	// KnownFromMs is the log clock from which on no mark was set that the cluster has forgotten.
+	// KnownFromMs is a log clock time: the cluster still has every checkpoint that was written
+	// since.
 	KnownFromMs int64
 	Answers     []MarkedAnswer
 }
 
-// MarkedAnswer is what became of one of them.
+// MarkedAnswer is the result for one element passed to HandInMarked.
 type MarkedAnswer struct {
 	Counted bool
-	Refused map[int]string // why deltas are left out, by index
-	Mark    []byte         // as it is, if nothing was counted
+	Refused map[int]string // reason for each rejected delta, keyed by index
+	Mark    []byte         // the cluster's current checkpoint, if Counted is false
 }
 
-// salvagedStreams are the marks of the log and of the cluster.
+// salvagedStreams holds the checkpoints of each stream in the log and in the cluster.
 type salvagedStreams struct {
 	marks       map[storage.MarkKey]*salvagedStream
 	knownFromMs int64
 }
 
 type salvagedStream struct {
-	now []byte // what the cluster remembers
-	// What the log had last: two, as an entry without effect may have come in between.
+	current []byte // the cluster's current checkpoint
+	// logged holds the last two checkpoints seen in the log. Two are needed, because the latest may
+	// be from a failed compare-and-swap.
 	logged [2][]byte
 }
 
-// askStreams asks a cluster for the marks of some streams.
-func askStreams(ctx context.Context, c StreamCluster, streams map[storage.MarkKey]struct{}) (*salvagedStreams, error) {
+// fetchCheckpoints reads the cluster's checkpoints for the given streams.
+func fetchCheckpoints(ctx context.Context, c StreamCluster, streams map[storage.MarkKey]struct{}) (*salvagedStreams, error) {
 	t := &salvagedStreams{marks: make(map[storage.MarkKey]*salvagedStream, len(streams))}
 	for keys := range slices.Chunk(slices.Collect(maps.Keys(streams)), SalvageStreams) {
 		list := make([]storage.Marked, len(keys))
@@ -81,16 +83,17 @@ func askStreams(ctx context.Context, c StreamCluster, streams map[storage.MarkKe
 		}
 		t.knownFromMs = max(t.knownFromMs, got.KnownFromMs)
 		for i, key := range keys {
-			t.marks[key] = &salvagedStream{now: got.Answers[i].Mark}
+			t.marks[key] = &salvagedStream{current: got.Answers[i].Mark}
 		}
 	}
 	return t, nil
 }
 
-// compareMerged counts the streams of which the state has more than the cluster remembers once
-// the log is handed in. A log that is whole has told of them.
+// compareMerged sets MergedStreams. It counts the streams whose checkpoint in the state file is
+// still ahead of the cluster's once the log is resubmitted. An untruncated log already covers all
+// streams.
 func (s *Salvage) compareMerged(ctx context.Context, t *salvagedStreams) error {
-	if s.db == nil || !s.cut {
+	if s.db == nil || !s.truncated {
 		return nil
 	}
 	for keys := range slices.Chunk(slices.Collect(maps.Keys(t.marks)), SalvageStreams) {
@@ -102,7 +105,7 @@ func (s *Salvage) compareMerged(ctx context.Context, t *salvagedStreams) error {
 			if len(own[i]) == 0 {
 				continue
 			}
-			if _, what, err := stream.Regain(t.marks[key].now, nil, own[i]); err != nil || what != stream.Repeated && what != stream.Late {
+			if _, verdict, err := stream.Regain(t.marks[key].current, nil, own[i]); err != nil || verdict != stream.Repeated && verdict != stream.Late {
 				s.MergedStreams++
 			}
 		}
@@ -110,107 +113,109 @@ func (s *Salvage) compareMerged(ctx context.Context, t *salvagedStreams) error {
 	return nil
 }
 
-// values counts those that came with marks.
-func values(m *storage.Marked) (n uint64) {
+// countValues returns the number of values in the deltas of m.
+func countValues(m *storage.Marked) (n uint64) {
 	for i := range m.Deltas {
 		n += m.Deltas[i].Count
 	}
 	return n
 }
 
-// next takes the next values of the log, in its order, and returns how they change what is
-// remembered of their stream; false for none.
-func (t *salvagedStreams) next(m *storage.Marked, clockMs int64) (salvagedChange, bool) {
+// nextChange returns the checkpoint change that m makes, and whether m contains values. It must be
+// called in log order.
+func (t *salvagedStreams) nextChange(m *storage.Marked, clockMs int64) (checkpointChange, bool) {
 	if len(m.Marks) != 1 || t.marks[m.Marks[0].Key] == nil {
-		return salvagedChange{}, values(m) > 0
+		return checkpointChange{}, countValues(m) > 0
 	}
 	mark := &m.Marks[0]
 	s := t.marks[mark.Key]
-	c := salvagedChange{stream: s, to: bytes.Clone(mark.Value), unknown: true, forgotten: clockMs < t.knownFromMs+forgetting.Milliseconds()}
-	for _, from := range [][]byte{nil, s.logged[0], s.logged[1], s.now} {
+	c := checkpointChange{stream: s, to: bytes.Clone(mark.Value), fromUnknown: true, mayHaveExpired: clockMs < t.knownFromMs+streamExpiryMargin.Milliseconds()}
+	for _, from := range [][]byte{nil, s.logged[0], s.logged[1], s.current} {
 		if storage.MarkHash(from) == mark.Before {
-			c.from, c.unknown = from, false
+			c.from, c.fromUnknown = from, false
 		}
 	}
 	s.logged = [2][]byte{c.to, s.logged[0]}
-	return c, values(m) > 0
+	return c, countValues(m) > 0
 }
 
-// salvagedChange is how some values change what is remembered of their stream.
-type salvagedChange struct {
-	stream    *salvagedStream // nil where the cluster was not asked
-	from, to  []byte
-	unknown   bool // from is not in the log
-	forgotten bool // the cluster may have forgotten the stream since
+// checkpointChange is the change of a stream's checkpoint by one element of a log entry.
+type checkpointChange struct {
+	stream         *salvagedStream // nil if the cluster's checkpoint was not fetched
+	from, to       []byte
+	fromUnknown    bool // the previous checkpoint is not in the log
+	mayHaveExpired bool // the stream may have expired from the cluster since
 }
 
-// verdict compares with what the cluster remembers now.
-func (c *salvagedChange) verdict() (next []byte, what stream.Verdict) {
+// verdict compares the change with the cluster's checkpoint. It returns stream.Counted and the next
+// checkpoint if the values must be resubmitted, and stream.Conflict if that cannot be decided.
+func (c *checkpointChange) verdict() (next []byte, verdict stream.Verdict) {
 	if c.stream == nil {
 		return nil, stream.Conflict
 	}
-	next, what, err := stream.Regain(c.stream.now, c.from, c.to)
-	if err != nil || what == stream.Counted && (c.forgotten || c.unknown) {
+	next, verdict, err := stream.Regain(c.stream.current, c.from, c.to)
+	if err != nil || verdict == stream.Counted && (c.mayHaveExpired || c.fromUnknown) {
 		return nil, stream.Conflict
 	}
-	return next, what
+	return next, verdict
 }
 
-// givenStream is values on their way to the cluster.
-type givenStream struct {
+// pendingStream holds stream values that are waiting to be resubmitted.
+type pendingStream struct {
 	values  *storage.Marked
-	change  salvagedChange
+	change  checkpointChange
 	clockMs int64
 }
 
-// handInStreams hands in what came by streams, in the order of the log.
-func (h *handIn) handInStreams(ctx context.Context) error {
+// resubmitStreams resubmits the missing values of metric streams, in log order.
+func (h *resubmitter) resubmitStreams(ctx context.Context) error {
 	c, ok := h.cluster.(StreamCluster)
 	if !ok || len(h.salvage.streams) == 0 {
 		return nil
 	}
-	t, err := askStreams(ctx, c, h.salvage.streams)
+	t, err := fetchCheckpoints(ctx, c, h.salvage.streams)
 	if err != nil {
 		return err
 	}
 	unclear := make(valueSums)
-	err = h.salvage.entries(ctx, func(e *storage.Entry) error {
-		var list []givenStream
+	err = h.salvage.forEachEntry(ctx, func(e *storage.Entry) error {
+		var list []pendingStream
 		size := 0
 		for i := range e.Marked {
 			m := &e.Marked[i]
-			change, ok := t.next(m, e.ClockMs)
+			change, ok := t.nextChange(m, e.ClockMs)
 			if !ok {
 				continue
 			}
-			if size > salvageStreamBytes || len(list) == SalvageStreams || slices.ContainsFunc(list, func(g givenStream) bool { return g.change.stream == change.stream }) {
-				if err := h.giveStreams(ctx, c, list, unclear); err != nil {
+			if size > salvageStreamBytes || len(list) == SalvageStreams || slices.ContainsFunc(list, func(g pendingStream) bool { return g.change.stream == change.stream }) {
+				if err := h.submitStreams(ctx, c, list, unclear); err != nil {
 					return err
 				}
 				list, size = nil, 0
 			}
-			list = append(list, givenStream{m, change, e.ClockMs})
+			list = append(list, pendingStream{m, change, e.ClockMs})
 			size += len(change.to)
 			for k := range m.Deltas {
 				size += len(m.Deltas[k].Sketch)
 			}
 		}
-		return h.giveStreams(ctx, c, list, unclear)
-	}, func(uint64, error) {}) // read has told
-	h.salvage.Unclear = unclear.sorted(h.salvage.base())
+		return h.submitStreams(ctx, c, list, unclear)
+	}, func(uint64, error) {}) // indexLog has already reported unreadable entries
+	h.salvage.Unclear = unclear.sorted(h.salvage.baseWidth())
 	return err
 }
 
-// giveStreams has values of different streams counted as far as they are missing.
-func (h *handIn) giveStreams(ctx context.Context, c StreamCluster, list []givenStream, unclear valueSums) error {
+// submitStreams submits the missing values in list, whose streams are distinct. It retries elements
+// whose compare-and-swap fails.
+func (h *resubmitter) submitStreams(ctx context.Context, c StreamCluster, list []pendingStream, unclear valueSums) error {
 	for len(list) > 0 {
 		var marked []storage.Marked
-		var given []givenStream
+		var given []pendingStream
 		for _, g := range list {
-			next, what := g.change.verdict()
-			switch what {
+			next, verdict := g.change.verdict()
+			switch verdict {
 			case stream.Counted:
-				now := g.change.stream.now
+				now := g.change.stream.current
 				marked = append(marked, storage.Marked{Marks: []storage.Mark{{Key: g.values.Marks[0].Key, Before: storage.MarkHash(now), Value: next}}, Deltas: g.values.Deltas})
 				given = append(given, g)
 			case stream.Conflict:
@@ -222,19 +227,20 @@ func (h *handIn) giveStreams(ctx context.Context, c StreamCluster, list []givenS
 		}
 		got, err := c.HandInMarked(ctx, marked)
 		if err != nil {
-			return fmt.Errorf("hand in values of %d streams: %w", len(marked), err)
+			return fmt.Errorf("resubmit values of %d streams: %w", len(marked), err)
 		}
 		for i, g := range given {
 			next, answer := marked[i].Marks[0].Value, got.Answers[i]
-			if !answer.Counted && !bytes.Equal(answer.Mark, next) { // not even by a try whose answer was lost
-				g.change.stream.now = answer.Mark // its sender was faster
+			// an equal checkpoint means that an earlier attempt succeeded
+			if !answer.Counted && !bytes.Equal(answer.Mark, next) {
+				g.change.stream.current = answer.Mark // the sender has advanced the checkpoint meanwhile
 				list = append(list, g)
 				continue
 			}
-			g.change.stream.now = next
+			g.change.stream.current = next
 			key := g.values.Marks[0].Key
 			b := storage.Batch{Producer: storage.ProducerID(key), Seq: storage.MarkHash(g.change.to), Deltas: g.values.Deltas}
-			if err := h.book(loggedBatch{&b, g.clockMs}, answer.Refused, true); err != nil {
+			if err := h.recordResult(loggedBatch{&b, g.clockMs}, answer.Refused, true); err != nil {
 				return err
 			}
 		}

@@ -124,7 +124,7 @@ func TestSalvage_ReadsWhatCanBeRead(t *testing.T) {
 		if got := fmt.Sprint(s.Unreadable); s.Missing != want || !strings.Contains(got, said) || (said == "") != (len(s.Unreadable) == 0) {
 			t.Errorf("%s: %d batches, unreadable %v, want %d and %q", what, s.Missing, got, want, said)
 		}
-		if s.books != nil && !s.holes && s.Merged != uint64(30-want) {
+		if s.dedup != nil && !s.hasGaps && s.Merged != uint64(30-want) {
 			t.Errorf("%s: %d batches are only merged, want %d", what, s.Merged, 30-want)
 		}
 	}

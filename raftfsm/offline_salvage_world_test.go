@@ -148,7 +148,7 @@ func (w *salvageWorld) ingest(b storage.Batch) storage.Status {
 // step lets a client send something.
 func (w *salvageWorld) step(fresh bool) {
 	c := w.clients[w.r.IntN(len(w.clients))]
-	if fresh && c.life.next <= c.life.low+clientsAhead && len(c.inFlight) < 4 {
+	if fresh && c.life.next <= c.life.low+maxClientInFlight && len(c.inFlight) < 4 {
 		w.batches++
 		b := testBatch(w.t, 0, 1, fmt.Sprint("b", w.batches), 1)
 		b.Hash = uint64(w.batches)

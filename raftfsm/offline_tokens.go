@@ -8,8 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// readTokens returns the tokens of a state file that nobody writes, sorted by name, as
-// they will be after the given log entries. A change without secrets is a revocation.
+// readTokens returns the tokens of a closed state file with the given changes applied, sorted by
+// name. A change without secrets is a revocation.
 func readTokens(path string, changes []storage.Token) ([]storage.Token, error) {
 	db, err := storage.OpenReadOnly(path)
 	if err != nil {

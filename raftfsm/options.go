@@ -14,149 +14,147 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Defaults of Options, and times that are not tuned.
+// Defaults for Options, and fixed intervals and timeouts.
 const (
-	// DefaultTimeoutScale of raft's default timeouts: heartbeat, election and
-	// lease 300 ms. Smaller fails over faster and takes a busy machine
-	// for a dead one sooner; larger the reverse.
+	// DefaultTimeoutScale scales Raft's default heartbeat, election and lease timeouts to 300 ms. A
+	// smaller value fails over faster, but is quicker to mistake a busy machine for a dead one.
 	DefaultTimeoutScale = 0.3
 
-	// RoundTrip between members is the longest for which a TimeoutScale of 1 will do. The
-	// lease, a second then, has to outlast it and the pause between two heartbeats, of up
-	// to 250 ms, even if one of them comes late.
+	// RoundTrip is the longest round-trip time between members that a TimeoutScale of 1 tolerates.
+	// The leader lease, then one second, must outlast a round trip plus the heartbeat interval of
+	// up to 250 ms, even if one heartbeat is late.
 	RoundTrip = 200 * time.Millisecond
 
-	// MaxRoundTrip is the longest that members are made for: a stream between them takes
-	// two to open, and has 2 s.
+	// MaxRoundTrip is the longest supported round-trip time between members. Opening a Raft
+	// connection takes two round trips and times out after 2 s.
 	MaxRoundTrip = 500 * time.Millisecond
 
-	// DefaultSnapshotEntries and DefaultSnapshotBytes are how much log a member
-	// keeps beyond its flushed state before it is truncated. Larger lets a
-	// member be away longer without a snapshot install, costs disk, and makes a
-	// restart read more.
+	// DefaultSnapshotEntries and DefaultSnapshotBytes are the log sizes that trigger a truncation.
+	// Larger values let a member be absent longer without needing a snapshot, but use more disk and
+	// slow down a restart.
 	DefaultSnapshotEntries = 8192
 	DefaultSnapshotBytes   = 64 << 20
 
-	// DefaultTrailingLogs entries stay in the log behind a snapshot, so that a
-	// member that is a little behind needs no install. They never hold more
-	// than half of SnapshotBytes.
+	// DefaultTrailingLogs is the number of entries kept after a truncation, so that a slightly
+	// lagging member needs no snapshot. They are limited to half of SnapshotBytes.
 	DefaultTrailingLogs = 500
 
-	// DefaultSnapshotInterval is how often the size of the log is looked at.
+	// DefaultSnapshotInterval is how often the size of the log is checked.
 	DefaultSnapshotInterval = 5 * time.Second
 
-	// DefaultHoldLog is how long the log is kept for an absent member. Under load the
-	// limit on its size ends that sooner.
+	// DefaultHoldLog is how long log entries are retained for an absent member. Under load, the
+	// size limit is reached first.
 	DefaultHoldLog = 24 * time.Hour
 
-	// DefaultMinFreeDisk is the reserve on a volume of 4 GiB or more.
+	// DefaultMinFreeDisk is the disk space kept free on a volume of 4 GiB or more.
 	DefaultMinFreeDisk = 1 << 30
 
 	defaultPrecision = 7
 
-	// defaultMaxBacklog is the size of the committed entries that a follower queues for its
-	// state machine. More lets writes go on during a longer flush, and takes more memory.
+	// defaultMaxBacklog limits the bytes of committed entries that a follower queues for its state
+	// machine. A larger value lets writes continue during a longer flush, but uses more memory.
 	defaultMaxBacklog = 32 << 20
 
-	tickEvery      = 5 * time.Second        // a Tick when nothing else moved the log clock
-	heartbeatEvery = 2 * time.Second        // clocks, disks and lag of the members
-	catchUpEvery   = 100 * time.Millisecond // the same while a member catches up
-	peerTimeout    = time.Second            // of one question to another member
-	readDeadline   = 5 * time.Second        // of a read whose context has none
+	tickEvery      = 5 * time.Second        // longest gap between log entries; an idle leader proposes a Tick
+	heartbeatEvery = 2 * time.Second        // interval of the leader's health checks of clocks, disks and lag
+	catchUpEvery   = 100 * time.Millisecond // interval of the health checks while a member is catching up
+	peerTimeout    = time.Second            // timeout of one RPC to another member
+	readDeadline   = 5 * time.Second        // timeout of a read whose context has no deadline
 )
 
-// Options say how a member runs. Dir and Address are required.
+// Options configure a member. Dir and Address are required.
 type Options struct {
-	// Dir is the data directory. The identity is Dir/member.json, the files of
-	// the one Raft group live in Dir/group-0.
+	// Dir is the data directory. It holds the member's identity in member.json and the files of the
+	// Raft group in group-0.
 	Dir string
 
-	// ID names the member, 1 to 64 of A-Z a-z 0-9 . _ -. Empty: the one kept in
-	// Dir, or a random one that is then kept there.
+	// ID names the member with 1 to 64 characters of A-Z a-z 0-9 . _ -. If empty, the ID stored in
+	// Dir is used, or a random ID is generated and stored.
 	ID string
 
 	// Address is the host:port at which others reach this member, for the API
 	// and for Raft.
 	Address string
 
-	// Join lists addresses of members, this one's among them where a cluster is
-	// to be formed. Empty with an empty Dir: a cluster of one.
+	// Join lists the addresses of members. To bootstrap a cluster, it must include this member's
+	// address. If both Join and Dir are empty, the member bootstraps a single-member cluster.
 	Join []string
 
-	// BootstrapExpect is the number of members that form the cluster together,
-	// the length of Join. 0 or 1 with Join: only join.
+	// BootstrapExpect is the number of members that bootstrap the cluster together, and must equal
+	// the length of Join. With 0 or 1 and a join list, the member only joins an existing cluster.
 	BootstrapExpect int
 
-	// Precision and Tiers are fixed when the cluster is formed, and unused
-	// afterwards. 0 is 7, nil is window.StandardTiers.
+	// Precision and Tiers are fixed at bootstrap and have no effect afterwards. They default to 7
+	// and window.StandardTiers.
 	Precision int
 	Tiers     window.Tiers
 
-	// Peers reaches other members. Nil is right for a cluster of one only.
+	// Peers sends RPCs to other members. It may be nil only in a single-member cluster.
 	Peers Peers
 
-	// Transport replaces Raft's transport, for simulation. Nil is HTTP upgrade
-	// (see UpgradeHandler). It must know pre-votes (raft.WithPreVote). The node
-	// closes it if it has a Close method.
+	// Transport replaces Raft's transport, for simulation. Nil selects Raft over HTTP upgrade (see
+	// UpgradeHandler). The transport must implement raft.WithPreVote. Node closes it if it has a
+	// Close method.
 	Transport func(Identity) (raft.Transport, error)
 
 	// Dial replaces the TCP dialer under the upgrade transport. Nil is net.Dialer.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 
-	// TimeoutScale multiplies raft's default timeouts. 0 is DefaultTimeoutScale. Members
-	// that are far from each other need a larger one, see RoundTrip.
+	// TimeoutScale multiplies Raft's default timeouts. 0 means DefaultTimeoutScale. Distant members
+	// need a larger value; see RoundTrip.
 	TimeoutScale float64
 
-	// Storage tunes the state. Logger, DiskLow and OnFatal are filled in from here.
+	// Storage configures the state machine. Open fills in its Logger, DiskLow and OnFatal.
 	Storage storage.Options
 
-	// SnapshotEntries, SnapshotBytes, TrailingLogs and SnapshotInterval bound
-	// the log. 0 is the default of each.
+	// SnapshotEntries, SnapshotBytes, TrailingLogs and SnapshotInterval control log truncation.
+	// Zero values select the defaults.
 	SnapshotEntries  uint64
 	SnapshotBytes    int64
 	TrailingLogs     uint64
 	SnapshotInterval time.Duration
 
-	// HoldLog is the longest that the log is kept beyond these bounds for a member that
-	// is absent or short of disk. 0 is DefaultHoldLog; negative keeps nothing.
+	// HoldLog is how long entries are retained beyond the truncation limits for a member that is
+	// absent or low on disk space. 0 means DefaultHoldLog; a negative value disables this.
 	HoldLog time.Duration
 
-	// MinFreeDisk bytes must be free for this member to get log entries, see guardDisks.
-	// 0 is the larger of 1 GiB and three head limits plus the log, but at most a quarter
-	// of the volume. Negative turns the guard off.
+	// MinFreeDisk is the free disk space in bytes below which this member receives no log entries;
+	// see checkDiskSpace. 0 means the larger of 1 GiB and three times the head limit plus
+	// SnapshotBytes, but at most a quarter of the volume. A negative value disables the check.
 	MinFreeDisk int64
 
-	// Version of the program, told to the leader with every heartbeat.
+	// Version is the program version, reported to the leader in every heartbeat.
 	Version string
 
-	// Logger receives what an operator should read. Nil discards.
+	// Logger receives log messages for operators. Nil discards them.
 	Logger *slog.Logger
 
 	// Now is the wall clock. Nil is time.Now.
 	Now func() time.Time
 
-	// OnEntry is called for every entry that this member proposed, once it is
-	// applied here. It must not wait for the node. Nil is not called.
+	// OnEntry, if not nil, is called for every entry that this member proposed, once it is applied
+	// locally. It must not block on the Node.
 	OnEntry func(EntryInfo)
 
-	// OnFatal is called once, from any goroutine, when the member must stop:
-	// a failed write, a log entry that it cannot read, or ErrRemoved. It should
-	// end the process and must not wait for the node. Nil panics.
+	// OnFatal is called once, from any goroutine, when the member must stop: after a failed write,
+	// an unreadable log entry, or ErrRemoved. It should exit the process and must not block on the
+	// Node. The default panics.
 	OnFatal func(error)
 
-	anyPrecision bool              // Precision was 0
-	formats      map[string]uint32 // tests read fewer; nil is all
-	opened       func(*storage.DB) // tests plant faults here, before anything is applied
+	anyPrecision bool              // Precision was unset, so a cluster of any precision may be joined
+	formats      map[string]uint32 // test hook: the formats to report; nil reports all supported formats
+	onOpened     func(*storage.DB) // test hook: called before any entry is applied, to inject faults
 
-	machine func(raft.FSM) raft.FSM  // tests put themselves between Raft and the state machine
-	writing func()                   // tests slow the log's disk down; called before every append
-	refuse  func(entry []byte) error // tests refuse entries in Raft's place
+	wrapFSM      func(raft.FSM) raft.FSM  // test hook: wraps the state machine that Raft calls
+	beforeAppend func()                   // test hook: called before every log append, to simulate a slow disk
+	rejectEntry  func(entry []byte) error // test hook: rejects an entry as if Raft had
 
-	freeDisk   func(dir string) int64 // tests have disks of their own
-	maxBacklog int64                  // 0 is defaultMaxBacklog
+	freeDisk   func(dir string) int64 // test hook: returns the free disk space in bytes
+	maxBacklog int64                  // limit in bytes on unapplied entries; 0 means defaultMaxBacklog
 }
 
-// check fills in defaults. Every error names the option.
+// check validates the options and returns them with defaults filled in. Every error names the
+// invalid option.
 func (o Options) check() (Options, error) {
 	if o.Dir == "" {
 		return o, fmt.Errorf("raftfsm: dir: empty")
@@ -172,7 +170,7 @@ func (o Options) check() (Options, error) {
 		return o, fmt.Errorf("raftfsm: bootstrap-expect %d, but join lists %d different addresses: list every member once, this one too", o.BootstrapExpect, len(o.Join))
 	}
 	if len(o.Join) > 0 && o.Peers == nil {
-		return o, fmt.Errorf("raftfsm: join: no way to reach peers")
+		return o, fmt.Errorf("raftfsm: join: Options.Peers is not set")
 	}
 	if o.Precision == 0 {
 		o.anyPrecision = true
@@ -187,10 +185,10 @@ func (o Options) check() (Options, error) {
 	if err := o.Tiers.Check(); err != nil {
 		return o, fmt.Errorf("raftfsm: tiers: %w", err)
 	}
-	return o.defaults(), nil
+	return o.withDefaults(), nil
 }
 
-func (o Options) defaults() Options {
+func (o Options) withDefaults() Options {
 	setDefault(&o.TimeoutScale, DefaultTimeoutScale)
 	setDefault(&o.SnapshotEntries, DefaultSnapshotEntries)
 	setDefault(&o.SnapshotBytes, DefaultSnapshotBytes)
@@ -216,14 +214,15 @@ func (o Options) defaults() Options {
 	return o
 }
 
-// proofTimeout is the peerTimeout of what takes several round trips, as a question to a
-// leader does that has to prove that it still leads.
-func (o Options) proofTimeout() time.Duration {
+// quorumRPCTimeout returns the timeout for an RPC that takes several round trips, such as a
+// ReadIndex request, for which the leader must contact a quorum.
+func (o Options) quorumRPCTimeout() time.Duration {
 	return time.Duration(float64(peerTimeout) * max(1, o.TimeoutScale))
 }
 
-// roundTrip is the longest between members for which the timeouts will do.
-func (o Options) roundTrip() time.Duration {
+// maxRoundTrip returns the longest round-trip time between members that the configured timeouts
+// tolerate.
+func (o Options) maxRoundTrip() time.Duration {
 	return time.Duration(float64(RoundTrip) * o.TimeoutScale).Round(time.Millisecond)
 }
 

@@ -16,48 +16,50 @@ import (
 )
 
 const (
-	// shareBytes bounds an entry that calls share. None waits for others to come: who
-	// has many small ones brings them together, as internal/server does.
-	shareBytes = 256 << 10
+	// maxSharedEntryBytes limits the size of an entry shared by several calls. The proposer never
+	// waits for more calls; a caller with many small writes should coalesce them, as
+	// internal/server does.
+	maxSharedEntryBytes = 256 << 10
 
-	// maxInFlight entries are given to Raft before the first is applied. Raft
-	// groups those that arrive while it writes into one fsync.
+	// maxInFlight limits the entries that are proposed but not yet applied. Raft writes the entries
+	// that arrive during one fsync together in the next.
 	maxInFlight = 16
 
-	// maxQueued bytes wait in the proposer before calls are refused.
-	maxQueued = 64 << 20
+	// maxQueuedBytes limits the payload bytes of pending calls. Further calls fail with
+	// ErrOverloaded.
+	maxQueuedBytes = 64 << 20
 
 	enqueueTimeout = 5 * time.Second
 )
 
-// proposer gives entries to Raft: it is the only one that does, so that the
-// first entry of a term is a Tick (or Init), and small batches share entries.
+// proposer is the only caller of raft.Apply. It ensures that the first command of a term is a Tick
+// (or Init), and packs small batches into shared entries.
 type proposer struct {
-	raft    *raft.Raft
-	log     *slog.Logger
-	clock   func() int64            // for the next entry
-	initial func() *storage.Cluster // what Init would say, nil once initialised
+	raft           *raft.Raft
+	log            *slog.Logger
+	clock          func() int64            // returns the log clock for the next entry
+	initialCluster func() *storage.Cluster // returns the content of the Init entry, or nil once the cluster is initialised
 
-	queue   chan *request
-	wake    chan struct{}   // leadership may have changed
-	applied func(EntryInfo) // after an entry was applied
+	queue     chan *request
+	wake      chan struct{}   // signalled when leadership may have changed
+	onApplied func(EntryInfo) // called after an entry was applied
 
-	ticks  <-chan struct{} // somebody needs the log to move
-	slots  chan struct{}   // one token per entry in flight
-	queued atomic.Int64    // bytes
-	flying sync.WaitGroup
+	ticks       <-chan struct{} // receives requests for a Tick entry
+	slots       chan struct{}   // one token per entry in flight
+	queuedBytes atomic.Int64    // payload bytes of pending calls
+	inFlight    sync.WaitGroup
 
-	shareBytes int // a benchmark sets 0, an entry per call
+	maxSharedBytes int // size limit of a shared entry; a benchmark sets 0 for one entry per call
 
-	// unopened says that an entry of the leader's own was not committed: the term is
-	// opened again. Raft may take what comes behind one that it refused.
-	unopened atomic.Bool
+	// reopenTerm is set when a Tick or Init entry failed to commit, so that openTerm proposes it
+	// again. Raft may accept later entries after rejecting one.
+	reopenTerm atomic.Bool
 
-	refuse func(entry []byte) error // tests refuse entries in Raft's place
+	rejectEntry func(entry []byte) error // test hook: rejects an entry as if Raft had
 
-	// Owned by run.
-	term uint64    // that was opened with a Tick
-	last time.Time // when the last entry was given to Raft
+	// These fields are owned by the run goroutine.
+	openedTerm   uint64    // latest term for which the first Tick was proposed
+	lastProposal time.Time // time of the latest proposal
 }
 
 // request is one call to Ingest or IngestMarked, or one command.
@@ -65,14 +67,14 @@ type request struct {
 	payload codec.Payload // empty for a command
 	count   int           // number of outcomes expected
 
-	// command, when it is set, encodes an entry of its own instead.
+	// command, if set, encodes a separate entry for this request, and payload is unused.
 	command func(clockMs int64) []byte
 
-	// settled, when it is set, makes command an entry with no other of this leader
-	// under way before or behind it. It is called when that is applied, or lost.
-	settled func()
+	// afterExclusive, if set, makes the command exclusive: no other entry of this leader is in
+	// flight at the same time. It is called once the entry is applied or has failed.
+	afterExclusive func()
 
-	done chan response // buffered, answered once
+	done chan response // buffered; receives exactly one response
 }
 
 type response struct {
@@ -82,38 +84,38 @@ type response struct {
 
 func newProposer(r *raft.Raft, log *slog.Logger, clock func() int64, initial func() *storage.Cluster) *proposer {
 	return &proposer{
-		raft: r, log: log, clock: clock, initial: initial,
+		raft: r, log: log, clock: clock, initialCluster: initial,
 		queue: make(chan *request), wake: make(chan struct{}, 1),
-		slots: make(chan struct{}, maxInFlight), last: time.Now(), shareBytes: shareBytes,
+		slots: make(chan struct{}, maxInFlight), lastProposal: time.Now(), maxSharedBytes: maxSharedEntryBytes,
 	}
 }
 
-// submit waits for the outcomes of batches.
+// submit proposes batches and waits for their outcomes.
 func (p *proposer) submit(ctx context.Context, done <-chan struct{}, batches []storage.Batch) ([]storage.Outcome, error) {
 	payload, err := codec.BatchPayload(batches)
 	if err != nil {
 		return nil, payloadError(err)
 	}
-	return p.ask(ctx, done, &request{payload: payload, count: len(batches), done: make(chan response, 1)})
+	return p.enqueueAndWait(ctx, done, &request{payload: payload, count: len(batches), done: make(chan response, 1)})
 }
 
-// submitMarked waits for the outcomes of values with marks.
+// submitMarked proposes values with their stream checkpoints and waits for the outcomes.
 func (p *proposer) submitMarked(ctx context.Context, done <-chan struct{}, list []storage.Marked, format storage.ClusterFormat) ([]storage.Outcome, error) {
 	payload, err := codec.MarkedPayload(list, format)
 	if err != nil {
 		return nil, payloadError(err)
 	}
-	return p.ask(ctx, done, &request{payload: payload, count: len(list), done: make(chan response, 1)})
+	return p.enqueueAndWait(ctx, done, &request{payload: payload, count: len(list), done: make(chan response, 1)})
 }
 
-// ask hands a request to run and waits for its answer.
-func (p *proposer) ask(ctx context.Context, done <-chan struct{}, r *request) ([]storage.Outcome, error) {
+// enqueueAndWait passes a request to the run goroutine and waits for its response.
+func (p *proposer) enqueueAndWait(ctx context.Context, done <-chan struct{}, r *request) ([]storage.Outcome, error) {
 	size := int64(r.payload.Size())
-	if p.queued.Add(size) > maxQueued && size > 0 {
-		p.queued.Add(-size)
+	if p.queuedBytes.Add(size) > maxQueuedBytes && size > 0 {
+		p.queuedBytes.Add(-size)
 		return nil, ErrOverloaded
 	}
-	defer p.queued.Add(-size)
+	defer p.queuedBytes.Add(-size)
 	select {
 	case p.queue <- r:
 	case <-ctx.Done():
@@ -129,25 +131,26 @@ func (p *proposer) ask(ctx context.Context, done <-chan struct{}, r *request) ([
 	}
 }
 
-// poke makes run look whether this member leads.
-func (p *proposer) poke() {
+// notify wakes the run goroutine to check whether this member has become the leader.
+func (p *proposer) notify() {
 	select {
 	case p.wake <- struct{}{}:
-	default: // one is enough
+	default: // a wake-up is already pending
 	}
 }
 
-// askTick asks the proposer for an entry, if this member leads.
-func (n *Node) askTick() {
+// requestTick makes the proposer commit a Tick entry if this member is the leader. It does not
+// block.
+func (n *Node) requestTick() {
 	select {
 	case n.ticks <- struct{}{}:
-	default: // one is enough
+	default: // a request is already pending
 	}
 }
 
-// run proposes until ctx ends, and returns once nothing of its is under way.
+// run proposes entries until ctx ends, then waits for the entries in flight.
 func (p *proposer) run(ctx context.Context) {
-	defer p.flying.Wait()
+	defer p.inFlight.Wait()
 	idle := time.NewTicker(tickEvery / 5)
 	defer idle.Stop()
 	var carry *request
@@ -159,80 +162,81 @@ func (p *proposer) run(ctx context.Context) {
 			case <-ctx.Done():
 				return
 			case <-p.wake:
-				p.open(ctx)
+				p.openTerm(ctx)
 				continue
 			case <-p.ticks:
-				if p.open(ctx) {
+				if p.openTerm(ctx) {
 					p.propose(ctx, codec.EncodeTick(p.clock()), nil)
 				}
 				continue
 			case <-idle.C:
-				if p.open(ctx) && time.Since(p.last) >= tickEvery {
+				if p.openTerm(ctx) && time.Since(p.lastProposal) >= tickEvery {
 					p.propose(ctx, codec.EncodeTick(p.clock()), nil)
 				}
 				continue
 			case first = <-p.queue:
 			}
 		}
-		if first.command != nil && first.settled != nil {
-			p.alone(ctx, first)
+		if first.command != nil && first.afterExclusive != nil {
+			p.proposeExclusive(ctx, first)
 			continue
 		}
 		if first.command != nil {
-			p.open(ctx)
+			p.openTerm(ctx)
 			p.propose(ctx, first.command(p.clock()), []*request{first})
 			continue
 		}
 		var group []*request
 		group, carry = p.gather(first)
-		p.send(ctx, group)
+		p.proposeGroup(ctx, group)
 	}
 }
 
-// alone proposes an entry after all others are applied, and lets none be encoded
-// before it is.
-func (p *proposer) alone(ctx context.Context, r *request) {
-	p.open(ctx)
-	p.flying.Wait()
+// proposeExclusive waits for all entries in flight, proposes the command, and waits for it before
+// any other entry is encoded.
+func (p *proposer) proposeExclusive(ctx context.Context, r *request) {
+	p.openTerm(ctx)
+	p.inFlight.Wait()
 	p.propose(ctx, r.command(p.clock()), []*request{r})
-	p.flying.Wait()
-	r.settled()
+	p.inFlight.Wait()
+	r.afterExclusive()
 }
 
-// open starts a term with its first entry and says whether this member leads.
-func (p *proposer) open(ctx context.Context) bool {
+// openTerm proposes the first entries of a new term if necessary, and reports whether this member
+// is the leader.
+func (p *proposer) openTerm(ctx context.Context) bool {
 	term := p.raft.CurrentTerm()
 	if p.raft.State() != raft.Leader {
 		return false
 	}
-	if term == p.term && !p.unopened.Swap(false) {
+	if term == p.openedTerm && !p.reopenTerm.Swap(false) {
 		return true
 	}
-	// The entries are under way when the next one is proposed, not committed. Should
-	// Raft refuse one, what follows may come before it: batches only do once the
-	// state is initialised, and to a read any entry of the term is as good as a Tick.
-	p.term = term
-	p.unopened.Store(false)
-	if c := p.initial(); c != nil {
+	// These entries are not awaited, so if Raft rejects one, a later entry may become the first of
+	// the term. That is safe: batches are accepted only once the state is initialised, and reads
+	// need any entry of the term, not specifically a Tick.
+	p.openedTerm = term
+	p.reopenTerm.Store(false)
+	if c := p.initialCluster(); c != nil {
 		p.propose(ctx, codec.EncodeInit(p.clock(), *c), nil)
 	}
 	p.propose(ctx, codec.EncodeTick(p.clock()), nil)
 	return true
 }
 
-// gather collects requests for one entry, all that wait. One that no longer fits is
-// carried into the next entry.
+// gather groups first with the waiting requests that can share its entry. It returns the first
+// request that cannot as carry, to start the next entry.
 func (p *proposer) gather(first *request) (group []*request, carry *request) {
 	group = []*request{first}
 	size, count := first.payload.Size(), first.count
-	for size < p.shareBytes {
+	for size < p.maxSharedBytes {
 		var r *request
 		select {
 		case r = <-p.queue:
 		default:
 			return group, nil
 		}
-		if r.command != nil || r.payload.Kind() != first.payload.Kind() || size+r.payload.Size() > p.shareBytes || count+r.count > codec.MaxBatches {
+		if r.command != nil || r.payload.Kind() != first.payload.Kind() || size+r.payload.Size() > p.maxSharedBytes || count+r.count > codec.MaxBatches {
 			return group, r
 		}
 		group = append(group, r)
@@ -241,9 +245,9 @@ func (p *proposer) gather(first *request) (group []*request, carry *request) {
 	return group, nil
 }
 
-// send proposes one entry for a group of requests.
-func (p *proposer) send(ctx context.Context, group []*request) {
-	p.open(ctx)
+// proposeGroup proposes one entry for a group of requests.
+func (p *proposer) proposeGroup(ctx context.Context, group []*request) {
+	p.openTerm(ctx)
 	payloads := make([]*codec.Payload, len(group))
 	for i, r := range group {
 		payloads[i] = &r.payload
@@ -251,59 +255,60 @@ func (p *proposer) send(ctx context.Context, group []*request) {
 	p.propose(ctx, codec.EncodePayloads(p.clock(), payloads...), group)
 }
 
-// propose gives one entry to Raft and answers its requests when it is applied.
+// propose passes one entry to Raft. A goroutine responds to the requests in group once the entry is
+// applied or has failed.
 func (p *proposer) propose(ctx context.Context, entry []byte, group []*request) {
 	select {
 	case p.slots <- struct{}{}:
 	case <-ctx.Done():
-		answer(group, nil, ErrClosed)
+		respond(group, nil, ErrClosed)
 		return
 	}
-	p.last = time.Now()
-	began := p.last
+	p.lastProposal = time.Now()
+	began := p.lastProposal
 	future := p.apply(entry)
-	p.flying.Go(func() {
+	p.inFlight.Go(func() {
 		defer func() { <-p.slots }()
 		err := future.Error()
 		if err != nil {
 			if group == nil {
-				p.log.Debug("entry of the leader was not committed", "error", err)
-				p.unopened.Store(true)
+				p.log.Debug("tick or init entry was not committed", "error", err)
+				p.reopenTerm.Store(true)
 			}
-			answer(group, nil, p.writeError(err))
+			respond(group, nil, p.writeError(err))
 			return
 		}
-		p.applied(EntryInfo{Batches: batchesOf(group), Bytes: len(entry), Took: time.Since(began)})
+		p.onApplied(EntryInfo{Batches: countBatches(group), Bytes: len(entry), Took: time.Since(began)})
 		switch r := future.Response().(type) {
 		case []storage.Outcome:
-			answer(group, r, nil)
+			respond(group, r, nil)
 		case error:
-			answer(group, nil, fmt.Errorf("%w: %w", ErrIndeterminate, r))
+			respond(group, nil, fmt.Errorf("%w: %w", ErrIndeterminate, r))
 		default:
-			answer(group, nil, nil)
+			respond(group, nil, nil)
 		}
 	})
 }
 
-// apply gives an entry to Raft.
+// apply calls raft.Apply, unless the test hook rejects the entry.
 func (p *proposer) apply(entry []byte) raft.ApplyFuture {
-	if p.refuse != nil {
-		if err := p.refuse(entry); err != nil {
-			return refused{err}
+	if p.rejectEntry != nil {
+		if err := p.rejectEntry(entry); err != nil {
+			return rejectedFuture{err}
 		}
 	}
 	return p.raft.Apply(entry, enqueueTimeout)
 }
 
-// refused is the future of an entry that Raft did not see.
-type refused struct{ err error }
+// rejectedFuture is the future of an entry that was rejected before it reached Raft.
+type rejectedFuture struct{ err error }
 
-func (f refused) Error() error  { return f.err }
-func (f refused) Index() uint64 { return 0 }
-func (f refused) Response() any { return nil }
+func (f rejectedFuture) Error() error  { return f.err }
+func (f rejectedFuture) Index() uint64 { return 0 }
+func (f rejectedFuture) Response() any { return nil }
 
-// batchesOf counts the batches of a group; a command has none.
-func batchesOf(group []*request) (n int) {
+// countBatches returns the number of batches in a group. Commands contain no batches.
+func countBatches(group []*request) (n int) {
 	for _, r := range group {
 		if r.command == nil {
 			n += r.count
@@ -312,11 +317,11 @@ func batchesOf(group []*request) (n int) {
 	return n
 }
 
-// answer deals the outcomes of an entry out to its requests.
-func answer(group []*request, outcomes []storage.Outcome, err error) {
+// respond distributes the outcomes of an entry, or its error, to the requests that share it.
+func respond(group []*request, outcomes []storage.Outcome, err error) {
 	for _, r := range group {
 		if err == nil && len(outcomes) < r.count {
-			err = fmt.Errorf("%w: %d outcomes for %d batches", ErrIndeterminate, len(outcomes), r.count)
+			err = fmt.Errorf("%w: entry returned %d outcomes for %d batches", ErrIndeterminate, len(outcomes), r.count)
 		}
 		if err != nil {
 			r.done <- response{err: err}
@@ -327,13 +332,14 @@ func answer(group []*request, outcomes []storage.Outcome, err error) {
 	}
 }
 
-// writeError sorts Raft's errors into nothing was written, and nobody knows.
+// writeError translates a Raft error. The result wraps ErrIndeterminate unless the entry was
+// certainly not written.
 func (p *proposer) writeError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		addr, _ := p.raft.LeaderWithID()
 		if p.raft.State() == raft.Leader {
-			addr = "" // on the way out
+			addr = "" // this leader is stepping down
 		}
 		return NotLeaderError{Leader: string(addr)}
 	case errors.Is(err, raft.ErrEnqueueTimeout):

@@ -15,7 +15,7 @@ func TestProposer_OpensATermAgain(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var refusals atomic.Int32
 		c := startInmemCluster(t, 1, func(o *Options) {
-			o.refuse = func([]byte) error {
+			o.rejectEntry = func([]byte) error {
 				if refusals.Add(1) <= 2 { // Init and Tick
 					return raft.ErrEnqueueTimeout
 				}

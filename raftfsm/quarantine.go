@@ -9,61 +9,59 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Quarantine asks for what is counted for some nodes of a metric in a span, so far
-// and from here on, to be set aside, or to be counted again.
+// Quarantine is a request to exclude from queries the past and future values of some nodes of a
+// metric within a span, or to release them.
 type Quarantine struct {
-	// Delete says what, as for a delete. A span without end goes on until it is
-	// released. All time of every node is all that single nodes are kept for.
+	// Delete selects the values. A span without an end applies until it is released. Selecting all
+	// time and all nodes covers all values that still have node rows.
 	Delete
-	// Release ends quarantines instead, whichever are about any of it.
+	// Release lifts all quarantines of the selected values instead of adding a quarantine.
 	Release bool
-	// Reason and By are kept with it. By is who asks, as far as they say.
+	// Reason and By are stored with the rule. By is the self-reported name of the requester.
 	Reason, By string
 }
 
-// Quarantine sets values aside on every member: the metric then answers as if it had
-// never got them, and window.Query.Quarantined asks about them. A release brings them back,
-// all of them, in the buckets that are left of single nodes by then; where the fleet
-// had finer ones, they are lost, which the result says, as it does for a quarantine.
-// What single nodes are not kept for any more when it is released stays aside.
+// Quarantine excludes values from queries on all members; only queries with
+// window.Query.Quarantined see them. A release restores them at the resolution of the node rows
+// that remain by then. Both operations lose finer fleet rows, which the result reports. Values
+// whose node rows have expired stay quarantined after a release.
 //
-// The same again changes nothing, and says so. Errors are those of Delete, and an
-// *window.InputError when too many quarantines are in force.
+// Repeating a command changes nothing and sets Deleted.Known. It returns the same errors as Delete,
+// and a *window.InputError if too many quarantines are in effect.
 func (n *Node) Quarantine(ctx context.Context, q Quarantine) (Deleted, error) {
-	order := &storage.Quarantine{Deletion: storage.Deletion{Metric: string(q.Metric), Nodes: q.Nodes}, Release: q.Release, Reason: q.Reason, By: q.By}
+	rule := &storage.Quarantine{Deletion: storage.Deletion{Metric: string(q.Metric), Nodes: q.Nodes}, Release: q.Release, Reason: q.Reason, By: q.By}
 	var err error
-	if order.Span, err = q.Span.At(n.o.Now()); err != nil {
+	if rule.Span, err = q.Span.At(n.o.Now()); err != nil {
 		return Deleted{}, err
 	}
-	matches, err := n.resolveNodes(ctx, &order.Deletion, q.NodeSyntax)
+	matches, err := n.resolveNodes(ctx, &rule.Deletion, q.NodeSyntax)
 	if err != nil {
 		return Deleted{}, err
 	}
-	if err := order.Check(); err != nil {
+	if err := rule.Check(); err != nil {
 		return Deleted{}, err
 	}
 	done := "quarantined"
 	if q.Release {
 		done = "released"
 	}
-	return n.takeOut(ctx, &order.Deletion, takeOut{
-		kind: codec.KindQuarantine, done: done, align: q.Align, older: q.Release, what: quarantineOrder(order), matches: matches,
-		encode: func(clockMs int64) []byte { return codec.EncodeQuarantine(clockMs, order) },
+	return n.commitRemoval(ctx, &rule.Deletion, removalCommand{
+		kind: codec.KindQuarantine, verb: done, align: q.Align, allowOlder: q.Release, cacheKey: quarantineKey(rule), matches: matches,
+		encode: func(clockMs int64) []byte { return codec.EncodeQuarantine(clockMs, rule) },
 	})
 }
 
 func tooManyQuarantines() error {
 	return &window.InputError{
 		Field: "metric", Reason: window.ReasonTooMany, Limit: fmt.Sprint(storage.MaxQuarantines),
-		Message: fmt.Sprintf("%d quarantines and partial releases are in force, which is as many as there can be: release some, or let one pattern stand for several", storage.MaxQuarantines),
+		Message: fmt.Sprintf("%d quarantines and partial releases are in force, which is the limit: release some, or combine several in one pattern", storage.MaxQuarantines),
 	}
 }
 
-// Quarantines returns the quarantines and releases that are in force at a read
-// level, and the last ones that are not any more, in the order of the log, and the
-// index it is true of.
+// Quarantines returns the active quarantine and release rules and the most recently ended rules, in
+// log order, with the applied index of the result.
 func (n *Node) Quarantines(ctx context.Context, read window.Read) ([]storage.Ruling, uint64, error) {
-	if err := n.gate(ctx, read, 0); err != nil {
+	if err := n.readBarrier(ctx, read, 0); err != nil {
 		return nil, 0, err
 	}
 	list, index := n.db.Rulings()

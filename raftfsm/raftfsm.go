@@ -1,26 +1,26 @@
-// Package raftfsm is one member of the cluster: a replicated log (hashicorp/raft
-// on raft-boltdb), the state machine that storage keeps, and what holds members
-// together.
+// Package raftfsm runs one member of the cluster: the replicated log (hashicorp/raft on
+// raft-boltdb), the state machine of package storage, and membership. Its exported names are
+// stable, but it is not meant for applications; they use package client.
 //
-// It promises:
+// Guarantees:
 //
-//   - A batch that Ingest acknowledged is on the disks of a quorum and is
-//     counted once, over leader changes, crashes and snapshot installs. A batch
-//     whose outcome is unknown (ErrIndeterminate) may be sent again under its
-//     producer and sequence.
-//   - A linearizable read sees every write acknowledged before it began, on any
-//     member, or fails with ErrNoLeader inside its deadline.
-//   - Members at one applied index hold the same content: nothing but the log
-//     reaches the state machine, not the clock either.
-//   - What cannot be read or written stops the process (Options.OnFatal); it is
-//     never skipped.
+//   - A batch that Ingest has acknowledged is on the disks of a quorum and is
+//     ingested exactly once, across leader changes, crashes and snapshot installs.
+//     A batch whose outcome is unknown (ErrIndeterminate) may be retried with the
+//     same producer and sequence number.
+//   - A linearizable read on any member sees every write acknowledged before it
+//     began, or fails with ErrNoLeader within its deadline.
+//   - Members at the same applied index have the same content. The log is the only
+//     input of the state machine, even for the time.
+//   - An unreadable entry or a failed write stops the process (Options.OnFatal).
+//     Entries are never skipped.
 //   - Shutdown and Kill end every goroutine and connection that Open started.
 //
-// It leaves to others: what a batch may contain and how old it may be (the
-// server checks that on the leader before Ingest), how rows are stored and
-// merged (storage), and how members reach each other outside Raft (Peers).
+// The server validates the content and age of a batch on the leader, before it calls Ingest.
+// Package storage stores and merges rows. The caller provides the RPCs between members outside Raft
+// (Peers).
 //
-// DESIGN.md draws the log entry and the protocols and lists the crash cases.
+// DESIGN.md describes the log entry, the protocols and the crash cases.
 package raftfsm
 
 import (
@@ -45,53 +45,68 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Node is one member. Its methods are safe for concurrent use.
+// Node is one member of the cluster. Its methods are safe for concurrent use.
+//
+// Node has no global lock. These locks may be held while another is acquired, outermost first:
+//
+//   - admission, held across a change of membership or format. The holder waits for
+//     the state machine, so the state machine must never acquire it. The same holds
+//     for verify.starting.
+//   - fsm.applySem, held while entries are applied. It comes before the locks of
+//     storage, commands.mu, verify.mu, calls.mu and the locks of the log.
+//   - logs.deleteMu, then saveMu, then identMu. logs.deleteMu also comes before
+//     logs.mu and the locks of raftlog.Store.
+//   - rounds.mu and paced.mu, each before calls.mu.
+//   - missingBatches.mu, before the locks of storage.
+//   - terms.mu, held while Raft handles a heartbeat; see transport_fastpath.go.
+//
+// The other mutexes guard only the fields of their own struct and are held briefly.
 type Node struct {
 	o   Options
-	dir string // of the Raft group
+	dir string // directory of the Raft group
 	log *slog.Logger
 
-	db     *storage.DB
-	logs   *logStore
-	snaps  *snapshotStore
-	fsm    *fsm
-	trans  silentTransport
-	quiet  *quietTransport
-	inbox  *inbox
-	terms  termStore
-	stream *transport.Layer // nil under Options.Transport
-	raft   *raft.Raft
-	clock  *quorumClock
-	prop   *proposer
-	rounds readRounds
-	asking inquiries
-	holder logHolder
+	db          *storage.DB
+	logs        *logStore
+	snapshots   *snapshotStore
+	fsm         *fsm
+	trans       guardedTransport
+	paced       *pacedTransport
+	inbox       *inbox
+	terms       termStore
+	streamLayer *transport.Layer // nil if Options.Transport is set
+	raft        *raft.Raft
+	clock       *quorumClock
+	proposer    *proposer
+	rounds      readRounds
+	probes      pendingProbes
+	holder      logHolder
 
 	identity
 	membership
 	lifecycle
 
-	verify verifications
-	orders orderBook
-	acked  ackedMissing
-	tally  tally
+	verify         verifications
+	commands       commandCache
+	missingBatches missingBatchTable
+	counters       counters
 
 	appliedTerm uint64 // owned by the state machine's goroutine
 	initialised bool   // owned by the state machine's goroutine
 	clockTerm   uint64 // owned by the proposer's goroutine
 
-	ticks   chan struct{} // asks the proposer for a Tick
+	ticks   chan struct{} // requests a Tick entry from the proposer
 	changed broadcast     // fires when the leader, the configuration or the applied term changes
 }
 
-// identity holds the IDs of this member and the content of member.json. The lock
-// order is saving, then identMu.
+// identity holds the IDs of this member and the content of member.json. The lock order is saveMu,
+// then identMu.
 type identity struct {
-	server raft.ServerID // ident.ServerID(), constant after Open
-	life   string        // random ID of this incarnation, constant after Open
+	localID     raft.ServerID // ident.ServerID(), constant after Open
+	incarnation string        // random ID of this incarnation, constant after Open
 
-	saving  sync.Mutex // serialises writes of member.json and guards logEnds
-	logEnds []uint64   // see memberFile.LogEnds
+	saveMu         sync.Mutex // serialises writes of member.json and guards allowedLogEnds
+	allowedLogEnds []uint64   // see memberFile.LogEnds
 
 	identMu sync.Mutex // guards the fields of ident that are set on joining
 	ident   Identity
@@ -100,44 +115,45 @@ type identity struct {
 // membership is this member's view of its peers and of its own place in the cluster.
 // Each field synchronises itself.
 type membership struct {
-	members     memberTable
-	reports     atomic.Pointer[formatReports] // updated only during an upgrade
-	admission   chan struct{}                 // see lockAdmission
-	addresses   addressBook
-	differences differences
-	withheld    withheldSnapshots
-	room        atomic.Pointer[snapshotRoom] // see migrateSnapshot
+	members       memberTable
+	formatReports atomic.Pointer[formatReports] // formats that the peers support; updated only during an upgrade
+	admission     chan struct{}                 // semaphore for changes of membership; see lockAdmission
+	addresses     addressBook
+	diverged      divergedPeers
+	withheld      withheldSnapshots
+	// free disk space needed after a snapshot did not fit; see migrateSnapshot
+	snapshotReserve atomic.Pointer[snapshotReserve]
 
-	suspects atomic.Pointer[string] // address of a leader whose log may have diverged from ours
-	invited  atomic.Pointer[string] // address of a leader that was asked to add this server
-	forming  atomic.Pointer[string] // status text while bootstrap or join is waiting
+	suspectLeader atomic.Pointer[string] // address of a leader whose log may have diverged from ours
+	invitedBy     atomic.Pointer[string] // address of a leader that was asked to add this server
+	joinStatus    atomic.Pointer[string] // status text while bootstrap or join is waiting
 
 	removed      atomic.Bool
-	founder      atomic.Bool   // this process bootstrapped the cluster
+	bootstrapped atomic.Bool   // set if this process bootstrapped the cluster
 	transferTerm atomic.Uint64 // last term in which this member tried to transfer leadership
 }
 
 // lifecycle tracks startup, background goroutines and shutdown.
 type lifecycle struct {
-	up        atomic.Bool // Node.raft is set; the transport may call in before that
-	ready     chan struct{}
-	readyOnce sync.Once
+	raftStarted atomic.Bool // set once Node.raft is assigned; the transport may call in before that
+	ready       chan struct{}
+	readyOnce   sync.Once
 
 	ctx    context.Context // cancelled to stop the background loops
 	cancel context.CancelFunc
 	loops  sync.WaitGroup
-	calls  tracker // goroutines that wait for Raft
+	calls  tracker // goroutines that must end before Raft is shut down
 
-	closing atomic.Bool
-	killed  atomic.Bool
-	stopped sync.Once
-	stopErr error
-	fatal   sync.Once
+	closing   atomic.Bool
+	killed    atomic.Bool
+	stopOnce  sync.Once
+	stopErr   error
+	fatalOnce sync.Once
 }
 
-// Open starts the member that lives in o.Dir, or a new one. It returns once the
-// files are open and Raft runs; forming or joining a cluster goes on behind it
-// (see Ready). On an error nothing is left open.
+// Open starts the member stored in o.Dir, or a new member if the directory is empty. It returns
+// once the files are open and Raft is running; bootstrapping or joining continues in the background
+// (see Ready). On error nothing is left open.
 func Open(o Options) (*Node, error) {
 	o, err := o.check()
 	if err != nil {
@@ -146,24 +162,24 @@ func Open(o Options) (*Node, error) {
 	n := &Node{
 		o: o, dir: filepath.Join(o.Dir, "group-0"),
 		ticks: make(chan struct{}, 1), clock: newQuorumClock(o.Now),
-		identity: identity{life: randomHex(8)}, lifecycle: lifecycle{ready: make(chan struct{})},
+		identity: identity{incarnation: randomHex(8)}, lifecycle: lifecycle{ready: make(chan struct{})},
 	}
 	n.inbox = newInbox(n)
 	n.admission = make(chan struct{}, 1)
-	n.verify.asking = make(chan struct{}, 1)
+	n.verify.starting = make(chan struct{}, 1)
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	if err := n.open(); err != nil {
 		n.cancel()
-		return nil, errors.Join(n.withCure(err), n.closeFiles(false))
+		return nil, errors.Join(n.withRemedy(err), n.closeFiles(false))
 	}
 	n.start()
 	return n, nil
 }
 
-// open opens the files in the order that keeps a second process out: the state
-// file's lock first.
+// open opens the member's files. The state file comes first, because its lock keeps a second
+// process out of the directory.
 func (n *Node) open() error {
-	if err := endRestore(n.o.Dir); err != nil {
+	if err := resumeRestore(n.o.Dir); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(n.dir, 0o700); err != nil {
@@ -173,13 +189,13 @@ func (n *Node) open() error {
 		return err
 	}
 	so := n.o.Storage
-	so.DiskLow = n.lacksRoomForTotals
+	so.DiskLow = n.isTooFullForTotals
 	so.OnFatal = n.stopProcess
 	if so.Logger == nil {
 		so.Logger = n.o.Logger
 	}
 	if so.Stagger == 0 && so.FlushEvery >= 0 {
-		// Members that flush at once take the disk and the cores from each other.
+		// Stagger the flushes, so that members on one machine do not compete for disk and CPU.
 		every := so.FlushEvery
 		setDefault(&every, 5*time.Second)
 		so.Stagger = time.Duration(crc32.ChecksumIEEE([]byte(n.o.Address))) % every
@@ -188,8 +204,8 @@ func (n *Node) open() error {
 	if n.db, err = storage.Open(filepath.Join(n.dir, "state.db"), so); err != nil {
 		return fmt.Errorf("raftfsm: %w", err)
 	}
-	if n.o.opened != nil {
-		n.o.opened(n.db)
+	if n.o.onOpened != nil {
+		n.o.onOpened(n.db)
 	}
 	state, _ := n.db.FlushedState()
 	if err := checkIdentity(n.o.Dir, state); err != nil {
@@ -199,39 +215,39 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	n.ident, n.logEnds = member.Identity, member.LogEnds
+	n.ident, n.allowedLogEnds = member.Identity, member.LogEnds
 	n.ident.Address = n.o.Address
-	n.server = n.ident.ServerID()
+	n.localID = n.ident.ServerID()
 	n.log = n.o.Logger.With("member", n.ident.ID)
 	if n.logs, err = openLog(n.dir, n.stopProcess); err != nil {
 		return err
 	}
-	// The directory of the group is a new name in it, the first time. openLog has
-	// synced the names within.
+	// Make the group directory durable in case it was just created. openLog has synced the files
+	// inside it.
 	if err := fileops.SyncDir(n.o.Dir); err != nil {
 		return err
 	}
-	n.logs.writing = n.o.writing
+	n.logs.beforeAppend = n.o.beforeAppend
 	if err := n.checkLog(state); err != nil {
 		return err
 	}
 	if state.Index > 0 {
-		if err := n.logs.installed(state.Index, state.Term); err != nil {
+		if err := n.logs.alignToSnapshot(state.Index, state.Term); err != nil {
 			return fmt.Errorf("raftfsm: %w", err)
 		}
 	}
 	n.logs.AdvanceCommitted(state.Index)
 	n.logs.member = n
-	n.logs.mayEnd.Store(len(n.logEnds) > 0)
-	if n.snaps, err = newSnapshotStore(n.dir, n.db); err != nil {
+	n.logs.shortLogAllowed.Store(len(n.allowedLogEnds) > 0)
+	if n.snapshots, err = newSnapshotStore(n.dir, n.db); err != nil {
 		return err
 	}
-	n.orders.begin()
+	n.commands.markIncomplete()
 	n.fsm = &fsm{
-		db: n.db, logs: n.logs, fatal: n.stopProcess, moved: n.applied, orders: &n.orders, verify: n.beginVerification,
-		installed: func() { n.tally.installs.Add(1); n.orders.begin() }, replacing: n.logMayEnd, forgotten: n.forgotten, moving: make(chan struct{}, 1),
+		db: n.db, logs: n.logs, fatal: n.stopProcess, onApplied: n.onApplied, commands: &n.commands, verify: n.beginVerification,
+		onInstalled: func() { n.counters.installs.Add(1); n.commands.markIncomplete() }, beforeInstall: n.allowShortLog, onDataLoss: n.onSnapshotLacksData, applySem: make(chan struct{}, 1),
 	}
-	n.snaps.raise, n.snaps.move, n.snaps.migrate = n.fsm.raise, n.askTick, n.migrateSnapshot
+	n.snapshots.advanceIndex, n.snapshots.requestTick, n.snapshots.migrate = n.fsm.advanceIndex, n.requestTick, n.migrateSnapshot
 	return n.openRaft()
 }
 
@@ -242,32 +258,32 @@ func (n *Node) openRaft() error {
 	}
 	preVote, ok := trans.(raft.WithPreVote)
 	if !ok {
-		return errors.Join(fmt.Errorf("raftfsm: transport: a %T knows no pre-vote", trans), closeTransport(trans))
+		return errors.Join(fmt.Errorf("raftfsm: transport: %T does not support pre-vote", trans), closeTransport(trans))
 	}
-	n.trans = silentTransport{trans, preVote, n}
+	n.trans = guardedTransport{trans, preVote, n}
 	machine := raft.FSM(n.fsm)
-	if n.o.machine != nil {
-		machine = n.o.machine(machine)
+	if n.o.wrapFSM != nil {
+		machine = n.o.wrapFSM(machine)
 	}
 	config := n.raftConfig()
-	n.quiet = &quietTransport{silentTransport: n.trans, every: config.HeartbeatTimeout / 4, peers: make(map[raft.ServerID]*told)}
+	n.paced = &pacedTransport{guardedTransport: n.trans, interval: config.HeartbeatTimeout / 4, peers: make(map[raft.ServerID]*followerState)}
 	if err := n.replay(machine); err != nil {
 		return errors.Join(err, closeTransport(n.trans))
 	}
 	n.terms.StableStore = singleVoteStore{n.logs}
-	n.raft, err = raft.NewRaft(config, machine, n.logs, &n.terms, n.snaps, n.quiet)
+	n.raft, err = raft.NewRaft(config, machine, n.logs, &n.terms, n.snapshots, n.paced)
 	if err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: start raft: %w", err), closeTransport(n.trans))
 	}
-	n.up.Store(true)
-	n.logs.raftRuns.Store(true)
+	n.raftStarted.Store(true)
+	n.logs.raftRunning.Store(true)
 	n.inbox.start(trans.Consumer())
 	return nil
 }
 
-// replay applies what the log holds and is known to be committed. Raft would wait for
-// a leader to say so, and then give it to the state again, which skips it. This member
-// has to know before it talks to anybody, to tell whether they have forgotten it.
+// replay applies the log entries that are known to be committed, before Raft starts. The member
+// needs them applied before its first handshake, to detect peers that have lost them. Raft applies
+// them again once a leader confirms the commit index, and the state machine then skips them.
 func (n *Node) replay(machine raft.FSM) error {
 	applied, _ := n.db.Applied()
 	for i := applied + 1; i <= n.logs.Committed(); i++ {
@@ -278,8 +294,8 @@ func (n *Node) replay(machine raft.FSM) error {
 		if entry.Type == raft.LogCommand || entry.Type == raft.LogConfiguration {
 			machine.(raft.BatchingFSM).ApplyBatch([]*raft.Log{&entry})
 		}
-		if n.fsm.broken != nil {
-			return n.fsm.broken
+		if n.fsm.fatalErr != nil {
+			return n.fsm.fatalErr
 		}
 	}
 	return nil
@@ -287,49 +303,50 @@ func (n *Node) replay(machine raft.FSM) error {
 
 func (n *Node) raftConfig() *raft.Config {
 	c := raft.DefaultConfig()
-	c.LocalID = n.server
+	c.LocalID = n.localID
 	c.Logger = hclogslog.New(n.log, "raft")
 	scale := func(d time.Duration) time.Duration { return time.Duration(float64(d) * n.o.TimeoutScale) }
 	c.HeartbeatTimeout = scale(c.HeartbeatTimeout)
 	c.ElectionTimeout = scale(c.ElectionTimeout)
-	c.LeaderLeaseTimeout = c.HeartbeatTimeout // reads do not rely on it, see confirmLeader
-	c.CommitTimeout = time.Second             // quietTransport is faster
+	c.LeaderLeaseTimeout = c.HeartbeatTimeout // reads do not rely on the lease; see confirmLeader
+	c.CommitTimeout = time.Second             // pacedTransport sends the commit index sooner
 	c.BatchApplyCh = true
-	// The state file is opened where it ended; Raft only learns its index.
+	// The state file is already open, so Raft needs only its index.
 	c.NoSnapshotRestoreOnStart = true
-	// Snapshots are triggered by size, in truncate.go, which also sets how much
-	// of the log stays. Raft's own trigger counts entries only.
+	// Disable Raft's snapshot trigger, which only counts entries. truncate.go triggers snapshots by
+	// size and decides how much of the log to keep.
 	c.SnapshotThreshold = 1 << 62
 	c.SnapshotInterval = time.Hour
 	c.TrailingLogs = n.o.TrailingLogs
-	// A removed leader becomes a follower without a vote. The process stays up
-	// and says so, instead of answering nothing.
+	// A removed leader becomes a non-voting follower, so that it can still respond to requests and
+	// report its removal.
 	c.ShutdownOnRemove = false
 	c.NoLegacyTelemetry = true
 	return c
 }
 
-// start begins the background loops.
+// start launches the background loops.
 func (n *Node) start() {
-	n.prop = newProposer(n.raft, n.log, n.entryClock, n.initialCluster)
-	n.prop.ticks, n.prop.applied = n.ticks, n.entry
-	n.prop.refuse = n.o.refuse
-	n.loops.Go(func() { n.prop.run(n.ctx) })
-	n.loops.Go(n.watch)
-	n.loops.Go(n.lead)
+	n.proposer = newProposer(n.raft, n.log, n.entryClock, n.initialCluster)
+	n.proposer.ticks, n.proposer.onApplied = n.ticks, n.recordEntry
+	n.proposer.rejectEntry = n.o.rejectEntry
+	n.loops.Go(func() { n.proposer.run(n.ctx) })
+	n.loops.Go(n.observeRaft)
+	n.loops.Go(n.monitorMembers)
 	n.loops.Go(n.upgradeFormat)
-	n.loops.Go(func() { n.every(heartbeatEvery, n.watchVerifications) })
-	n.loops.Go(n.form)
+	n.loops.Go(func() { n.runEvery(heartbeatEvery, n.watchVerifications) })
+	n.loops.Go(n.bootstrapOrJoin)
 	n.loops.Go(n.discoverAddresses)
-	n.loops.Go(n.truncate)
-	n.loops.Go(n.watchStanding)
+	n.loops.Go(n.truncateLoop)
+	n.loops.Go(n.watchEviction)
 }
 
-// Ready is closed once the member is a voter of a cluster that has a leader and
-// is initialised.
+// Ready returns a channel that is closed once the member is a voter in an initialised cluster with
+// a leader.
 func (n *Node) Ready() <-chan struct{} { return n.ready }
 
-// WaitReady waits for Ready. Its error says what was missing.
+// WaitReady blocks until the member is ready. If ctx ends first, the error names the condition that
+// is still unmet.
 func (n *Node) WaitReady(ctx context.Context) error {
 	select {
 	case <-n.ready:
@@ -337,16 +354,15 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	case <-n.ctx.Done():
 		return ErrClosed
 	case <-ctx.Done():
-		return fmt.Errorf("%w: %s: %w", ErrNoLeader, n.waitingFor(), ctx.Err())
+		return fmt.Errorf("%w: %s: %w", ErrNoLeader, n.notReadyReason(), ctx.Err())
 	}
 }
 
-// Ingest commits batches and returns one outcome per batch, in order. Batches
-// of concurrent calls share log entries. Only the leader accepts; others return
-// a NotLeaderError. See ErrIndeterminate for what an error may leave behind, and
-// CheckMetric and CheckSketch for a *FormatError.
+// Ingest commits batches and returns one outcome per batch, in order. Batches of concurrent calls
+// share log entries. Followers return a NotLeaderError. After ErrIndeterminate the batches may or
+// may not be committed. CheckMetric and CheckSketch describe when it returns a *FormatError.
 //
-// Sketches must have been validated: they are not decoded here.
+// The caller must have validated the sketches; Ingest does not decode them.
 func (n *Node) Ingest(ctx context.Context, batches []storage.Batch) ([]storage.Outcome, error) {
 	if err := n.Admits(); err != nil || len(batches) == 0 {
 		return nil, err
@@ -357,14 +373,15 @@ func (n *Node) Ingest(ctx context.Context, batches []storage.Batch) ([]storage.O
 	if err := n.checkBatchSketches(batches); err != nil {
 		return nil, err
 	}
-	return n.prop.submit(ctx, n.ctx.Done(), batches)
+	return n.proposer.submit(ctx, n.ctx.Done(), batches)
 }
 
-// IngestMarked commits values that count only if their marks are as they were, and
-// returns one outcome for each: storage.Applied, Moved or TotalOverflow. Errors are those
-// of Ingest, and a *FormatError while a member does not know of marks. After an
-// ErrIndeterminate the same list may be sent again: what was counted is Moved then, if one
-// of its marks has changed by it.
+// IngestMarked commits values together with a compare-and-swap on their marks (stream checkpoints).
+// It returns one outcome per element: storage.Applied, Moved or TotalOverflow. It returns the same
+// errors as Ingest, and a *FormatError while a member does not support marks.
+//
+// The same list may be retried after ErrIndeterminate. An element that was already applied then
+// returns Moved, provided that it changed one of its marks.
 func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]storage.Outcome, error) {
 	if err := n.Admits(); err != nil || len(list) == 0 {
 		return nil, err
@@ -381,18 +398,18 @@ func (n *Node) IngestMarked(ctx context.Context, list []storage.Marked) ([]stora
 		return nil, err
 	}
 	cluster, _ := n.db.Cluster()
-	return n.prop.submitMarked(ctx, n.ctx.Done(), list, cluster.Format)
+	return n.proposer.submitMarked(ctx, n.ctx.Done(), list, cluster.Format)
 }
 
-// Admits returns the error with which Ingest would refuse any batch now, so that
-// nobody checks what is refused anyway.
+// Admits returns the error with which Ingest would reject any batch right now, or nil. Callers use
+// it to avoid validating a request that will be rejected.
 func (n *Node) Admits() error {
-	full := n.members.diskFull()
+	full := n.members.diskFullError()
 	switch {
 	case n.closing.Load():
 		return ErrClosed
-	case !n.leads() || !n.isInitialised():
-		return n.notLeader()
+	case !n.isActiveLeader() || !n.isInitialised():
+		return n.notLeaderError()
 	case full != nil:
 		return full
 	case n.members.clockSkewed():
@@ -408,11 +425,11 @@ func (n *Node) isInitialised() bool {
 	return ok
 }
 
-// Store is the state, for tests and for verification.
+// Store returns the local state machine, for tests and verification.
 func (n *Node) Store() *storage.DB { return n.db }
 
-// Now is the wall clock of this member.
+// Now returns the wall-clock time of this member.
 func (n *Node) Now() time.Time { return n.o.Now() }
 
-// ClockMs is the log clock of the local state, unix milliseconds.
+// ClockMs returns the log clock of the local state in Unix milliseconds.
 func (n *Node) ClockMs() int64 { return n.db.ClockMs() }

@@ -13,11 +13,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// readRounds lets concurrent readers share one proof of leadership. A reader
-// joins a round that has not begun, so that the proof comes after its question.
+// readRounds lets concurrent readers share one confirmation of leadership. A reader joins a round
+// that has not started yet, so the confirmation always follows its request.
 type readRounds struct {
-	mu      sync.Mutex // guards the two below
-	next    *readRound // joined by readers, not begun
+	mu      sync.Mutex // guards the fields below
+	next    *readRound // round that new readers join; not started yet
 	running bool
 }
 
@@ -27,11 +27,11 @@ type readRound struct {
 	err   error
 }
 
-// ReadIndex answers on the leader: a member whose state has reached the index
-// sees every write that was acknowledged before the call. Members that do not
-// lead get a NotLeaderError. It waits until the first entry of the leader's
-// term is applied: before that, the commit index may lie behind what an earlier
-// leader acknowledged, and may name an entry the state machine never sees.
+// ReadIndex returns an index for a linearizable read: a member that has applied it sees every write
+// acknowledged before the call. Followers return a NotLeaderError.
+//
+// It waits until the first entry of the leader's term is applied. Before that, the commit index may
+// miss writes of an earlier leader, or refer to an entry that never reaches the state machine.
 func (n *Node) ReadIndex(ctx context.Context) (ReadIndex, error) {
 	round, err := n.joinRound()
 	if err != nil {
@@ -62,7 +62,7 @@ func (n *Node) joinRound() (*readRound, error) {
 	return round, nil
 }
 
-// runRounds runs rounds until nobody waits for one.
+// runRounds executes rounds until no reader is waiting.
 func (n *Node) runRounds() {
 	r := &n.rounds
 	for {
@@ -75,14 +75,14 @@ func (n *Node) runRounds() {
 			return
 		}
 		r.mu.Unlock()
-		round.index, round.err = n.proveIndex()
+		round.index, round.err = n.confirmReadIndex()
 		close(round.done)
 	}
 }
 
-// proveIndex is one round: the commit index first, then the proof that this
-// member still led when it was read, in one term.
-func (n *Node) proveIndex() (ReadIndex, error) {
+// confirmReadIndex executes one round: it reads the commit index, then confirms that this member is
+// still the leader of the same term.
+func (n *Node) confirmReadIndex() (ReadIndex, error) {
 	term := n.raft.CurrentTerm()
 	if err := n.waitTermOpen(n.ctx, term); err != nil {
 		return ReadIndex{}, err
@@ -91,33 +91,33 @@ func (n *Node) proveIndex() (ReadIndex, error) {
 	if err := n.confirmLeader(term); err != nil {
 		return ReadIndex{}, err
 	}
-	return ReadIndex{Index: index, Term: term, LeaderID: n.ident.ID, ClockMs: n.db.ClockMs(), Committed: n.committedMark(index)}, nil
+	return ReadIndex{Index: index, Term: term, LeaderID: n.ident.ID, ClockMs: n.db.ClockMs(), Committed: n.committedFingerprint(index)}, nil
 }
 
-// committedMark returns the mark of an entry that this member has committed as the leader,
-// applied or not. It is zero if the log has been truncated since.
-func (n *Node) committedMark(index uint64) EntryMark {
+// committedFingerprint returns the fingerprint of an entry that this leader has committed, applied
+// or not. It is zero if the entry has been truncated.
+func (n *Node) committedFingerprint(index uint64) EntryMark {
 	var entry raft.Log
 	if n.logs.Store.GetLog(index, &entry) != nil {
 		return EntryMark{}
 	}
-	return markOf(&entry)
+	return fingerprintOf(&entry)
 }
 
-// WaitLeading waits until this leader has applied all entries of earlier terms, so that its
-// state includes every write that an earlier leader acknowledged. It asks no other member.
-// A member that does not lead gets a NotLeaderError.
+// WaitLeading waits until this leader has applied all entries of earlier terms, so that its state
+// includes every write that an earlier leader acknowledged. It contacts no other member. Followers
+// return a NotLeaderError.
 func (n *Node) WaitLeading(ctx context.Context) error {
 	return n.waitTermOpen(ctx, n.raft.CurrentTerm())
 }
 
-// waitTermOpen waits until the state machine has an entry of the leader's term.
+// waitTermOpen waits until the state machine has applied an entry of the leader's term.
 func (n *Node) waitTermOpen(ctx context.Context, term uint64) error {
 	for {
 		changed := n.changed.wait()
 		switch _, applied := n.db.Applied(); {
 		case n.raft.State() != raft.Leader || n.raft.CurrentTerm() != term:
-			return n.notLeader()
+			return n.notLeaderError()
 		case applied == term:
 			return nil
 		}
@@ -131,12 +131,14 @@ func (n *Node) waitTermOpen(ctx context.Context, term uint64) error {
 	}
 }
 
-// CatchUp waits until the local state is as fresh as read asks. Questions that follow may
-// be Stale and see as much: a member never goes back.
-func (n *Node) CatchUp(ctx context.Context, read window.Read) error { return n.gate(ctx, read, 0) }
+// CatchUp waits until the local state is as fresh as the read level requires. Later Stale queries
+// see at least that state, because the applied index never decreases.
+func (n *Node) CatchUp(ctx context.Context, read window.Read) error {
+	return n.readBarrier(ctx, read, 0)
+}
 
-// gate waits until the local state is as fresh as the read level asks.
-func (n *Node) gate(ctx context.Context, read window.Read, maxStale time.Duration) error {
+// readBarrier waits until the local state is as fresh as the read level requires.
+func (n *Node) readBarrier(ctx context.Context, read window.Read, maxStale time.Duration) error {
 	if n.closing.Load() {
 		return ErrClosed
 	}
@@ -148,12 +150,13 @@ func (n *Node) gate(ctx context.Context, read window.Read, maxStale time.Duratio
 		ctx, cancel = context.WithTimeout(ctx, readDeadline)
 		defer cancel()
 	}
-	index, err := n.readIndex(ctx, read)
+	index, err := n.fetchReadIndex(ctx, read)
 	if err != nil {
 		return err
 	}
-	if applied, _ := n.db.Applied(); applied < index && n.raft.State() != raft.Leader && n.shortOfDisk() {
-		return fmt.Errorf("%w: it is short of disk", ErrTooStale) // sooner than at the deadline
+	if applied, _ := n.db.Applied(); applied < index && n.raft.State() != raft.Leader && n.isLowOnDisk() {
+		// it receives no entries, so fail before the deadline
+		return fmt.Errorf("%w: it is low on disk space", ErrTooStale)
 	}
 	if err := n.db.WaitApplied(ctx, index); err != nil {
 		if ctx.Err() != nil {
@@ -164,18 +167,19 @@ func (n *Node) gate(ctx context.Context, read window.Read, maxStale time.Duratio
 	return nil
 }
 
-// readIndex gets an index from the leader, whoever it is, until ctx ends.
-func (n *Node) readIndex(ctx context.Context, read window.Read) (uint64, error) {
+// fetchReadIndex gets a read index from the current leader, retrying until ctx ends.
+func (n *Node) fetchReadIndex(ctx context.Context, read window.Read) (uint64, error) {
 	for {
 		changed := n.changed.wait()
-		index, err := n.askIndex(ctx, read)
+		index, err := n.tryReadIndex(ctx, read)
 		if err == nil {
 			return index, nil
 		}
 		if errors.Is(err, ErrClosed) {
 			return 0, err
 		}
-		// A new leader is noticed at once, a leader that comes back soon.
+		// A change of leader triggers a retry at once. The timer covers a leader that was briefly
+		// unreachable.
 		retry := time.NewTimer(50 * time.Millisecond)
 		select {
 		case <-changed:
@@ -191,22 +195,22 @@ func (n *Node) readIndex(ctx context.Context, read window.Read) (uint64, error) 
 	}
 }
 
-func (n *Node) askIndex(ctx context.Context, read window.Read) (uint64, error) {
+func (n *Node) tryReadIndex(ctx context.Context, read window.Read) (uint64, error) {
 	addr, id := n.raft.LeaderWithID()
 	switch {
-	case id == n.server && read == window.Leader:
-		// No quorum is asked: a leader that was paused answers from the past.
+	case id == n.localID && read == window.Leader:
+		// This level skips the quorum check, so a leader that was paused may return stale data.
 		if err := n.WaitLeading(ctx); err != nil {
 			return 0, err
 		}
 		return n.raft.CommitIndex(), nil
-	case id == n.server:
+	case id == n.localID:
 		r, err := n.ReadIndex(ctx)
 		return r.Index, err
 	case addr == "" || n.o.Peers == nil:
 		return 0, NotLeaderError{}
 	}
-	ask, cancel := context.WithTimeout(ctx, n.o.proofTimeout())
+	ask, cancel := context.WithTimeout(ctx, n.o.quorumRPCTimeout())
 	defer cancel()
 	r, err := n.o.Peers.ReadIndex(ask, string(addr))
 	if err == nil {
@@ -215,18 +219,18 @@ func (n *Node) askIndex(ctx context.Context, read window.Read) (uint64, error) {
 	return r.Index, err
 }
 
-// CheckAge returns ErrTooStale when the state of this member may be further
-// behind the cluster than most. 0 accepts any age.
-func (n *Node) CheckAge(most time.Duration) error {
-	if age := n.age(); most > 0 && age > most {
-		return fmt.Errorf("%w: %v, at most %v", ErrTooStale, age.Round(time.Millisecond), most)
+// CheckAge returns ErrTooStale if the local state may be staler than limit. A limit of 0 accepts
+// any staleness.
+func (n *Node) CheckAge(limit time.Duration) error {
+	if age := n.staleness(); limit > 0 && age > limit {
+		return fmt.Errorf("%w: it lags by %v, at most %v is allowed", ErrTooStale, age.Round(time.Millisecond), limit)
 	}
 	return nil
 }
 
-// age is how far this member may be behind: the time since it heard from the
-// leader, or how far the log clock of what it applied is behind its own clock.
-func (n *Node) age() time.Duration {
+// staleness estimates how far this member lags: the time since the last contact with the leader or
+// the lag of its log clock, whichever is larger.
+func (n *Node) staleness() time.Duration {
 	if n.raft.State() == raft.Leader {
 		return 0
 	}
@@ -234,10 +238,10 @@ func (n *Node) age() time.Duration {
 	if heard.IsZero() {
 		return 1 << 62
 	}
-	// Heartbeats carry neither entries nor what is committed: who gets nothing
-	// else notices by the log clock, which moves at least every tickEvery.
+	// Heartbeats carry neither entries nor the commit index. A member that receives only heartbeats
+	// detects its lag from the log clock, which advances at least every tickEvery.
 	behind := time.Duration(n.o.Now().UnixMilli()-n.db.ClockMs()) * time.Millisecond
-	if skew, known := n.skewOf(n.server); known {
+	if skew, known := n.skewOf(n.localID); known {
 		behind -= time.Duration(skew) * time.Millisecond
 	}
 	if applied, _ := n.db.Applied(); applied >= n.raft.CommitIndex() {
@@ -246,73 +250,70 @@ func (n *Node) age() time.Duration {
 	return max(time.Since(heard), behind)
 }
 
-// Query answers a checked question from the local state, once that is as fresh
-// as q.Read asks. Any member answers; without a quorum a linearizable read
-// fails with ErrNoLeader inside its deadline (five seconds if ctx has none).
+// Query runs a validated query on the local state, once that is as fresh as q.Read requires. It
+// works on any member. Without a quorum, a linearizable read fails with ErrNoLeader within its
+// deadline (five seconds if ctx has none).
 func (n *Node) Query(ctx context.Context, q window.Query) (window.Answer, error) {
-	if err := n.gate(ctx, q.Read, q.MaxStaleness); err != nil {
+	if err := n.readBarrier(ctx, q.Read, q.MaxStaleness); err != nil {
 		return window.Answer{}, err
 	}
 	return n.db.Query(ctx, q)
 }
 
-// QueryStream is Query, but hands the answer over in parts, see
-// storage.DB.QueryStream. The deadline of a read without one is that of the wait for
-// the state, not of the answer.
-func (n *Node) QueryStream(ctx context.Context, q window.Query, take func(window.Answer) error) error {
-	if err := n.gate(ctx, q.Read, q.MaxStaleness); err != nil {
+// QueryStream is like Query, but passes the result to yield in parts; see storage.DB.QueryStream.
+// The default deadline covers only the wait for a fresh state, not the query itself.
+func (n *Node) QueryStream(ctx context.Context, q window.Query, yield func(window.Answer) error) error {
+	if err := n.readBarrier(ctx, q.Read, q.MaxStaleness); err != nil {
 		return err
 	}
-	return n.db.QueryStream(ctx, q, take)
+	return n.db.QueryStream(ctx, q, yield)
 }
 
-// Sketches hands over what is stored, see storage.DB.Sketches. Its deadline is that of
-// QueryStream.
-func (n *Node) Sketches(ctx context.Context, q window.Query, take func([]storage.Row) error) (index uint64, err error) {
-	if err := n.gate(ctx, q.Read, q.MaxStaleness); err != nil {
+// Sketches passes the stored sketches for q to yield; see storage.DB.Sketches. The default deadline
+// applies as in QueryStream.
+func (n *Node) Sketches(ctx context.Context, q window.Query, yield func([]storage.Row) error) (index uint64, err error) {
+	if err := n.readBarrier(ctx, q.Read, q.MaxStaleness); err != nil {
 		return 0, err
 	}
-	return n.db.Sketches(ctx, q, take)
+	return n.db.Sketches(ctx, q, yield)
 }
 
-// Outliers answers a checked question for outliers as Query answers one for
-// quantiles.
+// Outliers runs a validated outlier query, with the same consistency as Query.
 func (n *Node) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
-	if err := n.gate(ctx, q.Read, q.MaxStaleness); err != nil {
+	if err := n.readBarrier(ctx, q.Read, q.MaxStaleness); err != nil {
 		return window.Outliers{}, err
 	}
 	return n.db.Outliers(ctx, q)
 }
 
-// Metrics lists what is stored, and the index it is true of.
+// Metrics returns all stored metrics and the applied index of the result.
 func (n *Node) Metrics(ctx context.Context, read window.Read) ([]storage.MetricInfo, uint64, error) {
-	if err := n.gate(ctx, read, 0); err != nil {
+	if err := n.readBarrier(ctx, read, 0); err != nil {
 		return nil, 0, err
 	}
 	return n.db.Metrics(ctx)
 }
 
-// MetricsOf lists those of what is stored that a selector selects, and the index
-// it is true of.
+// MetricsOf returns the stored metrics that match sel, and the applied index of the result.
 func (n *Node) MetricsOf(ctx context.Context, read window.Read, sel window.Selector) ([]storage.MetricInfo, uint64, error) {
-	if err := n.gate(ctx, read, 0); err != nil {
+	if err := n.readBarrier(ctx, read, 0); err != nil {
 		return nil, 0, err
 	}
 	return n.db.MetricsOf(ctx, sel)
 }
 
-// Nodes lists the nodes of a metric, and the index it is true of.
+// Nodes returns the nodes of a metric and the applied index of the result.
 func (n *Node) Nodes(ctx context.Context, read window.Read, metric window.Metric) ([]storage.NodeInfo, uint64, error) {
-	if err := n.gate(ctx, read, 0); err != nil {
+	if err := n.readBarrier(ctx, read, 0); err != nil {
 		return nil, 0, err
 	}
 	return n.db.Nodes(ctx, metric)
 }
 
-// Settled says which batches of some producers are counted, and the index it is
-// true of. Producers that are not remembered are left out.
+// Settled returns the resolved sequence numbers of the given producers, and the applied index of
+// the result. It omits unknown producers.
 func (n *Node) Settled(ctx context.Context, read window.Read, ids []storage.ProducerID) (map[storage.ProducerID]storage.ProducerState, uint64, error) {
-	if err := n.gate(ctx, read, 0); err != nil {
+	if err := n.readBarrier(ctx, read, 0); err != nil {
 		return nil, 0, err
 	}
 	known, index := n.db.ProducersOf(ids)

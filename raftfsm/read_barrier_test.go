@@ -147,17 +147,17 @@ func TestRead_LeaderLevelAndStaleness(t *testing.T) {
 		}
 		follower := c.followers()[0]
 		n := follower.running()
-		if err := n.gate(context.Background(), window.Stale, 5*time.Second); err != nil {
-			t.Errorf("a follower in touch is too stale: %v (age %v)", err, n.age())
+		if err := n.readBarrier(context.Background(), window.Stale, 5*time.Second); err != nil {
+			t.Errorf("a follower in touch is too stale: %v (age %v)", err, n.staleness())
 		}
 		c.partition(follower)
 		eventually(t, 10*time.Second, func() string {
-			if err := n.gate(context.Background(), window.Stale, 100*time.Millisecond); !errors.Is(err, ErrTooStale) {
+			if err := n.readBarrier(context.Background(), window.Stale, 100*time.Millisecond); !errors.Is(err, ErrTooStale) {
 				return "a follower out of touch is fresh"
 			}
 			return ""
 		})
-		if err := n.gate(context.Background(), window.Stale, 0); err != nil {
+		if err := n.readBarrier(context.Background(), window.Stale, 0); err != nil {
 			t.Errorf("a stale read of any age = %v", err)
 		}
 	})
@@ -180,7 +180,7 @@ func TestWaitLeading_AppliesTheEntriesOfTheLastLeader(t *testing.T) {
 		old, next := c.leader(), c.followers()[0]
 		next.kill()
 		next.start(func(o *Options) {
-			o.machine = func(f raft.FSM) raft.FSM { return delayedMachine{f.(raft.BatchingFSM), &delay} }
+			o.wrapFSM = func(f raft.FSM) raft.FSM { return delayedMachine{f.(raft.BatchingFSM), &delay} }
 		})
 		c.ready()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -7,105 +7,102 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// confirmLeader proves that no leader of a later term was elected before it was
-// called: a majority of the voters, this member among them, still has its term.
+// confirmLeader verifies that no later leader was elected before the call, by checking that a
+// majority of the voters, including this member, is still in term. This member must have been
+// elected in that term.
 //
-// It asks by heartbeats of its own, sent after the call. raft.VerifyLeader
-// counts answers to heartbeats and appends that were sent before it, so that an
-// answer which was delayed by longer than an election takes (or a process that
-// was stopped between reading an answer and counting it) proves the past.
+// It sends its own heartbeats. raft.VerifyLeader also counts responses to requests sent before the
+// call, so a response delayed for longer than an election, or a paused process, could confirm a
+// deposed leader.
 //
-// A peer is asked once at a time: one that fell silent holds one question, not
-// one for every read meanwhile. Those that made the last round succeed are free
-// to be asked; after one that failed there may be too few, and the read is tried
-// again.
-//
-// term must be one that this member was elected in.
+// At most one probe per peer is outstanding, so a silent peer does not accumulate one for every
+// read. The peers that completed the last round are free for the next. After a failed round too few
+// may be free, and the read is retried.
 func (n *Node) confirmLeader(term uint64) error {
 	var others []raft.Server
 	voters := 1
 	for _, s := range n.servers() {
-		if s.Suffrage == raft.Voter && s.ID != n.server {
+		if s.Suffrage == raft.Voter && s.ID != n.localID {
 			others = append(others, s)
 			voters++
 		}
 	}
-	need := voters / 2 // beside this member
+	need := voters / 2 // confirmations needed from other voters
 	if need == 0 {
-		return n.sameTerm(term)
+		return n.checkSameTerm(term)
 	}
-	addr := n.trans.EncodePeer(n.server, n.trans.LocalAddr())
-	answers := make(chan bool, len(others))
-	asked := 0
+	addr := n.trans.EncodePeer(n.localID, n.trans.LocalAddr())
+	acks := make(chan bool, len(others))
+	sent := 0
 	for _, s := range others {
-		if !n.asking.begin(s.ID) {
+		if !n.probes.begin(s.ID) {
 			continue
 		}
-		asked++
-		ask := func() {
+		sent++
+		probe := func() {
 			req := &raft.AppendEntriesRequest{
-				RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.server), Addr: addr},
+				RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.localID), Addr: addr},
 				Term:      term,
 			}
 			var resp raft.AppendEntriesResponse
 			err := n.trans.AppendEntries(s.ID, s.Address, req, &resp)
-			n.asking.end(s.ID)
-			answers <- err == nil && resp.Success && resp.Term == term
+			n.probes.end(s.ID)
+			acks <- err == nil && resp.Success && resp.Term == term
 		}
-		if !n.calls.start(ask) {
-			n.asking.end(s.ID)
+		if !n.calls.start(probe) {
+			n.probes.end(s.ID)
 			return ErrClosed
 		}
 	}
-	timeout := time.NewTimer(n.o.proofTimeout())
+	timeout := time.NewTimer(n.o.quorumRPCTimeout())
 	defer timeout.Stop()
-	for range asked {
+	for range sent {
 		select {
-		case yes := <-answers:
+		case yes := <-acks:
 			if yes {
 				need--
 			}
 		case <-timeout.C:
-			return n.notLeader()
+			return n.notLeaderError()
 		case <-n.ctx.Done():
 			return ErrClosed
 		}
 		if need == 0 {
-			return n.sameTerm(term)
+			return n.checkSameTerm(term)
 		}
 	}
-	return n.notLeader()
+	return n.notLeaderError()
 }
 
-func (n *Node) sameTerm(term uint64) error {
+func (n *Node) checkSameTerm(term uint64) error {
 	if n.raft.CurrentTerm() != term {
-		return n.notLeader()
+		return n.notLeaderError()
 	}
 	return nil
 }
 
-// inquiries are the peers that have not answered yet.
-type inquiries struct {
-	mu   sync.Mutex // guards open
-	open map[raft.ServerID]struct{}
+// pendingProbes is the set of peers with an outstanding leadership probe.
+type pendingProbes struct {
+	mu    sync.Mutex // guards peers
+	peers map[raft.ServerID]struct{}
 }
 
-// begin reports false while an earlier question to the peer is open.
-func (q *inquiries) begin(id raft.ServerID) bool {
+// begin registers a probe. It returns false if the peer already has an outstanding probe.
+func (q *pendingProbes) begin(id raft.ServerID) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if _, ok := q.open[id]; ok {
+	if _, ok := q.peers[id]; ok {
 		return false
 	}
-	if q.open == nil {
-		q.open = make(map[raft.ServerID]struct{})
+	if q.peers == nil {
+		q.peers = make(map[raft.ServerID]struct{})
 	}
-	q.open[id] = struct{}{}
+	q.peers[id] = struct{}{}
 	return true
 }
 
-func (q *inquiries) end(id raft.ServerID) {
+func (q *pendingProbes) end(id raft.ServerID) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	delete(q.open, id)
+	delete(q.peers, id)
 }

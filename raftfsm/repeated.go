@@ -13,82 +13,85 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// The answer to an order of an operator, a delete for one, may be lost on its way, or
-// with the leader that gave it. The order is then given again, perhaps to another
-// leader, and finds its own work done. So every member remembers the last orders that
-// it has applied, and who repeats one says for how long it has been asked for: the
-// answer then is about all that was done for it since. What is done does not depend on
-// it, so that it may be in memory and be matched by what was ordered.
+// The response to an admin command, such as a delete, can be lost in the network or with its
+// leader. The client then retries, possibly at another leader, and the retry finds nothing left to
+// do.
+//
+// To report a useful result anyway, every member caches the last commands that it applied. A retry
+// carries the time since the first attempt, and its response combines the results of all matching
+// commands since then. The cache never affects the state, so it can stay in memory and match
+// commands by content.
 
-// repeatedKey is the key of a context for since when an order is asked for.
+// repeatedKey is the context key for the time since the first attempt of a retried command.
 type repeatedKey struct{}
 
-// Repeated returns a context for an order that was asked for so long ago for the first
-// time, and whose answer did not arrive. Delete, Quarantine, Remove and SetClock then say
-// what was done for it by then, too.
+// Repeated marks ctx as the retry of an admin command whose first attempt was made since ago.
+// Delete, Quarantine, Remove and SetClock then include the effects of earlier attempts in their
+// results.
 func Repeated(ctx context.Context, since time.Duration) context.Context {
 	return context.WithValue(ctx, repeatedKey{}, since)
 }
 
-// IsRepeated reports whether a context is that of an order that was asked for before.
+// IsRepeated reports whether ctx was marked as a retry by Repeated.
 func IsRepeated(ctx context.Context) bool { return ctx.Value(repeatedKey{}) != nil }
 
-// order is one that was applied.
-type order struct {
-	what    string // see the functions below
+// appliedCommand is an admin command in the command cache.
+type appliedCommand struct {
+	key     string // identifies the command by its content; see deleteKey
 	index   uint64
-	clockMs int64            // log clock
-	removal *storage.Removal // of a delete or a quarantine
+	clockMs int64            // log clock when the command was applied
+	removal *storage.Removal // result of a delete or quarantine; nil for other commands
 }
 
-// A window that ends now is another one when it is asked for again, so that spans are
-// left out.
+// Keys omit the span, because a span relative to the current time differs between attempts.
 
-func deleteOrder(d *storage.Deletion) string { return fmt.Sprintf("delete %q %q", d.Metric, d.Nodes) }
-func quarantineOrder(q *storage.Quarantine) string {
+func deleteKey(d *storage.Deletion) string { return fmt.Sprintf("delete %q %q", d.Metric, d.Nodes) }
+func quarantineKey(q *storage.Quarantine) string {
 	return fmt.Sprintf("quarantine %q %q %t %q %q", q.Metric, q.Nodes, q.Release, q.Reason, q.By)
 }
-func setClockOrder(toMs int64) string { return fmt.Sprint("clock ", toMs) }
-func removeOrder(id string) string    { return fmt.Sprintf("remove %q", id) }
+func setClockKey(toMs int64) string { return fmt.Sprint("clock ", toMs) }
+func removeKey(id string) string    { return fmt.Sprintf("remove %q", id) }
 
 const (
-	maxOrders = 32 // that are remembered
+	maxCachedCommands = 32 // capacity of the command cache
 
-	// orderSlack is how much the log clock may be behind, and what a request takes.
-	orderSlack = tickEvery + time.Second
+	// retrySlack extends the search for earlier attempts, to allow for a lagging log clock and the
+	// latency of the request.
+	retrySlack = tickEvery + time.Second
 )
 
-// orderBook is what this member remembers.
-type orderBook struct {
-	mu     sync.Mutex // guards the two below
-	orders []order
-	since  time.Time // what was applied before that is not remembered
+// commandCache holds the admin commands that this member applied most recently, with their results.
+type commandCache struct {
+	mu            sync.Mutex // guards the fields below
+	entries       []appliedCommand
+	completeSince time.Time // commands applied before this time may be missing from the cache
 }
 
-// begin forgets nothing, and says that there may have been more.
-func (b *orderBook) begin() {
+// markIncomplete records that commands applied up to now may be missing, as after a start or a
+// snapshot install. It keeps the cached commands.
+func (b *commandCache) markIncomplete() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.since = time.Now()
+	b.completeSince = time.Now()
 }
 
-func (b *orderBook) add(o order) {
+func (b *commandCache) add(o appliedCommand) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.orders = append(b.orders, o)
-	b.orders = b.orders[max(0, len(b.orders)-maxOrders):]
+	b.entries = append(b.entries, o)
+	b.entries = b.entries[max(0, len(b.entries)-maxCachedCommands):]
 }
 
-// applied notes an entry that was applied, if it is an order that did something.
-func (b *orderBook) applied(e *storage.Entry, outcomes []storage.Outcome) {
-	o := order{index: e.Index, clockMs: e.ClockMs}
+// recordEntry caches an applied entry if it is an admin command that was not rejected.
+func (b *commandCache) recordEntry(e *storage.Entry, outcomes []storage.Outcome) {
+	o := appliedCommand{index: e.Index, clockMs: e.ClockMs}
 	switch e.Kind {
 	case storage.KindDelete:
-		o.what = deleteOrder(e.Deletion)
+		o.key = deleteKey(e.Deletion)
 	case storage.KindQuarantine:
-		o.what = quarantineOrder(e.Quarantine)
+		o.key = quarantineKey(e.Quarantine)
 	case storage.KindSetClock:
-		o.what = setClockOrder(e.SetMs)
+		o.key = setClockKey(e.SetMs)
 	default:
 		return
 	}
@@ -100,16 +103,16 @@ func (b *orderBook) applied(e *storage.Entry, outcomes []storage.Outcome) {
 	}
 }
 
-// configured notes who is not a member any more.
-func (b *orderBook) configured(before, after []string, index uint64, clockMs int64) {
+// recordRemovedMembers caches a removal for each member ID that is in before but not in after.
+func (b *commandCache) recordRemovedMembers(before, after []string, index uint64, clockMs int64) {
 	for _, id := range before {
 		if !slices.Contains(after, id) {
-			b.add(order{what: removeOrder(id), index: index, clockMs: clockMs})
+			b.add(appliedCommand{key: removeKey(id), index: index, clockMs: clockMs})
 		}
 	}
 }
 
-// memberIDs are the ids in a configuration, encoded as Raft does; nil has none.
+// memberIDs returns the member IDs in an encoded Raft configuration, or nil if conf is empty.
 func memberIDs(conf []byte) []string {
 	if len(conf) == 0 {
 		return nil
@@ -122,25 +125,26 @@ func memberIDs(conf []byte) []string {
 	return ids
 }
 
-// doneBefore returns what was done for an order that is asked for again, before the
-// entry at index: nothing, if it is asked for the first time. forgotten says that this
-// member may have forgotten some of it.
-func (n *Node) doneBefore(ctx context.Context, what string, index uint64) (done []order, forgotten bool) {
+// earlierAttempts returns the cached earlier attempts of a retried command that were applied before
+// index. It returns nil if ctx is not a retry. incomplete is true if the cache may lack some
+// attempts.
+func (n *Node) earlierAttempts(ctx context.Context, key string, index uint64) (done []appliedCommand, incomplete bool) {
 	since, ok := ctx.Value(repeatedKey{}).(time.Duration)
 	if !ok {
 		return nil, false
 	}
-	from := n.db.ClockMs() - (since + orderSlack).Milliseconds()
-	n.orders.mu.Lock()
-	defer n.orders.mu.Unlock()
-	done = slices.DeleteFunc(slices.Clone(n.orders.orders), func(o order) bool {
-		return o.what != what || o.index >= index || o.clockMs < from
+	from := n.db.ClockMs() - (since + retrySlack).Milliseconds()
+	n.commands.mu.Lock()
+	defer n.commands.mu.Unlock()
+	done = slices.DeleteFunc(slices.Clone(n.commands.entries), func(o appliedCommand) bool {
+		return o.key != key || o.index >= index || o.clockMs < from
 	})
-	return done, time.Since(n.orders.since) <= since
+	return done, time.Since(n.commands.completeSince) <= since
 }
 
-// wasDone reports whether an order that is asked for again is known to be done.
-func (n *Node) wasDone(ctx context.Context, what string) bool {
-	done, _ := n.doneBefore(ctx, what, math.MaxUint64)
+// alreadyApplied reports whether ctx is a retry and an earlier attempt of the command is in the
+// cache.
+func (n *Node) alreadyApplied(ctx context.Context, key string) bool {
+	done, _ := n.earlierAttempts(ctx, key, math.MaxUint64)
 	return len(done) > 0
 }

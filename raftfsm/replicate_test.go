@@ -71,7 +71,7 @@ func TestIngest_FollowerNamesTheLeader(t *testing.T) {
 func TestIngest_CoalescesAndDealsOutcomes(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		// Calls share entries while they wait for the disk.
-		c := startCluster(t, 1, func(o *Options) { o.writing = func() { time.Sleep(time.Millisecond) } })
+		c := startCluster(t, 1, func(o *Options) { o.beforeAppend = func() { time.Sleep(time.Millisecond) } })
 		n := c.members[0].running()
 		before := n.raft.LastIndex()
 		const calls = 400
@@ -116,7 +116,7 @@ func TestIngest_RefusesWhatDoesNotFit(t *testing.T) {
 		if _, err := n.Ingest(context.Background(), []storage.Batch{{}}); err == nil {
 			t.Error("a batch without a number was accepted")
 		}
-		n.members.setShort(nil, ErrDiskFull)
+		n.members.setLowDisk(nil, ErrDiskFull)
 		if _, err := n.Ingest(context.Background(), []storage.Batch{testBatch(t, 1, 1, "n", 1)}); !errors.Is(err, ErrDiskFull) {
 			t.Errorf("with a voter short of disk = %v, want ErrDiskFull", err)
 		}
@@ -137,7 +137,7 @@ func TestDiskGuard_RaisedAndLifted(t *testing.T) {
 		if a := n.Status().Alarms; len(a) == 0 || a[0] != "disk_full" {
 			t.Errorf("alarms = %v, want disk_full", a)
 		}
-		n.members.setShort(nil, nil) // as the next round does when there is space
+		n.members.setLowDisk(nil, nil) // as the next round does when there is space
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 	})
 }

@@ -186,7 +186,7 @@ func (s *sim) describeMembers() (text string) {
 	for _, m := range s.members {
 		if n := m.running(); n != nil {
 			text += fmt.Sprintf("\n%s: %v in term %d, last index %d, committed %d, differences %q, stopped with %v",
-				m.id, n.raft.State(), n.raft.CurrentTerm(), n.raft.LastIndex(), n.logs.Committed(), n.differences.all(n.servers()), m.stopped.Load())
+				m.id, n.raft.State(), n.raft.CurrentTerm(), n.raft.LastIndex(), n.logs.Committed(), n.diverged.texts(n.servers()), m.stopped.Load())
 		}
 	}
 	return text
@@ -291,10 +291,10 @@ func (n *simNet) meet(from, to string) bool {
 	dials, accepts := n.nodes[from], n.nodes[to]
 	n.mu.Unlock()
 	a, b := dials(), accepts()
-	if a == nil || b == nil || a.differences.has(b.server) || b.differences.has(a.server) {
+	if a == nil || b == nil || a.diverged.has(b.localID) || b.diverged.has(a.localID) {
 		return false
 	}
-	key := [2]string{a.life, b.life}
+	key := [2]string{a.incarnation, b.incarnation}
 	n.mu.Lock()
 	met := n.met[key]
 	n.mu.Unlock()
@@ -303,7 +303,7 @@ func (n *simNet) meet(from, to string) bool {
 	}
 	g := transportMember{a}.Handshake(math.MaxUint64)
 	answer := transportMember{b}.Handshake(g.Committed.Index)
-	if errors.Join(transportMember{b}.CheckHandshake(a.server, g), transportMember{a}.CheckHandshake(b.server, answer)) != nil {
+	if errors.Join(transportMember{b}.CheckHandshake(a.localID, g), transportMember{a}.CheckHandshake(b.localID, answer)) != nil {
 		return false
 	}
 	n.mu.Lock()

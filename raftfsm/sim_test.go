@@ -218,11 +218,11 @@ func (s *sim) start(m *simMember) {
 			}
 		},
 		TrailingLogs: s.plan.trailing, SnapshotEntries: s.plan.snapshots, SnapshotInterval: 500 * time.Millisecond,
-		HoldLog: []time.Duration{2 * time.Second, -1, -1}[s.plan.seed%3], // most seeds are about installs
-		Storage: storage.Options{FlushEvery: s.plan.flushEvery},
-		opened:  func(db *storage.DB) { s.opened(m, db) },
-		machine: func(f raft.FSM) raft.FSM { return &simCounts{f.(raft.BatchingFSM), s, m} },
-		writing: func() {
+		HoldLog:  []time.Duration{2 * time.Second, -1, -1}[s.plan.seed%3], // most seeds are about installs
+		Storage:  storage.Options{FlushEvery: s.plan.flushEvery},
+		onOpened: func(db *storage.DB) { s.opened(m, db) },
+		wrapFSM:  func(f raft.FSM) raft.FSM { return &simCounts{f.(raft.BatchingFSM), s, m} },
+		beforeAppend: func() {
 			if d := m.disk.Load(); d > 0 {
 				s.net.sleep(time.Duration(d))
 			}
@@ -241,7 +241,7 @@ func (s *sim) start(m *simMember) {
 func (s *sim) divergenceReports() (reports []string) {
 	for _, m := range s.members {
 		if n := m.running(); n != nil {
-			reports = append(reports, n.differences.all(n.servers())...)
+			reports = append(reports, n.diverged.texts(n.servers())...)
 		}
 	}
 	return reports

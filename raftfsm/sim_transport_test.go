@@ -224,5 +224,5 @@ func (t *simTransport) InstallSnapshot(_ raft.ServerID, to raft.ServerAddress, a
 }
 
 func (t *simTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
-	return nil, raft.ErrPipelineReplicationNotSupported // as silentTransport has it
+	return nil, raft.ErrPipelineReplicationNotSupported // as guardedTransport has it
 }

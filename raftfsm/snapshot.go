@@ -18,44 +18,45 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// liveID names the one snapshot that a member has: its flushed state.
+// liveID is the snapshot ID of the state file, a member's only snapshot.
 const liveID = "live"
 
-// snapshotStore is Raft's snapshot store without a copy of the database. The
-// state file is the snapshot: it holds its own index, term and configuration,
-// written in the transaction of the data, and it only moves forward.
+// snapshotStore implements raft.SnapshotStore without copying the database. The state file is the
+// snapshot: every flush writes the index, term and configuration in the same transaction as the
+// data, and the index never decreases.
 //
-//   - A snapshot taken here (Create, Persist) is a flush up to its index.
-//   - List and Open describe the state file as it is now, which is at or beyond
-//     the last snapshot taken, so that the log never starts after its end.
-//   - A snapshot received from a leader (Create, Write) goes to a file of its
-//     own, is synced, converted if it has an earlier layout, and verified. It
-//     replaces the state file in Restore.
+//   - Taking a snapshot (Create, Persist) is a flush up to its index.
+//   - List and Open describe the current state file. Its index is at or after the
+//     last snapshot taken, so there is never a gap between the file and the log.
+//   - A snapshot from the leader (Create, Write) is written to a temporary file,
+//     synced, converted if it has an earlier layout, and verified. Restore then
+//     replaces the state file with it.
 type snapshotStore struct {
-	dir   string
-	db    *storage.DB
-	raise func(index, term uint64, conf raft.Configuration) // see fsm.raise
+	dir          string
+	db           *storage.DB
+	advanceIndex func(index, term uint64, conf raft.Configuration) // see fsm.advanceIndex
 
 	migrate func(path string, sizeBytes int64) error // see Node.migrateSnapshot
 
-	begun atomic.Uint64 // streams since Open
-	last  atomic.Uint64 // index of the last one that went out
-	move  func()        // asks for an entry in the log, waits for nothing
+	sentCount     atomic.Uint64 // number of outgoing snapshots started
+	lastSentIndex atomic.Uint64 // index of the last outgoing snapshot
+	requestTick   func()        // requests a Tick entry without blocking
 
-	mu        sync.Mutex // guards the two below
-	installed map[string]*received
-	number    int
+	mu           sync.Mutex // guards the fields below
+	receivedByID map[string]*receivedSnapshot
+	sinkCount    int
 }
 
-// received is a verified snapshot file that waits for Restore.
-type received struct {
+// receivedSnapshot is a verified snapshot file that is ready for Restore.
+type receivedSnapshot struct {
 	path string
 	meta raft.SnapshotMeta
 }
 
 const installPrefix = "install-"
 
-// newSnapshotStore removes what an interrupted install left behind, its converted copy too.
+// newSnapshotStore returns the store for dir, after removing the temporary files of interrupted
+// installs.
 func newSnapshotStore(dir string, db *storage.DB) (*snapshotStore, error) {
 	names, err := filepath.Glob(filepath.Join(dir, installPrefix+"*"))
 	if err != nil {
@@ -66,33 +67,32 @@ func newSnapshotStore(dir string, db *storage.DB) (*snapshotStore, error) {
 			return nil, fmt.Errorf("raftfsm: snapshots: %w", err)
 		}
 	}
-	return &snapshotStore{dir: dir, db: db, installed: make(map[string]*received), move: func() {}}, nil
+	return &snapshotStore{dir: dir, db: db, receivedByID: make(map[string]*receivedSnapshot), requestTick: func() {}}, nil
 }
 
-// Create begins a snapshot at the index that Raft names. That index, not the
-// one of the last entry the state machine saw, is where Raft will cut the log:
-// no-ops and barriers between the two never reach the state machine.
+// Create starts a snapshot at the index given by Raft, which truncates the log there. That index
+// may exceed the applied index, because no-ops and barriers never reach the state machine.
 func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	conf raft.Configuration, confIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
 	s.mu.Lock()
-	s.number++
-	number := s.number
+	s.sinkCount++
+	number := s.sinkCount
 	s.mu.Unlock()
 	return &snapshotSink{store: s, number: number, meta: raft.SnapshotMeta{
 		Version: version, Index: index, Term: term, Configuration: conf, ConfigurationIndex: confIndex,
 	}}, nil
 }
 
-// unavailablePause delays the answer that there is no snapshot to send. Raft backs off after a
-// failed request, but not after this, and a leadership transfer then retries in a busy loop.
-// A longer pause delays the shutdown of a leader by as much.
+// unavailablePause delays the return of List and Open when no snapshot is available. Raft does not
+// back off in that case, so a leadership transfer would retry in a busy loop. A longer pause delays
+// the shutdown of a leader by as much.
 const unavailablePause = 10 * time.Millisecond
 
 // List returns the state file as the only snapshot, or nothing while it is empty or closed.
 func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	state, ok := s.db.FlushedState()
 	if !ok {
-		if applied, _ := s.db.Applied(); applied > 0 { // else Raft is starting
+		if applied, _ := s.db.Applied(); applied > 0 { // no pause for an empty state, when Raft is starting
 			time.Sleep(unavailablePause)
 		}
 		return nil, nil
@@ -117,30 +117,29 @@ func liveMeta(state storage.FlushedState, size int64) (*raft.SnapshotMeta, error
 	}, nil
 }
 
-// Open streams the state file from one read transaction, with the index that
-// this transaction holds, or a received snapshot for Restore.
+// Open returns a received snapshot for Restore or, for liveID, a reader of the state file from one
+// read transaction.
 //
-// What goes out is as new as it can be, and never what went out before if the log
-// can move: a receiver whose log ends at that very index, in an entry that was never
-// committed, goes on comparing its term after the install, and would be sent the
-// same snapshot for ever.
+// An outgoing snapshot is freshly flushed and, if the log can advance, has a higher index than the
+// previous one. A receiver whose log ends in an uncommitted entry at exactly the snapshot's index
+// keeps comparing that entry's term after the install, and would be sent the same snapshot for
+// ever.
 //
-// A received one behind the state is refused. It was overtaken on its way, by a
-// second attempt or by the log, and Raft does not look: it would go back to its
-// index, and end the process where the log from there on is cut already. Raft
-// opens it between the entries that it applies, so that none comes in between.
+// A received snapshot that is older than the state is rejected. Another snapshot or the log has
+// overtaken it, and Raft would roll back to its index and crash if the following entries are
+// already truncated. Raft calls Open between applies, so the check cannot race with one.
 func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if id != liveID {
 		s.mu.Lock()
-		r := s.installed[id]
+		r := s.receivedByID[id]
 		s.mu.Unlock()
 		if r == nil {
 			return nil, nil, fmt.Errorf("raftfsm: no snapshot %q", id)
 		}
-		reader := &receivedReader{received: r, store: s}
+		reader := &receivedReader{receivedSnapshot: r, store: s}
 		if applied, _ := s.db.Applied(); r.meta.Index < applied {
-			reader.forget()
-			return nil, nil, fmt.Errorf("raftfsm: received snapshot at %d: the state is at %d already", r.meta.Index, applied)
+			reader.discard()
+			return nil, nil, fmt.Errorf("raftfsm: received snapshot at %d is stale: the state is at %d already", r.meta.Index, applied)
 		}
 		return &r.meta, reader, nil
 	}
@@ -151,9 +150,9 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 	return meta, rc, err
 }
 
-// openLive flushes the state and opens its file as a stream.
+// openLive flushes the state and opens a reader of the state file.
 func (s *snapshotStore) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
-	s.passLast()
+	s.advancePastLastSnapshot()
 	if err := s.db.Flush(context.Background()); err != nil {
 		return nil, nil, fmt.Errorf("raftfsm: open snapshot: %w", err)
 	}
@@ -161,53 +160,56 @@ func (s *snapshotStore) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("raftfsm: open snapshot: %w", err)
 	}
-	s.last.Store(state.Index)
+	s.lastSentIndex.Store(state.Index)
 	meta, err := liveMeta(state, size)
 	if err != nil {
 		return nil, nil, errors.Join(err, rc.Close())
 	}
-	s.begun.Add(1)
+	s.sentCount.Add(1)
 	return meta, rc, nil
 }
 
-// moveWait is how long a snapshot waits for the log to pass the one before. An entry
-// is committed in milliseconds, or needs the receiver for a quorum.
-const moveWait = time.Second
+// advanceTimeout limits the wait for a new entry before a snapshot is sent. An entry commits within
+// milliseconds, unless its quorum needs the receiver of the snapshot.
+const advanceTimeout = time.Second
 
-// passLast makes the state pass the last snapshot that went out.
-func (s *snapshotStore) passLast() {
+// advancePastLastSnapshot requests a tick and waits up to advanceTimeout for it, to avoid sending
+// two snapshots with the same index.
+func (s *snapshotStore) advancePastLastSnapshot() {
 	applied, _ := s.db.Applied()
-	if applied == 0 || applied != s.last.Load() {
+	if applied == 0 || applied != s.lastSentIndex.Load() {
 		return
 	}
-	s.move()
-	ctx, cancel := context.WithTimeout(context.Background(), moveWait)
+	s.requestTick()
+	ctx, cancel := context.WithTimeout(context.Background(), advanceTimeout)
 	defer cancel()
-	_ = s.db.WaitApplied(ctx, applied+1) // else the same goes out again, and the entry is behind it
+	// on timeout the same index is sent again, but the tick now follows it in the log
+	_ = s.db.WaitApplied(ctx, applied+1)
 }
 
-// receivedReader is what Restore gets, inside a wrapper of Raft's. Restore
-// takes the file by its path, so nothing is read through it.
+// receivedReader passes a received snapshot through Raft to Restore. Restore uses the file's path
+// and never calls Read.
 type receivedReader struct {
-	*received
+	*receivedSnapshot
 	store *snapshotStore
 }
 
 func (r *receivedReader) Read([]byte) (int, error) {
-	return 0, errors.New("raftfsm: a received snapshot is restored by its file")
+	return 0, errors.New("raftfsm: a received snapshot cannot be read; Restore uses its path")
 }
 
 func (r *receivedReader) Close() error { return nil }
 
-// forget drops a received snapshot and its file, if it was not swapped in.
-func (r *receivedReader) forget() {
+// discard unregisters a received snapshot and removes its file, unless that was installed.
+func (r *receivedReader) discard() {
 	r.store.mu.Lock()
-	delete(r.store.installed, r.meta.ID)
+	delete(r.store.receivedByID, r.meta.ID)
 	r.store.mu.Unlock()
-	_ = os.Remove(r.path) // gone after a swap; a leftover is removed at the next start
+	_ = os.Remove(r.path) // an install has already renamed the file; startup removes leftovers
 }
 
-// snapshotSink is one snapshot being made: Persist flushes, or Write receives.
+// snapshotSink is a snapshot in progress: either a local flush (Persist) or a download from the
+// leader (Write).
 type snapshotSink struct {
 	store  *snapshotStore
 	number int
@@ -218,7 +220,7 @@ type snapshotSink struct {
 	closed  bool
 }
 
-// ID names the snapshot for Open, after Close.
+// ID returns the name under which Open finds the snapshot after Close.
 func (k *snapshotSink) ID() string {
 	if k.file == nil {
 		return liveID
@@ -226,14 +228,14 @@ func (k *snapshotSink) ID() string {
 	return strings.TrimSuffix(filepath.Base(k.file.Name()), ".tmp")
 }
 
-// flush makes the state file reach the index of the snapshot.
+// flush writes the state file up to at least the index of the snapshot.
 func (k *snapshotSink) flush(ctx context.Context) error {
-	k.store.raise(k.meta.Index, k.meta.Term, k.meta.Configuration)
+	k.store.advanceIndex(k.meta.Index, k.meta.Term, k.meta.Configuration)
 	if err := k.store.db.Flush(ctx); err != nil {
 		return fmt.Errorf("raftfsm: snapshot at %d: %w", k.meta.Index, err)
 	}
 	if state, ok := k.store.db.FlushedState(); !ok || state.Index < k.meta.Index {
-		return fmt.Errorf("raftfsm: snapshot at %d: the flush ended at %d", k.meta.Index, state.Index)
+		return fmt.Errorf("raftfsm: snapshot at index %d: the flush reached only index %d", k.meta.Index, state.Index)
 	}
 	k.flushed = true
 	return nil
@@ -252,7 +254,7 @@ func (k *snapshotSink) Write(p []byte) (int, error) {
 	return k.file.Write(p)
 }
 
-// Close ends the snapshot. A received one is on disk and verified then.
+// Close completes the snapshot. It syncs and verifies a received file.
 func (k *snapshotSink) Close() error {
 	if k.closed {
 		return nil
@@ -267,29 +269,29 @@ func (k *snapshotSink) Close() error {
 	if err := errors.Join(k.file.Sync(), k.file.Close()); err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: receive snapshot: %w", err), os.Remove(k.file.Name()))
 	}
-	if err := k.check(k.file.Name()); err != nil {
+	if err := k.migrateAndVerify(k.file.Name()); err != nil {
 		return errors.Join(fmt.Errorf("raftfsm: received snapshot at %d: %w", k.meta.Index, err), os.Remove(k.file.Name()))
 	}
 	k.meta.ID = k.ID()
 	k.store.mu.Lock()
-	k.store.installed[k.meta.ID] = &received{path: k.file.Name(), meta: k.meta}
+	k.store.receivedByID[k.meta.ID] = &receivedSnapshot{path: k.file.Name(), meta: k.meta}
 	k.store.mu.Unlock()
 	return nil
 }
 
-// check converts a received file to the current layout, and verifies the result.
-func (k *snapshotSink) check(path string) error {
+// migrateAndVerify converts a received file to the current layout, and verifies the result.
+func (k *snapshotSink) migrateAndVerify(path string) error {
 	if err := k.store.migrate(path, fileops.Size(path)); err != nil {
 		return err
 	}
 	state, err := storage.VerifyFile(path)
 	if err == nil && (state.Index != k.meta.Index || state.Term != k.meta.Term) {
-		err = fmt.Errorf("it holds index %d of term %d", state.Index, state.Term)
+		err = fmt.Errorf("file holds a different index or term: index %d of term %d", state.Index, state.Term)
 	}
 	return err
 }
 
-// Cancel ends a snapshot that failed.
+// Cancel abandons the snapshot and removes any partial file.
 func (k *snapshotSink) Cancel() error {
 	if k.closed || k.file == nil {
 		k.closed = true

@@ -158,7 +158,7 @@ func TestSnapshot_InstallOnAnEmptyMemberUnderLoad(t *testing.T) {
 		held.Store(true)
 		empty.start(func(o *Options) {
 			o.BootstrapExpect = 0
-			o.machine = func(f raft.FSM) raft.FSM { return heldMachine{f.(raft.BatchingFSM), &held} }
+			o.wrapFSM = func(f raft.FSM) raft.FSM { return heldMachine{f.(raft.BatchingFSM), &held} }
 		})
 		voter := func() (known, votes bool) {
 			for _, m := range c.leader().running().Members() {
@@ -252,7 +252,7 @@ func TestSnapshot_DamagedInstallIsRefused(t *testing.T) {
 		m := c.members[0]
 		c.ingest(testBatch(t, 1, 1, "n", 4))
 		snapshot(t, m)
-		store := m.running().snaps
+		store := m.running().snapshots
 		list, err := store.List()
 		if err != nil || len(list) != 1 {
 			t.Fatalf("List = %v, %v", list, err)
@@ -339,7 +339,7 @@ var _ raft.SnapshotStore = (*snapshotStore)(nil)
 func TestSnapshot_UnavailableDuringATransfer(t *testing.T) {
 	inBubble(t, 3, oneTrailing, func(t *testing.T, c *testCluster) {
 		old, next, behind := c.leader(), c.followers()[0], c.followers()[1]
-		closed := behind.running().snaps
+		closed := behind.running().snapshots
 		behind.kill()
 		for seq := uint64(1); seq <= 5; seq++ {
 			c.ingest(testBatch(t, 1, seq, "n", 1))
@@ -348,7 +348,7 @@ func TestSnapshot_UnavailableDuringATransfer(t *testing.T) {
 		for _, m := range []*testMember{old, next} {
 			snapshot(t, m)
 			synctest.Wait()
-			m.running().snaps.db = closed.db
+			m.running().snapshots.db = closed.db
 		}
 		behind.start()
 		time.Sleep(time.Second)

@@ -23,7 +23,7 @@ func TestSnapshot_StaleInstallIsRefused(t *testing.T) {
 		c.ingestMany(1, 1, 5, "n", 1)
 		leader := c.leader()
 		snapshot(t, leader)
-		meta, rc, err := leader.running().snaps.Open(liveID)
+		meta, rc, err := leader.running().snapshots.Open(liveID)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -41,7 +41,7 @@ func TestSnapshot_StaleInstallIsRefused(t *testing.T) {
 		n := leader.running()
 		var resp raft.InstallSnapshotResponse
 		err = late.InstallSnapshot("", raft.ServerAddress(follower.addr), &raft.InstallSnapshotRequest{
-			RPCHeader:       raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.server), Addr: []byte(leader.addr)},
+			RPCHeader:       raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.localID), Addr: []byte(leader.addr)},
 			SnapshotVersion: meta.Version, Term: n.raft.CurrentTerm(), Leader: []byte(leader.addr),
 			LastLogIndex: meta.Index, LastLogTerm: meta.Term, Size: int64(len(data)),
 			Configuration: raft.EncodeConfiguration(meta.Configuration), ConfigurationIndex: meta.ConfigurationIndex,
@@ -62,7 +62,7 @@ func TestSnapshot_InstallAtTheIndexOfAnUncommittedEntry(t *testing.T) {
 		var installs atomic.Int64
 		c := startInmemCluster(t, 3, func(o *Options) {
 			o.TrailingLogs = 1
-			o.machine = func(f raft.FSM) raft.FSM { return &restoreCounter{f.(raft.BatchingFSM), &installs} }
+			o.wrapFSM = func(f raft.FSM) raft.FSM { return &restoreCounter{f.(raft.BatchingFSM), &installs} }
 		})
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		old := c.leader()
@@ -128,7 +128,7 @@ func TestSnapshot_TakenWhileAnInstallWaitsForAFlush(t *testing.T) {
 			}
 		})
 		synctest.Wait()
-		raise.Go(func() { n.fsm.raise(1, 1, raft.Configuration{}) })
+		raise.Go(func() { n.fsm.advanceIndex(1, 1, raft.Configuration{}) })
 		flush.Wait()
 		install.Wait()
 		raise.Wait()
@@ -138,11 +138,11 @@ func TestSnapshot_TakenWhileAnInstallWaitsForAFlush(t *testing.T) {
 // receive returns the state of a member as a snapshot that waits for Restore.
 func receive(t *testing.T, n *Node) io.ReadCloser {
 	t.Helper()
-	meta, rc, err := n.snaps.Open(liveID)
+	meta, rc, err := n.snapshots.Open(liveID)
 	if err != nil {
 		t.Fatal(err)
 	}
-	sink, err := n.snaps.Create(meta.Version, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, nil)
+	sink, err := n.snapshots.Create(meta.Version, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -150,7 +150,7 @@ func receive(t *testing.T, n *Node) io.ReadCloser {
 	if err := errors.Join(err, rc.Close(), sink.Close()); err != nil {
 		t.Fatal(err)
 	}
-	_, received, err := n.snaps.Open(sink.ID())
+	_, received, err := n.snapshots.Open(sink.ID())
 	if err != nil {
 		t.Fatal(err)
 	}

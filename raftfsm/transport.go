@@ -28,24 +28,24 @@ func (n *Node) newTransport() (raft.Transport, error) {
 		}
 		return trans, nil
 	}
-	n.stream = transport.NewLayer(n.o.Address, transportMember{n}, n.o.Dial)
-	return transport.NewRaftTransport(n.stream, n.log), nil
+	n.streamLayer = transport.NewLayer(n.o.Address, transportMember{n}, n.o.Dial)
+	return transport.NewRaftTransport(n.streamLayer, n.log), nil
 }
 
-// UpgradeHandler serves GET /raft, where other members open Raft streams. It
-// needs HTTP/1.1 and no authentication but its own. Under Options.Transport it
-// answers 404.
+// UpgradeHandler serves GET /raft, where other members open Raft connections. It requires HTTP/1.1
+// and checks the peer's cluster and member IDs itself. It responds with 404 if Options.Transport is
+// set.
 func (n *Node) UpgradeHandler() http.Handler {
-	if n.stream == nil {
+	if n.streamLayer == nil {
 		return http.NotFoundHandler()
 	}
-	return n.stream
+	return n.streamLayer
 }
 
 // transportMember implements transport.Member without adding to the API of Node.
 type transportMember struct{ *Node }
 
-func (m transportMember) LocalID() raft.ServerID { return m.server }
+func (m transportMember) LocalID() raft.ServerID { return m.localID }
 
 func (m transportMember) PeerAddress(id raft.ServerID, configured raft.ServerAddress) raft.ServerAddress {
 	return m.addresses.resolve(id, configured)
@@ -57,15 +57,15 @@ func (transportMember) ValidID(server raft.ServerID) bool {
 }
 
 func (m transportMember) Handshake(upTo uint64) transport.Handshake {
-	return transport.Handshake{Epoch: m.Identity().History, Committed: transport.Fingerprint(m.markAt(upTo)), Tail: m.tail()}
+	return transport.Handshake{Epoch: m.Identity().History, Committed: transport.Fingerprint(m.fingerprintAt(upTo)), Tail: m.tailFingerprints()}
 }
 
 func (m transportMember) CheckHandshake(peer raft.ServerID, h transport.Handshake) error {
 	if ours := m.Identity().History; h.Epoch != ours {
 		return &HistoryError{Ours: ours, Theirs: h.Epoch}
 	}
-	if m.differs(peer, EntryMark(h.Committed)) || m.tailDiffers(peer, h.Tail) {
-		return fmt.Errorf("%w: see the alarms of both", ErrForgotten)
+	if m.checkDiverged(peer, EntryMark(h.Committed)) || m.checkTailDiverged(peer, h.Tail) {
+		return fmt.Errorf("%w: see the alarms of both members", ErrForgotten)
 	}
 	return nil
 }

@@ -29,7 +29,7 @@ type termStore struct {
 // SetUint64 implements raft.StableStore. Raft calls it before it adopts a term.
 func (s *termStore) SetUint64(key []byte, value uint64) error {
 	// The fast path stores the unchanged term when it ends a pre-vote, with mu held.
-	if bytes.Equal(key, currentTerm) && value > s.highest.Load() {
+	if bytes.Equal(key, currentTermKey) && value > s.highest.Load() {
 		s.mu.Lock()
 		s.highest.Store(value)
 		s.mu.Unlock()
@@ -50,14 +50,14 @@ func (s *termStore) whileTerm(term uint64, f func()) bool {
 }
 
 // SetHeartbeatHandler implements raft.Transport.
-func (t *quietTransport) SetHeartbeatHandler(fastPath func(raft.RPC)) {
+func (t *pacedTransport) SetHeartbeatHandler(fastPath func(raft.RPC)) {
 	t.Transport.SetHeartbeatHandler(func(rpc raft.RPC) { t.node.routeHeartbeat(rpc, fastPath) })
 }
 
 // routeHeartbeat passes a heartbeat to fastPath if that is safe, or else to Raft's main loop.
 func (n *Node) routeHeartbeat(rpc raft.RPC, fastPath func(raft.RPC)) {
 	req, ok := rpc.Command.(*raft.AppendEntriesRequest)
-	if ok && n.up.Load() && n.raft.CurrentTerm() == req.Term && n.raft.State() == raft.Follower &&
+	if ok && n.raftStarted.Load() && n.raft.CurrentTerm() == req.Term && n.raft.State() == raft.Follower &&
 		n.terms.whileTerm(req.Term, func() { fastPath(rpc) }) {
 		return
 	}

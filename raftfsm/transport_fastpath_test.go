@@ -12,11 +12,11 @@ import (
 func sendHeartbeat(t *testing.T, from, to *Node, term uint64) {
 	t.Helper()
 	req := &raft.AppendEntriesRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(from.server), Addr: []byte(from.Address())},
+		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(from.localID), Addr: []byte(from.Address())},
 		Term:      term,
 	}
 	var resp raft.AppendEntriesResponse
-	if err := from.trans.AppendEntries(to.server, raft.ServerAddress(to.Address()), req, &resp); err != nil || !resp.Success {
+	if err := from.trans.AppendEntries(to.localID, raft.ServerAddress(to.Address()), req, &resp); err != nil || !resp.Success {
 		t.Fatalf("heartbeat of term %d = %v, success %v; want it accepted", term, err, resp.Success)
 	}
 }
@@ -46,14 +46,14 @@ func TestHeartbeat_AnsweredWhileTheDiskIsStalled(t *testing.T) {
 		var disk stuckDisk
 		c := startCluster(t, 3, func(o *Options) {
 			id := o.ID
-			o.writing = func() { disk.writing(id) }
+			o.beforeAppend = func() { disk.writing(id) }
 		})
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		leader, follower := c.leader().running(), c.followers()[0]
 		defer disk.stick(follower.id)()
 		c.ingest(testBatch(t, 1, 2, "n", 1))
 		time.Sleep(100 * time.Millisecond)
-		if follower.running().logs.appending.Load() == 0 {
+		if follower.running().logs.appendStart.Load() == 0 {
 			t.Fatal("the follower is not blocked in an append")
 		}
 		sendHeartbeat(t, leader, follower.running(), leader.raft.CurrentTerm())
@@ -62,13 +62,13 @@ func TestHeartbeat_AnsweredWhileTheDiskIsStalled(t *testing.T) {
 
 func TestTermStore_FastPathOnlyInTheHighestTerm(t *testing.T) {
 	s := termStore{StableStore: raft.NewInmemStore()}
-	if err := errors.Join(s.SetUint64(currentTerm, 5), s.SetUint64([]byte("LastVoteTerm"), 6)); err != nil {
+	if err := errors.Join(s.SetUint64(currentTermKey, 5), s.SetUint64([]byte("LastVoteTerm"), 6)); err != nil {
 		t.Fatal(err)
 	}
 	for term, want := range map[uint64]bool{4: false, 5: true, 6: false} {
 		called := false
 		// Raft's handler may store the unchanged term, which must not deadlock.
-		got := s.whileTerm(term, func() { called = s.SetUint64(currentTerm, term) == nil })
+		got := s.whileTerm(term, func() { called = s.SetUint64(currentTermKey, term) == nil })
 		if got != want || called != want {
 			t.Errorf("whileTerm(%d) = %v, called %v; want %v", term, got, called, want)
 		}
@@ -78,14 +78,14 @@ func TestTermStore_FastPathOnlyInTheHighestTerm(t *testing.T) {
 // Raft's handler may write the term that it has read, so no later one may be stored meanwhile.
 func TestTermStore_TermWaitsForTheFastPath(t *testing.T) {
 	s := termStore{StableStore: raft.NewInmemStore()}
-	if err := s.SetUint64(currentTerm, 5); err != nil {
+	if err := s.SetUint64(currentTermKey, 5); err != nil {
 		t.Fatal(err)
 	}
 	raised := make(chan error, 1)
 	ran := s.whileTerm(5, func() {
-		go func() { raised <- s.SetUint64(currentTerm, 6) }()
+		go func() { raised <- s.SetUint64(currentTermKey, 6) }()
 		time.Sleep(20 * time.Millisecond) // real time: waiting for a mutex stops a fake clock
-		if err := s.SetUint64(currentTerm, 5); err != nil {
+		if err := s.SetUint64(currentTermKey, 5); err != nil {
 			t.Error(err)
 		}
 	})
@@ -95,7 +95,7 @@ func TestTermStore_TermWaitsForTheFastPath(t *testing.T) {
 	if err := <-raised; err != nil {
 		t.Fatal(err)
 	}
-	if got, err := s.GetUint64(currentTerm); got != 6 || err != nil {
+	if got, err := s.GetUint64(currentTermKey); got != 6 || err != nil {
 		t.Errorf("stored term = %d, %v; want 6", got, err)
 	}
 }

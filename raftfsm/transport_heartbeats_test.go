@@ -55,11 +55,11 @@ func TestQuiet_FewRequestsAndNoLateEntries(t *testing.T) {
 func TestQuiet_ClockPutBack(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		n, to := c.leader().running(), c.followers()[0].running()
-		quiet := &quietTransport{silentTransport: n.trans, every: 75 * time.Millisecond, peers: map[raft.ServerID]*told{to.server: {heartbeat: time.Now().Add(time.Hour)}}}
-		req := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.server), Addr: []byte(n.trans.LocalAddr())}, Term: n.raft.CurrentTerm()}
+		quiet := &pacedTransport{guardedTransport: n.trans, interval: 75 * time.Millisecond, peers: map[raft.ServerID]*followerState{to.localID: {lastHeartbeat: time.Now().Add(time.Hour)}}}
+		req := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.localID), Addr: []byte(n.trans.LocalAddr())}, Term: n.raft.CurrentTerm()}
 		began := time.Now()
-		if err := quiet.AppendEntries(to.server, to.trans.LocalAddr(), req, new(raft.AppendEntriesResponse)); err != nil || time.Since(began) > quiet.every {
-			t.Errorf("a heartbeat after %v, %v; want one within %v", time.Since(began), err, quiet.every)
+		if err := quiet.AppendEntries(to.localID, to.trans.LocalAddr(), req, new(raft.AppendEntriesResponse)); err != nil || time.Since(began) > quiet.interval {
+			t.Errorf("a heartbeat after %v, %v; want one within %v", time.Since(began), err, quiet.interval)
 		}
 	})
 }
@@ -100,9 +100,9 @@ func TestQuiet_WritesAfterTransfersToMemberThatIsDown(t *testing.T) {
 
 func TestQuiet_HeartbeatsDoNotWaitForTheStore(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
-		quiet := &quietTransport{silentTransport: c.leader().running().trans, peers: map[raft.ServerID]*told{"f": {last: 1}}}
+		quiet := &pacedTransport{guardedTransport: c.leader().running().trans, peers: map[raft.ServerID]*followerState{"f": {matchIndex: 1}}}
 		began := time.Now()
-		quiet.tell("f", "", new(raft.AppendEntriesRequest), func() (index, term uint64) {
+		quiet.sendCommit("f", "", new(raft.AppendEntriesRequest), func() (index, term uint64) {
 			time.Sleep(time.Second) // a large entry is being applied
 			return 0, 0
 		})
@@ -138,13 +138,13 @@ func TestQuiet_SendsCommittedEntriesInParts(t *testing.T) {
 			want     int
 		}{{commit: 7, requests: 9, want: 7}, {commit: 7, requests: 2, want: 4}, {commit: 3, requests: 9, want: 4}, {commit: 0, requests: 9, want: 2}} {
 			follower := &accepting{requests: tc.requests}
-			quiet := &quietTransport{silentTransport: silentTransport{Transport: follower, node: n}, peers: make(map[raft.ServerID]*told)}
+			quiet := &pacedTransport{guardedTransport: guardedTransport{Transport: follower, node: n}, peers: make(map[raft.ServerID]*followerState)}
 			req := &raft.AppendEntriesRequest{Term: n.raft.CurrentTerm(), LeaderCommitIndex: tc.commit}
 			for i := range uint64(7) {
 				req.Entries = append(req.Entries, &raft.Log{Index: i + 1, Data: data})
 			}
 			var resp raft.AppendEntriesResponse
-			err := quiet.AppendEntries(n.server, "", req, &resp)
+			err := quiet.AppendEntries(n.localID, "", req, &resp)
 			if err != nil || !resp.Success || len(req.Entries) != tc.want || follower.last != uint64(tc.want) {
 				t.Errorf("%+v: %d entries reported, %d stored, success %t, %v", tc, len(req.Entries), follower.last, resp.Success, err)
 			}

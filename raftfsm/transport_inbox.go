@@ -29,15 +29,15 @@ import (
 
 // inbox passes requests to Raft: those from the transport, and commit notices.
 type inbox struct {
-	node   *Node
-	out    chan raft.RPC
-	beats  chan raft.RPC // heartbeats that may not take the fast path
-	wake   chan struct{} // one token when the notice may be deliverable
-	cancel context.CancelFunc
-	calls  tracker
+	node       *Node
+	out        chan raft.RPC
+	heartbeats chan raft.RPC // heartbeats that may not take the fast path
+	wake       chan struct{} // signalled when the pending notice may be deliverable
+	cancel     context.CancelFunc
+	calls      tracker
 
 	mu     sync.Mutex // guards notice
-	notice ReadIndex  // the latest that is not delivered yet; zero for none
+	notice ReadIndex  // latest undelivered commit notice; zero if there is none
 }
 
 // maxQueuedHeartbeats bounds the heartbeats that wait for Raft's main loop. A leader has at
@@ -47,7 +47,7 @@ const maxQueuedHeartbeats = 16
 var errHeartbeatQueueFull = errors.New("raftfsm: heartbeat dropped: the Raft main loop is blocked")
 
 func newInbox(n *Node) *inbox {
-	return &inbox{node: n, out: make(chan raft.RPC), beats: make(chan raft.RPC, maxQueuedHeartbeats), wake: make(chan struct{}, 1), cancel: func() {}}
+	return &inbox{node: n, out: make(chan raft.RPC), heartbeats: make(chan raft.RPC, maxQueuedHeartbeats), wake: make(chan struct{}, 1), cancel: func() {}}
 }
 
 // start forwards requests until close. Raft needs them after Node.ctx has ended, too.
@@ -59,7 +59,7 @@ func (b *inbox) start(requests <-chan raft.RPC) {
 			select {
 			case rpc := <-requests:
 				b.admit(ctx, rpc)
-			case rpc := <-b.beats:
+			case rpc := <-b.heartbeats:
 				b.deliver(ctx, rpc)
 			case <-b.wake:
 				if req := b.takeNotice(); req != nil {
@@ -80,7 +80,7 @@ func (b *inbox) close() {
 // queueHeartbeat passes a heartbeat to Raft's main loop, or fails it. It does not block.
 func (b *inbox) queueHeartbeat(rpc raft.RPC) {
 	select {
-	case b.beats <- rpc:
+	case b.heartbeats <- rpc:
 	default:
 		rpc.Respond(new(raft.AppendEntriesResponse), errHeartbeatQueueFull)
 	}
@@ -127,8 +127,8 @@ func (b *inbox) deliver(ctx context.Context, rpc raft.RPC) {
 	}
 }
 
-// noteCommitted commits the entry that a leader has named, as soon as the log has it.
-// It does not block.
+// noteCommitted queues a commit notice for the entry in a ReadIndex response. The entry is
+// committed as soon as the local log has it. It does not block.
 func (b *inbox) noteCommitted(r ReadIndex) {
 	b.mu.Lock()
 	if r.Committed.Index > 0 && r.Committed.Index >= b.notice.Committed.Index {
@@ -138,7 +138,7 @@ func (b *inbox) noteCommitted(r ReadIndex) {
 	b.retryNotice()
 }
 
-// retryNotice is called after each append to the log.
+// retryNotice wakes the inbox if a commit notice is pending. It is called after each log append.
 func (b *inbox) retryNotice() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -162,10 +162,10 @@ func (b *inbox) takeNotice() *raft.AppendEntriesRequest {
 	addr, leader := n.raft.LeaderWithID()
 	id, _ := splitServerID(leader)
 	wanted := mark.Index > n.raft.CommitIndex() && r.Term == n.raft.CurrentTerm() &&
-		id == r.LeaderID && leader != n.server && !n.differences.has(leader)
+		id == r.LeaderID && leader != n.localID && !n.diverged.has(leader)
 	// The checksum is compared too: members that lost data can use a term twice.
 	var entry raft.Log
-	if wanted && (n.logs.Store.GetLog(mark.Index, &entry) != nil || markOf(&entry) != mark) {
+	if wanted && (n.logs.Store.GetLog(mark.Index, &entry) != nil || fingerprintOf(&entry) != mark) {
 		return nil
 	}
 	b.mu.Lock()

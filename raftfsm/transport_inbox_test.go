@@ -34,7 +34,7 @@ func isolateFollowerWithTwoEntries(t *testing.T, c *testCluster) (leader, follow
 func appendFrom(t *testing.T, leader, follower *Node, commit uint64, entries ...*raft.Log) {
 	term := entries[0].Term
 	follower.inbox.admit(t.Context(), raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.AppendEntriesRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.server), Addr: []byte(leader.Address())},
+		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.localID), Addr: []byte(leader.Address())},
 		Term:      term, PrevLogEntry: entries[0].Index - 1, PrevLogTerm: term, Entries: entries, LeaderCommitIndex: commit,
 	}})
 	synctest.Wait()
@@ -73,7 +73,7 @@ func TestInbox_NoticeCommitsOnlyTheNamedEntry(t *testing.T) {
 			{"matching entry", func(*ReadIndex) {}, last + 1},
 			{"entry beyond the log", func(r *ReadIndex) { r.Committed.Index += 2 }, last + 1},
 		} {
-			r := ReadIndex{Index: first.Index, Term: term, LeaderID: leader.ID(), Committed: markOf(&first)}
+			r := ReadIndex{Index: first.Index, Term: term, LeaderID: leader.ID(), Committed: fingerprintOf(&first)}
 			tc.change(&r)
 			n.inbox.noteCommitted(r)
 			synctest.Wait()

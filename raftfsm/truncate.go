@@ -11,18 +11,19 @@ import (
 )
 
 const (
-	// heldShare is the part of the free disk that may be taken by the pages of the state that
-	// are kept for a snapshot or backup on its way, and as much again by the log that is kept
-	// for other members. More helps members behind slower links, less leaves more to values.
-	heldShare = 8
+	// retainedDiskDivisor limits two kinds of retained data to an eighth of the free disk space
+	// each: state pages pinned by an outgoing snapshot or backup, and log entries held for other
+	// members. A smaller divisor helps members on slow links; a larger one leaves more space for
+	// data.
+	retainedDiskDivisor = 8
 
 	// shrinkRetry is the pause after a failed attempt to shrink the log file.
 	shrinkRetry = 10 * time.Minute
 )
 
-// truncate takes a snapshot, which is a flush, whenever the log has too many entries or
-// bytes, and deletes the entries that no member needs.
-func (n *Node) truncate() {
+// truncateLoop takes a snapshot, which is a flush, whenever the log has too many entries or bytes,
+// and deletes the entries that no member needs.
+func (n *Node) truncateLoop() {
 	ticker := time.NewTicker(n.o.SnapshotInterval)
 	defer ticker.Stop()
 	var last, shrinkFailed time.Time
@@ -31,7 +32,7 @@ func (n *Node) truncate() {
 		case <-n.ctx.Done():
 			return
 		case <-ticker.C:
-			n.db.BoundStreams(n.mostHeld())
+			n.db.BoundStreams(n.maxPinnedBytes())
 			if time.Since(shrinkFailed) < shrinkRetry {
 				break
 			}
@@ -39,33 +40,34 @@ func (n *Node) truncate() {
 				shrinkFailed = time.Now()
 				n.log.Warn("log file was not shrunk", "error", err)
 			}
-		case <-n.logs.grown:
-			// Between two looks only a burst matters, and that once a second.
+		case <-n.logs.appended:
+			// Between ticks, check at most once a second, to catch bursts of writes.
 			if time.Since(last) < time.Second {
 				continue
 			}
 		}
-		if !n.tooLong() && !n.holder.watching() {
+		if !n.isLogTooLong() && !n.holder.hasLaggingPeer() {
 			continue
 		}
 		last = time.Now()
 		keep := n.reviewHolds()
-		if !n.tooLong() || !n.worthCutting(keep) {
+		if !n.isLogTooLong() || !n.isWorthTruncating(keep) {
 			continue
 		}
 		if err := n.snapshotKeeping(n.ctx, keep); err != nil && n.ctx.Err() == nil {
-			n.log.Warn("log was not cut", "error", err)
+			n.log.Warn("log truncation failed", "error", err)
 		}
 	}
 }
 
-func (n *Node) tooLong() bool {
+func (n *Node) isLogTooLong() bool {
 	entries, bytes := n.logs.size()
 	return entries >= n.o.SnapshotEntries+n.o.TrailingLogs || bytes >= n.o.SnapshotBytes
 }
 
-// worthCutting reports whether the entries before keep, 0 for no limit, are worth a flush.
-func (n *Node) worthCutting(keep uint64) bool {
+// isWorthTruncating reports whether enough entries precede keep to justify a flush. A keep of 0
+// means that no entries are held.
+func (n *Node) isWorthTruncating(keep uint64) bool {
 	if keep == 0 {
 		return true
 	}
@@ -74,45 +76,47 @@ func (n *Node) worthCutting(keep uint64) bool {
 	return entries > keptEntries+n.o.SnapshotEntries/2 || bytes > keptBytes+n.o.SnapshotBytes/2
 }
 
-func (n *Node) mostHeld() int64 {
+func (n *Node) maxPinnedBytes() int64 {
 	free := n.o.freeDisk(n.dir)
 	if free < 0 {
-		return math.MaxInt64 // not known
+		return math.MaxInt64 // free space is unknown
 	}
-	return free / heldShare
+	return free / retainedDiskDivisor
 }
 
-// trailing is how many entries stay behind a cut: TrailingLogs, or as many as half of
-// SnapshotBytes holds.
-func (n *Node) trailing() uint64 { return n.logs.trailing(n.o.TrailingLogs, n.o.SnapshotBytes/2) }
+// trailingEntries returns the number of entries to keep after a truncation: TrailingLogs, limited
+// to half of SnapshotBytes.
+func (n *Node) trailingEntries() uint64 {
+	return n.logs.trailingEntries(n.o.TrailingLogs, n.o.SnapshotBytes/2)
+}
 
-// Snapshot flushes the state and cuts the log behind it, now. It keeps no entries for
-// members that lack them.
+// Snapshot flushes the state and truncates the log immediately. It holds no entries for lagging
+// members.
 func (n *Node) Snapshot(ctx context.Context) error { return n.snapshotKeeping(ctx, 0) }
 
 // snapshotKeeping is Snapshot, but keeps the entries from keep on, unless that is 0.
 func (n *Node) snapshotKeeping(ctx context.Context, keep uint64) error {
 	rc := n.raft.ReloadableConfig()
-	rc.TrailingLogs = n.trailing()
+	rc.TrailingLogs = n.trailingEntries()
 	if err := n.raft.ReloadConfig(rc); err != nil {
 		return fmt.Errorf("raftfsm: snapshot: %w", err)
 	}
 	// TrailingLogs cannot express keep: it counts from the end, which moves during the flush.
 	n.logs.keepFrom.Store(keep)
 	defer n.logs.keepFrom.Store(0)
-	err := n.await(ctx, func() raft.Future { return n.raft.Snapshot() })
+	err := n.awaitFuture(ctx, func() raft.Future { return n.raft.Snapshot() })
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("raftfsm: snapshot: %w", err)
 	}
-	n.tally.snapshots.Add(1)
+	n.counters.snapshots.Add(1)
 	return nil
 }
 
-// shrinkLog gives the space of a log that was held back to the file system. Ordinary
-// truncation frees less than twice SnapshotBytes, which the next appends use again.
+// shrinkLog returns the space of a formerly held log to the file system. It ignores ordinary
+// truncations, which free less than twice SnapshotBytes that later appends reuse.
 func (n *Node) shrinkLog() error {
 	_, bytes := n.logs.size()
 	unused := n.logs.FreeBytes()

@@ -10,29 +10,29 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A member that lacks entries which the leader has truncated needs a copy of the whole
-// state. To spare it that after a reboot, the others hold their logs for it.
+// A member that lacks entries which the leader has truncated needs a copy of the whole state. To
+// avoid that after a reboot, the other members hold (retain) their logs for it.
 //
-// Any member may lead when the absent one returns, so each decides by itself: before it
-// truncates, it asks all others for their applied index, and keeps the entries from the
-// lowest one on. For a member that does not answer it uses the last answer, or the start of
-// the log if it has none. Nothing is persisted or agreed on, since a wrong decision costs
-// only disk space or a snapshot.
+// Any member may be the leader when the absent member returns, so each decides independently.
+// Before truncating, it polls the applied index of all peers and keeps the entries from the lowest
+// index on. For an unreachable peer it uses the last known index, or else the start of the log.
+// Nothing is persisted or agreed on, since a wrong decision costs only disk space or a snapshot.
 //
-// A hold ends when the member has caught up or is removed, when its entries exceed
-// holdLimit, or when it has been absent for Options.HoldLog.
+// A hold ends when the member has caught up or is removed, when its entries exceed holdLimit, or
+// when it has been absent for Options.HoldLog.
 
 const (
 	// holdFloor times SnapshotBytes may be held however small the state is. A larger value
 	// covers longer absences from a young cluster, where a snapshot would be faster.
 	holdFloor = 4
 
-	// replayCost bounds how many bytes of a snapshot are installed in the time in which one
-	// byte of the log is applied. A smaller value covers longer absences, at the risk that
-	// catching up takes longer than a snapshot.
+	// replayCost is the assumed cost of applying one byte of the log, relative to installing one
+	// byte of a snapshot. A smaller value covers longer absences, at the risk that catching up
+	// takes longer than a snapshot.
 	replayCost = 4
 
-	// maxHeldBytes bounds the startup of a member, which reads its whole log.
+	// maxHeldBytes limits the log held for an absent member. It bounds the startup time, because a
+	// member reads its whole log.
 	maxHeldBytes = 4 << 30
 )
 
@@ -40,10 +40,10 @@ const (
 type LogHold struct {
 	Member     string // ID of the member that lacks them
 	Bytes      int64
-	LimitBytes int64 // beyond this they are deleted, and the member needs a snapshot
+	LimitBytes int64 // above this size the entries are deleted, and the member needs a snapshot
 }
 
-// logHolder remembers how far the other members are.
+// logHolder tracks the progress of the other members and the entries held for them.
 type logHolder struct {
 	peers map[raft.ServerID]*peerProgress // owned by the truncate loop
 
@@ -52,16 +52,16 @@ type logHolder struct {
 }
 
 type peerProgress struct {
-	applied     uint64    // by its last answer; before that, the start of the local log
-	absentSince time.Time // zero while it answers and can take entries
-	behind      bool      // it lacks entries that a truncation removes, or has removed
+	applied     uint64    // last reported applied index; initially the first index of the local log
+	absentSince time.Time // zero while the member responds and can accept entries
+	lagging     bool      // the member is absent, or lacks entries that a truncation would remove
 	held        bool
 }
 
-// watching reports whether a member was behind at the last review.
-func (h *logHolder) watching() bool {
+// hasLaggingPeer reports whether a member was lagging at the last call to reviewHolds.
+func (h *logHolder) hasLaggingPeer() bool {
 	for _, p := range h.peers {
-		if p.behind {
+		if p.lagging {
 			return true
 		}
 	}
@@ -74,27 +74,29 @@ func (h *logHolder) list() []LogHold {
 	return slices.Clone(h.holds)
 }
 
-// reviewHolds asks the other members how far they are, and returns the first index that
-// must stay in the log for them, or 0 if there is none.
+// reviewHolds polls the other members and returns the first index that must stay in the log for
+// them, or 0 if no entries are held.
 func (n *Node) reviewHolds() (keep uint64) {
 	n.pollProgress()
-	first := n.logs.firstMeasured()
+	first := n.logs.cachedFirstIndex()
 	applied, _ := n.db.Applied()
 	last := n.raft.LastIndex()
-	cut := min(applied, last-min(last, n.trailing()))
+	cut := min(applied, last-min(last, n.trailingEntries()))
 	var holds []LogHold
 	for server, p := range n.holder.peers {
-		// The entry at its applied index stays too: Raft sends its term with the next one.
+		// Keep the entry at the member's applied index too: Raft sends its term with the next
+		// entry.
 		from := max(p.applied, first, 1)
 		hold := LogHold{LimitBytes: n.holdLimit(p.absentSince.IsZero())}
 		hold.Member, _ = splitServerID(server)
 		_, hold.Bytes = n.logs.sizeFrom(from)
-		refusal := n.whyNotHeld(p, hold, first)
-		// This includes members beyond cut, because the flush may end at a later index.
+		refusal := n.reasonNotToHold(p, hold, first)
+		// This includes members that are past the truncation point, because the flush may end at a
+		// later index.
 		if refusal == "" && (keep == 0 || from < keep) {
 			keep = from
 		}
-		p.behind = p.applied < cut || !p.absentSince.IsZero()
+		p.lagging = p.applied < cut || !p.absentSince.IsZero()
 		held := refusal == "" && from < cut
 		switch {
 		case held && !p.held && !p.absentSince.IsZero():
@@ -113,14 +115,14 @@ func (n *Node) reviewHolds() (keep uint64) {
 	return keep
 }
 
-// whyNotHeld returns the reason for not holding the log for a member, or "".
-func (n *Node) whyNotHeld(p *peerProgress, hold LogHold, first uint64) string {
+// reasonNotToHold returns the reason for not holding the log for a member, or "".
+func (n *Node) reasonNotToHold(p *peerProgress, hold LogHold, first uint64) string {
 	switch {
 	case hold.Bytes > hold.LimitBytes:
 		return "size limit"
 	case p.absentSince.IsZero():
-		// Even if it lacks earlier entries: it is receiving a snapshot, and would need
-		// another one after that, and so on.
+		// Hold the log even if the member lacks earlier entries. It is then receiving a snapshot,
+		// and would otherwise need another one afterwards.
 		return ""
 	case time.Since(p.absentSince) >= n.o.HoldLog:
 		return "time limit"
@@ -130,9 +132,9 @@ func (n *Node) whyNotHeld(p *peerProgress, hold LogHold, first uint64) string {
 	return ""
 }
 
-// holdLimit returns the most log bytes to keep for a member. An absent member gets as much
-// as it can apply in the time of a snapshot. A present one may be receiving a snapshot already,
-// and gets as much log as the state is large.
+// holdLimit returns the maximum number of log bytes to keep for a member. An absent member gets as
+// much as it can apply in the time of a snapshot install. A present member may already be receiving
+// a snapshot, so its limit is at least the size of the state.
 func (n *Node) holdLimit(present bool) int64 {
 	state := n.db.SizeBytes()
 	limit := min(holdFloor*n.o.SnapshotBytes+state/replayCost, maxHeldBytes)
@@ -140,26 +142,26 @@ func (n *Node) holdLimit(present bool) int64 {
 		limit = max(limit, n.o.SnapshotBytes+state)
 	}
 	if free := n.o.freeDisk(n.dir); free >= 0 {
-		// A held log must never be the reason for which this member is short of disk.
-		limit = min(limit, max(0, free-max(0, n.o.MinFreeDisk))/heldShare)
+		// A held log must never use up this member's disk reserve.
+		limit = min(limit, max(0, free-max(0, n.o.MinFreeDisk))/retainedDiskDivisor)
 	}
 	return limit
 }
 
-// pollProgress updates holder.peers. It does not use askMembers, whose results stand for the
-// view of a leader in the status and in the log clock.
+// pollProgress updates holder.peers. It does not use pollMembers, whose results feed the status and
+// the log clock.
 func (n *Node) pollProgress() {
 	peers := make(map[raft.ServerID]*peerProgress)
 	ctx, cancel := context.WithTimeout(n.ctx, peerTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, s := range n.servers() {
-		if s.ID == n.server || n.o.Peers == nil {
+		if s.ID == n.localID || n.o.Peers == nil {
 			continue
 		}
 		p := n.holder.peers[s.ID]
 		if p == nil {
-			p = &peerProgress{applied: n.logs.firstMeasured()}
+			p = &peerProgress{applied: n.logs.cachedFirstIndex()}
 		}
 		peers[s.ID] = p
 		wg.Go(func() {
@@ -169,9 +171,9 @@ func (n *Node) pollProgress() {
 			if answered {
 				p.applied = h.AppliedIndex
 			}
-			short := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk || n.members.isAside(s.ID)
-			// No snapshot is on its way to a member that cannot read one.
-			stuck := p.applied+1 < n.logs.firstMeasured() && !n.readsSnapshots(h.Formats)
+			short := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk || n.members.isSuspended(s.ID)
+			// A member that cannot read snapshots is not receiving one, so treat it as absent.
+			stuck := p.applied+1 < n.logs.cachedFirstIndex() && !n.readsSnapshots(h.Formats)
 			switch {
 			case answered && !short && !stuck:
 				p.absentSince = time.Time{}

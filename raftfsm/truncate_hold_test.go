@@ -162,7 +162,7 @@ func TestInbox_BacklogOfTheStateMachineIsBounded(t *testing.T) {
 		defer paused.Store(false)
 		n := m.start(func(o *Options) {
 			o.maxBacklog = 1000
-			o.machine = func(f raft.FSM) raft.FSM { return pausedFSM{f.(raft.BatchingFSM), &paused} }
+			o.wrapFSM = func(f raft.FSM) raft.FSM { return pausedFSM{f.(raft.BatchingFSM), &paused} }
 		})
 		c.ingestMany(1, 1, 1, "n", 1)
 		reach(t, c, n)

@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// broadcast wakes everybody who waits. Take wait before looking at the state
-// that is waited for, or a change between the two is missed.
+// broadcast wakes all waiters on a change. Call wait before checking the awaited condition, or a
+// change in between is missed.
 type broadcast struct {
 	mu sync.Mutex
 	ch chan struct{}
@@ -33,14 +33,14 @@ func (b *broadcast) fire() {
 	}
 }
 
-// tracker starts goroutines until it is closed, and waits for them then.
+// tracker runs goroutines. Closing it rejects new goroutines and waits for the running ones.
 type tracker struct {
-	mu     sync.Mutex // guards closed, and wg against Add during Wait
+	mu     sync.Mutex // guards closed, and prevents wg.Add during wg.Wait
 	closed bool
 	wg     sync.WaitGroup
 }
 
-// start runs f in a goroutine, or reports false.
+// start runs f in a goroutine. It returns false if the tracker is closed.
 func (t *tracker) start(f func()) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -58,8 +58,8 @@ func (t *tracker) close() {
 	t.wg.Wait()
 }
 
-// every calls f in turns until the member closes.
-func (n *Node) every(d time.Duration, f func()) {
+// runEvery calls f at intervals of d until the member stops.
+func (n *Node) runEvery(d time.Duration, f func()) {
 	ticker := time.NewTicker(d)
 	defer ticker.Stop()
 	for {
@@ -72,9 +72,9 @@ func (n *Node) every(d time.Duration, f func()) {
 	}
 }
 
-// await waits for a future of Raft, which has no context. The goroutine that
-// stays behind when ctx ends is waited for before Raft is shut down.
-func (n *Node) await(ctx context.Context, start func() raft.Future) error {
+// awaitFuture calls start and waits for the Raft future or the end of ctx. If ctx ends first, a
+// goroutine keeps waiting for the future; shutdown waits for that goroutine before it stops Raft.
+func (n *Node) awaitFuture(ctx context.Context, start func() raft.Future) error {
 	done := make(chan error, 1)
 	if !n.calls.start(func() { done <- start().Error() }) {
 		return ErrClosed

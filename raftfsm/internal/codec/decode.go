@@ -28,18 +28,18 @@ type reader struct{ binread.Reader }
 
 func (r *reader) entry(e *storage.Entry) error {
 	if len(r.Rest) > MaxEntryBytes {
-		return fmt.Errorf("%d bytes, at most %d", len(r.Rest), MaxEntryBytes)
+		return fmt.Errorf("entry has %d bytes, at most %d are allowed", len(r.Rest), MaxEntryBytes)
 	}
 	if len(r.Rest) < 4+crc32.Size {
-		return fmt.Errorf("%d bytes are too few", len(r.Rest))
+		return fmt.Errorf("entry of %d bytes is too short", len(r.Rest))
 	}
 	// Check the version first: a later one may store the checksum elsewhere.
 	if v := r.Rest[0]; v != entryVersion {
-		return fmt.Errorf("version %d, this program reads %d: a newer one wrote it", v, entryVersion)
+		return fmt.Errorf("entry has version %d, this program reads %d: a newer program wrote it", v, entryVersion)
 	}
 	end := len(r.Rest) - crc32.Size
 	if got, want := crc32.Checksum(r.Rest[:end], castagnoli), binary.BigEndian.Uint32(r.Rest[end:]); got != want {
-		return fmt.Errorf("checksum %08x, want %08x: it is damaged", got, want)
+		return fmt.Errorf("checksum %08x, want %08x: the entry is damaged", got, want)
 	}
 	kind := r.Rest[1]
 	r.Rest = r.Rest[2:end]
@@ -182,7 +182,7 @@ func (r *reader) batch(b *storage.Batch) {
 	b.Hash = r.Uint64("hash")
 	r.refused(b)
 	if r.Err == nil && b.Seq == 0 {
-		r.Fail("seq: 0")
+		r.Fail("seq: 0, numbers start at 1")
 	}
 	b.Deltas = r.deltas()
 }
@@ -243,7 +243,7 @@ func (r *reader) streamFields(m *storage.Marked) {
 	}
 	if flags&hasFamily != 0 {
 		if m.Family, m.FamilySize = r.Uint64("family"), uint32(r.Number("family size", math.MaxUint32)); m.Family == 0 {
-			r.Fail("family: 0")
+			r.Fail("family: 0 is not a valid ID")
 		}
 	}
 	if flags&hasReports == 0 {
@@ -258,12 +258,12 @@ func (r *reader) streamFields(m *storage.Marked) {
 	}
 }
 
-// sums reads the sums of batches.
+// sums reads the pre-merged sketches of a KindSums entry and attaches them to their batches.
 func (r *reader) sums(batches []storage.Batch) {
 	for range r.Number("sums", uint64(len(r.Rest))) {
 		at := r.Number("batch of a sum", uint64(len(batches)))
 		if r.Err == nil && at >= uint64(len(batches)) {
-			r.Fail("batch of a sum: %d of %d", at, len(batches))
+			r.Fail("batch of a sum: index %d is out of range for %d batches", at, len(batches))
 		}
 		if r.Err != nil {
 			return
@@ -272,7 +272,7 @@ func (r *reader) sums(batches []storage.Batch) {
 		first := r.Number("first delta of a sum", uint64(len(b.Deltas)))
 		deltas := r.Number("deltas of a sum", uint64(len(b.Deltas)))
 		if r.Err == nil && (deltas == 0 || first+deltas > uint64(len(b.Deltas))) {
-			r.Fail("deltas of a sum: %d from %d on, of %d", deltas, first, len(b.Deltas))
+			r.Fail("deltas of a sum: %d deltas from index %d do not fit a batch of %d", deltas, first, len(b.Deltas))
 		}
 		sketch := r.Bytes("sum", MaxEntryBytes)
 		if r.Err != nil {
@@ -306,7 +306,7 @@ func (r *reader) refused(b *storage.Batch) {
 		return
 	}
 	if n != uint64(b.Refused) {
-		r.Fail("refused entries: %d of %d", n, b.Refused)
+		r.Fail("refused entries: %d are listed, want %d", n, b.Refused)
 		return
 	}
 	b.RefusedEntries = make([]uint32, n)

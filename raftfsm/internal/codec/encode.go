@@ -158,7 +158,7 @@ const (
 	KindSetClock   = 9
 	KindSums       = 10
 
-	// Kinds added after the first release need a row in gatedKinds of package raftfsm.
+	// Kinds added after version 0.1.0 need a row in gatedKinds of package raftfsm.
 
 	KindCoarse = 11
 	KindToken  = 12
@@ -166,7 +166,7 @@ const (
 
 	KindStreams = 16
 
-	// These two set the cluster format, so it does not gate them.
+	// These two kinds set the cluster format, so they are not gated by it.
 
 	KindFormat     = 14
 	KindInitFormat = 15
@@ -182,14 +182,15 @@ const (
 	// MaxClusterID limits the length of a cluster ID in bytes.
 	MaxClusterID = 64
 
-	entryOverhead = 2 + 2*binary.MaxVarintLen64 + binary.MaxVarintLen32 + crc32.Size // header, count, checksum
+	// upper bound on the bytes of header, count and checksum
+	entryOverhead = 2 + 2*binary.MaxVarintLen64 + binary.MaxVarintLen32 + crc32.Size
 
 	maxTiers      = 16
-	maxDeltas     = 1 << 20 // in one batch
+	maxDeltas     = 1 << 20 // limit per batch
 	minBatchBytes = 16 + 1 + 1 + 8 + 2 + 1
 	minDeltaBytes = 5
 	minMarkBytes  = 16 + 8 + 1
-	maxNameLen    = 1 << 12 // window.MaxMetricBytes; nodes are shorter
+	maxNameLen    = 1 << 12 // equals window.MaxMetricBytes; node names are shorter
 )
 
 // Flags of an element of KindStreams.
@@ -206,7 +207,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // appendHeader starts an entry; appendChecksum ends it.
 func appendHeader(b []byte, kind byte, clockMs int64) []byte {
 	b = append(b, entryVersion, kind)
-	b = binary.AppendUvarint(b, 0) // group
+	b = binary.AppendUvarint(b, 0) // Raft group number
 	return binary.AppendVarint(b, clockMs)
 }
 

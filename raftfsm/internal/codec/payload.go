@@ -156,7 +156,7 @@ func batchesSize(batches []storage.Batch) (size int) {
 
 // markedSize estimates the encoded size of a list, erring on the high side.
 func markedSize(list []storage.Marked) (size int) {
-	const overhead = minMarkBytes + 4 // of any element
+	const overhead = minMarkBytes + 4 // upper bound on the framing of any element
 	for i := range list {
 		m := &list[i]
 		size += overhead
@@ -194,7 +194,7 @@ func appendBatch(b []byte, batch *storage.Batch) ([]byte, error) {
 
 func appendDeltas(b []byte, deltas []storage.Delta) ([]byte, error) {
 	if len(deltas) > maxDeltas {
-		return nil, fmt.Errorf("deltas: %d, at most %d", len(deltas), maxDeltas)
+		return nil, fmt.Errorf("deltas: batch has %d, at most %d are allowed", len(deltas), maxDeltas)
 	}
 	b = binary.AppendUvarint(b, uint64(len(deltas)))
 	var metric, node string
@@ -230,7 +230,7 @@ func appendMarked(b []byte, m *storage.Marked) ([]byte, error) {
 
 func appendMark(b []byte, m *storage.Mark) ([]byte, error) {
 	if len(m.Value) > storage.MaxMarkBytes {
-		return nil, fmt.Errorf("%d bytes, at most %d", len(m.Value), storage.MaxMarkBytes)
+		return nil, fmt.Errorf("value has %d bytes, at most %d are allowed", len(m.Value), storage.MaxMarkBytes)
 	}
 	return appendText(binary.BigEndian.AppendUint64(append(b, m.Key[:]...), m.Before), m.Value), nil
 }
@@ -284,13 +284,13 @@ func appendRefused(b []byte, batch *storage.Batch) ([]byte, error) {
 	b = binary.AppendUvarint(b, uint64(batch.Refused))
 	list := batch.RefusedEntries
 	if len(list) != 0 && uint64(len(list)) != uint64(batch.Refused) {
-		return nil, fmt.Errorf("refused: %d, but %d are listed", batch.Refused, len(list))
+		return nil, fmt.Errorf("refused: count is %d, but %d indices are listed", batch.Refused, len(list))
 	}
 	b = binary.AppendUvarint(b, uint64(len(list)))
 	var before uint32
 	for i, index := range list {
 		if i > 0 && index <= before {
-			return nil, fmt.Errorf("refused entries: %d after %d", index, before)
+			return nil, fmt.Errorf("refused entries: index %d after %d is out of order", index, before)
 		}
 		b = binary.AppendUvarint(b, uint64(index-before))
 		before = index

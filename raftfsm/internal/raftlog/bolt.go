@@ -91,7 +91,7 @@ func (p *paddedStore) readStride() error {
 	}
 	p.journaled = v&withJournal != 0
 	if p.stride = v &^ withJournal; p.stride != 1 && p.stride != pageStride {
-		return fmt.Errorf("records are spaced by %x, this program spaces them by %d: a newer one wrote it", b, pageStride)
+		return fmt.Errorf("log file has key stride %x, this program uses %d: a newer program wrote it", b, pageStride)
 	}
 	return nil
 }

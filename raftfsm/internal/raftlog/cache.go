@@ -14,7 +14,7 @@ const cacheBytes = 8 << 20
 // entry back for every follower and for the state machine. Reading them from the file
 // accounts for a sixth of a leader's allocations under many small requests.
 type tailCache struct {
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	entries []raft.Log
 	bytes   int
 	pending int // number of trailing entries that are journaled but not yet in raft.db
@@ -51,7 +51,7 @@ func (c *tailCache) journaled() []*raft.Log {
 	return pending
 }
 
-// journaledSpan returns the first and last journaled index, or zeros if there is none.
+// journaledSpan returns the first and last journaled index, or zeros if the journals are empty.
 func (c *tailCache) journaledSpan() (first, last uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -115,8 +115,8 @@ func maxFrameSize(entries []*raft.Log) (n int64) {
 	return n
 }
 
-// hasRoom reports whether a frame of the given size fits.
-func (j *journal) hasRoom(size int64) bool { return j.end+size <= journalSize }
+// hasCapacity reports whether a frame of the given size fits.
+func (j *journal) hasCapacity(size int64) bool { return j.end+size <= journalSize }
 
 // append durably writes entries and the commit index as one frame.
 func (j *journal) append(entries []*raft.Log, committed uint64) error {
@@ -173,7 +173,7 @@ func ReadJournals(dir string) (pending []*raft.Log, committed uint64, err error)
 			some, rerr = readJournal(b)
 		}
 		if rerr == nil && len(b) != journalSize {
-			rerr = fmt.Errorf("%d bytes of %d", len(b), journalSize)
+			rerr = fmt.Errorf("file has %d bytes, want %d", len(b), journalSize)
 		}
 		if rerr != nil {
 			err = errors.Join(err, fmt.Errorf("%w %s: %w", ErrDamagedJournal, name, rerr))
@@ -203,11 +203,11 @@ type journalContent struct {
 func readJournal(b []byte) (c journalContent, err error) {
 	sum := journalHeaderSize - crc32.Size
 	if len(b) < journalPage || binary.BigEndian.Uint32(b[sum:]) != crc32.Checksum(b[:sum], castagnoli) {
-		return c, errors.New("its first page")
+		return c, errors.New("invalid header page")
 	}
 	magic, salt, number := string(b[:len(journalMagic)]), b[len(journalMagic):sum], uint32(0)
 	if magic != journalMagic && magic != journalMagic1 {
-		return c, fmt.Errorf("it begins with %q: a newer program wrote it", magic)
+		return c, fmt.Errorf("unknown magic %q: a newer program wrote it", magic)
 	}
 	for b = b[journalPage:]; len(b) >= journalPage; number++ {
 		frame := validFrame(b, salt, number)
@@ -221,7 +221,7 @@ func readJournal(b []byte) (c journalContent, err error) {
 	}
 	for ; len(b) >= journalPage; b = b[journalPage:] {
 		if later := binary.BigEndian.Uint32(b[8:]); bytes.Equal(b[:8], salt) && later > number {
-			return c, fmt.Errorf("frame %d, and frame %d follows", number, later)
+			return c, fmt.Errorf("frame %d is corrupt, and frame %d follows", number, later)
 		}
 	}
 	return c, nil

@@ -45,19 +45,20 @@ type Store struct {
 	db      *paddedStore
 	cache   tailCache
 
-	// Shrink replaces the file of db while it holds all three locks. Any one keeps it in place.
+	// fileMu guards the bbolt file of db. Shrink replaces the file while holding all three locks,
+	// so holding any of them is sufficient.
 	fileMu sync.RWMutex
 
-	stableMu   sync.Mutex // serialises writes to the stable store and guards the two below
+	stableMu   sync.Mutex // serialises writes to the stable store and guards stableKeys and stableErr
 	stableKeys map[string]struct{}
 	stableErr  error // set if writes may no longer be durable
 
 	writeMu        sync.Mutex // serialises writes and guards the fields below; taken before cache.mu
-	active         *journal   // receives appends
-	spare          *journal   // empty, or being checkpointed
+	active         *journal   // journal that receives appends
+	spare          *journal   // the other journal: empty, or being checkpointed
 	checkpointDone chan error // result of the background checkpoint; nil if there is none
 	next           uint64     // index after the last entry
-	deletions      uint64     // calls of DeleteRange
+	deletions      uint64     // number of calls to DeleteRange, so that Shrink can detect one
 	writeErr       error      // first write error, which all later writes return
 }
 
@@ -159,7 +160,7 @@ func (s *Store) open(dir string, o Options) error {
 	if s.spare, err = openJournal(filepath.Join(dir, journalFiles[1]), o); err != nil {
 		return err
 	}
-	if committed := s.db.committed.Load(); committed > 0 { // resetting the journals erased it
+	if committed := s.db.committed.Load(); committed > 0 { // resetting the journals erased the commit index
 		if err := s.active.append(nil, committed); err != nil {
 			return err
 		}
@@ -223,7 +224,7 @@ func (s *Store) StoreLogs(entries []*raft.Log) error {
 }
 
 func (s *Store) store(entries []*raft.Log, journaled bool) error {
-	if len(s.checkpointDone) > 0 { // finished: report its error now
+	if len(s.checkpointDone) > 0 { // the background checkpoint has finished, so report its error now
 		if err := s.awaitCheckpoint(); err != nil {
 			return err
 		}
@@ -236,7 +237,7 @@ func (s *Store) store(entries []*raft.Log, journaled bool) error {
 	if !journaled {
 		return s.flush(entries)
 	}
-	if !s.active.hasRoom(maxFrameSize(entries)) {
+	if !s.active.hasCapacity(maxFrameSize(entries)) {
 		if err := s.rotate(); err != nil {
 			return err
 		}
@@ -252,7 +253,7 @@ func (s *Store) rotate() error {
 	full, pending := s.swapJournals()
 	done := make(chan error, 1)
 	s.checkpointDone = done
-	go func() { // awaitCheckpoint waits for it
+	go func() { // awaitCheckpoint waits for this goroutine
 		done <- fileops.Guard(func() error { return s.checkpoint(full, pending, pending[len(pending)-1].Index) })
 	}()
 	return nil
@@ -401,8 +402,8 @@ func (s *Store) writeStable(key []byte, set func() error) error {
 	return fileops.Guard(set)
 }
 
-// Close checkpoints the journals and closes the files. It leaves empty journals in the
-// first format version, so that the first release can still open the log after an offline command.
+// Close checkpoints the journals and closes the files. It leaves empty journals in the first format
+// version, so that version 0.1.0 can still open the log after an offline command.
 func (s *Store) Close() error {
 	return errors.Join(s.write(func() error {
 		if err := s.flush(nil); err != nil {

@@ -55,7 +55,7 @@ func (s *Store) Shrink(ctx context.Context) (shrunk bool, err error) {
 	// a while, so no lock is held by then.
 	defer func() { err = errors.Join(err, spare.Close(), removeCopy(s.dir)) }()
 	err = fileops.Guard(func() error {
-		for range 2 { // the second pass copies what arrived during the first
+		for range 2 { // the second pass copies the entries appended during the first
 			if err := s.db.copyTo(ctx, spare); err != nil {
 				return err
 			}
@@ -85,7 +85,7 @@ func (s *Store) swap(spare *paddedStore) error {
 	for key := range s.stableKeys {
 		value, err := s.db.Get([]byte(key))
 		if errors.Is(err, raftboltdb.ErrKeyNotFound) {
-			continue // its Set failed
+			continue // the write of this key failed
 		}
 		if err == nil {
 			err = spare.Set([]byte(key), value)
@@ -106,7 +106,7 @@ func (s *Store) swap(spare *paddedStore) error {
 	return s.writeErr
 }
 
-// copyTo appends the entries that follow the last one of into.
+// copyTo appends to into all entries after its last index.
 func (p *paddedStore) copyTo(ctx context.Context, into *paddedStore) error {
 	first, firstErr := p.FirstIndex()
 	last, lastErr := p.LastIndex()
@@ -143,7 +143,8 @@ func removeCopy(dir string) error {
 	return nil
 }
 
-// stableBucket is where raft-boltdb keeps the stable store, which it cannot list.
+// stableBucket is the bbolt bucket of raft-boltdb's stable store. raft-boltdb has no method to list
+// its keys.
 var stableBucket = []byte("conf")
 
 // readStableKeys returns the keys of the stable store in a file that is not open.

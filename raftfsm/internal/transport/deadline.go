@@ -54,7 +54,7 @@ func (c *raftConn) Write(p []byte) (int, error) {
 	}
 	n, err := c.Conn.Write(p)
 	if err == nil {
-		err = c.SetReadDeadline(within(c.sent)) // for the response
+		err = c.SetReadDeadline(within(c.sent)) // allow time for the request to arrive before the response is due
 	}
 	return n, err
 }

@@ -9,9 +9,9 @@ import (
 // Handshake is the state that two members compare before they exchange Raft messages.
 // It reveals a peer that has lost data, which Raft itself assumes never happens.
 type Handshake struct {
-	Epoch     string        // changes when the cluster is recovered or restored; empty at first
-	Committed Fingerprint   // of an entry known to be committed
-	Tail      []Fingerprint // of the entries after the last committed one, at most MaxTail
+	Epoch     string        // changes when the cluster is recovered or restored; empty for the first epoch
+	Committed Fingerprint   // fingerprint of an entry known to be committed
+	Tail      []Fingerprint // fingerprints of up to MaxTail entries after the last committed one
 }
 
 // MaxTail limits the length of Handshake.Tail. No more entries are in flight at once.

@@ -88,7 +88,7 @@ type Layer struct {
 	accept  chan net.Conn
 	done    chan struct{}
 
-	mu     sync.Mutex // guards the two below
+	mu     sync.Mutex // guards the fields below
 	conns  map[*raftConn]struct{}
 	closed bool
 }
@@ -118,8 +118,8 @@ type raftConn struct {
 	once  sync.Once
 
 	// State of the current request; see deadline.go.
-	timeout time.Duration // 0 on the accepting side
-	sent    int64         // bytes
+	timeout time.Duration // base timeout of the request; 0 on the accepting side
+	sent    int64         // bytes of the request written so far
 }
 
 func (c *raftConn) Read(p []byte) (int, error) { return c.r.Read(p) }
@@ -181,7 +181,7 @@ func (l *Layer) Close() error {
 	l.conns = make(map[*raftConn]struct{})
 	l.mu.Unlock()
 	for c := range conns {
-		_ = c.Conn.Close() // the peer sees the end either way
+		_ = c.Conn.Close() // the connection is unusable even if Close fails
 	}
 	return nil
 }
@@ -248,9 +248,11 @@ func (l *Layer) handshake(c *raftConn, address string, timeout time.Duration) er
 	if err != nil {
 		return fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
-	defer func() { _ = resp.Body.Close() }() // empty after a 101; else the connection is closed too
+	// the body is empty after a 101; otherwise the caller closes the connection
+	defer func() { _ = resp.Body.Close() }()
 	theirs, err := parseHandshake(resp.Header)
-	if err == nil && resp.Header.Get(headerCommitted) != "" { // absent in other rejections and in the first release
+	// the header is absent in other rejections and in version 0.1.0
+	if err == nil && resp.Header.Get(headerCommitted) != "" {
 		err = l.member.CheckHandshake(c.peer, theirs)
 	}
 	if err != nil {

@@ -27,7 +27,7 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	from := raft.ServerID(r.Header.Get(headerMember))
 	theirs, err := parseHandshake(r.Header)
 	ours := l.member.Handshake(theirs.Committed.Index)
-	if err == nil && r.Header.Get(headerCommitted) != "" { // the first release sends no handshake
+	if err == nil && r.Header.Get(headerCommitted) != "" { // version 0.1.0 sends no handshake
 		err = l.member.CheckHandshake(from, theirs)
 	}
 	if err != nil {
@@ -44,7 +44,7 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	c, err := l.track(conn, rw.Reader, from)
 	if err != nil {
-		return // shutting down: track closed it
+		return // the layer is shutting down, and track has closed the connection
 	}
 	if err := writeUpgradeResponse(c, rw.Writer, ours); err != nil {
 		_ = c.Close() // the peer dials again
@@ -53,7 +53,7 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	select {
 	case l.accept <- c:
 	case <-l.done:
-		_ = c.Close() // Close of the layer may have come before track
+		_ = c.Close() // the layer was closed in the meantime
 	}
 }
 
