@@ -7,9 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Three members with production timeouts in a bubble of fake time: elect, cut
-// off, heal, crash, and an idle hour. Every goroutine must have ended when the
-// bubble does, or the test fails.
+// Three members with production timeouts go through an election, a partition, a crash and an idle
+// hour in fake time. The test fails if a goroutine outlives the bubble.
 func TestBubble_AnHourOfThreeMembers(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newInmemCluster(t, 3, func(o *Options) { o.TimeoutScale = 1; o.TrailingLogs = 1 })
@@ -23,7 +22,7 @@ func TestBubble_AnHourOfThreeMembers(t *testing.T) {
 		c.ingest(testBatch(t, 1, 2, "n", 2))
 		c.heal()
 		time.Sleep(10 * time.Second)
-		c.equal(map[string]uint64{"n": 4})
+		c.awaitCounts(map[string]uint64{"n": 4})
 
 		for _, m := range c.members {
 			snapshot(t, m)
@@ -38,11 +37,11 @@ func TestBubble_AnHourOfThreeMembers(t *testing.T) {
 			t.Errorf("after an idle hour the log clock is %d ms behind", behind)
 		}
 		for _, m := range c.members {
-			if got, err := askCount(t, m.running(), window.Linearizable, time.Second); err != nil || got != 4 {
+			if got, err := queryCount(t, m.running(), window.Linearizable, time.Second); err != nil || got != 4 {
 				t.Errorf("member %s answers %d, %v, want 4", m.id, got, err)
 			}
 		}
-		c.equal(map[string]uint64{"n": 4})
+		c.awaitCounts(map[string]uint64{"n": 4})
 		if took := time.Since(began); took < time.Hour {
 			t.Errorf("the bubble lasted %v", took)
 		}

@@ -13,10 +13,10 @@ func TestQuorumClock(t *testing.T) {
 		c := newQuorumClock(func() time.Time { return time.Now().Add(skew) })
 		now := func() int64 { return time.Now().UnixMilli() }
 		others := []string{"b", "c"}
-		f := func(what string, others []string, logMs, want int64) {
+		f := func(desc string, others []string, logMs, want int64) {
 			t.Helper()
 			if got := c.nowMs(others, logMs); got != want {
-				t.Errorf("%s: %d, want %d (%+d ms off)", what, got, want, got-want)
+				t.Errorf("%s: %d, want %d (%+d ms off)", desc, got, want, got-want)
 			}
 		}
 		f("one member is its own quorum", nil, 0, now())
@@ -24,9 +24,9 @@ func TestQuorumClock(t *testing.T) {
 		start := now() - 50*hour
 		c.reset(start)
 		skew = 24 * time.Hour * 3650
-		f("a leader alone of three goes on from the log clock", others, start, start)
+		f("without samples the leader continues from the log clock", others, start, start)
 		time.Sleep(time.Second)
-		f("at the rate of time", others, start, start+1000)
+		f("at the rate of the monotonic clock", others, start, start+1000)
 
 		c.addSample("b", now(), time.Now())
 		f("of two clocks the earlier", others, start, now())
@@ -37,17 +37,17 @@ func TestQuorumClock(t *testing.T) {
 		c.reset(start)
 		c.addSample("b", now(), time.Now())
 		time.Sleep(4 * time.Second)
-		f("a sample moves on", others, start, now())
+		f("a sample is extrapolated", others, start, now())
 		skew = -3650 * 24 * time.Hour
 		c.addSample("c", now(), time.Now())
 		f("a leader years behind moves nothing", others, start, now())
 		time.Sleep(maxSampleAge)
 		want := now()
-		f("without fresh samples it runs on", others, start, want)
+		f("without fresh samples the clock keeps running", others, start, want)
 	})
 }
 
-// The wall clock of a member is read half way through the question.
+// A clock sample is attributed to the midpoint of its RPC.
 func TestQuorumClock_HalfTheRoundTrip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newQuorumClock(func() time.Time { return time.Now().Add(time.Hour) })

@@ -12,11 +12,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// testStart is a bucket of the present: an old one would be expired by the log
-// clock, and rolled up already.
+// testStart is the start of the current bucket. An old bucket would already be rolled up or
+// expired.
 var testStart = time.Now().Unix() / 10 * 10
 
-// testBatch holds n values of one node.
+// testBatch returns a batch with n values of one node.
 func testBatch(t testing.TB, producer byte, seq uint64, node string, n int) storage.Batch {
 	t.Helper()
 	s := sketch.New(7)
@@ -33,7 +33,7 @@ func testBatch(t testing.TB, producer byte, seq uint64, node string, n int) stor
 	}
 }
 
-// ingest sends a batch to whoever leads until it is settled, as a client does.
+// ingest retries a batch at all members until the leader resolves it, as a client does.
 func (c *testCluster) ingest(b storage.Batch) storage.Outcome {
 	c.t.Helper()
 	out, err := c.send(b)
@@ -43,8 +43,8 @@ func (c *testCluster) ingest(b storage.Batch) storage.Outcome {
 	return out
 }
 
-// ingestMany ingests the batches of a producer from one number to another, each with as
-// many values of a node.
+// ingestMany ingests a producer's batches first to last, each with the given number of values of
+// node.
 func (c *testCluster) ingestMany(producer byte, first, last uint64, node string, values int) {
 	c.t.Helper()
 	for seq := first; seq <= last; seq++ {
@@ -53,10 +53,10 @@ func (c *testCluster) ingestMany(producer byte, first, last uint64, node string,
 }
 
 func (c *testCluster) send(b storage.Batch) (out storage.Outcome, err error) {
-	err = until(c.t.Context(), 15*time.Second, func() string {
+	err = pollUntil(c.t.Context(), 15*time.Second, func() string {
 		missing := "no member runs"
 		c.mu.Lock()
-		members := c.members // a load goes on while a test adds one
+		members := c.members // a test may add a member while a load is running
 		c.mu.Unlock()
 		for _, m := range members {
 			n := m.running()
@@ -80,9 +80,9 @@ func (c *testCluster) send(b storage.Batch) (out storage.Outcome, err error) {
 	return out, err
 }
 
-// content is the number of values per node, from the rows themselves, without what is
-// quarantined.
-func content(t testing.TB, db *storage.DB) map[string]uint64 {
+// countsByNode returns the number of values per node in the stored rows, excluding quarantined
+// values.
+func countsByNode(t testing.TB, db *storage.DB) map[string]uint64 {
 	t.Helper()
 	counts := make(map[string]uint64)
 	_, err := db.Walk(context.Background(), func(r storage.Row) error {
@@ -98,15 +98,16 @@ func content(t testing.TB, db *storage.DB) map[string]uint64 {
 	return counts
 }
 
-// equal waits until every running member holds the wanted values per node, and
-// all the same hash of everything.
-func (c *testCluster) equal(want map[string]uint64) {
+// awaitCounts waits until every running member has the wanted number of values per node and the
+// same content hash.
+func (c *testCluster) awaitCounts(want map[string]uint64) {
 	c.t.Helper()
-	eventually(c.t, 20*time.Second, func() string { return c.differs(want) })
+	eventually(c.t, 20*time.Second, func() string { return c.describeMismatch(want) })
 }
 
-// differs says in what the content of a running member is not what it should be.
-func (c *testCluster) differs(want map[string]uint64) string {
+// describeMismatch describes how a running member's content differs from want or from another
+// member's, or returns "".
+func (c *testCluster) describeMismatch(want map[string]uint64) string {
 	c.t.Helper()
 	full := maps.Clone(want)
 	var total uint64
@@ -126,7 +127,7 @@ func (c *testCluster) differs(want map[string]uint64) string {
 		if _, ok := n.Store().Cluster(); !ok {
 			return fmt.Sprintf("member %s has not received the cluster's state yet", m.id)
 		}
-		if got := content(c.t, n.Store()); !maps.Equal(got, full) {
+		if got := countsByNode(c.t, n.Store()); !maps.Equal(got, full) {
 			return fmt.Sprintf("member %s holds %v, want %v", m.id, got, full)
 		}
 		h, _, err := n.Store().Hash(context.Background())

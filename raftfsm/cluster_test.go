@@ -36,20 +36,20 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// testCluster is a set of members with real files in one process. Peers calls go
-// directly to the other Node; Raft messages travel as its wiring says.
+// testCluster is a set of members with real files in one process. Peers calls go directly to the
+// other Node; wiring selects the transport for Raft messages.
 type testCluster struct {
 	t       testing.TB
-	root    string // removed only after all members have stopped
+	root    string // parent of the data directories; removed after all members have stopped
 	wiring  wiring
 	network memnet.Network
 	links   links
 	tune    func(*Options)
-	members []*testMember // grows under mu, which others than the test hold to read it
+	members []*testMember // appended to under mu; goroutines other than the test's hold mu to read it
 
-	mu     sync.Mutex // guards the two below
+	mu     sync.Mutex // guards the fields below
 	byAddr map[string]*testMember
-	cut    map[string]bool // addresses behind a partition
+	cut    map[string]bool // addresses on the far side of a partition
 }
 
 type testMember struct {
@@ -58,9 +58,9 @@ type testMember struct {
 	dir      string
 	addr     string
 	upgrade  http.Handler // replaces UpgradeHandler, for a test with its own transport
-	listener net.Listener // held between runs, so that nobody takes the port
+	listener net.Listener // opened before the member starts, to reserve its port
 
-	mu   sync.Mutex // guards the three below
+	mu   sync.Mutex // guards the fields below
 	node *Node
 	http *http.Server
 	mem  *raft.InmemTransport
@@ -91,8 +91,8 @@ func inBubble(t *testing.T, n int, tune func(*Options), test func(*testing.T, *t
 	bubble(t, func(t *testing.T) { test(t, startInmemCluster(t, n, tune)) })
 }
 
-// newCluster prepares n members named "a", "b" and so on, and starts none. It must be
-// called in a bubble.
+// newCluster prepares n members named "a", "b" and so on, without starting them. It must be called
+// in a bubble.
 func newCluster(t testing.TB, n int, tune func(*Options)) *testCluster {
 	return makeCluster(t, n, memoryNetwork, tune)
 }
@@ -124,7 +124,7 @@ func isBenchmark(t testing.TB) bool {
 	return ok
 }
 
-// tempDir is t.TempDir, but in memory if there is room. A simulated crash does not
+// tempDir is like t.TempDir, but uses /dev/shm if that has enough space. A simulated crash does not
 // lose the page cache, so no test depends on fsync. Benchmarks use the disk.
 func tempDir(t testing.TB) string {
 	const shm = "/dev/shm"
@@ -231,14 +231,14 @@ func (c *testCluster) addrs() []string {
 	return list
 }
 
-// options are those of a member of a cluster that forms from all members.
+// options returns the options with which all members bootstrap one cluster.
 func (m *testMember) options() Options {
 	o := Options{
 		Dir: m.dir, ID: m.id, Address: m.addr, Join: m.c.addrs(), BootstrapExpect: len(m.c.members),
 		Peers: memPeers{m}, MinFreeDisk: -1, Logger: testLogger(m.c.t),
 		Dial: m.dial,
 		OnFatal: func(err error) {
-			if !errors.Is(err, ErrRemoved) { // the tests that remove members look for it themselves
+			if !errors.Is(err, ErrRemoved) { // tests that remove members check for ErrRemoved themselves
 				m.c.t.Errorf("member %s: fatal: %v", m.id, err)
 			}
 		},
@@ -288,7 +288,7 @@ func (m *testMember) start(tune ...func(*Options)) *Node {
 	m.mu.Lock()
 	m.http = server
 	m.mu.Unlock()
-	go server.Serve(m.listener) // ends in stop
+	go server.Serve(m.listener) // returns when stop closes the server
 	return n
 }
 
@@ -326,34 +326,35 @@ func (m *testMember) stop() {
 	})
 }
 
-// eventually waits for a condition, which says what is missing.
+// eventually polls missing until it returns "". On timeout it fails the test with the last
+// description.
 func eventually(t testing.TB, within time.Duration, missing func() string) {
 	t.Helper()
-	if err := until(t.Context(), within, missing); err != nil {
+	if err := pollUntil(t.Context(), within, missing); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// until is eventually for goroutines, which must not end the test.
-func until(ctx context.Context, within time.Duration, missing func() string) error {
+// pollUntil is like eventually, but returns an error, for use outside the test's goroutine.
+func pollUntil(ctx context.Context, within time.Duration, missing func() string) error {
 	deadline := time.After(within)
 	start := time.Now()
 	for {
-		what := missing()
-		if what == "" {
+		desc := missing()
+		if desc == "" {
 			return nil
 		}
 		select {
 		case <-time.After(max(5*time.Millisecond, time.Since(start)/20)): // some conditions are costly
 		case <-ctx.Done():
-			return fmt.Errorf("the test ended: %s", what)
+			return fmt.Errorf("the test ended: %s", desc)
 		case <-deadline:
-			return fmt.Errorf("after %v: %s", within, what)
+			return fmt.Errorf("after %v: %s", within, desc)
 		}
 	}
 }
 
-// startAll starts every member that does not run and waits until all are ready.
+// startAll starts every stopped member and waits until all are ready.
 func (c *testCluster) startAll() {
 	c.t.Helper()
 	for _, m := range c.members {
@@ -377,7 +378,7 @@ func (c *testCluster) ready() {
 	}
 }
 
-// leader waits for a member that leads and can prove it.
+// leader waits for a leader that a quorum confirms, and returns it.
 func (c *testCluster) leader() *testMember {
 	c.t.Helper()
 	var found *testMember

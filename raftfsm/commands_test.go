@@ -48,7 +48,7 @@ func TestSetRetention_ReachesEveryMember(t *testing.T) {
 	})
 }
 
-func TestAcceptClock_EndsAHold(t *testing.T) {
+func TestAcceptClock_ResumesRetention(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var ahead atomic.Int64
 		c := startInmemCluster(t, 1, func(o *Options) {
@@ -70,8 +70,8 @@ func TestAcceptClock_EndsAHold(t *testing.T) {
 	})
 }
 
-// The clocks of all members were years ahead and are right again: the log clock
-// is put back while batches go on, and every batch is counted once.
+// After all members' clocks were years ahead and have been corrected, the log clock is set back
+// under load, and every batch is ingested once.
 func TestSetClock_AfterWrongClocks(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var ahead atomic.Int64

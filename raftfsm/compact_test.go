@@ -23,6 +23,6 @@ func TestCompact_KeepsTheContentOnlineAndOffline(t *testing.T) {
 			t.Errorf("CompactDir = %+v, %v", r, err)
 		}
 		c.startAll()
-		c.equal(map[string]uint64{"n": 20})
+		c.awaitCounts(map[string]uint64{"n": 20})
 	})
 }

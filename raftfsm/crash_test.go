@@ -11,22 +11,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// crashRound kills all members under load, some right after a snapshot, and
-// starts them again.
+// crashRound kills all members under load, some right after a snapshot, and restarts them.
 func crashRound(c *testCluster, l *load, rnd *rand.Rand) {
 	c.t.Helper()
 	l.start(4)
-	l.more((100 + rnd.Uint64N(200)) * uint64(l.buckets))
+	l.awaitMore((100 + rnd.Uint64N(200)) * uint64(l.buckets))
 	for _, m := range c.members {
 		if rnd.IntN(2) == 0 {
 			snapshot(c.t, m)
 		}
 	}
-	var dying sync.WaitGroup // all at once, all of them under load
+	var dying sync.WaitGroup // kill all members concurrently, under load
 	for _, m := range c.members {
 		flush := rnd.IntN(2) == 0
 		dying.Go(func() {
-			if flush { // entries that are applied meanwhile are the ones at stake
+			if flush { // entries applied during this flush must survive the crash
 				if err := m.running().Store().Flush(context.Background()); err != nil {
 					c.t.Error(err)
 				}
@@ -42,9 +41,8 @@ func crashRound(c *testCluster, l *load, rnd *rand.Rand) {
 	l.end()
 }
 
-// After every restart each member holds every acknowledged batch once, although
-// flushes are overtaken by later entries. What was not acknowledged was sent again
-// under its name, so that it is counted once too.
+// After every restart each member has every acknowledged batch exactly once, although entries are
+// applied during flushes. Unacknowledged batches are retried, and are ingested once too.
 func TestCrash_AllMembersUnderLoad(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		seed := testenv.Seed(t)
@@ -52,18 +50,18 @@ func TestCrash_AllMembersUnderLoad(t *testing.T) {
 		c := startCluster(t, 3, func(o *Options) {
 			o.TrailingLogs = 1
 			o.Storage.FlushEvery = 30 * time.Millisecond
-			o.onOpened = func(db *storage.DB) { *onFrozen(db) = func() { overtake(db) } }
+			o.onOpened = func(db *storage.DB) { *onFrozen(db) = func() { awaitMoreEntries(db) } }
 		})
 		l := &load{c: c, buckets: 60}
 		for range testenv.Rounds(3, 10) {
 			crashRound(c, l, rnd)
-			c.equal(l.acked)
+			c.awaitCounts(l.acked)
 		}
 	})
 }
 
-// overtake lets a flush wait until entries were applied behind it, if any come.
-func overtake(db *storage.DB) {
+// awaitMoreEntries delays a flush until three more entries are applied, or for 200 ms.
+func awaitMoreEntries(db *storage.DB) {
 	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
 	defer cancel()
 	index, _ := db.Applied()

@@ -8,9 +8,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A name stays a name when its values are gone: after a restart, and on a member that
-// began with a snapshot.
-func TestDelete_NameStaysAName(t *testing.T) {
+// A node name with pattern characters is still read literally after its values are deleted: after a
+// restart, and on a member that started from a snapshot.
+func TestDelete_NodeNameIsNeverReadAsPattern(t *testing.T) {
 	inBubble(t, 3, oneTrailing, func(t *testing.T, c *testCluster) {
 		named := testBatch(t, 1, 1, "worker[1]", 5)
 		c.ingest(named)
@@ -29,7 +29,7 @@ func TestDelete_NameStaysAName(t *testing.T) {
 		if done, err := c.leader().running().Delete(t.Context(), d); err != nil || done.Values != 0 {
 			t.Errorf("Delete again = %+v, %v, want no values", done, err)
 		}
-		c.equal(map[string]uint64{"worker1": 3})
+		c.awaitCounts(map[string]uint64{"worker1": 3})
 		for _, m := range c.members {
 			if got := m.running().Store().NodePatterns(t.Context(), window.AutoNodes, d.Nodes); !slices.Equal(got, []string{`worker\[1]`}) {
 				t.Errorf("member %s reads %q as %q, want the name", m.id, d.Nodes, got)

@@ -9,8 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A delete reaches every member, those that restart and those that get a snapshot
-// included; the batches stay known.
+// A delete reaches every member, also after a restart or a snapshot install. The deleted batches
+// are still deduplicated.
 func TestDelete_ReachesEveryMember(t *testing.T) {
 	inBubble(t, 3, oneTrailing, func(t *testing.T, c *testCluster) {
 		gone, stays := testBatch(t, 1, 1, "gone", 5), testBatch(t, 2, 1, "stays", 3)
@@ -26,7 +26,7 @@ func TestDelete_ReachesEveryMember(t *testing.T) {
 		if err != nil || done.Values != 5 || done.Nodes != 1 || done.Index == 0 {
 			t.Fatalf("Delete = %+v, %v, want 5 values of 1 node", done, err)
 		}
-		c.equal(map[string]uint64{"stays": 3})
+		c.awaitCounts(map[string]uint64{"stays": 3})
 		if out := c.ingest(gone); out.Status != storage.Duplicate {
 			t.Errorf("the deleted batch sent again is %v", out.Status)
 		}
@@ -38,7 +38,7 @@ func TestDelete_ReachesEveryMember(t *testing.T) {
 		empty := c.add("z")
 		empty.start(func(o *Options) { o.BootstrapExpect = 0 })
 		c.ready()
-		c.equal(map[string]uint64{"stays": 3})
+		c.awaitCounts(map[string]uint64{"stays": 3})
 		done, err = c.leader().running().Delete(t.Context(), Delete{Metric: metric, Nodes: []string{"gone"}})
 		if err != nil || done.Values != 0 || done.Rows != 0 {
 			t.Errorf("Delete again = %+v, %v, want nothing", done, err)
@@ -61,7 +61,7 @@ func TestDelete_ReachesEveryMember(t *testing.T) {
 	})
 }
 
-func TestDelete_Refusals(t *testing.T) {
+func TestDelete_InvalidRequests(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 1, func(o *Options) {
 			o.Tiers = window.Tiers{{Width: 10, KeepNode: 3600}, {Width: 60, KeepNode: 7200, KeepFleet: 0}}
@@ -76,7 +76,7 @@ func TestDelete_Refusals(t *testing.T) {
 			if _, err := n.Delete(t.Context(), d); !errors.As(err, &bad) || bad.Field != field || bad.Reason != reason {
 				t.Errorf("Delete(%+v) = %v, want an InputError in %s for %s", d, err, field, reason)
 			} else if reason == window.ReasonNotAligned && bad.Message == "" {
-				t.Errorf("Delete(%+v) = %v says nothing", d, err)
+				t.Errorf("Delete(%+v) = %v, want a message", d, err)
 			}
 		}
 		minute := window.Minute.Floor(now)
@@ -91,7 +91,7 @@ func TestDelete_Refusals(t *testing.T) {
 			t.Errorf("a span to be widened = %v, %v, want %v", done.Span, err, want)
 		}
 		if _, err := n.Delete(t.Context(), Delete{Metric: "unknown", Nodes: []string{"x"}}); err != nil {
-			t.Errorf("Delete of what is not there = %v", err)
+			t.Errorf("Delete of an unknown metric = %v", err)
 		}
 	})
 }

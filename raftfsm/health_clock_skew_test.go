@@ -17,10 +17,10 @@ func TestQuorumClock_Skew(t *testing.T) {
 		c := newQuorumClock(func() time.Time { return time.Now().Add(off) })
 		others := []string{"b", "c"}
 		hear := func(id string, skew time.Duration) { c.addSample(id, time.Now().Add(skew).UnixMilli(), time.Now()) }
-		f := func(what string, wantOff time.Duration, wantID string, wantOK bool) {
+		f := func(desc string, wantOff time.Duration, wantID string, wantOK bool) {
 			t.Helper()
 			if own, id, ok := c.skew(others); own != wantOff || id != wantID || ok != wantOK {
-				t.Errorf("%s: %v, %q, %v, want %v, %q, %v", what, own, id, ok, wantOff, wantID, wantOK)
+				t.Errorf("%s: %v, %q, %v, want %v, %q, %v", desc, own, id, ok, wantOff, wantID, wantOK)
 			}
 		}
 		f("alone of three", 0, "", false)
@@ -37,9 +37,9 @@ func TestQuorumClock_Skew(t *testing.T) {
 	})
 }
 
-// A leader whose clock is off raises the alarm, refuses values and hands over;
-// the log clock does not move with it.
-func TestSkew_LeaderHandsOver(t *testing.T) {
+// A leader with a skewed clock raises the alarm, rejects writes and transfers leadership. The log
+// clock is unaffected.
+func TestSkew_LeaderTransfersLeadership(t *testing.T) {
 	t.Parallel()
 	for _, skew := range []time.Duration{2 * time.Minute, -2 * time.Minute, 10 * 365 * 24 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestSkew_LeaderHandsOver(t *testing.T) {
 			mu.Unlock()
 			eventually(t, 10*time.Second, func() string {
 				if old.running().IsLeader() {
-					return "a leader with a wrong clock leads on"
+					return "the member with the skewed clock is still the leader"
 				}
 				return ""
 			})
@@ -77,13 +77,13 @@ func TestSkew_LeaderHandsOver(t *testing.T) {
 			if d := time.Now().UnixMilli() - next.running().ClockMs(); d < 0 || d > 2*tickEvery.Milliseconds() {
 				t.Errorf("skew %v: the log clock is %d ms behind", skew, d)
 			}
-			c.equal(map[string]uint64{"n": 2})
+			c.awaitCounts(map[string]uint64{"n": 2})
 		})
 	}
 }
 
-func TestSkew_RefusesValues(t *testing.T) {
-	bubble(t, func(t *testing.T) { // or the leader looks at its clock again, and finds it right
+func TestSkew_RejectsWrites(t *testing.T) {
+	bubble(t, func(t *testing.T) { // fake time keeps the next health check from clearing the flag
 		c := startInmemCluster(t, 1, nil)
 		n := c.members[0].running()
 		synctest.Wait()

@@ -14,7 +14,7 @@ import (
 
 const testMinFree = 1 << 30
 
-// testDisks are how much is free on the disks of members, by id; others have plenty.
+// testDisks simulates the free disk space of members, keyed by ID. Unlisted members have plenty.
 type testDisks struct{ free sync.Map }
 
 func (d *testDisks) tune(o *Options) {
@@ -29,7 +29,7 @@ func (d *testDisks) tune(o *Options) {
 	}
 }
 
-// set returns when the leader knows.
+// set changes the free space of members and waits until the leader has polled them.
 func (d *testDisks) set(free int64, members ...*testMember) {
 	for _, m := range members {
 		d.free.Store(m.id, free)
@@ -37,8 +37,8 @@ func (d *testDisks) set(free int64, members ...*testMember) {
 	time.Sleep(2 * heartbeatEvery)
 }
 
-// disksShort is what the leader says of them.
-func disksShort(c *testCluster) (texts []string) {
+// diskAlarms returns the texts of the leader's disk_full alarms.
+func diskAlarms(c *testCluster) (texts []string) {
 	for _, a := range c.leader().running().Status().AlarmDetails {
 		if a.Name == "disk_full" {
 			texts = append(texts, a.Text)
@@ -47,9 +47,9 @@ func disksShort(c *testCluster) (texts []string) {
 	return texts
 }
 
-// Any voter of three may be short of disk: it gets no entries, does not lead, and counts
-// as failed, until it has room. Writes go on.
-func TestDisk_ShortVoterStepsAside(t *testing.T) {
+// Any one of three voters may be low on disk space. Until space is freed, it receives no entries,
+// is not the leader, and counts as failed. Writes continue.
+func TestDisk_LowVoterIsSuspended(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var disks testDisks
 		c := startInmemCluster(t, 3, disks.tune)
@@ -61,18 +61,18 @@ func TestDisk_ShortVoterStepsAside(t *testing.T) {
 			if after, _ := m.running().db.Applied(); c.leader() == m || after != before {
 				t.Errorf("%s is short of disk: leads %v, went from entry %d to %d", m.id, c.leader() == m, before, after)
 			}
-			if texts := disksShort(c); len(texts) != 1 || !strings.HasPrefix(texts[0], m.id+" at "+m.addr+" has 1024.0 MiB") {
+			if texts := diskAlarms(c); len(texts) != 1 || !strings.HasPrefix(texts[0], m.id+" at "+m.addr+" has 1024.0 MiB") {
 				t.Errorf("with %s short of disk the leader says %q", m.id, texts)
 			}
 			if s := c.leader().running().Status(); s.FailuresTolerated != 0 {
 				t.Errorf("with %s short of disk the cluster tolerates %d failures", m.id, s.FailuresTolerated)
 			}
 			began := time.Now()
-			if _, err := askCount(t, m.running(), window.Linearizable, readDeadline); !errors.Is(err, ErrTooStale) || time.Since(began) > time.Second {
-				t.Errorf("%s, which gets nothing, answers after %v: %v", m.id, time.Since(began), err)
+			if _, err := queryCount(t, m.running(), window.Linearizable, readDeadline); !errors.Is(err, ErrTooStale) || time.Since(began) > time.Second {
+				t.Errorf("read at the suspended member %s returned after %v: %v, want ErrTooStale at once", m.id, time.Since(began), err)
 			}
 			disks.set(testMinFree, m)
-			c.equal(map[string]uint64{"n": uint64(i) + 1})
+			c.awaitCounts(map[string]uint64{"n": uint64(i) + 1})
 			if s := c.leader().running().Status(); len(s.Alarms) > 0 || s.FailuresTolerated != 1 {
 				t.Errorf("with room again: alarms %v, tolerates %d failures", s.Alarms, s.FailuresTolerated)
 			}
@@ -80,9 +80,9 @@ func TestDisk_ShortVoterStepsAside(t *testing.T) {
 	})
 }
 
-// With fewer voters than a quorum that have room, values are refused, and the error names
-// the others. What an operator does to make room goes on.
-func TestDisk_ValuesAreRefusedWithoutAQuorum(t *testing.T) {
+// If no quorum has enough disk space, ingestion is rejected with an error that names the full
+// voters. Admin commands still work.
+func TestDisk_WritesAreRejectedWithoutAQuorum(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var disks testDisks
 		c := startInmemCluster(t, 3, disks.tune)
@@ -101,12 +101,13 @@ func TestDisk_ValuesAreRefusedWithoutAQuorum(t *testing.T) {
 		disks.set(testMinFree, short[0])
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		disks.set(testMinFree, short[1])
-		c.equal(map[string]uint64{"n": 1})
+		c.awaitCounts(map[string]uint64{"n": 1})
 	})
 }
 
-// A voter that needs a snapshot comes back when that fits beside its state.
-func TestDisk_ReturnsWhenASnapshotFits(t *testing.T) {
+// Replication to a voter that needs a snapshot resumes once the snapshot fits next to its state
+// file.
+func TestDisk_ResumesWhenASnapshotFits(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var disks testDisks
 		c := startInmemCluster(t, 3, func(o *Options) {
@@ -122,7 +123,7 @@ func TestDisk_ReturnsWhenASnapshotFits(t *testing.T) {
 		}
 		size := n.db.SizeBytes()
 		disks.set(testMinFree+size-1, m)
-		if texts := disksShort(c); len(texts) != 1 || m.running().Stats().Installs > 0 {
+		if texts := diskAlarms(c); len(texts) != 1 || m.running().Stats().Installs > 0 {
 			t.Errorf("without room for a snapshot: alarms %q, %d installs", texts, m.running().Stats().Installs)
 		}
 		c.ingestMany(1, 4, 30, "n", 1)
@@ -131,7 +132,7 @@ func TestDisk_ReturnsWhenASnapshotFits(t *testing.T) {
 			t.Error("the log is kept for a member that gets no entries and needs a snapshot")
 		}
 		disks.set(testMinFree+n.db.SizeBytes(), m)
-		c.equal(map[string]uint64{"n": 30})
+		c.awaitCounts(map[string]uint64{"n": 30})
 		if m.running().Stats().Installs == 0 {
 			t.Error("the member got no snapshot")
 		}

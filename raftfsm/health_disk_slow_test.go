@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// A leader whose disk is slow hands over where a quorum of the others has a fast one, and
-// leads on where not.
-func TestPace_LeadershipLeavesASlowDisk(t *testing.T) {
+// A leader with a slow disk transfers leadership only if a quorum of the other members has fast
+// disks.
+func TestDisk_SlowLeaderTransfersLeadership(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		var takes sync.Map // how long appends of a member take, by id
+		var takes sync.Map // append latency, keyed by member ID
 		c := startInmemCluster(t, 3, func(o *Options) {
 			id := o.ID
 			o.TimeoutScale = 5 // on this transport heartbeats wait for appends
@@ -23,7 +23,8 @@ func TestPace_LeadershipLeavesASlowDisk(t *testing.T) {
 			}
 		})
 		seq := uint64(0)
-		// load writes for a while, and returns at once when another member leads.
+		// load writes for the given time or until the leader changes, and returns the current
+		// leader.
 		load := func(lasts time.Duration) (leader *testMember) {
 			first := c.leader()
 			for began := time.Now(); time.Since(began) < lasts && c.leader() == first; time.Sleep(100 * time.Millisecond) {
@@ -36,7 +37,7 @@ func TestPace_LeadershipLeavesASlowDisk(t *testing.T) {
 		takes.Store(first.id, 600*time.Millisecond)
 		second := load(time.Minute)
 		if second == first {
-			t.Errorf("%s leads on with a slow disk", first.id)
+			t.Errorf("%s is still the leader with a slow disk", first.id)
 		}
 		takes.Store(second.id, 300*time.Millisecond)
 		if third := load(15 * time.Second); third != second {

@@ -17,25 +17,25 @@ import (
 
 // stuckDisk makes the appends of one member hang.
 type stuckDisk struct {
-	mu   sync.Mutex // guards the two below
-	id   string
-	back chan struct{}
+	mu       sync.Mutex // guards the fields below
+	id       string
+	released chan struct{}
 }
 
-func (d *stuckDisk) writing(id string) {
+func (d *stuckDisk) beforeAppend(id string) {
 	d.mu.Lock()
-	stuck, back := d.id == id, d.back
+	stuck, back := d.id == id, d.released
 	d.mu.Unlock()
 	if stuck {
 		<-back
 	}
 }
 
-func (d *stuckDisk) stick(id string) (release func()) {
+func (d *stuckDisk) stall(id string) (release func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	back := make(chan struct{})
-	d.id, d.back = id, back
+	d.id, d.released = id, back
 	return func() {
 		d.mu.Lock()
 		d.id = ""
@@ -44,18 +44,18 @@ func (d *stuckDisk) stick(id string) (release func()) {
 	}
 }
 
-// A leader whose disk hangs goes on with heartbeats as far as Raft is
-// concerned. The others must get a leader that can write all the same.
+// Raft would keep sending heartbeats for a leader whose disk hangs. The other members must still
+// elect a leader that can write.
 func TestStall_LeaderLosesLeadership(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var disk stuckDisk
 		c := startInmemCluster(t, 3, func(o *Options) {
 			id := o.ID
-			o.beforeAppend = func() { disk.writing(id) }
+			o.beforeAppend = func() { disk.beforeAppend(id) }
 		})
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		old := c.leader()
-		release := sync.OnceFunc(disk.stick(old.id))
+		release := sync.OnceFunc(disk.stall(old.id))
 		t.Cleanup(release)
 		began := time.Now()
 		ctx, cancel := context.WithTimeout(context.Background(), stallAfter+time.Second)
@@ -80,19 +80,19 @@ func TestStall_LeaderLosesLeadership(t *testing.T) {
 		if _, err := n.Ingest(context.Background(), []storage.Batch{testBatch(t, 1, 3, "n", 1)}); !errors.As(err, &not) {
 			t.Errorf("a batch at the old leader = %v, want a NotLeaderError", err)
 		}
-		if got, err := askCount(t, n, window.Linearizable, time.Second); err == nil && got != 2 {
+		if got, err := queryCount(t, n, window.Linearizable, time.Second); err == nil && got != 2 {
 			t.Errorf("the old leader answers %d, want 2 or an error", got)
 		}
 		release()
-		c.equal(map[string]uint64{"n": 2})
+		c.awaitCounts(map[string]uint64{"n": 2})
 		if a := n.Status().Alarms; slices.Contains(a, "disk_stalled") {
 			t.Errorf("alarms with the disk back: %v", a)
 		}
 	})
 }
 
-// A leader that is being deposed sends no entries of its successor: the receiver would
-// take itself for one that came back with an old raft.db when it is started again.
+// A deposed leader must not send entries of its successor. After a restart, the receiver would
+// conclude that its raft.db is outdated.
 func TestTransport_SendsNoEntriesOfALaterTerm(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		req := &raft.AppendEntriesRequest{Term: 8, Entries: []*raft.Log{{Index: 1, Term: 8}, {Index: 2, Term: 9}}}

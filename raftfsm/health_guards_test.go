@@ -11,17 +11,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A follower whose disk hangs takes no leadership from anybody, and everybody who
-// asks the leader hears of it.
-func TestStall_OfAFollowerIsAnAlarm(t *testing.T) {
+// A follower with a stalled disk causes no change of leader, and the leader raises an alarm for it.
+func TestStall_FollowerRaisesAlarm(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var disk stuckDisk
 		c := startInmemCluster(t, 3, func(o *Options) {
 			id := o.ID
-			o.beforeAppend = func() { disk.writing(id) }
+			o.beforeAppend = func() { disk.beforeAppend(id) }
 		})
 		leader := c.leader()
-		release := disk.stick(c.followers()[0].id)
+		release := disk.stall(c.followers()[0].id)
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		time.Sleep(stallAfter + 2*heartbeatEvery)
 		if a := leader.running().Status().Alarms; !slices.Contains(a, "disk_stalled") || !leader.running().IsLeader() {
@@ -32,20 +31,20 @@ func TestStall_OfAFollowerIsAnAlarm(t *testing.T) {
 		if a := leader.running().Status().Alarms; len(a) > 0 {
 			t.Errorf("alarms with the disk back: %v", a)
 		}
-		c.equal(map[string]uint64{"n": 1})
+		c.awaitCounts(map[string]uint64{"n": 1})
 	})
 }
 
-// A member that cannot write its state for a damaged record says what to do.
-func TestFatal_ADamagedRecordNamesTheCure(t *testing.T) {
+// The fatal error for a corrupt record names the operator's next step.
+func TestFatal_DamagedRecordNamesTheNextStep(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		var told atomic.Value
-		c := startInmemCluster(t, 1, func(o *Options) { o.OnFatal = func(err error) { told.Store(err) } })
+		var fatal atomic.Value
+		c := startInmemCluster(t, 1, func(o *Options) { o.OnFatal = func(err error) { fatal.Store(err) } })
 		n := c.members[0].running()
 		n.stopProcess(&storage.DamagedError{Table: "nodes/10s", Key: "x", Err: errors.New("checksum")})
-		err, _ := told.Load().(error)
+		err, _ := fatal.Load().(error)
 		if err == nil || !errors.As(err, new(*storage.DamagedError)) || !strings.Contains(err.Error(), `"dmt remove a"`) {
-			t.Errorf("OnFatal hears %v", err)
+			t.Errorf("OnFatal got %v, want a DamagedError with the next step", err)
 		}
 	})
 }

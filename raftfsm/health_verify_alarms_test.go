@@ -15,7 +15,7 @@ func (c *testCluster) damageFollower() *testMember {
 	}
 	bad := c.followers()[0]
 	eventually(c.t, 10*time.Second, func() string {
-		if got := content(c.t, bad.running().Store()); got["node-9"] != 5 {
+		if got := countsByNode(c.t, bad.running().Store()); got["node-9"] != 5 {
 			return fmt.Sprintf("%s holds %v", bad.id, got)
 		}
 		return ""
@@ -39,10 +39,10 @@ func (c *testCluster) wantDamageAlarm(want bool) {
 func TestVerifyAlarm_SurvivesVerificationWithoutTheMember(t *testing.T) {
 	inBubble(t, 3, nil, func(_ *testing.T, c *testCluster) {
 		bad := c.damageFollower()
-		c.verified()
+		c.runVerify()
 		c.wantDamageAlarm(true)
 		bad.stop()
-		c.verify()
+		c.startVerify()
 		c.wantDamageAlarm(true)
 	})
 }
@@ -50,7 +50,7 @@ func TestVerifyAlarm_SurvivesVerificationWithoutTheMember(t *testing.T) {
 func TestVerifyAlarm_SurvivesLeaderChange(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		bad := c.damageFollower()
-		c.verified()
+		c.runVerify()
 		c.wantDamageAlarm(true)
 		bad.stop()
 		if err := c.leader().running().Transfer(t.Context(), ""); err != nil {

@@ -15,13 +15,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// verified begins a verification and waits for its verdict.
-func (c *testCluster) verified() Verification {
+// runVerify starts a verification and waits until all members have responded with a result.
+func (c *testCluster) runVerify() Verification {
 	c.t.Helper()
-	id, index := c.verify()
+	id, index := c.startVerify()
 	var v Verification
 	eventually(c.t, 15*time.Second, func() string {
-		v = c.verdict(id)
+		v = c.awaitVerdict(id)
 		if slices.ContainsFunc(v.Members, func(m MemberVerification) bool { return m.Phase == PhaseSilent }) {
 			return fmt.Sprintf("a member is silent: %+v", v)
 		}
@@ -33,7 +33,7 @@ func (c *testCluster) verified() Verification {
 	return v
 }
 
-func (c *testCluster) verify() (id VerificationID, index uint64) {
+func (c *testCluster) startVerify() (id VerificationID, index uint64) {
 	c.t.Helper()
 	eventually(c.t, 15*time.Second, func() string {
 		var err error
@@ -45,7 +45,7 @@ func (c *testCluster) verify() (id VerificationID, index uint64) {
 	return id, index
 }
 
-func (c *testCluster) verdict(id VerificationID) (v Verification) {
+func (c *testCluster) awaitVerdict(id VerificationID) (v Verification) {
 	c.t.Helper()
 	eventually(c.t, 15*time.Second, func() string {
 		var err error
@@ -61,7 +61,7 @@ func (c *testCluster) verdict(id VerificationID) (v Verification) {
 	return v
 }
 
-func TestVerify_MembersUnderLoadHoldTheSame(t *testing.T) {
+func TestVerify_MembersMatchUnderLoad(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, func(o *Options) { o.Storage.FlushEvery, o.Storage.HeadLimit = 20*time.Millisecond, 4096 })
 		c.ingest(testBatch(t, 9, 1, "first", 5))
@@ -85,8 +85,8 @@ func TestVerify_MembersUnderLoadHoldTheSame(t *testing.T) {
 			})
 		}
 		for range 5 {
-			time.Sleep(25 * time.Millisecond) // the load and the flushes go on
-			v := c.verified()
+			time.Sleep(25 * time.Millisecond) // let writes and flushes proceed
+			v := c.runVerify()
 			if v.Verdict != VerdictVerified || len(v.Members) != 3 {
 				t.Fatalf("verdict %s: %+v", v.Verdict, v.Members)
 			}
@@ -99,15 +99,15 @@ func TestVerify_MembersUnderLoadHoldTheSame(t *testing.T) {
 	})
 }
 
-func TestVerify_NamesWhoDoesNotAnswer(t *testing.T) {
+func TestVerify_ReportsUnreachableMember(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, nil)
-		c.verified() // so that everybody is known to read the entry
+		c.runVerify() // all members have reported that they can read the entry
 		away := c.followers()[0]
 		away.stop()
 		c.ingest(testBatch(t, 1, 1, "n", 5))
-		id, _ := c.verify()
-		v := c.verdict(id)
+		id, _ := c.startVerify()
+		v := c.awaitVerdict(id)
 		if v.Verdict != VerdictIncomplete {
 			t.Errorf("verdict %s, want incomplete", v.Verdict)
 		}
@@ -116,7 +116,7 @@ func TestVerify_NamesWhoDoesNotAnswer(t *testing.T) {
 				t.Errorf("member %s is %s", m.ID, m.Phase)
 			}
 		}
-		// Back, it applies the entry like any other, and is verified too.
+		// After its return the member applies the entry and is verified too.
 		away.start()
 		eventually(t, 15*time.Second, func() string {
 			v, err := c.leader().running().Verification(t.Context(), id)
@@ -125,7 +125,7 @@ func TestVerify_NamesWhoDoesNotAnswer(t *testing.T) {
 			}
 			return ""
 		})
-		// Who was started again behind the entry knows no result.
+		// A member that restarts after the entry has lost its result.
 		away.stop()
 		away.start()
 		eventually(t, 15*time.Second, func() string {
@@ -179,7 +179,7 @@ func TestVerify_DamageIsNamedAndRaisesAnAlarm(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, nil)
 		bad := c.damageFollower()
-		v := c.verified()
+		v := c.runVerify()
 		if v.Verdict != VerdictDamaged {
 			t.Errorf("verdict %s, want damaged", v.Verdict)
 		}
@@ -201,7 +201,7 @@ func TestVerify_DamageIsNamedAndRaisesAnAlarm(t *testing.T) {
 			})
 		}
 		alarm(true)
-		// The way out: an empty directory, and everything from the others.
+		// Repair the member by rejoining with an empty directory.
 		if err := c.leader().running().Remove(t.Context(), bad.id); err != nil {
 			t.Fatal(err)
 		}
@@ -209,21 +209,21 @@ func TestVerify_DamageIsNamedAndRaisesAnAlarm(t *testing.T) {
 		bad.dir = c.newDir()
 		bad.start(func(o *Options) { o.BootstrapExpect = 0 })
 		c.ready()
-		if v := c.verified(); v.Verdict != VerdictVerified {
+		if v := c.runVerify(); v.Verdict != VerdictVerified {
 			t.Errorf("verdict %s after the member came back empty: %+v", v.Verdict, v.Members)
 		}
 		alarm(false)
 	})
 }
 
-// Members that applied the same entries and hold something else: who differs from
-// the others is named.
-func TestVerify_NamesWhoDiffers(t *testing.T) {
+// If members have applied the same entries but have different content, the verification names the
+// member in the minority.
+func TestVerify_ReportsDifferingMember(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, nil)
 		c.ingest(testBatch(t, 1, 1, "n", 5))
 		bad := c.followers()[0]
-		// The bug: an entry that only this member sees.
+		// Simulate a bug with an entry that only this member applies.
 		db := bad.running().Store()
 		bad.running().fsm.lock()
 		index, term := db.Applied()
@@ -233,8 +233,8 @@ func TestVerify_NamesWhoDiffers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.ingest(testBatch(t, 1, 2, "n", 5)) // under the index that it has used already
-		v := c.verified()
+		c.ingest(testBatch(t, 1, 2, "n", 5)) // the faulty member skips this entry, whose index it has already used
+		v := c.runVerify()
 		if v.Verdict != VerdictDiffer {
 			t.Errorf("verdict %s, want differ", v.Verdict)
 		}
@@ -252,7 +252,7 @@ func TestVerify_NamesWhoDiffers(t *testing.T) {
 	})
 }
 
-func TestVerification_Judge(t *testing.T) {
+func TestVerification_ComputeVerdict(t *testing.T) {
 	done := func(hash string) MemberVerification {
 		return MemberVerification{Phase: PhaseDone, Index: 7, Hash: hash}
 	}
@@ -283,7 +283,7 @@ func TestVerification_Judge(t *testing.T) {
 	f(VerdictDamaged, "", done("a"), MemberVerification{Phase: PhaseDone, Index: 7, Damaged: make([]Damage, 1)}, MemberVerification{Phase: PhaseSilent})
 }
 
-// Two who ask at once get one verification; members that stop meanwhile end it.
+// Concurrent calls to Verify all succeed, and a verification ends when its member stops.
 func TestVerify_OneAtATimeAndEndsWithTheMember(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 1, nil)
@@ -305,11 +305,12 @@ func TestVerify_OneAtATimeAndEndsWithTheMember(t *testing.T) {
 		if _, _, err := n.Verify(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		c.members[0].kill() // goleak looks for what is left
+		c.members[0].kill() // goleak checks for leftover goroutines
 	})
 }
 
-// A member has applied the entry a moment before it begins the verification.
+// A member that has applied the entry but not yet registered the verification must not be reported
+// as skipped.
 func TestVerify_MemberAboutToBeginIsNotSkipped(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		n := c.followers()[0].running()
@@ -319,7 +320,7 @@ func TestVerify_MemberAboutToBeginIsNotSkipped(t *testing.T) {
 			n.beginVerification(id, index)
 		}
 		n.fsm.unlock()
-		if v := c.verified(); v.Verdict != VerdictVerified {
+		if v := c.runVerify(); v.Verdict != VerdictVerified {
 			t.Errorf("verdict %s, want verified: %+v", v.Verdict, v.Members)
 		}
 	})

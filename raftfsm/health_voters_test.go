@@ -13,15 +13,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// said lists the alarms of a member, each followed by those whom its texts name first.
-func said(m *testMember) string {
+// alarmSummary lists a member's alarms, each followed by the first word of its texts, which is a
+// member ID.
+func alarmSummary(m *testMember) string {
 	s := m.running().Status()
 	var list []string
 	for _, name := range s.Alarms {
 		for _, a := range s.AlarmDetails {
 			if a.Name == name {
-				who, _, _ := strings.Cut(a.Text, " ")
-				name += " " + who
+				role, _, _ := strings.Cut(a.Text, " ")
+				name += " " + role
 			}
 		}
 		list = append(list, name)
@@ -29,13 +30,14 @@ func said(m *testMember) string {
 	return strings.Join(list, ", ")
 }
 
-// awaitVoter waits until the leader says of a member what is wanted of it.
+// awaitVoter waits until the leader reports the given alarms and failure tolerance, and the given
+// reachability of a member.
 func (c *testCluster) awaitVoter(about *testMember, alarms string, tolerated int, reachable bool) {
 	c.t.Helper()
 	eventually(c.t, 20*time.Second, func() string {
 		s := c.leader().running().Status()
 		i := slices.IndexFunc(s.Members, func(m Member) bool { return m.ID == about.id })
-		if got := said(c.leader()); i < 0 || got != alarms || s.FailuresTolerated != tolerated || s.Members[i].Reachable != reachable {
+		if got := alarmSummary(c.leader()); i < 0 || got != alarms || s.FailuresTolerated != tolerated || s.Members[i].Reachable != reachable {
 			return fmt.Sprintf("alarms %q, %d failures tolerated, members %+v; want %q, %d, and that %s is reachable: %v",
 				got, s.FailuresTolerated, s.Members, alarms, tolerated, about.id, reachable)
 		}
@@ -50,7 +52,7 @@ func TestVoters_NewLeaderToleratesOneMissedCheck(t *testing.T) {
 		old.kill()
 		next := c.leader()
 		time.Sleep(heartbeatEvery / 4)
-		if got := said(next); got != "" {
+		if got := alarmSummary(next); got != "" {
 			t.Errorf("alarms after the first health check: %q, want none", got)
 		}
 		c.awaitVoter(old, "unreachable "+old.id, 0, false)
@@ -68,12 +70,12 @@ func TestVoters_OneIsDown(t *testing.T) {
 		began := time.Now()
 		c.awaitVoter(down, "unreachable "+down.id, 0, false)
 		if took := time.Since(began); took > 3*heartbeatEvery {
-			t.Errorf("that took %v", took)
+			t.Errorf("the alarm was raised after %v", took)
 		}
 		down.start()
 		c.awaitVoter(down, "", 1, true)
 
-		// Two are down: the last one says what is missing.
+		// With two members down, the last one explains why there is no leader.
 		last := c.leader()
 		for _, m := range c.followers() {
 			m.kill()
@@ -90,8 +92,7 @@ func TestVoters_OneIsDown(t *testing.T) {
 	})
 }
 
-// A member that lost its disk answers under its old id, and is of no use before it
-// was removed.
+// A member that lost its disk responds under its old ID, but counts as failed until it is removed.
 func TestVoters_OneLostItsDisk(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
@@ -119,7 +120,8 @@ func TestVoters_OneLostItsDisk(t *testing.T) {
 		id, _, err := c.leader().running().Verify(ctx)
 		switch unheard := new(FormatError); {
 		case errors.As(err, &unheard) && unheard.Member == lost.id:
-			// A leader that was elected since, on a busy machine, never heard the lost one.
+			// On a busy machine a new leader may have been elected, which has no report from the
+			// lost member.
 		case err != nil:
 			t.Fatal(err)
 		default:
@@ -135,18 +137,18 @@ func TestVoters_OneLostItsDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.awaitVoter(lost, "", 1, true)
-		c.equal(map[string]uint64{"n": 1})
+		c.awaitCounts(map[string]uint64{"n": 1})
 	})
 }
 
-// A member that answers and gets no entries is behind; one under load is not, however
-// many entries it has still to apply.
-func TestVoters_BehindByAge(t *testing.T) {
+// A member that responds but receives no entries raises the alarm "behind". A member under load
+// does not, however many entries it has yet to apply.
+func TestVoters_LagIsMeasuredInTime(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		leader := c.leader()
 		for seq := uint64(1); seq <= 500; seq++ {
 			c.ingest(testBatch(t, 1, seq, "n", 1))
-			if a := said(leader); a != "" {
+			if a := alarmSummary(leader); a != "" {
 				t.Fatalf("under load, after %d batches: %s", seq, a)
 			}
 			time.Sleep(behindAfter / 250)
@@ -159,11 +161,11 @@ func TestVoters_BehindByAge(t *testing.T) {
 			}
 		}
 		time.Sleep(behindAfter - heartbeatEvery)
-		if a := said(leader); a != "" {
+		if a := alarmSummary(leader); a != "" {
 			t.Errorf("cut off for less than %v: %s", behindAfter, a)
 		}
 		time.Sleep(tickEvery + 2*heartbeatEvery)
-		if a, s := said(leader), leader.running().Status(); a != "behind "+cut.id || s.FailuresTolerated != 0 {
+		if a, s := alarmSummary(leader), leader.running().Status(); a != "behind "+cut.id || s.FailuresTolerated != 0 {
 			t.Errorf("cut off for longer: alarms %q, %d failures tolerated; want behind, 0", a, s.FailuresTolerated)
 		}
 		c.connectInmem()
@@ -171,9 +173,9 @@ func TestVoters_BehindByAge(t *testing.T) {
 	})
 }
 
-// Clocks are compared with each other: an idle cluster shows no skew, and a member
-// that was cut off raises no alarm for the log clock that stood still.
-func TestClockSkew_OfAnIdleAndOfACutOffMember(t *testing.T) {
+// Skew compares wall clocks, not the log clock. So neither an idle cluster nor a partitioned member
+// raises the alarm.
+func TestClockSkew_NoAlarmWhenIdleOrPartitioned(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, func(o *Options) {
 			if o.ID == "b" {

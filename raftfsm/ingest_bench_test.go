@@ -15,7 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// benchSketch is the size of a busy node's bucket: 1000 lognormal values.
+// benchSketch returns the encoded sketch of a busy node's bucket: 1000 lognormal values.
 func benchSketch(b *testing.B) []byte {
 	s := sketch.New(7)
 	rnd := rand.New(rand.NewPCG(1, 2))
@@ -29,9 +29,8 @@ func benchSketch(b *testing.B) []byte {
 	return data
 }
 
-// BenchmarkIngest is what clients see: calls from many goroutines, each waiting
-// for its acknowledgement, durable on a quorum of members that share this
-// machine.
+// BenchmarkIngest measures concurrent calls to Ingest, each waiting until its batch is durable on a
+// quorum. All members share this machine.
 func BenchmarkIngest(b *testing.B) {
 	for _, members := range []int{1, 3} {
 		for _, size := range []int{1, 250} {
@@ -47,8 +46,8 @@ func BenchmarkIngest(b *testing.B) {
 	}
 }
 
-// BenchmarkIngestAlone is BenchmarkIngest with an entry for every call: what
-// sharing entries brings is the difference.
+// BenchmarkIngestAlone is BenchmarkIngest with one entry per call. The difference shows the benefit
+// of shared entries.
 func BenchmarkIngestAlone(b *testing.B) {
 	for _, callers := range []int{64, 512} {
 		b.Run(fmt.Sprintf("members=3/sketches=1/callers=%d", callers), func(b *testing.B) {
@@ -57,8 +56,8 @@ func BenchmarkIngestAlone(b *testing.B) {
 	}
 }
 
-// BenchmarkFailover is the time from the death of the leader to the next
-// acknowledged write, at the default timeouts.
+// BenchmarkFailover measures the time from killing the leader to the next acknowledged write, at
+// the default timeouts.
 func BenchmarkFailover(b *testing.B) {
 	c := startTCPCluster(b, 3, nil)
 	var worst time.Duration
@@ -103,7 +102,7 @@ func benchIngest(b *testing.B, members, size, callers, share int) {
 					}
 				}
 				_, err := n.Ingest(context.Background(), []storage.Batch{batch})
-				for errors.Is(err, ErrOverloaded) { // as a client does
+				for errors.Is(err, ErrOverloaded) { // retry, as a client does
 					<-time.After(5 * time.Millisecond)
 					_, err = n.Ingest(context.Background(), []storage.Batch{batch})
 				}
@@ -121,7 +120,7 @@ func benchIngest(b *testing.B, members, size, callers, share int) {
 	b.ReportMetric(float64(len(data)), "B/sketch")
 }
 
-// BenchmarkEntry is the cost of the log entry itself on a member.
+// BenchmarkEntry measures encoding and decoding a log entry.
 func BenchmarkEntry(b *testing.B) {
 	batch := storage.Batch{Seq: 1, Deltas: make([]storage.Delta, 500)}
 	data := benchSketch(b)

@@ -11,15 +11,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Leaders are killed or shut down while they replicate, again and again. A member
-// that is asked to stop does so, whatever its followers have answered it.
+// Leaders are repeatedly killed or shut down while they replicate. Shutdown must return regardless
+// of the followers' responses.
 func TestShutdown_EndsUnderLoad(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
 		l := load{c: c}
 		l.start(8)
 		for round := range 12 {
-			l.more(50)
+			l.awaitMore(50)
 			m := c.leader()
 			if round%3 == 0 {
 				m.kill()
@@ -29,11 +29,11 @@ func TestShutdown_EndsUnderLoad(t *testing.T) {
 			m.start()
 		}
 		l.end()
-		c.equal(l.acked)
+		c.awaitCounts(l.acked)
 	})
 }
 
-// stopWithin shuts a member down, which must not take longer.
+// stopWithin shuts a member down, and fails the test if that takes longer than limit.
 func (m *testMember) stopWithin(limit time.Duration) {
 	m.c.t.Helper()
 	stopped := make(chan struct{})
@@ -61,10 +61,10 @@ func TestShutdown_DoesNotWaitForStalledFollowers(t *testing.T) {
 		var disk stuckDisk
 		c := startCluster(t, 2, func(o *Options) {
 			id := o.ID
-			o.beforeAppend = func() { disk.writing(id) }
+			o.beforeAppend = func() { disk.beforeAppend(id) }
 		})
 		leader := c.leader()
-		defer disk.stick(c.followers()[0].id)()
+		defer disk.stall(c.followers()[0].id)()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := leader.running().Ingest(ctx, []storage.Batch{testBatch(t, 1, 1, "n", 1)}); !errors.Is(err, ErrIndeterminate) {

@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// load is producers that send numbered batches all the time, each batch until
-// it is settled, and count what was acknowledged.
+// load runs producers that send batches continuously, retry each until it is resolved, and count
+// the acknowledged values.
 type load struct {
 	c       *testCluster
-	buckets int // of a batch, 0 is one
+	buckets int // buckets per batch; 0 means 1
 	stop    chan struct{}
 	wg      sync.WaitGroup
-	seqs    [8]uint64 // of producers, one goroutine each
+	seqs    [8]uint64 // last sequence number of each producer, owned by its goroutine
 
 	mu    sync.Mutex // guards acked
 	acked map[string]uint64
@@ -67,8 +67,8 @@ func (l *load) total() (sum uint64) {
 	return sum
 }
 
-// more waits until n more values are acknowledged.
-func (l *load) more(n uint64) {
+// awaitMore waits until n more values are acknowledged.
+func (l *load) awaitMore(n uint64) {
 	l.c.t.Helper()
 	goal := l.total() + n
 	eventually(l.c.t, 20*time.Second, func() string {

@@ -32,7 +32,7 @@ func appendLogs(t *testing.T, l *logStore, term uint64, indexes ...uint64) {
 	}
 }
 
-func TestLogStore_KnowsItsSize(t *testing.T) {
+func TestLogStore_TracksItsSize(t *testing.T) {
 	dir := tempDir(t)
 	l := testLog(t, dir)
 	f := func(entries uint64) {
@@ -67,10 +67,10 @@ func TestLogStore_KnowsItsSize(t *testing.T) {
 	f(5)
 }
 
-// An installed snapshot replaces entries that were never committed, and answers
-// for the entry it ends with.
+// An installed snapshot replaces uncommitted entries, and GetLog returns the index and term of its
+// last entry.
 func TestLogStore_AfterAnInstall(t *testing.T) {
-	f := func(what string, terms map[uint64]uint64, index, term uint64, want ...uint64) {
+	f := func(desc string, terms map[uint64]uint64, index, term uint64, want ...uint64) {
 		t.Helper()
 		l := testLog(t, tempDir(t))
 		defer l.Close()
@@ -80,7 +80,7 @@ func TestLogStore_AfterAnInstall(t *testing.T) {
 			}
 		}
 		if err := l.alignToSnapshot(index, term); err != nil {
-			t.Fatalf("%s: %v", what, err)
+			t.Fatalf("%s: %v", desc, err)
 		}
 		var left []uint64
 		for i := uint64(1); i < 100; i++ {
@@ -92,11 +92,11 @@ func TestLogStore_AfterAnInstall(t *testing.T) {
 			}
 		}
 		if len(left) != len(want) || len(want) > 0 && (left[0] != want[0] || left[len(left)-1] != want[len(want)-1]) {
-			t.Errorf("%s: entries %v stay, want %v", what, left, want)
+			t.Errorf("%s: entries %v stay, want %v", desc, left, want)
 		}
 		var entry raft.Log
 		if err := l.GetLog(index, &entry); err != nil || entry.Term != term || entry.Index != index {
-			t.Errorf("%s: entry at the end of the snapshot is %+v, %v", what, entry, err)
+			t.Errorf("%s: entry at the end of the snapshot is %+v, %v", desc, entry, err)
 		}
 	}
 	f("empty log", nil, 5, 2)
@@ -106,7 +106,7 @@ func TestLogStore_AfterAnInstall(t *testing.T) {
 	f("log begins later", map[uint64]uint64{6: 2, 7: 2}, 5, 2, 6, 7)
 }
 
-// The journals as they appear on disk, for tests that damage them.
+// Size and names of the journal files, for tests that corrupt them.
 const journalSize, journalPage = 4 << 20, 4 << 10
 
 var journalFiles = [2]string{"raft.journal-0", "raft.journal-1"}
@@ -157,7 +157,7 @@ func TestLogStore_SizeFollowsRandomAppendsAndTruncations(t *testing.T) {
 	}
 }
 
-// The first append that fails ends the member: what the log holds is not known then.
+// The first failed write stops the member, because the content of the log is then unknown.
 func TestLogStore_AFailedWriteIsFatal(t *testing.T) {
 	var fatal []error
 	l, files := openWithFiles(t, func(err error) { fatal = append(fatal, err) })
@@ -166,22 +166,22 @@ func TestLogStore_AFailedWriteIsFatal(t *testing.T) {
 	if err := errors.Join(file.Close(), files[journalFiles[0]].Close()); err != nil { // from here on every write fails
 		t.Fatal(err)
 	}
-	for what, f := range map[string]func() error{
+	for desc, f := range map[string]func() error{
 		"append": func() error { return l.StoreLog(&raft.Log{Index: 2, Term: 1}) },
 		"cut":    func() error { return l.DeleteRange(1, 1) },
 		"vote":   func() error { return l.SetUint64([]byte("CurrentTerm"), 2) },
 	} {
 		fatal = nil
 		if err := f(); err == nil || len(fatal) != 1 || !errors.Is(fatal[0], os.ErrClosed) {
-			t.Errorf("%s: %v, told of %v", what, err, fatal)
+			t.Errorf("%s: %v, fatal errors %v", desc, err, fatal)
 		}
 	}
-	_ = l.Close() // the file is closed
+	_ = l.Close() // fails, because the file is already closed
 }
 
-// Entries that raft.db does not take, on a full disk, stay in the journals when the
-// member stops in good order.
-func TestLogStore_CloseKeepsWhatItCannotMove(t *testing.T) {
+// Entries that cannot be checkpointed to raft.db, as on a full disk, stay in the journals after a
+// clean shutdown.
+func TestLogStore_FailedCloseKeepsTheJournals(t *testing.T) {
 	l, files := openWithFiles(t, func(error) {})
 	file := files[raftlog.FileName]
 	dir := filepath.Dir(file.Name())
@@ -198,12 +198,12 @@ func TestLogStore_CloseKeepsWhatItCannotMove(t *testing.T) {
 	}
 }
 
-// Nobody waits for a move. Where one has failed, nothing is written any more.
+// A failed background checkpoint is reported by a later append, and all further writes fail.
 func TestLogStore_AFailedCheckpointIsFatal(t *testing.T) {
 	var fatal []error
 	l, files := openWithFiles(t, func(err error) { fatal = append(fatal, err) })
 	file := files[raftlog.FileName]
-	if err := file.Close(); err != nil { // the journals still take entries
+	if err := file.Close(); err != nil { // the journals still accept entries
 		t.Fatal(err)
 	}
 	var err error
@@ -213,15 +213,15 @@ func TestLogStore_AFailedCheckpointIsFatal(t *testing.T) {
 		err = l.StoreLog(&raft.Log{Index: index, Data: make([]byte, 100_000)})
 	}
 	if index < journalSize/100_000 || len(fatal) != 1 || !strings.Contains(fatal[0].Error(), "file already closed") {
-		t.Errorf("entry %d: %v, told of %v", index, err, fatal)
+		t.Errorf("entry %d: %v, fatal errors %v", index, err, fatal)
 	}
 	if again := l.StoreLog(&raft.Log{Index: index, Data: make([]byte, 10)}); again == nil || again.Error() != err.Error() {
 		t.Errorf("the next append: %v, want %v", again, err)
 	}
-	_ = l.Abandon() // the file is closed
+	_ = l.Abandon() // fails, because the file is already closed
 }
 
-// startRaftOnFailingLog starts Raft at the given term, on a log that cannot store another.
+// startRaftOnFailingLog starts Raft at the given term, on a log that cannot store a new term.
 func startRaftOnFailingLog(t *testing.T, term uint64, fatal func(error)) *raft.Raft {
 	t.Helper()
 	l, files := openWithFiles(t, fatal)
@@ -240,7 +240,7 @@ func startRaftOnFailingLog(t *testing.T, term uint64, fatal func(error)) *raft.R
 		if err := r.Shutdown().Error(); err != nil {
 			t.Error(err)
 		}
-		_ = l.Close() // the file is closed
+		_ = l.Close() // fails, because the file is already closed
 	})
 	return r
 }
@@ -274,11 +274,12 @@ func TestLogStore_AFailedBootstrapReturns(t *testing.T) {
 	})
 }
 
-// A truncation that an install has overtaken finds the log empty. That is no divergence.
+// A truncation that races with a snapshot install may find the log empty. That must not be reported
+// as divergence.
 func TestLogStore_TruncationOfAnEmptiedLog(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		c.ingest(testBatch(t, 1, 1, "n", 1))
-		c.equal(map[string]uint64{"n": 1})
+		c.awaitCounts(map[string]uint64{"n": 1})
 		follower := c.followers()[0]
 		n := follower.running()
 		c.partition(follower)
@@ -286,13 +287,13 @@ func TestLogStore_TruncationOfAnEmptiedLog(t *testing.T) {
 		if err := errors.Join(err, n.db.Flush(t.Context()), n.logs.deleteRange(first, last)); err != nil {
 			t.Fatal(err)
 		}
-		n.logs.AdvanceCommitted(last) // as it stands until the deletion has returned
+		n.logs.AdvanceCommitted(last) // restore the commit index that a concurrent truncation would see
 		if err := n.logs.deleteRange(first, last-1); err != nil {
 			t.Errorf("deleteRange(%d, %d) of an empty log = %v, want nil", first, last-1, err)
 		}
 		if got := n.diverged.texts(n.servers()); len(got) > 0 {
 			t.Errorf("divergence reports = %q, want none", got)
 		}
-		follower.kill() // Raft does not know that its log is gone
+		follower.kill() // Raft is unaware that its log was deleted
 	})
 }

@@ -22,9 +22,9 @@ func (c *testCluster) route(addr string, m *testMember) {
 	c.byAddr[addr] = m
 }
 
-// moveAll kills the members and gives them the addresses.
+// moveAll kills all members and assigns them the given addresses.
 func (c *testCluster) moveAll(addrs ...string) {
-	time.Sleep(time.Second) // until all know of each other's votes
+	time.Sleep(time.Second) // let all members learn the final configuration
 	for _, m := range c.members {
 		m.kill()
 		c.route(m.addr, nil)
@@ -67,8 +67,8 @@ func TestAddresses_MembersMove(t *testing.T) {
 	// Addresses 0 to 2 are the previous ones, 3 to 5 are new.
 	for name, tc := range map[string]struct {
 		to     [3]int
-		late   bool // a starts when the others have a leader
-		noJoin bool // a has no join list
+		late   bool // member a starts after the others have elected a leader
+		noJoin bool // member a has no join list
 	}{
 		"all":                          {to: [3]int{3, 4, 5}},
 		"majority":                     {to: [3]int{0, 4, 5}, noJoin: true},
@@ -96,7 +96,7 @@ func TestAddresses_MembersMove(t *testing.T) {
 				c.awaitStoredAddresses()
 				c.awaitVoter(c.members[0], "", 1, true)
 				c.ingest(testBatch(t, 1, 2, "n", 5))
-				c.equal(map[string]uint64{"n": 10})
+				c.awaitCounts(map[string]uint64{"n": 10})
 			})
 		})
 	}
@@ -114,9 +114,9 @@ func TestAddresses_CopiesOfAllMembersFormNoSecondCluster(t *testing.T) {
 			m.start()
 		}
 		c.ready()
-		f := fatals{err: make(map[string]error)}
+		f := fatalErrors{err: make(map[string]error)}
 		for _, m := range c.members[3:] {
-			m.start(f.note, func(o *Options) { o.Join, o.BootstrapExpect = c.addrs()[3:], 3 })
+			m.start(f.record, func(o *Options) { o.Join, o.BootstrapExpect = c.addrs()[3:], 3 })
 		}
 		time.Sleep(10 * time.Second)
 		for _, m := range c.members[3:] {

@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-func TestForm_ThreeMembersInAnyOrder(t *testing.T) {
+func TestBootstrap_ThreeMembersInAnyOrder(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		for _, order := range [][]int{{0, 1, 2}, {2, 1, 0}, {1, 2, 0}} {
 			c := newCluster(t, 3, nil)
@@ -26,7 +26,7 @@ func TestForm_ThreeMembersInAnyOrder(t *testing.T) {
 				c.ingest(testBatch(t, 1, seq, "n1", 10))
 				want["n1"] += 10
 			}
-			c.equal(want)
+			c.awaitCounts(want)
 			leader := c.leader().running()
 			members := leader.Members()
 			if len(members) != 3 {
@@ -46,8 +46,8 @@ func TestForm_ThreeMembersInAnyOrder(t *testing.T) {
 	})
 }
 
-// Two of three must not form a cluster that the third then stands outside of.
-func TestForm_WaitsForEveryMember(t *testing.T) {
+// Two of three members must not bootstrap a cluster without the third.
+func TestBootstrap_WaitsForEveryMember(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		a, b := c.members[0].start(), c.members[1].start()
@@ -64,21 +64,21 @@ func TestForm_WaitsForEveryMember(t *testing.T) {
 	})
 }
 
-func TestForm_RefusesDifferentCommandLines(t *testing.T) {
+func TestBootstrap_RequiresMatchingOptions(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		f := func(what, want string, tune func(*Options)) {
+		f := func(desc, want string, tune func(*Options)) {
 			t.Helper()
 			c := newCluster(t, 2, nil)
 			a := c.members[0].start()
 			c.members[1].start(tune)
 			eventually(t, 5*time.Second, func() string {
 				if w := a.Status().WaitingFor; !strings.Contains(w, want) {
-					return what + ": a waits for " + w + ", want " + want
+					return desc + ": a waits for " + w + ", want " + want
 				}
 				return ""
 			})
 			if a.raft.LastIndex() != 0 {
-				t.Errorf("%s: a cluster was formed", what)
+				t.Errorf("%s: a cluster was formed", desc)
 			}
 		}
 		f("precision", "same precision", func(o *Options) { o.Precision = 5 })
@@ -87,7 +87,7 @@ func TestForm_RefusesDifferentCommandLines(t *testing.T) {
 	})
 }
 
-func TestForm_OneMemberAloneAndAgain(t *testing.T) {
+func TestBootstrap_SingleMemberRestarts(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		m := c.members[0]
@@ -99,7 +99,7 @@ func TestForm_OneMemberAloneAndAgain(t *testing.T) {
 			if got := m.running().ClusterID(); got != id {
 				t.Errorf("cluster id after a restart is %s, want %s", got, id)
 			}
-			c.equal(map[string]uint64{"n": 3})
+			c.awaitCounts(map[string]uint64{"n": 3})
 		}
 		if s := m.running().Status(); s.Precision != 7 || len(s.Tiers) != 5 || s.State != "leader" || !s.Ready || s.LeaderID != "a" {
 			t.Errorf("status = %+v", s)
@@ -107,7 +107,7 @@ func TestForm_OneMemberAloneAndAgain(t *testing.T) {
 	})
 }
 
-func TestForm_SameCommandLinesAgainAreHarmless(t *testing.T) {
+func TestBootstrap_RestartWithSameOptions(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
 		id := c.leader().running().ClusterID()
@@ -124,12 +124,12 @@ func TestForm_SameCommandLinesAgainAreHarmless(t *testing.T) {
 		if n := len(c.leader().running().Members()); n != 3 {
 			t.Errorf("%d members after a restart, want 3", n)
 		}
-		c.equal(map[string]uint64{"n": 3})
+		c.awaitCounts(map[string]uint64{"n": 3})
 	})
 }
 
-// The first entry that a founder commits must not depend on it living on.
-func TestForm_FounderCrashesAtOnce(t *testing.T) {
+// The cluster must still form if the bootstrapping member crashes right after its first entry.
+func TestBootstrap_CrashAfterFirstEntry(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		for _, m := range c.members {
@@ -145,11 +145,11 @@ func TestForm_FounderCrashesAtOnce(t *testing.T) {
 		a.kill()
 		c.startAll()
 		c.ingest(testBatch(t, 1, 1, "n", 3))
-		c.equal(map[string]uint64{"n": 3})
+		c.awaitCounts(map[string]uint64{"n": 3})
 	})
 }
 
-func TestForm_SecondBootstrapIsRefused(t *testing.T) {
+func TestBootstrap_SecondIsRejected(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		if err := c.members[0].running().writeFirstConfiguration(context.Background()); !errors.Is(err, ErrAlreadyFormed) {
@@ -158,9 +158,9 @@ func TestForm_SecondBootstrapIsRefused(t *testing.T) {
 	})
 }
 
-// An empty directory that meets a cluster may only join it, even where its
-// command line could form another one.
-func TestForm_EmptyMemberOnlyJoins(t *testing.T) {
+// An empty server that finds an existing cluster joins it, even if its options would allow it to
+// bootstrap another.
+func TestBootstrap_EmptyMemberJoinsExistingCluster(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
 		id := c.leader().running().ClusterID()
@@ -171,11 +171,11 @@ func TestForm_EmptyMemberOnlyJoins(t *testing.T) {
 		if got := d.running().ClusterID(); got != id {
 			t.Errorf("the new member is in cluster %s, want %s", got, id)
 		}
-		c.equal(map[string]uint64{"n": 3})
+		c.awaitCounts(map[string]uint64{"n": 3})
 	})
 }
 
-func TestJoin_Refusals(t *testing.T) {
+func TestJoin_InvalidRequests(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		n := c.members[0].running()
@@ -207,9 +207,9 @@ func TestJoin_Refusals(t *testing.T) {
 	})
 }
 
-// A member that lost its directory may not come back under its old id: it
-// would vote with an empty log. It is removed, then it joins as a new one.
-func TestJoin_WipedMemberIsRefusedUntilRemoved(t *testing.T) {
+// A member that lost its directory must not return under its old ID, because it would vote with an
+// empty log. Once removed, it joins as a new member.
+func TestJoin_WipedMemberIsRejectedUntilRemoved(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
 		c.ingest(testBatch(t, 1, 1, "n", 3))
@@ -231,19 +231,19 @@ func TestJoin_WipedMemberIsRefusedUntilRemoved(t *testing.T) {
 			t.Fatalf("Remove(%s) = %v", wiped.id, err)
 		}
 		c.ready()
-		c.equal(map[string]uint64{"n": 3})
+		c.awaitCounts(map[string]uint64{"n": 3})
 		if n := len(c.leader().running().Members()); n != 3 {
 			t.Errorf("%d members, want 3", n)
 		}
 	})
 }
 
-func TestJoin_OtherClusterIsRefused(t *testing.T) {
+func TestJoin_OtherClusterIsRejected(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		one, two := newCluster(t, 1, nil), newCluster(t, 1, nil)
 		one.startAll()
 		two.startAll()
-		// A directory that promised one cluster meets another at the same address.
+		// A directory that is bound to one cluster finds a different cluster at its join address.
 		stray := one.add("s")
 		dir := stray.dir
 		if err := (Identity{ID: "s", UUID: uuidA, ClusterID: two.members[0].running().ClusterID()}).save(dir); err != nil {
@@ -256,7 +256,7 @@ func TestJoin_OtherClusterIsRefused(t *testing.T) {
 			}
 			return ""
 		})
-		// And its raft stream is refused before a byte of it is decoded.
+		// A Raft connection from the other cluster is rejected before any message is decoded.
 		target := one.members[0].running()
 		dialed := transport.NewLayer("127.0.0.1:1", transportMember{two.members[0].running()}, one.network.Dial)
 		defer dialed.Close()
@@ -267,7 +267,7 @@ func TestJoin_OtherClusterIsRefused(t *testing.T) {
 	})
 }
 
-func TestOpen_RefusesBadOptions(t *testing.T) {
+func TestOpen_RejectsBadOptions(t *testing.T) {
 	t.Parallel()
 	f := func(want string, change func(*Options)) {
 		t.Helper()
@@ -282,7 +282,7 @@ func TestOpen_RefusesBadOptions(t *testing.T) {
 	f("id", func(o *Options) { o.ID = "a@b" })
 	f("precision", func(o *Options) { o.Precision = 9 })
 	f("bootstrap-expect 3, but join lists 2", func(o *Options) { o.BootstrapExpect, o.Join = 3, []string{"a:1", "b:1", "a:1"} })
-	f("no way to reach peers", func(o *Options) { o.Join, o.Peers = []string{"a:1"}, nil })
+	f("Options.Peers is not set", func(o *Options) { o.Join, o.Peers = []string{"a:1"}, nil })
 }
 
 func TestOpen_TwiceOnOneDirectory(t *testing.T) {
@@ -294,12 +294,12 @@ func TestOpen_TwiceOnOneDirectory(t *testing.T) {
 	})
 }
 
-// A leader takes a server in and fails before a quorum knows. The next leader does not know
-// the server, which holds a part of the log by then, and takes it in all the same.
-func TestJoin_TheLeaderThatTookItInFails(t *testing.T) {
+// A leader adds a server and fails before the change is committed. The server then has part of the
+// log, and the next leader must still accept it.
+func TestJoin_LeaderFailsBeforeCommit(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		f := fatals{err: make(map[string]error)}
-		c := startCluster(t, 3, func(o *Options) { f.note(o); o.TimeoutScale = 3 })
+		f := fatalErrors{err: make(map[string]error)}
+		c := startCluster(t, 3, func(o *Options) { f.record(o); o.TimeoutScale = 3 })
 		c.ingestMany(1, 1, 5, "n", 5)
 		a, d := c.leader(), c.add("d")
 		c.partition(a, d)
@@ -315,7 +315,7 @@ func TestJoin_TheLeaderThatTookItInFails(t *testing.T) {
 		c.ingest(testBatch(t, 1, 6, "n", 5))
 		a.start()
 		c.ready()
-		c.equal(map[string]uint64{"n": 30})
+		c.awaitCounts(map[string]uint64{"n": 30})
 		if err := f.of("d"); err != nil {
 			t.Errorf("d stops: %v", err)
 		}
@@ -330,7 +330,7 @@ func TestJoin_VoterReturnsAtAnotherAddress(t *testing.T) {
 		m.move()
 		m.start()
 		c.ingest(testBatch(t, 1, 1, "n", 1))
-		c.equal(map[string]uint64{"n": 1})
+		c.awaitCounts(map[string]uint64{"n": 1})
 		members := c.leader().running().Members()
 		if !slices.ContainsFunc(members, func(got Member) bool { return got.Address == m.addr && got.Voter }) {
 			t.Errorf("Members = %+v, want a voter at %s", members, m.addr)

@@ -16,7 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// copyDir copies the directory of a member that does not run.
+// copyDir copies the directory of a stopped member.
 func (m *testMember) copyDir() (copied string) {
 	m.c.t.Helper()
 	copied = filepath.Join(tempDir(m.c.t), "copy")
@@ -26,7 +26,7 @@ func (m *testMember) copyDir() (copied string) {
 	return copied
 }
 
-// rollBack puts an old copy in the place of the directory.
+// rollBack replaces the member's directory with an old copy.
 func (m *testMember) rollBack(copied string) {
 	m.c.t.Helper()
 	if err := errors.Join(os.RemoveAll(m.dir), os.Rename(copied, m.dir)); err != nil {
@@ -34,18 +34,19 @@ func (m *testMember) rollBack(copied string) {
 	}
 }
 
-// forgetful ingests 20 values that the next quorum will not know: missed is down since
-// before them, and of old there is a copy from before them. knows leads.
-func (c *testCluster) forgetful() (old *testMember, copied string, missed, knows *testMember) {
+// prepareDataLoss ingests 20 values that the next quorum will lack. The member missed was down
+// while they were written, and copied is an earlier copy of the directory of old. The member knows
+// is the leader.
+func (c *testCluster) prepareDataLoss() (old *testMember, copied string, missed, knows *testMember) {
 	c.t.Helper()
 	c.ingest(testBatch(c.t, 1, 1, "n", 5))
-	c.equal(map[string]uint64{"n": 5})
+	c.awaitCounts(map[string]uint64{"n": 5})
 	old = c.followers()[0]
 	old.kill()
 	copied = old.copyDir()
 	old.start()
 	c.ready()
-	c.equal(map[string]uint64{"n": 5})
+	c.awaitCounts(map[string]uint64{"n": 5})
 	knows, missed = c.leader(), c.followers()[0]
 	if missed == old {
 		missed = c.followers()[1]
@@ -55,22 +56,21 @@ func (c *testCluster) forgetful() (old *testMember, copied string, missed, knows
 	return old, copied, missed, knows
 }
 
-// One member of three comes back with an old copy of its directory while another one is
-// down that had missed the rest, so that a quorum has forgotten what was acknowledged.
-// The third, which knows it, notices and stops. It keeps its directory, and everybody
-// says so. Nobody is led by it, and no answer is of both histories.
-func TestForget_TheMemberThatDiffersStops(t *testing.T) {
+// One member returns with an old copy of its directory and forms a quorum with a member that missed
+// the latest writes. The third member, which has those writes, detects the divergence and stops
+// without changing its directory. The leader raises an alarm, and no query mixes the two logs.
+func TestDataLoss_DivergedMemberStops(t *testing.T) {
 	t.Parallel()
-	for what, after := range map[string]func(*testCluster, *testMember){
+	for desc, after := range map[string]func(*testCluster, *testMember){
 		"soon":                        func(*testCluster, *testMember) {},
 		"when the state was flushed":  func(c *testCluster, knows *testMember) { snapshot(c.t, knows) },
-		"behind the begin of the log": func(*testCluster, *testMember) {},
+		"behind the start of the log": func(*testCluster, *testMember) {},
 	} {
-		t.Run(what, func(t *testing.T) {
+		t.Run(desc, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
-				f := fatals{err: make(map[string]error)}
-				c := startCluster(t, 3, func(o *Options) { f.note(o); oneTrailing(o) })
-				old, copied, missed, knows := c.forgetful()
+				f := fatalErrors{err: make(map[string]error)}
+				c := startCluster(t, 3, func(o *Options) { f.record(o); oneTrailing(o) })
+				old, copied, missed, knows := c.prepareDataLoss()
 				after(c, knows)
 				knows.kill()
 				old.kill()
@@ -80,7 +80,7 @@ func TestForget_TheMemberThatDiffersStops(t *testing.T) {
 				missed.start()
 				c.ready()
 				c.ingestMany(2, 1, 3, "new", 1)
-				if strings.HasPrefix(what, "behind") {
+				if strings.HasPrefix(desc, "behind") {
 					for _, m := range []*testMember{old, missed} {
 						snapshot(t, m)
 					}
@@ -93,12 +93,12 @@ func TestForget_TheMemberThatDiffersStops(t *testing.T) {
 					}
 					return ""
 				})
-				// Nothing behind the last entry says that it was committed; it is in the log.
-				if got := content(t, knows.running().Store())["forgotten"]; got < 19 {
+				// The last entry is in the log, but no later append recorded that it was committed.
+				if got := countsByNode(t, knows.running().Store())["forgotten"]; got < 19 {
 					t.Errorf("it holds %d of 20 values that the others have forgotten", got)
 				}
 				if !strings.Contains(f.of(knows.id).Error(), "dmt salvage "+knows.dir) {
-					t.Errorf("%v: does not say what to do", f.of(knows.id))
+					t.Errorf("%v: does not name the next step", f.of(knows.id))
 				}
 				for _, m := range c.members {
 					if a := m.running().Status(); m.running().IsLeader() && !slices.Contains(a.Alarms, alarmDiffer) {
@@ -121,9 +121,9 @@ func TestForget_TheMemberThatDiffersStops(t *testing.T) {
 	}
 }
 
-// A part of a directory that is missing, cut off or older than the rest keeps the member
-// from starting, and the error says what to do. It does so again at the next start.
-func TestForget_MissingPartsAreNoticed(t *testing.T) {
+// A missing, truncated or outdated file in the data directory keeps the member from starting, on
+// every attempt, and the error names the next step.
+func TestDataLoss_MissingFilesAreDetected(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		for _, clean := range []bool{false, true} {
 			c := newCluster(t, 1, oneTrailing)
@@ -144,7 +144,7 @@ func TestForget_MissingPartsAreNoticed(t *testing.T) {
 			}
 			end()
 			whole := m.copyDir()
-			f := func(what string, damage func(group string) error) {
+			f := func(desc string, damage func(group string) error) {
 				t.Helper()
 				again := filepath.Join(tempDir(t), "again")
 				if err := os.CopyFS(again, os.DirFS(whole)); err != nil {
@@ -158,9 +158,9 @@ func TestForget_MissingPartsAreNoticed(t *testing.T) {
 					n, err := Open(m.options())
 					if err == nil {
 						n.Kill()
-						t.Errorf("%s, stopped cleanly: %v: the member starts", what, clean)
+						t.Errorf("%s, stopped cleanly: %v: the member starts", desc, clean)
 					} else if !strings.Contains(err.Error(), "dmt remove a") || !strings.Contains(err.Error(), "dmt restore") {
-						t.Errorf("%s: %v: does not say what to do", what, err)
+						t.Errorf("%s: %v: does not name the next step", desc, err)
 					}
 				}
 			}
@@ -201,14 +201,14 @@ func TestForget_MissingPartsAreNoticed(t *testing.T) {
 			m.rollBack(whole)
 			m.start()
 			c.ready()
-			c.equal(map[string]uint64{"n": 21})
+			c.awaitCounts(map[string]uint64{"n": 21})
 		}
 	})
 }
 
-// The states in which a log may end before the state file, or hold nothing: each is
-// written down, and forgotten by those from before that.
-func TestForget_HealthyMembersStart(t *testing.T) {
+// After a snapshot install the log may be empty or end before the state file. The member must still
+// start.
+func TestDataLoss_HealthyMembersStart(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, oneTrailing)
 		want := map[string]uint64{}
@@ -242,30 +242,31 @@ func TestForget_HealthyMembersStart(t *testing.T) {
 			away.start()
 		}
 		c.ready()
-		c.equal(maps.Clone(want))
+		c.awaitCounts(maps.Clone(want))
 	})
 }
 
-// The member that knows is there already when one of those that forgot is elected, and was
-// started again in between, so that what it knows to be committed comes from its files. It
-// does not let its log be cut.
-func TestForget_NothingIsCutInSilence(t *testing.T) {
+// The member with the lost writes is already running when a member without them is elected. It has
+// restarted, so its commit index comes from its files. It must not let the new leader truncate its
+// log.
+func TestDataLoss_CommittedEntriesAreNotOverwritten(t *testing.T) {
 	t.Parallel()
 	for how, stop := range map[string]func(*testMember){
-		"stopped in good order": func(m *testMember) { m.stop() },
-		"killed":                func(m *testMember) { m.kill() },
-		"killed twice":          func(m *testMember) { m.kill(); m.start(); m.kill() },
+		"stopped cleanly": func(m *testMember) { m.stop() },
+		"killed":          func(m *testMember) { m.kill() },
+		"killed twice":    func(m *testMember) { m.kill(); m.start(); m.kill() },
 	} {
 		t.Run(how, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
-				f := fatals{err: make(map[string]error)}
-				c := startCluster(t, 3, f.note)
-				old, copied, missed, knows := c.forgetful()
+				f := fatalErrors{err: make(map[string]error)}
+				c := startCluster(t, 3, f.record)
+				old, copied, missed, knows := c.prepareDataLoss()
 				old.kill()
 				stop(knows)
 				old.rollBack(copied)
 
-				knows.start(func(o *Options) { o.TimeoutScale = 10 }) // so that another one is elected
+				// long timeouts, so that another member is elected
+				knows.start(func(o *Options) { o.TimeoutScale = 10 })
 				old.start()
 				missed.start()
 				c.leader()
@@ -274,13 +275,13 @@ func TestForget_NothingIsCutInSilence(t *testing.T) {
 					switch err := f.of(knows.id); {
 					case errors.Is(err, ErrForgotten):
 						return ""
-					case c.differs(map[string]uint64{"n": 5, "forgotten": 20, "new": 60}) == "":
-						return "" // it was elected after all, and they have it back
+					case c.describeMismatch(map[string]uint64{"n": 5, "forgotten": 20, "new": 60}) == "":
+						return "" // this member was elected after all, and replicated the lost writes
 					default:
 						return fmt.Sprintf("the member that knows more stops with %v", err)
 					}
 				})
-				if got := content(t, knows.running().Store())["forgotten"]; got < 19 {
+				if got := countsByNode(t, knows.running().Store())["forgotten"]; got < 19 {
 					t.Errorf("it holds %d of 20 values that the others have forgotten", got)
 				}
 			})
@@ -288,9 +289,9 @@ func TestForget_NothingIsCutInSilence(t *testing.T) {
 	}
 }
 
-// A snapshot came whose entries were here already, so that the log stayed. Then all of the
-// log is cut, as nothing has to stay, and the member is killed.
-func TestForget_AWholeLogIsCutAfterAnInstall(t *testing.T) {
+// A snapshot is installed whose entries are already in the log, so the log is kept. The whole log
+// is then truncated and the member is killed. It must still start.
+func TestDataLoss_StartsWithEmptyLogAfterInstall(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		c.ingestMany(1, 1, 10, "n", 5)
@@ -307,7 +308,7 @@ func TestForget_AWholeLogIsCutAfterAnInstall(t *testing.T) {
 		m.kill()
 		m.start()
 		c.ready()
-		c.equal(map[string]uint64{"n": 50})
+		c.awaitCounts(map[string]uint64{"n": 50})
 	})
 }
 

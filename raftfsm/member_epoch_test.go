@@ -14,7 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// move gives a member that does not run another address.
+// move assigns a new address to a stopped member.
 func (m *testMember) move() {
 	m.c.t.Helper()
 	m.listen(m.c.freeAddr())
@@ -25,10 +25,10 @@ func (m *testMember) move() {
 	m.c.byAddr[m.addr] = m
 }
 
-// After a recovery or a restore the cluster goes on without some of what it had
-// acknowledged. A member from before that comes back, in whichever way, gets no part in
-// it with its directory, stops, and says what to do.
-func TestHistory_AnOldMemberIsKeptOut(t *testing.T) {
+// A recovery or restore discards acknowledged writes. A member from the previous epoch cannot
+// rejoin with its old directory, however it is started. It stops with an error that names the next
+// step.
+func TestEpoch_OldMemberCannotRejoin(t *testing.T) {
 	t.Parallel()
 	for _, begin := range []string{"recover", "restore"} {
 		for how, comeBack := range map[string]func(c *testCluster, old, alone *testMember){
@@ -40,10 +40,10 @@ func TestHistory_AnOldMemberIsKeptOut(t *testing.T) {
 		} {
 			t.Run(begin+", "+how, func(t *testing.T) {
 				bubble(t, func(t *testing.T) {
-					f := fatals{err: make(map[string]error)}
-					c := startCluster(t, 3, f.note)
+					f := fatalErrors{err: make(map[string]error)}
+					c := startCluster(t, 3, f.record)
 					c.ingest(testBatch(t, 1, 1, "n", 5))
-					c.equal(map[string]uint64{"n": 5})
+					c.awaitCounts(map[string]uint64{"n": 5})
 					alone := c.followers()[0]
 					path, _ := alone.backup(window.Linearizable)
 					alone.kill()
@@ -73,7 +73,7 @@ func TestHistory_AnOldMemberIsKeptOut(t *testing.T) {
 						t.Errorf("history %q, members %+v", st.History, st.Members)
 					}
 					old.kill()
-					c.equal(map[string]uint64{"n": 5, "after": 1})
+					c.awaitCounts(map[string]uint64{"n": 5, "after": 1})
 					c.regrow(alone, map[string]uint64{"n": 5, "after": 1})
 				})
 			})
@@ -85,7 +85,7 @@ func joins(m *testMember) func(*Options) {
 	return func(o *Options) { o.Join, o.BootstrapExpect = []string{m.addr}, 0 }
 }
 
-// joinOld is "dmt join" of a server that holds data.
+// joinOld simulates "dmt join" for a server that has data.
 func joinOld(c *testCluster, old, alone *testMember) {
 	c.t.Helper()
 	old.move()
@@ -96,13 +96,13 @@ func joinOld(c *testCluster, old, alone *testMember) {
 	}
 }
 
-// A copy of a member's directory is started beside it, at another address or at one that
-// is not its own. The copy stops, and the member goes on.
-func TestTwin_TheCopyStops(t *testing.T) {
+// A copy of a running member's directory is started, with a new address or the member's own. The
+// copy stops, and the original continues.
+func TestDuplicateMember_CopyStops(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		for _, moved := range []bool{true, false} {
-			f := fatals{err: make(map[string]error)}
-			c := startCluster(t, 3, f.note)
+			f := fatalErrors{err: make(map[string]error)}
+			c := startCluster(t, 3, f.record)
 			c.ingest(testBatch(t, 1, 1, "n", 5))
 			m := c.followers()[0]
 			m.kill()
@@ -128,11 +128,11 @@ func TestTwin_TheCopyStops(t *testing.T) {
 					t.Errorf("moved %v: the copy stops with %v", moved, err)
 				}
 			case <-time.After(20 * time.Second):
-				t.Errorf("moved %v: the copy runs on", moved)
+				t.Errorf("moved %v: the copy keeps running", moved)
 			}
 			twin.Kill()
 			c.ingest(testBatch(t, 1, 2, "n", 5))
-			c.equal(map[string]uint64{"n": 10})
+			c.awaitCounts(map[string]uint64{"n": 10})
 			if err := f.of(m.id); err != nil {
 				t.Errorf("the member itself stops: %v", err)
 			}
@@ -140,9 +140,9 @@ func TestTwin_TheCopyStops(t *testing.T) {
 	})
 }
 
-// Raft founds a cluster with two writes. A founder that was killed between them founds it
-// when it is started again.
-func TestForm_FounderKilledBetweenTwoWrites(t *testing.T) {
+// Raft bootstraps with two writes. A member that was killed between them completes the bootstrap
+// after a restart.
+func TestBootstrap_CrashBetweenTwoWrites(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.members[0].start()
@@ -156,11 +156,11 @@ func TestForm_FounderKilledBetweenTwoWrites(t *testing.T) {
 		}
 		c.startAll()
 		c.ingest(testBatch(t, 1, 1, "n", 5))
-		c.equal(map[string]uint64{"n": 5})
+		c.awaitCounts(map[string]uint64{"n": 5})
 	})
 }
 
-// A damaged page of raft.db is an error that says what to do, at the start and later on.
+// A corrupt page in raft.db causes an error that names the next step.
 func TestOpen_DamagedLog(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
@@ -175,7 +175,7 @@ func TestOpen_DamagedLog(t *testing.T) {
 		}
 		refused := 0
 		for page := 2; page*4096 < len(b); page++ {
-			for what, damage := range map[string]func([]byte){
+			for desc, damage := range map[string]func([]byte){
 				"kind":  func(p []byte) { p[8], p[9] = 0x77, 0x77 },
 				"zeros": func(p []byte) { clear(p) },
 				"count": func(p []byte) { p[10], p[11] = 0xff, 0xff },
@@ -196,12 +196,12 @@ func TestOpen_DamagedLog(t *testing.T) {
 				}
 				f.Close()
 				n, err := Open(m.options())
-				if err == nil { // a page that nobody uses, or needs
+				if err == nil { // the page is unused or not needed
 					n.Kill()
 					continue
 				}
 				if refused++; !strings.Contains(err.Error(), "dmt remove a") {
-					t.Errorf("page %d, %s: %v", page, what, err)
+					t.Errorf("page %d, %s: %v", page, desc, err)
 				}
 			}
 		}
@@ -211,24 +211,24 @@ func TestOpen_DamagedLog(t *testing.T) {
 	})
 }
 
-// Raft panics when it cannot store a term. It does not get that far, so that the reason
-// is the last that a member says.
-func TestLogStore_AFailedTermEndsQuietly(t *testing.T) {
+// Raft panics if it cannot store a term. SetUint64 ends the goroutine first, so that the last
+// output is the cause and not a stack trace.
+func TestLogStore_FailedTermWriteDoesNotPanic(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		n := c.members[0].running()
-		synctest.Wait() // for the first appends of the term
+		synctest.Wait() // let the first appends of the term finish
 		if err := n.logs.Abandon(); err != nil {
 			t.Fatal(err)
 		}
 		returned := make(chan bool, 1)
 		go func() {
 			defer close(returned)
-			_ = n.logs.SetUint64(currentTermKey, 99) // Raft panics when this fails
+			_ = n.logs.SetUint64(currentTermKey, 99) // Raft would panic if this returned an error
 			returned <- true
 		}()
 		if <-returned {
-			t.Error("who stores a term goes on without it")
+			t.Error("SetUint64 returned although the term was not stored")
 		}
 		c.members[0].kill()
 	})

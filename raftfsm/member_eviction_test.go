@@ -13,13 +13,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// fatals keeps what made each member stop.
-type fatals struct {
+// fatalErrors records the fatal error of each member.
+type fatalErrors struct {
 	mu  sync.Mutex // guards err
 	err map[string]error
 }
 
-func (f *fatals) note(o *Options) {
+func (f *fatalErrors) record(o *Options) {
 	id := o.ID
 	o.OnFatal = func(err error) {
 		f.mu.Lock()
@@ -28,7 +28,7 @@ func (f *fatals) note(o *Options) {
 	}
 }
 
-func (f *fatals) of(id string) error {
+func (f *fatalErrors) of(id string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.err[id]
@@ -40,21 +40,21 @@ func (c *testCluster) remove(m *testMember) {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
 		err := c.leader().running().Remove(ctx, m.id)
-		if err != nil && !errors.Is(err, ErrUnknownMember) { // an earlier try may have done it
+		if err != nil && !errors.Is(err, ErrUnknownMember) { // an earlier attempt may have removed the member
 			return err.Error()
 		}
 		return ""
 	})
 }
 
-// A removed member stops with ErrRemoved, when it is started again too. Nobody
-// else does, and a member that is merely cut off does not.
+// A removed member stops with ErrRemoved, also after a restart. Other members keep running, even
+// after a partition.
 func TestRemoved_MemberStops(t *testing.T) {
 	t.Parallel()
-	for _, who := range []string{"follower", "leader"} {
+	for _, role := range []string{"follower", "leader"} {
 		synctest.Test(t, func(t *testing.T) {
-			f := fatals{err: make(map[string]error)}
-			c := startInmemCluster(t, 3, f.note)
+			f := fatalErrors{err: make(map[string]error)}
+			c := startInmemCluster(t, 3, f.record)
 			c.ingest(testBatch(t, 1, 1, "n", 1))
 			cutOff := c.followers()[0]
 			c.partition(cutOff)
@@ -66,14 +66,14 @@ func TestRemoved_MemberStops(t *testing.T) {
 				}
 			}
 			gone := c.followers()[1]
-			if who == "leader" {
+			if role == "leader" {
 				gone = c.leader()
 			}
 			c.remove(gone)
 			stops := func(when string) {
 				eventually(t, 30*time.Second, func() string {
 					if err := f.of(gone.id); !errors.Is(err, ErrRemoved) {
-						return when + ": a removed " + who + " runs on"
+						return when + ": a removed " + role + " keeps running"
 					}
 					return ""
 				})
@@ -98,20 +98,21 @@ func TestRemoved_MemberStops(t *testing.T) {
 	}
 }
 
-// A member that joins sees the entry that adds it in its log before Raft goes by it.
+// A joining member has the entry that adds it in its log before Raft adopts that configuration. It
+// must not conclude that it was removed.
 func TestRemoved_NotWhileItJoins(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 1, nil)
 		n := c.add("d").start(func(o *Options) { o.Join, o.BootstrapExpect = []string{"nobody:1"}, 0 })
 		leader := raft.Server{ID: serverID("a", n.ident.UUID), Address: "a:1"}
-		f := func(what string, index uint64, removed bool, servers ...raft.Server) {
+		f := func(desc string, index uint64, removed bool, servers ...raft.Server) {
 			t.Helper()
 			conf := raft.EncodeConfiguration(raft.Configuration{Servers: servers})
 			if err := n.logs.StoreLog(&raft.Log{Index: index, Term: 1, Type: raft.LogConfiguration, Data: conf}); err != nil {
 				t.Fatal(err)
 			}
 			if got := n.isFormerMember(); got != removed {
-				t.Errorf("%s: removed = %v", what, got)
+				t.Errorf("%s: removed = %v", desc, got)
 			}
 		}
 		f("the leader alone", 1, false, leader)
@@ -122,34 +123,34 @@ func TestRemoved_NotWhileItJoins(t *testing.T) {
 
 func TestRemoved_WhileItWasDown(t *testing.T) {
 	t.Parallel()
-	for what, end := range map[string]func(*testMember){"stopped": (*testMember).stop, "killed": (*testMember).kill} {
+	for desc, end := range map[string]func(*testMember){"stopped": (*testMember).stop, "killed": (*testMember).kill} {
 		synctest.Test(t, func(t *testing.T) {
-			f := fatals{err: make(map[string]error)}
-			c := startInmemCluster(t, 3, f.note)
+			f := fatalErrors{err: make(map[string]error)}
+			c := startInmemCluster(t, 3, f.record)
 			c.ingest(testBatch(t, 1, 1, "n", 1))
 			gone := c.followers()[0]
 			end(gone)
 			c.remove(gone)
-			time.Sleep(time.Minute) // Raft gives up telling it
+			time.Sleep(time.Minute) // until Raft stops replicating to the removed member
 			gone.start()
 			eventually(t, 30*time.Second, func() string {
 				if err := f.of(gone.id); !errors.Is(err, ErrRemoved) {
-					return fmt.Sprintf("%s and removed, the member goes on: %v", what, err)
+					return fmt.Sprintf("%s and removed, the member goes on: %v", desc, err)
 				}
 				return ""
 			})
 			if list := c.leader().running().Members(); len(list) != 2 {
-				t.Errorf("%s: members after the removal: %+v", what, list)
+				t.Errorf("%s: members after the removal: %+v", desc, list)
 			}
 		})
 	}
 }
 
-// Without a quorum nobody can know, so that the member goes on.
+// Without a quorum no leader can confirm the removal, so the member keeps running.
 func TestRemoved_NotWithoutAQuorum(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		f := fatals{err: make(map[string]error)}
-		c := startInmemCluster(t, 3, f.note)
+		f := fatalErrors{err: make(map[string]error)}
+		c := startInmemCluster(t, 3, f.record)
 		gone := c.followers()[0]
 		c.remove(gone)
 		for _, m := range c.members {
@@ -159,7 +160,7 @@ func TestRemoved_NotWithoutAQuorum(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if err := f.of(gone.id); err != nil {
-			t.Errorf("a member that nobody answers stops: %v", err)
+			t.Errorf("the member stopped without a confirmed leader: %v", err)
 		}
 	})
 }

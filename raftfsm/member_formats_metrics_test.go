@@ -69,7 +69,7 @@ func TestFormat_ExtendedMetricWaitsForFormat2(t *testing.T) {
 				t.Errorf("%s after the upgrade: %v", call, err)
 			}
 		}
-		c.members[2].restartAs() // reads the longest metric from its files
+		c.members[2].restartAs() // the restart reads the longest metric from the member's files
 		c.wantFormat(storage.LatestClusterFormat())
 	})
 }

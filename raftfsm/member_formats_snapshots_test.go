@@ -58,7 +58,7 @@ func (p watchedPeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, er
 type mixedCluster struct {
 	*testCluster
 	old   *testMember
-	log   warnings // of the upgraded members
+	log   warnings // log output of the upgraded members
 	calls atomic.Int64
 	mute  atomic.Bool
 }
@@ -82,7 +82,7 @@ func startMixedCluster(t *testing.T, release func(*Options), tune ...func(*Optio
 		})
 	}
 	c.ingestMany(1, 1, 1, "n", 1)
-	c.equal(map[string]uint64{"n": 1})
+	c.awaitCounts(map[string]uint64{"n": 1})
 	c.old.stop()
 	c.ingestMany(1, 2, 5, "n", 1)
 	time.Sleep(time.Second)
@@ -125,7 +125,7 @@ func TestWithhold_OldMemberGetsItsSnapshotOnceUpgraded(t *testing.T) {
 				if got := strings.Count(c.log.String(), "too old to read"); got != 1 {
 					t.Errorf("%d warnings about the old member, want 1:\n%s", got, &c.log)
 				}
-				if got, want := content(t, c.old.running().db), map[string]uint64{"*": 1, "n": 1}; !maps.Equal(got, want) {
+				if got, want := countsByNode(t, c.old.running().db), map[string]uint64{"*": 1, "n": 1}; !maps.Equal(got, want) {
 					t.Errorf("the old member holds %v, want %v", got, want)
 				}
 				if got := c.old.running().Status().LeaderID; got != c.leader().id {
@@ -135,7 +135,7 @@ func TestWithhold_OldMemberGetsItsSnapshotOnceUpgraded(t *testing.T) {
 
 				began := time.Now()
 				c.old.restartAs()
-				c.equal(map[string]uint64{"n": 6})
+				c.awaitCounts(map[string]uint64{"n": 6})
 				if took := time.Since(began); took > 3*time.Second {
 					t.Errorf("the upgraded member caught up after %v, want no back-off", took)
 				}
@@ -151,7 +151,7 @@ func TestWithhold_OldMemberIsNoUsableVoter(t *testing.T) {
 		var disks testDisks
 		c := startMixedCluster(t, beforePacking, disks.tune)
 		c.old.start(beforePacking)
-		for range 2 { // the next leader finds out by itself
+		for range 2 { // the next leader detects the old member again
 			c.awaitVoter(c.old, "old_member, needs_upgrade c", 0, true)
 			leader, began := c.leader(), time.Now()
 			if err := leader.running().Transfer(t.Context(), c.old.id); !errors.Is(err, ErrQuorum) || !strings.Contains(err.Error(), "upgrade it first") {
@@ -186,18 +186,18 @@ func TestWithhold_UnknownFormatGetsNoSnapshot(t *testing.T) {
 		c.old.start()
 		time.Sleep(15 * time.Second)
 		c.wantIdle(c.old)
-		if got := said(c.leader()); strings.Contains(got, alarmNeedsUpgrade) {
+		if got := alarmSummary(c.leader()); strings.Contains(got, alarmNeedsUpgrade) {
 			t.Errorf("alarms %q for a member of unknown format, want no needs_upgrade", got)
 		}
 
-		// The leader does not know why this member is behind, so it tries.
+		// The leader does not know why this member is lagging, so it attempts the transfer.
 		leader, began := c.leader().running(), time.Now()
 		if err := leader.Transfer(t.Context(), c.old.id); err == nil || time.Since(began) > 2*time.Second {
 			t.Errorf("Transfer = %v after %v, want an error within 2s", err, time.Since(began))
 		}
 		c.ingestMany(1, 6, 6, "n", 1)
 		c.mute.Store(false)
-		c.equal(map[string]uint64{"n": 6})
+		c.awaitCounts(map[string]uint64{"n": 6})
 	})
 }
 
@@ -222,7 +222,7 @@ func TestWithhold_OldNewcomerWaitsWithoutAVote(t *testing.T) {
 
 		newcomer.restartAs(joins(c.leader()))
 		c.ready()
-		c.equal(map[string]uint64{"n": 5})
+		c.awaitCounts(map[string]uint64{"n": 5})
 		c.wantFormat(storage.LatestClusterFormat())
 	})
 }

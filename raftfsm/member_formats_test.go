@@ -14,7 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A kind without a row would be written for members that stop at it.
+// A kind that is missing from gatedKinds could be written while old members would stop at it.
 func TestGate_HasEveryKindSinceTheFirstRelease(t *testing.T) {
 	for kind := range 256 {
 		_, err := decodeEntry(rawEntry(byte(kind), make([]byte, 64)))
@@ -25,7 +25,7 @@ func TestGate_HasEveryKindSinceTheFirstRelease(t *testing.T) {
 	}
 }
 
-// firstRelease and secondRelease make a member report the formats of an older program.
+// firstRelease and secondRelease make a member report the formats of versions 0.1.0 and 0.2.0.
 func firstRelease(o *Options) { o.formats, o.Version = map[string]uint32{"state_file": 3}, "0.9" }
 
 func secondRelease(o *Options) {
@@ -39,7 +39,7 @@ func coarseEntry(clockMs int64) []byte {
 func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newInmemCluster(t, 3, nil)
-		old := c.members[0] // which founds the cluster
+		old := c.members[0] // this member bootstraps the cluster
 		old.start(firstRelease)
 		c.members[1].start()
 		c.members[2].start()
@@ -58,7 +58,7 @@ func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 				t.Fatalf("an entry that %q does not read: %v, want a FormatError", old.id, err)
 			}
 			if format.Silent {
-				return err.Error() // its heartbeat was not asked for yet
+				return err.Error() // the leader has not polled the member yet
 			}
 			if after := leader.Status().LastIndex; after != before && format == nil {
 				t.Errorf("the log grew from %d to %d", before, after)
@@ -111,14 +111,14 @@ func TestGate_OldMemberIsNamedAndNothingIsWritten(t *testing.T) {
 	})
 }
 
-// firstReleasePeers are servers of the first release that wait for a cluster.
+// firstReleasePeers simulates empty servers of version 0.1.0 that wait to join a cluster.
 type firstReleasePeers struct{ Peers }
 
 func (firstReleasePeers) Hello(_ context.Context, addr string, _ Hello) (Hello, error) {
 	return Hello{UUID: strings.Repeat("0", 32), Address: addr, Empty: true}, nil
 }
 
-func TestGate_OldServerThatSomebodyNames(t *testing.T) {
+func TestGate_InvitedOldServerIsRejected(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 1, func(o *Options) { o.Peers = firstReleasePeers{o.Peers} })
 		_, err := c.leader().running().HandleJoin(t.Context(), Join{ID: "old", UUID: strings.Repeat("0", 32), Address: "old:1"})

@@ -30,7 +30,7 @@ func TestIdentity_IsKept(t *testing.T) {
 	}
 }
 
-func TestIdentity_DamagedIsRefused(t *testing.T) {
+func TestIdentity_DamagedIsRejected(t *testing.T) {
 	for _, text := range []string{"", "{", `{"id":"","uuid":"00"}`, `{"id":"a b","uuid":"000102030405060708090a0b0c0d0e0f"}`, `{"id":"a"}`} {
 		dir := tempDir(t)
 		if err := os.WriteFile(filepath.Join(dir, identityFile), []byte(text), 0o600); err != nil {

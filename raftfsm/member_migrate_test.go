@@ -14,12 +14,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// releasedSample returns a directory with the "member" and the "backup.db" of the second release.
+// releasedSample returns a directory with the "member" and the "backup.db" written by version
+// 0.2.0.
 func releasedSample(t *testing.T) string {
 	return testenv.Unpack(t, "../client/testdata/released/0ed33a2.tar.gz")
 }
 
-func TestMigrate_NotBeforeARefusalOrAfterCancellation(t *testing.T) {
+func TestMigrate_SkippedIfRejectedOrCancelled(t *testing.T) {
 	dir := filepath.Join(releasedSample(t), "member")
 	o := Options{Dir: dir, ID: "other", Address: "127.0.0.1:1"}
 	if _, err := Open(o); err == nil || !strings.Contains(err.Error(), `belongs to member "m1"`) || !NeedsMigration(dir) {
@@ -47,7 +48,7 @@ func TestMigrate_NotBeforeARefusalOrAfterCancellation(t *testing.T) {
 	}
 }
 
-// receiveOldSnapshot hands a member a state file of the second release, as Raft would.
+// receiveOldSnapshot sends a member a state file of version 0.2.0 as a snapshot, as Raft would.
 func receiveOldSnapshot(t *testing.T, n *Node) (sizeBytes int64, err error) {
 	t.Helper()
 	path := filepath.Join(releasedSample(t), "backup.db")
@@ -90,7 +91,7 @@ func TestMigrate_ReceivedSnapshotIsConverted(t *testing.T) {
 	})
 }
 
-func TestMigrate_SnapshotWithoutRoom(t *testing.T) {
+func TestMigrate_SnapshotWithoutDiskSpace(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var disks testDisks
 		c := startInmemCluster(t, 3, func(o *Options) {

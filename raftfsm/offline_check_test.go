@@ -42,7 +42,7 @@ func TestCheckDir_FailsWhereOpenDoes(t *testing.T) {
 			return os.Truncate(path, fileops.Size(path)/2)
 		},
 	}
-	for what, damage := range damages {
+	for desc, damage := range damages {
 		test := func(t *testing.T, c *testCluster) {
 			m := c.members[0]
 			c.ingestMany(1, 1, 5, "n", 1)
@@ -52,22 +52,22 @@ func TestCheckDir_FailsWhereOpenDoes(t *testing.T) {
 			}
 			r, err := CheckDir(t.Context(), m.dir, nil)
 			if err != nil || r.Damaged() == 0 {
-				t.Errorf("%s: CheckDir = %d damaged, %v; want damage", what, r.Damaged(), err)
+				t.Errorf("%s: CheckDir = %d damaged, %v; want damage", desc, r.Damaged(), err)
 			}
 			if n, err := Open(m.options()); err == nil {
 				n.Kill()
-				t.Errorf("%s: Open succeeds", what)
+				t.Errorf("%s: Open succeeds", desc)
 			}
 			if _, err := Recover(t.Context(), m.dir, RecoverOptions{}); !errors.Is(err, ErrDamaged) {
-				t.Errorf("%s: Recover = %v, want ErrDamaged", what, err)
+				t.Errorf("%s: Recover = %v, want ErrDamaged", desc, err)
 			}
 			if r.Incomplete != nil {
 				mustRecover(t, m.dir, RecoverOptions{AcceptDamage: true})
 				m.start()
 				c.ready()
-				c.equal(map[string]uint64{"n": 5})
+				c.awaitCounts(map[string]uint64{"n": 5})
 			}
 		}
-		t.Run(what, func(t *testing.T) { inBubble(t, 1, nil, test) })
+		t.Run(desc, func(t *testing.T) { inBubble(t, 1, nil, test) })
 	}
 }

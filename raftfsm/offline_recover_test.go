@@ -26,8 +26,8 @@ func mustRecover(t *testing.T, dir string, o RecoverOptions) Recovery {
 	return r
 }
 
-// Two of three are lost for ever; the third goes on with everything, and two new
-// ones get all of it.
+// Two of three members are lost permanently. The third is recovered with all data and replicates it
+// to two new members.
 func TestRecover_LostQuorum(t *testing.T) {
 	t.Parallel()
 	for _, flush := range []bool{true, false} {
@@ -42,7 +42,7 @@ func TestRecover_LostQuorum(t *testing.T) {
 				}
 				last := c.followers()[0]
 				eventually(t, 10*time.Second, func() string {
-					if got := content(t, last.running().Store()); got["node-1"] != want["node-1"] {
+					if got := countsByNode(t, last.running().Store()); got["node-1"] != want["node-1"] {
 						return fmt.Sprintf("%s holds %v", last.id, got)
 					}
 					return ""
@@ -68,11 +68,11 @@ func TestRecover_LostQuorum(t *testing.T) {
 				}
 				last.start()
 				c.leader()
-				c.equal(want)
+				c.awaitCounts(want)
 				if st := last.running().Status(); st.State != "leader" || len(st.Members) != 1 || st.ClusterID != r.ClusterID {
 					t.Errorf("status after the recovery: %+v", st)
 				}
-				// A retry of a batch from before is a duplicate still.
+				// A retry of a batch from before the recovery is still a duplicate.
 				if out := c.ingest(testBatch(t, 1, 30, fmt.Sprint("node-", 29%7), 5)); out.Status != storage.Duplicate {
 					t.Errorf("a retry is %v, want a duplicate", out.Status)
 				}
@@ -82,8 +82,8 @@ func TestRecover_LostQuorum(t *testing.T) {
 	}
 }
 
-// regrow lets all others join a member that is alone, with empty directories, and
-// wants them to count and to hold the same.
+// regrow joins all other members to a sole member, with empty directories. It checks that they
+// ingest writes and have the same content.
 func (c *testCluster) regrow(alone *testMember, want map[string]uint64) {
 	c.t.Helper()
 	for _, m := range c.members {
@@ -95,16 +95,17 @@ func (c *testCluster) regrow(alone *testMember, want map[string]uint64) {
 	c.ready()
 	c.ingest(testBatch(c.t, 2, 1, "new", 3))
 	want["new"] = 3
-	c.equal(want)
-	eventually(c.t, 15*time.Second, func() string { // a member that just joined may get a snapshot past the entry
-		if v := c.verified(); v.Verdict != VerdictVerified || len(v.Members) != len(c.members) {
+	c.awaitCounts(want)
+	// a new member may get a snapshot past the Verify entry, so retry
+	eventually(c.t, 15*time.Second, func() string {
+		if v := c.runVerify(); v.Verdict != VerdictVerified || len(v.Members) != len(c.members) {
 			return fmt.Sprintf("verdict %s: %+v", v.Verdict, v.Members)
 		}
 		return ""
 	})
 }
 
-// What the log holds is kept, known to be committed or not.
+// Recovery keeps all log entries, committed or not.
 func TestRecover_KeepsUncommittedEntries(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, nil)
@@ -120,22 +121,22 @@ func TestRecover_KeepsUncommittedEntries(t *testing.T) {
 		}
 		leader.kill()
 		if r := mustRecover(t, leader.dir, RecoverOptions{}); r.Kept == 0 {
-			t.Errorf("Recover = %+v, want entries behind the state", r)
+			t.Errorf("Recover = %+v, want entries after the state's index", r)
 		}
 		leader.start()
 		c.leader()
-		c.equal(map[string]uint64{"n": 12})
+		c.awaitCounts(map[string]uint64{"n": 12})
 	})
 }
 
-// Members of before that are started after all form a quorum of their own, and do
-// not get at the one that was recovered.
+// Old members that are restarted after a recovery form their own quorum, but cannot affect the
+// recovered member.
 func TestRecover_OldMembersDoNotReachIt(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil) // the real transport, which knows who is meant
+		c := newCluster(t, 3, nil) // the real transport checks the target's server ID
 		c.startAll()
 		c.ingest(testBatch(t, 1, 1, "n", 5))
-		c.equal(map[string]uint64{"n": 5})
+		c.awaitCounts(map[string]uint64{"n": 5})
 		last := c.followers()[0]
 		for _, m := range c.members {
 			m.kill()
@@ -172,13 +173,13 @@ func TestRecover_OldMembersDoNotReachIt(t *testing.T) {
 	})
 }
 
-func TestRecover_Refuses(t *testing.T) {
+func TestRecover_RejectsUnusableDirectories(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, nil)
 		for seq := range uint64(10) {
 			c.ingest(testBatch(t, 1, seq+1, fmt.Sprint("node-", seq), 5))
 		}
-		want := content(t, c.leader().running().Store())
+		want := countsByNode(t, c.leader().running().Store())
 		delete(want, "*")
 		gone := c.followers()[0]
 		if _, err := Recover(t.Context(), gone.dir, RecoverOptions{}); !errors.Is(err, storage.ErrLocked) {
@@ -200,15 +201,15 @@ func TestRecover_Refuses(t *testing.T) {
 		if len(r.Damaged) != 1 || r.Kept != 0 && r.Dropped != 0 {
 			t.Errorf("Recover = %+v, want one damaged record", r)
 		}
-		flipRows(t, last, "nodes/10s") // back, to compare
+		flipRows(t, last, "nodes/10s") // flip the bit back, so that the content can be compared
 		last.start()
 		c.leader()
-		c.equal(want)
+		c.awaitCounts(want)
 	})
 }
 
-// A log that is damaged behind the state is cut there, if that is accepted.
-func TestRecover_CutsADamagedLog(t *testing.T) {
+// With AcceptDamage, a log with a corrupt entry after the state's index is truncated at that entry.
+func TestRecover_TruncatesADamagedLog(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		for name, flip := range map[string]func(*testing.T, *testMember, uint64){"raft.db": flipEntry, "journal": flipJournal} {
 			c := startInmemCluster(t, 1, nil)
@@ -237,13 +238,13 @@ func TestRecover_CutsADamagedLog(t *testing.T) {
 			}
 			m.start()
 			c.leader()
-			c.equal(want)
+			c.awaitCounts(want)
 			m.stop()
 		}
 	})
 }
 
-// flipEntry damages an entry in the log of a member that is stopped.
+// flipEntry corrupts an entry in the log of a stopped member.
 func flipEntry(t *testing.T, m *testMember, index uint64) {
 	t.Helper()
 	store, err := raftlog.Open(filepath.Join(m.dir, "group-0"), raftlog.Options{})
@@ -291,7 +292,7 @@ func flipJournal(t *testing.T, m *testMember, index uint64) {
 	}
 }
 
-// A recovery that was interrupted between its two steps is done again.
+// A recovery that was interrupted between its two writes can be repeated.
 func TestRecover_Interrupted(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, nil)
@@ -305,7 +306,7 @@ func TestRecover_Interrupted(t *testing.T) {
 			t.Fatal(err)
 		}
 		mustRecover(t, last.dir, RecoverOptions{})
-		if err := ident.save(last.dir); err != nil { // the second step did not happen
+		if err := ident.save(last.dir); err != nil { // undo the second write
 			t.Fatal(err)
 		}
 		if r := mustRecover(t, last.dir, RecoverOptions{}); r.Alone {
@@ -313,6 +314,6 @@ func TestRecover_Interrupted(t *testing.T) {
 		}
 		last.start()
 		c.leader()
-		c.equal(map[string]uint64{"n": 5})
+		c.awaitCounts(map[string]uint64{"n": 5})
 	})
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// backup writes what a member sends to a file.
+// backup writes a member's backup to a file.
 func (m *testMember) backup(read window.Read) (path string, state storage.FlushedState) {
 	t := m.c.t
 	t.Helper()
@@ -34,8 +34,8 @@ func (m *testMember) backup(read window.Read) (path string, state storage.Flushe
 	return path, state
 }
 
-// A backup from a follower holds all that was acknowledged. The cluster that it
-// becomes counts a retry of that once, takes members in, and goes on.
+// A backup from a follower contains all acknowledged writes. The restored cluster deduplicates
+// retries of them and accepts new members.
 func TestRestore_ABackupBecomesACluster(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, nil)
@@ -43,7 +43,7 @@ func TestRestore_ABackupBecomesACluster(t *testing.T) {
 		c.ingest(testBatch(t, 1, 1, "a", 5))
 		c.ingest(testBatch(t, 1, 2, "b", 2))
 		path, state := c.followers()[0].backup(window.Linearizable)
-		c.ingest(testBatch(t, 1, 3, "late", 9)) // is not in it
+		c.ingest(testBatch(t, 1, 3, "late", 9)) // this batch is not in the backup
 		id := c.leader().running().ClusterID()
 		for _, m := range c.members {
 			m.kill()
@@ -56,7 +56,7 @@ func TestRestore_ABackupBecomesACluster(t *testing.T) {
 		}
 		first.start()
 		c.leader()
-		c.equal(want)
+		c.awaitCounts(want)
 		if out := c.ingest(testBatch(t, 1, 2, "b", 2)); out.Status != storage.Duplicate {
 			t.Errorf("a retry is %v, want a duplicate", out.Status)
 		}
@@ -64,12 +64,12 @@ func TestRestore_ABackupBecomesACluster(t *testing.T) {
 	})
 }
 
-// Without a quorum a member still gives what it knows, to who asks for that.
+// Without a quorum, a member can still provide a stale backup.
 func TestBackup_WithoutAQuorum(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, nil)
 		c.ingest(testBatch(t, 1, 1, "a", 5))
-		c.equal(map[string]uint64{"a": 5})
+		c.awaitCounts(map[string]uint64{"a": 5})
 		last := c.followers()[0]
 		for _, m := range c.members {
 			if m != last {
@@ -88,9 +88,8 @@ func TestBackup_WithoutAQuorum(t *testing.T) {
 	})
 }
 
-// What cannot be restored changes nothing, and a member is not overwritten by
-// accident.
-func TestRestore_Refuses(t *testing.T) {
+// An invalid backup changes nothing, and an existing member is not overwritten by accident.
+func TestRestore_RejectsBadInput(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 1, nil)
 		c.ingest(testBatch(t, 1, 1, "a", 5))
@@ -101,7 +100,7 @@ func TestRestore_Refuses(t *testing.T) {
 			t.Fatal(err)
 		}
 		dir := tempDir(t)
-		f := func(what string, data []byte) {
+		f := func(desc string, data []byte) {
 			t.Helper()
 			bad := filepath.Join(tempDir(t), "bad.db")
 			if err := os.WriteFile(bad, data, 0o600); err != nil {
@@ -109,7 +108,7 @@ func TestRestore_Refuses(t *testing.T) {
 			}
 			_, err := Restore(t.Context(), bad, dir, RestoreOptions{})
 			if left, readErr := os.ReadDir(dir); err == nil || readErr != nil || len(left) > 0 {
-				t.Errorf("%s: %v, leaves %v, %v", what, err, left, readErr)
+				t.Errorf("%s: %v, leaves %v, %v", desc, err, left, readErr)
 			}
 		}
 		f("nothing", nil)
@@ -143,7 +142,7 @@ func TestRestore_Refuses(t *testing.T) {
 		if term := c.leader().running().raft.CurrentTerm(); term <= state.Term {
 			t.Errorf("it leads in term %d, the backup is of term %d", term, state.Term)
 		}
-		c.equal(map[string]uint64{"a": 5})
+		c.awaitCounts(map[string]uint64{"a": 5})
 		eventually(t, 5*time.Second, func() string {
 			if got := m.running().ClusterID(); got == state.Cluster.ID || got == "" {
 				return "cluster " + got + ", want a new id"
@@ -153,7 +152,7 @@ func TestRestore_Refuses(t *testing.T) {
 	})
 }
 
-// A member that is started where a restore begins keeps its directory.
+// A member that starts in the directory while a restore is running keeps its data.
 func TestRestore_LeavesAMemberThatWasStartedMeanwhile(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 1, nil)
@@ -161,7 +160,8 @@ func TestRestore_LeavesAMemberThatWasStartedMeanwhile(t *testing.T) {
 		m := c.members[0]
 		path, _ := m.backup(window.Linearizable)
 		c.ingest(testBatch(t, 1, 2, "a", 1))
-		r := &restore{file: path, dir: m.dir, o: RestoreOptions{ID: "other"}} // which has found no member
+		// a restore whose initial check found no member
+		r := &restore{file: path, dir: m.dir, o: RestoreOptions{ID: "other"}}
 		var err error
 		for _, step := range r.steps() {
 			if err = step(t.Context()); err != nil {
@@ -174,12 +174,12 @@ func TestRestore_LeavesAMemberThatWasStartedMeanwhile(t *testing.T) {
 		m.kill()
 		m.start()
 		c.leader()
-		c.equal(map[string]uint64{"a": 6})
+		c.awaitCounts(map[string]uint64{"a": 6})
 	})
 }
 
-// A restore may be killed at any moment. Then no empty cluster begins in its directory,
-// and it can be done again.
+// A restore may be killed at any point. Its directory then never starts as an empty cluster, and
+// the restore can be repeated.
 func TestRestore_Interrupted(t *testing.T) {
 	bubble(t, testInterruptedRestores)
 }
@@ -195,8 +195,8 @@ func testInterruptedRestores(t *testing.T) {
 	move := func(from, to string) func(*restore) error {
 		return func(r *restore) error { return os.Rename(filepath.Join(r.dir, from), filepath.Join(r.dir, to)) }
 	}
-	// killed leaves a directory as a restore that is killed behind some steps, and in the
-	// middle of the next one.
+	// killed simulates a restore that is killed after the given number of steps. within, if not
+	// nil, performs part of the next step.
 	killed := func(dir string, force bool, steps int, within func(*restore) error) {
 		t.Helper()
 		r := &restore{file: path, dir: dir, o: RestoreOptions{ID: "a", Force: force}}
@@ -214,27 +214,27 @@ func testInterruptedRestores(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// holds starts the member of a directory; 0 values: it is refused.
-	holds := func(what, dir string, values uint64) {
+	// holds starts the member in dir and checks its number of values. 0 means that Open must fail.
+	holds := func(desc, dir string, values uint64) {
 		t.Helper()
 		c := newInmemCluster(t, 1, nil)
 		m := c.members[0]
 		m.dir = dir
 		if values == 0 {
 			if _, err := Open(m.options()); !errors.Is(err, ErrHalfRestored) {
-				t.Errorf("%s: Open = %v, want ErrHalfRestored", what, err)
+				t.Errorf("%s: Open = %v, want ErrHalfRestored", desc, err)
 			}
 			return
 		}
 		m.start()
 		c.leader()
-		c.equal(map[string]uint64{"a": values})
+		c.awaitCounts(map[string]uint64{"a": values})
 		m.stop()
 		if left, err := filepath.Glob(filepath.Join(dir, "re*")); err != nil || len(left) > 0 {
-			t.Errorf("%s: leaves %v, %v", what, left, err)
+			t.Errorf("%s: leaves %v, %v", desc, left, err)
 		}
 	}
-	f := func(what string, over bool, steps int, within func(*restore) error, values uint64) {
+	f := func(desc string, over bool, steps int, within func(*restore) error, values uint64) {
 		t.Helper()
 		for _, again := range []bool{false, true} {
 			dir := filepath.Join(tempDir(t), "data")
@@ -245,15 +245,15 @@ func testInterruptedRestores(t *testing.T) {
 			}
 			killed(dir, over, steps, within)
 			if !again {
-				holds(what, dir, values)
+				holds(desc, dir, values)
 				continue
 			}
-			// Where nothing was changed, a member is still there.
+			// Force is needed only if the old member is still intact.
 			r, err := Restore(t.Context(), path, dir, RestoreOptions{ID: "a", Force: values == 6})
 			if err != nil || r.Again != (values != 6) {
-				t.Errorf("%s: Restore again = %+v, %v", what, r, err)
+				t.Errorf("%s: Restore again = %+v, %v", desc, r, err)
 			}
-			holds(what+", and again", dir, 5)
+			holds(desc+", and again", dir, 5)
 		}
 	}
 	steps := len((&restore{}).steps())
@@ -269,7 +269,7 @@ func testInterruptedRestores(t *testing.T) {
 	f("over a member, which is set aside", true, steps-1, nil, 5)
 	f("over a member, half moved", true, steps-1, move("restoring", "group-0"), 5)
 
-	// Two at a time do not write into each other's files.
+	// Concurrent restores do not write to each other's files.
 	first := &restore{file: path, dir: filepath.Join(tempDir(t), "data"), o: RestoreOptions{ID: "a"}}
 	if err := first.createStaging(t.Context()); err != nil {
 		t.Fatal(err)
@@ -287,7 +287,7 @@ func testInterruptedRestores(t *testing.T) {
 	}
 	holds("the first of two", first.dir, 5)
 
-	// One that cannot be done again changes nothing.
+	// A repeated restore that fails leaves the interrupted one unchanged.
 	dir := filepath.Join(tempDir(t), "data")
 	killed(dir, false, 3, nil)
 	if _, err := Restore(t.Context(), path+".gone", dir, RestoreOptions{}); err == nil {

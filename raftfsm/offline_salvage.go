@@ -23,7 +23,7 @@ import (
 //  1. OpenSalvage indexes the batches in the log that the member applied.
 //  2. Compare finds the batches that the cluster lacks (offline_salvage_compare.go).
 //  3. HandIn resubmits them (offline_salvage_resubmit.go, offline_salvage_streams.go)
-//     and saves rejected values in a file (offline_salvage_keep.go).
+//     and saves rejected values in a file (offline_salvage_rejects.go).
 //
 // Batches that were truncated from the log are merged into the state file, and cannot be
 // resubmitted.

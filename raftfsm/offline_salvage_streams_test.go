@@ -15,22 +15,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// streamWorld is a salvageWorld whose clients send streams, as those of OpenTelemetry do.
+// streamWorld is a salvageWorld whose clients send metric streams, as OpenTelemetry exporters do.
 type streamWorld struct {
 	*salvageWorld
 	senders []*streamSender
-	clock   time.Time // of the senders
+	clock   time.Time // wall clock of the senders
 }
 
-// streamSender is a process that records values and exports them. When it ends, another one
-// takes its place.
+// streamSender is a process that records values and exports them. It restarts at random.
 type streamSender struct {
 	node       string
 	cumulative bool
-	start      int64 // of the process, or of the next point
+	start      int64 // start time of the process if cumulative, otherwise of the next point
 	counts     []sketch.ExponentialBin
-	recorded   uint64         // by all processes
-	late       []stream.Point // whose answers were lost
+	recorded   uint64         // values recorded across all restarts
+	unacked    []stream.Point // unacknowledged points, which are sent again
 }
 
 func newStreamWorld(t *testing.T, seed uint64, senders int) *streamWorld {
@@ -53,23 +52,23 @@ func (w *streamWorld) export(s *streamSender) {
 		s.counts = append(s.counts, sketch.ExponentialBin{Index: int32(w.r.IntN(40)), Count: 1})
 		s.recorded++
 	}
-	s.late = append(s.late, stream.Point{Start: s.start, At: now, Cumulative: s.cumulative, Histogram: sketch.Exponential{Scale: 3, Positive: s.counts}})
+	s.unacked = append(s.unacked, stream.Point{Start: s.start, At: now, Cumulative: s.cumulative, Histogram: sketch.Exponential{Scale: 3, Positive: s.counts}})
 	if !s.cumulative {
 		s.start, s.counts = now, nil
 	}
 	w.send(s)
 }
 
-// send sends all that was not answered. What comes by a stream is counted as a leader does.
+// send sends all unacknowledged points, and ingests them as a leader would.
 func (w *streamWorld) send(s *streamSender) {
-	to := []*history{&w.now}
+	to := []*clusterFork{&w.now}
 	if w.old.db != nil {
-		to = []*history{&w.old, &w.now}
+		to = []*clusterFork{&w.old, &w.now}
 		if w.forked {
 			to = to[:1]
 		}
 	}
-	for _, p := range s.late {
+	for _, p := range s.unacked {
 		for _, h := range to {
 			key := storage.MarkKey{}
 			copy(key[:], s.node)
@@ -77,9 +76,9 @@ func (w *streamWorld) send(s *streamSender) {
 			if err != nil {
 				w.t.Fatal(err)
 			}
-			adds, next, what, err := stream.Next(marks[0], p, time.Unix(0, p.At))
-			if err != nil || what == stream.Conflict {
-				w.t.Fatalf("a point of %s is a %s, %v", s.node, what, err)
+			adds, next, desc, err := stream.Next(marks[0], p, time.Unix(0, p.At))
+			if err != nil || desc == stream.Conflict {
+				w.t.Fatalf("a point of %s is a %s, %v", s.node, desc, err)
 			}
 			m := storage.Marked{Marks: []storage.Mark{{Key: key, Before: storage.MarkHash(marks[0]), Value: next}}}
 			if adds != nil {
@@ -96,7 +95,7 @@ func (w *streamWorld) send(s *streamSender) {
 		}
 	}
 	if w.r.IntN(6) > 0 || w.done() {
-		s.late = nil
+		s.unacked = nil
 	}
 }
 
@@ -108,7 +107,7 @@ func (w *streamWorld) exports(n int) {
 	}
 }
 
-// stop stops the member that knows more.
+// stop stops the member that has the lost writes.
 func (w *streamWorld) stop() {
 	w.old.sync(w.t)
 	if err := errors.Join(w.old.db.Kill(), w.old.logs.Close()); err != nil {
@@ -117,7 +116,8 @@ func (w *streamWorld) stop() {
 	w.old.db = nil
 }
 
-// HandInMarked makes the world a StreamCluster in which senders go on, and that is killed.
+// HandInMarked implements StreamCluster. Senders keep exporting during the call, which fails at
+// random to simulate a killed salvage.
 func (w *streamWorld) HandInMarked(_ context.Context, list []storage.Marked) (a MarkedAnswers, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -169,9 +169,9 @@ func (w *streamWorld) salvage(c SalvageCluster) (*Salvage, HandedIn) {
 	}
 }
 
-// TestSalvage_CountsStreamsOnce splits a history in two. Processes send streams to the one, end
-// or go on with the other, and the first one is salvaged meanwhile: killed, with answers that are
-// lost, and again. In the end there is every value that any process has recorded, once.
+// TestSalvage_CountsStreamsOnce forks a cluster. Senders export to the first fork, then restart or
+// continue with the second. Meanwhile the first is salvaged repeatedly, with kills and lost
+// responses. In the end every recorded value must be present exactly once.
 func TestSalvage_CountsStreamsOnce(t *testing.T) {
 	t.Parallel()
 	first := testenv.Seed(t)
@@ -194,11 +194,11 @@ func TestSalvage_CountsStreamsOnce(t *testing.T) {
 			t.Errorf("unclear %v, refused %v, want neither", s.Unclear, done.Refused)
 		}
 		w.exports(w.r.IntN(40))
-		w.clock = time.Time{} // all answers arrive
+		w.clock = time.Time{} // no more responses are lost
 		for _, s := range w.senders {
 			w.send(s)
 		}
-		got := content(t, w.now.db)
+		got := countsByNode(t, w.now.db)
 		for _, s := range w.senders {
 			if got[s.node] != s.recorded {
 				t.Errorf("%s has %d values, want %d", s.node, got[s.node], s.recorded)
@@ -213,10 +213,10 @@ func TestSalvage_CountsStreamsOnce(t *testing.T) {
 	}
 }
 
-// What cannot be told is said, and not handed in.
-func TestSalvage_SaysWhichStreamsAreUnclear(t *testing.T) {
+// Values that may or may not have been ingested are reported as unclear and not resubmitted.
+func TestSalvage_ReportsUnclearStreams(t *testing.T) {
 	t.Parallel()
-	f := func(what string, cluster func(*streamWorld) SalvageCluster, change func(*streamWorld, *streamSender), want int) {
+	f := func(desc string, cluster func(*streamWorld) SalvageCluster, change func(*streamWorld, *streamSender), want int) {
 		t.Helper()
 		w := newStreamWorld(t, 1, 1)
 		s := w.senders[0]
@@ -227,29 +227,29 @@ func TestSalvage_SaysWhichStreamsAreUnclear(t *testing.T) {
 		recorded := s.recorded
 		w.stop()
 		change(w, s)
-		before := content(t, w.now.db)[s.node]
+		before := countsByNode(t, w.now.db)[s.node]
 		found, done := w.salvage(cluster(w))
 		if len(found.Unclear) != want || want == 1 && (found.Unclear[0].Values != recorded || found.Unclear[0].Metric != "m") || done.Values != uint64(1-want)*recorded {
-			t.Errorf("%s: unclear %v, handed in %+v, recorded %d", what, found.Unclear, done, recorded)
+			t.Errorf("%s: unclear %v, handed in %+v, recorded %d", desc, found.Unclear, done, recorded)
 		}
-		if got := content(t, w.now.db)[s.node]; got != before+done.Values {
-			t.Errorf("%s: %d values, and %d before the salvage", what, got, before)
+		if got := countsByNode(t, w.now.db)[s.node]; got != before+done.Values {
+			t.Errorf("%s: %d values, and %d before the salvage", desc, got, before)
 		}
 	}
 	quiet := func(w *streamWorld) SalvageCluster { return quietStreams{w, 0} }
 	f("it ended", quiet, func(*streamWorld, *streamSender) {}, 0)
 	f("the cluster came to know it too late", quiet, func(w *streamWorld, s *streamSender) {
 		w.clock = w.clock.Add(time.Hour)
-		s.late = []stream.Point{{Start: s.start, At: w.clock.UnixNano(), Cumulative: true, Histogram: sketch.Exponential{Scale: 3, Positive: s.counts}}}
+		s.unacked = []stream.Point{{Start: s.start, At: w.clock.UnixNano(), Cumulative: true, Histogram: sketch.Exponential{Scale: 3, Positive: s.counts}}}
 		w.send(s)
 	}, 1)
 	f("the cluster may have forgotten it", func(w *streamWorld) SalvageCluster { return quietStreams{w, 1 << 50} }, func(*streamWorld, *streamSender) {}, 1)
 	f("a cluster that takes no streams", func(w *streamWorld) SalvageCluster { return w.salvageWorld }, func(*streamWorld, *streamSender) {}, 1)
 }
 
-// The log of a member does not reach back for ever. Streams of which it has lost something are
-// counted, and the rest is handed in.
-func TestSalvage_CountsStreamsThatTheLogHasLost(t *testing.T) {
+// Streams with values in the truncated part of the log are counted in MergedStreams. The values
+// still in the log are resubmitted.
+func TestSalvage_CountsTruncatedStreams(t *testing.T) {
 	t.Parallel()
 	w := newStreamWorld(t, 1, 3)
 	w.forked = true
@@ -266,7 +266,7 @@ func TestSalvage_CountsStreamsThatTheLogHasLost(t *testing.T) {
 		t.Fatal(err)
 	}
 	cut := kept.recorded
-	record(kept) // of which it is not known what came before
+	record(kept) // the checkpoint before this point was truncated
 	cut = kept.recorded - cut
 	first := kept.recorded
 	record(kept)
@@ -276,17 +276,18 @@ func TestSalvage_CountsStreamsThatTheLogHasLost(t *testing.T) {
 	if found.MergedStreams != 2 || len(found.Unclear) != 1 || found.Unclear[0].Values != cut {
 		t.Errorf("%d streams of which the log has lost something, unclear %v, want 2 and %d values", found.MergedStreams, found.Unclear, cut)
 	}
-	got := content(t, w.now.db)
+	got := countsByNode(t, w.now.db)
 	if got[lost.node] != 0 || got[kept.node] != kept.recorded-first || got[whole.node] != whole.recorded || done.Values != got[kept.node]+got[whole.node] {
 		t.Errorf("%v, handed in %+v; recorded %d, %d and %d", got, done, lost.recorded, kept.recorded, whole.recorded)
 	}
 }
 
-// Values that the cluster has counted from the log show that it knows the deletes before them.
-func TestSalvage_ListsDeletesBehindStreams(t *testing.T) {
+// If the cluster has some values from the log, it also has the deletes before them, so these are
+// not listed.
+func TestSalvage_ListsDeletesAfterKnownStreams(t *testing.T) {
 	t.Parallel()
 	w := newStreamWorld(t, 1, 1)
-	record := func(metric string, to ...*history) {
+	record := func(metric string, to ...*clusterFork) {
 		for _, h := range to {
 			h.apply(t, storage.Entry{Kind: storage.KindDelete, Deletion: &storage.Deletion{Metric: metric, Span: window.Span{From: window.MinTime, To: window.MaxTime}}})
 		}
@@ -303,7 +304,7 @@ func TestSalvage_ListsDeletesBehindStreams(t *testing.T) {
 	}
 }
 
-// quietStreams is a cluster to which nobody sends.
+// quietStreams is a StreamCluster whose senders export nothing during the salvage.
 type quietStreams struct {
 	*streamWorld
 	knownFromMs int64

@@ -13,15 +13,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// salvageSeeds is how many worlds the test below makes. Ten find a salvage that does not
-// claim second names half of the time.
+// salvageSeeds is the number of seeds in TestSalvage_CountsEveryBatchOnce. Ten seeds have an even
+// chance of detecting a salvage that does not claim fallback IDs.
 const salvageSeeds = 10
 
-// TestSalvage_CountsEveryBatchOnce splits a history in two. Clients are answered by the
-// one, go on with the other, and a directory of the first is salvaged meanwhile: killed,
-// with answers that are lost, and again. Every batch has a node of its own, which must
-// have one value in the end. Only batches whose entries the log has lost may be missing,
-// and the salvage says how many they are.
+// TestSalvage_CountsEveryBatchOnce forks a cluster. Clients write to the first fork and then
+// continue with the second. Meanwhile the first is salvaged repeatedly, with kills and lost
+// responses. Every batch has its own node, which must end up with one value. Only batches truncated
+// from the log may be missing, and the salvage must report their number.
 func TestSalvage_CountsEveryBatchOnce(t *testing.T) {
 	t.Parallel()
 	first := testenv.Seed(t)
@@ -34,20 +33,20 @@ func TestSalvage_CountsEveryBatchOnce(t *testing.T) {
 	}
 }
 
-// With this seed, the stopped member has settled a number above a gap, its log entry is
-// truncated, and the client has resent the batch under its second name.
+// With this seed, the stopped member has resolved a sequence number above a gap, its log entry is
+// truncated, and the client has resent the batch under its fallback ID.
 func TestSalvage_ResentBatchAboveAGapIsNotReportedLost(t *testing.T) {
 	t.Parallel()
 	newSalvageWorld(t, 5124040615157344441).run(t)
 }
 
-// Requests with an id take the next free number. A cluster that has forgotten some gives
-// their numbers to others, which are no reason to take the first ones for counted.
-func TestSalvage_RequestsWhoseNumbersOthersHave(t *testing.T) {
+// Requests with an idempotency key take the next free sequence number. A cluster that has lost such
+// requests reuses their numbers, which must not be mistaken for having ingested them.
+func TestSalvage_RequestsWithReusedNumbers(t *testing.T) {
 	t.Parallel()
 	w := newSalvageWorld(t, 1)
 	w.quiet = true
-	add := func(h *history, id uint64) {
+	add := func(h *clusterFork, id uint64) {
 		t.Helper()
 		p := h.db.PlaceRequest(storage.RequestName{ID: id})
 		if p.Status != storage.Applied {
@@ -75,7 +74,7 @@ func TestSalvage_RequestsWhoseNumbersOthersHave(t *testing.T) {
 			t.Errorf("%d batches are only merged, want none", left.Merged)
 		}
 	}
-	got := content(t, w.now.db)
+	got := countsByNode(t, w.now.db)
 	for id := range 20 {
 		if n := got[fmt.Sprint("r", id)]; n != 1 {
 			t.Errorf("request %d is counted %d times, want once", id, n)
@@ -86,11 +85,11 @@ func TestSalvage_RequestsWhoseNumbersOthersHave(t *testing.T) {
 	}
 }
 
-// TestSalvage_ReadsWhatCanBeRead damages a directory with thirty batches, half of which are
-// in raft.db and half in a journal.
-func TestSalvage_ReadsWhatCanBeRead(t *testing.T) {
+// TestSalvage_ReadsCorruptDirectory corrupts a directory with thirty batches, half of them in
+// raft.db and half in a journal.
+func TestSalvage_ReadsCorruptDirectory(t *testing.T) {
 	t.Parallel()
-	f := func(what string, damage func(group string) error, want int, said string) {
+	f := func(desc string, damage func(group string) error, want int, said string) {
 		t.Helper()
 		w := newSalvageWorld(t, 1)
 		group := filepath.Join(w.dir, "group-0")
@@ -98,7 +97,7 @@ func TestSalvage_ReadsWhatCanBeRead(t *testing.T) {
 		for i := range 30 {
 			b := testBatch(t, 1, uint64(i+1), fmt.Sprint("b", i), 1)
 			w.old.apply(t, storage.Entry{Kind: storage.KindBatches, Batches: []storage.Batch{b}})
-			if w.old.sync(t); i == 14 { // to raft.db
+			if w.old.sync(t); i == 14 { // reopening checkpoints the journal to raft.db
 				if err := w.old.logs.Close(); err != nil {
 					t.Fatal(err)
 				}
@@ -114,18 +113,18 @@ func TestSalvage_ReadsWhatCanBeRead(t *testing.T) {
 		}
 		s, err := OpenSalvage(t.Context(), w.dir, nil)
 		if err != nil {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: %v", desc, err)
 			return
 		}
 		defer s.Close()
 		if err := s.Compare(t.Context(), w); err != nil {
-			t.Errorf("%s: Compare: %v", what, err)
+			t.Errorf("%s: Compare: %v", desc, err)
 		}
 		if got := fmt.Sprint(s.Unreadable); s.Missing != want || !strings.Contains(got, said) || (said == "") != (len(s.Unreadable) == 0) {
-			t.Errorf("%s: %d batches, unreadable %v, want %d and %q", what, s.Missing, got, want, said)
+			t.Errorf("%s: %d batches, unreadable %v, want %d and %q", desc, s.Missing, got, want, said)
 		}
 		if s.dedup != nil && !s.hasGaps && s.Merged != uint64(30-want) {
-			t.Errorf("%s: %d batches are only merged, want %d", what, s.Merged, 30-want)
+			t.Errorf("%s: %d batches are only merged, want %d", desc, s.Merged, 30-want)
 		}
 	}
 	remove := func(name string) func(string) error {
@@ -161,9 +160,9 @@ func TestSalvage_ReadsWhatCanBeRead(t *testing.T) {
 	f("a page in the middle of a journal", overwrite("raft.journal-0", 16<<10), 18, "raft.journal-0")
 }
 
-// What is handed in still says of which values less is known of their time, be that in
-// the state or in the log alone.
-func TestSalvage_KnowsWidths(t *testing.T) {
+// Salvaged values keep their coarse time resolution, whether it is recorded in the state file or
+// only in the log.
+func TestSalvage_KeepsTimeResolution(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		n := c.leader().running()

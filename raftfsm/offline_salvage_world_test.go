@@ -17,24 +17,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// history is a state with its log, if that is kept.
-type history struct {
-	db    *storage.DB
-	logs  *logStore
-	late  []*raft.Log // that are not in logs yet
-	index uint64
+// clusterFork is the state of one fork of a cluster, optionally with its log.
+type clusterFork struct {
+	db       *storage.DB
+	logs     *logStore
+	unsynced []*raft.Log // entries not yet written to logs
+	index    uint64
 }
 
-// sync writes the log.
-func (h *history) sync(t testing.TB) {
+// sync writes the pending entries to the log.
+func (h *clusterFork) sync(t testing.TB) {
 	t.Helper()
-	if err := h.logs.StoreLogs(h.late); err != nil {
+	if err := h.logs.StoreLogs(h.unsynced); err != nil {
 		t.Fatal(err)
 	}
-	h.late = nil
+	h.unsynced = nil
 }
 
-func (h *history) apply(t testing.TB, e storage.Entry) []storage.Outcome {
+func (h *clusterFork) apply(t testing.TB, e storage.Entry) []storage.Outcome {
 	t.Helper()
 	h.index++
 	e.Index, e.Term, e.ClockMs = h.index, 1, 1<<50
@@ -50,7 +50,7 @@ func (h *history) apply(t testing.TB, e storage.Entry) []storage.Outcome {
 		data = codec.EncodeDelete(e.ClockMs, e.Deletion)
 	}
 	if h.logs != nil {
-		h.late = append(h.late, &raft.Log{Index: e.Index, Term: 1, Type: raft.LogCommand, Data: data})
+		h.unsynced = append(h.unsynced, &raft.Log{Index: e.Index, Term: 1, Type: raft.LogCommand, Data: data})
 	}
 	outcomes, err := h.db.Apply(&e)
 	if err != nil {
@@ -59,40 +59,40 @@ func (h *history) apply(t testing.TB, e storage.Entry) []storage.Outcome {
 	return outcomes
 }
 
-// salvageWorld has the clients of a cluster that forgets. It is the cluster that a
-// salvage gives back to, too.
+// salvageWorld simulates a cluster that loses writes, and its clients. It implements
+// SalvageCluster.
 type salvageWorld struct {
 	t   *testing.T
 	dir string
 
-	mu      sync.Mutex // held by a salvage while it talks to the cluster
+	mu      sync.Mutex // held during each call from a salvage
 	r       *rand.Rand
-	old     history // what the stopped member knows
-	now     history
+	old     clusterFork // fork of the stopped member
+	now     clusterFork
 	forked  bool
 	clients []*salvageClient
 	batches int
-	quiet   bool // clients have nothing to send any more
+	quiet   bool // clients send no new batches
 }
 
-// salvageClient numbers and repeats batches by the rules of package client.
+// salvageClient numbers and retries batches by the rules of package client.
 type salvageClient struct {
-	life     *salvageLife
+	producer *salvageProducer
 	inFlight []*salvageSent
 }
 
-type salvageLife struct {
-	id      storage.ProducerID
-	next    uint64
-	low     uint64
-	settled map[uint64]bool
+type salvageProducer struct {
+	id       storage.ProducerID
+	next     uint64
+	low      uint64
+	resolved map[uint64]bool
 }
 
 type salvageSent struct {
-	batch  storage.Batch
-	life   *salvageLife
-	doubt  bool // a try may have been counted
-	second bool // goes out under its second name
+	batch       storage.Batch
+	producer    *salvageProducer
+	inDoubt     bool // an earlier attempt may have been ingested
+	useFallback bool // the batch is sent under its fallback ID
 }
 
 func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
@@ -111,29 +111,29 @@ func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
 	if err := (Identity{ID: "m1", UUID: randomHex(16), ClusterID: "c1"}).save(w.dir); err != nil {
 		t.Fatal(err)
 	}
-	w.old = history{db: open(filepath.Join(group, "state.db")), logs: testLog(t, group)}
-	w.now = history{db: open(filepath.Join(tempDir(t), "state.db"))}
+	w.old = clusterFork{db: open(filepath.Join(group, "state.db")), logs: testLog(t, group)}
+	w.now = clusterFork{db: open(filepath.Join(tempDir(t), "state.db"))}
 	t.Cleanup(func() { _ = w.now.db.Kill() }) // only its memory was of interest
 	cluster := storage.Cluster{ID: "c1", Precision: 7, Tiers: window.ForeverTiers()}
-	for _, h := range []*history{&w.old, &w.now} {
+	for _, h := range []*clusterFork{&w.old, &w.now} {
 		h.apply(t, storage.Entry{Kind: storage.KindInit, Cluster: &cluster})
 	}
 	for range 1 + w.r.IntN(3) {
-		w.clients = append(w.clients, &salvageClient{life: w.newLife()})
+		w.clients = append(w.clients, &salvageClient{producer: w.newProducer()})
 	}
 	return w
 }
 
-func (w *salvageWorld) newLife() *salvageLife {
-	l := &salvageLife{next: 1, settled: make(map[uint64]bool)}
+func (w *salvageWorld) newProducer() *salvageProducer {
+	l := &salvageProducer{next: 1, resolved: make(map[uint64]bool)}
 	for i := range l.id {
 		l.id[i] = byte(w.r.Uint32())
 	}
 	return l
 }
 
-// ingest is what the clients' cluster does with a batch: both histories until they part,
-// then the old one, and in the end the new one.
+// ingest applies a client's batch: to both forks before they split, then to the old fork, and once
+// that has stopped to the new fork.
 func (w *salvageWorld) ingest(b storage.Batch) storage.Status {
 	e := storage.Entry{Kind: storage.KindBatches, Batches: []storage.Batch{b}}
 	if w.old.db == nil {
@@ -145,10 +145,10 @@ func (w *salvageWorld) ingest(b storage.Batch) storage.Status {
 	return w.old.apply(w.t, e)[0].Status
 }
 
-// step lets a client send something.
+// step makes a random client send or retry a batch.
 func (w *salvageWorld) step(fresh bool) {
 	c := w.clients[w.r.IntN(len(w.clients))]
-	if fresh && c.life.next <= c.life.low+maxClientInFlight && len(c.inFlight) < 4 {
+	if fresh && c.producer.next <= c.producer.low+maxClientInFlight && len(c.inFlight) < 4 {
 		w.batches++
 		b := testBatch(w.t, 0, 1, fmt.Sprint("b", w.batches), 1)
 		b.Hash = uint64(w.batches)
@@ -161,49 +161,49 @@ func (w *salvageWorld) step(fresh bool) {
 }
 
 func (c *salvageClient) number(s *salvageSent) {
-	s.life, s.batch.Producer, s.batch.Seq = c.life, c.life.id, c.life.next
-	c.life.next++
+	s.producer, s.batch.Producer, s.batch.Seq = c.producer, c.producer.id, c.producer.next
+	c.producer.next++
 	c.inFlight = append(c.inFlight, s)
 }
 
 func (w *salvageWorld) send(c *salvageClient, i int) {
 	s := c.inFlight[i]
 	b := s.batch
-	if s.second {
+	if s.useFallback {
 		b.Producer, b.Seq = window.SecondName(b.Producer, b.Seq), 1
 	}
 	status := w.ingest(b)
-	if w.r.IntN(6) == 0 { // the answer is lost
-		s.doubt = true
+	if w.r.IntN(6) == 0 { // the response is lost
+		s.inDoubt = true
 		return
 	}
 	drop := func() { c.inFlight = append(c.inFlight[:i:i], c.inFlight[i+1:]...) }
 	switch {
-	case status == storage.Applied, status == storage.Duplicate, status == storage.TooOldToDeduplicate && s.doubt:
+	case status == storage.Applied, status == storage.Duplicate, status == storage.TooOldToDeduplicate && s.inDoubt:
 		drop()
-		for s.life.settled[s.batch.Seq] = true; s.life.settled[s.life.low+1]; s.life.low++ {
+		for s.producer.resolved[s.batch.Seq] = true; s.producer.resolved[s.producer.low+1]; s.producer.low++ {
 		}
-	case status == storage.Conflict && s.second:
-		s.second = false // a salvage has the other name
-	case status == storage.SeqWindow && s.doubt:
-		s.second = true
-		c.rebirth(w, s)
+	case status == storage.Conflict && s.useFallback:
+		s.useFallback = false // a salvage has claimed the fallback ID
+	case status == storage.SeqWindow && s.inDoubt:
+		s.useFallback = true
+		c.nextIncarnation(w, s)
 	case status == storage.SeqWindow:
 		drop()
-		c.rebirth(w, s)
+		c.nextIncarnation(w, s)
 		c.number(s)
 	default:
 		w.t.Errorf("batch %d of %v is %v", s.batch.Seq, s.batch.Producer, status)
 	}
 }
 
-func (c *salvageClient) rebirth(w *salvageWorld, s *salvageSent) {
-	if c.life == s.life {
-		c.life = w.newLife()
+func (c *salvageClient) nextIncarnation(w *salvageWorld, s *salvageSent) {
+	if c.producer == s.producer {
+		c.producer = w.newProducer()
 	}
 }
 
-// Settled and HandIn make the world a SalvageCluster in which clients go on.
+// Settled implements SalvageCluster. Clients keep sending during the call, as in HandIn.
 func (w *salvageWorld) Settled(_ context.Context, ids []storage.ProducerID) (SettledBatches, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -239,7 +239,7 @@ func (w *salvageWorld) busy() {
 	}
 }
 
-// salvage runs until nothing kills it.
+// salvage repeats the salvage until a run completes without being killed.
 func (w *salvageWorld) salvage() *Salvage {
 	for {
 		s, err := OpenSalvage(w.t.Context(), w.dir, nil)
@@ -282,7 +282,7 @@ func (w *salvageWorld) run(t *testing.T) {
 		}
 	}
 	w.old.sync(t)
-	known := content(t, w.old.db)
+	known := countsByNode(t, w.old.db)
 	if err := errors.Join(w.old.db.Kill(), w.old.logs.Close()); err != nil {
 		t.Fatal(err)
 	}
@@ -304,9 +304,9 @@ func (w *salvageWorld) run(t *testing.T) {
 			w.send(c, 0)
 		}
 	}
-	w.salvage() // settles the numbers of batches that clients brought under second names
+	w.salvage() // resolves the numbers of batches that clients sent under fallback IDs
 	left := w.salvage()
-	got, missing := content(t, w.now.db), uint64(0)
+	got, missing := countsByNode(t, w.now.db), uint64(0)
 	for i := range w.batches {
 		node := fmt.Sprint("b", i+1)
 		switch n := got[node]; {

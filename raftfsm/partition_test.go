@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// separated says whether two addresses lie on different sides of a partition.
+// separated reports whether two addresses are on different sides of a partition.
 func (c *testCluster) separated(a, b string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -89,7 +89,7 @@ func (l *links) delay(addr string, size int) time.Duration {
 	return l.roundTrip + time.Duration(size)*time.Second/time.Duration(l.rate[addr])
 }
 
-// partition puts members on the far side; heal brings them back.
+// partition separates the given members from the rest, until heal.
 func (c *testCluster) partition(far ...*testMember) {
 	c.mu.Lock()
 	for _, m := range far {
@@ -135,7 +135,7 @@ func (c *testCluster) connectInmem() {
 	}
 }
 
-// memPeers asks other members of the test directly.
+// memPeers implements Peers by calling the other members directly.
 type memPeers struct{ m *testMember }
 
 func (p memPeers) find(ctx context.Context, addr string) (*Node, error) {

@@ -10,11 +10,12 @@ import (
 	"testing"
 )
 
-// plantedBugs are lines that put a bug into storage, each in front of one that is
-// there. found is the test of storage that must fail with it, beside the simulation.
+// plantedBugs are bugs to insert into package storage. The code bug is inserted in front of the
+// existing line before. The simulation must fail with each bug, and so must the storage test named
+// by found.
 var plantedBugs = []struct{ name, file, before, bug, found string }{
-	{"batches count again", "apply.go", "if status != Applied {", "status, rejected = Applied, b.Refused", ""},
-	{"each member goes by its own clock", "retention.go", "before := s.clockMs", "ms = time.Now().UnixMilli()", ""},
+	{"batches are not deduplicated", "apply.go", "if status != Applied {", "status, rejected = Applied, b.Refused", ""},
+	{"each member uses its own clock", "retention.go", "before := s.clockMs", "ms = time.Now().UnixMilli()", ""},
 	{"deltas come in the order of a map", "apply.go", "var m *metric", `byNode := map[string]Delta{}
 		for _, d := range deltas { byNode[d.Node] = d }
 		deltas = nil
@@ -24,14 +25,14 @@ var plantedBugs = []struct{ name, file, before, bug, found string }{
 		"f.db.mu.RLock(); for id, p := range f.db.producers.clone() { t.producers[id] = p; t.markDirty(id) }; f.db.mu.RUnlock()", "TestCrash_WhileTheNextHeadIsFilled"},
 	{"an install merges into the head", "storage.go", "db.producers, db.sharedProducers = l.producers,",
 		"if head := db.currentHead; head != nil { defer func() { db.currentHead = head }() }", "TestModel_AnyInterleaving"},
-	{"a delete takes what came behind it", "flush_rows.go", "if err := f.planRemoval(c.removal); err != nil {",
+	{"a delete removes later values", "flush_rows.go", "if err := f.planRemoval(c.removal); err != nil {",
 		"if err := f.writeRows(f.frozen.metrics); err != nil { return err }; h := *f.frozen; h.metrics = nil; f.frozen = &h", "TestTiers_AnyPathGivesTheSameAnswer"},
 	{"late values meet a delete", "delete_rows.go", "for i := range f.fileState.removals {\n\t\tr := &f.fileState.removals[i]\n\t\tfor j := range parts {",
 		"return nil", "TestTiers_AnyPathGivesTheSameAnswer"},
 }
 
-// Tests that find nothing prove nothing unless they find these. A copy of storage with
-// all of the bugs is built once; the environment says which of them a process has.
+// The randomised tests must detect known bugs. One copy of storage is built with all of them, and
+// an environment variable enables one bug per process.
 func TestPlantedBugs_AreFound(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds other tests, and runs them until they fail")
@@ -54,7 +55,7 @@ func TestPlantedBugs_AreFound(t *testing.T) {
 			if p.found != "" && !fails(storage, "-test.run=^"+p.found+"$", "-rapid.checks=20000", "-rapid.nofailfile", "-rapid.shrinktime=0s") {
 				t.Errorf("%s passes", p.found)
 			}
-			for seed := range 30 { // the rarest are found by two of five
+			for seed := range 30 { // two of five seeds find the rarest bug
 				if fails(simulation, "-test.run=^TestSim_Seeds$", fmt.Sprintf("-dmt.seed=%d", seed+1)) {
 					t.Logf("found by seed %d", seed+1)
 					return

@@ -9,14 +9,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// The entries that open a term are tried again when Raft refuses them: without the
-// first one of all, which names the cluster, nothing could ever be written.
-func TestProposer_OpensATermAgain(t *testing.T) {
+// The first entries of a term are proposed again if Raft rejects them. Without the Init entry
+// nothing could ever be written.
+func TestProposer_RetriesFirstEntriesOfTerm(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var refusals atomic.Int32
 		c := startInmemCluster(t, 1, func(o *Options) {
 			o.rejectEntry = func([]byte) error {
-				if refusals.Add(1) <= 2 { // Init and Tick
+				if refusals.Add(1) <= 2 { // reject the Init and Tick entries
 					return raft.ErrEnqueueTimeout
 				}
 				return nil

@@ -9,8 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A quarantine reaches every member, those that restart and those that get a snapshot
-// included, holds for what arrives later, and is taken back by a release.
+// A quarantine reaches every member, also after a restart or a snapshot install. It applies to
+// later values too, and a release undoes it.
 func TestQuarantine_ReachesEveryMember(t *testing.T) {
 	inBubble(t, 3, oneTrailing, func(t *testing.T, c *testCluster) {
 		bad, good := testBatch(t, 1, 1, "bad", 5), testBatch(t, 2, 1, "good", 3)
@@ -31,7 +31,7 @@ func TestQuarantine_ReachesEveryMember(t *testing.T) {
 		}
 		order(q, 5, false)
 		order(q, 0, true)
-		// Asked again since the answer was lost it is told, by members that remember.
+		// A retry returns the result of the first attempt, as long as that is in the command cache.
 		asked := time.Now()
 		again := func(values uint64, uncounted bool) {
 			t.Helper()
@@ -47,7 +47,7 @@ func TestQuarantine_ReachesEveryMember(t *testing.T) {
 		}
 		c.startAll()
 		again(0, true)
-		c.equal(map[string]uint64{"good": 3})
+		c.awaitCounts(map[string]uint64{"good": 3})
 		for _, m := range c.members {
 			snapshot(t, m)
 			m.kill()
@@ -57,7 +57,7 @@ func TestQuarantine_ReachesEveryMember(t *testing.T) {
 		empty.start(func(o *Options) { o.BootstrapExpect = 0 })
 		c.ready()
 		c.ingest(testBatch(t, 1, 2, "bad", 4))
-		c.equal(map[string]uint64{"good": 3})
+		c.awaitCounts(map[string]uint64{"good": 3})
 		for _, m := range c.members {
 			list, index, err := m.running().Quarantines(t.Context(), window.Linearizable)
 			if err != nil || index == 0 || len(list) != 1 || list[0].Reason != "fan" || list[0].By != "eve" || list[0].Ended != 0 {
@@ -67,11 +67,11 @@ func TestQuarantine_ReachesEveryMember(t *testing.T) {
 		q.Release = true
 		order(q, 9, false)
 		order(q, 0, true)
-		c.equal(map[string]uint64{"good": 3, "bad": 9})
+		c.awaitCounts(map[string]uint64{"good": 3, "bad": 9})
 	})
 }
 
-func TestQuarantine_Refusals(t *testing.T) {
+func TestQuarantine_InvalidRequests(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 1, func(o *Options) {
 			o.Tiers = window.Tiers{{Width: 10, KeepNode: 3600}, {Width: 60, KeepNode: 7200, KeepFleet: 0}}

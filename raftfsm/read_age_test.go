@@ -9,14 +9,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// starved delivers heartbeats to one member and no entries: as when a snapshot
-// streams to it, or its disk hangs.
-type starved struct {
+// heartbeatOnlyTransport delivers only heartbeats to one member, as during a snapshot transfer or a
+// disk stall.
+type heartbeatOnlyTransport struct {
 	*raft.InmemTransport
 	member *atomic.Pointer[raft.ServerAddress]
 }
 
-func (s starved) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (s heartbeatOnlyTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	heartbeat := len(req.Entries) == 0 && req.PrevLogEntry == 0 && req.LeaderCommitIndex == 0
 	if m := s.member.Load(); m != nil && *m == to && !heartbeat {
 		return io.ErrClosedPipe
@@ -24,7 +24,7 @@ func (s starved) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raf
 	return s.InmemTransport.AppendEntries(id, to, req, resp)
 }
 
-func (s starved) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+func (s heartbeatOnlyTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
@@ -38,7 +38,7 @@ func TestCheckAge_HeartbeatsAloneDoNotMakeFresh(t *testing.T) {
 				if err != nil {
 					return nil, err
 				}
-				return starved{tr.(*raft.InmemTransport), &member}, nil
+				return heartbeatOnlyTransport{tr.(*raft.InmemTransport), &member}, nil
 			}
 		})
 		c.ingest(testBatch(t, 1, 1, "n", 7))
@@ -54,7 +54,7 @@ func TestCheckAge_HeartbeatsAloneDoNotMakeFresh(t *testing.T) {
 		c.ingest(testBatch(t, 1, 2, "n", 5))
 		eventually(t, 15*time.Second, func() string {
 			if err := f.running().CheckAge(time.Second); err == nil {
-				return "seconds behind an acknowledged write it says that it is fresh"
+				return "CheckAge succeeds although the member lacks an acknowledged write"
 			}
 			return ""
 		})

@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func askCount(t testing.TB, n *Node, read window.Read, within time.Duration) (uint64, error) {
+func queryCount(t testing.TB, n *Node, read window.Read, within time.Duration) (uint64, error) {
 	t.Helper()
 	q, err := window.Query{Metric: "m", Read: read}.Check(time.Now(), 10)
 	if err != nil {
@@ -28,8 +28,8 @@ func askCount(t testing.TB, n *Node, read window.Read, within time.Duration) (ui
 	return a.Results[0].Count, nil
 }
 
-// Every member answers a linearizable read right after an election, on a
-// cluster where nobody writes: the term's own entry makes the index readable.
+// Every member serves a linearizable read right after an election on an idle cluster, because the
+// term's first Tick makes the read index reachable.
 func TestRead_LinearizableAfterElectionOnIdleCluster(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
@@ -39,7 +39,7 @@ func TestRead_LinearizableAfterElectionOnIdleCluster(t *testing.T) {
 			dead.kill()
 			for _, m := range c.members {
 				if n := m.running(); n != nil {
-					if got, err := askCount(t, n, window.Linearizable, 10*time.Second); err != nil || got != 7 {
+					if got, err := queryCount(t, n, window.Linearizable, 10*time.Second); err != nil || got != 7 {
 						t.Errorf("member %s answers %d, %v, want 7", m.id, got, err)
 					}
 				}
@@ -50,7 +50,7 @@ func TestRead_LinearizableAfterElectionOnIdleCluster(t *testing.T) {
 	})
 }
 
-// What was acknowledged before a read began is in its answer, at any member.
+// A read on any member includes every write acknowledged before it began.
 func TestRead_SeesEveryAcknowledgedWrite(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
@@ -83,7 +83,7 @@ func TestRead_SeesEveryAcknowledgedWrite(t *testing.T) {
 			readers.Go(func() {
 				for range 60 {
 					least := acked.Load()
-					got, err := askCount(t, m.running(), window.Linearizable, 10*time.Second)
+					got, err := queryCount(t, m.running(), window.Linearizable, 10*time.Second)
 					if most := invoked.Load(); err != nil || got < least || got > most {
 						t.Errorf("member %s answers %d, %v, want %d to %d", m.id, got, err, least, most)
 					}
@@ -96,17 +96,18 @@ func TestRead_SeesEveryAcknowledgedWrite(t *testing.T) {
 	})
 }
 
-// A leader that is cut off must not answer: the others may have gone on.
-func TestRead_CutOffLeaderDoesNotAnswer(t *testing.T) {
+// A partitioned leader must not serve linearizable reads, because the others may have elected a new
+// leader.
+func TestRead_PartitionedLeaderFails(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		old := c.leader()
 		c.partition(old)
-		// Not even by a heartbeat that was answered before the cut.
-		if got, err := askCount(t, old.running(), window.Linearizable, time.Second); !errors.Is(err, ErrNoLeader) {
+		// A heartbeat acknowledged before the partition must not count either.
+		if got, err := queryCount(t, old.running(), window.Linearizable, time.Second); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("the cut-off leader answers %d, %v, want ErrNoLeader", got, err)
 		}
-		if _, err := askCount(t, old.running(), window.Stale, time.Second); err != nil {
+		if _, err := queryCount(t, old.running(), window.Stale, time.Second); err != nil {
 			t.Errorf("a stale read at the cut-off member = %v", err)
 		}
 		eventually(t, 10*time.Second, func() string {
@@ -115,25 +116,25 @@ func TestRead_CutOffLeaderDoesNotAnswer(t *testing.T) {
 					return ""
 				}
 			}
-			return "the others elect nobody"
+			return "no other member was elected"
 		})
 		c.ingest(testBatch(t, 1, 2, "n", 1))
 		for _, m := range c.members {
 			if m == old {
 				continue
 			}
-			if got, err := askCount(t, m.running(), window.Linearizable, 5*time.Second); err != nil || got != 2 {
+			if got, err := queryCount(t, m.running(), window.Linearizable, 5*time.Second); err != nil || got != 2 {
 				t.Errorf("member %s answers %d, %v, want 2", m.id, got, err)
 			}
 		}
-		if got, err := askCount(t, old.running(), window.Linearizable, time.Second); !errors.Is(err, ErrNoLeader) {
+		if got, err := queryCount(t, old.running(), window.Linearizable, time.Second); !errors.Is(err, ErrNoLeader) {
 			t.Errorf("the cut-off member answers %d, %v, want ErrNoLeader", got, err)
 		}
 		c.heal()
-		if got, err := askCount(t, old.running(), window.Linearizable, 10*time.Second); err != nil || got != 2 {
+		if got, err := queryCount(t, old.running(), window.Linearizable, 10*time.Second); err != nil || got != 2 {
 			t.Errorf("the old leader answers %d, %v after it is back, want 2", got, err)
 		}
-		c.equal(map[string]uint64{"n": 2})
+		c.awaitCounts(map[string]uint64{"n": 2})
 	})
 }
 
@@ -141,7 +142,7 @@ func TestRead_LeaderLevelAndStaleness(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		for _, m := range c.members {
-			if got, err := askCount(t, m.running(), window.Leader, 5*time.Second); err != nil || got != 1 {
+			if got, err := queryCount(t, m.running(), window.Leader, 5*time.Second); err != nil || got != 1 {
 				t.Errorf("read leader at %s = %d, %v, want 1", m.id, got, err)
 			}
 		}
@@ -163,7 +164,7 @@ func TestRead_LeaderLevelAndStaleness(t *testing.T) {
 	})
 }
 
-// delayedMachine takes a while for each batch of entries.
+// delayedMachine delays each batch of entries.
 type delayedMachine struct {
 	raft.BatchingFSM
 	delay *atomic.Int64 // nanoseconds

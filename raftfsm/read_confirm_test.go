@@ -9,25 +9,25 @@ import (
 	"time"
 )
 
-// silence swallows what is written to a member, as a stopped process or a
-// network that drops packets does.
-type silence struct {
+// blackholeConn discards writes while its flag is set, like a stopped process or a network that
+// drops packets.
+type blackholeConn struct {
 	net.Conn
-	of *atomic.Bool
+	active *atomic.Bool
 }
 
-func (c silence) Write(p []byte) (int, error) {
-	if c.of.Load() {
+func (c blackholeConn) Write(p []byte) (int, error) {
+	if c.active.Load() {
 		return len(p), nil
 	}
 	return c.Conn.Write(p)
 }
 
-// A follower falls silent, and reads at the leader go on with the other: the
-// silent one holds a handful of connections, however many reads there are.
-func TestReadIndex_BesideASilentFollower(t *testing.T) {
+// While one follower is silent, reads at the leader continue with the other. The number of
+// connections to the silent follower stays small, however many reads there are.
+func TestReadIndex_WithASilentFollower(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		silent := make(map[string]*atomic.Bool) // by address
+		silent := make(map[string]*atomic.Bool) // keyed by address
 		var mu sync.Mutex
 		of := func(addr string) *atomic.Bool {
 			mu.Lock()
@@ -47,7 +47,7 @@ func TestReadIndex_BesideASilentFollower(t *testing.T) {
 					return nil, ctx.Err()
 				}
 				conn, err := dial(ctx, addr)
-				return silence{conn, of(addr)}, err
+				return blackholeConn{conn, of(addr)}, err
 			}
 		})
 		c.ingest(testBatch(t, 1, 1, "n", 1))

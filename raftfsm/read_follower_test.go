@@ -9,8 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A read on a follower waits for messages, never for a timer. One follower is behind a
-// slower link, so that it learns of a commit before it has the entry.
+// A read on a follower waits for messages, never for a timer. One follower has a slower link, so
+// that it learns of a commit before it has the entry.
 func TestRead_FollowerDoesNotWaitForAHeartbeat(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
@@ -27,7 +27,7 @@ func TestRead_FollowerDoesNotWaitForAHeartbeat(t *testing.T) {
 							return
 						}
 						m, began := followers[seq%2], time.Now()
-						got, err := askCount(t, m.running(), window.Linearizable, time.Second)
+						got, err := queryCount(t, m.running(), window.Linearizable, time.Second)
 						if took := time.Since(began); err != nil || got < seq || took > 30*time.Millisecond {
 							t.Errorf("%d writers: read at %s = %d, %v after %v; want at least %d within 30ms", writers, m.id, got, err, took, seq)
 						}
@@ -40,7 +40,7 @@ func TestRead_FollowerDoesNotWaitForAHeartbeat(t *testing.T) {
 }
 
 // Watches, tokens and stale reads use the state of a follower without asking the leader.
-func TestQuiet_SingleWriteIsAppliedEverywhereAtOnce(t *testing.T) {
+func TestPaced_SingleWriteIsAppliedEverywhereAtOnce(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		followers := c.followers()
 		for seq := range uint64(5) {

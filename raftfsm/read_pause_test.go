@@ -14,15 +14,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A leader whose process is stopped and goes on later still leads as far as it
-// knows: its timers stood still, and answers from before may lie in its sockets.
-// Here its timers run a three-hundredth as fast as those of the others, and the
-// network holds what it sends and what is sent to it.
-func TestRead_PausedLeaderDoesNotAnswer(t *testing.T) {
+// A leader whose process is paused and resumed still considers itself the leader: its timers stood
+// still, and old responses may be waiting in its sockets. The test simulates that with timers 300
+// times slower than the others' and a network that holds its messages.
+func TestRead_PausedLeaderReturnsNoStaleResult(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		net := newSimNet(1)
-		net.setWeather(simWeather{})
-		net.rpc = time.Minute // a process that is stopped gives nothing up
+		net.setConditions(simConditions{})
+		net.rpc = time.Minute // RPCs of a paused process do not time out
 		c := newInmemCluster(t, 3, func(o *Options) {
 			addr := o.Address
 			o.Peers = simPeers{net, addr}
@@ -37,7 +36,7 @@ func TestRead_PausedLeaderDoesNotAnswer(t *testing.T) {
 
 		old, calm := slowLeader(t, c)
 		n := old.running()
-		// Its heartbeats go out, and the answers stay on the way.
+		// The leader's heartbeats go out, but the responses are held back.
 		release := net.holdLinks(c.addrs(), func(_, to string) bool { return to == old.addr })
 		time.Sleep(100 * time.Millisecond)
 		calm()
@@ -58,23 +57,23 @@ func TestRead_PausedLeaderDoesNotAnswer(t *testing.T) {
 		}
 		asked := make(chan answer, 1)
 		go func() {
-			count, err := askCount(t, n, window.Linearizable, 2*time.Second)
+			count, err := queryCount(t, n, window.Linearizable, 2*time.Second)
 			asked <- answer{count, err}
 		}()
 		synctest.Wait()
-		release() // it goes on, and finds answers to what it asked before the pause
+		release() // the leader resumes and receives the responses from before the pause
 		if a := <-asked; a.err == nil && a.count != 2 || a.err != nil && !errors.Is(a.err, ErrNoLeader) {
 			t.Errorf("a read after the pause answers %d, %v, want 2 or ErrNoLeader", a.count, a.err)
 		}
 		net.heal(c.addrs())
-		if got, err := askCount(t, n, window.Linearizable, 10*time.Second); err != nil || got != 2 {
+		if got, err := queryCount(t, n, window.Linearizable, 10*time.Second); err != nil || got != 2 {
 			t.Errorf("a read later answers %d, %v, want 2", got, err)
 		}
 	})
 }
 
-// slowLeader makes a leader of a member whose timers are slow. The others stay
-// calm only because it is asked all the time, until the function is called.
+// slowLeader transfers leadership to a member with slow timers. Until calm is called, constant
+// reads make it send enough heartbeats to prevent an election.
 func slowLeader(t *testing.T, c *testCluster) (m *testMember, calm func()) {
 	t.Helper()
 	m = c.followers()[0]
@@ -91,7 +90,7 @@ func slowLeader(t *testing.T, c *testCluster) (m *testMember, calm func()) {
 	var asking sync.WaitGroup
 	asking.Go(func() {
 		for {
-			asking.Go(func() { _, _ = m.running().ReadIndex(ctx) }) // for the heartbeats that it sends
+			asking.Go(func() { _, _ = m.running().ReadIndex(ctx) }) // each read makes the leader send heartbeats
 			select {
 			case <-stop:
 				return
@@ -103,7 +102,7 @@ func slowLeader(t *testing.T, c *testCluster) (m *testMember, calm func()) {
 		t.Fatal(err)
 	}
 	eventually(t, 5*time.Second, func() string {
-		if got, err := askCount(t, m.running(), window.Linearizable, time.Second); err != nil || got != 1 || !m.running().IsLeader() {
+		if got, err := queryCount(t, m.running(), window.Linearizable, time.Second); err != nil || got != 1 || !m.running().IsLeader() {
 			return "the slow member does not lead"
 		}
 		return ""
@@ -124,7 +123,7 @@ func otherLeader(t *testing.T, c *testCluster, old *testMember) (next *Node) {
 				return ""
 			}
 		}
-		return "the others elect nobody"
+		return "no other member was elected"
 	})
 	return next
 }

@@ -21,19 +21,19 @@ func TestIngest_LeaderKilledAcknowledgedOnce(t *testing.T) {
 		l := &load{c: c}
 		l.start(4)
 		for range 3 {
-			l.more(60)
+			l.awaitMore(60)
 			dead := c.leader()
 			dead.kill()
-			l.more(60)
+			l.awaitMore(60)
 			dead.start()
 			c.ready()
 		}
 		l.end()
-		c.equal(l.acked)
+		c.awaitCounts(l.acked)
 	})
 }
 
-func TestIngest_RetryUnderTheSameNameIsCountedOnce(t *testing.T) {
+func TestIngest_RetryIsDeduplicated(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
 		first := c.ingest(testBatch(t, 1, 1, "n", 5))
@@ -51,7 +51,7 @@ func TestIngest_RetryUnderTheSameNameIsCountedOnce(t *testing.T) {
 		if again := c.ingest(testBatch(t, 1, 1, "n", 5)); again.Status != storage.Duplicate {
 			t.Errorf("try at the next leader is %v, want duplicate", again.Status)
 		}
-		c.equal(map[string]uint64{"n": 5})
+		c.awaitCounts(map[string]uint64{"n": 5})
 	})
 }
 
@@ -67,15 +67,15 @@ func TestIngest_FollowerNamesTheLeader(t *testing.T) {
 	})
 }
 
-// Many calls at once share entries; each gets the outcomes of its own batches.
-func TestIngest_CoalescesAndDealsOutcomes(t *testing.T) {
+// Concurrent calls share entries, and each gets the outcomes of its own batches.
+func TestIngest_SharedEntryReturnsOwnOutcomes(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		// Calls share entries while they wait for the disk.
 		c := startCluster(t, 1, func(o *Options) { o.beforeAppend = func() { time.Sleep(time.Millisecond) } })
 		n := c.members[0].running()
 		before := n.raft.LastIndex()
 		const calls = 400
-		// Producers sort into good and bad numbers, so that outcomes differ.
+		// Each call has one invalid and one valid sequence number, so that its outcomes differ.
 		status := make([][]storage.Outcome, calls)
 		var wg sync.WaitGroup
 		for i := range calls {
@@ -100,11 +100,11 @@ func TestIngest_CoalescesAndDealsOutcomes(t *testing.T) {
 		if entries := n.raft.LastIndex() - before; entries > calls/2 {
 			t.Errorf("%d calls took %d log entries", calls, entries)
 		}
-		c.equal(map[string]uint64{"n": 2 * calls})
+		c.awaitCounts(map[string]uint64{"n": 2 * calls})
 	})
 }
 
-func TestIngest_RefusesWhatDoesNotFit(t *testing.T) {
+func TestIngest_RejectsInvalidWrites(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		n := c.members[0].running()
@@ -120,7 +120,7 @@ func TestIngest_RefusesWhatDoesNotFit(t *testing.T) {
 		if _, err := n.Ingest(context.Background(), []storage.Batch{testBatch(t, 1, 1, "n", 1)}); !errors.Is(err, ErrDiskFull) {
 			t.Errorf("with a voter short of disk = %v, want ErrDiskFull", err)
 		}
-		c.equal(nil)
+		c.awaitCounts(nil)
 	})
 }
 
@@ -137,7 +137,7 @@ func TestDiskGuard_RaisedAndLifted(t *testing.T) {
 		if a := n.Status().Alarms; len(a) == 0 || a[0] != "disk_full" {
 			t.Errorf("alarms = %v, want disk_full", a)
 		}
-		n.members.setLowDisk(nil, nil) // as the next round does when there is space
+		n.members.setLowDisk(nil, nil) // as the next health check would once space is free
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 	})
 }
@@ -166,7 +166,7 @@ func TestFSM_UnknownEntryStopsTheProcess(t *testing.T) {
 		if _, ok := future.Response().(error); !ok {
 			t.Errorf("an entry after the unknown one was answered %v, want an error", future.Response())
 		}
-		if got := content(t, n.Store())["n"]; got != 1 {
+		if got := countsByNode(t, n.Store())["n"]; got != 1 {
 			t.Errorf("%d values, want 1: an entry after an unknown one was applied", got)
 		}
 	})
@@ -192,7 +192,7 @@ func TestProposer_TicksWhenIdle(t *testing.T) {
 		before := n.ClockMs()
 		eventually(t, 15*time.Second, func() string {
 			if n.ClockMs() < before+int64(tickEvery/time.Millisecond) {
-				return "the log clock of an idle cluster stands"
+				return "the log clock of an idle cluster does not advance"
 			}
 			return ""
 		})
@@ -201,7 +201,7 @@ func TestProposer_TicksWhenIdle(t *testing.T) {
 
 // The state machine must see an entry of every term, or no read of it can be
 // linearizable.
-func TestTerm_OpensWithAnEntryOfOurs(t *testing.T) {
+func TestTerm_StartsWithACommand(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
 		for range 3 {
@@ -245,14 +245,14 @@ func TestMembers_TransferAndRemove(t *testing.T) {
 		}
 		eventually(t, 10*time.Second, func() string {
 			if err := leader.Remove(ctx, old.id); err != nil {
-				return err.Error() // until the new leader has heard from everybody
+				return err.Error() // fails until the new leader has reached all members
 			}
 			return ""
 		})
 		if n := len(leader.Members()); n != 2 {
 			t.Errorf("%d members after a removal, want 2", n)
 		}
-		// With two left, and one of them gone, the other must not be thrown out too.
+		// With two members left and one of them down, removing the other must fail.
 		for _, m := range c.members {
 			if m != old && m != follower {
 				m.kill()
@@ -264,15 +264,15 @@ func TestMembers_TransferAndRemove(t *testing.T) {
 	})
 }
 
-// A leader that is stopped in good order leaves a leader behind. An election without
-// its help would begin only when the others miss it.
-func TestShutdown_HandsLeadershipOver(t *testing.T) {
+// A leader that shuts down cleanly transfers leadership first. Otherwise the election would start
+// only after a heartbeat timeout.
+func TestShutdown_TransfersLeadership(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		for range 5 {
 			leader := c.leader()
 			leader.stop()
 			if !slices.ContainsFunc(c.members, func(m *testMember) bool { return m.running() != nil && m.running().IsLeader() }) {
-				t.Errorf("nobody leads when %s has stopped", leader.id)
+				t.Errorf("no leader after %s has stopped", leader.id)
 			}
 			leader.start()
 			c.ready()
@@ -281,7 +281,7 @@ func TestShutdown_HandsLeadershipOver(t *testing.T) {
 	})
 }
 
-// Members that are stopped together do not wait for each other to take over.
+// Members that shut down together must not wait for each other to take over leadership.
 func TestShutdown_AllAtOnceIsQuick(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		c.leader()
@@ -297,7 +297,7 @@ func TestShutdown_AllAtOnceIsQuick(t *testing.T) {
 	})
 }
 
-func TestClosed_EveryMethodSaysSo(t *testing.T) {
+func TestClosed_EveryMethodReturnsErrClosed(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		n := c.members[0].running()
@@ -307,9 +307,9 @@ func TestClosed_EveryMethodSaysSo(t *testing.T) {
 		_, query := n.Query(ctx, window.Query{Metric: "m"})
 		_, index := n.ReadIndex(ctx)
 		_, join := n.HandleJoin(ctx, Join{})
-		for what, err := range map[string]error{"Ingest": ingest, "Query": query, "ReadIndex": index, "HandleJoin": join, "Transfer": n.Transfer(ctx, ""), "Snapshot": n.Snapshot(ctx)} {
+		for desc, err := range map[string]error{"Ingest": ingest, "Query": query, "ReadIndex": index, "HandleJoin": join, "Transfer": n.Transfer(ctx, ""), "Snapshot": n.Snapshot(ctx)} {
 			if !errors.Is(err, ErrClosed) {
-				t.Errorf("%s after Shutdown = %v, want ErrClosed", what, err)
+				t.Errorf("%s after Shutdown = %v, want ErrClosed", desc, err)
 			}
 		}
 		if err := n.Shutdown(ctx); err != nil {
@@ -332,7 +332,7 @@ func TestReplication_OverTCP(t *testing.T) {
 	}
 	n := c.add("z").start(joins(c.leader()))
 	c.ingestMany(1, 11, 20, "n", 1)
-	c.equal(map[string]uint64{"n": 20})
+	c.awaitCounts(map[string]uint64{"n": 20})
 	if n.Stats().Installs == 0 {
 		t.Error("the new member installed no snapshot")
 	}

@@ -18,18 +18,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// simBook is what the clients of a simulation did and saw.
-type simBook struct {
-	mu      sync.Mutex // guards what follows
-	now     int64      // counts events; fake time stands still between many of them
-	seqs    [simProducers]uint64
-	open    map[simName]int64 // not acknowledged, and when it was first sent
-	settled map[simName]bool
-	invoked map[string]uint64 // values per node
-	acked   map[string]uint64
-	seen    map[string]uint64 // the most that a finished read answered
-	reads   int
-	ops     []porcupine.Operation
+// simHistory records the writes and reads of the simulated clients.
+type simHistory struct {
+	mu       sync.Mutex // guards the fields below
+	now      int64      // logical clock, because many events share one instant of fake time
+	seqs     [simProducers]uint64
+	unacked  map[simBatchID]int64 // unacknowledged batches, with the logical time of their first attempt
+	resolved map[simBatchID]bool
+	invoked  map[string]uint64 // values sent per node
+	acked    map[string]uint64
+	seen     map[string]uint64 // highest count per node returned by a completed read
+	reads    int
+	ops      []porcupine.Operation
 }
 
 // simWindow is the number of a producer's latest batches whose outcome storage keeps.
@@ -37,10 +37,10 @@ const simWindow = 8
 
 // isWindowFull reports whether another batch would make the retry of an unacknowledged one
 // too old to deduplicate. Real clients wait at that point.
-func (k *simBook) isWindowFull(producer int) bool {
+func (k *simHistory) isWindowFull(producer int) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	for name := range k.open {
+	for name := range k.unacked {
 		if name.producer == producer && k.seqs[producer]+1-name.seq >= simWindow {
 			return true
 		}
@@ -48,68 +48,68 @@ func (k *simBook) isWindowFull(producer int) bool {
 	return false
 }
 
-func newSimBook() *simBook {
-	return &simBook{
-		open: make(map[simName]int64), settled: make(map[simName]bool), invoked: make(map[string]uint64),
+func newSimHistory() *simHistory {
+	return &simHistory{
+		unacked: make(map[simBatchID]int64), resolved: make(map[simBatchID]bool), invoked: make(map[string]uint64),
 		acked: make(map[string]uint64), seen: make(map[string]uint64),
 	}
 }
 
-// shared says whether porcupine gets to see the counter of a node. Those of one
-// producer say less.
-func shared(node string) bool { return node[0] == 'a' }
+// isSharedNode reports whether several producers write to a node. Only such counters are passed to
+// porcupine; the others would reveal less.
+func isSharedNode(node string) bool { return node[0] == 'a' }
 
-func (k *simBook) size() (acked, reads int) {
+func (k *simHistory) size() (acked, reads int) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return len(k.settled), k.reads
+	return len(k.resolved), k.reads
 }
 
-func (k *simBook) tick() int64 { k.now++; return k.now }
+func (k *simHistory) tick() int64 { k.now++; return k.now }
 
-func (k *simBook) invoke(producer int) simName {
+func (k *simHistory) invoke(producer int) simBatchID {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.seqs[producer]++
-	name := simName{producer, k.seqs[producer]}
-	k.open[name] = k.tick()
+	name := simBatchID{producer, k.seqs[producer]}
+	k.unacked[name] = k.tick()
 	for _, row := range name.rows() {
 		k.invoked[row.node]++
 	}
 	return name
 }
 
-func (k *simBook) ack(name simName) {
+func (k *simHistory) ack(name simBatchID) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	call := k.open[name]
-	delete(k.open, name)
-	k.settled[name] = true
+	call := k.unacked[name]
+	delete(k.unacked, name)
+	k.resolved[name] = true
 	end := k.tick()
 	for _, row := range name.rows() {
 		k.acked[row.node]++
-		if shared(row.node) {
+		if isSharedNode(row.node) {
 			k.ops = append(k.ops, porcupine.Operation{ClientId: name.producer, Input: simOp{row.node, true}, Call: call, Return: end})
 		}
 	}
 }
 
-// simBegin is what a read must at least answer.
-type simBegin struct {
+// simReadBounds holds the lower bounds on the result of a read, taken when it begins.
+type simReadBounds struct {
 	call        int64
 	acked, seen map[string]uint64
 }
 
-func (k *simBook) beginRead() simBegin {
+func (k *simHistory) beginRead() simReadBounds {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return simBegin{k.tick(), maps.Clone(k.acked), maps.Clone(k.seen)}
+	return simReadBounds{k.tick(), maps.Clone(k.acked), maps.Clone(k.seen)}
 }
 
-// endRead is the exact rule of a count that only grows: acknowledged before the
-// read began ≤ answer ≤ sent before it ended, and never less than what a read
-// answered that had ended before.
-func (k *simBook) endRead(b simBegin, counts map[string]uint64, linearizable bool) error {
+// endRead checks the result of a read. Each count must be at least the number acknowledged before
+// the read began, at most the number sent before it ended, and no less than the result of any
+// earlier read.
+func (k *simHistory) endRead(b simReadBounds, counts map[string]uint64, linearizable bool) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.reads++
@@ -127,7 +127,7 @@ func (k *simBook) endRead(b simBegin, counts map[string]uint64, linearizable boo
 			return fmt.Errorf("%s has %d values, an earlier read saw %d", node, got, b.seen[node])
 		}
 		k.seen[node] = max(k.seen[node], got)
-		if shared(node) {
+		if isSharedNode(node) {
 			k.ops = append(k.ops, porcupine.Operation{
 				ClientId: simProducers, Input: simOp{node, false}, Output: got, Call: b.call, Return: end,
 			})
@@ -164,30 +164,28 @@ var simModel = porcupine.Model{
 	},
 }
 
-// linearizable asks porcupine about the counters that batches share. Time ends
-// its search, which proves nothing then.
-func (k *simBook) linearizable() error {
+// checkLinearizable runs porcupine on the shared counters. A timeout is not a failure.
+func (k *simHistory) checkLinearizable() error {
 	if porcupine.CheckOperationsTimeout(simModel, k.ops, 5*time.Second) == porcupine.Illegal {
 		return fmt.Errorf("the history of %d operations is not linearizable", len(k.ops))
 	}
 	return nil
 }
 
-// names are the batches that were acknowledged, and the others that were sent.
-func (k *simBook) names() (settled, open []simName) {
+// batchIDs returns the acknowledged and the unacknowledged batches, sorted.
+func (k *simHistory) batchIDs() (settled, open []simBatchID) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	order := func(a, b simName) int {
+	order := func(a, b simBatchID) int {
 		return bytes.Compare(fmt.Appendf(nil, "%03d %09d", a.producer, a.seq), fmt.Appendf(nil, "%03d %09d", b.producer, b.seq))
 	}
-	return slices.SortedFunc(maps.Keys(k.settled), order), slices.SortedFunc(maps.Keys(k.open), order)
+	return slices.SortedFunc(maps.Keys(k.resolved), order), slices.SortedFunc(maps.Keys(k.unacked), order)
 }
 
-// checkEnd judges what the members hold after all faults are healed: every
-// acknowledged batch once, every other one at most once; then, after those were
-// sent again under their names, all of them once.
+// checkEnd checks the members after all faults are healed. Acknowledged batches must be present
+// once, and the others at most once. After the others are retried, all must be present once.
 func (s *sim) checkEnd() {
-	settled, open := s.book.names()
+	settled, open := s.history.batchIDs()
 	if !s.converge() {
 		return
 	}
@@ -200,9 +198,9 @@ func (s *sim) checkEnd() {
 	rnd := rand.New(rand.NewPCG(s.plan.seed, 99))
 	deadline := time.Now().Add(time.Minute)
 	for _, name := range open {
-		s.settle(name, rnd, deadline)
+		s.resolve(name, rnd, deadline)
 	}
-	settled, _ = s.book.names()
+	settled, _ = s.history.batchIDs()
 	s.deleteAll(deadline)
 	s.releaseAll(deadline)
 	s.repeatLast(settled, deadline)
@@ -222,23 +220,23 @@ func (s *sim) checkEnd() {
 		if _, _, err := m.running().Store().Nodes(context.Background(), simDeleted); !errors.Is(err, window.ErrUnknownMetric) {
 			s.fail("member %s still knows the deleted metric: %v", m.id, err)
 		}
-		if counts, err := simAskCounts(m.running(), window.Linearizable, 5*time.Second); err != nil || !maps.Equal(counts, s.book.acked) {
-			s.fail("member %s answers %v, %v at the end, want %v", m.id, counts, err, s.book.acked)
+		if counts, err := simQueryCounts(m.running(), window.Linearizable, 5*time.Second); err != nil || !maps.Equal(counts, s.history.acked) {
+			s.fail("member %s answers %v, %v at the end, want %v", m.id, counts, err, s.history.acked)
 		}
 	}
 }
 
-// converge waits until all members have applied the same index, and compares
-// their content by hash. A linearizable read comes first: members that were all
-// started again are equal before they have applied what their logs hold.
+// converge waits until all members have applied the same index, and compares their content hashes.
+// It starts with a linearizable read, because freshly restarted members may be equal before they
+// have replayed their logs.
 func (s *sim) converge() bool {
 	deadline := time.Now().Add(30 * time.Second)
-	for _, err := simAskCounts(s.members[0].running(), window.Linearizable, time.Second); err != nil; {
+	for _, err := simQueryCounts(s.members[0].running(), window.Linearizable, time.Second); err != nil; {
 		if time.Now().After(deadline) || !s.net.sleep(50*time.Millisecond) {
 			s.fail("no linearizable read after the faults: %w", err)
 			return false
 		}
-		_, err = simAskCounts(s.members[0].running(), window.Linearizable, time.Second)
+		_, err = simQueryCounts(s.members[0].running(), window.Linearizable, time.Second)
 	}
 	for {
 		var hashes [][32]byte
@@ -271,9 +269,9 @@ func (s *sim) converge() bool {
 	}
 }
 
-// simContent compares every stored row with what the batches amount to: those
-// that must be there, and those of the others whose own row is.
-func simContent(db *storage.DB, must, may []simName) error {
+// simContent compares every stored row with the expected merge of the batches: all batches in must,
+// and each batch in may whose own row exists.
+func simContent(db *storage.DB, must, may []simBatchID) error {
 	rows := make(map[simRow][]byte)
 	_, err := db.Walk(context.Background(), func(r storage.Row) error {
 		if r.Bucket.Width == 10 && r.Metric == "m" {
@@ -286,7 +284,7 @@ func simContent(db *storage.DB, must, may []simName) error {
 	}
 	want := make(map[simRow]*sketch.Sketch)
 	counts := make(map[string]uint64)
-	add := func(name simName) {
+	add := func(name simBatchID) {
 		for _, row := range name.rows() {
 			counts[row.node]++
 			for _, r := range []simRow{row, {window.AllNodes, row.start}} {
@@ -335,7 +333,7 @@ func simRowsEqual(rows map[simRow][]byte, want map[simRow]*sketch.Sketch) error 
 	return nil
 }
 
-// simCountersEqual compares the counters beside the rows.
+// simCountersEqual compares the per-node value counters with want.
 func simCountersEqual(db *storage.DB, want map[string]uint64) error {
 	nodes, _, err := db.Nodes(context.Background(), "m")
 	if err != nil {

@@ -15,23 +15,23 @@ import (
 
 const (
 	simProducers = 3
-	simLanes     = 2 // batches of one producer under way at once
+	simWriters   = 2 // concurrent batches per producer
 	simReaders   = 3
-	simGap       = 160 * time.Millisecond // mean, between two batches of a lane
+	simGap       = 160 * time.Millisecond // mean pause between the batches of one writer
 	simReadGap   = 120 * time.Millisecond
 	simDeleteGap = 2 * time.Second
 )
 
-// simName names a batch.
-type simName struct {
+// simBatchID identifies a batch of the simulation.
+type simBatchID struct {
 	producer int
 	seq      uint64
 }
 
-// rows are what a batch adds one value to. The first is its own, which shows
-// whether it is there; the last is shared with others. New nodes come up all the
-// time, two in one batch. All rows lie in the hour before the bubble began.
-func (b simName) rows() []simRow {
+// rows returns the rows to which a batch adds one value each. The first is unique to the batch and
+// shows whether it was ingested; the last is shared with other batches. New nodes appear regularly,
+// two per batch. All rows lie in the hour before the simulation starts.
+func (b simBatchID) rows() []simRow {
 	own, era := simFirst+10*int64(b.seq), b.seq/16
 	return []simRow{
 		{fmt.Sprintf("own%d-%d", b.producer, era), own},
@@ -40,11 +40,11 @@ func (b simName) rows() []simRow {
 	}
 }
 
-func (b simName) own() simRow { return b.rows()[0] }
+func (b simBatchID) own() simRow { return b.rows()[0] }
 
-func (b simName) value() int64 { return int64(b.seq)*1000 + int64(b.producer) }
+func (b simBatchID) value() int64 { return int64(b.seq)*1000 + int64(b.producer) }
 
-// simFirst is an hour before the clock of a bubble begins.
+// simFirst is one hour before the start of fake time, in Unix seconds.
 var simFirst = time.Date(1999, 12, 31, 23, 0, 0, 0, time.UTC).Unix()
 
 type simRow struct {
@@ -52,7 +52,7 @@ type simRow struct {
 	start int64
 }
 
-func (b simName) batch() (storage.Batch, error) {
+func (b simBatchID) batch() (storage.Batch, error) {
 	batch := storage.Batch{
 		Producer: storage.ProducerID{byte(b.producer + 1), 9}, Seq: b.seq, SeenMs: 1 << 50, Hash: uint64(b.producer)<<32 | b.seq,
 	}
@@ -63,7 +63,7 @@ func (b simName) batch() (storage.Batch, error) {
 		if err != nil {
 			return storage.Batch{}, err
 		}
-		for _, metric := range []string{"m", simAside} {
+		for _, metric := range []string{"m", simQuarantined} {
 			batch.Deltas = append(batch.Deltas, storage.Delta{Metric: metric, Node: row.node, Start: row.start, Sketch: bytes, Count: 1})
 		}
 		if row == b.own() {
@@ -79,7 +79,7 @@ func (s *sim) startLoad(load *sync.WaitGroup) (stop chan struct{}) {
 	stop = make(chan struct{})
 	stream := uint64(100)
 	for p := range simProducers {
-		for range simLanes {
+		for range simWriters {
 			stream++
 			rnd := rand.New(rand.NewPCG(s.plan.seed, stream))
 			load.Go(func() { s.write(p, rnd, stop) })
@@ -99,7 +99,7 @@ func (s *sim) startLoad(load *sync.WaitGroup) (stop chan struct{}) {
 	stream++
 	rnd := rand.New(rand.NewPCG(s.plan.seed, stream))
 	load.Go(func() { s.verify(rnd, stop) })
-	for range simLanes {
+	for range simWriters {
 		stream++
 		rnd := rand.New(rand.NewPCG(s.plan.seed, stream))
 		load.Go(func() { s.mark(rnd, stop) })
@@ -107,8 +107,8 @@ func (s *sim) startLoad(load *sync.WaitGroup) (stop chan struct{}) {
 	return stop
 }
 
-// verify asks now and then whether all members hold the same: whoever answers does,
-// whatever happens meanwhile.
+// verify starts verifications at random times. The members that respond must always agree,
+// regardless of faults.
 func (s *sim) verify(rnd *rand.Rand, stop <-chan struct{}) {
 	for s.rest(rnd, 8*time.Second, stop) {
 		n := s.members[rnd.IntN(len(s.members))].running()
@@ -131,7 +131,8 @@ func (s *sim) verify(rnd *rand.Rand, stop <-chan struct{}) {
 	}
 }
 
-// rest waits some time with the given mean, and reports false when it is over.
+// rest sleeps for a random time with the given mean. It returns false if the load was stopped or
+// the simulation has failed.
 func (s *sim) rest(rnd *rand.Rand, mean time.Duration, stop <-chan struct{}) bool {
 	timer := time.NewTimer(time.Duration(rnd.ExpFloat64() * float64(mean)))
 	defer timer.Stop()
@@ -143,25 +144,25 @@ func (s *sim) rest(rnd *rand.Rand, mean time.Duration, stop <-chan struct{}) boo
 	}
 }
 
-// write sends batches of a producer, each until it is settled.
+// write sends a producer's batches, and retries each until it is resolved.
 func (s *sim) write(producer int, rnd *rand.Rand, stop <-chan struct{}) {
 	for s.rest(rnd, simGap, stop) {
-		if s.book.isWindowFull(producer) {
+		if s.history.isWindowFull(producer) {
 			continue
 		}
-		name := s.book.invoke(producer)
+		name := s.history.invoke(producer)
 		applied := false
 		for !s.send(name, rnd, &applied) {
 			if !s.rest(rnd, 20*time.Millisecond, stop) {
-				return // it stays unsettled
+				return // the batch stays unresolved
 			}
 		}
 	}
 }
 
-// send tries once, at any member, and says whether the batch is settled. One
-// answer in twenty is lost on the way.
-func (s *sim) send(name simName, rnd *rand.Rand, applied *bool) bool {
+// send makes one attempt at a random member, and reports whether the batch is resolved. One
+// response in twenty is lost.
+func (s *sim) send(name simBatchID, rnd *rand.Rand, applied *bool) bool {
 	b, err := name.batch()
 	if err != nil {
 		s.fail("%w", err)
@@ -194,16 +195,15 @@ func (s *sim) send(name simName, rnd *rand.Rand, applied *bool) bool {
 	if lost {
 		return false
 	}
-	s.book.ack(name)
+	s.history.ack(name)
 	return true
 }
 
-// simDeleted is a metric that every batch adds to, and that deletes take from all
-// the time. What is in it is judged by members being equal, and by nothing being
-// left once it is deleted for good.
+// simDeleted is a metric that every batch adds to and that is deleted from continuously. It must be
+// equal on all members, and empty after the final delete.
 const simDeleted = "deleted"
 
-// delete takes some nodes or some time of simDeleted away, at any member.
+// delete repeatedly deletes random nodes and spans of simDeleted, at random members.
 func (s *sim) delete(rnd *rand.Rand, stop <-chan struct{}) {
 	for s.rest(rnd, simDeleteGap, stop) {
 		d := Delete{Metric: simDeleted}
@@ -228,8 +228,7 @@ func (s *sim) delete(rnd *rand.Rand, stop <-chan struct{}) {
 	}
 }
 
-// deleteAll deletes simDeleted for good; batches that are sent again may not bring
-// it back.
+// deleteAll deletes the whole of simDeleted. Retried batches must not bring it back.
 func (s *sim) deleteAll(deadline time.Time) {
 	for {
 		for _, m := range s.members {
@@ -247,12 +246,12 @@ func (s *sim) deleteAll(deadline time.Time) {
 	}
 }
 
-// repeatLast sends the last batch of each producer again, which was settled and
-// whose values in simDeleted are gone: it must still be known.
-func (s *sim) repeatLast(settled []simName, deadline time.Time) {
-	last := make(map[int]simName)
+// repeatLast resends the last resolved batch of each producer. It must be a duplicate, although its
+// values in simDeleted are gone.
+func (s *sim) repeatLast(settled []simBatchID, deadline time.Time) {
+	last := make(map[int]simBatchID)
 	for _, name := range settled {
-		last[name.producer] = name // they ascend
+		last[name.producer] = name // the batches are sorted by sequence number
 	}
 	for _, name := range last {
 		b, err := name.batch()
@@ -278,7 +277,7 @@ func (s *sim) repeatLast(settled []simName, deadline time.Time) {
 	}
 }
 
-// read asks any member for all counts.
+// read repeatedly queries the counts of all nodes at random members, and checks the results.
 func (s *sim) read(rnd *rand.Rand, stop <-chan struct{}) {
 	for s.rest(rnd, simReadGap, stop) {
 		n := s.members[rnd.IntN(len(s.members))].running()
@@ -289,11 +288,11 @@ func (s *sim) read(rnd *rand.Rand, stop <-chan struct{}) {
 		if n == nil {
 			continue
 		}
-		began, begin := time.Now(), s.book.beginRead()
-		counts, err := simAskCounts(n, level, within)
+		began, begin := time.Now(), s.history.beginRead()
+		counts, err := simQueryCounts(n, level, within)
 		switch {
 		case err == nil:
-			if err := s.book.endRead(begin, counts, level == window.Linearizable); err != nil {
+			if err := s.history.endRead(begin, counts, level == window.Linearizable); err != nil {
 				s.fail("%v read at %s: %w", level, n.ID(), err)
 			}
 		case !simMayFail(err):
@@ -305,7 +304,7 @@ func (s *sim) read(rnd *rand.Rand, stop <-chan struct{}) {
 	}
 }
 
-// simMayFail says whether trouble in the cluster explains the error of a read.
+// simMayFail reports whether err is an expected consequence of an injected fault.
 func simMayFail(err error) bool {
 	for _, ok := range []error{ErrNoLeader, ErrTooStale, ErrClosed, storage.ErrClosed, storage.ErrNotInitialised, context.DeadlineExceeded} {
 		if errors.Is(err, ok) {
@@ -315,7 +314,7 @@ func simMayFail(err error) bool {
 	return false
 }
 
-func simAskCounts(n *Node, level window.Read, within time.Duration) (map[string]uint64, error) {
+func simQueryCounts(n *Node, level window.Read, within time.Duration) (map[string]uint64, error) {
 	q, err := window.Query{Metric: "m", Read: level, ByNode: true}.Check(time.Now(), 10)
 	if err != nil {
 		return nil, err
@@ -324,7 +323,7 @@ func simAskCounts(n *Node, level window.Read, within time.Duration) (map[string]
 	defer cancel()
 	a, err := n.Query(ctx, q)
 	if errors.Is(err, window.ErrUnknownMetric) {
-		return nil, nil // nothing was ever counted
+		return nil, nil // nothing has been ingested yet
 	}
 	if err != nil {
 		return nil, err

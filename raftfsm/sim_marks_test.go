@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// simMarked is a metric of which a mark counts the values. Several lanes add one to both,
-// by what any member remembers of the mark.
+// simMarked is a metric whose number of values is also stored in a mark. Several writers increment
+// both by compare-and-swap, each reading the mark from a random member.
 const simMarked = "marked"
 
 var simMark = storage.MarkKey{15: 1}
@@ -56,7 +56,7 @@ func (s *sim) mark(rnd *rand.Rand, stop <-chan struct{}) {
 			}
 		case outs[0].Status == storage.Applied:
 			if _, twice := s.marked.LoadOrStore(count+1, true); twice {
-				s.fail("two lanes have set the mark to %d", count+1)
+				s.fail("two writers have set the mark to %d", count+1)
 			}
 		case outs[0].Status != storage.Moved:
 			s.fail("values with marks at %s are answered %v", n.ID(), outs[0].Status)
@@ -64,7 +64,7 @@ func (s *sim) mark(rnd *rand.Rand, stop <-chan struct{}) {
 	}
 }
 
-// simMarksAgree wants as many values as the mark says.
+// simMarksAgree checks that the number of values in simMarked equals the count in the mark.
 func simMarksAgree(db *storage.DB) error {
 	_, count, err := simMarkCount(db)
 	if err != nil {

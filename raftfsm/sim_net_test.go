@@ -10,71 +10,70 @@ import (
 	"time"
 )
 
-// simNet carries every message between the members of a simulation: those of
-// Raft (simTransport) and the questions of Peers (simPeers). What happens to the
-// n-th message from one member to another is a function of the seed.
+// simNet carries all messages between the members of a simulation: Raft RPCs (simTransport) and
+// Peers RPCs (simPeers). The seed determines the outcome of the n-th message on each link.
 type simNet struct {
 	seed   uint64
-	rpc    time.Duration // until a call is given up
-	calls  tracker       // messages under way
+	rpc    time.Duration // timeout of an RPC
+	calls  tracker       // messages in flight
 	closed chan struct{}
 
-	mu      sync.Mutex // guards what follows
-	ends    map[string]*simTransport
-	nodes   map[string]func() *Node
-	links   map[[2]string]*simLink
-	met     map[[2]string]bool // lives of members, see meet
-	weather simWeather
-	sent    uint64
-	lost    uint64
-	doubled uint64
+	mu         sync.Mutex // guards the fields below
+	ends       map[string]*simTransport
+	nodes      map[string]func() *Node
+	links      map[[2]string]*simLink
+	handshakes map[[2]string]bool // pairs of incarnations that have passed the handshake
+	conditions simConditions
+	sent       uint64
+	lost       uint64
+	doubled    uint64
 }
 
-// simWeather is how bad all links are.
-type simWeather struct {
-	loss, double, slow float64       // probabilities
-	delay              time.Duration // most of a slow message
+// simConditions describes the quality of all links.
+type simConditions struct {
+	loss, double, slow float64       // probabilities of a lost, duplicated or slow message
+	delay              time.Duration // maximum extra delay of a slow message
 }
 
 var (
-	simCalm  = simWeather{loss: 0.005, double: 0.02, slow: 0.1, delay: 20 * time.Millisecond}
-	simStorm = simWeather{loss: 0.15, double: 0.1, slow: 0.8, delay: 125 * time.Millisecond}
+	simCalm  = simConditions{loss: 0.005, double: 0.02, slow: 0.1, delay: 20 * time.Millisecond}
+	simStorm = simConditions{loss: 0.15, double: 0.1, slow: 0.8, delay: 125 * time.Millisecond}
 )
 
 const (
-	simPace  = 200 * time.Microsecond // least and half of most of a normal message
-	simStale = 3 * time.Second        // by how much a second copy may come later
-	simRPC   = 500 * time.Millisecond
+	simLatency        = 200 * time.Microsecond // minimum latency of a message; a normal one takes up to twice as long
+	simDuplicateDelay = 3 * time.Second        // maximum delay of a duplicate message
+	simRPC            = 500 * time.Millisecond
 )
 
 // simLink is one direction between two members.
 type simLink struct {
 	rnd  *rand.Rand
 	cut  bool
-	hold chan struct{} // messages wait until it is closed; nil lets them through
+	hold chan struct{} // if not nil, messages wait until it is closed
 }
 
-// simFate is what happens to one message.
-type simFate struct {
+// simDelivery is the outcome of sending one message.
+type simDelivery struct {
 	lost  bool
 	delay time.Duration
-	again time.Duration // when a second copy comes, 0 for none
+	again time.Duration // delay of a duplicate; 0 if there is none
 }
 
 func newSimNet(seed uint64) *simNet {
 	return &simNet{
-		seed: seed, rpc: simRPC, closed: make(chan struct{}), weather: simCalm,
-		ends: make(map[string]*simTransport), nodes: make(map[string]func() *Node), links: make(map[[2]string]*simLink), met: make(map[[2]string]bool),
+		seed: seed, rpc: simRPC, closed: make(chan struct{}), conditions: simCalm,
+		ends: make(map[string]*simTransport), nodes: make(map[string]func() *Node), links: make(map[[2]string]*simLink), handshakes: make(map[[2]string]bool),
 	}
 }
 
-// close ends all messages that are under way.
+// close drops all messages in flight.
 func (n *simNet) close() {
 	close(n.closed)
 	n.calls.close()
 }
 
-// link is the direction from one address to another. The caller holds mu.
+// link returns the link from one address to another. The caller holds mu.
 func (n *simNet) link(from, to string) *simLink {
 	key := [2]string{from, to}
 	l := n.links[key]
@@ -87,25 +86,25 @@ func (n *simNet) link(from, to string) *simLink {
 	return l
 }
 
-// next draws the fate of the next message of a link. It takes the same number
-// of draws for every message, so that the weather does not shift the others.
-func (l *simLink) next(w simWeather) simFate {
+// next draws the outcome of the link's next message. It always uses the same number of random
+// draws, so that a change of conditions does not affect later messages.
+func (l *simLink) next(w simConditions) simDelivery {
 	lost, slow, double := l.rnd.Float64(), l.rnd.Float64(), l.rnd.Float64()
 	long, short, again := l.rnd.Float64(), l.rnd.Float64(), l.rnd.Float64()
-	f := simFate{lost: lost < w.loss, delay: simPace + time.Duration(short*float64(simPace))}
+	f := simDelivery{lost: lost < w.loss, delay: simLatency + time.Duration(short*float64(simLatency))}
 	if slow < w.slow {
 		f.delay += time.Duration(long * float64(w.delay))
 	}
 	if double < w.double {
-		f.again = time.Millisecond + time.Duration(again*again*float64(simStale))
+		f.again = time.Millisecond + time.Duration(again*again*float64(simDuplicateDelay))
 	}
 	return f
 }
 
-func (n *simNet) fate(from, to string) simFate {
+func (n *simNet) nextDelivery(from, to string) simDelivery {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	f := n.link(from, to).next(n.weather)
+	f := n.link(from, to).next(n.conditions)
 	n.sent++
 	if f.lost {
 		n.lost++
@@ -116,9 +115,9 @@ func (n *simNet) fate(from, to string) simFate {
 	return f
 }
 
-// carry brings a message over a link, or reports false when it is lost: by
-// chance, or because the link is cut when it is sent or when it would arrive.
-func (n *simNet) carry(from, to string, f simFate) bool {
+// carry delivers a message over a link. It returns false if the message is lost, by chance or
+// because the link is partitioned when it is sent or due.
+func (n *simNet) carry(from, to string, f simDelivery) bool {
 	if f.lost || n.isCut(from, to) || !n.sleep(f.delay) {
 		return false
 	}
@@ -144,7 +143,7 @@ func (n *simNet) isCut(from, to string) bool {
 	return n.link(from, to).cut
 }
 
-// sleep reports false when the simulation ends first.
+// sleep waits for d. It returns false if the simulation ends first.
 func (n *simNet) sleep(d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -156,19 +155,17 @@ func (n *simNet) sleep(d time.Duration) bool {
 	}
 }
 
-// cut drops everything on the links for which sel is true, and no other.
+// cut partitions exactly the links for which sel returns true.
 func (n *simNet) cut(all []string, sel func(from, to string) bool) {
 	n.each(all, func(from, to string, l *simLink) { l.cut = sel(from, to) })
 }
 
-// hold keeps what is sent to and from a member, until release: for the others
-// it is a process that is stopped and goes on later.
+// hold delays all messages to and from a member until heal, as if its process were paused.
 func (n *simNet) hold(all []string, addr string) {
 	n.holdLinks(all, func(from, to string) bool { return from == addr || to == addr })
 }
 
-// holdLinks keeps what is sent on some links until heal, or until release is
-// called, after which they are as good as others.
+// holdLinks delays the messages on the selected links until heal or release is called.
 func (n *simNet) holdLinks(all []string, sel func(from, to string) bool) (release func()) {
 	gate := make(chan struct{})
 	n.each(all, func(from, to string, l *simLink) {
@@ -186,7 +183,7 @@ func (n *simNet) holdLinks(all []string, sel func(from, to string) bool) (releas
 	}
 }
 
-// heal ends all cuts, holds and storms.
+// heal ends all partitions and delays, and restores normal conditions.
 func (n *simNet) heal(all []string) {
 	released := make(map[chan struct{}]bool)
 	n.each(all, func(_, _ string, l *simLink) {
@@ -197,12 +194,12 @@ func (n *simNet) heal(all []string) {
 		}
 		l.hold = nil
 	})
-	n.setWeather(simCalm)
+	n.setConditions(simCalm)
 }
 
-func (n *simNet) setWeather(w simWeather) {
+func (n *simNet) setConditions(w simConditions) {
 	n.mu.Lock()
-	n.weather = w
+	n.conditions = w
 	n.mu.Unlock()
 }
 
@@ -218,7 +215,7 @@ func (n *simNet) each(all []string, f func(from, to string, l *simLink)) {
 	}
 }
 
-// simPeers are the questions that members ask each other beside Raft.
+// simPeers implements Peers over a simNet.
 type simPeers struct {
 	net  *simNet
 	from string
@@ -226,14 +223,14 @@ type simPeers struct {
 
 var errSimLost = errors.New("lost on the way")
 
-// simAsk carries a question there and its answer back.
-func simAsk[T any](ctx context.Context, p simPeers, to string, ask func(*Node) (T, error)) (T, error) {
+// simRoundTrip delivers a request to a member and returns its response.
+func simRoundTrip[T any](ctx context.Context, p simPeers, to string, ask func(*Node) (T, error)) (T, error) {
 	type result struct {
 		answer T
 		err    error
 	}
 	done := make(chan result, 1)
-	there, back := p.net.fate(p.from, to), p.net.fate(to, p.from)
+	there, back := p.net.nextDelivery(p.from, to), p.net.nextDelivery(to, p.from)
 	started := p.net.calls.start(func() {
 		if !p.net.carry(p.from, to, there) {
 			return
@@ -262,21 +259,21 @@ func simAsk[T any](ctx context.Context, p simPeers, to string, ask func(*Node) (
 
 func (p simPeers) Hello(ctx context.Context, addr string, me Hello) (Hello, error) {
 	me.JoinList = slices.Clone(me.JoinList)
-	return simAsk(ctx, p, addr, func(n *Node) (Hello, error) { return n.HandleHello(me), nil })
+	return simRoundTrip(ctx, p, addr, func(n *Node) (Hello, error) { return n.HandleHello(me), nil })
 }
 
 func (p simPeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, error) {
-	return simAsk(ctx, p, addr, func(n *Node) (Heartbeat, error) { return n.HandleHeartbeat(), nil })
+	return simRoundTrip(ctx, p, addr, func(n *Node) (Heartbeat, error) { return n.HandleHeartbeat(), nil })
 }
 
 func (p simPeers) ReadIndex(ctx context.Context, addr string) (ReadIndex, error) {
-	return simAsk(ctx, p, addr, func(n *Node) (ReadIndex, error) { return n.ReadIndex(ctx) })
+	return simRoundTrip(ctx, p, addr, func(n *Node) (ReadIndex, error) { return n.ReadIndex(ctx) })
 }
 
 func (p simPeers) Join(ctx context.Context, addr string, j Join) (JoinReply, error) {
-	return simAsk(ctx, p, addr, func(n *Node) (JoinReply, error) { return n.HandleJoin(ctx, j) })
+	return simRoundTrip(ctx, p, addr, func(n *Node) (JoinReply, error) { return n.HandleJoin(ctx, j) })
 }
 
 func (p simPeers) Verification(ctx context.Context, addr string, id VerificationID) (MemberVerification, error) {
-	return simAsk(ctx, p, addr, func(n *Node) (MemberVerification, error) { return n.HandleVerification(id), nil })
+	return simRoundTrip(ctx, p, addr, func(n *Node) (MemberVerification, error) { return n.HandleVerification(id), nil })
 }

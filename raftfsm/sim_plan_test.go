@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// simFault is one step of a plan. Whom it hits is said by role, which the
-// simulation looks up when the time has come.
+// simFault is one step of a plan. It names its target by role, which is resolved when the fault
+// starts.
 type simFault struct {
-	at, last time.Duration // since the start, and for how long
+	at, last time.Duration // start time and duration of the fault
 	kind     simKind
-	leader   bool // else one of the others
-	pick     int  // which of several
+	leader   bool // the target is the leader, not a follower
+	pick     int  // index that selects among several possible targets
 }
 
 func (f simFault) String() string {
@@ -25,28 +25,28 @@ func (f simFault) String() string {
 	return fmt.Sprintf("%6v %-14v %-8s #%d for %v", f.at.Round(time.Millisecond), f.kind, role, f.pick, f.last.Round(time.Millisecond))
 }
 
-// simKind is what goes wrong.
+// simKind is a kind of fault.
 type simKind string
 
 const (
-	// of the network; one at a time
-	simSplit    simKind = "split"     // nothing in, nothing out
-	simMute     simKind = "mute"      // one way: nothing out
-	simDeaf     simKind = "deaf"      // one way: nothing in
-	simOneLink  simKind = "one link"  // one way to one other
-	simSplitAll simKind = "split all" // everybody alone
-	simHold     simKind = "hold"      // stopped, and later goes on with what was under way
-	simStormy   simKind = "storm"     // 15 % lost, 10 % twice, most of them late
-	simAway     simKind = "away"      // cut off until the log it misses is cut
+	// Network faults; one is active at a time.
+	simSplit    simKind = "split"     // the member is partitioned in both directions
+	simMute     simKind = "mute"      // the member's outgoing messages are dropped
+	simDeaf     simKind = "deaf"      // the member's incoming messages are dropped
+	simOneLink  simKind = "one link"  // messages to one other member are dropped
+	simSplitAll simKind = "split all" // every member is isolated
+	simHold     simKind = "hold"      // the member's messages are delayed, as if it were paused
+	simStormy   simKind = "storm"     // 15 % of messages are lost, 10 % duplicated, most delayed
+	simAway     simKind = "away"      // the member is partitioned until the entries that it lacks are truncated
 
-	// of members; one at a time, beside one of the network
+	// Member faults; one is active at a time, possibly together with a network fault.
 	simCrash     simKind = "crash"
 	simCrashAll  simKind = "crash all"
-	simFlushDie  simKind = "flush, crash"    // the crash comes while the flush runs
-	simSnapDie   simKind = "snapshot, crash" // the crash comes at once
+	simFlushDie  simKind = "flush, crash"    // the member crashes during a flush
+	simSnapDie   simKind = "snapshot, crash" // the member crashes right after a snapshot
 	simSnapshot  simKind = "snapshot"
 	simTransfer  simKind = "transfer"
-	simStop      simKind = "stop" // in good order
+	simStop      simKind = "stop" // a clean shutdown
 	simSlowDisk  simKind = "slow disk"
 	simStallDisk simKind = "stalled disk"
 	simShortDisk simKind = "short disk"
@@ -57,19 +57,19 @@ var (
 	simMemKinds = []simKind{simCrash, simCrash, simCrashAll, simFlushDie, simFlushDie, simSnapDie, simSnapshot, simTransfer, simTransfer, simStop, simSlowDisk, simStallDisk, simShortDisk, simShortDisk}
 )
 
-// simPlan is what a seed does to a cluster, and how the cluster is set up.
+// simPlan holds the cluster settings and the faults derived from a seed.
 type simPlan struct {
 	seed uint64
 
-	trailing   uint64        // log entries behind a snapshot
-	snapshots  uint64        // entries that trigger one
-	flushEvery time.Duration // of the state
-	flushTakes time.Duration // at most
+	trailing   uint64        // log entries kept after a snapshot
+	snapshots  uint64        // log entries that trigger a snapshot
+	flushEvery time.Duration // flush interval of the state
+	flushTakes time.Duration // maximum duration of a flush
 
 	net, members []simFault
 }
 
-const simLasts = 45 * time.Second
+const simDuration = 45 * time.Second
 
 func newSimPlan(seed uint64) simPlan {
 	rnd := rand.New(rand.NewPCG(seed, 1))
@@ -85,7 +85,7 @@ func newSimPlan(seed uint64) simPlan {
 	return p
 }
 
-// simTrack fills the time with faults, one after the other.
+// simTrack fills the duration of the simulation with consecutive random faults.
 func simTrack(rnd *rand.Rand, kinds []simKind) (track []simFault) {
 	for at := time.Second; ; {
 		f := simFault{
@@ -93,7 +93,7 @@ func simTrack(rnd *rand.Rand, kinds []simKind) (track []simFault) {
 			kind: kinds[rnd.IntN(len(kinds))], leader: rnd.IntN(2) == 0, pick: rnd.IntN(3),
 		}
 		at = f.at + f.last + 100*time.Millisecond + time.Duration(rnd.Int64N(int64(1500*time.Millisecond)))
-		if f.at+f.last > simLasts {
+		if f.at+f.last > simDuration {
 			return track
 		}
 		track = append(track, f)
@@ -112,7 +112,7 @@ func (p simPlan) String() string {
 	return b.String()
 }
 
-// run carries out one track, and heals what it broke.
+// runTrack injects the faults of one track in order, and heals each afterwards.
 func (s *sim) runTrack(track []simFault) {
 	for _, f := range track {
 		if !s.net.sleep(time.Until(s.began.Add(f.at))) || s.failed() {
@@ -124,7 +124,7 @@ func (s *sim) runTrack(track []simFault) {
 }
 
 func (s *sim) fault(f simFault) {
-	m := s.role(f)
+	m := s.targetOf(f)
 	addr := m.addr
 	others := s.others(m)
 	one := others[f.pick%len(others)]
@@ -142,7 +142,7 @@ func (s *sim) fault(f simFault) {
 	case simHold:
 		s.net.hold(s.addrs, addr)
 	case simStormy:
-		s.net.setWeather(simStorm)
+		s.net.setConditions(simStorm)
 	default:
 		s.memberFault(f, m)
 		return
@@ -166,7 +166,7 @@ func (s *sim) memberFault(f simFault, m *simMember) {
 		if n := m.running(); n != nil {
 			ctx, cancel := context.WithTimeout(context.Background(), f.last)
 			defer cancel()
-			_ = n.Transfer(ctx, "") // a follower refuses, and so may a cluster in trouble
+			_ = n.Transfer(ctx, "") // expected to fail on a follower or during other faults
 		}
 		return
 	case simSlowDisk, simStallDisk:
@@ -187,7 +187,8 @@ func (s *sim) memberFault(f simFault, m *simMember) {
 		s.snapshot(m)
 	case simFlushDie:
 		if n := m.running(); n != nil {
-			s.net.calls.start(func() { _ = n.Store().Flush(context.Background()) }) // it may find the store closed
+			// the store may be closed by then
+			s.net.calls.start(func() { _ = n.Store().Flush(context.Background()) })
 			s.net.sleep(min(f.last, s.plan.flushTakes) / 2)
 		}
 	case simCrashAll:
@@ -212,6 +213,6 @@ func (s *sim) snapshot(m *simMember) {
 	if n := m.running(); n != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
-		_ = n.Snapshot(ctx) // refused while it restores, or is shut down
+		_ = n.Snapshot(ctx) // expected to fail during a restore or shutdown
 	}
 }

@@ -15,30 +15,29 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// simReturn is how a member comes back at the end of a simulation, under load: with an
-// old copy of its directory, as one of two, or from before a recovery. What the cluster
-// has forgotten by it is salvaged from the member that still knows, so that in the end
-// all that was ever acknowledged is there, once.
+// simReturn is the way in which a member returns under load at the end of a simulation: rolled
+// back, as a copy, or from before a recovery. Lost writes are then salvaged, so that in the end
+// every acknowledged batch is present once.
 type simReturn string
 
 const (
-	simRolledBack simReturn = "rolled back" // the others know all that it forgot
-	simForgotten  simReturn = "forgotten"   // only one other member does, and it is down
-	simCopied     simReturn = "copied"      // both run
-	simRecovered  simReturn = "recovered"   // it comes back to a cluster that was recovered
+	simRolledBack simReturn = "rolled back" // the other members have all writes that it lost
+	simForgotten  simReturn = "forgotten"   // only one other member has the lost writes, and it is down
+	simCopied     simReturn = "copied"      // the copy and the original run at the same time
+	simRecovered  simReturn = "recovered"   // it returns to a cluster that was recovered
 )
 
 var simReturns = []simReturn{simRolledBack, simForgotten, simForgotten, simCopied, simRecovered}
 
-// comeBack plays one of them.
-func (s *sim) comeBack() {
+// runReturn executes one randomly chosen simReturn.
+func (s *sim) runReturn() {
 	rnd := rand.New(rand.NewPCG(s.plan.seed, 98))
 	how := simReturns[rnd.IntN(len(simReturns))]
-	_, open := s.book.names()
+	_, open := s.history.batchIDs()
 	for _, name := range open {
-		s.settle(name, rnd, time.Now().Add(time.Minute))
+		s.resolve(name, rnd, time.Now().Add(time.Minute))
 	}
-	// What is salvaged has to be in the log still.
+	// Keep a long log, because only entries in the log can be salvaged.
 	s.plan.trailing, s.plan.snapshots = 1000, 1<<20
 	s.restart(s.members...)
 	order := rnd.Perm(len(s.members))
@@ -73,7 +72,7 @@ func (s *sim) comeBack() {
 		s.kill(missed)
 		s.load(rnd, time.Second)
 		s.kill(old, knows)
-		s.net.sleep(2 * simStale) // or a late copy tells the others what only one should know
+		s.net.sleep(2 * simDuplicateDelay) // let duplicated messages expire, which could deliver the lost entries
 		s.replaceDir(old, copied)
 		s.start(old)
 		s.start(missed)
@@ -88,7 +87,7 @@ func (s *sim) comeBack() {
 		s.kill(missed)
 		s.load(rnd, time.Second)
 		s.kill(old, knows)
-		s.net.sleep(2 * simStale) // or a late copy tells the others what only one should know
+		s.net.sleep(2 * simDuplicateDelay) // let duplicated messages expire, which could deliver the lost entries
 		if _, err := Recover(context.Background(), missed.dir, RecoverOptions{}); err != nil {
 			s.fail("recover %s: %w", missed.id, err)
 			return
@@ -127,8 +126,8 @@ func (s *sim) replaceDir(m *simMember, with string) {
 	}
 }
 
-// load lets all producers write for a while, until each batch is settled. Nobody reads:
-// what was acknowledged may be forgotten for now.
+// load runs all producers for the given time and resolves every batch. It runs no readers, because
+// acknowledged writes may be temporarily missing.
 func (s *sim) load(rnd *rand.Rand, last time.Duration) {
 	var load sync.WaitGroup
 	for p := range simProducers {
@@ -136,15 +135,15 @@ func (s *sim) load(rnd *rand.Rand, last time.Duration) {
 		load.Go(func() {
 			end := time.Now().Add(last)
 			for s.net.sleep(time.Duration(lane.ExpFloat64()*float64(simGap))) && time.Now().Before(end) && !s.failed() {
-				s.settle(s.book.invoke(p), lane, end.Add(time.Minute))
+				s.resolve(s.history.invoke(p), lane, end.Add(time.Minute))
 			}
 		})
 	}
 	load.Wait()
 }
 
-// settle sends a batch until it is settled.
-func (s *sim) settle(name simName, rnd *rand.Rand, deadline time.Time) {
+// resolve retries a batch until it is resolved.
+func (s *sim) resolve(name simBatchID, rnd *rand.Rand, deadline time.Time) {
 	for applied := false; !s.send(name, rnd, &applied); {
 		if time.Now().After(deadline) || !s.net.sleep(20*time.Millisecond) {
 			s.fail("batch %v cannot be settled", name)
@@ -153,7 +152,7 @@ func (s *sim) settle(name simName, rnd *rand.Rand, deadline time.Time) {
 	}
 }
 
-// stopsWith waits until a member has stopped by itself, for the right reason.
+// stopsWith waits until a member has stopped itself with the expected error.
 func (s *sim) stopsWith(m *simMember, want error) {
 	deadline := time.Now().Add(time.Minute)
 	for !s.failed() {
@@ -192,10 +191,10 @@ func (s *sim) describeMembers() (text string) {
 	return text
 }
 
-// simStopped is why a member has stopped by itself.
+// simStopped wraps the error with which a member has stopped itself.
 type simStopped struct{ error }
 
-// salvage gives the cluster back what a member still knows.
+// salvage resubmits the lost writes from a stopped member's directory.
 func (s *sim) salvage(m *simMember) {
 	if s.failed() {
 		return
@@ -224,11 +223,11 @@ func (s *sim) salvage(m *simMember) {
 	}
 }
 
-// rejoin lets members begin anew, with empty directories.
+// rejoin removes members and joins them again with empty directories.
 func (s *sim) rejoin(members ...*simMember) {
 	for _, m := range members {
 		for deadline := time.Now().Add(time.Minute); !s.failed(); {
-			err := s.any(func(ctx context.Context, n *Node) error { return n.Remove(ctx, m.id) })
+			err := s.tryMembers(func(ctx context.Context, n *Node) error { return n.Remove(ctx, m.id) })
 			if err == nil || errors.Is(err, ErrUnknownMember) {
 				break
 			}
@@ -244,8 +243,8 @@ func (s *sim) rejoin(members ...*simMember) {
 	}
 }
 
-// any asks the members until one does what is asked, and returns the last error.
-func (s *sim) any(ask func(context.Context, *Node) error) error {
+// tryMembers calls a function on each running member until it succeeds, and returns the last error.
+func (s *sim) tryMembers(ask func(context.Context, *Node) error) error {
 	err := errors.New("no member runs")
 	for _, m := range s.members {
 		n := m.running()
@@ -262,11 +261,11 @@ func (s *sim) any(ask func(context.Context, *Node) error) error {
 	return err
 }
 
-// simSalvage is the cluster of a simulation for a salvage.
+// simSalvage implements SalvageCluster for a simulation.
 type simSalvage struct{ s *sim }
 
 func (c simSalvage) Settled(_ context.Context, ids []storage.ProducerID) (b SettledBatches, err error) {
-	err = c.s.any(func(ctx context.Context, n *Node) error {
+	err = c.s.tryMembers(func(ctx context.Context, n *Node) error {
 		known, _, err := n.Settled(ctx, window.Linearizable, ids)
 		b = SettledBatches{ClusterID: n.ClusterID(), ClockMs: n.ClockMs(), Producers: known}
 		return err
@@ -275,7 +274,7 @@ func (c simSalvage) Settled(_ context.Context, ids []storage.ProducerID) (b Sett
 }
 
 func (c simSalvage) HandIn(_ context.Context, b *storage.Batch) (map[int]string, error) {
-	return nil, c.s.any(func(ctx context.Context, n *Node) error {
+	return nil, c.s.tryMembers(func(ctx context.Context, n *Node) error {
 		outs, err := n.Ingest(ctx, []storage.Batch{*b})
 		if err == nil && outs[0].Status != storage.Applied && outs[0].Status != storage.Duplicate {
 			return &BatchRefusedError{Reason: outs[0].Status.String(), Message: fmt.Sprint(b.Seq)}
@@ -284,9 +283,9 @@ func (c simSalvage) HandIn(_ context.Context, b *storage.Batch) (map[int]string,
 	})
 }
 
-// meet lets two members greet each other before they talk Raft, once in each two lives
-// of theirs, as the connections of transport.Layer do.
-func (n *simNet) meet(from, to string) bool {
+// handshake checks whether two members may exchange Raft messages. It runs the handshake once per
+// pair of incarnations, as a connection of transport.Layer would.
+func (n *simNet) handshake(from, to string) bool {
 	n.mu.Lock()
 	dials, accepts := n.nodes[from], n.nodes[to]
 	n.mu.Unlock()
@@ -296,7 +295,7 @@ func (n *simNet) meet(from, to string) bool {
 	}
 	key := [2]string{a.incarnation, b.incarnation}
 	n.mu.Lock()
-	met := n.met[key]
+	met := n.handshakes[key]
 	n.mu.Unlock()
 	if met {
 		return true
@@ -307,7 +306,7 @@ func (n *simNet) meet(from, to string) bool {
 		return false
 	}
 	n.mu.Lock()
-	n.met[key] = true
+	n.handshakes[key] = true
 	n.mu.Unlock()
 	return true
 }

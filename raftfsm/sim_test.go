@@ -24,7 +24,7 @@ var (
 	simFrom  = flag.Uint64("dmt.from", 1, "the first of these seeds")
 )
 
-// simSeedList is what the flags ask for.
+// simSeedList returns the seeds selected by the flags.
 func simSeedList() []uint64 {
 	if *simSeed != 0 {
 		return []uint64{*simSeed}
@@ -43,10 +43,9 @@ func simSeedList() []uint64 {
 	return list
 }
 
-// sim is three members with real files and production timeouts on a network
-// that loses, delays, doubles and reorders, in a bubble of fake time. Writers and
-// readers use it while a plan breaks it. What they saw is judged in
-// sim_check_test.go.
+// sim runs three members with real files and production timeouts in fake time, on a network that
+// loses, delays, duplicates and reorders messages. Writers and readers use the cluster while a plan
+// injects faults. sim_check_test.go checks their results.
 type sim struct {
 	plan    simPlan
 	net     *simNet
@@ -54,15 +53,15 @@ type sim struct {
 	members []*simMember
 	addrs   []string
 	began   time.Time
-	book    *simBook
+	history *simHistory
 
 	faults, installs, deletes atomic.Int64
 	quarantines               atomic.Int64
-	terms                     sync.Map // that entries were applied of
-	hashes                    sync.Map // of the content, by index
+	terms                     sync.Map // set of terms from which entries were applied
+	hashes                    sync.Map // content hash, keyed by log index
 	marked                    sync.Map // counts that simMark was set to
 
-	returning atomic.Bool // members that come back may stop by themselves
+	returning atomic.Bool // set in the final phase, in which members may stop themselves
 
 	mu   sync.Mutex // guards errs
 	errs []error
@@ -70,11 +69,11 @@ type sim struct {
 
 type simMember struct {
 	id, addr, dir string
-	disk          atomic.Int64 // how long a write to the log takes, nanoseconds
-	short         atomic.Bool  // its disk has less room than it needs
-	stopped       atomic.Value // simStopped, when it has stopped by itself
+	disk          atomic.Int64 // latency of a log append in nanoseconds
+	short         atomic.Bool  // the member is low on disk space
+	stopped       atomic.Value // holds a simStopped once the member has stopped itself
 
-	db *storage.DB // of the last run; for the state machine's goroutine
+	db *storage.DB // state of the latest incarnation, for the state machine's goroutine
 
 	mu   sync.Mutex // guards node
 	node *Node
@@ -86,15 +85,15 @@ func (m *simMember) running() *Node {
 	return m.node
 }
 
-// simResult is what is known of a simulation when it is over.
+// simResult is the outcome and statistics of one simulation.
 type simResult struct {
 	plan                    simPlan
-	err                     error // the first that went wrong
+	err                     error // the first failure
 	acked, reads            int
 	faults, installs, terms int64
 	deletes, quarantines    int64
 	sent, lost, doubled     uint64
-	history                 *simBook
+	history                 *simHistory
 }
 
 // runSim simulates one seed.
@@ -102,7 +101,7 @@ func runSim(t *testing.T, seed uint64) (r simResult) {
 	t.Helper()
 	dir := tempDir(t)
 	testenv.InFakeTime(t, func(t *testing.T) {
-		s := &sim{plan: newSimPlan(seed), net: newSimNet(seed), dir: dir, book: newSimBook()}
+		s := &sim{plan: newSimPlan(seed), net: newSimNet(seed), dir: dir, history: newSimHistory()}
 		for _, id := range []string{"a", "b", "c"} {
 			m := &simMember{id: id, addr: id + ":1", dir: filepath.Join(dir, id)}
 			s.members, s.addrs = append(s.members, m), append(s.addrs, m.addr)
@@ -142,7 +141,7 @@ func (s *sim) run() {
 	load.Wait()
 	if !s.failed() && s.ready() {
 		s.returning.Store(true)
-		s.comeBack()
+		s.runReturn()
 	}
 	if !s.failed() {
 		s.checkEnd()
@@ -152,13 +151,14 @@ func (s *sim) run() {
 	}
 }
 
-// simMaxInstalls is far above what a plan explains; usually it is under ten.
+// simMaxInstalls is the number of snapshot installs that indicates a loop. A plan usually causes
+// fewer than ten.
 const simMaxInstalls = 40
 
 func (s *sim) result() simResult {
-	r := simResult{plan: s.plan, history: s.book, faults: s.faults.Load(), installs: s.installs.Load()}
+	r := simResult{plan: s.plan, history: s.history, faults: s.faults.Load(), installs: s.installs.Load()}
 	s.terms.Range(func(any, any) bool { r.terms++; return true })
-	r.acked, r.reads = s.book.size()
+	r.acked, r.reads = s.history.size()
 	r.deletes, r.quarantines = s.deletes.Load(), s.quarantines.Load()
 	r.sent, r.lost, r.doubled = s.net.sent, s.net.lost, s.net.doubled
 	if len(s.errs) > 0 {
@@ -167,7 +167,7 @@ func (s *sim) result() simResult {
 	return r
 }
 
-// fail notes what went wrong. The rest of the run is cut short.
+// fail records a failure, which ends the run early.
 func (s *sim) fail(format string, args ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -180,7 +180,7 @@ func (s *sim) failed() bool {
 	return len(s.errs) > 0
 }
 
-// ready waits until every member is.
+// ready waits until every member is ready, and reports whether that succeeded.
 func (s *sim) ready() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -220,8 +220,8 @@ func (s *sim) start(m *simMember) {
 		TrailingLogs: s.plan.trailing, SnapshotEntries: s.plan.snapshots, SnapshotInterval: 500 * time.Millisecond,
 		HoldLog:  []time.Duration{2 * time.Second, -1, -1}[s.plan.seed%3], // most seeds are about installs
 		Storage:  storage.Options{FlushEvery: s.plan.flushEvery},
-		onOpened: func(db *storage.DB) { s.opened(m, db) },
-		wrapFSM:  func(f raft.FSM) raft.FSM { return &simCounts{f.(raft.BatchingFSM), s, m} },
+		onOpened: func(db *storage.DB) { s.slowDownFlushes(m, db) },
+		wrapFSM:  func(f raft.FSM) raft.FSM { return &simFSM{f.(raft.BatchingFSM), s, m} },
 		beforeAppend: func() {
 			if d := m.disk.Load(); d > 0 {
 				s.net.sleep(time.Duration(d))
@@ -260,24 +260,23 @@ func (s *sim) end(m *simMember, how func(*Node) error) {
 	}
 }
 
-// opened makes flushes take time.
-func (s *sim) opened(m *simMember, db *storage.DB) {
+// slowDownFlushes makes each flush of db take the time given by the plan.
+func (s *sim) slowDownFlushes(m *simMember, db *storage.DB) {
 	m.db = db
 	takes := int64(s.plan.flushTakes)
 	*onFrozen(db) = func() { s.net.sleep(time.Duration(takes)) }
 }
 
-// onFrozen reaches the hook that storage has for tests: a flush calls it between
-// freezing the head and writing it.
+// onFrozen returns a pointer to the test hook of storage that a flush calls between freezing the
+// head and writing it.
 func onFrozen(db *storage.DB) *func() {
 	return (*func())(reflect.ValueOf(db).Elem().FieldByName("onFrozen").Addr().UnsafePointer())
 }
 
-// compare compares the content of a member with that of the first that came to
-// the same index.
+// compare checks a member's content hash against the first hash recorded for the same index.
 func (s *sim) compare(m *simMember) {
 	if s.returning.Load() {
-		return // members may be of two histories, for a while
+		return // members may diverge temporarily in this phase
 	}
 	h, index, err := m.db.Hash(context.Background())
 	if err != nil {
@@ -291,8 +290,8 @@ func (s *sim) compare(m *simMember) {
 	}
 }
 
-// role is the member that a fault hits.
-func (s *sim) role(f simFault) *simMember {
+// targetOf returns the member that a fault hits.
+func (s *sim) targetOf(f simFault) *simMember {
 	var leader *simMember
 	var term uint64
 	for _, m := range s.members {
@@ -319,7 +318,7 @@ func (s *sim) others(m *simMember) (list []*simMember) {
 	return list
 }
 
-// TestSim_Seeds holds the promises of the package over every seed.
+// TestSim_Seeds checks the guarantees of the package under the faults of each seed.
 func TestSim_Seeds(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
@@ -334,7 +333,7 @@ func TestSim_Seeds(t *testing.T) {
 			t.Parallel()
 			r := runSim(t, seed)
 			if r.err == nil {
-				r.err = r.history.linearizable()
+				r.err = r.history.checkLinearizable()
 			}
 			if *simSeed != 0 {
 				t.Log(r.plan)
@@ -353,16 +352,16 @@ func TestSim_Seeds(t *testing.T) {
 	}
 }
 
-// The same seed plans the same faults and gives the n-th message of a link the
-// same fate; another seed does not.
-func TestSim_ASeedIsAPlan(t *testing.T) {
-	fates := func(seed uint64) (list []simFate) {
+// A seed determines the faults and the outcome of the n-th message on each link. Different seeds
+// differ in both.
+func TestSim_SeedDeterminesPlan(t *testing.T) {
+	fates := func(seed uint64) (list []simDelivery) {
 		n := newSimNet(seed)
 		for i := range 200 {
 			if i == 100 {
-				n.setWeather(simStorm)
+				n.setConditions(simStorm)
 			}
-			list = append(list, n.fate("a:1", "b:1"), n.fate("b:1", "a:1"))
+			list = append(list, n.nextDelivery("a:1", "b:1"), n.nextDelivery("b:1", "a:1"))
 		}
 		return list
 	}

@@ -12,9 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// simTransport is Raft's transport over a simNet. Calls may be lost, late, twice
-// and out of order, also long after the caller gave up or died. Within one
-// pipeline the order is kept, as on a connection, until it breaks.
+// simTransport is Raft's transport over a simNet. RPCs may be lost, delayed, duplicated and
+// reordered, and may arrive long after the caller has timed out or died.
 type simTransport struct {
 	net      *simNet
 	addr     string
@@ -36,7 +35,7 @@ var (
 	errSimClosed  = errors.New("transport closed")
 )
 
-// listen makes a transport that gets what is sent to an address from now on.
+// listen returns a new transport that receives the messages for addr from now on.
 func (n *simNet) listen(addr string) *simTransport {
 	t := &simTransport{net: n, addr: addr, consumer: make(chan raft.RPC), closed: make(chan struct{})}
 	n.mu.Lock()
@@ -51,8 +50,7 @@ func (n *simNet) end(addr string) *simTransport {
 	return n.ends[addr]
 }
 
-// Close ends the transport and waits for heartbeats that are being handled:
-// Raft does not.
+// Close ends the transport and waits for running heartbeat handlers, which Raft does not wait for.
 func (t *simTransport) Close() error {
 	t.once.Do(func() { close(t.closed) })
 	t.beats.close()
@@ -72,8 +70,8 @@ func (t *simTransport) SetHeartbeatHandler(f func(raft.RPC)) {
 	t.mu.Unlock()
 }
 
-// deliver hands a call to Raft, heartbeats past the queue as
-// raft.NetworkTransport does. It reports false when the member is gone.
+// deliver passes an RPC to Raft. Heartbeats bypass the queue, as in raft.NetworkTransport. It
+// returns false if the member has stopped.
 func (t *simTransport) deliver(rpc raft.RPC) bool {
 	t.mu.Lock()
 	beat := t.beat
@@ -90,18 +88,17 @@ func (t *simTransport) deliver(rpc raft.RPC) bool {
 	}
 }
 
-// simCall is one request on its way. Raft goes on using what it handed over, so
-// everything in it is a copy.
+// simCall is a request in flight. It holds copies, because Raft reuses its arguments.
 type simCall struct {
 	command func() any
-	data    []byte // of a snapshot
-	there   simFate
-	back    simFate
+	data    []byte // content of a snapshot
+	there   simDelivery
+	back    simDelivery
 }
 
-// exchange carries a request there and the answer back.
+// exchange delivers a request and returns the response, or false if either is lost.
 func (n *simNet) exchange(from, to string, c simCall) (raft.RPCResponse, bool) {
-	if !n.carry(from, to, c.there) || !n.meet(from, to) {
+	if !n.carry(from, to, c.there) || !n.handshake(from, to) {
 		return raft.RPCResponse{}, false
 	}
 	end := n.end(to)
@@ -125,7 +122,7 @@ func (n *simNet) exchange(from, to string, c simCall) (raft.RPCResponse, bool) {
 	return raft.RPCResponse{}, false
 }
 
-// simReader is a snapshot being streamed. It takes time, and breaks with the link.
+// simReader streams a snapshot with delays, and fails if the link is partitioned.
 type simReader struct {
 	net      *simNet
 	from, to string
@@ -133,16 +130,16 @@ type simReader struct {
 }
 
 func (s *simReader) Read(p []byte) (int, error) {
-	if s.net.isCut(s.from, s.to) || !s.net.sleep(simPace) {
+	if s.net.isCut(s.from, s.to) || !s.net.sleep(simLatency) {
 		return 0, io.ErrUnexpectedEOF
 	}
 	return s.r.Read(p[:min(len(p), 32<<10)])
 }
 
-// call is a request that waits for its answer. A second copy may follow.
+// call sends a request and waits for the response. The network may deliver a duplicate later.
 func (t *simTransport) call(to raft.ServerAddress, timeout time.Duration, data []byte, command func() any) (any, error) {
 	addr := string(to)
-	c := simCall{command: command, data: data, there: t.net.fate(t.addr, addr), back: t.net.fate(addr, t.addr)}
+	c := simCall{command: command, data: data, there: t.net.nextDelivery(t.addr, addr), back: t.net.nextDelivery(addr, t.addr)}
 	answer := make(chan raft.RPCResponse, 1)
 	t.net.calls.start(func() {
 		if r, ok := t.net.exchange(t.addr, addr, c); ok {
@@ -152,8 +149,8 @@ func (t *simTransport) call(to raft.ServerAddress, timeout time.Duration, data [
 	if c.there.again > 0 {
 		t.net.calls.start(func() {
 			second := c
-			second.there = simFate{delay: c.there.again}
-			t.net.exchange(t.addr, addr, second) // nobody waits for its answer
+			second.there = simDelivery{delay: c.there.again}
+			t.net.exchange(t.addr, addr, second) // the response to a duplicate is discarded
 		})
 	}
 	timer := time.NewTimer(timeout)
@@ -168,7 +165,7 @@ func (t *simTransport) call(to raft.ServerAddress, timeout time.Duration, data [
 	}
 }
 
-// simInto copies an answer to where the caller wants it.
+// simInto copies a response into dst.
 func simInto[T any](dst *T, answer any, err error) error {
 	if err != nil {
 		return err
@@ -224,5 +221,5 @@ func (t *simTransport) InstallSnapshot(_ raft.ServerID, to raft.ServerAddress, a
 }
 
 func (t *simTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
-	return nil, raft.ErrPipelineReplicationNotSupported // as guardedTransport has it
+	return nil, raft.ErrPipelineReplicationNotSupported // guardedTransport disables pipelining too
 }

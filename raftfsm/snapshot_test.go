@@ -28,8 +28,8 @@ func snapshot(t testing.TB, m *testMember) {
 
 func oneTrailing(o *Options) { o.TrailingLogs = 1 }
 
-// The sequence on which a state file that stores the state machine's index,
-// and not the one that Raft cuts the log at, panics in NewRaft.
+// This sequence makes raft.NewRaft panic if the state file stores the applied index instead of the
+// index at which Raft truncates the log.
 func TestSnapshot_IdleElectionsThenRestartThenInstall(t *testing.T) {
 	inBubble(t, 3, oneTrailing, func(t *testing.T, c *testCluster) {
 		c.ingest(testBatch(t, 1, 1, "n", 4))
@@ -41,7 +41,7 @@ func TestSnapshot_IdleElectionsThenRestartThenInstall(t *testing.T) {
 			c.ready()
 		}
 		for _, m := range c.members {
-			eventually(t, 10*time.Second, func() string { // Raft may have to hear first what is committed
+			eventually(t, 10*time.Second, func() string { // retry until Raft has learned the commit index
 				snapshot(t, m)
 				if n, _ := m.running().logs.size(); n > 3 {
 					return fmt.Sprintf("member %s keeps %d log entries, want about one", m.id, n)
@@ -53,25 +53,25 @@ func TestSnapshot_IdleElectionsThenRestartThenInstall(t *testing.T) {
 			m.kill()
 		}
 		c.startAll()
-		c.equal(map[string]uint64{"n": 4})
+		c.awaitCounts(map[string]uint64{"n": 4})
 
 		empty := c.add("z")
 		empty.start(func(o *Options) { o.BootstrapExpect = 0 })
 		c.ready()
-		c.equal(map[string]uint64{"n": 4})
+		c.awaitCounts(map[string]uint64{"n": 4})
 		if state, ok := empty.running().Store().FlushedState(); !ok || state.Index == 0 {
 			t.Errorf("the new member was not given a snapshot: %+v", state)
 		}
 		empty.kill()
 		c.startAll()
 		c.ingest(testBatch(t, 1, 2, "n", 4))
-		c.equal(map[string]uint64{"n": 8})
+		c.awaitCounts(map[string]uint64{"n": 8})
 	})
 }
 
-// Barriers are entries that the state machine never sees; Raft's snapshot is
-// taken behind them and the log is cut there.
-func TestSnapshot_BehindBarriers(t *testing.T) {
+// Barrier entries never reach the state machine, but Raft takes its snapshot and truncates the log
+// after them.
+func TestSnapshot_AfterBarriers(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, oneTrailing)
 		m := c.members[0]
@@ -93,12 +93,11 @@ func TestSnapshot_BehindBarriers(t *testing.T) {
 		m.kill()
 		c.startAll()
 		c.ingest(testBatch(t, 1, 2, "n", 1))
-		c.equal(map[string]uint64{"n": 5})
+		c.awaitCounts(map[string]uint64{"n": 5})
 	})
 }
 
-// Acknowledged data must survive a snapshot that is followed by a crash at
-// once, when the log is gone.
+// Acknowledged data must survive a crash right after a snapshot, when the log is already truncated.
 func TestSnapshot_ThenCrash(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, oneTrailing)
@@ -109,7 +108,7 @@ func TestSnapshot_ThenCrash(t *testing.T) {
 				snapshot(t, m)
 				m.kill()
 				c.startAll()
-				c.equal(map[string]uint64{"n": 2 * seq})
+				c.awaitCounts(map[string]uint64{"n": 2 * seq})
 			}
 		}
 	})
@@ -124,19 +123,19 @@ func TestSnapshot_InstallOnMemberThatWasAway(t *testing.T) {
 		c.ingestMany(1, 2, 40, "n", 1)
 		snapshot(t, c.leader())
 		away.start()
-		for seq := uint64(41); seq <= 60; seq++ { // writes go on
+		for seq := uint64(41); seq <= 60; seq++ { // writes continue during the install
 			c.ingest(testBatch(t, 1, seq, "n", 1))
 		}
 		c.ready()
-		c.equal(map[string]uint64{"n": 60})
+		c.awaitCounts(map[string]uint64{"n": 60})
 		if names, _ := filepath.Glob(filepath.Join(away.dir, "group-0", installPrefix+"*")); len(names) != 0 {
 			t.Errorf("left behind: %v", names)
 		}
 	})
 }
 
-// A new member gets a snapshot while values come in all the time. It has no vote until
-// it has caught up: an empty one would weigh as much as one that holds everything.
+// A new member receives a snapshot under continuous load. It must not vote until it has caught up,
+// because an empty member's vote would count as much as any other.
 func TestSnapshot_InstallOnAnEmptyMemberUnderLoad(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 2, oneTrailing)
@@ -144,7 +143,7 @@ func TestSnapshot_InstallOnAnEmptyMemberUnderLoad(t *testing.T) {
 		l.start(4)
 		defer func() {
 			l.end()
-			c.equal(l.acked)
+			c.awaitCounts(l.acked)
 		}()
 		eventually(t, 20*time.Second, func() string {
 			if l.total() < 200 {
@@ -154,7 +153,7 @@ func TestSnapshot_InstallOnAnEmptyMemberUnderLoad(t *testing.T) {
 		})
 		snapshot(t, c.leader())
 		empty := c.add("z")
-		var held atomic.Bool // it applies nothing
+		var held atomic.Bool // while set, the member applies nothing
 		held.Store(true)
 		empty.start(func(o *Options) {
 			o.BootstrapExpect = 0
@@ -190,7 +189,7 @@ func TestSnapshot_InstallOnAnEmptyMemberUnderLoad(t *testing.T) {
 	})
 }
 
-// heldMachine waits before it applies or restores anything.
+// heldMachine blocks applies and restores while held is set.
 type heldMachine struct {
 	raft.BatchingFSM
 	held *atomic.Bool
@@ -212,14 +211,13 @@ func (m heldMachine) Restore(r io.ReadCloser) error {
 	return m.BatchingFSM.Restore(r)
 }
 
-// A member whose log ends in entries that were never committed is given a
-// snapshot once, and goes on.
+// A member whose log ends in uncommitted entries installs one snapshot and then continues.
 func TestSnapshot_InstallOverUncommittedEntries(t *testing.T) {
 	inBubble(t, 3, oneTrailing, func(t *testing.T, c *testCluster) {
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		old := c.leader()
 		c.partition(old)
-		// Entries that reach the disk of the old leader only.
+		// These entries reach only the disk of the old leader.
 		for seq := uint64(100); seq < 110; seq++ {
 			old.running().raft.Apply(encodeAll(t, 1, nil), 0)
 		}
@@ -229,7 +227,7 @@ func TestSnapshot_InstallOverUncommittedEntries(t *testing.T) {
 					return ""
 				}
 			}
-			return "the others elect nobody"
+			return "no other member was elected"
 		})
 		c.ingestMany(1, 2, 30, "n", 1)
 		for _, m := range c.members {
@@ -238,15 +236,15 @@ func TestSnapshot_InstallOverUncommittedEntries(t *testing.T) {
 			}
 		}
 		c.heal()
-		c.equal(map[string]uint64{"n": 30})
+		c.awaitCounts(map[string]uint64{"n": 30})
 		old.kill()
 		c.startAll()
 		c.ingest(testBatch(t, 1, 31, "n", 1))
-		c.equal(map[string]uint64{"n": 31})
+		c.awaitCounts(map[string]uint64{"n": 31})
 	})
 }
 
-func TestSnapshot_DamagedInstallIsRefused(t *testing.T) {
+func TestSnapshot_DamagedInstallIsRejected(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		m := c.members[0]
@@ -281,13 +279,13 @@ func TestSnapshot_DamagedInstallIsRefused(t *testing.T) {
 		if err := install(meta.Index, data); err != nil {
 			t.Errorf("a whole snapshot = %v", err)
 		}
-		if err := install(meta.Index+1, data); err == nil || !strings.Contains(err.Error(), "holds index") {
+		if err := install(meta.Index+1, data); err == nil || !strings.Contains(err.Error(), "different index or term") {
 			t.Errorf("a snapshot under another index = %v, want a refusal", err)
 		}
 		if err := install(meta.Index, data[:len(data)/2]); err == nil {
 			t.Error("half of a snapshot was accepted")
 		}
-		// One bit of a stored sketch, which lies in the file in its compact form.
+		// Flip one bit of a stored sketch, which the file holds in its compact encoding.
 		row, err := sketch.AppendCompact(nil, testBatch(t, 1, 1, "n", 4).Deltas[0].Sketch)
 		if err != nil {
 			t.Fatal(err)
@@ -307,25 +305,25 @@ func TestSnapshot_DamagedInstallIsRefused(t *testing.T) {
 		if err := sink.Close(); err == nil {
 			t.Error("an empty snapshot was accepted")
 		}
-		c.equal(map[string]uint64{"n": 4})
+		c.awaitCounts(map[string]uint64{"n": 4})
 	})
 }
 
 func TestTruncate_BoundsTheLog(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		f := func(what string, tune func(*Options), within func(entries uint64, bytes int64) bool) {
+		f := func(desc string, tune func(*Options), within func(entries uint64, bytes int64) bool) {
 			t.Helper()
 			c := startCluster(t, 1, func(o *Options) { o.SnapshotInterval = 20 * time.Millisecond; tune(o) })
 			c.ingestMany(1, 1, 60, "n", 500)
 			eventually(t, 10*time.Second, func() string {
 				if entries, bytes := c.members[0].running().logs.size(); !within(entries, bytes) {
-					return what + ": the log is not cut"
+					return desc + ": the log is not cut"
 				}
 				return ""
 			})
 			c.members[0].kill()
 			c.startAll()
-			c.equal(map[string]uint64{"n": 60 * 500})
+			c.awaitCounts(map[string]uint64{"n": 60 * 500})
 		}
 		f("entries", func(o *Options) { o.SnapshotEntries, o.TrailingLogs = 20, 5 }, func(n uint64, _ int64) bool { return n <= 25 })
 		f("bytes", func(o *Options) { o.SnapshotBytes = 8 << 10 }, func(_ uint64, b int64) bool { return b <= 8<<10 })
@@ -344,7 +342,7 @@ func TestSnapshot_UnavailableDuringATransfer(t *testing.T) {
 		for seq := uint64(1); seq <= 5; seq++ {
 			c.ingest(testBatch(t, 1, seq, "n", 1))
 		}
-		time.Sleep(time.Second) // until next has applied them
+		time.Sleep(time.Second) // let next apply the batches
 		for _, m := range []*testMember{old, next} {
 			snapshot(t, m)
 			synctest.Wait()
@@ -353,7 +351,7 @@ func TestSnapshot_UnavailableDuringATransfer(t *testing.T) {
 		behind.start()
 		time.Sleep(time.Second)
 
-		// A new leader has had no failed request, after which Raft would back off.
+		// Use a new leader, which has had no failed request that would make Raft back off.
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
 		if err := old.running().Transfer(ctx, next.id); err != nil {

@@ -46,11 +46,11 @@ func TestHeartbeat_AnsweredWhileTheDiskIsStalled(t *testing.T) {
 		var disk stuckDisk
 		c := startCluster(t, 3, func(o *Options) {
 			id := o.ID
-			o.beforeAppend = func() { disk.writing(id) }
+			o.beforeAppend = func() { disk.beforeAppend(id) }
 		})
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		leader, follower := c.leader().running(), c.followers()[0]
-		defer disk.stick(follower.id)()
+		defer disk.stall(follower.id)()
 		c.ingest(testBatch(t, 1, 2, "n", 1))
 		time.Sleep(100 * time.Millisecond)
 		if follower.running().logs.appendStart.Load() == 0 {

@@ -8,27 +8,26 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// counting counts the requests of Raft.
-type counting struct {
+// countingTransport counts AppendEntries requests.
+type countingTransport struct {
 	*raft.InmemTransport
 	requests *atomic.Int64
 }
 
-func (c counting) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (c countingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	c.requests.Add(1)
 	return c.InmemTransport.AppendEntries(id, to, req, resp)
 }
 
-// Followers of an idle leader are left in peace, and have a new entry as soon as those of a
-// busy one.
-func TestQuiet_FewRequestsAndNoLateEntries(t *testing.T) {
+// An idle leader sends few requests, yet its followers apply a new entry promptly.
+func TestPaced_FewRequestsAndNoLateEntries(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var requests atomic.Int64
 		c := startInmemCluster(t, 3, func(o *Options) {
 			transport := o.Transport
 			o.Transport = func(id Identity) (raft.Transport, error) {
 				trans, err := transport(id)
-				return counting{trans.(*raft.InmemTransport), &requests}, err
+				return countingTransport{trans.(*raft.InmemTransport), &requests}, err
 			}
 		})
 		time.Sleep(10 * time.Second)
@@ -51,8 +50,8 @@ func TestQuiet_FewRequestsAndNoLateEntries(t *testing.T) {
 	})
 }
 
-// A leader whose wall clock is put back goes on with its heartbeats.
-func TestQuiet_ClockPutBack(t *testing.T) {
+// A leader keeps sending heartbeats after its wall clock is set back.
+func TestPaced_ClockSetBack(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		n, to := c.leader().running(), c.followers()[0].running()
 		quiet := &pacedTransport{guardedTransport: n.trans, interval: 75 * time.Millisecond, peers: map[raft.ServerID]*followerState{to.localID: {lastHeartbeat: time.Now().Add(time.Hour)}}}
@@ -64,8 +63,8 @@ func TestQuiet_ClockPutBack(t *testing.T) {
 	})
 }
 
-// However long a member was down, it has the log soon after it is back.
-func TestQuiet_MemberCatchesUpSoon(t *testing.T) {
+// A member catches up soon after its return, however long it was down.
+func TestPaced_MemberCatchesUpSoon(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		for i, down := range []time.Duration{time.Second, 14 * time.Second, 25 * time.Second, time.Minute, 10 * time.Minute} {
 			m := c.followers()[0]
@@ -82,8 +81,9 @@ func TestQuiet_MemberCatchesUpSoon(t *testing.T) {
 	})
 }
 
-// Raft takes no writes until the replication to the target of a transfer has taken note of it.
-func TestQuiet_WritesAfterTransfersToMemberThatIsDown(t *testing.T) {
+// Raft accepts no writes until the replication goroutine for a transfer's target has seen the
+// transfer, so that goroutine must not stay blocked.
+func TestPaced_WritesAfterTransfersToMemberThatIsDown(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		n, m := c.leader().running(), c.followers()[0]
 		m.kill()
@@ -98,7 +98,7 @@ func TestQuiet_WritesAfterTransfersToMemberThatIsDown(t *testing.T) {
 	})
 }
 
-func TestQuiet_HeartbeatsDoNotWaitForTheStore(t *testing.T) {
+func TestPaced_HeartbeatsDoNotWaitForTheStore(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		quiet := &pacedTransport{guardedTransport: c.leader().running().trans, peers: map[raft.ServerID]*followerState{"f": {matchIndex: 1}}}
 		began := time.Now()
@@ -113,14 +113,14 @@ func TestQuiet_HeartbeatsDoNotWaitForTheStore(t *testing.T) {
 	})
 }
 
-// accepting is a follower that accepts a number of requests, if they have no gaps.
-type accepting struct {
+// limitedFollower accepts a limited number of requests, if they leave no gap in its log.
+type limitedFollower struct {
 	raft.Transport
 	last     uint64
 	requests int
 }
 
-func (a *accepting) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (a *limitedFollower) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	a.requests--
 	if resp.Success = a.requests >= 0 && req.PrevLogEntry == a.last; resp.Success {
 		a.last += uint64(len(req.Entries))
@@ -128,8 +128,8 @@ func (a *accepting) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, req *ra
 	return nil
 }
 
-// Raft takes the entries that remain in its request as stored by the follower.
-func TestQuiet_SendsCommittedEntriesInParts(t *testing.T) {
+// Raft assumes that the follower has stored all entries that remain in the request.
+func TestPaced_SendsCommittedEntriesInParts(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		n, data := c.leader().running(), make([]byte, 1<<20) // two entries fit in a request
 		for _, tc := range []struct {
@@ -137,7 +137,7 @@ func TestQuiet_SendsCommittedEntriesInParts(t *testing.T) {
 			requests int
 			want     int
 		}{{commit: 7, requests: 9, want: 7}, {commit: 7, requests: 2, want: 4}, {commit: 3, requests: 9, want: 4}, {commit: 0, requests: 9, want: 2}} {
-			follower := &accepting{requests: tc.requests}
+			follower := &limitedFollower{requests: tc.requests}
 			quiet := &pacedTransport{guardedTransport: guardedTransport{Transport: follower, node: n}, peers: make(map[raft.ServerID]*followerState)}
 			req := &raft.AppendEntriesRequest{Term: n.raft.CurrentTerm(), LeaderCommitIndex: tc.commit}
 			for i := range uint64(7) {

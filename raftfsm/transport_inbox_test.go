@@ -17,7 +17,7 @@ func isolateFollowerWithTwoEntries(t *testing.T, c *testCluster) (leader, follow
 	member := c.followers()[0]
 	leader, follower = c.leader().running(), member.running()
 	c.partition(member)
-	t.Cleanup(member.kill) // its log is not the cluster's
+	t.Cleanup(member.kill) // the follower's log no longer matches the cluster's
 	synctest.Wait()
 
 	if err := follower.logs.GetLog(follower.raft.LastIndex(), &first); err != nil {
@@ -30,7 +30,8 @@ func isolateFollowerWithTwoEntries(t *testing.T, c *testCluster) (leader, follow
 	return leader, follower, first
 }
 
-// appendFrom passes the follower a request of the leader, and waits until it is handled.
+// appendFrom delivers an AppendEntries request from the leader to the follower, and waits until it
+// is handled.
 func appendFrom(t *testing.T, leader, follower *Node, commit uint64, entries ...*raft.Log) {
 	term := entries[0].Term
 	follower.inbox.admit(t.Context(), raft.RPC{RespChan: make(chan raft.RPCResponse, 1), Command: &raft.AppendEntriesRequest{

@@ -16,7 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// wideBatch takes about so many bytes.
+// wideBatch returns a batch of about size bytes.
 func wideBatch(t testing.TB, seq uint64, size int) storage.Batch {
 	t.Helper()
 	const values = 2000
@@ -38,28 +38,28 @@ func wideBatch(t testing.TB, seq uint64, size int) storage.Batch {
 // newLinkedCluster is a cluster of three whose links also delay Peers calls.
 func newLinkedCluster(t testing.TB, tune func(*Options)) (c *testCluster) {
 	return newCluster(t, 3, func(o *Options) {
-		o.Peers = farPeers{o.Peers, &c.links}
+		o.Peers = delayedPeers{o.Peers, &c.links}
 		if tune != nil {
 			tune(o)
 		}
 	})
 }
 
-// farPeers asks over the same links.
-type farPeers struct {
+// delayedPeers delays Peers RPCs by the latency of the cluster's links.
+type delayedPeers struct {
 	Peers
 	links *links
 }
 
-func (p farPeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, error) {
-	return far(ctx, p, addr, p.Peers.Heartbeat)
+func (p delayedPeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, error) {
+	return callDelayed(ctx, p, addr, p.Peers.Heartbeat)
 }
 
-func (p farPeers) ReadIndex(ctx context.Context, addr string) (ReadIndex, error) {
-	return far(ctx, p, addr, p.Peers.ReadIndex)
+func (p delayedPeers) ReadIndex(ctx context.Context, addr string) (ReadIndex, error) {
+	return callDelayed(ctx, p, addr, p.Peers.ReadIndex)
 }
 
-func far[T any](ctx context.Context, p farPeers, addr string, ask func(context.Context, string) (T, error)) (T, error) {
+func callDelayed[T any](ctx context.Context, p delayedPeers, addr string, ask func(context.Context, string) (T, error)) (T, error) {
 	select {
 	case <-time.After(p.links.delay(addr, 0)):
 	case <-ctx.Done():
@@ -67,8 +67,9 @@ func far[T any](ctx context.Context, p farPeers, addr string, ask func(context.C
 	return ask(ctx, addr)
 }
 
-// reach waits until a member has what the leader has now, and returns how long it took.
-func reach(t testing.TB, c *testCluster, n *Node) time.Duration {
+// awaitCatchUp waits until a member has reached the leader's current applied index, and returns the
+// time taken.
+func awaitCatchUp(t testing.TB, c *testCluster, n *Node) time.Duration {
 	t.Helper()
 	began, index := time.Now(), c.leader().running().Status().AppliedIndex
 	eventually(t, 2*time.Minute, func() string {
@@ -80,7 +81,8 @@ func reach(t testing.TB, c *testCluster, n *Node) time.Duration {
 	return time.Since(began)
 }
 
-// What a follower lacks takes longer on its way than Raft allows a request.
+// A follower catches up even if sending its missing entries takes longer than Raft's request
+// timeout.
 func TestLink_LogOverASlowLink(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newLinkedCluster(t, nil)
@@ -91,14 +93,14 @@ func TestLink_LogOverASlowLink(t *testing.T) {
 			c.ingest(wideBatch(t, uint64(i+1), size))
 		}
 		c.links.setRate(f.addr, 400<<10)
-		if took := reach(t, c, f.start()); took > 15*time.Second {
+		if took := awaitCatchUp(t, c, f.start()); took > 15*time.Second {
 			t.Errorf("4 MiB at 400 KiB/s took %v, want 10 s and a little", took)
 		}
 	})
 }
 
-// The log is cut while a member is away, and kept while that member gets a snapshot,
-// which may take minutes. One is enough.
+// The log is truncated while a member is away, but held while it receives a slow snapshot, so one
+// snapshot suffices.
 func TestLink_SnapshotOverASlowLink(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		const most = 10
@@ -122,7 +124,7 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 		}
 		for range 5 * most {
 			if entries := load(); entries > 2*most {
-				t.Fatalf("the log has %d entries, and nobody gets them", entries)
+				t.Fatalf("the log has %d entries, although no member is receiving them", entries)
 			}
 		}
 		c.links.setRate(f.addr, 20<<10)
@@ -139,7 +141,7 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 			t.Errorf("%d bytes of the log are kept on a disk that is full", limit)
 		}
 		free.Store(1 << 40)
-		reach(t, c, n)
+		awaitCatchUp(t, c, n)
 		if installs := n.Stats().Installs; installs != 1 {
 			t.Errorf("%d snapshots were installed, want 1", installs)
 		}
@@ -147,12 +149,12 @@ func TestLink_SnapshotOverASlowLink(t *testing.T) {
 			load()
 		}
 		if entries := load(); entries > 2*most {
-			t.Errorf("the log has %d entries, and everybody has them", entries)
+			t.Errorf("the log has %d entries, although all members have them", entries)
 		}
 	})
 }
 
-// Members that were started for the way between them keep their leader, and answer.
+// Distant members with a matching TimeoutScale keep their leader and serve queries.
 func TestLink_MembersOnThreeContinents(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		const trip = 400 * time.Millisecond
@@ -183,7 +185,8 @@ func TestLink_MembersOnThreeContinents(t *testing.T) {
 	})
 }
 
-// Members that were not say with what to start them.
+// If the round-trip time exceeds the configured maximum, the alarm names the flag and a suitable
+// value.
 func TestLink_LongRoundTripIsAnAlarm(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newLinkedCluster(t, nil)
@@ -192,7 +195,7 @@ func TestLink_LongRoundTripIsAnAlarm(t *testing.T) {
 		eventually(t, time.Minute, func() string {
 			for _, m := range c.members {
 				if slices.ContainsFunc(m.running().Status().AlarmDetails, func(a Alarm) bool {
-					return a.Name == "round_trip" && strings.Contains(a.Text, "beyond 60ms: start all members with --max-round-trip 250ms")
+					return a.Name == "round_trip" && strings.Contains(a.Text, "above 60ms: start all members with --max-round-trip 250ms")
 				}) {
 					return ""
 				}

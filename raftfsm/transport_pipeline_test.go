@@ -23,23 +23,23 @@ func (anyMember) CheckHandshake(raft.ServerID, transport.Handshake) error       
 
 func (anyMember) RejectionError(_ string, _ int, reason string) error { return errors.New(reason) }
 
-// refusing rejects some appends, as a follower with a different log does.
-type refusing struct {
+// rejectingTransport rejects some appends, as a follower with a different log does.
+type rejectingTransport struct {
 	*transport.Router
-	some     *atomic.Int32
-	consumer chan raft.RPC
+	remaining *atomic.Int32
+	consumer  chan raft.RPC
 }
 
-func (r *refusing) Consumer() <-chan raft.RPC { return r.consumer }
+func (r *rejectingTransport) Consumer() <-chan raft.RPC { return r.consumer }
 
-func (r *refusing) run(done <-chan struct{}) {
+func (r *rejectingTransport) run(done <-chan struct{}) {
 	for {
 		select {
 		case <-done:
 			return
 		case rpc := <-r.Router.Consumer():
-			if a, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && r.some.Load() > 0 {
-				r.some.Add(-1)
+			if a, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && r.remaining.Load() > 0 {
+				r.remaining.Add(-1)
 				rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: a.RPCHeader, Term: a.Term, LastLog: a.PrevLogEntry, NoRetryBackoff: true}, nil)
 				continue
 			}
@@ -52,9 +52,9 @@ func (r *refusing) run(done <-chan struct{}) {
 	}
 }
 
-// A follower refuses appends while the leader has more to send, again and again. It
-// gets everything in the end, and the leader stops when it is asked to.
-func TestReplication_GoesOnAfterRefusals(t *testing.T) {
+// A follower repeatedly rejects appends while the leader has more to send. It must still catch up,
+// and the leader must still shut down.
+func TestReplication_ContinuesAfterRejections(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		stopped := make(chan struct{})
 		t.Cleanup(func() { close(stopped) }) // runs after the members have stopped
@@ -66,8 +66,8 @@ func TestReplication_GoesOnAfterRefusals(t *testing.T) {
 				t.Fatal(err)
 			}
 			layer := transport.NewLayer(m.addr, anyMember{ident.ServerID()}, m.dial)
-			r := &refusing{transport.NewRaftTransport(layer, slog.New(slog.DiscardHandler)), new(atomic.Int32), make(chan raft.RPC)}
-			refusals[m.addr], m.upgrade = r.some, layer
+			r := &rejectingTransport{transport.NewRaftTransport(layer, slog.New(slog.DiscardHandler)), new(atomic.Int32), make(chan raft.RPC)}
+			refusals[m.addr], m.upgrade = r.remaining, layer
 			go r.run(stopped)
 			m.start(func(o *Options) { o.Transport = func(Identity) (raft.Transport, error) { return r, nil } })
 		}
@@ -77,10 +77,10 @@ func TestReplication_GoesOnAfterRefusals(t *testing.T) {
 		l.start(8)
 		for range 20 {
 			refusals[follower.addr].Store(3)
-			l.more(100)
+			l.awaitMore(100)
 		}
 		l.end()
-		c.equal(l.acked)
+		c.awaitCounts(l.acked)
 		c.leader().stop()
 	})
 }

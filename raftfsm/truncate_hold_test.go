@@ -14,7 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 )
 
-// shortLog truncates a log of 12 entries.
+// shortLog makes a member truncate its log at 12 entries.
 func shortLog(o *Options) { o.SnapshotEntries, o.TrailingLogs, o.SnapshotInterval = 10, 2, time.Second }
 
 // awaitHolds waits until all running members but the named one hold a long log for it, or,
@@ -36,7 +36,8 @@ func awaitHolds(c *testCluster, id string) {
 	})
 }
 
-// The member that leads when the absent one returns was a follower, and has been restarted.
+// When the absent member returns, the leader is a former follower that has restarted in the
+// meantime.
 func TestHold_ReturningMemberNeedsNoSnapshot(t *testing.T) {
 	inBubble(t, 3, shortLog, func(t *testing.T, c *testCluster) {
 		c.ingestMany(1, 1, 30, "n", 1)
@@ -54,7 +55,7 @@ func TestHold_ReturningMemberNeedsNoSnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 		n := away.start()
-		c.equal(map[string]uint64{"n": 90})
+		c.awaitCounts(map[string]uint64{"n": 90})
 		if installs := n.Stats().Installs; installs != 0 {
 			t.Errorf("%d snapshots were installed, want 0", installs)
 		}
@@ -86,7 +87,7 @@ func TestHold_Ends(t *testing.T) {
 				end(t, c, &disks, away)
 				awaitHolds(c, "")
 
-				// Once the member needs a snapshot, a longer log is of no use.
+				// Once the member needs a snapshot anyway, the log is not held again.
 				disks.set(1<<40, c.members...)
 				c.ingestMany(1, 31, 60, "n", 1)
 				awaitHolds(c, "")
@@ -101,7 +102,7 @@ func TestHold_SizeLimitEndsItAndTheFileShrinks(t *testing.T) {
 		away, leader := c.followers()[0], c.leader().running()
 		away.kill()
 		fileBytes := func() int64 { return fileops.Size(filepath.Join(leader.dir, raftlog.FileName)) }
-		batch := wideBatch(t, 1, 140<<10) // its duplicates fill the log, but not the state
+		batch := wideBatch(t, 1, 140<<10) // duplicates of this batch fill the log, but not the state
 		var held []int64
 		for len(held) == 0 || len(leader.Status().LogHolds) > 0 {
 			c.ingest(batch)
@@ -118,14 +119,15 @@ func TestHold_SizeLimitEndsItAndTheFileShrinks(t *testing.T) {
 			t.Errorf("raft.db has %d bytes after the hold and had %d, want half at most", after, before)
 		}
 		n := away.start()
-		if reach(t, c, n); n.Stats().Installs != 1 {
+		if awaitCatchUp(t, c, n); n.Stats().Installs != 1 {
 			t.Errorf("%d snapshots were installed, want 1", n.Stats().Installs)
 		}
 	})
 }
 
-// A member that is short of disk has least room for a snapshot.
-func TestHold_ForAMemberThatIsShortOfDisk(t *testing.T) {
+// The log is held for a member that is low on disk space, because a snapshot is least likely to fit
+// there.
+func TestHold_ForAMemberLowOnDisk(t *testing.T) {
 	var disks testDisks
 	inBubble(t, 3, func(o *Options) { shortLog(o); disks.tune(o) }, func(t *testing.T, c *testCluster) {
 		short := c.followers()[0]
@@ -133,7 +135,7 @@ func TestHold_ForAMemberThatIsShortOfDisk(t *testing.T) {
 		c.ingestMany(1, 1, 30, "n", 1)
 		awaitHolds(c, short.id)
 		disks.set(testMinFree, short)
-		c.equal(map[string]uint64{"n": 30})
+		c.awaitCounts(map[string]uint64{"n": 30})
 		if installs := short.running().Stats().Installs; installs != 0 {
 			t.Errorf("%d snapshots were installed, want 0", installs)
 		}
@@ -165,7 +167,7 @@ func TestInbox_BacklogOfTheStateMachineIsBounded(t *testing.T) {
 			o.wrapFSM = func(f raft.FSM) raft.FSM { return pausedFSM{f.(raft.BatchingFSM), &paused} }
 		})
 		c.ingestMany(1, 1, 1, "n", 1)
-		reach(t, c, n)
+		awaitCatchUp(t, c, n)
 		paused.Store(true)
 		for seq := range uint64(40) {
 			c.ingest(testBatch(t, 1, seq+2, "n", 1))
@@ -175,7 +177,7 @@ func TestInbox_BacklogOfTheStateMachineIsBounded(t *testing.T) {
 			t.Errorf("%d bytes wait for the state machine, want 1000 and one request", queued)
 		}
 		paused.Store(false)
-		c.equal(map[string]uint64{"n": 41})
+		c.awaitCounts(map[string]uint64{"n": 41})
 	})
 }
 

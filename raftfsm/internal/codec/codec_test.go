@@ -16,7 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// sampleBatches have every field in use and at its bounds.
+// sampleBatches returns batches that use every field, including extreme values.
 func sampleBatches() []storage.Batch {
 	return []storage.Batch{
 		{
@@ -61,7 +61,7 @@ func encodeMarked(t testing.TB, clockMs int64, list []storage.Marked) []byte {
 	return EncodePayloads(clockMs, &p)
 }
 
-// summedBatches are a batch without sums and one with.
+// summedBatches returns one batch without sums and one with a sum.
 func summedBatches() []storage.Batch {
 	return []storage.Batch{{Seq: 1, Deltas: []storage.Delta{}}, {
 		Producer: storage.ProducerID{0: 1, 15: 16}, Seq: 2, Hash: 1,
@@ -104,7 +104,7 @@ func sampleMarked() []storage.Marked {
 	}, {Marks: []storage.Mark{}, Deltas: []storage.Delta{}}}
 }
 
-// The bytes of an entry are frozen: a change here breaks every log there is.
+// sampleStreams returns an element that uses every field of KindStreams.
 func sampleStreams() []storage.Marked {
 	return []storage.Marked{{
 		Marks: []storage.Mark{{Key: storage.MarkKey{1}, Before: 2, Value: []byte{}}}, Deltas: []storage.Delta{},
@@ -129,6 +129,7 @@ func TestEntry_DecodesStreams(t *testing.T) {
 	}
 }
 
+// The bytes of an entry are frozen: a change here breaks every existing log.
 func TestEntry_BytesArePinned(t *testing.T) {
 	f := func(name string, entry []byte, want string) {
 		t.Helper()
@@ -203,7 +204,7 @@ func TestEntry_DecodesMarked(t *testing.T) {
 	}
 }
 
-func TestEntry_EveryFlippedBitAndTruncationIsRefused(t *testing.T) {
+func TestEntry_EveryFlippedBitAndTruncationIsRejected(t *testing.T) {
 	for _, entry := range [][]byte{encodeAll(t, 1, summedBatches()), encodeMarked(t, 1, sampleMarked()), EncodeTick(77), EncodeInit(1, sampleCluster()), encodeAll(t, 5, sampleBatches()), EncodeRetention(1, sampleCluster().Tiers), EncodeAcceptClock(3), EncodeVerify(4, [16]byte{5}), EncodeSetClock(6, 7)} {
 		for i := range len(entry) * 8 {
 			bad := bytes.Clone(entry)
@@ -249,11 +250,11 @@ func TestDecode_RejectsMalformedEntries(t *testing.T) {
 	f(withChecksum("01 02 00 00 00 07 00"), "cluster id: empty")
 	f(withChecksum("01 03 00 00 ff ff ff ff 0f"), "batches: 4294967295, at most 0")
 	f(withChecksum("01 03 00 00 01"+producer+"00 00 0000000000000000 00 00 00"), "seq: 0")
-	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 02 01 05 00"), "refused entries: 1 of 2")
+	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 02 01 05 00"), "refused entries: 1 are listed, want 2")
 	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 02 02 05 00 00"), "out of order")
 	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 00 00 01 00 00 00 00 00"), "metric: empty")
 	f(withChecksum("01 03 00 00 01"+producer+"01 00 0000000000000000 00 00 01 01 6d 01 6e 00 00 05 01"), "sketch: 5 bytes, 1 are left")
-	f(withChecksum("01 0a 00 00 00 01 00"), "batch of a sum: 0 of 0")
+	f(withChecksum("01 0a 00 00 00 01 00"), "batch of a sum: index 0 is out of range for 0 batches")
 	f(withChecksum("01 0a 00 00 01"+producer+"01 00 0000000000000000 00 00 00 01 00 00 00 00"), "deltas of a sum")
 	f(withChecksum("01 0b 00 00 01 00 00 00 00"), "coarse span")
 	f(withChecksum("01 0d 00 00 01 00 01"), "deltas: 1, at most 0")

@@ -10,9 +10,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// FuzzEntry gives the decoder bodies under a right checksum. It must not panic,
-// must allocate in proportion to its input, and what it reads must survive a
-// round trip.
+// FuzzEntry decodes arbitrary bodies with a valid checksum. The decoder must not panic, and each
+// decoded entry must survive a round trip.
 func FuzzEntry(f *testing.F) {
 	strip := func(b []byte) []byte { return b[:len(b)-crc32.Size] }
 	f.Add(strip(EncodeTick(1)))

@@ -21,7 +21,7 @@ const (
 	pinnedAcceptClock = "01 05 00 80a0abfef962" +
 		"218e8ee5"
 	pinnedVerify = "01 06 00 01" +
-		"01000000000000000000000000000002" + // name of the verification
+		"01000000000000000000000000000002" + // verification ID
 		"5ffa3194"
 	pinnedDelete = "01 07 00 01" +
 		"03 6c6174 80c49fd50c 901c" + // metric, from, length
@@ -33,12 +33,12 @@ const (
 		"01 03 66616e 03 657665" + // release, reason, by
 		"407e36df"
 	pinnedSetClock = "01 09 00 01" +
-		"d804" + // to which time
+		"d804" + // new time of the log clock
 		"81b2780b"
 	pinnedCoarse = "01 0b 00 01" +
 		"02" + // two spans
 		"03 6c6174 3c 77 b401" + // name, width, from, length
-		"00 901c 00 901c" + // of all metrics
+		"00 901c 00 901c" + // an empty name, which means all metrics
 		"de4a841a"
 	pinnedToken = "01 0c 00 01" +
 		"02 6369 05 7772697465" + // name, role
@@ -47,7 +47,7 @@ const (
 		"01 0100000000000000000000000000000000000000000000000000000000000002 d804" + // one secret
 		"4f76f896"
 	pinnedMarked = "01 0d 00 01" +
-		"02" + // two
+		"02" + // two elements
 		"02" + // marks: key, hash before, value
 		"01000000000000000000000000000002 0123456789abcdef 01 aa" +
 		"00000000000000000000000000000000 0000000000000000 00" +
@@ -73,6 +73,6 @@ const (
 		"03 6c6174 00 00 05 02 aabb" +
 		"00 02 6e32 00 01 01 cc" +
 		"01" + // one sum
-		"01 01 02 02 eeff" + // of the second batch, from its second delta on, of two, sketch
+		"01 01 02 02 eeff" + // batch index, first delta, number of deltas, sketch
 		"54f4e83c"
 )

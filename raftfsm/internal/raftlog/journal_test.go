@@ -56,7 +56,7 @@ func TestJournal_LayoutIsFrozen(t *testing.T) {
 	}
 }
 
-// Journals of the first version, which names no committed entry, are read.
+// Journals of the first format version, which lacks the commit index, are still readable.
 func TestJournal_ReadsTheFirstVersion(t *testing.T) {
 	t.Parallel()
 	const salt, frame = "0102030405060708", "0102030405060708" + "00000000" + "00000013" + "67f9d1aa" +
@@ -167,14 +167,14 @@ func TestJournal_DamageIsFound(t *testing.T) {
 			t.Errorf("byte %d: %d entries, %v, want %d and %q", at, len(pending), err, entries, want)
 		}
 	}
-	f(3, 0, "its first page")
-	f(9, 0, "its first page")
-	f(journalPage, 0, "frame 0, and frame 1 follows")
-	f(journalPage+4000, 0, "frame 0, and frame 1 follows")
-	f(journalPage*5+100, 2, "frame 2, and frame 3 follows")
+	f(3, 0, "invalid header page")
+	f(9, 0, "invalid header page")
+	f(journalPage, 0, "frame 0 is corrupt, and frame 1 follows")
+	f(journalPage+4000, 0, "frame 0 is corrupt, and frame 1 follows")
+	f(journalPage*5+100, 2, "frame 2 is corrupt, and frame 3 follows")
 }
 
-// FuzzJournalEntries reads entries as they are in a frame with a right checksum.
+// FuzzJournalEntries decodes arbitrary frame bodies, bypassing the checksum.
 func FuzzJournalEntries(f *testing.F) {
 	f.Add(appendLogEntry(appendLogEntry([]byte{7}, entryOf(1, 3)), &raft.Log{Index: 2, Term: 9, Extensions: []byte("x"), AppendedAt: time.Unix(3, 4)}))
 	f.Fuzz(func(t *testing.T, b []byte) {

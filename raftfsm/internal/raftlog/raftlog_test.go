@@ -69,7 +69,8 @@ func TestStore_EqualsAPlainLog(t *testing.T) {
 		var entries []*raft.Log
 		for range 1 + random.IntN(6) {
 			e := entryOf(next, random.IntN(most))
-			e.Term = random.Uint64() >> 32 // tells an entry from one that was cut off
+			// a random term distinguishes the entry from a truncated one at the same index
+			e.Term = random.Uint64() >> 32
 			entries = append(entries, e)
 			next++
 		}
@@ -83,7 +84,7 @@ func TestStore_EqualsAPlainLog(t *testing.T) {
 		case k < 10:
 			store([]int{10, 300, 5000, 60_000, 200_000}[random.IntN(5)])
 		case k == 10:
-			for before := l.active; l.active == before; { // until it is full
+			for before := l.active; l.active == before; { // until the active journal is full
 				store(100_000)
 			}
 			rotations++

@@ -56,7 +56,7 @@ func TestShrink_KeepsEverything(t *testing.T) {
 			if err := errors.Join(l.StoreLogs(all), l.Set([]byte("vote"), []byte("b")), l.DeleteRange(1, 8), l.Abandon()); err != nil {
 				t.Fatal(err)
 			}
-			l = testLog(t, dir) // it has not seen the vote being set
+			l = testLog(t, dir) // reopen, so that the store must find the vote's key in the file
 			path := filepath.Join(dir, FileName)
 			before, first := fileops.Size(path), true
 			shrunk, err := l.Shrink(hookContext{t.Context(), func() error {

@@ -113,7 +113,7 @@ func TestLayer_CarriesBytesBothWays(t *testing.T) {
 		}
 		f(out, in, "request")
 		f(in, out, "answer")
-		// The deadlines of the HTTP server must be gone: an idle stream lives on.
+		// The deadlines of the HTTP server must be cleared, so that an idle connection stays open.
 		time.Sleep(time.Hour)
 		f(out, in, "later request")
 		f(in, out, "later answer")
@@ -175,7 +175,7 @@ func upgradeText(cluster, member, target, group string) string {
 		"Dmt-Cluster: " + cluster + "\r\nDmt-Member: " + member + "\r\nDmt-Target: " + target + "\r\nDmt-Group: " + group + "\r\n\r\n"
 }
 
-func TestLayer_RefusesBeforeAnyByteIsDecoded(t *testing.T) {
+func TestLayer_RejectsBeforeAnyByteIsDecoded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := string(serverID("a", uuidA)), string(serverID("b", uuidB))
 		server, addr := serveLayer(t, fakeMember{cluster: "c1", id: raft.ServerID(b)})
@@ -218,7 +218,7 @@ func TestLayer_RefusesBeforeAnyByteIsDecoded(t *testing.T) {
 	})
 }
 
-func TestLayer_DialerReportsTheRefusal(t *testing.T) {
+func TestLayer_DialerReportsTheRejection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := string(serverID("b", uuidB))
 		_, addr := serveLayer(t, fakeMember{cluster: "c1", id: raft.ServerID(b)})

@@ -10,11 +10,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The order to remove a member comes again before the first is applied, and again
-// at the next leader. Both are told that it is done.
+// A removal is retried before the first attempt is applied, and again at the next leader. Both
+// retries succeed.
 func TestRemove_Repeated(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
-		for _, m := range c.members { // what was applied before a restart counts, too
+		for _, m := range c.members { // commands replayed after a restart must be cached too
 			m.stop()
 		}
 		c.startAll()
@@ -25,7 +25,7 @@ func TestRemove_Repeated(t *testing.T) {
 			go func() { done <- n.Remove(Repeated(t.Context(), time.Since(asked)), gone.id) }()
 			return done
 		}
-		first.fsm.lock() // it applies nothing
+		first.fsm.lock() // block the state machine
 		once := order(first)
 		eventually(t, 5*time.Second, func() string {
 			if slices.ContainsFunc(first.servers(), func(s raft.Server) bool { return s.Address == raft.ServerAddress(gone.addr) }) {

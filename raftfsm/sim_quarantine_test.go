@@ -12,16 +12,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// simAside is a metric that gets all that "m" gets. Some of it is quarantined and
-// released all the time; once all of it is released, the two are equal.
-const simAside = "aside"
+// simQuarantined is a metric that receives the same values as "m". Parts of it are quarantined and
+// released continuously; once all are released, the two must be equal.
+const simQuarantined = "aside"
 
-// quarantine sets some nodes or some time of simAside aside, or lets them count
-// again, at any member; now and then of simDeleted, of which deletes take all.
+// quarantine repeatedly quarantines or releases random nodes and spans of simQuarantined, at random
+// members. Sometimes it targets simDeleted instead.
 func (s *sim) quarantine(rnd *rand.Rand, stop <-chan struct{}) {
 	nodes := []string{"own0-*", "own[12]-*", "twin?-[0-2]", "all1", "all*", "own2-1"}
 	for s.rest(rnd, simDeleteGap, stop) {
-		q := Quarantine{Delete: Delete{Metric: simAside}, Release: rnd.IntN(2) == 0, Reason: "sim"}
+		q := Quarantine{Delete: Delete{Metric: simQuarantined}, Release: rnd.IntN(2) == 0, Reason: "sim"}
 		if rnd.IntN(4) > 0 {
 			q.Nodes = []string{nodes[rnd.IntN(len(nodes))]}
 		}
@@ -46,12 +46,12 @@ func (s *sim) quarantine(rnd *rand.Rand, stop <-chan struct{}) {
 	}
 }
 
-// releaseAll lets all of simAside count again.
+// releaseAll releases all quarantines of simQuarantined.
 func (s *sim) releaseAll(deadline time.Time) {
 	for !s.failed() {
 		for _, m := range s.members {
 			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-			_, err := m.running().Quarantine(ctx, Quarantine{Delete: Delete{Metric: simAside}, Release: true})
+			_, err := m.running().Quarantine(ctx, Quarantine{Delete: Delete{Metric: simQuarantined}, Release: true})
 			cancel()
 			if err == nil {
 				return
@@ -64,13 +64,13 @@ func (s *sim) releaseAll(deadline time.Time) {
 	}
 }
 
-// simReleased wants simAside to be what "m" is, row by row and in its counters, and
-// nothing to be aside.
+// simReleased checks that no row is quarantined, and that simQuarantined has the same rows and
+// counters as "m".
 func simReleased(db *storage.DB) error {
-	rows := map[window.Metric]map[simRow]string{"m": {}, simAside: {}}
+	rows := map[window.Metric]map[simRow]string{"m": {}, simQuarantined: {}}
 	_, err := db.Walk(context.Background(), func(r storage.Row) error {
 		if r.Quarantined {
-			return fmt.Errorf("%s of %s at %d is still aside", r.Metric, r.Node, r.Bucket.Start)
+			return fmt.Errorf("%s of %s at %d is still quarantined", r.Metric, r.Node, r.Bucket.Start)
 		}
 		if of := rows[r.Metric]; of != nil {
 			of[simRow{r.Node, r.Bucket.Start}] = string(r.Sketch)
@@ -80,8 +80,8 @@ func simReleased(db *storage.DB) error {
 	if err != nil {
 		return err
 	}
-	if !maps.Equal(rows["m"], rows[simAside]) {
-		return fmt.Errorf("after all is released there are %d rows, of %d", len(rows[simAside]), len(rows["m"]))
+	if !maps.Equal(rows["m"], rows[simQuarantined]) {
+		return fmt.Errorf("after all is released there are %d rows, of %d", len(rows[simQuarantined]), len(rows["m"]))
 	}
 	counters := make(map[window.Metric]map[storage.NodeInfo]bool)
 	for metric := range rows {
@@ -94,8 +94,8 @@ func simReleased(db *storage.DB) error {
 			counters[metric][n] = true
 		}
 	}
-	if !maps.Equal(counters["m"], counters[simAside]) {
-		return fmt.Errorf("after all is released the nodes are %v, want %v", counters[simAside], counters["m"])
+	if !maps.Equal(counters["m"], counters[simQuarantined]) {
+		return fmt.Errorf("after all is released the nodes are %v, want %v", counters[simQuarantined], counters["m"])
 	}
 	return nil
 }

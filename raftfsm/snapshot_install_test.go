@@ -16,9 +16,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A snapshot that was overtaken on its way comes after the log it stands for is
-// cut. Raft takes any from the leader of its term, and would go back.
-func TestSnapshot_StaleInstallIsRefused(t *testing.T) {
+// A delayed snapshot arrives after the follower has applied and truncated later entries. Raft
+// accepts any snapshot from its current leader, and would roll back.
+func TestSnapshot_StaleInstallIsRejected(t *testing.T) {
 	inBubble(t, 3, oneTrailing, func(t *testing.T, c *testCluster) {
 		c.ingestMany(1, 1, 5, "n", 1)
 		leader := c.leader()
@@ -32,7 +32,7 @@ func TestSnapshot_StaleInstallIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.ingestMany(1, 6, 20, "n", 1)
-		c.equal(map[string]uint64{"n": 20})
+		c.awaitCounts(map[string]uint64{"n": 20})
 		follower := c.followers()[0]
 		snapshot(t, follower)
 
@@ -50,13 +50,13 @@ func TestSnapshot_StaleInstallIsRefused(t *testing.T) {
 			t.Errorf("a snapshot at %d was installed over a later state", meta.Index)
 		}
 		c.ingest(testBatch(t, 1, 21, "n", 1))
-		c.equal(map[string]uint64{"n": 21})
+		c.awaitCounts(map[string]uint64{"n": 21})
 	})
 }
 
-// A member whose log ends in an uncommitted entry at the very index of the
-// snapshot goes on comparing that entry. The leader must not send the same
-// snapshot for ever, on an idle cluster too.
+// If a member's log ends in an uncommitted entry at exactly the snapshot's index, Raft keeps
+// comparing that entry after the install. The leader must not resend the same snapshot for ever,
+// even on an idle cluster.
 func TestSnapshot_InstallAtTheIndexOfAnUncommittedEntry(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var installs atomic.Int64
@@ -67,7 +67,7 @@ func TestSnapshot_InstallAtTheIndexOfAnUncommittedEntry(t *testing.T) {
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		old := c.leader()
 		c.partition(old)
-		for range 30 { // on the disk of the old leader only
+		for range 30 { // these entries reach only the disk of the old leader
 			old.running().raft.Apply(codec.EncodeTick(1), 0)
 		}
 		synctest.Wait()
@@ -80,7 +80,7 @@ func TestSnapshot_InstallAtTheIndexOfAnUncommittedEntry(t *testing.T) {
 					return ""
 				}
 			}
-			return "the others elect nobody"
+			return "no other member was elected"
 		})
 		var values uint64 = 1
 		for next.raft.LastIndex() < last {
@@ -96,26 +96,26 @@ func TestSnapshot_InstallAtTheIndexOfAnUncommittedEntry(t *testing.T) {
 			t.Fatalf("the snapshot is at %d, the uncommitted log ends at %d", state.Index, last)
 		}
 		c.heal()
-		c.equal(map[string]uint64{"n": values})
-		values++ // of one more batch, which must reach the old leader too
+		c.awaitCounts(map[string]uint64{"n": values})
+		values++ // one more batch, which must reach the old leader too
 		c.ingest(testBatch(t, 1, values, "n", 1))
-		c.equal(map[string]uint64{"n": values})
+		c.awaitCounts(map[string]uint64{"n": values})
 		if n := installs.Load(); n == 0 || n > 2 {
 			t.Errorf("%d installs, want 1 or 2", n)
 		}
 	})
 }
 
-// An install waits for the flush that runs, and a snapshot taken meanwhile for the
-// install. Both must be waits that let the clock of a bubble go on, or a flush that
-// takes time there never ends.
+// An install waits for a running flush, and a concurrent snapshot waits for the install. Neither
+// wait may use a mutex, or the fake clock stops and the flush never ends.
 func TestSnapshot_TakenWhileAnInstallWaitsForAFlush(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		c.ingest(testBatch(t, 1, 1, "n", 1))
 		n := c.leader().running()
-		received := receive(t, n)
+		received := receiveOwnSnapshot(t, n)
 		*onFrozen(n.Store()) = func() { time.Sleep(time.Second) }
-		if err := n.SetRetention(t.Context(), window.ForeverTiers()); err != nil { // something to flush
+		// give the flush something to write
+		if err := n.SetRetention(t.Context(), window.ForeverTiers()); err != nil {
 			t.Fatal(err)
 		}
 
@@ -135,8 +135,9 @@ func TestSnapshot_TakenWhileAnInstallWaitsForAFlush(t *testing.T) {
 	})
 }
 
-// receive returns the state of a member as a snapshot that waits for Restore.
-func receive(t *testing.T, n *Node) io.ReadCloser {
+// receiveOwnSnapshot sends a member its own state as a snapshot, and returns the reader for
+// Restore.
+func receiveOwnSnapshot(t *testing.T, n *Node) io.ReadCloser {
 	t.Helper()
 	meta, rc, err := n.snapshots.Open(liveID)
 	if err != nil {

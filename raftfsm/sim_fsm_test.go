@@ -6,16 +6,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// simCounts notes what a simulation went through.
-type simCounts struct {
+// simFSM wraps a member's state machine to count terms and installs, and to compare members.
+type simFSM struct {
 	raft.BatchingFSM
 	s *sim
 	m *simMember
 }
 
-// ApplyBatch compares the members at every 32nd index: a later install would
-// hide that they were different once.
-func (c *simCounts) ApplyBatch(entries []*raft.Log) (responses []any) {
+// ApplyBatch compares the members at every 32nd index, because a later snapshot install could hide
+// a difference.
+func (c *simFSM) ApplyBatch(entries []*raft.Log) (responses []any) {
 	for len(entries) > 0 {
 		n := 1
 		for n < len(entries) && entries[n-1].Index%32 != 0 {
@@ -32,7 +32,7 @@ func (c *simCounts) ApplyBatch(entries []*raft.Log) (responses []any) {
 	return responses
 }
 
-func (c *simCounts) Restore(r io.ReadCloser) error {
+func (c *simFSM) Restore(r io.ReadCloser) error {
 	c.s.installs.Add(1)
 	return c.BatchingFSM.Restore(r)
 }
