@@ -1,0 +1,293 @@
+package raftfsm
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/internal/fileops"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
+)
+
+// Raft does not notice a bad disk, so the leader checks for three faults:
+//
+//   - Full: replication to a voter that is low on space is suspended (checkDiskSpace).
+//   - Slow: a leader with a slow disk transfers leadership (checkDiskLatency).
+//   - Stalled: a leader whose append hangs stops sending, so that another member is
+//     elected (guardedTransport).
+
+var errSuspended = errors.New("raftfsm: replication suspended: the member is low on disk space")
+
+// lowDiskAdvice is the next step given in messages about low disk space.
+const lowDiskAdvice = "free disk space there, or start the member with a lower --min-free-disk"
+
+// checkDiskSpace suspends replication to voters with less than Options.MinFreeDisk free, so that
+// they can still store their term and vote and flush their head. If the other voters are not a
+// quorum, it rejects ingestion instead and keeps replicating, because commands that free space must
+// go through the log.
+func (n *Node) checkDiskSpace(servers []raft.Server) {
+	first, err := n.logs.FirstIndex()
+	if err != nil {
+		return // an unreadable log stops the process elsewhere
+	}
+	short := make(map[raft.ServerID]string)
+	var shortages []string
+	voters, withSpace := 0, 0
+	for _, s := range servers {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		voters++
+		h, responding := n.members.get(s.ID)
+		if s.ID == n.localID {
+			h.Heartbeat, responding = n.HandleHeartbeat(), true
+		}
+		needs := cmp.Or(h.MinFreeDisk, n.o.MinFreeDisk)
+		if n.members.isSuspended(s.ID) && h.AppliedIndex < first {
+			needs += n.db.SizeBytes() // it needs a snapshot, which is stored next to its state file until complete
+		}
+		switch {
+		case !responding, n.needsUpgrade(s.ID):
+		case h.FreeDiskBytes < 0 || h.FreeDiskBytes >= needs:
+			withSpace++
+		default:
+			const mebibyte = 1 << 20
+			short[s.ID] = fmt.Sprintf("has %.1f MiB of disk free and needs %.1f MiB", float64(h.FreeDiskBytes)/mebibyte, float64(needs)/mebibyte)
+			id, _ := splitServerID(s.ID)
+			shortages = append(shortages, id+" "+short[s.ID])
+		}
+	}
+	var full error
+	if len(short) > 0 && withSpace < voters/2+1 {
+		full = fmt.Errorf("%w: %s; %s", ErrDiskFull, strings.Join(shortages, ", "), lowDiskAdvice)
+	}
+	if n.members.setLowDisk(short, full) {
+		n.log.Warn("set of voters low on disk space changed", "voters", shortages, "refuses_values", full != nil)
+	}
+	if n.members.isSuspended(n.localID) {
+		n.tryTransfer("")
+	}
+}
+
+// setLowDisk records the voters that are low on disk space and the error with which writes are
+// rejected, if any. It reports whether either has changed.
+func (t *memberTable) setLowDisk(short map[raft.ServerID]string, full error) (changed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	same := func(string, string) bool { return true }
+	changed = !maps.EqualFunc(t.lowDisk, short, same) || (t.diskFullErr == nil) != (full == nil)
+	t.lowDisk, t.diskFullErr = short, full
+	return changed
+}
+
+// diskFullError returns the error with which writes are rejected for lack of disk space, or nil.
+func (t *memberTable) diskFullError() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.diskFullErr
+}
+
+// lowDiskText describes a voter's shortage of disk space, or returns "" if it has enough.
+func (t *memberTable) lowDiskText(id raft.ServerID) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.lowDisk[id]
+}
+
+// isSuspended reports whether replication to a voter is suspended because it is low on disk space.
+func (t *memberTable) isSuspended(id raft.ServerID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.diskFullErr == nil && t.lowDisk[id] != ""
+}
+
+// isLowOnDisk reports whether this member has less than Options.MinFreeDisk free.
+func (n *Node) isLowOnDisk() bool {
+	free := n.o.freeDisk(n.dir)
+	return free >= 0 && free < n.o.MinFreeDisk
+}
+
+// isTooFullForTotals reports whether less than twice Options.MinFreeDisk is free. Storage then
+// stops building totals, so that they never use up the reserve.
+func (n *Node) isTooFullForTotals() bool {
+	free := n.o.freeDisk(n.dir)
+	return free >= 0 && free/2 < n.o.MinFreeDisk
+}
+
+// reserveDivisor limits the default reserve to a quarter of the volume, which on 1 GiB still covers
+// three times the head limit plus the log. A larger divisor leaves more space for data, but a burst
+// may then fill the disk before the leader notices.
+const reserveDivisor = 4
+
+// defaultReserve returns the default of MinFreeDisk for a volume of the given size,
+// which is not positive if it is unknown.
+func (o Options) defaultReserve(volumeBytes int64) int64 {
+	reserve := max(DefaultMinFreeDisk, 3*cmp.Or(o.Storage.HeadLimit, 64<<20)+o.SnapshotBytes)
+	if volumeBytes > 0 {
+		return min(reserve, volumeBytes/reserveDivisor)
+	}
+	return reserve
+}
+
+// volumeSize returns the size of the volume on which dir is or will be created, or -1.
+func volumeSize(dir string) int64 {
+	for !exists(dir) && dir != filepath.Dir(dir) {
+		dir = filepath.Dir(dir)
+	}
+	_, total := fileops.DiskSpace(dir)
+	return total
+}
+
+// freeDisk returns the bytes available to this process on the volume of path, or -1.
+func freeDisk(path string) int64 {
+	free, _ := fileops.DiskSpace(path)
+	return free
+}
+
+// Every write waits for the leader's disk, but only for the fastest followers. A leader whose
+// appends take slowAppend or longer therefore transfers leadership if a quorum of followers is
+// faster by a factor of minSpeedup. Larger values keep a slow leader in place; smaller values
+// replace a leader whose disk is merely busy.
+const (
+	slowAppend = 100 * time.Millisecond
+	minSpeedup = 5
+)
+
+// appendLatency tracks the minimum duration of a log append over periods of two seconds. The
+// minimum ignores appends that were delayed by a flush. Raft appends from a single goroutine.
+type appendLatency struct {
+	periodStart time.Duration // start of the current period
+	fastest     time.Duration // minimum in the current period; 0 before its first append
+	lastMin     atomic.Int64  // minimum of the previous period in nanoseconds; 0 if unknown
+}
+
+func (p *appendLatency) observe(began, ended time.Duration) {
+	if p.fastest == 0 {
+		p.periodStart, p.fastest = began, ended-began
+		return // a single sample may be an outlier
+	}
+	p.fastest = min(p.fastest, ended-began)
+	if ended-p.periodStart >= 2*time.Second {
+		p.lastMin.Store(int64(p.fastest))
+		p.fastest = 0
+	}
+}
+
+// checkDiskLatency transfers leadership if the leader's disk is much slower than the disks of a
+// quorum.
+func (n *Node) checkDiskLatency(servers []raft.Server) {
+	own := time.Duration(n.logs.latency.lastMin.Load())
+	voters, faster := 0, 0
+	var fastest raft.ServerID
+	least := own / minSpeedup
+	for _, s := range servers {
+		if s.Suffrage != raft.Voter {
+			continue
+		}
+		voters++
+		h, responding := n.members.get(s.ID)
+		if !responding || h.DiskStalled || n.members.isSuspended(s.ID) || n.needsUpgrade(s.ID) || h.AppendTakes == 0 || h.AppendTakes > own/minSpeedup {
+			continue
+		}
+		faster++
+		if h.AppendTakes <= least {
+			fastest, least = s.ID, h.AppendTakes
+		}
+	}
+	if own < slowAppend || faster < voters/2+1 {
+		return
+	}
+	id, _ := splitServerID(fastest)
+	n.log.Warn("leader's disk is slow, transferring leadership", "append", own, "hands_over_to", id, "its_append", least)
+	n.tryTransfer(id)
+}
+
+// stallAfter is how long a log append may take before the leader stops sending, so that another
+// member is elected. Raft would otherwise keep sending heartbeats for a leader that cannot write
+// (hashicorp/raft#503). A smaller value mistakes a slow disk for a stalled one; a larger value
+// blocks writers for longer.
+const stallAfter = 2 * time.Second
+
+var (
+	errStalled = errors.New("raftfsm: the disk of the log is stalled")
+	errDeposed = errors.New("raftfsm: request not sent: it has entries of a later term than the leader's")
+)
+
+// beginAppend records the start of an append and returns a function that records its end. Raft
+// appends from a single goroutine.
+func (l *logStore) beginAppend() (ended func()) {
+	began := max(1, time.Since(l.opened))
+	l.appendStart.Store(int64(began))
+	return func() {
+		l.appendStart.Store(0)
+		l.latency.observe(began, time.Since(l.opened))
+	}
+}
+
+// isStalled reports whether the current append has taken longer than stallAfter.
+func (l *logStore) isStalled() bool {
+	since := l.appendStart.Load()
+	return since != 0 && time.Since(l.opened)-time.Duration(since) > stallAfter
+}
+
+// isActiveLeader reports whether this member is the leader and its disk is not stalled.
+func (n *Node) isActiveLeader() bool { return n.raft.State() == raft.Leader && !n.logs.isStalled() }
+
+// guardedTransport blocks requests that a leader must not send. With a stalled disk it sends
+// nothing, so that the followers hold an election. Its main loop hangs in the append, and steps
+// down once that returns and the lease has expired. Voters that are low on disk space receive only
+// heartbeats; see checkDiskSpace.
+type guardedTransport struct {
+	raft.Transport
+	preVote raft.WithPreVote
+	node    *Node
+}
+
+func (t guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if t.node.logs.isStalled() {
+		return errStalled
+	}
+	if len(req.Entries) > 0 && t.node.members.isSuspended(id) {
+		return errSuspended
+	}
+	// The log of a deposed leader may already contain entries of its successor. Sending them under
+	// the old term would give a follower entries from a term later than its own.
+	if k := len(req.Entries); k > 0 && req.Entries[k-1].Term > req.Term {
+		return errDeposed
+	}
+	transport.LimitRequest(req)
+	return t.Transport.AppendEntries(id, to, req, resp)
+}
+
+// AppendEntriesPipeline disables pipelining, so that Raft waits for each response before the next
+// append. In hashicorp/raft 1.7.3 a pipeline deadlocks if its decoder exits after a rejection
+// before the sender notices; replication then stops and Shutdown hangs. Throughput is unaffected,
+// because entries that arrive meanwhile share the next append.
+func (t guardedTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+	return nil, raft.ErrPipelineReplicationNotSupported
+}
+
+func (t guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	if t.node.logs.isStalled() {
+		return errStalled
+	}
+	if t.node.members.isSuspended(id) {
+		return errSuspended
+	}
+	return t.Transport.InstallSnapshot(id, to, req, resp, data)
+}
+
+// RequestPreVote implements raft.WithPreVote.
+func (t guardedTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	return t.preVote.RequestPreVote(id, to, req, resp)
+}
+
+func (t guardedTransport) Close() error { return closeTransport(t.Transport) }
