@@ -42,11 +42,11 @@ type logStore struct {
 
 	deleteMu sync.Mutex // serialises deleteRange; taken before mu
 
-	mu    sync.Mutex // guards the fields below
-	first uint64     // index of sizes[0]
-	sizes []int64    // size of each entry in bytes, by consecutive index
-	bytes int64      // sum of sizes
-	base  raft.Log   // index and term of the last installed snapshot, or of the state file at startup
+	mu          sync.Mutex // guards the fields below
+	first       uint64     // index of sizes[0]
+	sizes       []int64    // size of each entry in bytes, by consecutive index
+	bytes       int64      // sum of sizes
+	snapshotEnd raft.Log   // index and term of the last installed snapshot, or of the state file at startup
 }
 
 func openLog(dir string, fatal func(error)) (*logStore, error) {
@@ -294,7 +294,7 @@ func (l *logStore) GetLog(index uint64, entry *raft.Log) error {
 		return l.failAndExit(fmt.Sprintf("read entry %d", index), err)
 	}
 	l.mu.Lock()
-	base := l.base
+	base := l.snapshotEnd
 	l.mu.Unlock()
 	if index == 0 || index != base.Index {
 		return err
@@ -320,13 +320,13 @@ func (l *logStore) alignToSnapshot(index, term uint64) error {
 			return err
 		}
 	}
-	l.setBase(index, term)
+	l.setSnapshotEnd(index, term)
 	return nil
 }
 
-func (l *logStore) setBase(index, term uint64) {
+func (l *logStore) setSnapshotEnd(index, term uint64) {
 	l.mu.Lock()
-	l.base = raft.Log{Index: index, Term: term}
+	l.snapshotEnd = raft.Log{Index: index, Term: term}
 	l.mu.Unlock()
 }
 

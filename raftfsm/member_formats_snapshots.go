@@ -33,7 +33,7 @@ const snapshotFormat = storage.ClusterFormat5
 const alarmNeedsUpgrade = "needs_upgrade"
 
 var (
-	errSnapshotWithheld = errors.New("raftfsm: snapshot withheld: the member has not reported that it can read it")
+	errSnapshotWithheld = errors.New("raftfsm: snapshot withheld: the member has not reported support for its format")
 	errSnapshotOutdated = errors.New("raftfsm: the member is ready for a snapshot now, sending a newer one")
 )
 

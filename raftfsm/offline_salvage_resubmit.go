@@ -25,8 +25,8 @@ import (
 //     fallback ID with an empty batch that has a different hash. The first sender
 //     wins; the other gets a conflict and uses the original ID.
 
-// maxClientInFlight is the number of unacknowledged batches that a client may have. It equals the
-// limit in package client.
+// maxClientInFlight is the number of unacknowledged batches that a client may have. It
+// equals client.sendAhead.
 const maxClientInFlight = 8
 
 // resubmitWorkers is the number of goroutines that resubmit batches. Each producer is assigned to

@@ -187,7 +187,7 @@ func (p *proposer) run(ctx context.Context) {
 			continue
 		}
 		var group []*request
-		group, carry = p.gather(first)
+		group, carry = p.gatherGroup(first)
 		p.proposeGroup(ctx, group)
 	}
 }
@@ -224,9 +224,9 @@ func (p *proposer) openTerm(ctx context.Context) bool {
 	return true
 }
 
-// gather groups first with the waiting requests that can share its entry. It returns the first
+// gatherGroup groups first with the waiting requests that can share its entry. It returns the first
 // request that cannot as carry, to start the next entry.
-func (p *proposer) gather(first *request) (group []*request, carry *request) {
+func (p *proposer) gatherGroup(first *request) (group []*request, carry *request) {
 	group = []*request{first}
 	size, count := first.payload.Size(), first.count
 	for size < p.maxSharedBytes {

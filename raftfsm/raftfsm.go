@@ -53,9 +53,9 @@ import (
 //     the state machine, so the state machine must never acquire it. The same holds
 //     for verify.starting.
 //   - fsm.applySem, held while entries are applied. It comes before the locks of
-//     storage, commands.mu, verify.mu, calls.mu and the locks of the log.
+//     storage, commands.mu, verify.mu and calls.mu.
 //   - logs.deleteMu, then saveMu, then identMu. logs.deleteMu also comes before
-//     logs.mu and the locks of raftlog.Store.
+//     logs.mu, diverged.mu and the locks of raftlog.Store and storage.
 //   - rounds.mu and paced.mu, each before calls.mu.
 //   - missingBatches.mu, before the locks of storage.
 //   - terms.mu, held while Raft handles a heartbeat; see transport_fastpath.go.

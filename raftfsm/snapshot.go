@@ -34,9 +34,9 @@ const liveID = "live"
 type snapshotStore struct {
 	dir          string
 	db           *storage.DB
-	advanceIndex func(index, term uint64, conf raft.Configuration) // see fsm.advanceIndex
+	advanceIndex func(index, term uint64, conf raft.Configuration) // raises the applied index before a flush
 
-	migrate func(path string, sizeBytes int64) error // see Node.migrateSnapshot
+	migrate func(path string, sizeBytes int64) error // converts a received file to the current layout
 
 	sentCount     atomic.Uint64 // number of outgoing snapshots started
 	lastSentIndex atomic.Uint64 // index of the last outgoing snapshot

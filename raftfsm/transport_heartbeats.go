@@ -54,7 +54,7 @@ func (t *pacedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, 
 	}
 	t.mu.Lock()
 	p := t.follower(id)
-	// Truncate goes by the wall clock, which may have been put back since.
+	// Cap the wait: Time.Truncate uses the wall clock, which may have been set back.
 	wait := min(time.Until(p.lastHeartbeat.Truncate(t.interval).Add(t.interval)), t.interval)
 	t.mu.Unlock()
 	if wait > 0 {

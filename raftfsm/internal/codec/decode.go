@@ -17,7 +17,7 @@ import (
 func Decode(data []byte) (storage.Entry, error) {
 	var e storage.Entry
 	r := reader{binread.Reader{Rest: data, AllowOverlong: true}}
-	if err := r.entry(&e); err != nil {
+	if err := r.readEntry(&e); err != nil {
 		return storage.Entry{}, err
 	}
 	return e, nil
@@ -26,7 +26,7 @@ func Decode(data []byte) (storage.Entry, error) {
 // reader has a method for each compound field of an entry.
 type reader struct{ binread.Reader }
 
-func (r *reader) entry(e *storage.Entry) error {
+func (r *reader) readEntry(e *storage.Entry) error {
 	if len(r.Rest) > MaxEntryBytes {
 		return fmt.Errorf("entry has %d bytes, at most %d are allowed", len(r.Rest), MaxEntryBytes)
 	}
@@ -49,23 +49,23 @@ func (r *reader) entry(e *storage.Entry) error {
 	case KindTick:
 		e.Kind = storage.KindTick
 	case KindInit:
-		e.Kind, e.Cluster = storage.KindInit, r.cluster()
+		e.Kind, e.Cluster = storage.KindInit, r.readCluster()
 	case KindInitFormat:
-		e.Kind, e.Cluster = storage.KindInit, r.cluster()
-		e.Cluster.Format = r.format()
+		e.Kind, e.Cluster = storage.KindInit, r.readCluster()
+		e.Cluster.Format = r.readFormat()
 	case KindFormat:
-		e.Kind, e.Format = storage.KindFormat, r.format()
+		e.Kind, e.Format = storage.KindFormat, r.readFormat()
 	case KindBatches:
-		e.Kind, e.Batches = storage.KindBatches, r.batches()
+		e.Kind, e.Batches = storage.KindBatches, r.readBatches()
 	case KindSums:
-		e.Kind, e.Batches = storage.KindBatches, r.batches()
-		r.sums(e.Batches)
+		e.Kind, e.Batches = storage.KindBatches, r.readBatches()
+		r.readSums(e.Batches)
 	case KindRetention:
-		e.Kind, e.Tiers = storage.KindRetention, r.tiers()
+		e.Kind, e.Tiers = storage.KindRetention, r.readTiers()
 	case KindAcceptClock:
 		e.Kind = storage.KindAcceptClock
 	case KindCoarse:
-		e.Kind, e.Coarse = storage.KindCoarse, r.coarse()
+		e.Kind, e.Coarse = storage.KindCoarse, r.readCoarse()
 	case KindToken:
 		t, err := storage.ParseToken(r.Next("token", len(r.Rest)))
 		if err != nil {
@@ -73,14 +73,14 @@ func (r *reader) entry(e *storage.Entry) error {
 		}
 		e.Kind, e.Token = storage.KindToken, &t
 	case KindMarked, KindStreams:
-		e.Kind, e.Marked = storage.KindMarked, r.marked(kind)
+		e.Kind, e.Marked = storage.KindMarked, r.readMarked(kind)
 	case KindVerify:
 		e.Kind = storage.KindVerify
 		copy(e.Verification[:], r.Next("verification", len(e.Verification)))
 	case KindDelete:
-		e.Kind, e.Deletion = storage.KindDelete, r.deletion()
+		e.Kind, e.Deletion = storage.KindDelete, r.readDeletion()
 	case KindQuarantine:
-		e.Kind, e.Quarantine = storage.KindQuarantine, r.quarantine()
+		e.Kind, e.Quarantine = storage.KindQuarantine, r.readQuarantine()
 	case KindSetClock:
 		e.Kind, e.SetMs = storage.KindSetClock, r.Varint("time")
 	default:
@@ -89,19 +89,19 @@ func (r *reader) entry(e *storage.Entry) error {
 	return r.Done()
 }
 
-func (r *reader) cluster() *storage.Cluster {
+func (r *reader) readCluster() *storage.Cluster {
 	c := &storage.Cluster{ID: string(r.Bytes("cluster id", MaxClusterID))}
 	c.Precision = int(r.Number("precision", 255))
-	c.Tiers = r.tiers()
+	c.Tiers = r.readTiers()
 	if r.Err == nil && c.ID == "" {
 		r.Fail("cluster id: empty")
 	}
 	return c
 }
 
-// format rejects a later format than this build supports, so that offline tools, which
+// readFormat rejects a later format than this build supports, so that offline tools, which
 // do not apply entries, stop at it too.
-func (r *reader) format() storage.ClusterFormat {
+func (r *reader) readFormat() storage.ClusterFormat {
 	f := storage.ClusterFormat(r.Number("cluster format", math.MaxUint32))
 	if f > storage.LatestClusterFormat() {
 		r.Fail("cluster format %d is not supported: a newer program wrote it, update this member", f)
@@ -109,7 +109,7 @@ func (r *reader) format() storage.ClusterFormat {
 	return f
 }
 
-func (r *reader) tiers() (tiers window.Tiers) {
+func (r *reader) readTiers() (tiers window.Tiers) {
 	for range r.Number("tiers", maxTiers) {
 		tiers = append(tiers, window.Tier{
 			Width:     window.Width(r.Number("width", math.MaxInt64)),
@@ -120,22 +120,22 @@ func (r *reader) tiers() (tiers window.Tiers) {
 	return tiers
 }
 
-func (r *reader) deletion() *storage.Deletion {
-	d := &storage.Deletion{Metric: r.text("metric", window.MaxMetricBytes)}
+func (r *reader) readDeletion() *storage.Deletion {
+	d := &storage.Deletion{Metric: r.readText("metric", window.MaxMetricBytes)}
 	d.Span.From = r.Varint("from")
 	length := r.Number("to", uint64(window.MaxTime-window.MinTime))
 	if d.Span.To = d.Span.From + int64(length); r.Err == nil && (d.Span.From < window.MinTime || d.Span.To > window.MaxTime) {
 		r.Fail("from and to: out of range")
 	}
 	for range r.Number("patterns", window.MaxGlobs) {
-		d.Nodes = append(d.Nodes, r.text("pattern", window.MaxGlobBytes))
+		d.Nodes = append(d.Nodes, r.readText("pattern", window.MaxGlobBytes))
 	}
 	return d
 }
 
-func (r *reader) coarse() (list []storage.Coarse) {
+func (r *reader) readCoarse() (list []storage.Coarse) {
 	for range r.Number("coarse spans", uint64(len(r.Rest))) {
-		c := storage.Coarse{Name: r.text("name", window.MaxMetricBytes), Width: window.Width(r.Number("width", math.MaxInt32))}
+		c := storage.Coarse{Name: r.readText("name", window.MaxMetricBytes), Width: window.Width(r.Number("width", math.MaxInt32))}
 		c.Span.From = r.Varint("from")
 		c.Span.To = c.Span.From + int64(r.Number("to", uint64(window.MaxTime-window.MinTime)))
 		if err := c.Check(); r.Err == nil && err != nil {
@@ -149,25 +149,25 @@ func (r *reader) coarse() (list []storage.Coarse) {
 	return list
 }
 
-func (r *reader) quarantine() *storage.Quarantine {
+func (r *reader) readQuarantine() *storage.Quarantine {
 	return &storage.Quarantine{
-		Deletion: *r.deletion(), Release: r.Number("release", 1) == 1,
-		Reason: r.text("reason", storage.MaxReasonBytes), By: r.text("by", storage.MaxReasonBytes),
+		Deletion: *r.readDeletion(), Release: r.Number("release", 1) == 1,
+		Reason: r.readText("reason", storage.MaxReasonBytes), By: r.readText("by", storage.MaxReasonBytes),
 	}
 }
 
-func (r *reader) text(field string, limit int) string {
+func (r *reader) readText(field string, limit int) string {
 	return string(r.Bytes(field, limit))
 }
 
-func (r *reader) batches() []storage.Batch {
+func (r *reader) readBatches() []storage.Batch {
 	n := r.Number("batches", min(MaxBatches, uint64(len(r.Rest)/minBatchBytes)))
 	if r.Err != nil {
 		return nil
 	}
 	batches := make([]storage.Batch, n)
 	for i := range batches {
-		r.batch(&batches[i])
+		r.readBatch(&batches[i])
 		if r.Err != nil {
 			return nil
 		}
@@ -175,19 +175,19 @@ func (r *reader) batches() []storage.Batch {
 	return batches
 }
 
-func (r *reader) batch(b *storage.Batch) {
+func (r *reader) readBatch(b *storage.Batch) {
 	copy(b.Producer[:], r.Next("producer", len(b.Producer)))
 	b.Seq = r.Uvarint("seq")
 	b.SeenMs = r.Varint("seen")
 	b.Hash = r.Uint64("hash")
-	r.refused(b)
+	r.readRefused(b)
 	if r.Err == nil && b.Seq == 0 {
 		r.Fail("seq: 0, numbers start at 1")
 	}
-	b.Deltas = r.deltas()
+	b.Deltas = r.readDeltas()
 }
 
-func (r *reader) deltas() []storage.Delta {
+func (r *reader) readDeltas() []storage.Delta {
 	n := r.Number("deltas", min(maxDeltas, uint64(len(r.Rest)/minDeltaBytes)))
 	if r.Err != nil {
 		return nil
@@ -197,7 +197,7 @@ func (r *reader) deltas() []storage.Delta {
 	var start int64
 	for i := range deltas {
 		d := &deltas[i]
-		metric, node = r.name("metric", metric), r.name("node", node)
+		metric, node = r.readName("metric", metric), r.readName("node", node)
 		start += r.Varint("start")
 		d.Metric, d.Node, d.Start = metric, node, start
 		d.Count = r.Uvarint("values")
@@ -209,16 +209,16 @@ func (r *reader) deltas() []storage.Delta {
 	return deltas
 }
 
-func (r *reader) marked(kind byte) []storage.Marked {
+func (r *reader) readMarked(kind byte) []storage.Marked {
 	list := make([]storage.Marked, r.Number("marked", min(MaxBatches, uint64(len(r.Rest)/2))))
 	for i := range list {
 		m := &list[i]
 		m.Marks = make([]storage.Mark, r.Number("marks", uint64(len(r.Rest)/minMarkBytes)))
 		for k := range m.Marks {
-			r.mark(&m.Marks[k])
+			r.readMark(&m.Marks[k])
 		}
-		if m.Deltas = r.deltas(); kind == KindStreams {
-			r.streamFields(m)
+		if m.Deltas = r.readDeltas(); kind == KindStreams {
+			r.readStreamFields(m)
 		}
 		if r.Err != nil {
 			return nil
@@ -227,19 +227,19 @@ func (r *reader) marked(kind byte) []storage.Marked {
 	return list
 }
 
-func (r *reader) mark(m *storage.Mark) {
+func (r *reader) readMark(m *storage.Mark) {
 	copy(m.Key[:], r.Next("key", len(m.Key)))
 	m.Before = r.Uint64("before")
 	m.Value = r.Bytes("value", storage.MaxMarkBytes)
 }
 
-// streamFields reads the fields that KindStreams adds to KindMarked.
-func (r *reader) streamFields(m *storage.Marked) {
+// readStreamFields reads the fields that KindStreams adds to KindMarked.
+func (r *reader) readStreamFields(m *storage.Marked) {
 	flags := r.Number("flags", streamFlags)
 	m.Forget = flags&forgets != 0
 	if flags&hasSender != 0 {
 		m.Sender = new(storage.Mark)
-		r.mark(m.Sender)
+		r.readMark(m.Sender)
 	}
 	if flags&hasFamily != 0 {
 		if m.Family, m.FamilySize = r.Uint64("family"), uint32(r.Number("family size", math.MaxUint32)); m.Family == 0 {
@@ -251,15 +251,15 @@ func (r *reader) streamFields(m *storage.Marked) {
 	}
 	var last storage.SeriesReport
 	for n := r.Number("reports", uint64(len(r.Rest))); n > 0 && r.Err == nil; n-- {
-		last.Metric, last.Node = r.name("metric", last.Metric), r.name("node", last.Node)
+		last.Metric, last.Node = r.readName("metric", last.Metric), r.readName("node", last.Node)
 		last.At += r.Varint("start")
 		last.Ended = r.Number("ended", 1) == 1
 		m.Reports = append(m.Reports, last)
 	}
 }
 
-// sums reads the pre-merged sketches of a KindSums entry and attaches them to their batches.
-func (r *reader) sums(batches []storage.Batch) {
+// readSums reads the pre-merged sketches of a KindSums entry and attaches them to their batches.
+func (r *reader) readSums(batches []storage.Batch) {
 	for range r.Number("sums", uint64(len(r.Rest))) {
 		at := r.Number("batch of a sum", uint64(len(batches)))
 		if r.Err == nil && at >= uint64(len(batches)) {
@@ -283,7 +283,7 @@ func (r *reader) sums(batches []storage.Batch) {
 	}
 }
 
-func (r *reader) name(field, before string) string {
+func (r *reader) readName(field, before string) string {
 	n := r.Number(field, maxNameLen)
 	if n == 0 {
 		if before == "" {
@@ -299,7 +299,7 @@ func (r *reader) name(field, before string) string {
 	return ""
 }
 
-func (r *reader) refused(b *storage.Batch) {
+func (r *reader) readRefused(b *storage.Batch) {
 	b.Refused = uint32(r.Number("refused", math.MaxUint32))
 	n := r.Number("refused entries", min(uint64(b.Refused), uint64(len(r.Rest))))
 	if r.Err != nil || n == 0 {

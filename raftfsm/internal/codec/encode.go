@@ -135,7 +135,7 @@ import (
 //	|       |                |                   | delta . ended, uvarint, 0 or 1     |
 //	+-------+----------------+-------------------+------------------------------------+
 //
-// Flag 8 says that the removed checkpoints are forgotten.
+// Flag 8 sets storage.Marked.Forget for the removed checkpoints.
 //
 // "As before" refers to the previous delta of the batch; the first start is relative
 // to zero. A batch usually has few metrics or few nodes, and one or two starts, so a

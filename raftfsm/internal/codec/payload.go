@@ -66,7 +66,7 @@ func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload
 		case p.kind == KindStreams:
 			p.body, err = appendStreamFields(p.body, &list[i])
 		case list[i].Format() >= storage.ClusterFormat2:
-			err = errors.New("needs cluster format 2")
+			err = errors.New("stream fields need cluster format 2")
 		}
 		if err != nil {
 			return Payload{}, fmt.Errorf("marked[%d]: %w", i, err)
