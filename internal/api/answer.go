@@ -12,7 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// AnswerToProto writes an answer. Times at the very end of the year 9999 lose
+// AnswerToProto converts a query result to its message. Times at the very end of the year 9999 lose
 // their last second, which a Timestamp cannot hold.
 func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 	r := &dmtv1.QueryResponse{
@@ -69,8 +69,8 @@ func resultToProto(r window.Result) *dmtv1.Result {
 	m := &dmtv1.Result{
 		Node:      r.Node,
 		Count:     r.Count,
-		Min:       number(r.Min),
-		Max:       number(r.Max),
+		Min:       numberToProto(r.Min),
+		Max:       numberToProto(r.Max),
 		Nodes:     int32(min(r.Nodes, math.MaxInt32)),
 		Estimates: estimatesToProto(r.Estimates),
 		Labels:    labelsToProto(r.Labels),
@@ -98,16 +98,16 @@ func estimateToProto(e window.QuantileEstimate) *dmtv1.QuantileEstimate {
 		m.Value, m.Lower, m.Upper = structpb.NewNullValue(), structpb.NewNullValue(), structpb.NewNullValue()
 		return m
 	}
-	m.Value, m.Lower, m.Upper = number(e.Value), number(e.Lower), number(e.Upper)
-	m.OpenBelow, m.OpenAbove, m.AboveLower = ifSet(e.OpenBelow), ifSet(e.OpenAbove), ifSet(e.AboveLower)
+	m.Value, m.Lower, m.Upper = numberToProto(e.Value), numberToProto(e.Lower), numberToProto(e.Upper)
+	m.OpenBelow, m.OpenAbove, m.AboveLower = trueOrNil(e.OpenBelow), trueOrNil(e.OpenAbove), trueOrNil(e.AboveLower)
 	if !math.IsInf(e.MaxRelativeError, 0) && !math.IsNaN(e.MaxRelativeError) {
 		m.MaxRelativeError = structpb.NewNumberValue(e.MaxRelativeError)
 	}
 	return m
 }
 
-// AnswerFromProto reads an answer. A member may be broken or hostile, so
-// everything is checked; errors are *window.InputErrors.
+// AnswerFromProto converts a response to a query result. A member may be faulty or hostile, so
+// everything is validated. Errors are *window.InputErrors.
 func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 	a := window.Answer{
 		Metric:        window.Metric(r.GetMetric()),
@@ -127,7 +127,7 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 	a.Asked, errs[4] = SpanFromProto(r.GetAskedFrom(), r.GetAskedTo())
 	a.Results, errs[5] = resultsFromProto(r.GetResults())
 	a.Completeness, errs[6] = completenessFromProto(r.GetCompleteness())
-	errs[4], errs[6] = within("asked_", errs[4]), within("completeness.", errs[6])
+	errs[4], errs[6] = prefixField("asked_", errs[4]), prefixField("completeness.", errs[6])
 	if err := cmp.Or(errs[:]...); err != nil {
 		return window.Answer{}, err
 	}
@@ -139,7 +139,7 @@ func resultsFromProto(list []*dmtv1.Result) ([]window.Result, error) {
 	for i, m := range list {
 		r, err := resultFromProto(m)
 		if err != nil {
-			return nil, within(fmt.Sprintf("results[%d].", i), err)
+			return nil, prefixField(fmt.Sprintf("results[%d].", i), err)
 		}
 		results = append(results, r)
 	}
@@ -151,11 +151,11 @@ func resultFromProto(m *dmtv1.Result) (window.Result, error) {
 	var errs [9]error
 	r.Labels, errs[0] = labelsFromProto(m.GetLabels())
 	r.Span, errs[1] = SpanFromProto(m.GetFrom(), m.GetTo())
-	r.Min, errs[2] = endFrom("min", m.GetMin(), m.GetExtremes().GetMin().GetOpenBelow(), -1)
-	r.Max, errs[3] = endFrom("max", m.GetMax(), m.GetExtremes().GetMax().GetOpenAbove(), 1)
+	r.Min, errs[2] = endFromProto("min", m.GetMin(), m.GetExtremes().GetMin().GetOpenBelow(), -1)
+	r.Max, errs[3] = endFromProto("max", m.GetMax(), m.GetExtremes().GetMax().GetOpenAbove(), 1)
 	r.Estimates, errs[4] = estimatesFromProto("estimates", m.GetEstimates())
 	r.Votes, errs[5] = votesFromProto(m.GetVotes())
-	errs[5], errs[6] = within("votes.", errs[5]), within("shape.", shapeFromAnswer(m.GetShape(), &r))
+	errs[5], errs[6] = prefixField("votes.", errs[5]), prefixField("shape.", shapeFromResponse(m.GetShape(), &r))
 	r.Extremes, errs[7] = extremesFromProto(m.GetExtremes())
 	r.Resolutions, errs[8] = resolutionsFromProto(m.GetResolutions())
 	return r, cmp.Or(errs[:]...)
@@ -165,7 +165,7 @@ func estimatesFromProto(field string, ms []*dmtv1.QuantileEstimate) (list []wind
 	for i, m := range ms {
 		e, err := estimateFromProto(m)
 		if err != nil {
-			return nil, within(fmt.Sprintf("%s[%d].", field, i), err)
+			return nil, prefixField(fmt.Sprintf("%s[%d].", field, i), err)
 		}
 		list = append(list, e)
 	}
@@ -180,10 +180,10 @@ func estimateFromProto(m *dmtv1.QuantileEstimate) (window.QuantileEstimate, erro
 	}
 	e.Exact, e.OpenBelow, e.OpenAbove, e.AboveLower = m.GetExact(), m.GetOpenBelow(), m.GetOpenAbove(), m.GetAboveLower()
 	var errs [4]error
-	e.Value, errs[0] = numberFrom("value", m.GetValue())
-	e.Lower, errs[1] = endFrom("lower", m.GetLower(), e.OpenBelow, -1)
-	e.Upper, errs[2] = endFrom("upper", m.GetUpper(), e.OpenAbove, 1)
-	e.MaxRelativeError, errs[3] = floatFrom("max_relative_error", m.GetMaxRelativeError(), math.Inf(1))
+	e.Value, errs[0] = numberFromProto("value", m.GetValue())
+	e.Lower, errs[1] = endFromProto("lower", m.GetLower(), e.OpenBelow, -1)
+	e.Upper, errs[2] = endFromProto("upper", m.GetUpper(), e.OpenAbove, 1)
+	e.MaxRelativeError, errs[3] = floatFromProto("max_relative_error", m.GetMaxRelativeError(), math.Inf(1))
 	return e, cmp.Or(errs[:]...)
 }
 

@@ -58,9 +58,9 @@ func TestNumber_RoundTrips(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		got, err := numberFrom("n", number(n))
+		got, err := numberFromProto("n", numberToProto(n))
 		if err != nil || got != n {
-			t.Fatalf("%v becomes %v and then %v, %v", n, number(n), got, err)
+			t.Fatalf("%v becomes %v and then %v, %v", n, numberToProto(n), got, err)
 		}
 	})
 }

@@ -1,15 +1,15 @@
-// Package api is the wire: the protobuf messages and Connect services of
-// dmt/v1/tracker.proto, a strict JSON for them, the conversion between messages
-// and the words of package window, and errors that a program can act on.
+// Package api defines the wire format: the protobuf messages and Connect services of
+// dmt/v1/tracker.proto, a strict JSON encoding for them, the conversions between messages and the
+// types of package window, and machine-readable errors.
 //
-// It promises that one JSON is spoken everywhere: snake_case keys in a fixed
-// order, unknown, repeated and camelCase keys refused, null refused where it is
-// no value, counts and integers beyond 2^53 as strings. What the server answers
-// is byte for byte what the command line prints. Every refusal names the field
-// as a path, "batches[0].entries[17].sketch".
+// The same JSON is used everywhere, so the server's responses and the command line's output match
+// byte for byte. Keys are written in snake_case and in a fixed order. Counts and integers beyond
+// 2^53 are strings. Unknown keys, duplicate keys and null for a field that is not nullable are
+// rejected. Every validation error names the field by its path, such as
+// "batches[0].entries[17].sketch".
 //
-// It leaves to package server what needs the cluster: which precision sketches
-// must have, which times are too old, who the leader is.
+// Checks that need cluster state are left to package server: the precision of sketches, the oldest
+// accepted time and the current leader.
 package api
 
 //go:generate ./generate.sh

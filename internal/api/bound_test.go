@@ -24,7 +24,7 @@ func TestProtoCodec_RefusesMoreElementsThanARequestMayHave(t *testing.T) {
 			t.Fatalf("Unmarshal of %d bytes: %v", len(b), err)
 		}
 		runtime.ReadMemStats(&after)
-		in := refusal(got.ProtoReflect().GetUnknown())
+		in := loadDeferredError(got.ProtoReflect().GetUnknown())
 		switch {
 		case wantField == "" && in != nil:
 			t.Errorf("%T of %d bytes refused: %v", m, len(b), in)

@@ -32,8 +32,8 @@ func completenessToProto(c *window.Completeness) *dmtv1.Completeness {
 		m.MissingValuesEstimated = structpb.NewStringValue(strconv.FormatUint(c.Estimated, 10))
 	}
 	if c.Bounded {
-		m.MedianLower, m.MedianUpper = number(c.Lower), number(c.Upper)
-		m.OpenBelow, m.OpenAbove = ifSet(c.OpenBelow), ifSet(c.OpenAbove)
+		m.MedianLower, m.MedianUpper = numberToProto(c.Lower), numberToProto(c.Upper)
+		m.OpenBelow, m.OpenAbove = trueOrNil(c.OpenBelow), trueOrNil(c.OpenAbove)
 	}
 	return m
 }
@@ -45,7 +45,7 @@ func completenessFromProto(m *dmtv1.Completeness) (*window.Completeness, error) 
 	c := &window.Completeness{Reported: int(m.GetReported()), Expected: int(m.GetExpected()), Missing: int(m.GetMissing())}
 	var err error
 	if c.Before, err = SpanFromProto(m.GetExpectedFrom(), m.GetExpectedTo()); err != nil {
-		return nil, within("expected_", err)
+		return nil, prefixField("expected_", err)
 	}
 	for i, n := range m.GetMissingNodes() {
 		if err := n.GetLastSeen().CheckValid(); err != nil {
@@ -55,16 +55,16 @@ func completenessFromProto(m *dmtv1.Completeness) (*window.Completeness, error) 
 	}
 	if c.Unknown = isNull(m.GetMissingValuesEstimated()); !c.Unknown {
 		if c.Estimated, err = strconv.ParseUint(m.GetMissingValuesEstimated().GetStringValue(), 10, 64); err != nil {
-			return nil, &window.InputError{Field: "missing_values_estimated", Reason: ReasonRange, Message: "neither null nor a string with a count"}
+			return nil, &window.InputError{Field: "missing_values_estimated", Reason: ReasonRange, Message: "must be null or a count in a string"}
 		}
 	}
 	if isNull(m.GetMedianLower()) && isNull(m.GetMedianUpper()) {
 		return c, nil
 	}
 	c.Bounded, c.OpenBelow, c.OpenAbove = true, m.GetOpenBelow(), m.GetOpenAbove()
-	if c.Lower, err = endFrom("median_lower", m.GetMedianLower(), c.OpenBelow, -1); err != nil {
+	if c.Lower, err = endFromProto("median_lower", m.GetMedianLower(), c.OpenBelow, -1); err != nil {
 		return nil, err
 	}
-	c.Upper, err = endFrom("median_upper", m.GetMedianUpper(), c.OpenAbove, 1)
+	c.Upper, err = endFromProto("median_upper", m.GetMedianUpper(), c.OpenAbove, 1)
 	return c, err
 }

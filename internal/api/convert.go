@@ -10,19 +10,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxSafe is the greatest integer up to which every reader of JSON is exact.
-const maxSafe = 1 << 53
+// maxSafeInteger is the largest integer up to which every JSON parser is exact.
+const maxSafeInteger = 1 << 53
 
-// number writes n so that no digit is lost in a float64: integers beyond 2^53
-// become strings.
-func number(n sketch.Number) *structpb.Value {
-	if i, ok := n.Int64(); ok && (i > maxSafe || i < -maxSafe) {
+// numberToProto converts n without loss: integers beyond 2^53, which a float64 cannot hold, become
+// strings.
+func numberToProto(n sketch.Number) *structpb.Value {
+	if i, ok := n.Int64(); ok && (i > maxSafeInteger || i < -maxSafeInteger) {
 		return structpb.NewStringValue(n.String())
 	}
 	return structpb.NewNumberValue(n.Float64())
 }
 
-func numberFrom(field string, v *structpb.Value) (sketch.Number, error) {
+func numberFromProto(field string, v *structpb.Value) (sketch.Number, error) {
 	var n sketch.Number
 	var err error
 	switch kind := v.GetKind().(type) {
@@ -31,7 +31,7 @@ func numberFrom(field string, v *structpb.Value) (sketch.Number, error) {
 	case *structpb.Value_StringValue:
 		n, err = sketch.ParseNumber(kind.StringValue)
 	default:
-		return n, &window.InputError{Field: field, Reason: ReasonEmpty, Message: "neither a number nor a string with one"}
+		return n, &window.InputError{Field: field, Reason: ReasonEmpty, Message: "must be a number or a numeric string"}
 	}
 	if err != nil {
 		return n, &window.InputError{Field: field, Reason: ReasonNotFinite, Message: err.Error()}
@@ -39,7 +39,7 @@ func numberFrom(field string, v *structpb.Value) (sketch.Number, error) {
 	return n, nil
 }
 
-// SpanToProto writes a resolved span; all time and the empty span are absent.
+// SpanToProto converts an absolute span. It returns nil for all time and for the empty span.
 func SpanToProto(s window.Span) (from, to *timestamppb.Timestamp) {
 	if s.IsAll() || s.Empty() {
 		return nil, nil
@@ -47,7 +47,7 @@ func SpanToProto(s window.Span) (from, to *timestamppb.Timestamp) {
 	return TimeToProto(s.From), TimeToProto(s.To)
 }
 
-// SpanFromProto reads what SpanToProto writes; absent is the zero Span.
+// SpanFromProto is the inverse of SpanToProto. Two nil timestamps give the zero Span.
 func SpanFromProto(from, to *timestamppb.Timestamp) (window.Span, error) {
 	if from == nil && to == nil {
 		return window.Span{}, nil
@@ -61,18 +61,18 @@ func SpanFromProto(from, to *timestamppb.Timestamp) (window.Span, error) {
 		}
 	}
 	if from.Seconds >= to.Seconds {
-		return window.Span{}, &window.InputError{Field: "from", Reason: ReasonRange, Message: "not before to"}
+		return window.Span{}, &window.InputError{Field: "from", Reason: ReasonRange, Message: "must be earlier than to"}
 	}
 	return window.Span{From: from.Seconds, To: to.Seconds}, nil
 }
 
-// TimeToProto writes unix seconds, moved into the years 1 to 9999.
+// TimeToProto converts Unix seconds to a Timestamp, clamped to the years 1 to 9999.
 func TimeToProto(unix int64) *timestamppb.Timestamp {
 	return &timestamppb.Timestamp{Seconds: min(max(unix, window.MinTime), window.MaxTime-1)}
 }
 
-// within puts prefix before the field of an *window.InputError.
-func within(prefix string, err error) error {
+// prefixField prepends prefix to the field path of err, if err is a *window.InputError.
+func prefixField(prefix string, err error) error {
 	var in *window.InputError
 	if errors.As(err, &in) {
 		return window.InField(err, prefix+in.Field)

@@ -8,19 +8,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Deletion is what a DeleteRequest asks for.
+// Deletion is the selection of values in a DeleteRequest.
 type Deletion struct {
 	Metric     window.Metric
 	Nodes      []string
 	NodeSyntax window.NodeSyntax
-	// Span is relative or not; the zero Span is all time.
+	// Span may be relative or absolute; the zero Span is all time.
 	Span  window.Span
 	Align window.Align
 }
 
-// DeletionFromProto reads a DeleteRequest. The metric is canonical, the nodes
-// pass NodeSyntax.Check. With last the span is widened to whole buckets, else it is refused when
-// it cuts some, unless align says what to do. Errors are *window.InputErrors.
+// DeletionFromProto validates and converts a DeleteRequest. The returned metric is canonical, and
+// the nodes pass NodeSyntax.Check. Unless the request sets align, a span given by last is widened
+// to whole buckets, and any other span must not split a bucket. Errors are *window.InputErrors.
 func DeletionFromProto(r *dmtv1.DeleteRequest, now time.Time) (Deletion, error) {
 	d, all, err := selectionFromProto(r, now)
 	if err != nil {
@@ -28,16 +28,16 @@ func DeletionFromProto(r *dmtv1.DeleteRequest, now time.Time) (Deletion, error) 
 	}
 	if whole := d.Span.IsAll() && all; whole != r.GetWholeMetric() {
 		e := &window.InputError{Field: "whole_metric", Reason: window.ReasonConflict, Limit: fmt.Sprint(whole)}
-		e.Message = "it excludes nodes, last, from and to"
+		e.Message = "cannot be combined with nodes, last, from or to"
 		if whole {
-			e.Message = "without nodes, last, from and to the whole metric is deleted, which has to be said here too"
+			e.Message = "must be set to confirm deleting the whole metric, since the request has no nodes, last, from or to"
 		}
 		return Deletion{}, e
 	}
 	return d, nil
 }
 
-// selection is how requests say which values they are about.
+// selection is implemented by requests that select values by metric, nodes and time.
 type selection interface {
 	GetMetric() string
 	GetNodes() []string
@@ -48,7 +48,7 @@ type selection interface {
 	GetAlign() string
 }
 
-// selectionFromProto reads a selection, and whether it is about every node.
+// selectionFromProto converts a selection. all reports whether it selects every node.
 func selectionFromProto(r selection, now time.Time) (d Deletion, all bool, err error) {
 	d = Deletion{Nodes: r.GetNodes(), Align: window.Strict}
 	if d.Metric, err = window.ParseMetric(r.GetMetric()); err != nil {
@@ -70,18 +70,18 @@ func selectionFromProto(r selection, now time.Time) (d Deletion, all bool, err e
 			return Deletion{}, false, err
 		}
 	case relative:
-		d.Align = window.Outward // the present is inside a bucket
+		d.Align = window.Outward // the current time falls inside a bucket
 	}
 	if relative && d.Align == window.Strict {
-		return Deletion{}, false, &window.InputError{Field: "last", Reason: window.ReasonConflict, Message: "the present lies inside a bucket: align strict needs from and to"}
+		return Deletion{}, false, &window.InputError{Field: "last", Reason: window.ReasonConflict, Message: "the current time falls inside a bucket, so align strict requires from and to"}
 	}
-	d.Span, err = openEnds(d.Span, r, now)
+	d.Span, err = resolveOpenEnd(d.Span, r, now)
 	return d, all, err
 }
 
-// openEnds makes a span without to reach to the end of all time: what was counted
-// for the next minutes goes too.
-func openEnds(s window.Span, r selection, now time.Time) (window.Span, error) {
+// resolveOpenEnd makes s absolute. If the request has from but no to, the span extends to the end
+// of time, so that values with timestamps in the near future are included.
+func resolveOpenEnd(s window.Span, r selection, now time.Time) (window.Span, error) {
 	if r.GetFrom() != "" && r.GetTo() == "" {
 		s = window.Between(time.Unix(s.From, 0), time.Unix(window.MaxTime, 0))
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Reasons of an error, for programs. A word never changes its meaning.
+// Machine-readable error reasons. A reason never changes its meaning.
 const (
 	// Bad input: invalid_argument.
 	ReasonEmpty          = window.ReasonEmpty
@@ -25,7 +25,7 @@ const (
 	ReasonNotFinite      = window.ReasonNotFinite
 	ReasonNotAligned     = window.ReasonNotAligned
 	ReasonRange          = window.ReasonRange
-	ReasonBadJSON        = "bad_json"        // not JSON, or another type than the field's
+	ReasonBadJSON        = "bad_json"        // malformed JSON, or a value of the wrong type
 	ReasonUnknownField   = "unknown_field"   // a key that the message does not have
 	ReasonDuplicate      = "duplicate_field" // a key given twice
 	ReasonNull           = "null"            // null where a value is needed
@@ -36,18 +36,18 @@ const (
 	ReasonTooOld = "too_old"
 	ReasonTooNew = "too_new"
 
-	// The request does not fit the cluster: failed_precondition.
+	// The request conflicts with the cluster's state: failed_precondition.
 	ReasonPrecision           = "precision"
 	ReasonClusterID           = "cluster_id"
 	ReasonTooOldToDeduplicate = "too_old_to_deduplicate"
 	ReasonWindow              = "window"         // sequence number too far ahead
-	ReasonMemberTooOld        = "member_too_old" // a member would stop at the entry
-	ReasonHoldsData           = "holds_data"     // a server that is no member, and not empty
+	ReasonMemberTooOld        = "member_too_old" // a member does not support the log entry
+	ReasonHoldsData           = "holds_data"     // a joining server already holds data
 
-	// For now: unavailable.
-	ReasonMemberUnknown = "member_unknown" // a member did not say what entries it reads
+	// A temporary condition: unavailable.
+	ReasonMemberUnknown = "member_unknown" // a member has not reported its supported formats
 
-	ReasonClock = "clock" // the log clock cannot be put there
+	ReasonClock = "clock" // the log clock cannot be set to that time
 
 	ReasonUnknownMetric = "unknown_metric" // not_found
 	ReasonNoData        = "no_data"        // not_found
@@ -55,7 +55,7 @@ const (
 
 	ReasonUnknownRun          = "unknown_run"          // not_found
 	ReasonUnknownVerification = "unknown_verification" // not_found
-	ReasonConflict            = "conflict"             // already_exists: same name, other content
+	ReasonConflict            = "conflict"             // already_exists: same name, different content
 	ReasonRunning             = "running"              // already_exists: the member runs elsewhere
 
 	// Limits and load: resource_exhausted.
@@ -64,7 +64,7 @@ const (
 	ReasonDiskFull      = "disk_full"
 	ReasonTotalOverflow = "total_overflow"
 
-	// The cluster cannot, for now: unavailable, deadline_exceeded.
+	// The cluster is temporarily unable to serve: unavailable or deadline_exceeded.
 	ReasonClockSkew    = "clock_skew"
 	ReasonNoLeader     = "no_leader"
 	ReasonNoQuorum     = "no_quorum"
@@ -73,36 +73,36 @@ const (
 
 	ReasonTooStale = "too_stale" // unavailable: the member lags more than the caller accepts
 
-	// The HTTP request does not fit the route.
+	// The HTTP request does not match the route.
 	ReasonUnknownMethod = "unknown_method" // the path names no RPC
 	ReasonHTTPMethod    = "http_method"    // not a POST
 	ReasonContentType   = "content_type"
 
-	ReasonClientTooOld = "client_too_old" // unimplemented: the caller cannot read the answer
+	ReasonClientTooOld = "client_too_old" // unimplemented: the client cannot decode the response
 
 	ReasonDamagedRecord = "damaged_record" // data_loss
 
-	// Who asks, and what they may: unauthenticated, and permission_denied from
-	// ReasonNotMember on.
+	// Access control. The first three reasons are unauthenticated; from ReasonNotMember on they are
+	// permission_denied.
 	ReasonNeedsTLS         = "needs_tls"         // the connection is not encrypted
 	ReasonNeedsCredentials = "needs_credentials" // neither a token nor a certificate
-	ReasonBadToken         = "bad_token"         // not known, expired or revoked
+	ReasonBadToken         = "bad_token"         // the token is unknown, expired or revoked
 	ReasonNotMember        = "not_member"
-	ReasonRole             = "role"    // the token is for something else
-	ReasonLimited          = "limited" // the token is for other metrics or nodes
-	ReasonOrigin           = "origin"  // a browser asks for a page of another site
+	ReasonRole             = "role"    // the token's role does not allow the call
+	ReasonLimited          = "limited" // the token is restricted to other metrics or nodes
+	ReasonOrigin           = "origin"  // a cross-origin request from a browser
 
 	ReasonUnknownToken = "unknown_token" // not_found
-	ReasonLastAdmin    = "last_admin"    // failed_precondition: nobody could make tokens
+	ReasonLastAdmin    = "last_admin"    // failed_precondition: no admin token would remain
 )
 
 // ErrorDetail is the machine-readable part of an error, as in tracker.proto.
 type ErrorDetail struct {
-	Reason       string // one of the Reason words
-	Field        string // path of the field that is wrong
-	Limit        string // what would be accepted
-	Leader       string // address of the leader, when the caller should go there
-	RetryAfterMs int64  // least time to wait before a retry; 0 says nothing
+	Reason       string // one of the Reason constants
+	Field        string // path of the invalid field
+	Limit        string // the exceeded limit, or the accepted values
+	Leader       string // address of the leader, if the caller should retry there
+	RetryAfterMs int64  // minimum wait before a retry; 0 if unspecified
 }
 
 // ShortRetryMs is the RetryAfterMs of transient errors, such as overload or an election.
@@ -113,18 +113,18 @@ func Detail(reason, field, limit string) ErrorDetail {
 	return ErrorDetail{Reason: reason, Field: field, Limit: limit}
 }
 
-// Error builds an error with its detail attached. The text is made valid UTF-8
-// and cut at 1 KiB, since it may quote what somebody sent.
+// Error builds an error with its detail attached. The message may quote user input, so it is made
+// valid UTF-8 and truncated to 1 KiB.
 func Error(code connect.Code, detail ErrorDetail, format string, args ...any) *connect.Error {
-	e := connect.NewError(code, errors.New(clean(fmt.Sprintf(format, args...), maxMessageBytes)))
+	e := connect.NewError(code, errors.New(sanitiseText(fmt.Sprintf(format, args...), maxMessageBytes)))
 	d, err := connect.NewErrorDetail(&dmtv1.ErrorDetail{
-		Reason:       clean(detail.Reason, maxMessageBytes),
-		Field:        clean(detail.Field, maxMessageBytes),
-		Limit:        clean(detail.Limit, maxMessageBytes),
-		Leader:       clean(detail.Leader, maxMessageBytes),
+		Reason:       sanitiseText(detail.Reason, maxMessageBytes),
+		Field:        sanitiseText(detail.Field, maxMessageBytes),
+		Limit:        sanitiseText(detail.Limit, maxMessageBytes),
+		Leader:       sanitiseText(detail.Leader, maxMessageBytes),
 		RetryAfterMs: detail.RetryAfterMs,
 	})
-	if err != nil { // only text that is not UTF-8 fails, and there is none
+	if err != nil { // fails only for invalid UTF-8, which sanitiseText has removed
 		panic("api: error detail: " + err.Error())
 	}
 	e.AddDetail(d)
@@ -143,7 +143,7 @@ func FromError(err error) (detail *dmtv1.ErrorDetail, ok bool) {
 		return nil, false
 	}
 	for _, d := range e.Details() {
-		if v, err := d.Value(); err == nil { // a type this build does not know is not ours
+		if v, err := d.Value(); err == nil { // skip details of types unknown to this build
 			if detail, ok := v.(*dmtv1.ErrorDetail); ok {
 				return detail, true
 			}
@@ -152,8 +152,8 @@ func FromError(err error) (detail *dmtv1.ErrorDetail, ok bool) {
 	return nil, false
 }
 
-// InputError turns bad input into an error of the wire: out_of_range for
-// too_old and too_new, invalid_argument for everything else.
+// InputError converts a validation error to a Connect error: out_of_range for too_old and too_new,
+// invalid_argument for everything else.
 func InputError(err *window.InputError) *connect.Error {
 	code := connect.CodeInvalidArgument
 	if err.Reason == ReasonTooOld || err.Reason == ReasonTooNew {
@@ -163,8 +163,8 @@ func InputError(err *window.InputError) *connect.Error {
 	return Error(code, detail, "%s", err.Error())
 }
 
-// clean makes s valid UTF-8 of at most limit bytes, cut between characters.
-func clean(s string, limit int) string {
+// sanitiseText returns s as valid UTF-8, truncated at a character boundary to at most limit bytes.
+func sanitiseText(s string, limit int) string {
 	if s = strings.ToValidUTF8(s, "\uFFFD"); len(s) <= limit {
 		return s
 	}

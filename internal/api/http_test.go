@@ -51,9 +51,9 @@ func TestCodecs_OverHTTP(t *testing.T) {
 	const empty = `{"metric":"m","read":"","applied_index":"0","buckets_merged":0,"results":[]}`
 	for _, json := range []string{"application/json", "application/json; charset=utf-8"} {
 		f(json, `{"metric":"m"}`, 200, empty)
-		f(json, `{"metric":"m","lats":"1h"}`, 400, `"code":"invalid_argument","message":"lats: unknown field; there are metric, last, `)
+		f(json, `{"metric":"m","lats":"1h"}`, 400, `"code":"invalid_argument","message":"lats: unknown field; valid fields are metric, last, `)
 		f(json, `{"quantiles":[1,null]}`, 400, `"reason":"null"`)
-		f(json, ``, 400, `"message":"body: no JSON; send at least {}"`)
+		f(json, ``, 400, `"message":"body: empty; send at least {}"`)
 	}
 }
 
@@ -90,7 +90,7 @@ func (c brokenJSON) MarshalStable(v any) ([]byte, error) { return c.Marshal(v) }
 
 func TestRefusal_IgnoresOtherUnknownFields(t *testing.T) {
 	for _, unknown := range []string{"", "\x08\x01", "\xfa\xff\xff\xff\x0f\x01a"} {
-		if in := refusal([]byte(unknown)); in != nil {
+		if in := loadDeferredError([]byte(unknown)); in != nil {
 			t.Errorf("refusal(%x) = %v", unknown, in)
 		}
 	}

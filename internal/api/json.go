@@ -14,42 +14,41 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// checkJSON walks JSON text beside the descriptor of the message it is meant
-// to be, and refuses, by path, everything that protojson would let pass or
-// would refuse without saying where.
+// checkJSON validates JSON text against the message descriptor d. It reports, with the field's
+// path, invalid input that protojson would accept or would reject without a location.
 //
-// It returns the text with quotes around the numbers that stand for strings, see
-// takesNumbers.
+// It returns the text with quotes added around numbers given for string fields; see
+// stringFieldsAcceptingNumbers.
 func checkJSON(b []byte, d protoreflect.MessageDescriptor) ([]byte, error) {
 	if len(bytes.TrimSpace(b)) == 0 {
-		return nil, &window.InputError{Field: "body", Reason: ReasonEmpty, Message: "no JSON; send at least {}"}
+		return nil, &window.InputError{Field: "body", Reason: ReasonEmpty, Message: "empty; send at least {}"}
 	}
-	w := walker{dec: json.NewDecoder(bytes.NewReader(b)), limit: maxElements}
+	w := jsonValidator{dec: json.NewDecoder(bytes.NewReader(b)), elementLimit: maxElements}
 	if strings.HasSuffix(string(d.Name()), "Response") {
-		w.limit = math.MaxInt // who reads an answer has asked for it, and bounds its bytes
+		w.elementLimit = math.MaxInt // a client limits responses by their size in bytes instead
 	}
 	w.dec.UseNumber()
-	token, err := w.next()
+	token, err := w.nextToken()
 	if err != nil {
 		return nil, err
 	}
 	if token != json.Delim('{') {
-		return nil, w.refuse(ReasonBadJSON, "%s where an object is needed", describe(token))
+		return nil, w.errorf(ReasonBadJSON, "expected an object, got %s", describeToken(token))
 	}
-	if err := w.message(d); err != nil {
+	if err := w.checkMessage(d); err != nil {
 		return nil, err
 	}
 	switch _, err := w.dec.Token(); {
 	case err == nil:
-		return nil, w.refuse(ReasonBadJSON, "something follows the object")
+		return nil, w.errorf(ReasonBadJSON, "unexpected data after the JSON object")
 	case !errors.Is(err, io.EOF):
-		return nil, w.syntax(err)
+		return nil, w.syntaxError(err)
 	}
-	if len(w.bare) == 0 {
+	if len(w.bareNumbers) == 0 {
 		return b, nil
 	}
-	quoted, end := make([]byte, 0, len(b)+2*len(w.bare)), 0
-	for _, n := range w.bare {
+	quoted, end := make([]byte, 0, len(b)+2*len(w.bareNumbers)), 0
+	for _, n := range w.bareNumbers {
 		quoted = append(append(quoted, b[end:n.from]...), '"')
 		quoted = append(append(quoted, b[n.from:n.to]...), '"')
 		end = n.to
@@ -57,42 +56,42 @@ func checkJSON(b []byte, d protoreflect.MessageDescriptor) ([]byte, error) {
 	return append(quoted, b[end:]...), nil
 }
 
-// walker reads tokens and knows where it is.
-type walker struct {
-	dec      *json.Decoder
-	path     []place
-	elements int                      // of all lists so far
-	limit    int                      // of elements
-	bare     []struct{ from, to int } // numbers that stand for strings
+// jsonValidator reads JSON tokens and tracks the path of the current value.
+type jsonValidator struct {
+	dec          *json.Decoder
+	path         []pathElement
+	elements     int                      // number of list and map elements seen so far
+	elementLimit int                      // maximum number of elements
+	bareNumbers  []struct{ from, to int } // byte ranges of the numbers given for string fields
 }
 
-// place is a key, or without one a position in a list.
-type place struct {
+// pathElement is an object key or, if key is empty, a list index.
+type pathElement struct {
 	key   string
 	index int
 }
 
-func (w *walker) push(p place) { w.path = append(w.path, p) }
-func (w *walker) pop()         { w.path = w.path[:len(w.path)-1] }
+func (w *jsonValidator) push(p pathElement) { w.path = append(w.path, p) }
+func (w *jsonValidator) pop()               { w.path = w.path[:len(w.path)-1] }
 
-func (w *walker) next() (json.Token, error) {
+func (w *jsonValidator) nextToken() (json.Token, error) {
 	token, err := w.dec.Token()
 	if err != nil {
-		return nil, w.syntax(err)
+		return nil, w.syntaxError(err)
 	}
 	return token, nil
 }
 
-// syntax is the refusal of text that is no JSON.
-func (w *walker) syntax(err error) error {
+// syntaxError converts a decoder error to a validation error.
+func (w *jsonValidator) syntaxError(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return w.refuse(ReasonBadJSON, "the JSON ends too early")
+		return w.errorf(ReasonBadJSON, "unexpected end of JSON input")
 	}
-	return w.refuse(ReasonBadJSON, "byte %d: %v", w.dec.InputOffset(), err)
+	return w.errorf(ReasonBadJSON, "invalid JSON at byte %d: %v", w.dec.InputOffset(), err)
 }
 
-// refuse builds the error for the present place.
-func (w *walker) refuse(reason, format string, args ...any) error {
+// errorf returns a validation error for the current path.
+func (w *jsonValidator) errorf(reason, format string, args ...any) error {
 	var b strings.Builder
 	for _, p := range w.path {
 		if p.key == "" {
@@ -102,7 +101,7 @@ func (w *walker) refuse(reason, format string, args ...any) error {
 		if b.Len() > 0 {
 			b.WriteByte('.')
 		}
-		b.WriteString(clean(p.key, 80))
+		b.WriteString(sanitiseText(p.key, 80))
 	}
 	field := b.String()
 	if field == "" {
@@ -111,136 +110,136 @@ func (w *walker) refuse(reason, format string, args ...any) error {
 	return &window.InputError{Field: field, Reason: reason, Message: fmt.Sprintf(format, args...)}
 }
 
-// message checks the members of an object whose brace has been read.
-func (w *walker) message(d protoreflect.MessageDescriptor) error {
+// checkMessage validates the fields of an object whose opening brace has been read.
+func (w *jsonValidator) checkMessage(d protoreflect.MessageDescriptor) error {
 	if len(w.path) > maxDepth {
-		return w.refuse(ReasonBadJSON, "nested too deeply")
+		return w.errorf(ReasonBadJSON, "nested too deeply")
 	}
 	seen := make([]bool, d.Fields().Len())
 	for w.dec.More() {
-		key, err := w.key()
+		key, err := w.readKey()
 		if err != nil {
 			return err
 		}
-		w.push(place{key: key})
+		w.push(pathElement{key: key})
 		f := d.Fields().ByName(protoreflect.Name(key))
 		if f == nil {
 			f = d.Fields().ByJSONName(key)
 		}
 		switch {
 		case f == nil:
-			return w.refuse(ReasonUnknownField, "unknown field%s", fieldsOf(d))
+			return w.errorf(ReasonUnknownField, "unknown field%s", validFieldsHint(d))
 		case seen[f.Index()]:
-			return w.refuse(ReasonDuplicate, "given twice")
+			return w.errorf(ReasonDuplicate, "given twice")
 		}
 		seen[f.Index()] = true
-		if err := w.field(f); err != nil {
+		if err := w.checkField(f); err != nil {
 			return err
 		}
 		w.pop()
 	}
-	_, err := w.next()
+	_, err := w.nextToken()
 	return err
 }
 
-// fieldsOf lists the fields of a message that is sent.
-func fieldsOf(d protoreflect.MessageDescriptor) string {
+// validFieldsHint lists the fields of d, as a suffix for an error message.
+func validFieldsHint(d protoreflect.MessageDescriptor) string {
 	names := make([]string, d.Fields().Len())
 	for i := range names {
 		names[i] = string(d.Fields().Get(i).Name())
 	}
 	if len(names) == 0 {
-		return "; there are none"
+		return "; the message has no fields"
 	}
-	return "; there are " + strings.Join(names, ", ")
+	return "; valid fields are " + strings.Join(names, ", ")
 }
 
-// key reads the name of a member; the decoder has seen to it that it is text.
-func (w *walker) key() (string, error) {
-	token, err := w.next()
+// readKey reads an object key.
+func (w *jsonValidator) readKey() (string, error) {
+	token, err := w.nextToken()
 	if err != nil {
 		return "", err
 	}
 	key, ok := token.(string)
 	if !ok {
-		return "", w.refuse(ReasonBadJSON, "%s where a key is needed", describe(token))
+		return "", w.errorf(ReasonBadJSON, "expected a key, got %s", describeToken(token))
 	}
 	if key == "" {
-		return "", w.refuse(ReasonUnknownField, "an empty key")
+		return "", w.errorf(ReasonUnknownField, "key is empty")
 	}
 	return key, nil
 }
 
-// field checks the value of a field, which may be a list or a map.
-func (w *walker) field(f protoreflect.FieldDescriptor) error {
-	token, err := w.next()
+// checkField validates the value of a field, which may be a list or a map.
+func (w *jsonValidator) checkField(f protoreflect.FieldDescriptor) error {
+	token, err := w.nextToken()
 	switch {
 	case err != nil:
 		return err
 	case f.IsList() && token == json.Delim('['):
-		return w.list(f)
+		return w.checkList(f)
 	case f.IsList():
-		return w.mismatch(token, "a list")
+		return w.typeError(token, "a list")
 	case f.IsMap() && token == json.Delim('{'):
-		return w.entries(f.MapValue())
+		return w.checkMap(f.MapValue())
 	case f.IsMap():
-		return w.mismatch(token, "an object")
+		return w.typeError(token, "an object")
 	}
-	return w.value(token, f)
+	return w.checkValue(token, f)
 }
 
 // countElement counts one element of a list or a map against the limit.
-func (w *walker) countElement() error {
-	if w.elements++; w.elements > w.limit {
-		return w.refuse(ReasonTooManyEntries, "more than %d elements in one request", w.limit)
+func (w *jsonValidator) countElement() error {
+	if w.elements++; w.elements > w.elementLimit {
+		return w.errorf(ReasonTooManyEntries, "more than %d elements in one request", w.elementLimit)
 	}
 	return nil
 }
 
-func (w *walker) list(f protoreflect.FieldDescriptor) error {
+func (w *jsonValidator) checkList(f protoreflect.FieldDescriptor) error {
 	for i := 0; w.dec.More(); i++ {
 		if err := w.countElement(); err != nil {
 			return err
 		}
-		w.push(place{index: i})
-		token, err := w.next()
+		w.push(pathElement{index: i})
+		token, err := w.nextToken()
 		if err != nil {
 			return err
 		}
-		if err := w.value(token, f); err != nil {
+		if err := w.checkValue(token, f); err != nil {
 			return err
 		}
 		w.pop()
 	}
-	_, err := w.next()
+	_, err := w.nextToken()
 	return err
 }
 
-// entries checks a map, whose keys are free but not repeated.
-func (w *walker) entries(value protoreflect.FieldDescriptor) error {
+// checkMap validates a map, whose keys are arbitrary but must be unique.
+func (w *jsonValidator) checkMap(value protoreflect.FieldDescriptor) error {
 	seen := make(map[string]bool)
 	for w.dec.More() {
 		if err := w.countElement(); err != nil {
 			return err
 		}
-		key, err := w.key()
+		key, err := w.readKey()
 		if err != nil {
 			return err
 		}
-		w.push(place{key: key})
+		w.push(pathElement{key: key})
 		if seen[key] {
-			return w.refuse(ReasonDuplicate, "given twice")
+			return w.errorf(ReasonDuplicate, "given twice")
 		}
 		seen[key] = true
-		token, err := w.next()
+		token, err := w.nextToken()
 		if err != nil {
 			return err
 		}
-		if err := w.value(token, value); err != nil {
+		if err := w.checkValue(token, value); err != nil {
 			return err
 		}
 		w.pop()
 	}
-	_, err := w.next()
+	_, err := w.nextToken()
 	return err
 }

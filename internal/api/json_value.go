@@ -11,59 +11,59 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// value checks one value that begins with token.
-func (w *walker) value(token json.Token, f protoreflect.FieldDescriptor) error {
+// checkValue validates one value that begins with token.
+func (w *jsonValidator) checkValue(token json.Token, f protoreflect.FieldDescriptor) error {
 	switch f.Kind() {
 	case protoreflect.MessageKind, protoreflect.GroupKind:
-		return w.object(token, f.Message())
+		return w.checkObject(token, f.Message())
 	case protoreflect.BoolKind:
 		if _, ok := token.(bool); !ok {
-			return w.mismatch(token, "true or false")
+			return w.typeError(token, "true or false")
 		}
 		return nil
 	case protoreflect.DoubleKind, protoreflect.FloatKind:
-		return w.double(token)
+		return w.checkDouble(token)
 	case protoreflect.StringKind:
-		if n, ok := token.(json.Number); ok && takesNumbers[f.Name()] {
+		if n, ok := token.(json.Number); ok && stringFieldsAcceptingNumbers[f.Name()] {
 			to := int(w.dec.InputOffset())
-			w.bare = append(w.bare, struct{ from, to int }{to - len(n), to})
+			w.bareNumbers = append(w.bareNumbers, struct{ from, to int }{to - len(n), to})
 			return nil
 		}
-		_, err := w.text(token)
+		_, err := w.checkString(token)
 		return err
 	case protoreflect.BytesKind:
-		return w.bytes(token)
+		return w.checkBytes(token)
 	case protoreflect.EnumKind:
-		s, err := w.text(token)
+		s, err := w.checkString(token)
 		if err == nil && f.Enum().Values().ByName(protoreflect.Name(s)) == nil {
-			err = w.refuse(ReasonBadJSON, "%.40q is no %s", s, f.Enum().Name())
+			err = w.errorf(ReasonBadJSON, "%.40q is not a valid %s", s, f.Enum().Name())
 		}
 		return err
 	}
-	err := w.integer(token, f.Kind())
+	err := w.checkInteger(token, f.Kind())
 	if n, ok := token.(json.Number); ok && err != nil && f.FullName() == "dmt.v1.AddValuesRequest.values" && strings.ContainsAny(n.String(), ".eE") {
-		return w.refuse(ReasonBadJSON, "%.40s is not an integer; numbers with a fraction go into floats", n)
+		return w.errorf(ReasonBadJSON, "%.40s is not an integer; send fractional numbers in the field floats", n)
 	}
 	return err
 }
 
-// takesNumbers are the fields that are strings, so that they can say more than a number,
-// and also take one: what answers write as numbers, and times in unix seconds.
-var takesNumbers = map[protoreflect.Name]bool{
+// stringFieldsAcceptingNumbers lists the string fields that also accept a JSON number: values that
+// responses write as numbers, and times in Unix seconds.
+var stringFieldsAcceptingNumbers = map[protoreflect.Name]bool{
 	"at": true, "from": true, "to": true, "time": true,
 	"at_most": true, "below": true, "edges": true, "max_share": true,
 }
 
-// object checks a message, three of which have a short form.
-func (w *walker) object(token json.Token, d protoreflect.MessageDescriptor) error {
+// checkObject validates a message value. Timestamp, Value and Struct have special JSON forms.
+func (w *jsonValidator) checkObject(token json.Token, d protoreflect.MessageDescriptor) error {
 	switch d.FullName() {
 	case "google.protobuf.Timestamp":
-		s, err := w.text(token)
+		s, err := w.checkString(token)
 		if err != nil {
 			return err
 		}
 		if _, err := time.Parse(time.RFC3339Nano, s); err != nil {
-			return w.refuse(ReasonBadTime, "%.40q is no RFC 3339 time", s)
+			return w.errorf(ReasonBadTime, "%.40q is not an RFC 3339 time", s)
 		}
 		return nil
 	case "google.protobuf.Value":
@@ -71,30 +71,30 @@ func (w *walker) object(token json.Token, d protoreflect.MessageDescriptor) erro
 		case nil, string:
 			return nil
 		case json.Number:
-			return w.double(token)
+			return w.checkDouble(token)
 		}
-		return w.mismatch(token, "a number, a string or null")
+		return w.typeError(token, "a number, a string or null")
 	}
 	if token != json.Delim('{') {
-		return w.mismatch(token, "an object")
+		return w.typeError(token, "an object")
 	}
-	if d.FullName() == "google.protobuf.Struct" { // an object of its own, see labelsToProto
-		return w.entries(d.Fields().ByName("fields").MapValue())
+	if d.FullName() == "google.protobuf.Struct" { // a plain JSON object; see labelsToProto
+		return w.checkMap(d.Fields().ByName("fields").MapValue())
 	}
-	return w.message(d)
+	return w.checkMessage(d)
 }
 
-func (w *walker) text(token json.Token) (string, error) {
+func (w *jsonValidator) checkString(token json.Token) (string, error) {
 	s, ok := token.(string)
 	if !ok {
-		return "", w.mismatch(token, "a string")
+		return "", w.typeError(token, "a string")
 	}
 	return s, nil
 }
 
-// bytes checks base64 of either alphabet, padded or not, as protojson reads it.
-func (w *walker) bytes(token json.Token) error {
-	s, err := w.text(token)
+// checkBytes accepts base64 in either alphabet, with or without padding, as protojson does.
+func (w *jsonValidator) checkBytes(token json.Token) error {
+	s, err := w.checkString(token)
 	if err != nil {
 		return err
 	}
@@ -106,31 +106,32 @@ func (w *walker) bytes(token json.Token) error {
 		enc = enc.WithPadding(base64.NoPadding)
 	}
 	if _, err := enc.DecodeString(s); err != nil {
-		return w.refuse(ReasonBadJSON, "not base64: %v", err)
+		return w.errorf(ReasonBadJSON, "not base64: %v", err)
 	}
 	return nil
 }
 
-// double refuses the strings "NaN" and "Infinity", which protojson takes.
-func (w *walker) double(token json.Token) error {
+// checkDouble accepts finite numbers. It rejects the strings "NaN" and "Infinity", which protojson
+// accepts.
+func (w *jsonValidator) checkDouble(token json.Token) error {
 	switch v := token.(type) {
 	case json.Number:
 		if f, err := v.Float64(); err != nil || math.IsInf(f, 0) {
-			return w.refuse(ReasonRange, "%.40s is beyond the range of a float64", v)
+			return w.errorf(ReasonRange, "%.40s is beyond the range of a float64", v)
 		}
 		return nil
 	case string:
 		if v == "NaN" || v == "Infinity" || v == "-Infinity" {
-			return w.refuse(ReasonNotFinite, "%s is not a finite number", v)
+			return w.errorf(ReasonNotFinite, "%s is not a finite number", v)
 		}
 	}
-	return w.mismatch(token, "a number")
+	return w.typeError(token, "a number")
 }
 
-// integer takes a number or a string of decimal digits. A number may have a fraction of
-// zeros or an exponent, as some languages write it, up to 2^53: beyond, digits would be
-// lost on the way.
-func (w *walker) integer(token json.Token, kind protoreflect.Kind) error {
+// checkInteger accepts a number or a string of decimal digits. Some languages write integers with a
+// zero fraction or an exponent. These forms are accepted up to 2^53, beyond which digits would be
+// lost.
+func (w *jsonValidator) checkInteger(token json.Token, kind protoreflect.Kind) error {
 	var s string
 	switch v := token.(type) {
 	case json.Number:
@@ -141,11 +142,11 @@ func (w *walker) integer(token json.Token, kind protoreflect.Kind) error {
 	case string:
 		s = v
 	default:
-		return w.mismatch(token, "an integer")
+		return w.typeError(token, "an integer")
 	}
 	digits := strings.TrimPrefix(s, "-")
 	if digits == "" || strings.Trim(digits, "0123456789") != "" || digits[0] == '0' && digits != "0" {
-		return w.refuse(ReasonBadJSON, "%.40q is not an integer", s)
+		return w.errorf(ReasonBadJSON, "%.40q is not an integer", s)
 	}
 	var err error
 	switch kind {
@@ -159,21 +160,21 @@ func (w *walker) integer(token json.Token, kind protoreflect.Kind) error {
 		_, err = strconv.ParseInt(s, 10, 64)
 	}
 	if err != nil {
-		return w.refuse(ReasonRange, "%.40s is outside the range of %s", s, kind)
+		return w.errorf(ReasonRange, "%.40s is outside the range of %s", s, kind)
 	}
 	return nil
 }
 
-// mismatch is the refusal of a value of another type.
-func (w *walker) mismatch(token json.Token, want string) error {
+// typeError returns the error for a value of the wrong type.
+func (w *jsonValidator) typeError(token json.Token, want string) error {
 	if token == nil {
-		return w.refuse(ReasonNull, "null where %s is needed; leave the field out for its default", want)
+		return w.errorf(ReasonNull, "expected %s, got null; omit the field to use its default", want)
 	}
-	return w.refuse(ReasonBadJSON, "%s where %s is needed", describe(token), want)
+	return w.errorf(ReasonBadJSON, "got %s, expected %s", describeToken(token), want)
 }
 
-// describe names a token in messages.
-func describe(token json.Token) string {
+// describeToken names the type of a token for error messages.
+func describeToken(token json.Token) string {
 	switch v := token.(type) {
 	case nil:
 		return "null"

@@ -10,7 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// labelsToProto writes the labels of a result; none are absent.
+// labelsToProto converts the labels of a result. It returns nil for no labels.
 func labelsToProto(labels []window.Label) *structpb.Struct {
 	if len(labels) == 0 {
 		return nil
@@ -22,13 +22,13 @@ func labelsToProto(labels []window.Label) *structpb.Struct {
 	return &structpb.Struct{Fields: fields}
 }
 
-// labelsFromProto reads the labels of a result, by name.
+// labelsFromProto returns the labels of a result, sorted by name.
 func labelsFromProto(s *structpb.Struct) ([]window.Label, error) {
 	var labels []window.Label
 	for name, v := range s.GetFields() {
 		text, ok := v.GetKind().(*structpb.Value_StringValue)
 		if !ok {
-			return nil, &window.InputError{Field: "labels", Reason: ReasonBadJSON, Message: fmt.Sprintf("%.40q is no text", name)}
+			return nil, &window.InputError{Field: "labels", Reason: ReasonBadJSON, Message: fmt.Sprintf("value of label %.40q is not a string", name)}
 		}
 		labels = append(labels, window.Label{Name: name, Value: text.StringValue})
 	}

@@ -2,26 +2,26 @@ package api
 
 import "github.com/distributed-median-tracker/dmt/window"
 
-// Limits of one request. They bound what a member allocates and how long it
-// works before it knows that a request is sound.
+// Limits of one request. They bound the memory and time that a member spends before it has
+// validated the request.
 const (
-	// MaxRequestBytes bounds a request, decompressed. It fits 30 sketches of
-	// the greatest size, or 10,000 usual ones of 800 bytes.
+	// MaxRequestBytes limits the decompressed size of a request. It fits 30 sketches of the maximum
+	// size, or 10,000 typical sketches of 800 bytes.
 	MaxRequestBytes = 8 << 20
 
-	// MaxResponseBytes bounds an answer that a client is willing to read:
-	// 10,000 nodes of one query with 10 quantiles take some 16 MiB as JSON.
+	// MaxResponseBytes limits the size of a response that a client reads. A query for 10 quantiles
+	// of each of 10,000 nodes takes about 16 MiB as JSON.
 	MaxResponseBytes = 64 << 20
 
-	// MaxBatchesPerRequest is as many batches as a producer has in doubt.
+	// MaxBatchesPerRequest equals the maximum number of unacknowledged batches of a producer.
 	MaxBatchesPerRequest = 64
 
-	// MaxSalvagedStreams bounds the streams of one HandInStreams request. Their memories, 64 KiB
-	// each at most, fit into MaxResponseBytes.
+	// MaxSalvagedStreams limits the streams in one HandInStreams request, so that their
+	// checkpoints, at most 64 KiB each, fit into MaxResponseBytes.
 	MaxSalvagedStreams = 512
 
-	// MaxBatchEntries bounds a batch. A larger one blocks the log for longer
-	// than an election takes to notice.
+	// MaxBatchEntries limits the entries of a batch. A larger batch would block the log for longer
+	// than the election timeout.
 	MaxBatchEntries = 10_000
 
 	// MaxValues bounds the numbers of one AddValues request, integers and
@@ -31,8 +31,8 @@ const (
 	// MaxRequestIDBytes bounds AddValuesRequest.request_id.
 	MaxRequestIDBytes = 256
 
-	// MaxRefusalsExplained is how many refused entries of a batch are listed with
-	// a message. All are listed with their reason.
+	// MaxRefusalsExplained is the number of rejected entries per batch that get a message. All
+	// rejected entries are listed with their reason.
 	MaxRefusalsExplained = 100
 
 	// MaxQuantiles and MaxPoints bound a query.
@@ -42,10 +42,9 @@ const (
 	// ProducerBytes is the length of Batch.producer.
 	ProducerBytes = 16
 
-	// maxElements bounds the elements of all lists of a request together, and
-	// with them what it takes in memory: some 16 MiB beyond its own bytes. It
-	// is more than MaxValues, and than there is room for real sketches in
-	// MaxRequestBytes.
+	// maxElements limits the total number of list elements in a request, and so its decoded size to
+	// about 16 MiB beyond its own bytes. It exceeds both MaxValues and the number of real sketches
+	// that fit into MaxRequestBytes.
 	maxElements = 131_072
 
 	// MaxElements is the most that Elements returns for a decoded request.

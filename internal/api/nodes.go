@@ -7,8 +7,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// NodesToProto writes the fields nodes and node_syntax of a request. Literal names become
-// escaped patterns, so that a member which ignores node_syntax selects the same nodes.
+// NodesToProto returns the fields nodes and node_syntax of a request. Literal names become escaped
+// patterns, so that a member which ignores node_syntax selects the same nodes.
 func NodesToProto(syntax window.NodeSyntax, texts []string) (nodes []string, nodeSyntax *string) {
 	if syntax == window.AutoNodes {
 		return texts, nil

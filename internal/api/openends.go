@@ -10,100 +10,101 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// An open end of an interval is marked by a flag, and its number has two spellings. Binary
-// protobuf has a placeholder, because clients that predate the flags reject an infinite
-// end. JSON has "inf" or "-inf": its readers would take the placeholder for a bound.
+// An open end of an interval is marked by a flag, and its number depends on the encoding. Binary
+// protobuf has a finite placeholder, because clients that predate the flags reject an infinite end.
+// JSON has "inf" or "-inf", because a person would mistake the placeholder for a real bound.
 
-// ifSet returns nil for false, so that the field is absent in JSON.
-func ifSet(set bool) *bool {
+// trueOrNil returns nil for false, so that the field is absent in JSON.
+func trueOrNil(set bool) *bool {
 	if !set {
 		return nil
 	}
 	return &set
 }
 
-// endFrom reads an end of an interval in either spelling. sign is -1 for the lower end.
-func endFrom(field string, v *structpb.Value, open bool, sign float64) (sketch.Number, error) {
+// endFromProto converts an end of an interval from either encoding. sign is -1 for the lower end
+// and 1 for the upper end.
+func endFromProto(field string, v *structpb.Value, open bool, sign float64) (sketch.Number, error) {
 	if open {
 		return sketch.Float(sign * math.MaxFloat64)
 	}
-	return numberFrom(field, v)
+	return numberFromProto(field, v)
 }
 
-// spellOpenEnds returns m with its open ends spelled for JSON. It does not change m.
-func spellOpenEnds(m proto.Message) proto.Message {
+// withJSONOpenEnds returns m with its open ends replaced by "inf" or "-inf". It does not modify m.
+func withJSONOpenEnds(m proto.Message) proto.Message {
 	found := false
-	endVisitor(func(**structpb.Value, string) { found = true }).message(m)
+	endVisitor(func(**structpb.Value, string) { found = true }).visitMessage(m)
 	if !found {
 		return m
 	}
 	m = proto.Clone(m)
-	endVisitor(func(end **structpb.Value, text string) { *end = structpb.NewStringValue(text) }).message(m)
+	endVisitor(func(end **structpb.Value, text string) { *end = structpb.NewStringValue(text) }).visitMessage(m)
 	return m
 }
 
-// endVisitor is called for each open end of a message, with its spelling in JSON.
+// endVisitor is called for each open end of a message, with the end's JSON text.
 type endVisitor func(end **structpb.Value, text string)
 
-func (visit endVisitor) message(m proto.Message) {
+func (visit endVisitor) visitMessage(m proto.Message) {
 	switch m := m.(type) {
 	case *dmtv1.QueryResponse:
-		visit.results(m.GetResults()...)
+		visit.visitResults(m.GetResults()...)
 		if c := m.GetCompleteness(); c != nil {
-			visit.ends(&c.MedianLower, &c.MedianUpper, c.GetOpenBelow(), c.GetOpenAbove())
+			visit.visitEnds(&c.MedianLower, &c.MedianUpper, c.GetOpenBelow(), c.GetOpenAbove())
 		}
 	case *dmtv1.QueryStreamResponse:
-		visit.message(m.GetHead())
-		visit.results(m.GetResults()...)
+		visit.visitMessage(m.GetHead())
+		visit.visitResults(m.GetResults()...)
 	case *dmtv1.WatchResponse:
-		visit.message(m.GetAnswer())
+		visit.visitMessage(m.GetAnswer())
 	case *dmtv1.Result:
-		visit.results(m)
+		visit.visitResults(m)
 	case *dmtv1.OutliersResponse:
-		visit.estimates(m.GetMedian())
-		visit.intervals(m.GetNodeMedian(), m.GetMad())
+		visit.visitEstimates(m.GetMedian())
+		visit.visitIntervals(m.GetNodeMedian(), m.GetMad())
 		for _, o := range m.GetOutliers() {
-			visit.estimates(o.GetMedian(), o.GetWithout())
-			visit.intervals(o.GetShift())
+			visit.visitEstimates(o.GetMedian(), o.GetWithout())
+			visit.visitIntervals(o.GetShift())
 		}
 	case *dmtv1.StoredSketch:
-		visit.extremes(&m.Min, &m.Max, m.GetExtremes())
+		visit.visitExtremes(&m.Min, &m.Max, m.GetExtremes())
 		for _, b := range m.GetBins() {
-			visit.ends(&b.Lower, &b.Upper, b.GetOpenBelow(), b.GetOpenAbove())
+			visit.visitEnds(&b.Lower, &b.Upper, b.GetOpenBelow(), b.GetOpenAbove())
 		}
 	}
 }
 
-func (visit endVisitor) results(list ...*dmtv1.Result) {
+func (visit endVisitor) visitResults(list ...*dmtv1.Result) {
 	for _, r := range list {
-		visit.extremes(&r.Min, &r.Max, r.GetExtremes())
-		visit.estimates(r.GetEstimates()...)
-		visit.estimates(r.GetVotes().GetPooled()...)
+		visit.visitExtremes(&r.Min, &r.Max, r.GetExtremes())
+		visit.visitEstimates(r.GetEstimates()...)
+		visit.visitEstimates(r.GetVotes().GetPooled()...)
 	}
 }
 
-func (visit endVisitor) extremes(least, greatest **structpb.Value, x *dmtv1.Extremes) {
-	visit.ends(least, greatest, x.GetMin().GetOpenBelow(), x.GetMax().GetOpenAbove())
-	visit.estimates(x.GetMin(), x.GetMax())
+func (visit endVisitor) visitExtremes(minimum, maximum **structpb.Value, x *dmtv1.Extremes) {
+	visit.visitEnds(minimum, maximum, x.GetMin().GetOpenBelow(), x.GetMax().GetOpenAbove())
+	visit.visitEstimates(x.GetMin(), x.GetMax())
 }
 
-func (visit endVisitor) estimates(list ...*dmtv1.QuantileEstimate) {
+func (visit endVisitor) visitEstimates(list ...*dmtv1.QuantileEstimate) {
 	for _, e := range list {
 		if e != nil {
-			visit.ends(&e.Lower, &e.Upper, e.GetOpenBelow(), e.GetOpenAbove())
+			visit.visitEnds(&e.Lower, &e.Upper, e.GetOpenBelow(), e.GetOpenAbove())
 		}
 	}
 }
 
-func (visit endVisitor) intervals(list ...*dmtv1.Interval) {
+func (visit endVisitor) visitIntervals(list ...*dmtv1.Interval) {
 	for _, i := range list {
 		if i != nil {
-			visit.ends(&i.Lower, &i.Upper, i.GetOpenBelow(), i.GetOpenAbove())
+			visit.visitEnds(&i.Lower, &i.Upper, i.GetOpenBelow(), i.GetOpenAbove())
 		}
 	}
 }
 
-func (visit endVisitor) ends(lower, upper **structpb.Value, openBelow, openAbove bool) {
+func (visit endVisitor) visitEnds(lower, upper **structpb.Value, openBelow, openAbove bool) {
 	if openBelow {
 		visit(lower, "-inf")
 	}

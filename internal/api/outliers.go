@@ -13,8 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// OutliersFromProto reads a question for outliers as QueryFromProto reads one for
-// quantiles.
+// OutliersFromProto validates and converts an outliers request, in the same way as QueryFromProto.
 func OutliersFromProto(r *dmtv1.OutliersRequest, now time.Time) (window.OutliersQuery, error) {
 	q, err := QueryFromProto(&dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(),
@@ -26,10 +25,10 @@ func OutliersFromProto(r *dmtv1.OutliersRequest, now time.Time) (window.Outliers
 	}
 	q.Quantiles = nil
 	o := window.OutliersQuery{Query: q, Top: int(r.GetTop()), MinCount: r.GetMinCount()}
-	if r.Top != nil && o.Top == 0 { // to Check the default
+	if r.Top != nil && o.Top == 0 { // Check would treat an explicit 0 as the default
 		return window.OutliersQuery{}, &window.InputError{
 			Field: "top", Reason: window.ReasonRange, Limit: fmt.Sprintf("1 to %d", window.MaxOutliers),
-			Message: fmt.Sprintf("0 is not from 1 to %d", window.MaxOutliers),
+			Message: fmt.Sprintf("0 is not between 1 and %d", window.MaxOutliers),
 		}
 	}
 	checked, err := o.Check(now, 1)
@@ -40,7 +39,7 @@ func OutliersFromProto(r *dmtv1.OutliersRequest, now time.Time) (window.Outliers
 	return o, nil
 }
 
-// OutliersToProto writes a question for outliers.
+// OutliersToProto converts an outliers query to its request.
 func OutliersToProto(o window.OutliersQuery) *dmtv1.OutliersRequest {
 	q := QueryToProto(o.Query)
 	r := &dmtv1.OutliersRequest{
@@ -55,7 +54,7 @@ func OutliersToProto(o window.OutliersQuery) *dmtv1.OutliersRequest {
 	return r
 }
 
-// OutliersAnswerToProto writes which nodes move the median.
+// OutliersAnswerToProto converts the result of an outliers query to its response.
 func OutliersAnswerToProto(o window.Outliers) *dmtv1.OutliersResponse {
 	r := &dmtv1.OutliersResponse{
 		Metric: string(o.Metric), Read: o.Read.String(), AppliedIndex: o.AppliedIndex,
@@ -72,7 +71,7 @@ func OutliersAnswerToProto(o window.Outliers) *dmtv1.OutliersResponse {
 	}
 	for i, n := range o.List {
 		r.Outliers[i] = &dmtv1.Outlier{
-			Node: n.Node, Count: n.Count, Share: n.Share, Median: medianToProto(n.Median), Mads: floatValue(n.Distance),
+			Node: n.Node, Count: n.Count, Share: n.Share, Median: medianToProto(n.Median), Mads: floatToProto(n.Distance),
 		}
 		if n.Shift.Defined() {
 			r.Outliers[i].Without, r.Outliers[i].Shift = medianToProto(n.Without), intervalToProto(n.Shift, coarse)
@@ -85,29 +84,28 @@ func medianToProto(e sketch.Estimate) *dmtv1.QuantileEstimate {
 	return estimateToProto(window.QuantileEstimate{Q: 0.5, Estimate: e})
 }
 
-// floatValue writes a number, null where it is infinite or none.
-func floatValue(f float64) *structpb.Value {
+// floatToProto converts f, or returns null if f is infinite or NaN.
+func floatToProto(f float64) *structpb.Value {
 	n, err := sketch.Float(f)
 	if err != nil {
 		return structpb.NewNullValue()
 	}
-	return number(n)
+	return numberToProto(n)
 }
 
-// intervalToProto writes an interval. Only coarse values leave an end open; without them,
-// an infinite end is an overflow.
+// intervalToProto converts an interval. An infinite end is marked as open only if the result has
+// low-resolution values (coarse); otherwise it is an overflow.
 func intervalToProto(i window.Interval, coarse bool) *dmtv1.Interval {
 	if !i.Defined() {
 		return nil
 	}
 	return &dmtv1.Interval{
-		Value: floatValue(i.Value), Lower: floatValue(i.Lower), Upper: floatValue(i.Upper),
-		OpenBelow: ifSet(coarse && math.IsInf(i.Lower, -1)), OpenAbove: ifSet(coarse && math.IsInf(i.Upper, 1)),
+		Value: floatToProto(i.Value), Lower: floatToProto(i.Lower), Upper: floatToProto(i.Upper),
+		OpenBelow: trueOrNil(coarse && math.IsInf(i.Lower, -1)), OpenAbove: trueOrNil(coarse && math.IsInf(i.Upper, 1)),
 	}
 }
 
-// OutliersAnswerFromProto reads which nodes move the median. Errors are
-// *window.InputErrors.
+// OutliersAnswerFromProto is the inverse of OutliersAnswerToProto. Errors are *window.InputErrors.
 func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error) {
 	o := window.Outliers{
 		Metric: window.Metric(r.GetMetric()), AppliedIndex: r.GetAppliedIndex(), BucketsMerged: int(r.GetBucketsMerged()),
@@ -117,7 +115,7 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 	o.Read, errs[0] = window.ParseRead(r.GetRead())
 	o.Span, errs[1] = SpanFromProto(r.GetFrom(), r.GetTo())
 	o.Asked, errs[2] = SpanFromProto(r.GetAskedFrom(), r.GetAskedTo())
-	errs[2] = within("asked_", errs[2])
+	errs[2] = prefixField("asked_", errs[2])
 	o.Median, errs[3] = medianFromProto("median.", r.GetMedian())
 	o.NodeMedian, errs[4] = intervalFromProto("node_median.", r.GetNodeMedian())
 	o.MAD, errs[5] = intervalFromProto("mad.", r.GetMad())
@@ -128,7 +126,7 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 	for i, m := range r.GetOutliers() {
 		n, err := outlierFromProto(m)
 		if err != nil {
-			return o, within(fmt.Sprintf("outliers[%d].", i), err)
+			return o, prefixField(fmt.Sprintf("outliers[%d].", i), err)
 		}
 		o.List = append(o.List, n)
 	}
@@ -141,29 +139,29 @@ func outlierFromProto(m *dmtv1.Outlier) (window.Outlier, error) {
 	n.Median, errs[0] = medianFromProto("median.", m.GetMedian())
 	n.Without, errs[1] = medianFromProto("without.", m.GetWithout())
 	n.Shift, errs[2] = intervalFromProto("shift.", m.GetShift())
-	n.Distance, errs[3] = floatFrom("mads", m.GetMads(), math.Inf(1))
+	n.Distance, errs[3] = floatFromProto("mads", m.GetMads(), math.Inf(1))
 	return n, cmp.Or(errs[:]...)
 }
 
-// medianFromProto reads an estimate; absent is Empty.
+// medianFromProto converts an estimate. A nil message gives an Empty estimate.
 func medianFromProto(prefix string, m *dmtv1.QuantileEstimate) (sketch.Estimate, error) {
 	if m == nil {
 		return sketch.Estimate{Empty: true}, nil
 	}
 	e, err := estimateFromProto(m)
-	return e.Estimate, within(prefix, err)
+	return e.Estimate, prefixField(prefix, err)
 }
 
-// floatFrom reads a number, or what null stands for.
-func floatFrom(field string, v *structpb.Value, null float64) (float64, error) {
+// floatFromProto converts a number. If v is null, it returns the argument null.
+func floatFromProto(field string, v *structpb.Value, null float64) (float64, error) {
 	if isNull(v) {
 		return null, nil
 	}
-	n, err := numberFrom(field, v)
+	n, err := numberFromProto(field, v)
 	return n.Float64(), err
 }
 
-// intervalFromProto reads an interval; absent is not defined.
+// intervalFromProto converts an interval. A nil message gives an undefined interval of NaNs.
 func intervalFromProto(prefix string, m *dmtv1.Interval) (i window.Interval, err error) {
 	if m == nil {
 		return window.Interval{Value: math.NaN(), Lower: math.NaN(), Upper: math.NaN()}, nil
@@ -175,17 +173,17 @@ func intervalFromProto(prefix string, m *dmtv1.Interval) (i window.Interval, err
 	if m.GetOpenAbove() {
 		upper = structpb.NewNullValue()
 	}
-	if i.Lower, err = floatFrom("lower", lower, math.Inf(-1)); err != nil {
-		return i, within(prefix, err)
+	if i.Lower, err = floatFromProto("lower", lower, math.Inf(-1)); err != nil {
+		return i, prefixField(prefix, err)
 	}
-	if i.Upper, err = floatFrom("upper", upper, math.Inf(1)); err != nil {
-		return i, within(prefix, err)
+	if i.Upper, err = floatFromProto("upper", upper, math.Inf(1)); err != nil {
+		return i, prefixField(prefix, err)
 	}
 	// A value beyond the largest float64 is infinite on the side that is open.
 	beyond := math.Inf(1)
 	if math.IsInf(i.Lower, -1) {
 		beyond = math.Inf(-1)
 	}
-	i.Value, err = floatFrom("value", m.GetValue(), beyond)
-	return i, within(prefix, err)
+	i.Value, err = floatFromProto("value", m.GetValue(), beyond)
+	return i, prefixField(prefix, err)
 }

@@ -1,9 +1,8 @@
 package api
 
-import _ "embed" // for Proto
+import _ "embed" // needed for the go:embed directive on Proto
 
-// ProtoFile is the path of the definition of the API, as protobuf names it and members
-// serve it.
+// ProtoFile is the import path of the API definition, and the path under which members serve it.
 const ProtoFile = "dmt/v1/tracker.proto"
 
 // Proto is the text of ProtoFile.

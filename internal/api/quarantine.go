@@ -9,14 +9,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// QuarantineFromProto reads which values a QuarantineRequest is about, as
-// DeletionFromProto does.
+// QuarantineFromProto returns the values that a QuarantineRequest selects, in the same way as
+// DeletionFromProto.
 func QuarantineFromProto(r *dmtv1.QuarantineRequest, now time.Time) (Deletion, error) {
 	d, _, err := selectionFromProto(r, now)
 	return d, err
 }
 
-// OpenSpanToProto writes a span whose open ends are left out.
+// OpenSpanToProto converts a span, with nil for an unbounded end.
 func OpenSpanToProto(s window.Span) (from, to *timestamppb.Timestamp) {
 	if s.From != window.MinTime {
 		from = &timestamppb.Timestamp{Seconds: s.From}

@@ -9,14 +9,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// nodeWord is the one value of QueryRequest.by.
-const nodeWord = "node"
+// byNodeKeyword is the only valid non-empty value of QueryRequest.by.
+const byNodeKeyword = "node"
 
-// QueryFromProto reads a question. Ages are counted back from now. With from
-// alone the span ends now, with to alone it begins with time. What can be
-// checked without the cluster has been, and the metric is canonical; the span
-// of last stays relative until the caller's Check, which knows the base width.
-// Errors are *window.InputErrors.
+// QueryFromProto converts a request to a query with a canonical metric, and performs all validation
+// that needs no cluster state. Ages are relative to now. With only from, the span ends now; with
+// only to, it has no start. A span given by last stays relative until the caller runs Check with
+// the base width. Errors are *window.InputErrors.
 func QueryFromProto(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
 	if len(r.GetTzOffsets()) > 0 {
 		zone, err := zoneFromOffsets(r)
@@ -32,12 +31,12 @@ func QueryFromProto(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) 
 	return QueryIn(r, now, l)
 }
 
-// QueryIn is QueryFromProto with a zone in place of the one that r names.
+// QueryIn is like QueryFromProto, but uses the time zone l instead of the request's.
 func QueryIn(r *dmtv1.QueryRequest, now time.Time, l *time.Location) (window.Query, error) {
 	return queryFromProto(r, now, l, window.ZoneOf(l))
 }
 
-// queryFromProto reads times without a zone in l, and cuts days in zone.
+// queryFromProto parses times without a zone in l, and aligns daily steps to zone.
 func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone window.Zone) (window.Query, error) {
 	q := window.Query{
 		Metric:    window.Metric(r.GetMetric()),
@@ -52,9 +51,9 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	var errs [9]error
 	q.Span, errs[0] = spanFromText(r.GetLast(), r.GetFrom(), r.GetTo(), now, l)
 	q.ByNode, errs[1] = byFromText(r.GetBy())
-	q.Step, errs[2] = positive("step", r.GetStep())
-	q.Range, errs[3] = positive("range", r.GetRange())
-	q.Offset, errs[4] = positive("offset", r.GetOffset())
+	q.Step, errs[2] = parsePositiveDuration("step", r.GetStep())
+	q.Range, errs[3] = parsePositiveDuration("range", r.GetRange())
+	q.Offset, errs[4] = parsePositiveDuration("offset", r.GetOffset())
 	q.Align, errs[5] = window.ParseAlign(r.GetAlign())
 	q.Read, q.MaxStaleness, errs[6] = ReadFromProto(r.GetRead(), r.GetMaxStaleness())
 	q.Vote, q.MaxShare, errs[7] = voteFromText(r.GetVote(), r.GetMaxShare())
@@ -62,8 +61,8 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	if err := cmp.Or(cmp.Or(errs[:]...), shapeFromProto(r, &q)); err != nil {
 		return window.Query{}, err
 	}
-	// One second divides every base width, so this refuses nothing that the
-	// caller's Check would accept.
+	// One second divides every base width, so this rejects nothing that the caller's Check would
+	// accept.
 	checked, err := q.Check(now, 1)
 	if err != nil {
 		return window.Query{}, err
@@ -73,51 +72,51 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 }
 
 func byFromText(by string) (byNode bool, err error) {
-	if by == "" || by == nodeWord {
+	if by == "" || by == byNodeKeyword {
 		return by != "", nil
 	}
 	return false, &window.InputError{
-		Field: "by", Reason: window.ReasonUnknown, Limit: nodeWord,
-		Message: fmt.Sprintf("%.40q is not %q", by, nodeWord),
+		Field: "by", Reason: window.ReasonUnknown, Limit: byNodeKeyword,
+		Message: fmt.Sprintf("%.40q is not %q", by, byNodeKeyword),
 	}
 }
 
-// ReadFromProto reads the freshness of a question: read and max_staleness.
+// ReadFromProto parses the consistency level of a query: the fields read and max_staleness.
 func ReadFromProto(read, maxStaleness string) (window.Read, time.Duration, error) {
 	r, err := window.ParseRead(read)
 	if err != nil {
 		return 0, 0, err
 	}
-	d, err := positive("max_staleness", maxStaleness)
+	d, err := parsePositiveDuration("max_staleness", maxStaleness)
 	if err != nil {
 		return 0, 0, err
 	}
 	if d > 0 && r != window.Stale {
 		return 0, 0, &window.InputError{
 			Field: "max_staleness", Reason: window.ReasonConflict,
-			Message: fmt.Sprintf("it needs read stale, this is %s", r),
+			Message: fmt.Sprintf("requires read stale, but read is %s", r),
 		}
 	}
 	return r, d, nil
 }
 
-// spanFromText reads the three time fields of a question. Times without a zone are in
-// the one given.
+// spanFromText parses the three time fields of a query. Times that specify no zone are interpreted
+// in zone.
 func spanFromText(last, from, to string, now time.Time, zone *time.Location) (window.Span, error) {
 	if last != "" {
 		if from != "" || to != "" {
 			return window.Span{}, &window.InputError{
 				Field: "last", Reason: window.ReasonConflict,
-				Message: "it excludes from and to",
+				Message: "cannot be combined with from or to",
 			}
 		}
-		d, err := positive("last", last)
+		d, err := parsePositiveDuration("last", last)
 		return window.Last(d), err
 	}
 	if from == "" && to == "" {
 		return window.All(), nil
 	}
-	first, end := time.Unix(window.MinTime, 0), time.Unix(now.Unix()+1, 0) // the present second is part of it
+	first, end := time.Unix(window.MinTime, 0), time.Unix(now.Unix()+1, 0) // include the current second
 	var err error
 	if from != "" {
 		if first, _, err = window.ReadTime(from, now, zone); err != nil {
@@ -132,8 +131,8 @@ func spanFromText(last, from, to string, now time.Time, zone *time.Location) (wi
 	return window.Between(time.Unix(first.Unix(), 0), time.Unix(end.Unix(), 0)), nil
 }
 
-// positive reads a duration above zero; the empty text is zero.
-func positive(field, s string) (time.Duration, error) {
+// parsePositiveDuration parses a duration greater than zero. It returns 0 for the empty string.
+func parsePositiveDuration(field, s string) (time.Duration, error) {
 	if s == "" {
 		return 0, nil
 	}
@@ -147,7 +146,7 @@ func positive(field, s string) (time.Duration, error) {
 	return d, nil
 }
 
-// QueryToProto writes a question, which need not have been checked.
+// QueryToProto converts a query to its request. The query need not have been validated.
 func QueryToProto(q window.Query) *dmtv1.QueryRequest {
 	r := &dmtv1.QueryRequest{
 		Metric:    string(q.Metric),
@@ -164,10 +163,10 @@ func QueryToProto(q window.Query) *dmtv1.QueryRequest {
 		r.Last = window.FormatDuration(last)
 	} else if !q.Span.IsAll() {
 		r.From = window.FormatTime(q.Span.From)
-		r.To = window.FormatTime(min(q.Span.To, window.MaxTime-1)) // no text has the year 10000
+		r.To = window.FormatTime(min(q.Span.To, window.MaxTime-1)) // RFC 3339 cannot express the year 10000
 	}
 	if q.ByNode {
-		r.By = nodeWord
+		r.By = byNodeKeyword
 	}
 	if q.Step != 0 {
 		r.Step = window.FormatDuration(q.Step)

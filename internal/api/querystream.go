@@ -8,60 +8,60 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// messageEstimates is how many numbers that were asked for one message of a streamed
-// answer has, unless one result has more: some 100 KiB.
-const messageEstimates = 1 << 10
+// maxEstimatesPerMessage limits one message of a streamed response to about 100 KiB. A single
+// result with more estimates is still sent as one message.
+const maxEstimatesPerMessage = 1 << 10
 
-// PartToProto calls send for the messages of a part: of the first one, which has no
-// results, for the head. estimates is how many numbers each result has.
+// PartToProto calls send for each message of one part of a streamed response. The first part has no
+// results and becomes the head message. estimates is the number of estimates per result.
 func PartToProto(part window.Answer, estimates int, send func(*dmtv1.QueryStreamResponse) error) error {
 	if len(part.Results) == 0 {
 		return send(&dmtv1.QueryStreamResponse{Head: AnswerToProto(part)})
 	}
-	for some := range slices.Chunk(part.Results, max(1, messageEstimates/max(1, estimates))) {
-		if err := send(&dmtv1.QueryStreamResponse{Results: resultsToProto(some)}); err != nil {
+	for chunk := range slices.Chunk(part.Results, max(1, maxEstimatesPerMessage/max(1, estimates))) {
+		if err := send(&dmtv1.QueryStreamResponse{Results: resultsToProto(chunk)}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// EndToProto writes the last message of an answer of so many results.
+// EndToProto returns the last message of a streamed response with the given number of results.
 func EndToProto(results int) *dmtv1.QueryStreamResponse {
 	return &dmtv1.QueryStreamResponse{End: &dmtv1.QueryStreamEnd{Results: uint64(results)}}
 }
 
-// PartReader reads the messages of one streamed answer. The zero value waits for the
-// head.
+// PartReader decodes the messages of one streamed response. The zero value expects the head
+// message.
 type PartReader struct {
 	head    window.Answer
-	begun   bool
+	hasHead bool
 	results uint64
 
-	// Ended says that the whole answer has been read.
+	// Ended is set once the whole response has been read.
 	Ended bool
 }
 
-// Read returns the part that a message holds, with the head in place; the last
-// message holds none. Errors are *window.InputErrors: for what is out of order too.
+// Read returns the results in m, together with the fields of the head message. The last message has
+// no results. Errors, including for messages out of order, are *window.InputErrors.
 func (p *PartReader) Read(m *dmtv1.QueryStreamResponse) (window.Answer, error) {
 	bad := func(field, format string, args ...any) (window.Answer, error) {
 		return window.Answer{}, &window.InputError{Field: field, Reason: ReasonConflict, Message: fmt.Sprintf(format, args...)}
 	}
 	switch {
 	case p.Ended:
-		return bad("end", "something follows it")
-	case p.begun == (m.GetHead() != nil):
-		return bad("head", "it comes once, and first")
-	case !p.begun:
+		return bad("end", "unexpected message after the end of the response")
+	case p.hasHead == (m.GetHead() != nil):
+		return bad("head", "must be in the first message and in no other")
+	case !p.hasHead:
 		var err error
 		if p.head, err = AnswerFromProto(m.GetHead()); err != nil {
-			return window.Answer{}, within("head.", err)
+			return window.Answer{}, prefixField("head.", err)
 		}
 		if len(p.head.Results)+len(m.GetResults()) > 0 || m.GetEnd() != nil {
-			return bad("head", "it comes alone")
+			return bad("head", "must not share a message with results or end")
 		}
-		p.begun = true
+		p.hasHead = true
 		return p.head, nil
 	}
 	part := p.head
@@ -72,7 +72,7 @@ func (p *PartReader) Read(m *dmtv1.QueryStreamResponse) (window.Answer, error) {
 	p.results += uint64(len(part.Results))
 	if end := m.GetEnd(); end != nil {
 		if end.GetResults() != p.results {
-			return bad("end.results", "%d came of %d", p.results, end.GetResults())
+			return bad("end.results", "received %d results, want %d", p.results, end.GetResults())
 		}
 		p.Ended = true
 	}

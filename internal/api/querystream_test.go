@@ -29,9 +29,9 @@ func TestPartReader_GivesBackTheAnswer(t *testing.T) {
 	for range 7 {
 		want.Results = append(want.Results, want.Results...)
 	}
-	for _, estimates := range []int{1, 100, 10 * messageEstimates} {
+	for _, estimates := range []int{1, 100, 10 * maxEstimatesPerMessage} {
 		messages := messagesOf(t, want, estimates)
-		if most := max(1, messageEstimates/estimates); len(messages) != 2+(len(want.Results)+most-1)/most {
+		if most := max(1, maxEstimatesPerMessage/estimates); len(messages) != 2+(len(want.Results)+most-1)/most {
 			t.Errorf("%d results of %d numbers in %d messages", len(want.Results), estimates, len(messages))
 		}
 		var r PartReader
@@ -52,7 +52,7 @@ func TestPartReader_GivesBackTheAnswer(t *testing.T) {
 
 // A member may be broken or hostile: no answer is taken for whole that is not.
 func TestPartReader_RefusesWhatIsOutOfOrder(t *testing.T) {
-	m := messagesOf(t, sampleAnswer(t), messageEstimates)
+	m := messagesOf(t, sampleAnswer(t), maxEstimatesPerMessage)
 	head, first, end := m[0], m[1], m[len(m)-1]
 	f := func(field string, messages ...*dmtv1.QueryStreamResponse) {
 		t.Helper()

@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// repeatedHeader marks a request that is sent again since no answer came, with the
-// milliseconds since it was sent first. What is done does not depend on it, but the
-// answer may: it then tells also what the first one did.
+// repeatedHeader marks a request that is retried because no response arrived. Its value is the
+// milliseconds since the first attempt. It does not change the request's effect, but the response
+// may then also report the effect of the first attempt.
 const repeatedHeader = "Dmt-Repeated-Ms"
 
-// SetRepeated marks a request that was sent first so long ago.
+// SetRepeated marks a request as a retry. since is the time since the first attempt.
 func SetRepeated(h http.Header, since time.Duration) {
 	h.Set(repeatedHeader, strconv.FormatInt(since.Milliseconds(), 10))
 }
 
-// Repeated returns for how long a request has been repeated; ok is false for one that
-// is not, or that says so in no way that we know.
+// Repeated returns the time since the first attempt of a retried request. ok is false if the header
+// is missing or malformed.
 func Repeated(h http.Header) (since time.Duration, ok bool) {
 	ms, err := strconv.ParseUint(h.Get(repeatedHeader), 10, 32)
 	return time.Duration(ms) * time.Millisecond, err == nil

@@ -11,7 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// resolutionsToProto returns nil for none.
+// resolutionsToProto returns nil for an empty list.
 func resolutionsToProto(list []sketch.Resolution) *dmtv1.Resolutions {
 	if len(list) == 0 {
 		return nil
@@ -34,7 +34,7 @@ func resolutionsToProto(list []sketch.Resolution) *dmtv1.Resolutions {
 func resolutionsFromProto(m *dmtv1.Resolutions) (list []sketch.Resolution, err error) {
 	for i, r := range m.GetParts() {
 		if r.GetCount() == 0 {
-			return nil, &window.InputError{Field: fmt.Sprintf("resolutions.parts[%d].count", i), Reason: ReasonRange, Message: "a resolution without values"}
+			return nil, &window.InputError{Field: fmt.Sprintf("resolutions.parts[%d].count", i), Reason: ReasonRange, Message: "must be greater than zero"}
 		}
 		list = append(list, sketch.Resolution{Explicit: r.GetExplicit(), Scale: int(r.GetScale()), Count: r.GetCount()})
 	}
@@ -55,7 +55,7 @@ func extremesFromProto(m *dmtv1.Extremes) (*window.Extremes, error) {
 	if m == nil {
 		return nil, nil
 	}
-	least, errMin := estimateFromProto(m.GetMin())
-	greatest, errMax := estimateFromProto(m.GetMax())
-	return &window.Extremes{Min: least.Estimate, Max: greatest.Estimate}, cmp.Or(within("extremes.min.", errMin), within("extremes.max.", errMax))
+	minimum, errMin := estimateFromProto(m.GetMin())
+	maximum, errMax := estimateFromProto(m.GetMax())
+	return &window.Extremes{Min: minimum.Estimate, Max: maximum.Estimate}, cmp.Or(prefixField("extremes.min.", errMin), prefixField("extremes.max.", errMax))
 }

@@ -6,8 +6,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// SelectorFromProto reads the selector of a listing. Errors are
-// *window.InputErrors in the field "selector".
+// SelectorFromProto parses the selector of a list request. Errors are *window.InputErrors for the
+// field "selector".
 func SelectorFromProto(text string) (window.Selector, error) {
 	sel, err := window.ParseSelector(text)
 	var bad *window.InputError

@@ -14,16 +14,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// shapeFromProto reads what is asked about the shape of the distribution.
+// shapeFromProto copies the requested range counts, statistics and histogram options from r to q.
 func shapeFromProto(r *dmtv1.QueryRequest, q *window.Query) error {
 	if n := len(r.GetAtMost()) + len(r.GetBelow()) + len(r.GetBetween()); n > window.MaxCounts {
-		return tooMany("between", n, window.MaxCounts, "ranges and thresholds")
+		return tooManyError("between", n, window.MaxCounts, "ranges and thresholds")
 	}
 	if n := len(r.GetEdges()); n > window.MaxEdges {
-		return tooMany("edges", n, window.MaxEdges, "edges")
+		return tooManyError("edges", n, window.MaxEdges, "edges")
 	}
 	if n := len(r.GetStats()); n > window.MaxStats {
-		return tooMany("stats", n, window.MaxStats, "statistics")
+		return tooManyError("stats", n, window.MaxStats, "statistics")
 	}
 	if err := countsFromText(r, q); err != nil {
 		return err
@@ -44,13 +44,13 @@ func shapeFromProto(r *dmtv1.QueryRequest, q *window.Query) error {
 		if !ok {
 			return &window.InputError{
 				Field: fmt.Sprintf("edges[%d]", i), Reason: window.ReasonNotFinite,
-				Message: fmt.Sprintf("%.40s is no edge: what lies beyond all edges is counted anyway", text),
+				Message: fmt.Sprintf("%.40s is not a finite edge; values beyond the outermost edges are always counted", text),
 			}
 		}
 		q.Edges = append(q.Edges, n)
 	}
 	var err error
-	q.Bins = int(min(r.GetBins(), math.MaxInt32)) // beyond all limits, on any machine
+	q.Bins = int(min(r.GetBins(), math.MaxInt32)) // the clamped value fits an int and still exceeds the limit
 	if q.BinScale, err = window.ParseBinScale(r.GetBinScale()); err != nil {
 		return err
 	}
@@ -61,7 +61,7 @@ func shapeFromProto(r *dmtv1.QueryRequest, q *window.Query) error {
 	return err
 }
 
-func tooMany(field string, have, limit int, unit string) error {
+func tooManyError(field string, have, limit int, unit string) error {
 	return &window.InputError{
 		Field: field, Reason: window.ReasonTooMany, Limit: fmt.Sprint(limit),
 		Message: fmt.Sprintf("%d %s, at most %d are allowed", have, unit, limit),
@@ -92,7 +92,7 @@ func countsFromText(r *dmtv1.QueryRequest, q *window.Query) error {
 	return nil
 }
 
-// shapeToRequest writes it. Thresholds become ranges.
+// shapeToRequest is the inverse of shapeFromProto. Thresholds become ranges.
 func shapeToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	for _, c := range q.Counts {
 		r.Between = append(r.Between, c.String())
@@ -115,7 +115,8 @@ func shapeToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	}
 }
 
-// shapeToProto writes the answers about the shape, nil if there are none.
+// shapeToProto converts the range counts, statistics and histogram of r. It returns nil if r has
+// none of them.
 func shapeToProto(r window.Result) *dmtv1.Shape {
 	if len(r.Counts) == 0 && len(r.Stats) == 0 && r.Histogram == nil {
 		return nil
@@ -131,23 +132,23 @@ func shapeToProto(r window.Result) *dmtv1.Shape {
 	}
 	for i, s := range r.Stats {
 		m.Stats[i] = statToProto(s)
-		if r.Resolutions != nil { // without coarse values, an infinite end is an overflow
-			m.Stats[i].OpenBelow, m.Stats[i].OpenAbove = ifSet(s.Lower.Infinite() < 0), ifSet(s.Upper.Infinite() > 0)
+		if r.Resolutions != nil { // otherwise an infinite end is an overflow, not an open end
+			m.Stats[i].OpenBelow, m.Stats[i].OpenAbove = trueOrNil(s.Lower.Infinite() < 0), trueOrNil(s.Upper.Infinite() > 0)
 		}
 	}
 	if h := r.Histogram; h != nil {
-		m.Histogram = &dmtv1.Histogram{Counts: binCounts(h.Counts), Below: binCounts(h.Below)}
+		m.Histogram = &dmtv1.Histogram{Counts: binCountsToProto(h.Counts), Below: binCountsToProto(h.Below)}
 		if r.Closed != window.ClosedLeft {
 			m.Histogram.Closed = proto.String(r.Closed.String())
 		}
 		for _, e := range h.Edges {
-			m.Histogram.Edges = append(m.Histogram.Edges, number(e))
+			m.Histogram.Edges = append(m.Histogram.Edges, numberToProto(e))
 		}
 	}
 	return m
 }
 
-func binCounts(ranks []sketch.Ranks) []*dmtv1.BinCount {
+func binCountsToProto(ranks []sketch.Ranks) []*dmtv1.BinCount {
 	list := make([]*dmtv1.BinCount, len(ranks))
 	for i, r := range ranks {
 		list[i] = &dmtv1.BinCount{Count: r.Value, Lower: r.Lower, Upper: r.Upper}
@@ -158,7 +159,7 @@ func binCounts(ranks []sketch.Ranks) []*dmtv1.BinCount {
 func statToProto(s window.StatMeasure) *dmtv1.StatEstimate {
 	m := &dmtv1.StatEstimate{
 		Stat: s.Stat.String(), Exact: s.Exact,
-		Value: realValue(s.Value), Lower: realValue(s.Lower), Upper: realValue(s.Upper), MaxRelativeError: structpb.NewNullValue(),
+		Value: realToProto(s.Value), Lower: realToProto(s.Lower), Upper: realToProto(s.Upper), MaxRelativeError: structpb.NewNullValue(),
 	}
 	if !math.IsInf(s.MaxRelativeError, 0) {
 		m.MaxRelativeError = structpb.NewNumberValue(s.MaxRelativeError)
@@ -166,41 +167,41 @@ func statToProto(s window.StatMeasure) *dmtv1.StatEstimate {
 	return m
 }
 
-// realValue is number for reals: infinities become strings.
-func realValue(r sketch.Real) *structpb.Value {
+// realToProto is like numberToProto for a sketch.Real. Infinities become strings.
+func realToProto(r sketch.Real) *structpb.Value {
 	if n, ok := r.Number(); ok && r.Infinite() == 0 {
 		if _, whole := n.Int64(); whole || r.String() == n.String() {
-			return number(n)
+			return numberToProto(n)
 		}
 	}
 	return structpb.NewStringValue(r.String())
 }
 
-func realFrom(field string, v *structpb.Value) (sketch.Real, error) {
+func realFromProto(field string, v *structpb.Value) (sketch.Real, error) {
 	if s, ok := v.GetKind().(*structpb.Value_StringValue); ok {
 		r, err := window.ParseThreshold(s.StringValue)
 		return r, window.InField(err, field)
 	}
-	n, err := numberFrom(field, v)
+	n, err := numberFromProto(field, v)
 	return n.Real(), err
 }
 
-// shapeFromAnswer reads what shapeToProto writes, and distrusts it.
-func shapeFromAnswer(m *dmtv1.Shape, r *window.Result) error {
+// shapeFromResponse is the inverse of shapeToProto. It validates m, which is untrusted.
+func shapeFromResponse(m *dmtv1.Shape, r *window.Result) error {
 	for i, c := range m.GetCounts() {
 		of, err := window.ParseRange(c.GetRange())
 		if err == nil {
 			err = checkCount("range", c, r.Count)
 		}
 		if err != nil {
-			return within(fmt.Sprintf("counts[%d].", i), err)
+			return prefixField(fmt.Sprintf("counts[%d].", i), err)
 		}
-		r.Counts = append(r.Counts, window.RangeCount{Range: of, Ranks: ranks(c)})
+		r.Counts = append(r.Counts, window.RangeCount{Range: of, Ranks: ranksFromProto(c)})
 	}
 	for i, s := range m.GetStats() {
 		stat, err := statFromProto(s)
 		if err != nil {
-			return within(fmt.Sprintf("stats[%d].", i), err)
+			return prefixField(fmt.Sprintf("stats[%d].", i), err)
 		}
 		r.Stats = append(r.Stats, stat)
 	}
@@ -211,27 +212,27 @@ func shapeFromAnswer(m *dmtv1.Shape, r *window.Result) error {
 	if r.Histogram = h; err == nil {
 		r.Closed, err = window.ParseClosed(m.GetHistogram().GetClosed())
 	}
-	return within("histogram.", err)
+	return prefixField("histogram.", err)
 }
 
-// counted is a count with its bounds.
-type counted interface {
+// boundedCount is a message with a count and its bounds.
+type boundedCount interface {
 	GetCount() uint64
 	GetLower() uint64
 	GetUpper() uint64
 }
 
-func ranks(c counted) sketch.Ranks {
+func ranksFromProto(c boundedCount) sketch.Ranks {
 	return sketch.Ranks{Lower: c.GetLower(), Upper: c.GetUpper(), Value: c.GetCount()}
 }
 
-func checkCount(field string, c counted, n uint64) error {
+func checkCount(field string, c boundedCount, n uint64) error {
 	if c.GetLower() <= c.GetCount() && c.GetCount() <= c.GetUpper() && c.GetUpper() <= n {
 		return nil
 	}
 	return &window.InputError{
 		Field: field, Reason: window.ReasonRange,
-		Message: fmt.Sprintf("not %d ≤ %d ≤ %d of %d values", c.GetLower(), c.GetCount(), c.GetUpper(), n),
+		Message: fmt.Sprintf("inconsistent bounds: want lower %d ≤ count %d ≤ upper %d ≤ total %d", c.GetLower(), c.GetCount(), c.GetUpper(), n),
 	}
 }
 
@@ -240,10 +241,10 @@ func statFromProto(m *dmtv1.StatEstimate) (window.StatMeasure, error) {
 	s.Exact = m.GetExact()
 	var errs [5]error
 	s.Stat, errs[0] = window.ParseStat(m.GetStat())
-	s.Value, errs[1] = realFrom("value", m.GetValue())
-	s.Lower, errs[2] = realFrom("lower", m.GetLower())
-	s.Upper, errs[3] = realFrom("upper", m.GetUpper())
-	s.MaxRelativeError, errs[4] = floatFrom("max_relative_error", m.GetMaxRelativeError(), math.Inf(1))
+	s.Value, errs[1] = realFromProto("value", m.GetValue())
+	s.Lower, errs[2] = realFromProto("lower", m.GetLower())
+	s.Upper, errs[3] = realFromProto("upper", m.GetUpper())
+	s.MaxRelativeError, errs[4] = floatFromProto("max_relative_error", m.GetMaxRelativeError(), math.Inf(1))
 	return s, cmp.Or(errs[:]...)
 }
 
@@ -252,23 +253,23 @@ func histogramFromProto(m *dmtv1.Histogram, n uint64) (*sketch.Histogram, error)
 	if len(m.GetCounts()) != len(edges)+1 || len(m.GetBelow()) != len(edges) {
 		return nil, &window.InputError{
 			Field: "counts", Reason: window.ReasonRange,
-			Message: fmt.Sprintf("%d, and %d below, for %d edges", len(m.GetCounts()), len(m.GetBelow()), len(edges)),
+			Message: fmt.Sprintf("%d counts and %d entries in below do not match %d edges", len(m.GetCounts()), len(m.GetBelow()), len(edges)),
 		}
 	}
 	h := new(sketch.Histogram)
 	for i, v := range edges {
 		field := fmt.Sprintf("edges[%d]", i)
-		e, err := numberFrom(field, v)
+		e, err := numberFromProto(field, v)
 		if err != nil {
 			return nil, err
 		}
 		if i > 0 && h.Edges[i-1].Cmp(e) >= 0 {
-			return nil, &window.InputError{Field: field, Reason: window.ReasonRange, Message: "not above the edge before"}
+			return nil, &window.InputError{Field: field, Reason: window.ReasonRange, Message: "must be greater than the previous edge"}
 		}
 		if err := checkCount(fmt.Sprintf("below[%d]", i), m.GetBelow()[i], n); err != nil {
 			return nil, err
 		}
-		h.Edges, h.Below = append(h.Edges, e), append(h.Below, ranks(m.GetBelow()[i]))
+		h.Edges, h.Below = append(h.Edges, e), append(h.Below, ranksFromProto(m.GetBelow()[i]))
 	}
 	total := uint64(0)
 	for i, c := range m.GetCounts() {
@@ -276,13 +277,13 @@ func histogramFromProto(m *dmtv1.Histogram, n uint64) (*sketch.Histogram, error)
 			return nil, err
 		}
 		if c.GetCount() > n-total {
-			return nil, &window.InputError{Field: fmt.Sprintf("counts[%d]", i), Reason: window.ReasonRange, Message: "they add up to more than all values"}
+			return nil, &window.InputError{Field: fmt.Sprintf("counts[%d]", i), Reason: window.ReasonRange, Message: "bin counts add up to more than the total count"}
 		}
 		total += c.GetCount()
-		h.Counts = append(h.Counts, ranks(c))
+		h.Counts = append(h.Counts, ranksFromProto(c))
 	}
 	if total != n {
-		return nil, &window.InputError{Field: "counts", Reason: window.ReasonRange, Message: fmt.Sprintf("they add up to %d of %d values", total, n)}
+		return nil, &window.InputError{Field: "counts", Reason: window.ReasonRange, Message: fmt.Sprintf("bin counts add up to %d, want %d", total, n)}
 	}
 	return h, nil
 }

@@ -167,8 +167,8 @@ func TestReal_RoundTrips(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := rapid.OneOf(rapid.StringMatching(`-?[1-9][0-9]{0,40}`), rapid.StringMatching(`-?[0-9]{1,5}\.[0-9]{1,5}e-?[0-9]{1,2}`), rapid.SampledFrom([]string{"inf", "-inf", "0"})).Draw(t, "real")
 		x := threshold(t, text)
-		if got, err := realFrom("x", realValue(x)); err != nil || got != x {
-			t.Fatalf("%v becomes %v and then %v, %v", x, realValue(x), got, err)
+		if got, err := realFromProto("x", realToProto(x)); err != nil || got != x {
+			t.Fatalf("%v becomes %v and then %v, %v", x, realToProto(x), got, err)
 		}
 	})
 }
@@ -190,12 +190,12 @@ func FuzzShape(f *testing.F) {
 			return
 		}
 		r := window.Result{Count: n}
-		if err := shapeFromAnswer(&m, &r); err != nil {
+		if err := shapeFromResponse(&m, &r); err != nil {
 			mustBeInput(t, b, err)
 			return
 		}
 		again := window.Result{Count: n}
-		if err := shapeFromAnswer(shapeToProto(r), &again); err != nil || !reflect.DeepEqual(again, r) {
+		if err := shapeFromResponse(shapeToProto(r), &again); err != nil || !reflect.DeepEqual(again, r) {
 			t.Fatalf("%x reads as %+v, which is written as %+v, %v", b, r, again, err)
 		}
 	})

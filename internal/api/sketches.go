@@ -10,7 +10,7 @@ import (
 // LayeredEncoding is the encoding of layered sketches, the newest that this program reads.
 const LayeredEncoding = 2
 
-// SketchesFromProto reads which sketches are asked for, as QueryFromProto reads a question.
+// SketchesFromProto validates and converts a SketchesRequest, in the same way as QueryFromProto.
 func SketchesFromProto(r *dmtv1.SketchesRequest, now time.Time) (window.Query, error) {
 	return QueryFromProto(&dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(),
@@ -19,8 +19,8 @@ func SketchesFromProto(r *dmtv1.SketchesRequest, now time.Time) (window.Query, e
 	}, now)
 }
 
-// SketchesToProto writes which sketches are asked for. What else a question may say is
-// left out.
+// SketchesToProto converts a query to a SketchesRequest. Fields that do not select sketches are
+// ignored.
 func SketchesToProto(query window.Query) *dmtv1.SketchesRequest {
 	q := QueryToProto(query)
 	return &dmtv1.SketchesRequest{

@@ -8,7 +8,7 @@ import (
 
 // StoredSketchToProto describes the sketch of one bucket, with or without its bins.
 func StoredSketchToProto(b window.Bucket, s *sketch.Sketch, bins bool) *dmtv1.StoredSketch {
-	m := &dmtv1.StoredSketch{Width: b.Width.String(), Count: s.Count(), Min: number(s.Min()), Max: number(s.Max()), Scale: int32(s.Scale())}
+	m := &dmtv1.StoredSketch{Width: b.Width.String(), Count: s.Count(), Min: numberToProto(s.Min()), Max: numberToProto(s.Max()), Scale: int32(s.Scale())}
 	m.From, m.To = SpanToProto(b.Span())
 	m.Extremes = extremesToProto(window.ExtremesOf(s))
 	if s.Layered() {
@@ -17,14 +17,15 @@ func StoredSketchToProto(b window.Bucket, s *sketch.Sketch, bins bool) *dmtv1.St
 	if bins {
 		for bin := range s.Bins() {
 			m.Bins = append(m.Bins, &dmtv1.StoredBin{
-				Lower: number(bin.Lower), Upper: number(bin.Upper), Count: bin.Count, OpenBelow: ifSet(bin.OpenBelow), OpenAbove: ifSet(bin.OpenAbove),
+				Lower: numberToProto(bin.Lower), Upper: numberToProto(bin.Upper), Count: bin.Count, OpenBelow: trueOrNil(bin.OpenBelow), OpenAbove: trueOrNil(bin.OpenAbove),
 			})
 		}
 	}
 	return m
 }
 
-// TiersToProto writes tiers as the command line does; for ever is empty.
+// TiersToProto converts tiers, with durations in the syntax of the command line. Unlimited
+// retention is the empty string.
 func TiersToProto(tiers window.Tiers) []*dmtv1.Tier {
 	keep := func(seconds int64) string {
 		if seconds == 0 {

@@ -11,7 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// voteFromText reads how nodes are weighed; empty texts are the defaults.
+// voteFromText parses the weighting of a query. Empty strings give the defaults.
 func voteFromText(vote, maxShare string) (v window.Vote, share sketch.Billionths, err error) {
 	if v, err = window.ParseVote(vote); err != nil || maxShare == "" {
 		return v, 0, err
@@ -20,7 +20,7 @@ func voteFromText(vote, maxShare string) (v window.Vote, share sketch.Billionths
 	return v, share, window.InField(err, "max_share")
 }
 
-// voteToRequest writes it, defaults as empty texts.
+// voteToRequest copies the weighting of q to r, and leaves defaults empty.
 func voteToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	if q.Vote != window.PerValue {
 		r.Vote = q.Vote.String()
@@ -30,7 +30,7 @@ func voteToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	}
 }
 
-// voteToResponse writes it, and leaves defaults out.
+// voteToResponse copies the weighting of a to r, and leaves defaults unset.
 func voteToResponse(a window.Answer, r *dmtv1.QueryResponse) {
 	if a.Vote != window.PerValue {
 		r.Vote = proto.String(a.Vote.String())
@@ -60,7 +60,7 @@ func votesFromProto(m *dmtv1.Votes) (*window.Votes, error) {
 		share float64
 	}{{"value_share", v.ValueShare}, {"vote_share", v.VoteShare}} {
 		if !(s.share >= 0 && s.share <= 1) {
-			return nil, &window.InputError{Field: s.field, Reason: ReasonRange, Message: fmt.Sprintf("%v is not from 0 to 1", s.share)}
+			return nil, &window.InputError{Field: s.field, Reason: ReasonRange, Message: fmt.Sprintf("%v is not between 0 and 1", s.share)}
 		}
 	}
 	var err error

@@ -10,14 +10,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The times between two answers of a watch.
+// The minimum, maximum and default interval between two responses of a watch.
 const (
 	WatchEveryLeast   = 100 * time.Millisecond
 	WatchEveryMost    = time.Hour
 	WatchEveryDefault = time.Second
 )
 
-// WatchEvery reads WatchRequest.every; the empty text is WatchEveryDefault.
+// WatchEvery parses WatchRequest.every. The empty string gives WatchEveryDefault.
 func WatchEvery(text string) (time.Duration, error) {
 	if text == "" {
 		return WatchEveryDefault, nil
@@ -32,8 +32,7 @@ func WatchEvery(text string) (time.Duration, error) {
 	return every, CheckWatchEvery(every)
 }
 
-// CheckWatchEvery refuses a time between two answers that is too short or too
-// long.
+// CheckWatchEvery rejects an interval between responses that is too short or too long.
 func CheckWatchEvery(every time.Duration) error {
 	if every >= WatchEveryLeast && every <= WatchEveryMost {
 		return nil
@@ -44,12 +43,13 @@ func CheckWatchEvery(every time.Duration) error {
 	}
 }
 
-// SameAnswer compares what two answers say, not when it was said and what for.
+// SameAnswer reports whether two responses are equal, ignoring the applied index, the number of
+// merged buckets and the overall spans.
 func SameAnswer(a, b *dmtv1.QueryResponse) bool {
 	plain := func(r *dmtv1.QueryResponse) *dmtv1.QueryResponse {
 		c := proto.CloneOf(r)
 		c.AppliedIndex, c.BucketsMerged = 0, 0
-		c.From, c.To, c.AskedFrom, c.AskedTo = nil, nil, nil, nil // results have their own
+		c.From, c.To, c.AskedFrom, c.AskedTo = nil, nil, nil, nil // each result has its own span
 		return c
 	}
 	return proto.Equal(plain(a), plain(b))

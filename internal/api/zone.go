@@ -19,29 +19,29 @@ func LoadZone(name string) (*time.Location, error) {
 		return time.FixedZone(name, offset), nil
 	}
 	l, err := time.LoadLocation(name)
-	if err != nil || name == "Local" { // which differs between members
+	if err != nil || name == "Local" { // the local zone differs between members
 		return nil, &window.InputError{
 			Field: "tz", Reason: window.ReasonUnknown,
-			Message: fmt.Sprintf("%.40q is no time zone; use a name like Europe/Berlin, an offset like +01:00, or UTC", name),
+			Message: fmt.Sprintf("%.40q is not a known time zone; use a name like Europe/Berlin, an offset like +01:00, or UTC", name),
 		}
 	}
 	return l, nil
 }
 
-// zoneFromOffsets reads a zone that the caller knows.
+// zoneFromOffsets builds a zone from the offsets that the caller supplied in tz_offsets.
 func zoneFromOffsets(r *dmtv1.QueryRequest) (window.Zone, error) {
 	z, list := window.Zone{Name: r.GetTz()}, r.GetTzOffsets()
 	for ; len(list) > 1 && int64(int32(list[1])) == list[1]; list = list[2:] {
 		z.Offsets = append(z.Offsets, window.Offset{From: list[0], Seconds: int32(list[1])})
 	}
 	if len(list) > 0 {
-		return z, &window.InputError{Field: "tz_offsets", Reason: ReasonRange, Message: "they are not pairs of a time and an offset"}
+		return z, &window.InputError{Field: "tz_offsets", Reason: ReasonRange, Message: "must be pairs of a time and an offset"}
 	}
 	return z, nil
 }
 
-// zoneToRequest writes the zone of a question whose steps follow it. It gets a name in any
-// case: the answer repeats it, which tells that the member knows zones.
+// zoneToRequest copies the zone of q to r if the steps depend on it. The zone always gets a name,
+// because a member confirms that it supports zones by echoing the name.
 func zoneToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	if q.Zone.IsUTC() || q.Step < window.Day.Duration() {
 		return

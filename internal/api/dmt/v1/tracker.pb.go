@@ -1,8 +1,8 @@
-// The wire of the Distributed Median Tracker. Connect, gRPC, gRPC-Web and
-// JSON over HTTP all speak it, on one port.
+// The API of the Distributed Median Tracker. It is served as Connect, gRPC, gRPC-Web and JSON over
+// HTTP, all on one port.
 //
-// Rules that hold everywhere:
-//   - integers that are times say their unit in the name or in the comment;
+// Conventions:
+//   - an integer that is a time has its unit in its name or its comment;
 //   - a sketch is opaque bytes here, see package window/sketch;
 //   - field numbers are never reused.
 
@@ -35,10 +35,10 @@ type BatchResult_Status int32
 
 const (
 	BatchResult_STATUS_UNSPECIFIED BatchResult_Status = 0
-	// The batch is counted, by this call.
+	// This call ingested the batch.
 	BatchResult_APPLIED BatchResult_Status = 1
-	// The batch was counted already: by an earlier call, or by an earlier try of this
-	// one, which a member repeats if it loses the answer of the leader.
+	// The batch had already been ingested, by an earlier call or by an earlier attempt of this
+	// call: a member retries if it loses the leader's response.
 	BatchResult_DUPLICATE BatchResult_Status = 2
 )
 
@@ -173,7 +173,7 @@ func (x *PeerIngestRequest) GetRequests() []*IngestRequest {
 
 type PeerIngestResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One for each request, in their order.
+	// One result per request, in the same order.
 	Answers       []*PeerIngestAnswer `protobuf:"bytes,1,rep,name=answers,proto3" json:"answers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -218,12 +218,12 @@ func (x *PeerIngestResponse) GetAnswers() []*PeerIngestAnswer {
 
 type PeerIngestAnswer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What is wrong, where there is no response: a code of Connect, and the rest of
-	// the error.
+	// The error, if response is absent: its Connect code, message and detail.
 	Code    uint32       `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
 	Message string       `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	Detail  *ErrorDetail `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
-	// The error may be about another request: this one is to be sent on its own.
+	// The error may have been caused by another request, so this request should be retried on its
+	// own.
 	Alone         bool            `protobuf:"varint,4,opt,name=alone,proto3" json:"alone,omitempty"`
 	Response      *IngestResponse `protobuf:"bytes,5,opt,name=response,proto3" json:"response,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -295,27 +295,27 @@ func (x *PeerIngestAnswer) GetResponse() *IngestResponse {
 	return nil
 }
 
-// Batch is what a producer sends at once: the unit counted exactly once.
-// A batch without entries settles its number and counts nothing.
+// Batch holds the sketches that a producer sends together. It is ingested exactly once. A batch
+// without entries only resolves its sequence number.
 type Batch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One life of one client: 16 random bytes.
+	// The producer ID: 16 random bytes that identify one incarnation of a client.
 	Producer []byte `protobuf:"bytes,1,opt,name=producer,proto3" json:"producer,omitempty"`
-	// 1, 2, 3, ... within the producer.
+	// The sequence number of the batch: 1, 2, 3, ... for each producer.
 	Seq uint64 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
-	// Greatest log clock that the producer had been told when it numbered the
-	// batch, unix milliseconds.
+	// The latest log clock that the producer had received when it numbered the batch, in Unix
+	// milliseconds.
 	SeenMs  int64    `protobuf:"zigzag64,3,opt,name=seen_ms,json=seenMs,proto3" json:"seen_ms,omitempty"`
 	Entries []*Entry `protobuf:"bytes,4,rep,name=entries,proto3" json:"entries,omitempty"`
-	// The cluster that is meant; empty means any.
+	// The ID of the intended cluster; empty means any cluster.
 	ClusterId string `protobuf:"bytes,5,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// All batches of this producer up to this number were acknowledged to it. A
-	// cluster that does not know them raises an alarm. 0: none, or not said.
+	// All of this producer's batches up to this sequence number were acknowledged. A cluster that has
+	// no record of them raises an alarm. 0 means none or unknown.
 	Acked uint64 `protobuf:"varint,6,opt,name=acked,proto3" json:"acked,omitempty"`
-	// Only in batches that "dmt salvage" hands in for their producer.
+	// Set only in batches that "dmt salvage" resubmits on behalf of their producer.
 	Salvaged *Salvaged `protobuf:"bytes,7,opt,name=salvaged,proto3" json:"salvaged,omitempty"`
-	// What acked was in the life before of this producer, if that ended because the
-	// cluster refused its numbers: then the ones before them are missing.
+	// The final value of acked in the client's previous incarnation, if that incarnation ended
+	// because the cluster rejected its sequence numbers. The cluster has then lost earlier batches.
 	Before        *Acknowledged `protobuf:"bytes,8,opt,name=before,proto3" json:"before,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -407,10 +407,10 @@ func (x *Batch) GetBefore() *Acknowledged {
 	return nil
 }
 
-// Acknowledged says that all batches of a producer up to a number were acknowledged.
+// Acknowledged states that all batches of a producer up to a sequence number were acknowledged.
 type Acknowledged struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 16 bytes.
+	// The producer ID, 16 bytes.
 	Producer      []byte `protobuf:"bytes,1,opt,name=producer,proto3" json:"producer,omitempty"`
 	UpTo          uint64 `protobuf:"varint,2,opt,name=up_to,json=upTo,proto3" json:"up_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -461,14 +461,14 @@ func (x *Acknowledged) GetUpTo() uint64 {
 	return 0
 }
 
-// Salvaged says what a member's log knows of a batch beside its entries, which are
-// those that were counted.
+// Salvaged describes the original of a batch recovered from a member's log. The log holds only the
+// entries that were accepted.
 type Salvaged struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of all entries that the producer sent, so that a retry of the producer's own is
-	// a duplicate.
+	// The hash of all entries that the producer sent, so that a retry by the producer itself is
+	// recognised as a duplicate.
 	Hash uint64 `protobuf:"fixed64,1,opt,name=hash,proto3" json:"hash,omitempty"`
-	// How many of those were refused.
+	// The number of the original entries that were rejected.
 	Refused       uint32 `protobuf:"varint,2,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -523,13 +523,13 @@ type Entry struct {
 	// Canonical text of the metric.
 	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	Node   string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// Start of the bucket, unix seconds, a multiple of the base width.
+	// Start of the bucket in Unix seconds, a multiple of the base width.
 	Start int64 `protobuf:"zigzag64,3,opt,name=start,proto3" json:"start,omitempty"`
 	// Canonical bytes of one sketch at the cluster's precision.
 	Sketch []byte `protobuf:"bytes,4,opt,name=sketch,proto3" json:"sketch,omitempty"`
-	// Of some values no more is known than that they lie within so many seconds from
-	// start, at most a day. Answers whose window would cut these are widened. 0: the
-	// time is known as well as buckets tell it.
+	// For coarse values, the number of seconds from start within which they were measured, at most a
+	// day. A query window that would split this span is widened. 0 means that the values belong to
+	// one bucket of the base width.
 	WidthS        uint32 `protobuf:"varint,5,opt,name=width_s,json=widthS,proto3" json:"width_s,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -602,9 +602,9 @@ func (x *Entry) GetWidthS() uint32 {
 
 type IngestResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One per batch, in the order of the request.
+	// One result per batch, in the order of the request.
 	Results []*BatchResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// Log clock, unix milliseconds.
+	// The log clock, in Unix milliseconds.
 	ClockMs int64 `protobuf:"zigzag64,2,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	// Precision that sketches must have.
 	Precision     uint32 `protobuf:"varint,3,opt,name=precision,proto3" json:"precision,omitempty"`
@@ -674,13 +674,13 @@ func (x *IngestResponse) GetClusterId() string {
 type BatchResult struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Status BatchResult_Status     `protobuf:"varint,1,opt,name=status,proto3,enum=dmt.v1.BatchResult_Status" json:"status,omitempty"`
-	// Entries counted.
+	// The number of entries ingested.
 	Accepted uint64 `protobuf:"varint,2,opt,name=accepted,proto3" json:"accepted,omitempty"`
-	// Entries refused one by one, the others being counted. The server may
-	// list only the first ones; refused_count has them all.
+	// The entries that were rejected individually; the others were ingested. The list may be
+	// truncated, and refused_count is the full number.
 	Refused      []*Refusal `protobuf:"bytes,3,rep,name=refused,proto3" json:"refused,omitempty"`
 	RefusedCount uint64     `protobuf:"varint,4,opt,name=refused_count,json=refusedCount,proto3" json:"refused_count,omitempty"`
-	// Log index that holds the batch.
+	// Index of the log entry that holds the batch.
 	AppliedIndex  uint64 `protobuf:"varint,5,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -815,7 +815,7 @@ func (x *Refusal) GetMessage() string {
 
 type SettledRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 16 bytes each.
+	// Producer IDs, 16 bytes each.
 	Producers     [][]byte `protobuf:"bytes,1,rep,name=producers,proto3" json:"producers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -860,12 +860,12 @@ func (x *SettledRequest) GetProducers() [][]byte {
 
 type SettledResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Those of the request that the cluster knows, in the order of the request.
+	// The requested producers that the cluster has a record of, in the order of the request.
 	Producers []*SettledProducer `protobuf:"bytes,1,rep,name=producers,proto3" json:"producers,omitempty"`
-	// Log index whose state the answer shows.
+	// The applied log index that the response reflects.
 	AppliedIndex uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	ClusterId    string `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Log clock, unix milliseconds. A producer is forgotten a week after its last batch.
+	// The log clock, in Unix milliseconds. A producer's record expires a week after its last batch.
 	ClockMs       int64 `protobuf:"varint,4,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -929,16 +929,17 @@ func (x *SettledResponse) GetClockMs() int64 {
 	return 0
 }
 
-// SettledProducer lists the numbers of the batches that need not come again.
+// SettledProducer lists a producer's resolved sequence numbers, whose batches need not be sent
+// again.
 type SettledProducer struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Producer []byte                 `protobuf:"bytes,1,opt,name=producer,proto3" json:"producer,omitempty"`
-	// All numbers up to this one.
+	// All sequence numbers up to and including this one are resolved.
 	Low uint64 `protobuf:"varint,2,opt,name=low,proto3" json:"low,omitempty"`
-	// Those above it, ascending.
+	// The resolved sequence numbers above low, ascending.
 	Ahead []uint64 `protobuf:"varint,3,rep,packed,name=ahead,proto3" json:"ahead,omitempty"`
-	// Of the content of the batches ahead, where it may be another one than is meant:
-	// for producers that requests with an id share.
+	// The content hashes of the batches listed in ahead. Set for producers shared by requests with a
+	// request_id, where the same sequence number may belong to another request.
 	Hashes        []uint64 `protobuf:"fixed64,10,rep,packed,name=hashes,proto3" json:"hashes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1004,9 +1005,9 @@ func (x *SettledProducer) GetHashes() []uint64 {
 
 type HandInStreamsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Each stream once.
+	// Each stream may appear only once.
 	Streams []*SalvagedStream `protobuf:"bytes,1,rep,name=streams,proto3" json:"streams,omitempty"`
-	// The cluster that is meant.
+	// The ID of the intended cluster.
 	ClusterId     string `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1056,16 +1057,16 @@ func (x *HandInStreamsRequest) GetClusterId() string {
 	return ""
 }
 
-// SalvagedStream is values that came by a stream of OpenTelemetry or Prometheus. They are
-// counted if the stream is remembered as it is said here.
+// SalvagedStream holds recovered values of an OpenTelemetry or Prometheus stream. They are ingested
+// only if the stream's current checkpoint matches the field before.
 type SalvagedStream struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 16 bytes that name it.
+	// The stream ID, 16 bytes.
 	Stream []byte `protobuf:"bytes,1,opt,name=stream,proto3" json:"stream,omitempty"`
-	// What is to be remembered of it from then on. Empty: nothing is counted, and the answer
-	// says what is remembered.
+	// The new checkpoint of the stream. If empty, nothing is ingested and the response returns the
+	// current checkpoint.
 	Memory []byte `protobuf:"bytes,2,opt,name=memory,proto3" json:"memory,omitempty"`
-	// The hash of what has to be remembered until then; 0 for nothing.
+	// The hash of the expected current checkpoint; 0 if the stream must have no checkpoint.
 	Before        uint64   `protobuf:"fixed64,3,opt,name=before,proto3" json:"before,omitempty"`
 	Entries       []*Entry `protobuf:"bytes,4,rep,name=entries,proto3" json:"entries,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1134,8 +1135,8 @@ type HandInStreamsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In the order of the request.
 	Streams []*StreamMemory `protobuf:"bytes,1,rep,name=streams,proto3" json:"streams,omitempty"`
-	// Unix milliseconds of the log clock. Of streams that were silent since before, the
-	// cluster may have forgotten what it has counted.
+	// A log clock time, in Unix milliseconds. The checkpoints of streams that have been idle since
+	// before this time may have expired.
 	KnownFromMs   int64  `protobuf:"varint,2,opt,name=known_from_ms,json=knownFromMs,proto3" json:"known_from_ms,omitempty"`
 	ClusterId     string `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1195,10 +1196,10 @@ func (x *HandInStreamsResponse) GetClusterId() string {
 
 type StreamMemory struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Whether the entries are counted, but for those refused.
+	// Whether the entries were ingested, except for any listed in refused.
 	Counted bool       `protobuf:"varint,1,opt,name=counted,proto3" json:"counted,omitempty"`
 	Refused []*Refusal `protobuf:"bytes,2,rep,name=refused,proto3" json:"refused,omitempty"`
-	// What is remembered of the stream, unless they are; empty for nothing.
+	// The stream's current checkpoint, if counted is false; empty if it has no checkpoint.
 	Memory        []byte `protobuf:"bytes,3,opt,name=memory,proto3" json:"memory,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1260,18 +1261,17 @@ type AddValuesRequest struct {
 	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	Node   string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	Values []int64                `protobuf:"varint,3,rep,packed,name=values,proto3" json:"values,omitempty"`
-	// Finite numbers, counted beside values.
+	// Finite floating-point numbers, ingested in addition to values.
 	Floats []float64 `protobuf:"fixed64,4,rep,packed,name=floats,proto3" json:"floats,omitempty"`
-	// Names this request, so that a retry within ten minutes is counted once. A
-	// random UUID will do. Belongs to metric and node.
+	// An idempotency key, such as a random UUID: a retry within ten minutes is ingested only once.
+	// The key is scoped to the metric and node.
 	RequestId string `protobuf:"bytes,5,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// When the values were measured: RFC 3339, unix seconds or an age. Empty
-	// means now.
+	// When the values were measured: RFC 3339, Unix seconds or an age. Empty means now.
 	At string `protobuf:"bytes,6,opt,name=at,proto3" json:"at,omitempty"`
-	// Instead of request_id, for callers that call often: who calls, by a name that
-	// nobody else uses, and 1, 2, 3, ... for its calls, each retried with its own
-	// number. Remembered until a week after the caller's last call; a retry must be one
-	// of its last 8 calls, or among the 63 after the first that is missing.
+	// An alternative to request_id for frequent callers. caller is a unique name, and number counts
+	// its calls: 1, 2, 3, ... A retry reuses the number of its call, which must be one of the last 8
+	// calls or among the 63 after the first missing number. The record expires a week after the
+	// caller's last call.
 	Caller        string `protobuf:"bytes,10,opt,name=caller,proto3" json:"caller,omitempty"`
 	Number        uint64 `protobuf:"varint,11,opt,name=number,proto3" json:"number,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1366,10 +1366,10 @@ func (x *AddValuesRequest) GetNumber() uint64 {
 
 type AddValuesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Values counted by the request, by this call or an earlier one.
+	// The number of values that the request added, in this call or an earlier attempt.
 	Count uint64 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
-	// The request was counted already: by an earlier call, or by an earlier try of this
-	// one, which a member repeats if it loses the answer of the leader.
+	// The request had already been ingested, by an earlier call or by an earlier attempt of this
+	// call: a member retries if it loses the leader's response.
 	Duplicate     bool `protobuf:"varint,2,opt,name=duplicate,proto3" json:"duplicate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1419,20 +1419,21 @@ func (x *AddValuesResponse) GetDuplicate() bool {
 	return false
 }
 
-// QueryRequest takes times and durations as the command line does. No time
-// field at all means all time.
+// QueryRequest accepts times and durations in the syntax of the command line. Without any time
+// field, the query covers all time.
 type QueryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A metric, or a selector of several: name{label="value",*}, with any of the
 	// operators = != =~ !~.
 	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
-	// A duration: the window that ends now. Excludes from and to.
+	// A duration: the length of a window that ends now. Cannot be combined with from or to.
 	Last string `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
 	From string `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	To   string `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
-	// Each in [0, 1]; none means the median.
+	// The quantiles to estimate, each in [0, 1]. Empty means the median.
 	Quantiles []float64 `protobuf:"fixed64,5,rep,packed,name=quantiles,proto3" json:"quantiles,omitempty"`
-	// Names or globs (see node_syntax), a union; none means every node.
+	// Node names or globs (see node_syntax). A node is selected if any entry matches. Empty means
+	// every node.
 	Nodes []string `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// "node" for one result per node.
 	By string `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
@@ -1442,30 +1443,30 @@ type QueryRequest struct {
 	Read string `protobuf:"bytes,9,opt,name=read,proto3" json:"read,omitempty"`
 	// "outward" (default) or "strict".
 	Align string `protobuf:"bytes,10,opt,name=align,proto3" json:"align,omitempty"`
-	// With read "stale": the oldest state accepted, a duration. Empty: any.
+	// With read "stale": the maximum age of the member's state, as a duration. Empty means no limit.
 	MaxStaleness string `protobuf:"bytes,11,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
-	// Names or globs of nodes that are left out.
+	// Names or globs of nodes to exclude.
 	Exclude []string `protobuf:"bytes,12,rep,name=exclude,proto3" json:"exclude,omitempty"`
-	// A duration: the result of a step is over the window of this length that ends
-	// where the step does. Needs step.
+	// A duration: each step's result covers a window of this length that ends at the end of the step.
+	// Requires step.
 	Range string `protobuf:"bytes,13,opt,name=range,proto3" json:"range,omitempty"`
-	// A duration: moves the window so much into the past.
+	// A duration by which the window is shifted into the past.
 	Offset string `protobuf:"bytes,14,opt,name=offset,proto3" json:"offset,omitempty"`
 	// Label names: one result per combination of their values.
 	GroupBy []string `protobuf:"bytes,15,rep,name=group_by,json=groupBy,proto3" json:"group_by,omitempty"`
-	// Thresholds: how many values are at most, or below, each. Decimal numbers,
-	// "inf" or "-inf".
+	// Thresholds. The result has the number of values at most (at_most) or less than (below) each
+	// threshold. Decimal numbers, "inf" or "-inf".
 	AtMost []string `protobuf:"bytes,20,rep,name=at_most,json=atMost,proto3" json:"at_most,omitempty"`
 	Below  []string `protobuf:"bytes,21,rep,name=below,proto3" json:"below,omitempty"`
 	// Ranges of values, as "[10,20)" for 10 <= value < 20.
 	Between []string `protobuf:"bytes,22,rep,name=between,proto3" json:"between,omitempty"`
-	// "sum", "mean", "iqm", "iqr", "trimmed:A:B" or "winsorised:A:B" with parts
-	// 0 <= A < B <= 1 of all values.
+	// Statistics: "sum", "mean", "iqm", "iqr", "trimmed:A:B" or "winsorised:A:B", where A and B are
+	// quantiles with 0 <= A < B <= 1.
 	Stats []string `protobuf:"bytes,23,rep,name=stats,proto3" json:"stats,omitempty"`
-	// Edges of a histogram, decimal numbers that ascend.
+	// The edges of a histogram, as ascending decimal numbers.
 	Edges []string `protobuf:"bytes,24,rep,name=edges,proto3" json:"edges,omitempty"`
-	// A histogram of at most so many bins with round edges, each result with its
-	// own. Excludes edges.
+	// Requests a histogram with at most this many bins. Round edges are chosen separately for each
+	// result. Cannot be combined with edges.
 	Bins uint32 `protobuf:"varint,25,opt,name=bins,proto3" json:"bins,omitempty"`
 	// With bins: "auto" (default), "linear" or "log".
 	BinScale string `protobuf:"bytes,26,opt,name=bin_scale,json=binScale,proto3" json:"bin_scale,omitempty"`
@@ -1475,25 +1476,24 @@ type QueryRequest struct {
 	// classic histograms, or "auto": right if most values came in classic buckets, whose
 	// edges are then preferred to round ones.
 	Closed *string `protobuf:"bytes,28,opt,name=closed,proto3,oneof" json:"closed,omitempty"`
-	// Who has a vote: every "value" (default), or every "node", whose values share it.
-	// For quantiles; excludes by.
+	// The weighting of quantiles: "value" (default) weights all values equally, "node" weights all
+	// nodes equally. Cannot be combined with by.
 	Vote string `protobuf:"bytes,30,opt,name=vote,proto3" json:"vote,omitempty"`
-	// The greatest part of all votes that one node may have: "5%" or "0.05". A node
-	// whose values are more is held down to it. For quantiles; excludes by and vote
-	// "node". Empty: no bound.
+	// Caps the weight of any one node in a quantile at this share of the total: "5%" or "0.05".
+	// Cannot be combined with by, or with vote "node". Empty means no cap.
 	MaxShare string `protobuf:"bytes,31,opt,name=max_share,json=maxShare,proto3" json:"max_share,omitempty"`
-	// Asks about what is quarantined, and nothing else.
+	// Queries only the quarantined values.
 	Quarantined bool `protobuf:"varint,35,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
-	// A time zone, as Europe/Berlin or +01:00: steps of a day or more follow its days, and
-	// from and to are in it where they name none. Empty: UTC.
+	// A time zone, such as Europe/Berlin or +01:00. Steps of a day or more follow its calendar days,
+	// and it applies to from and to unless they specify a zone. Empty means UTC.
 	Tz string `protobuf:"bytes,36,opt,name=tz,proto3" json:"tz,omitempty"`
-	// The offsets of that zone, in pairs: a time in unix seconds, and how many seconds
-	// clocks are ahead of UTC from then on. With offsets, tz is only a name: a member does
-	// not look it up.
+	// The UTC offsets of the zone tz, in pairs: a time in Unix seconds, and the seconds by which the
+	// zone is ahead of UTC from that time on. If offsets are given, tz is only a label and the member
+	// does not look it up.
 	TzOffsets []int64 `protobuf:"zigzag64,37,rep,packed,name=tz_offsets,json=tzOffsets,proto3" json:"tz_offsets,omitempty"`
-	// How nodes and exclude are read. "auto" (default): a text without * and ? is a name if
-	// the cluster has ever had a node of that name, and any other text is a glob. "literal":
-	// all are names. "pattern": all are globs.
+	// How the entries of nodes and exclude are interpreted. "auto" (default): an entry without * and
+	// ? is a name if the cluster has ever had a node of that name, and any other entry is a glob.
+	// "literal": all are names. "pattern": all are globs.
 	NodeSyntax    *string `protobuf:"bytes,38,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1742,38 +1742,38 @@ func (x *QueryRequest) GetNodeSyntax() string {
 type QueryResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
-	// The span really covered, absent when nothing is.
+	// The span that the results actually cover; absent if it is empty.
 	From *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	To   *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
-	// The span that was asked for, absent when that was all time.
+	// The requested span; absent for a query over all time.
 	AskedFrom *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=asked_from,json=askedFrom,proto3" json:"asked_from,omitempty"`
 	AskedTo   *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=asked_to,json=askedTo,proto3" json:"asked_to,omitempty"`
 	Read      string                 `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
-	// Log index whose state the answer shows.
+	// The applied log index that the response reflects.
 	AppliedIndex  uint64 `protobuf:"varint,7,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	BucketsMerged int32  `protobuf:"varint,8,opt,name=buckets_merged,json=bucketsMerged,proto3" json:"buckets_merged,omitempty"`
-	// Sorted by labels, then by node, then by time. Empty: no data.
+	// Sorted by labels, then by node, then by time. Empty if there is no data.
 	Results []*Result `protobuf:"bytes,9,rep,name=results,proto3" json:"results,omitempty"`
-	// Who is missing. Absent for answers by node, by label, in steps, with max_share
-	// and over windows without begin, and where nothing is kept of the window before.
+	// Reports nodes that are missing from the window. Absent for queries by node, by label, with
+	// steps, with max_share or without a start time, and if the previous window has expired.
 	Completeness *Completeness `protobuf:"bytes,20,opt,name=completeness,proto3" json:"completeness,omitempty"`
 	// Absent for quantiles by linear interpolation.
 	Method *string `protobuf:"bytes,30,opt,name=method,proto3,oneof" json:"method,omitempty"`
-	// How many quarantines are in force that may leave values out of this answer.
-	// Absent for none.
+	// The number of active quarantines that may exclude values from this response. Absent if zero.
 	Quarantines *int32 `protobuf:"varint,35,opt,name=quarantines,proto3,oneof" json:"quarantines,omitempty"`
-	// How nodes were weighed. Absent where every value had one vote; without a bound.
+	// The weighting that was applied. vote is absent if all values had equal weight, and max_share if
+	// there was no cap.
 	Vote     *string `protobuf:"bytes,40,opt,name=vote,proto3,oneof" json:"vote,omitempty"`
 	MaxShare *string `protobuf:"bytes,41,opt,name=max_share,json=maxShare,proto3,oneof" json:"max_share,omitempty"`
 	// The zone whose days the steps follow. Absent for UTC, and for steps shorter than a day.
 	Tz *string `protobuf:"bytes,45,opt,name=tz,proto3,oneof" json:"tz,omitempty"`
-	// Up to this time steps are days of UTC instead, because only buckets that are too wide
-	// for midnight in the zone are kept. Absent for none.
+	// Before this time, steps follow UTC days instead, because the remaining buckets are too wide to
+	// split at midnight in the zone. Absent if all steps follow the zone.
 	UtcDaysUntil *timestamppb.Timestamp `protobuf:"bytes,46,opt,name=utc_days_until,json=utcDaysUntil,proto3" json:"utc_days_until,omitempty"`
 	// The units, sorted, of metrics that were merged in one group although their units
 	// differ. Absent unless a group mixes at least two.
-	Units *structpb.ListValue `protobuf:"bytes,50,opt,name=units,proto3" json:"units,omitempty"` // of strings
-	// The entries of nodes and exclude that match no node of the metric. Absent for none.
+	Units *structpb.ListValue `protobuf:"bytes,50,opt,name=units,proto3" json:"units,omitempty"` // a list of strings
+	// The entries of nodes and exclude that match no node of the metric. Absent if all match.
 	Unmatched     *NodeMatches `protobuf:"bytes,51,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1979,13 +1979,14 @@ func (x *NodeMatches) GetList() []*NodeMatch {
 	return nil
 }
 
-// The nodes of a metric that one name or glob matches, with values at any time.
+// NodeMatch lists the nodes of a metric that one name or glob matches, among the nodes with values
+// at any time.
 type NodeMatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Text  string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
-	// The text was read as a glob, and not as a name.
+	// The text was interpreted as a glob rather than a name.
 	Pattern bool `protobuf:"varint,2,opt,name=pattern,proto3" json:"pattern,omitempty"`
-	// The text is from exclude.
+	// The text is an entry of exclude rather than of nodes.
 	Exclude bool `protobuf:"varint,3,opt,name=exclude,proto3" json:"exclude,omitempty"`
 	// The number of matching nodes, and the first ten in sorted order.
 	Count int32    `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
@@ -2073,7 +2074,7 @@ type MatchNodesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A metric, or a selector of several.
 	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
-	// As in DeleteRequest. None is the same as the glob *.
+	// As in DeleteRequest. An empty list is equivalent to the glob *.
 	Nodes         []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	NodeSyntax    *string  `protobuf:"bytes,3,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2133,7 +2134,7 @@ func (x *MatchNodesRequest) GetNodeSyntax() string {
 
 type MatchNodesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One for each entry of nodes, in their order.
+	// One match per entry of nodes, in the same order.
 	Matches       *NodeMatches `protobuf:"bytes,1,opt,name=matches,proto3" json:"matches,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2176,13 +2177,13 @@ func (x *MatchNodesResponse) GetMatches() *NodeMatches {
 	return nil
 }
 
-// QueryStreamResponse is a part of an answer. The first message has the head, the
-// last the end, those between results. What ends without the end was cut short.
+// QueryStreamResponse is one message of a streamed response. The first message has head, the last
+// has end, and the messages in between have results. A stream that stops without end is incomplete.
 type QueryStreamResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Everything but the results, as in the answer of Query.
+	// The response that Query would return, without its results.
 	Head *QueryResponse `protobuf:"bytes,1,opt,name=head,proto3" json:"head,omitempty"`
-	// The next ones, in the order of QueryResponse.
+	// The next results, in the same order as in QueryResponse.
 	Results       []*Result       `protobuf:"bytes,2,rep,name=results,proto3" json:"results,omitempty"`
 	End           *QueryStreamEnd `protobuf:"bytes,3,opt,name=end,proto3" json:"end,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2242,7 +2243,7 @@ func (x *QueryStreamResponse) GetEnd() *QueryStreamEnd {
 
 type QueryStreamEnd struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How many results came.
+	// The total number of results in the stream.
 	Results       uint64 `protobuf:"varint,1,opt,name=results,proto3" json:"results,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2285,29 +2286,28 @@ func (x *QueryStreamEnd) GetResults() uint64 {
 	return 0
 }
 
-// Completeness tells who stands behind an answer, and what those who do not
-// could change. Expected is who was seen in the window of the same length
-// directly before.
+// Completeness reports the nodes that are missing from a response, and how far their values could
+// move the median. A node is expected if it had values in the previous window of the same length.
 type Completeness struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The window before, as far as it is kept, in whole buckets.
+	// The previous window, in whole buckets, limited to the part that has not expired.
 	ExpectedFrom *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=expected_from,json=expectedFrom,proto3" json:"expected_from,omitempty"`
 	ExpectedTo   *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expected_to,json=expectedTo,proto3" json:"expected_to,omitempty"`
-	// Nodes with values in the window, in the one before, and in that one only.
+	// The numbers of nodes with values in the window (reported), in the previous window (expected),
+	// and only in the previous window (missing).
 	Reported int32 `protobuf:"varint,3,opt,name=reported,proto3" json:"reported,omitempty"`
 	Expected int32 `protobuf:"varint,4,opt,name=expected,proto3" json:"expected,omitempty"`
 	Missing  int32 `protobuf:"varint,5,opt,name=missing,proto3" json:"missing,omitempty"`
-	// Sorted by node; the first 100.
+	// The first 100 missing nodes, sorted by name.
 	MissingNodes []*MissingNode `protobuf:"bytes,6,rep,name=missing_nodes,json=missingNodes,proto3" json:"missing_nodes,omitempty"`
-	// How many values the missing nodes would have had: a count as a string, or
-	// null where nothing is kept of single nodes. An estimate, from what they had
-	// in the window before.
+	// An estimate of how many values are missing, based on the missing nodes' counts in the previous
+	// window. A count as a string, or null if the per-node data has expired.
 	MissingValuesEstimated *structpb.Value `protobuf:"bytes,7,opt,name=missing_values_estimated,json=missingValuesEstimated,proto3" json:"missing_values_estimated,omitempty"`
-	// The median lies between these whatever values the missing ones are, if they
-	// are that many. Null: nothing bounds it, the missing ones are half or more.
+	// Bounds that hold for the median whatever the missing values are, provided their estimated
+	// number is right. Null if half or more of all values are missing, so that no bound exists.
 	MedianLower *structpb.Value `protobuf:"bytes,8,opt,name=median_lower,json=medianLower,proto3" json:"median_lower,omitempty"`
 	MedianUpper *structpb.Value `protobuf:"bytes,9,opt,name=median_upper,json=medianUpper,proto3" json:"median_upper,omitempty"`
-	// Of those two, as in QuantileEstimate.
+	// Whether median_lower or median_upper is an open end, as in QuantileEstimate.
 	OpenBelow     *bool `protobuf:"varint,10,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
 	OpenAbove     *bool `protobuf:"varint,11,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2424,7 +2424,7 @@ func (x *Completeness) GetOpenAbove() bool {
 type MissingNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// End of its last bucket, also if that came after the window.
+	// The end of the node's last bucket, even if that is after the window.
 	LastSeen      *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=last_seen,json=lastSeen,proto3" json:"last_seen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2476,25 +2476,25 @@ func (x *MissingNode) GetLastSeen() *timestamppb.Timestamp {
 
 type Result struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "*" stands for all the nodes asked for, together.
+	// The node, or "*" for all selected nodes merged.
 	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	From  *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	To    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
 	Count uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
-	// Numbers; integers beyond 2^53 as strings. With extremes, they are only bounds: the
+	// Numbers; integers beyond 2^53 are strings. If extremes is set, min and max are only bounds: the
 	// lower end of extremes.min and the upper end of extremes.max, which may be open.
 	Min *structpb.Value `protobuf:"bytes,5,opt,name=min,proto3" json:"min,omitempty"`
 	Max *structpb.Value `protobuf:"bytes,6,opt,name=max,proto3" json:"max,omitempty"`
-	// How many nodes the result stands for.
+	// The number of nodes merged into the result.
 	Nodes     int32               `protobuf:"varint,7,opt,name=nodes,proto3" json:"nodes,omitempty"`
 	Estimates []*QuantileEstimate `protobuf:"bytes,8,rep,name=estimates,proto3" json:"estimates,omitempty"`
-	// The values of the labels of group_by. Absent without it.
+	// The values of the group_by labels. Absent without group_by.
 	Labels *structpb.Struct `protobuf:"bytes,10,opt,name=labels,proto3" json:"labels,omitempty"`
-	// Absent unless something of it was asked for.
+	// Absent unless the query requested counts, statistics or a histogram.
 	Shape *Shape `protobuf:"bytes,20,opt,name=shape,proto3" json:"shape,omitempty"`
-	// Absent unless nodes were weighed by vote or max_share.
+	// Absent unless nodes were weighted by vote or max_share.
 	Votes *Votes `protobuf:"bytes,40,opt,name=votes,proto3" json:"votes,omitempty"`
-	// Absent where min and max are exact.
+	// Absent if min and max are exact.
 	Extremes *Extremes `protobuf:"bytes,50,opt,name=extremes,proto3" json:"extremes,omitempty"`
 	// Explains a wide interval. Absent unless coarse values make an interval of this result
 	// wider than three bins of the cluster's precision.
@@ -2624,7 +2624,7 @@ func (x *Result) GetResolutions() *Resolutions {
 	return nil
 }
 
-// Extremes has the intervals of the least and the greatest value.
+// Extremes holds the intervals of the minimum and the maximum.
 type Extremes struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Min           *QuantileEstimate      `protobuf:"bytes,1,opt,name=min,proto3" json:"min,omitempty"`
@@ -2677,7 +2677,7 @@ func (x *Extremes) GetMax() *QuantileEstimate {
 	return nil
 }
 
-// Resolutions tells how many values came in which resolution.
+// Resolutions breaks the values down by the resolution at which they were ingested.
 type Resolutions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Finest first, explicit buckets last.
@@ -2727,10 +2727,10 @@ type Resolution struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The values came in the explicit buckets of classic histograms, or below a zero threshold.
 	Explicit bool `protobuf:"varint,1,opt,name=explicit,proto3" json:"explicit,omitempty"`
-	// Otherwise in bins that grow by a factor of 2^(1/2^scale).
+	// Unless explicit is set, the values came in bins that grow by a factor of 2^(1/2^scale).
 	Scale *int32 `protobuf:"zigzag32,2,opt,name=scale,proto3,oneof" json:"scale,omitempty"`
 	Count uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
-	// Of the count of all parts.
+	// count as a fraction of the total count of all parts.
 	Share         float64 `protobuf:"fixed64,4,opt,name=share,proto3" json:"share,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2794,17 +2794,17 @@ func (x *Resolution) GetShare() float64 {
 	return 0
 }
 
-// Votes tells how the nodes behind a result were weighed.
+// Votes describes how the nodes of a result were weighted.
 type Votes struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node with the most values, and its parts of all values and of all votes. No
-	// other node has more of either.
+	// The node with the most values, with its share of all values and its share of the total weight.
+	// No other node has a larger share of either.
 	Node       string  `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	ValueShare float64 `protobuf:"fixed64,2,opt,name=value_share,json=valueShare,proto3" json:"value_share,omitempty"`
 	VoteShare  float64 `protobuf:"fixed64,3,opt,name=vote_share,json=voteShare,proto3" json:"vote_share,omitempty"`
-	// How many nodes have fewer votes than values; with one vote each it is all.
+	// The number of nodes whose weight was reduced. With vote "node", this is every node.
 	Capped int32 `protobuf:"varint,4,opt,name=capped,proto3" json:"capped,omitempty"`
-	// What the estimates would be if every value had one vote.
+	// The estimates that equal weights for all values would give.
 	Pooled        []*QuantileEstimate `protobuf:"bytes,5,rep,name=pooled,proto3" json:"pooled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2875,10 +2875,10 @@ func (x *Votes) GetPooled() []*QuantileEstimate {
 	return nil
 }
 
-// Shape answers what was asked about the distribution of the values.
+// Shape holds the requested range counts, statistics and histogram of a result.
 type Shape struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One per threshold of at_most, then of below, then per range of between.
+	// One count per threshold of at_most, then per threshold of below, then per range of between.
 	Counts        []*RangeCount   `protobuf:"bytes,1,rep,name=counts,proto3" json:"counts,omitempty"`
 	Stats         []*StatEstimate `protobuf:"bytes,2,rep,name=stats,proto3" json:"stats,omitempty"`
 	Histogram     *Histogram      `protobuf:"bytes,3,opt,name=histogram,proto3" json:"histogram,omitempty"`
@@ -2937,19 +2937,19 @@ func (x *Shape) GetHistogram() *Histogram {
 	return nil
 }
 
-// RangeCount is how many values lie in a range: lower <= truth <= upper, always.
+// RangeCount is the number of values in a range. The true count always lies in [lower, upper].
 type RangeCount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Range string                 `protobuf:"bytes,1,opt,name=range,proto3" json:"range,omitempty"`
-	// The best guess.
+	// The best estimate.
 	Count uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
 	Lower uint64 `protobuf:"varint,3,opt,name=lower,proto3" json:"lower,omitempty"`
 	Upper uint64 `protobuf:"varint,4,opt,name=upper,proto3" json:"upper,omitempty"`
-	// The same as parts of all values; the ends are rounded outwards.
+	// count, lower and upper as fractions of all values. The bounds are rounded outwards.
 	Fraction      float64 `protobuf:"fixed64,5,opt,name=fraction,proto3" json:"fraction,omitempty"`
 	FractionLower float64 `protobuf:"fixed64,6,opt,name=fraction_lower,json=fractionLower,proto3" json:"fraction_lower,omitempty"`
 	FractionUpper float64 `protobuf:"fixed64,7,opt,name=fraction_upper,json=fractionUpper,proto3" json:"fraction_upper,omitempty"`
-	// lower == upper.
+	// Whether lower equals upper.
 	Exact         bool `protobuf:"varint,8,opt,name=exact,proto3" json:"exact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3041,7 +3041,7 @@ func (x *RangeCount) GetExact() bool {
 	return false
 }
 
-// StatEstimate: lower <= truth <= upper, always.
+// StatEstimate is the estimate of a statistic. The true value always lies in [lower, upper].
 type StatEstimate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Stat  string                 `protobuf:"bytes,1,opt,name=stat,proto3" json:"stat,omitempty"`
@@ -3050,10 +3050,10 @@ type StatEstimate struct {
 	Value *structpb.Value `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Lower *structpb.Value `protobuf:"bytes,3,opt,name=lower,proto3" json:"lower,omitempty"`
 	Upper *structpb.Value `protobuf:"bytes,4,opt,name=upper,proto3" json:"upper,omitempty"`
-	// Of value against anything in [lower, upper]; null when only the interval
-	// is claimed.
+	// The largest relative error of value against any point of [lower, upper]; null if only the
+	// interval is guaranteed.
 	MaxRelativeError *structpb.Value `protobuf:"bytes,5,opt,name=max_relative_error,json=maxRelativeError,proto3" json:"max_relative_error,omitempty"`
-	// lower == upper.
+	// Whether lower equals upper.
 	Exact bool `protobuf:"varint,6,opt,name=exact,proto3" json:"exact,omitempty"`
 	// As in QuantileEstimate, but the end is a string in binary protobuf too.
 	OpenBelow     *bool `protobuf:"varint,7,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
@@ -3148,16 +3148,16 @@ func (x *StatEstimate) GetOpenAbove() bool {
 	return false
 }
 
-// Histogram counts every value once: the counts add up to that of the result.
+// Histogram counts every value once, so its counts add up to the count of the result.
 type Histogram struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Ascending numbers; integers beyond 2^53 as strings.
 	Edges []*structpb.Value `protobuf:"bytes,1,rep,name=edges,proto3" json:"edges,omitempty"`
-	// One more than edges: of values below the first, of those from each edge up
-	// to the next, itself excluded, and of those from the last edge on. Values of
-	// a sketch's bin that an edge cuts are divided in proportion.
+	// One more count than there are edges: the values below the first edge, the values from each edge
+	// up to but excluding the next, and the values from the last edge on. If an edge splits a bin of
+	// the sketch, the bin's values are divided proportionally.
 	Counts []*BinCount `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty"`
-	// One per edge: the values below it.
+	// For each edge, the number of values below it.
 	Below []*BinCount `protobuf:"bytes,3,rep,name=below,proto3" json:"below,omitempty"`
 	// "right" if each bin includes its upper edge instead of its lower one, and below
 	// counts the values up to and including each edge. Otherwise absent.
@@ -3224,7 +3224,7 @@ func (x *Histogram) GetClosed() string {
 	return ""
 }
 
-// BinCount: lower <= truth <= upper, always.
+// BinCount is an estimated count. The true count always lies in [lower, upper].
 type BinCount struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Count         uint64                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
@@ -3285,7 +3285,7 @@ func (x *BinCount) GetUpper() uint64 {
 	return 0
 }
 
-// QuantileEstimate: lower <= truth <= upper, always.
+// QuantileEstimate is the estimate of a quantile. The true value always lies in [lower, upper].
 type QuantileEstimate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Q     float64                `protobuf:"fixed64,1,opt,name=q,proto3" json:"q,omitempty"`
@@ -3293,17 +3293,16 @@ type QuantileEstimate struct {
 	Value *structpb.Value `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Lower *structpb.Value `protobuf:"bytes,3,opt,name=lower,proto3" json:"lower,omitempty"`
 	Upper *structpb.Value `protobuf:"bytes,4,opt,name=upper,proto3" json:"upper,omitempty"`
-	// Of value against anything in [lower, upper]; null when only the interval
-	// is claimed.
+	// The largest relative error of value against any point of [lower, upper]; null if only the
+	// interval is guaranteed.
 	MaxRelativeError *structpb.Value `protobuf:"bytes,5,opt,name=max_relative_error,json=maxRelativeError,proto3" json:"max_relative_error,omitempty"`
-	// lower == upper.
+	// Whether lower equals upper.
 	Exact bool `protobuf:"varint,6,opt,name=exact,proto3" json:"exact,omitempty"`
-	// Set where nothing bounds the truth on that side. In JSON the end is then "-inf" or
-	// "inf". In binary protobuf it is the largest float64, for clients that do not know
-	// these fields.
+	// Set if the interval is unbounded on that side. In JSON the end is then "-inf" or "inf". In
+	// binary protobuf it is the largest finite float64, for clients that predate these fields.
 	OpenBelow *bool `protobuf:"varint,7,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
 	OpenAbove *bool `protobuf:"varint,8,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
-	// Set with open_above if the truth cannot be lower itself.
+	// Set together with open_above if the true value is strictly greater than lower.
 	AboveLower    *bool `protobuf:"varint,9,opt,name=above_lower,json=aboveLower,proto3,oneof" json:"above_lower,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3405,12 +3404,11 @@ func (x *QuantileEstimate) GetAboveLower() bool {
 type WatchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Query *QueryRequest          `protobuf:"bytes,1,opt,name=query,proto3" json:"query,omitempty"`
-	// The least time between two answers, a duration from 100ms to 1h. Empty: 1s.
+	// The minimum time between two responses, a duration from 100ms to 1h. Empty means 1s.
 	Every string `protobuf:"bytes,2,opt,name=every,proto3" json:"every,omitempty"`
-	// Resumes after the answer with this applied_index: nothing older is
-	// answered, and of a span with two ends nothing before it changes, unless
-	// the member was started since: it may say the same once more. Zero: the
-	// first answer comes at once.
+	// Resumes a watch after the response with this applied_index. No older state is returned. For a
+	// span with fixed ends, nothing is sent until the result changes, except that a member that has
+	// restarted may repeat the last result. With 0, the first response is sent immediately.
 	AfterIndex    uint64 `protobuf:"varint,3,opt,name=after_index,json=afterIndex,proto3" json:"after_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3467,13 +3465,12 @@ func (x *WatchRequest) GetAfterIndex() uint64 {
 	return 0
 }
 
-// WatchResponse comes whenever the answer has changed, and without an answer
-// from time to time, so that both ends know that the other is there.
+// WatchResponse is sent whenever the result has changed. It is also sent periodically without
+// answer, as a keep-alive.
 type WatchResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Answer *QueryResponse         `protobuf:"bytes,1,opt,name=answer,proto3" json:"answer,omitempty"`
-	// Answers between the one before, or after_index, and this one may have been
-	// left out.
+	// Results may have been skipped between the previous response, or after_index, and this response.
 	Gap           bool `protobuf:"varint,2,opt,name=gap,proto3" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3528,7 +3525,7 @@ type MetricsRequest struct {
 	// As in QueryRequest.
 	Read         string `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
 	MaxStaleness string `protobuf:"bytes,2,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
-	// Which metrics, as metric of QueryRequest chooses them; all when empty.
+	// Selects metrics, with the syntax of QueryRequest.metric. Empty means all metrics.
 	Selector      string `protobuf:"bytes,10,opt,name=selector,proto3" json:"selector,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3916,7 +3913,7 @@ func (x *NodeInfo) GetBuckets() uint64 {
 
 type SketchesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// All as in QueryRequest.
+	// These fields are as in QueryRequest.
 	Metric       string   `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	Last         string   `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
 	From         string   `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
@@ -4053,11 +4050,11 @@ func (x *SketchesRequest) GetNodeSyntax() string {
 
 type SketchesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Sorted by metric, start and node, over all messages. A message may have none.
+	// Sorted by metric, start and node, across all messages. A message may have no sketches.
 	Sketches []*BucketSketch `protobuf:"bytes,1,rep,name=sketches,proto3" json:"sketches,omitempty"`
-	// Of the log entry up to which they have everything. 0 in all messages but the last.
+	// The applied log index that the sketches reflect. 0 in all messages but the last.
 	AppliedIndex uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// As in QueryResponse. Only the last message has it.
+	// As in QueryResponse. Set only in the last message.
 	Unmatched     *NodeMatches `protobuf:"bytes,3,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4118,7 +4115,7 @@ type BucketSketch struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	Node   string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// The values were measured within so many seconds from start, in unix seconds.
+	// The values were measured within width_s seconds from start, which is in Unix seconds.
 	Start  int64  `protobuf:"zigzag64,3,opt,name=start,proto3" json:"start,omitempty"`
 	WidthS uint32 `protobuf:"varint,4,opt,name=width_s,json=widthS,proto3" json:"width_s,omitempty"`
 	// As in Entry.
@@ -4192,22 +4189,23 @@ func (x *BucketSketch) GetSketch() []byte {
 	return nil
 }
 
-// DeleteRequest says what was counted by mistake. No time field at all means
-// all time; with no node and no time it is the whole metric, which has to be
-// said twice.
+// DeleteRequest selects the values to delete. Without any time field, it covers all time. Without
+// nodes and times it deletes the whole metric, which must be confirmed with whole_metric.
 type DeleteRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
-	// Names or globs (see node_syntax), a union; none means every node.
+	// Node names or globs (see node_syntax). A node is selected if any entry matches. Empty means
+	// every node.
 	Nodes []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// As in QueryRequest.
 	Last string `protobuf:"bytes,3,opt,name=last,proto3" json:"last,omitempty"`
 	From string `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
 	To   string `protobuf:"bytes,5,opt,name=to,proto3" json:"to,omitempty"`
-	// What happens to a span that cuts buckets of the finest tier that keeps single
-	// nodes there: "strict" (default, but for last) refuses it, "outward" widens it.
+	// How to treat a span that splits buckets of the finest tier that still has per-node data for it.
+	// "strict" rejects the request, and "outward" widens the span. The default is "strict", or
+	// "outward" with last.
 	Align string `protobuf:"bytes,6,opt,name=align,proto3" json:"align,omitempty"`
-	// Nodes and times are left out on purpose.
+	// Confirms that nodes and times are omitted on purpose.
 	WholeMetric bool `protobuf:"varint,7,opt,name=whole_metric,json=wholeMetric,proto3" json:"whole_metric,omitempty"`
 	// As in QueryRequest.
 	NodeSyntax    *string `protobuf:"bytes,8,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
@@ -4306,22 +4304,23 @@ type DeleteResponse struct {
 	// The span that was deleted, absent for all time.
 	From *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
 	To   *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
-	// Values that are counted no more, the sketches of one node and one bucket that
-	// they were in, and the nodes that had any. A request that had to be repeated on
-	// the way tells of its last try.
+	// The number of deleted values, of the node rows (sketches of one node and bucket) that held
+	// them, and of the affected nodes. If the request was retried internally, these describe the last
+	// attempt.
 	Values uint64 `protobuf:"varint,3,opt,name=values,proto3" json:"values,omitempty"`
 	Rows   uint64 `protobuf:"varint,4,opt,name=rows,proto3" json:"rows,omitempty"`
 	Nodes  int32  `protobuf:"varint,5,opt,name=nodes,proto3" json:"nodes,omitempty"`
-	// Spans whose answers for all nodes together come from wider buckets than
-	// before, since what was finer could not be told apart by node.
+	// Spans where queries over all nodes now use wider buckets than before, because the finer buckets
+	// had no per-node data and were dropped.
 	Lost []*LostResolution `protobuf:"bytes,6,rep,name=lost,proto3" json:"lost,omitempty"`
 	// Log index of the delete.
 	AppliedIndex uint64 `protobuf:"varint,7,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// The delete is done, but it was not counted in time what it took away.
+	// The delete succeeded, but counting the deleted values timed out.
 	Uncounted bool `protobuf:"varint,8,opt,name=uncounted,proto3" json:"uncounted,omitempty"`
-	// Values that were quarantined and are deleted too. Absent for none.
+	// The number of quarantined values that were also deleted. Absent if zero.
 	Aside *uint64 `protobuf:"varint,9,opt,name=aside,proto3,oneof" json:"aside,omitempty"`
-	// The entries of nodes that were read as globs or match no node. Absent for none.
+	// The entries of nodes that were interpreted as globs or match no node. Absent if there are no
+	// such entries.
 	Matches       *NodeMatches `protobuf:"bytes,10,opt,name=matches,proto3" json:"matches,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4431,7 +4430,7 @@ type LostResolution struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	From  *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
 	To    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
-	// The finest buckets that are left: "10m".
+	// The width of the finest remaining buckets, such as "10m".
 	Width         string `protobuf:"bytes,3,opt,name=width,proto3" json:"width,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4490,17 +4489,18 @@ func (x *LostResolution) GetWidth() string {
 
 type QuarantineRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in DeleteRequest. Without to it is in force until it is released; without
-	// nodes and times it is about all that single nodes are kept for, and all to come.
+	// As in DeleteRequest. Without the field to, the quarantine lasts until it is released. Without
+	// nodes and times, it covers all retained per-node data and all future values.
 	Metric string   `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	Nodes  []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Last   string   `protobuf:"bytes,3,opt,name=last,proto3" json:"last,omitempty"`
 	From   string   `protobuf:"bytes,4,opt,name=from,proto3" json:"from,omitempty"`
 	To     string   `protobuf:"bytes,5,opt,name=to,proto3" json:"to,omitempty"`
 	Align  string   `protobuf:"bytes,6,opt,name=align,proto3" json:"align,omitempty"`
-	// Ends quarantines instead, as far as they are about the same.
+	// Releases the selected values from quarantine instead.
 	Release bool `protobuf:"varint,7,opt,name=release,proto3" json:"release,omitempty"`
-	// For the list: why, and who asks, as far as they say.
+	// The reason for the request and its author, as free text. They appear in the list of
+	// quarantines.
 	Reason string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
 	By     string `protobuf:"bytes,9,opt,name=by,proto3" json:"by,omitempty"`
 	// As in QueryRequest.
@@ -4611,7 +4611,7 @@ func (x *QuarantineRequest) GetNodeSyntax() string {
 
 type QuarantineResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in DeleteResponse: of the values that are aside now, or count again.
+	// As in DeleteResponse, for the values that were quarantined or released.
 	From         *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
 	To           *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
 	Values       uint64                 `protobuf:"varint,3,opt,name=values,proto3" json:"values,omitempty"`
@@ -4620,7 +4620,7 @@ type QuarantineResponse struct {
 	Lost         []*LostResolution      `protobuf:"bytes,6,rep,name=lost,proto3" json:"lost,omitempty"`
 	AppliedIndex uint64                 `protobuf:"varint,7,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	Uncounted    bool                   `protobuf:"varint,8,opt,name=uncounted,proto3" json:"uncounted,omitempty"`
-	// It was in force already, or there was nothing to release.
+	// The quarantine was already active, or there was nothing to release.
 	Unchanged bool `protobuf:"varint,9,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	// As in DeleteResponse.
 	Matches       *NodeMatches `protobuf:"bytes,10,opt,name=matches,proto3" json:"matches,omitempty"`
@@ -4783,8 +4783,7 @@ func (x *QuarantinesRequest) GetMaxStaleness() string {
 
 type QuarantinesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In the order in which they were given. Of those that about the same value, the
-	// last one decides.
+	// In order of creation. If several cover the same value, the last one applies.
 	Quarantines   []*QuarantineInfo `protobuf:"bytes,1,rep,name=quarantines,proto3" json:"quarantines,omitempty"`
 	AppliedIndex  uint64            `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4835,11 +4834,11 @@ func (x *QuarantinesResponse) GetAppliedIndex() uint64 {
 	return 0
 }
 
-// QuarantineInfo is a quarantine, or a release of a part of some.
+// QuarantineInfo describes a quarantine, or a partial release of earlier quarantines.
 type QuarantineInfo struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
-	// Globs; none is every node.
+	// Node globs. Empty means every node.
 	Nodes []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// Absent for an open end.
 	From    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
@@ -4847,10 +4846,10 @@ type QuarantineInfo struct {
 	Release bool                   `protobuf:"varint,5,opt,name=release,proto3" json:"release,omitempty"`
 	Reason  string                 `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	By      string                 `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`
-	// Log clock and index of the order.
+	// The log clock and log index at which the rule was created.
 	Since *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=since,proto3" json:"since,omitempty"`
 	Index uint64                 `protobuf:"varint,9,opt,name=index,proto3" json:"index,omitempty"`
-	// Since when it decides nothing any more; absent while it is in force.
+	// When the rule stopped having any effect; absent while it is active.
 	Ended         *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=ended,proto3" json:"ended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4956,23 +4955,23 @@ func (x *QuarantineInfo) GetEnded() *timestamppb.Timestamp {
 	return nil
 }
 
-// OutliersRequest takes its fields as QueryRequest does.
+// OutliersRequest's fields have the same meaning as in QueryRequest.
 type OutliersRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	Last   string                 `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
 	From   string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	To     string                 `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
-	// Names or globs: the nodes that are all; none means every node.
+	// Names or globs of the nodes to compare. Empty means every node.
 	Nodes        []string `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Read         string   `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
 	Align        string   `protobuf:"bytes,7,opt,name=align,proto3" json:"align,omitempty"`
 	MaxStaleness string   `protobuf:"bytes,8,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
-	// How many nodes are told, from 1 on; 10 unless given.
+	// The number of nodes to return, at least 1. The default is 10.
 	Top *int32 `protobuf:"varint,9,opt,name=top,proto3,oneof" json:"top,omitempty"`
-	// Nodes with fewer values are not ranked, but are part of all.
+	// Nodes with fewer values than this are not ranked, but still count towards the overall median.
 	MinCount uint64 `protobuf:"varint,10,opt,name=min_count,json=minCount,proto3" json:"min_count,omitempty"`
-	// As in QueryRequest. Nodes that are left out are no part of all.
+	// As in QueryRequest. Excluded nodes do not count towards the overall median.
 	Exclude []string `protobuf:"bytes,11,rep,name=exclude,proto3" json:"exclude,omitempty"`
 	Offset  string   `protobuf:"bytes,12,opt,name=offset,proto3" json:"offset,omitempty"`
 	// As in QueryRequest.
@@ -5113,19 +5112,19 @@ type OutliersResponse struct {
 	Read          string                 `protobuf:"bytes,6,opt,name=read,proto3" json:"read,omitempty"`
 	AppliedIndex  uint64                 `protobuf:"varint,7,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	BucketsMerged int32                  `protobuf:"varint,8,opt,name=buckets_merged,json=bucketsMerged,proto3" json:"buckets_merged,omitempty"`
-	// Nodes with values in the window, how many of them are ranked, and the number
-	// of values of all.
+	// The number of nodes with values in the window, the number of ranked nodes, and the total number
+	// of values.
 	Nodes  int32  `protobuf:"varint,9,opt,name=nodes,proto3" json:"nodes,omitempty"`
 	Ranked int32  `protobuf:"varint,10,opt,name=ranked,proto3" json:"ranked,omitempty"`
 	Count  uint64 `protobuf:"varint,11,opt,name=count,proto3" json:"count,omitempty"`
-	// Of the values of all nodes. Absent without data.
+	// The median of the values of all nodes. Absent without data.
 	Median *QuantileEstimate `protobuf:"bytes,12,opt,name=median,proto3" json:"median,omitempty"`
-	// The median of the medians of ranked nodes, each counted once, and the median
-	// of their distances from it. Absent where none is ranked.
+	// The median of the ranked nodes' medians, and their median absolute deviation from it. Absent if
+	// no node is ranked.
 	NodeMedian *Interval `protobuf:"bytes,13,opt,name=node_median,json=nodeMedian,proto3" json:"node_median,omitempty"`
 	Mad        *Interval `protobuf:"bytes,14,opt,name=mad,proto3" json:"mad,omitempty"`
-	// The node that moves the median the most first. Empty: no data, or no node has
-	// enough values.
+	// Sorted by effect on the median, largest first. Empty if there is no data or no node has enough
+	// values.
 	Outliers []*Outlier `protobuf:"bytes,15,rep,name=outliers,proto3" json:"outliers,omitempty"`
 	// As in Result, for the values of all nodes.
 	Resolutions *Resolutions `protobuf:"bytes,16,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
@@ -5288,16 +5287,16 @@ type Outlier struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	Count uint64                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	// Of the count of all.
+	// The node's fraction of all values.
 	Share float64 `protobuf:"fixed64,3,opt,name=share,proto3" json:"share,omitempty"`
-	// The node's own.
+	// The median of the node's own values.
 	Median *QuantileEstimate `protobuf:"bytes,4,opt,name=median,proto3" json:"median,omitempty"`
-	// Of all the others. Absent, as shift is, when there are none.
+	// The median of all other nodes' values. Absent, like shift, if there are no other nodes.
 	Without *QuantileEstimate `protobuf:"bytes,5,opt,name=without,proto3" json:"without,omitempty"`
-	// The median of all minus the one without the node.
+	// The overall median minus the median without the node.
 	Shift *Interval `protobuf:"bytes,6,opt,name=shift,proto3" json:"shift,omitempty"`
-	// Distance of the node's median from node_median, in units of mad; null where
-	// mad is 0 and the distance is not.
+	// The distance of the node's median from node_median, in units of mad. Null if mad is 0 and the
+	// distance is not.
 	Mads          *structpb.Value `protobuf:"bytes,7,opt,name=mads,proto3" json:"mads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5382,15 +5381,15 @@ func (x *Outlier) GetMads() *structpb.Value {
 	return nil
 }
 
-// Interval: lower <= truth <= upper, always. Numbers; integers beyond 2^53 as
-// strings; null beyond the largest float64.
+// Interval is an estimate whose true value always lies in [lower, upper]. The fields are numbers,
+// strings for integers beyond 2^53, or null beyond the largest float64.
 type Interval struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Value *structpb.Value        `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
 	Lower *structpb.Value        `protobuf:"bytes,2,opt,name=lower,proto3" json:"lower,omitempty"`
 	Upper *structpb.Value        `protobuf:"bytes,3,opt,name=upper,proto3" json:"upper,omitempty"`
-	// Set where nothing bounds the truth on that side. In JSON the end is then "-inf" or
-	// "inf". In binary protobuf it is null.
+	// Set if the interval is unbounded on that side. In JSON the end is then "-inf" or "inf". In
+	// binary protobuf it is null.
 	OpenBelow     *bool `protobuf:"varint,4,opt,name=open_below,json=openBelow,proto3,oneof" json:"open_below,omitempty"`
 	OpenAbove     *bool `protobuf:"varint,5,opt,name=open_above,json=openAbove,proto3,oneof" json:"open_above,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5500,9 +5499,9 @@ func (*StatusRequest) Descriptor() ([]byte, []int) {
 
 type StatusResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty while the cluster has not formed.
+	// Empty until the cluster has been bootstrapped.
 	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// The member that answers.
+	// The ID and address of the responding member.
 	Id      string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	// Empty while there is no leader.
@@ -5518,39 +5517,37 @@ type StatusResponse struct {
 	Tiers []*Tier `protobuf:"bytes,11,rep,name=tiers,proto3" json:"tiers,omitempty"`
 	// Sorted by id.
 	Members []*Member `protobuf:"bytes,12,rep,name=members,proto3" json:"members,omitempty"`
-	// What an operator should look at, one word each.
+	// The names of the active alarms, which need an operator's attention.
 	Alarms []string `protobuf:"bytes,13,rep,name=alarms,proto3" json:"alarms,omitempty"`
-	// Size of the database file and of the state in memory.
+	// The sizes of the state file and of the in-memory head.
 	DataBytes int64  `protobuf:"varint,14,opt,name=data_bytes,json=dataBytes,proto3" json:"data_bytes,omitempty"`
 	HeadBytes int64  `protobuf:"varint,15,opt,name=head_bytes,json=headBytes,proto3" json:"head_bytes,omitempty"`
 	Version   string `protobuf:"bytes,16,opt,name=version,proto3" json:"version,omitempty"`
-	// Kinds of log entries that are not written yet, since some member would stop
-	// at them.
+	// Kinds of log entries that are not enabled yet, because some member does not support them.
 	HeldBack []*HeldBack `protobuf:"bytes,20,rep,name=held_back,json=heldBack,proto3" json:"held_back,omitempty"`
-	// What the leader lets clients add, and how much of it is used.
+	// The leader's cardinality limits and their current usage.
 	Limits []*Limit `protobuf:"bytes,25,rep,name=limits,proto3" json:"limits,omitempty"`
-	// How many quarantines are in force, releases of parts of them included.
+	// The number of active quarantines, including partial releases.
 	Quarantines uint32 `protobuf:"varint,30,opt,name=quarantines,proto3" json:"quarantines,omitempty"`
-	// Names what the cluster has lived through: "dmt recover" and "dmt restore" begin a
-	// new history of the same cluster. Empty for the first one.
+	// The cluster epoch. "dmt recover" and "dmt restore" start a new epoch of the same cluster. Empty
+	// for the first epoch.
 	History string `protobuf:"bytes,35,opt,name=history,proto3" json:"history,omitempty"`
-	// How many more voters may fail while the cluster goes on. Absent where the member
-	// that answers does not know: without a leader.
+	// How many more voters can fail before the cluster loses its majority. Absent if the responding
+	// member has no leader.
 	FailuresTolerated *int32 `protobuf:"varint,40,opt,name=failures_tolerated,json=failuresTolerated,proto3,oneof" json:"failures_tolerated,omitempty"`
-	// What the alarms are about, for people. An alarm may have several, or none.
+	// Human-readable explanations of the alarms. An alarm may have any number of them.
 	AlarmDetails []*AlarmDetail `protobuf:"bytes,45,rep,name=alarm_details,json=alarmDetails,proto3" json:"alarm_details,omitempty"`
-	// Of the data directory of the member that answers.
+	// The UUID of the responding member's data directory.
 	Uuid string `protobuf:"bytes,50,opt,name=uuid,proto3" json:"uuid,omitempty"`
-	// The earliest expiry in the certificate chain of the member that answers. Absent
-	// without TLS.
+	// The earliest expiry in the responding member's certificate chain. Absent without TLS.
 	CertificateEnds *timestamppb.Timestamp `protobuf:"bytes,51,opt,name=certificate_ends,json=certificateEnds,proto3" json:"certificate_ends,omitempty"`
-	// Risks in the configuration of the member that answers, for people. Unlike alarms,
-	// they need no immediate action.
+	// Human-readable warnings about the responding member's configuration. Unlike alarms, they need
+	// no immediate action.
 	Warnings []string `protobuf:"bytes,52,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// The format that the cluster has enabled, which all members can read.
 	ClusterFormat uint32 `protobuf:"varint,53,opt,name=cluster_format,json=clusterFormat,proto3" json:"cluster_format,omitempty"`
-	// Log entries that the leader keeps for members that lack them. Without a leader, those
-	// that the member that answers keeps. Sorted by member.
+	// Log entries that the leader retains for lagging members, sorted by member. Without a leader,
+	// the entries that the responding member retains.
 	LogHolds      []*LogHold `protobuf:"bytes,60,rep,name=log_holds,json=logHolds,proto3" json:"log_holds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5777,7 +5774,7 @@ func (x *StatusResponse) GetLogHolds() []*LogHold {
 
 type LogHold struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Id of the member that lacks the entries.
+	// The ID of the lagging member.
 	Member string `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
 	Bytes  int64  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Beyond this size the entries are deleted, and the member needs a snapshot.
@@ -5892,9 +5889,9 @@ func (x *AlarmDetail) GetText() string {
 
 type HeldBack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What they are for: "verify".
+	// The feature that needs these entries, such as "verify".
 	Entry string `protobuf:"bytes,1,opt,name=entry,proto3" json:"entry,omitempty"`
-	// Ids of the members that are too old, or have not said what they read.
+	// The IDs of the members that are too old, or have not reported which formats they support.
 	Members       []string `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5949,7 +5946,7 @@ type Limit struct {
 	// "producers", "metrics", "nodes", "series" or "streams".
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Used uint64 `protobuf:"varint,2,opt,name=used,proto3" json:"used,omitempty"`
-	// 0 is no limit.
+	// 0 means no limit.
 	Limit         uint64 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6008,7 +6005,7 @@ func (x *Limit) GetLimit() uint64 {
 
 type Tier struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Durations as the command line writes them; empty keeps for ever.
+	// Durations in the syntax of the command line. An empty retention means forever.
 	Width         string `protobuf:"bytes,1,opt,name=width,proto3" json:"width,omitempty"`
 	KeepNode      string `protobuf:"bytes,2,opt,name=keep_node,json=keepNode,proto3" json:"keep_node,omitempty"`
 	KeepFleet     string `protobuf:"bytes,3,opt,name=keep_fleet,json=keepFleet,proto3" json:"keep_fleet,omitempty"`
@@ -6076,11 +6073,11 @@ type Member struct {
 	AppliedIndex  uint64                 `protobuf:"varint,5,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	Reachable     bool                   `protobuf:"varint,6,opt,name=reachable,proto3" json:"reachable,omitempty"`
 	FreeDiskBytes int64                  `protobuf:"varint,7,opt,name=free_disk_bytes,json=freeDiskBytes,proto3" json:"free_disk_bytes,omitempty"`
-	// Wall clock of the member minus the median one of a quorum; 0 where that is not
-	// known, as it is of a member that is not reachable.
+	// The member's wall clock minus the median clock of a quorum. 0 if unknown, as for an unreachable
+	// member.
 	ClockSkewMs int64  `protobuf:"zigzag64,8,opt,name=clock_skew_ms,json=clockSkewMs,proto3" json:"clock_skew_ms,omitempty"`
 	Version     string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
-	// Log entry and file formats that it reads, by name.
+	// The log entry and file format versions that the member supports, keyed by format name.
 	FormatVersions map[string]uint32 `protobuf:"bytes,10,rep,name=format_versions,json=formatVersions,proto3" json:"format_versions,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -6190,17 +6187,17 @@ type JoinRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Id      string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Address string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	// Identity of the member's data directory: the same id with another uuid
-	// has lost its data and may not vote under the old name.
+	// The UUID of the member's data directory. A member that returns with the same id and another
+	// uuid has lost its data, and may not vote under its old id.
 	Uuid string `protobuf:"bytes,3,opt,name=uuid,proto3" json:"uuid,omitempty"`
-	// The cluster that is meant; empty while the caller knows none.
+	// The ID of the intended cluster; empty if the caller does not know it yet.
 	ClusterId string `protobuf:"bytes,4,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Zero accepts the cluster's.
+	// 0 accepts the cluster's precision.
 	Precision uint32 `protobuf:"varint,5,opt,name=precision,proto3" json:"precision,omitempty"`
 	Voter     bool   `protobuf:"varint,6,opt,name=voter,proto3" json:"voter,omitempty"`
 	// As in HelloResponse.
 	Life string `protobuf:"bytes,10,opt,name=life,proto3" json:"life,omitempty"`
-	// The caller has been a member: it is refused if it is none any more.
+	// The caller has been a member before. The request is rejected if it has since been removed.
 	WasMember     bool `protobuf:"varint,11,opt,name=was_member,json=wasMember,proto3" json:"was_member,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6568,7 +6565,7 @@ func (*TokensRequest) Descriptor() ([]byte, []int) {
 
 type TokensResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By name.
+	// Sorted by name.
 	Tokens        []*Token `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6611,21 +6608,22 @@ func (x *TokensResponse) GetTokens() []*Token {
 	return nil
 }
 
-// Token says what those may do who send one of its secrets, as "Authorization: Bearer".
+// Token describes the permissions of requests that carry one of its secrets as "Authorization:
+// Bearer".
 type Token struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By the rules of nodes.
+	// The name follows the same rules as a node name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "read", "write", "admin" or "metrics".
 	Role string `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
-	// Patterns of metrics, by their names without labels, and of nodes. Empty is all. Those
-	// of metrics are for read and write, those of nodes for write.
+	// Patterns that restrict the token to some metric names (without labels) and nodes. Empty means
+	// all. Metric patterns apply to reads and writes, node patterns only to writes.
 	Metrics []string               `protobuf:"bytes,3,rep,name=metrics,proto3" json:"metrics,omitempty"`
 	Nodes   []string               `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Created *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=created,proto3" json:"created,omitempty"`
-	// Absent: it does not expire.
+	// Absent if the token does not expire.
 	Expires *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=expires,proto3" json:"expires,omitempty"`
-	// Until when the secret before the newest is valid, where there is one.
+	// After a rotation, the time at which the previous secret expires.
 	OldSecretExpires *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=old_secret_expires,json=oldSecretExpires,proto3" json:"old_secret_expires,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -6714,11 +6712,11 @@ type SetTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The new token. A rotation uses only its name and, if present, its new expiry.
 	Token *Token `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
-	// SHA-256 of the secret, which is made where it is used: 32 random bytes at least.
+	// The SHA-256 of the secret. The caller generates the secret from at least 32 random bytes.
 	SecretSha256 []byte `protobuf:"bytes,2,opt,name=secret_sha256,json=secretSha256,proto3" json:"secret_sha256,omitempty"`
-	// The token exists, and gets another secret.
+	// Gives an existing token a new secret.
 	Rotate bool `protobuf:"varint,3,opt,name=rotate,proto3" json:"rotate,omitempty"`
-	// How long the secret before stays valid then, as "1h". Empty is a day.
+	// How long the previous secret stays valid after a rotation, such as "1h". Empty means a day.
 	KeepOld       string `protobuf:"bytes,4,opt,name=keep_old,json=keepOld,proto3" json:"keep_old,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6785,7 +6783,7 @@ func (x *SetTokenRequest) GetKeepOld() string {
 type RevokeTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// It may be the last one, after which everybody may do everything.
+	// Allows revoking the last token, after which every request is allowed.
 	Last          bool `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6876,7 +6874,7 @@ type PeerExportRequest struct {
 	// An ExportMetricsServiceRequest, in protobuf or JSON, or a WriteRequest of Prometheus.
 	Body []byte `protobuf:"bytes,1,opt,name=body,proto3" json:"body,omitempty"`
 	Json bool   `protobuf:"varint,2,opt,name=json,proto3" json:"json,omitempty"`
-	// Name of the token of who sent it, if it is limited to some metrics or nodes.
+	// The name of the sender's token, if that token is restricted to some metrics or nodes.
 	Token string `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
 	// Set for "remote_write", because older members do not read protocol.
 	Prometheus bool `protobuf:"varint,4,opt,name=prometheus,proto3" json:"prometheus,omitempty"`
@@ -6953,8 +6951,8 @@ func (x *PeerExportRequest) GetProtocol() string {
 
 type PeerExportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An ExportMetricsServiceResponse in the same form. For Prometheus the text about what was
-	// refused, empty if nothing was.
+	// For OTLP, an ExportMetricsServiceResponse in the encoding of the request. For Prometheus, a
+	// text that describes the rejected samples, empty if all were accepted.
 	Body []byte `protobuf:"bytes,1,opt,name=body,proto3" json:"body,omitempty"`
 	// The rejected points by reason. Older members leave it empty.
 	Refusals      []*PeerRefusal `protobuf:"bytes,2,rep,name=refusals,proto3" json:"refusals,omitempty"`
@@ -7006,7 +7004,7 @@ func (x *PeerExportResponse) GetRefusals() []*PeerRefusal {
 	return nil
 }
 
-// PeerRefusal summarizes the points of one request that were rejected for one reason.
+// PeerRefusal summarises the points of one request that were rejected for one reason.
 type PeerRefusal struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Reason string                 `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -7166,7 +7164,8 @@ func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
 
 type RetentionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "standard", "forever", or one line per tier: what would change. Empty: what is.
+	// A retention to preview: "standard", "forever", or one line per tier. Empty returns the current
+	// retention.
 	Retention     string `protobuf:"bytes,1,opt,name=retention,proto3" json:"retention,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7211,7 +7210,7 @@ func (x *RetentionRequest) GetRetention() string {
 
 type SetRetentionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As above, not empty.
+	// As in RetentionRequest, but not empty.
 	Retention     string `protobuf:"bytes,1,opt,name=retention,proto3" json:"retention,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7299,17 +7298,17 @@ func (x *RetentionResponse) GetTiers() []*KeptTier {
 	return nil
 }
 
-// KeptTier is a tier as it is, or would be, and as it was.
+// KeptTier describes the retention of a tier after and before an actual or previewed change.
 type KeptTier struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Durations as the command line writes them; empty keeps for ever.
+	// Durations in the syntax of the command line. An empty retention means forever.
 	Width     string `protobuf:"bytes,1,opt,name=width,proto3" json:"width,omitempty"`
 	KeepNode  string `protobuf:"bytes,2,opt,name=keep_node,json=keepNode,proto3" json:"keep_node,omitempty"`
 	KeepFleet string `protobuf:"bytes,3,opt,name=keep_fleet,json=keepFleet,proto3" json:"keep_fleet,omitempty"`
-	// From when on there are buckets; absent where nothing ever expired.
+	// The retention cutoffs of node rows and fleet rows; absent if nothing has ever expired.
 	NodeFrom  *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=node_from,json=nodeFrom,proto3" json:"node_from,omitempty"`
 	FleetFrom *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=fleet_from,json=fleetFrom,proto3" json:"fleet_from,omitempty"`
-	// Before the change.
+	// The same settings and cutoffs before the change.
 	WasKeepNode   string                 `protobuf:"bytes,6,opt,name=was_keep_node,json=wasKeepNode,proto3" json:"was_keep_node,omitempty"`
 	WasKeepFleet  string                 `protobuf:"bytes,7,opt,name=was_keep_fleet,json=wasKeepFleet,proto3" json:"was_keep_fleet,omitempty"`
 	WasNodeFrom   *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=was_node_from,json=wasNodeFrom,proto3" json:"was_node_from,omitempty"`
@@ -7451,9 +7450,10 @@ type ClockResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Log clock.
 	Clock *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=clock,proto3" json:"clock,omitempty"`
-	// What expiry goes by: the log clock, or where it stood before a jump.
+	// The time that expiry uses: the log clock, or its value before a jump that has not been
+	// accepted.
 	ExpiryClock *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expiry_clock,json=expiryClock,proto3" json:"expiry_clock,omitempty"`
-	// Expiry waits for the jump to be accepted.
+	// Expiry is suspended until the jump is accepted.
 	Held bool `protobuf:"varint,3,opt,name=held,proto3" json:"held,omitempty"`
 	// Median wall clock of a quorum of members; absent without a quorum.
 	MembersClock *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=members_clock,json=membersClock,proto3" json:"members_clock,omitempty"`
@@ -7566,7 +7566,7 @@ func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
 
 type SetClockRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// RFC 3339, unix seconds or an age.
+	// RFC 3339, Unix seconds or an age.
 	Time          string `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7647,9 +7647,9 @@ func (*VerifyRequest) Descriptor() ([]byte, []int) {
 
 type VerifyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Names the verification: 32 hex digits.
+	// The ID of the verification: 32 hex digits.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The log entry at which members compare.
+	// The log index at which the members' data is compared.
 	Index         uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7818,24 +7818,24 @@ type MemberVerification struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Id      string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Address string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	// "waiting", "hashing", "checking", "done", "failed", "skipped" (past the entry
-	// without a result) or "silent".
+	// "waiting", "hashing", "checking", "done", "failed", "skipped" (the member passed the log index
+	// without a result) or "silent" (it did not respond).
 	Phase string `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"`
 	Index uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
-	// SHA-256 of the content at the index, in hex; empty while there is none.
+	// The SHA-256 of the member's data at the index, in hex; empty until it is computed.
 	Hash string `protobuf:"bytes,5,opt,name=hash,proto3" json:"hash,omitempty"`
-	// The hash is not that of most members.
+	// The hash differs from the hash of most members.
 	Differs bool `protobuf:"varint,6,opt,name=differs,proto3" json:"differs,omitempty"`
 	// Rows hashed and records checked, so far.
 	Rows    uint64 `protobuf:"varint,7,opt,name=rows,proto3" json:"rows,omitempty"`
 	Records uint64 `protobuf:"varint,8,opt,name=records,proto3" json:"records,omitempty"`
-	// The first ones; damaged_count has them all.
+	// The first corrupt records; damaged_count is the full number.
 	Damaged      []*DamagedRecord `protobuf:"bytes,9,rep,name=damaged,proto3" json:"damaged,omitempty"`
 	DamagedCount uint64           `protobuf:"varint,10,opt,name=damaged_count,json=damagedCount,proto3" json:"damaged_count,omitempty"`
 	TookMs       int64            `protobuf:"varint,11,opt,name=took_ms,json=tookMs,proto3" json:"took_ms,omitempty"`
 	// Why there is no result, or no hash.
 	Error string `protobuf:"bytes,12,opt,name=error,proto3" json:"error,omitempty"`
-	// Identity of its data directory.
+	// The UUID of the member's data directory.
 	Uuid          string `protobuf:"bytes,20,opt,name=uuid,proto3" json:"uuid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7965,7 +7965,7 @@ func (x *MemberVerification) GetUuid() string {
 type DamagedRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Table string                 `protobuf:"bytes,1,opt,name=table,proto3" json:"table,omitempty"`
-	// In words: metric, node and bucket where it has them.
+	// The key in readable form: its metric, node and bucket, where applicable.
 	Key           string `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -8025,8 +8025,8 @@ func (x *DamagedRecord) GetError() string {
 
 type CompactRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Zero begins, or waits for the one that is under way; else the number that an
-	// answer gave, to wait for that one.
+	// 0 starts a compaction, or waits for the running compaction. The run number from an earlier
+	// response waits for that compaction.
 	Run           uint64 `protobuf:"varint,1,opt,name=run,proto3" json:"run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8069,19 +8069,20 @@ func (x *CompactRequest) GetRun() uint64 {
 	return 0
 }
 
-// CompactResponse comes when the file is compacted, or after a while without that.
+// CompactResponse is returned when the compaction has finished, or after a timeout while it is
+// still running.
 type CompactResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The member that was asked.
+	// The ID of the responding member.
 	Id  string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Run uint64 `protobuf:"varint,2,opt,name=run,proto3" json:"run,omitempty"`
-	// Whether it is over. If not, ask again with its run.
+	// Whether the compaction has finished. If not, call again with the same run.
 	Done bool `protobuf:"varint,3,opt,name=done,proto3" json:"done,omitempty"`
-	// Size of the database file.
+	// The size of the state file before and after the compaction.
 	BytesBefore int64 `protobuf:"varint,4,opt,name=bytes_before,json=bytesBefore,proto3" json:"bytes_before,omitempty"`
 	BytesAfter  int64 `protobuf:"varint,5,opt,name=bytes_after,json=bytesAfter,proto3" json:"bytes_after,omitempty"`
 	TookMs      int64 `protobuf:"varint,6,opt,name=took_ms,json=tookMs,proto3" json:"took_ms,omitempty"`
-	// Which file of the member: "state".
+	// The file that was compacted: "state".
 	File          string `protobuf:"bytes,7,opt,name=file,proto3" json:"file,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8168,7 +8169,7 @@ func (x *CompactResponse) GetFile() string {
 
 type BackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in QueryRequest. Without a quorum only "stale" is answered.
+	// As in QueryRequest. Without a quorum, only "stale" succeeds.
 	Read          string `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8211,8 +8212,8 @@ func (x *BackupRequest) GetRead() string {
 	return ""
 }
 
-// BackupResponse comes with the head first, then with data, and with the end last:
-// without it the file is not whole.
+// BackupResponse is one message of a backup. The first message has head, the following ones have
+// data, and the last has end. Without end, the file is incomplete.
 type BackupResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Head          *BackupHead            `protobuf:"bytes,1,opt,name=head,proto3" json:"head,omitempty"`
@@ -8275,14 +8276,14 @@ func (x *BackupResponse) GetEnd() *BackupEnd {
 
 type BackupHead struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The member that was asked.
+	// The ID of the responding member.
 	Id        string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	ClusterId string `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// The log entry up to which everything is in the file.
+	// The index of the last log entry that the file includes.
 	AppliedIndex uint64 `protobuf:"varint,3,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	// The log clock at that entry.
 	Clock *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=clock,proto3" json:"clock,omitempty"`
-	// Bytes of the file.
+	// The size of the file in bytes.
 	Size          int64 `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8355,7 +8356,7 @@ func (x *BackupHead) GetSize() int64 {
 
 type BackupEnd struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of all data.
+	// The SHA-256 of all data messages, concatenated.
 	Sha256        []byte `protobuf:"bytes,1,opt,name=sha256,proto3" json:"sha256,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8401,14 +8402,14 @@ func (x *BackupEnd) GetSha256() []byte {
 type StoredFile struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Up to which log entry it holds everything, and its term.
+	// The index and term of the last log entry that the file includes.
 	AppliedIndex uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	Term         uint64 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	// The log clock at that entry.
 	Clock     *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=clock,proto3" json:"clock,omitempty"`
 	Precision uint32                 `protobuf:"varint,5,opt,name=precision,proto3" json:"precision,omitempty"`
 	Tiers     []*Tier                `protobuf:"bytes,6,rep,name=tiers,proto3" json:"tiers,omitempty"`
-	// Of all values ever counted, and of producers whose batches are known.
+	// The number of values ever ingested, and the number of producers in the deduplication table.
 	Count     uint64 `protobuf:"varint,7,opt,name=count,proto3" json:"count,omitempty"`
 	Producers uint64 `protobuf:"varint,8,opt,name=producers,proto3" json:"producers,omitempty"`
 	Size      int64  `protobuf:"varint,9,opt,name=size,proto3" json:"size,omitempty"`
@@ -8520,9 +8521,9 @@ func (x *StoredFile) GetMetrics() []*MetricInfo {
 
 type StoredSketch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "*" for the one of all nodes together.
+	// The node, or "*" for the merged sketch of all nodes.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// Of the bucket, as the command line writes it.
+	// The width of the bucket, in the syntax of the command line.
 	Width string                 `protobuf:"bytes,2,opt,name=width,proto3" json:"width,omitempty"`
 	From  *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	To    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
@@ -8533,11 +8534,11 @@ type StoredSketch struct {
 	Nodes int32           `protobuf:"varint,8,opt,name=nodes,proto3" json:"nodes,omitempty"`
 	// Bins grow by a factor of 2^(1/2^scale).
 	Scale int32 `protobuf:"varint,9,opt,name=scale,proto3" json:"scale,omitempty"`
-	// Encoded.
+	// The encoded size of the sketch.
 	Bytes int32 `protobuf:"varint,10,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// Whether it is set aside.
+	// Whether the sketch is quarantined.
 	Quarantined bool `protobuf:"varint,11,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
-	// Absent unless asked for.
+	// Absent unless requested.
 	Bins []*StoredBin `protobuf:"bytes,12,rep,name=bins,proto3" json:"bins,omitempty"`
 	// As in Result.
 	Extremes *Extremes `protobuf:"bytes,13,opt,name=extremes,proto3" json:"extremes,omitempty"`
@@ -8816,15 +8817,15 @@ type HelloRequest struct {
 	Precision       uint32                 `protobuf:"varint,7,opt,name=precision,proto3" json:"precision,omitempty"`
 	// The caller's data directory holds no cluster yet.
 	Empty bool `protobuf:"varint,8,opt,name=empty,proto3" json:"empty,omitempty"`
-	// The leader that the caller knows, itself if it leads.
+	// The address of the caller's leader, which may be the caller itself.
 	LeaderAddress string `protobuf:"bytes,9,opt,name=leader_address,json=leaderAddress,proto3" json:"leader_address,omitempty"`
-	// History of the cluster, empty for the first one.
+	// The cluster epoch, empty for the first epoch.
 	History string `protobuf:"bytes,20,opt,name=history,proto3" json:"history,omitempty"`
-	// Names this run of the process: 16 hex digits.
+	// The incarnation ID of the caller's process: 16 hex digits.
 	Life string `protobuf:"bytes,21,opt,name=life,proto3" json:"life,omitempty"`
-	// The last entry of the log that it knows to be committed.
+	// The last log entry that the caller knows to be committed.
 	Committed *EntryMark `protobuf:"bytes,22,opt,name=committed,proto3" json:"committed,omitempty"`
-	// Its log or its state is not empty.
+	// The caller's log or state is not empty.
 	HoldsData     bool `protobuf:"varint,23,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8955,7 +8956,7 @@ type HelloResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Uuid  string                 `protobuf:"bytes,2,opt,name=uuid,proto3" json:"uuid,omitempty"`
-	// The answering member's data directory holds no cluster yet.
+	// The responding member's data directory holds no cluster yet.
 	Empty           bool     `protobuf:"varint,3,opt,name=empty,proto3" json:"empty,omitempty"`
 	ClusterId       string   `protobuf:"bytes,4,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	LeaderAddress   string   `protobuf:"bytes,5,opt,name=leader_address,json=leaderAddress,proto3" json:"leader_address,omitempty"`
@@ -8963,15 +8964,15 @@ type HelloResponse struct {
 	Precision       uint32   `protobuf:"varint,7,opt,name=precision,proto3" json:"precision,omitempty"`
 	BootstrapExpect uint32   `protobuf:"varint,8,opt,name=bootstrap_expect,json=bootstrapExpect,proto3" json:"bootstrap_expect,omitempty"`
 	Address         string   `protobuf:"bytes,9,opt,name=address,proto3" json:"address,omitempty"`
-	// The log of the member that asked is another one than that of the one that answers.
+	// The caller's log conflicts with the responding member's log.
 	Differs bool `protobuf:"varint,10,opt,name=differs,proto3" json:"differs,omitempty"`
-	// History of the cluster, empty for the first one.
+	// The cluster epoch, empty for the first epoch.
 	History string `protobuf:"bytes,20,opt,name=history,proto3" json:"history,omitempty"`
-	// Names this run of the process: 16 hex digits.
+	// The incarnation ID of the responding process: 16 hex digits.
 	Life string `protobuf:"bytes,21,opt,name=life,proto3" json:"life,omitempty"`
-	// The last entry of the log that it knows to be committed.
+	// The last log entry that the responding member knows to be committed.
 	Committed *EntryMark `protobuf:"bytes,22,opt,name=committed,proto3" json:"committed,omitempty"`
-	// Its log or its state is not empty.
+	// The responding member's log or state is not empty.
 	HoldsData     bool `protobuf:"varint,23,opt,name=holds_data,json=holdsData,proto3" json:"holds_data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9105,7 +9106,7 @@ func (x *HelloResponse) GetHoldsData() bool {
 	return false
 }
 
-// EntryMark tells an entry of the log from another one at the same index.
+// EntryMark is a fingerprint that distinguishes different log entries at the same index.
 type EntryMark struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Index uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
@@ -9171,10 +9172,10 @@ type HeartbeatRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	FromId    string                 `protobuf:"bytes,2,opt,name=from_id,json=fromId,proto3" json:"from_id,omitempty"`
-	// Log clock, unix milliseconds.
+	// The log clock, in Unix milliseconds.
 	ClockMs int64 `protobuf:"zigzag64,3,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
-	// How far the wall clock of the receiver was off the median one of a quorum when it
-	// was asked last; absent where the sender does not know.
+	// The offset of the receiver's wall clock from the median clock of a quorum at the previous
+	// heartbeat; absent if unknown.
 	ClockSkewMs   *int64 `protobuf:"zigzag64,10,opt,name=clock_skew_ms,json=clockSkewMs,proto3,oneof" json:"clock_skew_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9241,27 +9242,26 @@ func (x *HeartbeatRequest) GetClockSkewMs() int64 {
 type HeartbeatResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Wall clock, unix milliseconds.
+	// The member's wall clock, in Unix milliseconds.
 	WallMs        int64  `protobuf:"zigzag64,2,opt,name=wall_ms,json=wallMs,proto3" json:"wall_ms,omitempty"`
 	FreeDiskBytes int64  `protobuf:"varint,3,opt,name=free_disk_bytes,json=freeDiskBytes,proto3" json:"free_disk_bytes,omitempty"`
 	AppliedIndex  uint64 `protobuf:"varint,4,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	Version       string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
-	// Log entry and file formats that the member reads, by name.
+	// The log entry and file format versions that the member supports, keyed by format name.
 	FormatVersions map[string]uint32 `protobuf:"bytes,6,rep,name=format_versions,json=formatVersions,proto3" json:"format_versions,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// Whether an append to its log hangs.
+	// Whether an append to the member's log is stalled.
 	DiskStalled bool `protobuf:"varint,7,opt,name=disk_stalled,json=diskStalled,proto3" json:"disk_stalled,omitempty"`
-	// How much disk it keeps free: negative for no limit, 0 where it does not say.
+	// The free disk space that the member reserves: negative for no limit, 0 if not reported.
 	MinFreeDiskBytes int64 `protobuf:"zigzag64,8,opt,name=min_free_disk_bytes,json=minFreeDiskBytes,proto3" json:"min_free_disk_bytes,omitempty"`
-	// How long an append to its log takes, in nanoseconds; 0 while that is not known.
+	// The latency of an append to the member's log, in nanoseconds; 0 if unknown.
 	AppendNs int64 `protobuf:"varint,9,opt,name=append_ns,json=appendNs,proto3" json:"append_ns,omitempty"`
 	// As in HelloResponse.
 	History   string     `protobuf:"bytes,20,opt,name=history,proto3" json:"history,omitempty"`
 	Life      string     `protobuf:"bytes,21,opt,name=life,proto3" json:"life,omitempty"`
 	Committed *EntryMark `protobuf:"bytes,22,opt,name=committed,proto3" json:"committed,omitempty"`
-	// Identity of its data directory.
+	// The UUID of the member's data directory.
 	Uuid string `protobuf:"bytes,23,opt,name=uuid,proto3" json:"uuid,omitempty"`
-	// What is wrong with the member that only the member itself can see, such as a
-	// certificate that ends soon.
+	// Alarms that only the member itself can detect, such as a certificate that expires soon.
 	Alarms        []*AlarmDetail `protobuf:"bytes,24,rep,name=alarms,proto3" json:"alarms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9445,7 +9445,7 @@ type ReadIndexResponse struct {
 	Term     uint64                 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
 	LeaderId string                 `protobuf:"bytes,3,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
 	ClockMs  int64                  `protobuf:"zigzag64,4,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
-	// The entry at the index.
+	// The fingerprint of the log entry at index.
 	Committed     *EntryMark `protobuf:"bytes,5,opt,name=committed,proto3" json:"committed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9516,18 +9516,18 @@ func (x *ReadIndexResponse) GetCommitted() *EntryMark {
 	return nil
 }
 
-// ErrorDetail is attached to every error that a program may act on.
+// ErrorDetail is attached to every error that a program may need to handle.
 type ErrorDetail struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One word, see the constants in package api.
+	// A machine-readable reason; see the constants in package api.
 	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Path of the field that is wrong: "batches[0].entries[17].sketch".
+	// The path of the invalid field, such as "batches[0].entries[17].sketch".
 	Field string `protobuf:"bytes,2,opt,name=field,proto3" json:"field,omitempty"`
-	// What would be accepted.
+	// The limit that was exceeded, or the accepted values.
 	Limit string `protobuf:"bytes,3,opt,name=limit,proto3" json:"limit,omitempty"`
-	// Address of the leader, when the caller should go there.
+	// The address of the leader, if the caller should retry there.
 	Leader string `protobuf:"bytes,4,opt,name=leader,proto3" json:"leader,omitempty"`
-	// Least time to wait before a retry; zero says nothing.
+	// The minimum time to wait before a retry; 0 if unspecified.
 	RetryAfterMs  int64 `protobuf:"varint,5,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

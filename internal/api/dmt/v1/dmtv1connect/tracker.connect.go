@@ -1,8 +1,8 @@
-// The wire of the Distributed Median Tracker. Connect, gRPC, gRPC-Web and
-// JSON over HTTP all speak it, on one port.
+// The API of the Distributed Median Tracker. It is served as Connect, gRPC, gRPC-Web and JSON over
+// HTTP, all on one port.
 //
-// Rules that hold everywhere:
-//   - integers that are times say their unit in the name or in the comment;
+// Conventions:
+//   - an integer that is a time has its unit in its name or its comment;
 //   - a sketch is opaque bytes here, see package window/sketch;
 //   - field numbers are never reused.
 
@@ -125,81 +125,81 @@ const (
 
 // TrackerClient is a client for the dmt.v1.Tracker service.
 type TrackerClient interface {
-	// Ingest counts batches of sketches, each exactly once.
+	// Ingest ingests batches of sketches, each exactly once.
 	Ingest(context.Context, *connect.Request[v1.IngestRequest]) (*connect.Response[v1.IngestResponse], error)
-	// AddValues sketches raw numbers on the receiving member; they never enter
-	// the log. Exactly once with a request_id, or with caller and number; without
-	// them a call that is repeated may be counted twice.
+	// AddValues ingests raw numbers. The receiving member turns them into a sketch, so the numbers
+	// never enter the log. A call is ingested exactly once if it has a request_id, or a caller and a
+	// number; otherwise a retry may be counted twice.
 	AddValues(context.Context, *connect.Request[v1.AddValuesRequest]) (*connect.Response[v1.AddValuesResponse], error)
-	// Query answers with quantiles and the interval certain to hold each.
+	// Query returns quantiles, each with an interval that contains the true value.
 	Query(context.Context, *connect.Request[v1.QueryRequest]) (*connect.Response[v1.QueryResponse], error)
-	// QueryStream answers as Query does, in parts, as they are ready: answers by node
-	// may be longer than Query's.
+	// QueryStream is like Query, but streams the results as they become ready. It allows larger
+	// per-node responses than Query does.
 	QueryStream(context.Context, *connect.Request[v1.QueryRequest]) (*connect.ServerStreamForClient[v1.QueryStreamResponse], error)
-	// Watch answers a question again and again, as buckets change.
+	// Watch streams a new response to a query whenever its result changes.
 	Watch(context.Context, *connect.Request[v1.WatchRequest]) (*connect.ServerStreamForClient[v1.WatchResponse], error)
-	// Metrics lists what is measured.
+	// Metrics lists the stored metrics.
 	Metrics(context.Context, *connect.Request[v1.MetricsRequest]) (*connect.Response[v1.MetricsResponse], error)
-	// Nodes lists who measured a metric.
+	// Nodes lists the nodes that have values for a metric.
 	Nodes(context.Context, *connect.Request[v1.NodesRequest]) (*connect.Response[v1.NodesResponse], error)
-	// NodesStream lists as Nodes does, in parts. The last one has the index and no nodes:
-	// what ends without it was cut short.
+	// NodesStream is the streaming form of Nodes. The last message has applied_index and no nodes; a
+	// stream that ends without that message is incomplete.
 	NodesStream(context.Context, *connect.Request[v1.NodesRequest]) (*connect.ServerStreamForClient[v1.NodesResponse], error)
-	// Sketches sends what is stored of metrics, sketch by sketch. The last message has the
-	// index and no sketches: what ends without it was cut short.
+	// Sketches streams the stored sketches of the selected metrics. The last message has
+	// applied_index and no sketches; a stream that ends without that message is incomplete.
 	Sketches(context.Context, *connect.Request[v1.SketchesRequest]) (*connect.ServerStreamForClient[v1.SketchesResponse], error)
-	// Delete takes away what was counted so far for some nodes of a metric in a
-	// span, for good.
+	// Delete permanently removes the values ingested so far for some nodes of a metric in a span.
 	Delete(context.Context, *connect.Request[v1.DeleteRequest]) (*connect.Response[v1.DeleteResponse], error)
-	// Quarantine sets aside what is counted for some nodes of a metric in a span, so
-	// far and from here on, or lets it count again.
+	// Quarantine excludes the past and future values of some nodes of a metric in a span from
+	// queries, or releases them.
 	Quarantine(context.Context, *connect.Request[v1.QuarantineRequest]) (*connect.Response[v1.QuarantineResponse], error)
-	// MatchNodes says which nodes a Delete or Quarantine would select, and changes nothing.
-	// It is not an option of those calls, because an older member would ignore the option.
+	// MatchNodes returns the nodes that a Delete or Quarantine would select, and changes nothing. It
+	// is not an option of those calls, because an older member would ignore the option.
 	MatchNodes(context.Context, *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error)
-	// Quarantines lists what is in force, and what was lately.
+	// Quarantines lists the active and the recently ended quarantines.
 	Quarantines(context.Context, *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error)
-	// Settled says which batches of some producers the cluster has counted.
+	// Settled returns, for each given producer, the sequence numbers that the cluster has resolved.
 	Settled(context.Context, *connect.Request[v1.SettledRequest]) (*connect.Response[v1.SettledResponse], error)
-	// HandInStreams says what the cluster remembers of streams, and counts what it has
-	// forgotten of them. Only "dmt salvage" asks.
+	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
+	// has lost. Only "dmt salvage" calls it.
 	HandInStreams(context.Context, *connect.Request[v1.HandInStreamsRequest]) (*connect.Response[v1.HandInStreamsResponse], error)
-	// Outliers ranks the nodes that move the median of all the most.
+	// Outliers ranks nodes by how much they shift the overall median.
 	Outliers(context.Context, *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error)
-	// Status describes the cluster as the answering member sees it.
+	// Status returns the responding member's view of the cluster.
 	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
-	// Join makes a server a member.
+	// Join adds a server to the cluster.
 	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
-	// Remove takes a member out of the cluster.
+	// Remove removes a member from the cluster.
 	Remove(context.Context, *connect.Request[v1.RemoveRequest]) (*connect.Response[v1.RemoveResponse], error)
-	// Transfer hands leadership to a member.
+	// Transfer transfers leadership to another member.
 	Transfer(context.Context, *connect.Request[v1.TransferRequest]) (*connect.Response[v1.TransferResponse], error)
-	// Retention says what is kept how long, and what another retention would hide.
+	// Retention returns the retention of each tier, or previews the effect of another retention.
 	Retention(context.Context, *connect.Request[v1.RetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
-	// SetRetention changes what is kept how long.
+	// SetRetention changes the retention of the tiers.
 	SetRetention(context.Context, *connect.Request[v1.SetRetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
-	// Clock says how the log clock and the members' clocks stand.
+	// Clock returns the log clock and the members' wall clocks.
 	Clock(context.Context, *connect.Request[v1.ClockRequest]) (*connect.Response[v1.ClockResponse], error)
-	// AcceptClock lets expiry go on after a jump of the log clock.
+	// AcceptClock resumes expiry after a jump of the log clock has suspended it.
 	AcceptClock(context.Context, *connect.Request[v1.AcceptClockRequest]) (*connect.Response[v1.ClockResponse], error)
-	// SetClock puts a log clock back that is ahead of the members' clocks.
+	// SetClock sets the log clock back when it is ahead of the members' clocks.
 	SetClock(context.Context, *connect.Request[v1.SetClockRequest]) (*connect.Response[v1.ClockResponse], error)
-	// Tokens lists who may do what. While there is none, everybody may do everything.
+	// Tokens lists the access tokens and their permissions. While no token exists, every request is
+	// allowed.
 	Tokens(context.Context, *connect.Request[v1.TokensRequest]) (*connect.Response[v1.TokensResponse], error)
-	// SetToken makes a token, or gives one that exists another secret.
+	// SetToken creates a token, or rotates the secret of an existing token.
 	SetToken(context.Context, *connect.Request[v1.SetTokenRequest]) (*connect.Response[v1.Token], error)
-	// RevokeToken ends a token at once, on all members.
+	// RevokeToken revokes a token immediately, on all members.
 	RevokeToken(context.Context, *connect.Request[v1.RevokeTokenRequest]) (*connect.Response[v1.RevokeTokenResponse], error)
-	// Verify begins to compare what all members hold, and to check every stored
-	// checksum; while one is under way, it names that one.
+	// Verify starts a verification, which compares the data of all members and checks every stored
+	// checksum. If a verification is already running, Verify returns its ID.
 	Verify(context.Context, *connect.Request[v1.VerifyRequest]) (*connect.Response[v1.VerifyResponse], error)
-	// Verification says what members have found so far.
+	// Verification returns the progress and findings of a verification.
 	Verification(context.Context, *connect.Request[v1.VerificationRequest]) (*connect.Response[v1.VerificationResponse], error)
-	// Compact rewrites the database file of the member that is asked, without the
-	// space that holds nothing, while it goes on.
+	// Compact rewrites the responding member's state file without its free space. The member keeps
+	// serving meanwhile.
 	Compact(context.Context, *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error)
-	// Backup sends the database file of the member that is asked, with all that was
-	// acknowledged before, while it goes on. "dmt restore" makes a cluster of it.
+	// Backup streams the responding member's state file, including all writes acknowledged before the
+	// call. The member keeps serving meanwhile. "dmt restore" creates a cluster from the file.
 	Backup(context.Context, *connect.Request[v1.BackupRequest]) (*connect.ServerStreamForClient[v1.BackupResponse], error)
 }
 
@@ -624,81 +624,81 @@ func (c *trackerClient) Backup(ctx context.Context, req *connect.Request[v1.Back
 
 // TrackerHandler is an implementation of the dmt.v1.Tracker service.
 type TrackerHandler interface {
-	// Ingest counts batches of sketches, each exactly once.
+	// Ingest ingests batches of sketches, each exactly once.
 	Ingest(context.Context, *connect.Request[v1.IngestRequest]) (*connect.Response[v1.IngestResponse], error)
-	// AddValues sketches raw numbers on the receiving member; they never enter
-	// the log. Exactly once with a request_id, or with caller and number; without
-	// them a call that is repeated may be counted twice.
+	// AddValues ingests raw numbers. The receiving member turns them into a sketch, so the numbers
+	// never enter the log. A call is ingested exactly once if it has a request_id, or a caller and a
+	// number; otherwise a retry may be counted twice.
 	AddValues(context.Context, *connect.Request[v1.AddValuesRequest]) (*connect.Response[v1.AddValuesResponse], error)
-	// Query answers with quantiles and the interval certain to hold each.
+	// Query returns quantiles, each with an interval that contains the true value.
 	Query(context.Context, *connect.Request[v1.QueryRequest]) (*connect.Response[v1.QueryResponse], error)
-	// QueryStream answers as Query does, in parts, as they are ready: answers by node
-	// may be longer than Query's.
+	// QueryStream is like Query, but streams the results as they become ready. It allows larger
+	// per-node responses than Query does.
 	QueryStream(context.Context, *connect.Request[v1.QueryRequest], *connect.ServerStream[v1.QueryStreamResponse]) error
-	// Watch answers a question again and again, as buckets change.
+	// Watch streams a new response to a query whenever its result changes.
 	Watch(context.Context, *connect.Request[v1.WatchRequest], *connect.ServerStream[v1.WatchResponse]) error
-	// Metrics lists what is measured.
+	// Metrics lists the stored metrics.
 	Metrics(context.Context, *connect.Request[v1.MetricsRequest]) (*connect.Response[v1.MetricsResponse], error)
-	// Nodes lists who measured a metric.
+	// Nodes lists the nodes that have values for a metric.
 	Nodes(context.Context, *connect.Request[v1.NodesRequest]) (*connect.Response[v1.NodesResponse], error)
-	// NodesStream lists as Nodes does, in parts. The last one has the index and no nodes:
-	// what ends without it was cut short.
+	// NodesStream is the streaming form of Nodes. The last message has applied_index and no nodes; a
+	// stream that ends without that message is incomplete.
 	NodesStream(context.Context, *connect.Request[v1.NodesRequest], *connect.ServerStream[v1.NodesResponse]) error
-	// Sketches sends what is stored of metrics, sketch by sketch. The last message has the
-	// index and no sketches: what ends without it was cut short.
+	// Sketches streams the stored sketches of the selected metrics. The last message has
+	// applied_index and no sketches; a stream that ends without that message is incomplete.
 	Sketches(context.Context, *connect.Request[v1.SketchesRequest], *connect.ServerStream[v1.SketchesResponse]) error
-	// Delete takes away what was counted so far for some nodes of a metric in a
-	// span, for good.
+	// Delete permanently removes the values ingested so far for some nodes of a metric in a span.
 	Delete(context.Context, *connect.Request[v1.DeleteRequest]) (*connect.Response[v1.DeleteResponse], error)
-	// Quarantine sets aside what is counted for some nodes of a metric in a span, so
-	// far and from here on, or lets it count again.
+	// Quarantine excludes the past and future values of some nodes of a metric in a span from
+	// queries, or releases them.
 	Quarantine(context.Context, *connect.Request[v1.QuarantineRequest]) (*connect.Response[v1.QuarantineResponse], error)
-	// MatchNodes says which nodes a Delete or Quarantine would select, and changes nothing.
-	// It is not an option of those calls, because an older member would ignore the option.
+	// MatchNodes returns the nodes that a Delete or Quarantine would select, and changes nothing. It
+	// is not an option of those calls, because an older member would ignore the option.
 	MatchNodes(context.Context, *connect.Request[v1.MatchNodesRequest]) (*connect.Response[v1.MatchNodesResponse], error)
-	// Quarantines lists what is in force, and what was lately.
+	// Quarantines lists the active and the recently ended quarantines.
 	Quarantines(context.Context, *connect.Request[v1.QuarantinesRequest]) (*connect.Response[v1.QuarantinesResponse], error)
-	// Settled says which batches of some producers the cluster has counted.
+	// Settled returns, for each given producer, the sequence numbers that the cluster has resolved.
 	Settled(context.Context, *connect.Request[v1.SettledRequest]) (*connect.Response[v1.SettledResponse], error)
-	// HandInStreams says what the cluster remembers of streams, and counts what it has
-	// forgotten of them. Only "dmt salvage" asks.
+	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
+	// has lost. Only "dmt salvage" calls it.
 	HandInStreams(context.Context, *connect.Request[v1.HandInStreamsRequest]) (*connect.Response[v1.HandInStreamsResponse], error)
-	// Outliers ranks the nodes that move the median of all the most.
+	// Outliers ranks nodes by how much they shift the overall median.
 	Outliers(context.Context, *connect.Request[v1.OutliersRequest]) (*connect.Response[v1.OutliersResponse], error)
-	// Status describes the cluster as the answering member sees it.
+	// Status returns the responding member's view of the cluster.
 	Status(context.Context, *connect.Request[v1.StatusRequest]) (*connect.Response[v1.StatusResponse], error)
-	// Join makes a server a member.
+	// Join adds a server to the cluster.
 	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
-	// Remove takes a member out of the cluster.
+	// Remove removes a member from the cluster.
 	Remove(context.Context, *connect.Request[v1.RemoveRequest]) (*connect.Response[v1.RemoveResponse], error)
-	// Transfer hands leadership to a member.
+	// Transfer transfers leadership to another member.
 	Transfer(context.Context, *connect.Request[v1.TransferRequest]) (*connect.Response[v1.TransferResponse], error)
-	// Retention says what is kept how long, and what another retention would hide.
+	// Retention returns the retention of each tier, or previews the effect of another retention.
 	Retention(context.Context, *connect.Request[v1.RetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
-	// SetRetention changes what is kept how long.
+	// SetRetention changes the retention of the tiers.
 	SetRetention(context.Context, *connect.Request[v1.SetRetentionRequest]) (*connect.Response[v1.RetentionResponse], error)
-	// Clock says how the log clock and the members' clocks stand.
+	// Clock returns the log clock and the members' wall clocks.
 	Clock(context.Context, *connect.Request[v1.ClockRequest]) (*connect.Response[v1.ClockResponse], error)
-	// AcceptClock lets expiry go on after a jump of the log clock.
+	// AcceptClock resumes expiry after a jump of the log clock has suspended it.
 	AcceptClock(context.Context, *connect.Request[v1.AcceptClockRequest]) (*connect.Response[v1.ClockResponse], error)
-	// SetClock puts a log clock back that is ahead of the members' clocks.
+	// SetClock sets the log clock back when it is ahead of the members' clocks.
 	SetClock(context.Context, *connect.Request[v1.SetClockRequest]) (*connect.Response[v1.ClockResponse], error)
-	// Tokens lists who may do what. While there is none, everybody may do everything.
+	// Tokens lists the access tokens and their permissions. While no token exists, every request is
+	// allowed.
 	Tokens(context.Context, *connect.Request[v1.TokensRequest]) (*connect.Response[v1.TokensResponse], error)
-	// SetToken makes a token, or gives one that exists another secret.
+	// SetToken creates a token, or rotates the secret of an existing token.
 	SetToken(context.Context, *connect.Request[v1.SetTokenRequest]) (*connect.Response[v1.Token], error)
-	// RevokeToken ends a token at once, on all members.
+	// RevokeToken revokes a token immediately, on all members.
 	RevokeToken(context.Context, *connect.Request[v1.RevokeTokenRequest]) (*connect.Response[v1.RevokeTokenResponse], error)
-	// Verify begins to compare what all members hold, and to check every stored
-	// checksum; while one is under way, it names that one.
+	// Verify starts a verification, which compares the data of all members and checks every stored
+	// checksum. If a verification is already running, Verify returns its ID.
 	Verify(context.Context, *connect.Request[v1.VerifyRequest]) (*connect.Response[v1.VerifyResponse], error)
-	// Verification says what members have found so far.
+	// Verification returns the progress and findings of a verification.
 	Verification(context.Context, *connect.Request[v1.VerificationRequest]) (*connect.Response[v1.VerificationResponse], error)
-	// Compact rewrites the database file of the member that is asked, without the
-	// space that holds nothing, while it goes on.
+	// Compact rewrites the responding member's state file without its free space. The member keeps
+	// serving meanwhile.
 	Compact(context.Context, *connect.Request[v1.CompactRequest]) (*connect.Response[v1.CompactResponse], error)
-	// Backup sends the database file of the member that is asked, with all that was
-	// acknowledged before, while it goes on. "dmt restore" makes a cluster of it.
+	// Backup streams the responding member's state file, including all writes acknowledged before the
+	// call. The member keeps serving meanwhile. "dmt restore" creates a cluster from the file.
 	Backup(context.Context, *connect.Request[v1.BackupRequest], *connect.ServerStream[v1.BackupResponse]) error
 }
 
@@ -1123,20 +1123,22 @@ func (UnimplementedTrackerHandler) Backup(context.Context, *connect.Request[v1.B
 
 // PeerClient is a client for the dmt.v1.Peer service.
 type PeerClient interface {
-	// Hello tells a server that may become a member who the caller is.
+	// Hello is the handshake in which servers exchange their identities and cluster state.
 	Hello(context.Context, *connect.Request[v1.HelloRequest]) (*connect.Response[v1.HelloResponse], error)
-	// Heartbeat is the leader's question every two seconds: the source of the
-	// log clock, the disk guard, replication lag and the version gate.
+	// Heartbeat is called by the leader every two seconds. The responses feed the log clock, the free
+	// disk space check, the replication lag and the feature gate.
 	Heartbeat(context.Context, *connect.Request[v1.HeartbeatRequest]) (*connect.Response[v1.HeartbeatResponse], error)
-	// ReadIndex asks the leader which index a linearizable read must reach.
+	// ReadIndex returns the log index that a member must apply before it serves a linearizable read.
+	// The leader serves it.
 	ReadIndex(context.Context, *connect.Request[v1.ReadIndexRequest]) (*connect.Response[v1.ReadIndexResponse], error)
-	// Ingest brings the leader the requests of many callers, and each its own answer.
+	// Ingest forwards the requests of many clients to the leader, and returns a separate result for
+	// each.
 	Ingest(context.Context, *connect.Request[v1.PeerIngestRequest]) (*connect.Response[v1.PeerIngestResponse], error)
-	// Verification asks what this member has found.
+	// Verification returns this member's progress and findings in a verification.
 	Verification(context.Context, *connect.Request[v1.PeerVerificationRequest]) (*connect.Response[v1.MemberVerification], error)
-	// Export brings the leader an export of OpenTelemetry or a remote write of Prometheus.
+	// Export forwards an OpenTelemetry export or a Prometheus remote write to the leader.
 	Export(context.Context, *connect.Request[v1.PeerExportRequest]) (*connect.Response[v1.PeerExportResponse], error)
-	// ResetToken makes a token of an admin, which was asked for in a member's directory.
+	// ResetToken creates an admin token that was requested through a member's data directory.
 	ResetToken(context.Context, *connect.Request[v1.PeerResetTokenRequest]) (*connect.Response[v1.PeerResetTokenResponse], error)
 }
 
@@ -1244,20 +1246,22 @@ func (c *peerClient) ResetToken(ctx context.Context, req *connect.Request[v1.Pee
 
 // PeerHandler is an implementation of the dmt.v1.Peer service.
 type PeerHandler interface {
-	// Hello tells a server that may become a member who the caller is.
+	// Hello is the handshake in which servers exchange their identities and cluster state.
 	Hello(context.Context, *connect.Request[v1.HelloRequest]) (*connect.Response[v1.HelloResponse], error)
-	// Heartbeat is the leader's question every two seconds: the source of the
-	// log clock, the disk guard, replication lag and the version gate.
+	// Heartbeat is called by the leader every two seconds. The responses feed the log clock, the free
+	// disk space check, the replication lag and the feature gate.
 	Heartbeat(context.Context, *connect.Request[v1.HeartbeatRequest]) (*connect.Response[v1.HeartbeatResponse], error)
-	// ReadIndex asks the leader which index a linearizable read must reach.
+	// ReadIndex returns the log index that a member must apply before it serves a linearizable read.
+	// The leader serves it.
 	ReadIndex(context.Context, *connect.Request[v1.ReadIndexRequest]) (*connect.Response[v1.ReadIndexResponse], error)
-	// Ingest brings the leader the requests of many callers, and each its own answer.
+	// Ingest forwards the requests of many clients to the leader, and returns a separate result for
+	// each.
 	Ingest(context.Context, *connect.Request[v1.PeerIngestRequest]) (*connect.Response[v1.PeerIngestResponse], error)
-	// Verification asks what this member has found.
+	// Verification returns this member's progress and findings in a verification.
 	Verification(context.Context, *connect.Request[v1.PeerVerificationRequest]) (*connect.Response[v1.MemberVerification], error)
-	// Export brings the leader an export of OpenTelemetry or a remote write of Prometheus.
+	// Export forwards an OpenTelemetry export or a Prometheus remote write to the leader.
 	Export(context.Context, *connect.Request[v1.PeerExportRequest]) (*connect.Response[v1.PeerExportResponse], error)
-	// ResetToken makes a token of an admin, which was asked for in a member's directory.
+	// ResetToken creates an admin token that was requested through a member's data directory.
 	ResetToken(context.Context, *connect.Request[v1.PeerResetTokenRequest]) (*connect.Response[v1.PeerResetTokenResponse], error)
 }
 

@@ -12,9 +12,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// protoCodec is binary protobuf that counts before it allocates: two bytes on
-// the wire can be an entry that takes a hundred in memory, so MaxRequestBytes
-// alone would let one request take a gigabyte.
+// protoCodec is a binary protobuf codec that counts list elements before it allocates them. Two
+// bytes on the wire can decode to a hundred in memory, so MaxRequestBytes alone would let one
+// request allocate a gigabyte.
 type protoCodec struct{}
 
 func (protoCodec) Name() string { return "proto" }
@@ -23,7 +23,7 @@ func (protoCodec) Marshal(v any) ([]byte, error) {
 	return proto.Marshal(v.(proto.Message))
 }
 
-// MarshalAppend saves Connect a copy of every answer.
+// MarshalAppend saves Connect a copy of every response.
 func (protoCodec) MarshalAppend(b []byte, v any) ([]byte, error) {
 	return proto.MarshalOptions{}.MarshalAppend(b, v.(proto.Message))
 }
@@ -33,40 +33,40 @@ func (protoCodec) MarshalStable(v any) ([]byte, error) {
 	return proto.MarshalOptions{Deterministic: true}.Marshal(v.(proto.Message))
 }
 
-// IsBinary says that the bytes are no text.
+// IsBinary reports that the encoding is binary.
 func (protoCodec) IsBinary() bool { return true }
 
-// Unmarshal keeps a refusal inside the message, as deferring does.
+// Unmarshal stores a validation error inside the message, as deferredErrorCodec does.
 func (protoCodec) Unmarshal(b []byte, v any) error {
 	m := v.(proto.Message)
 	err := Unmarshal(b, m)
 	var in *window.InputError
 	if errors.As(err, &in) {
-		keepRefusal(m, in)
+		storeDeferredError(m, in)
 		return nil
 	}
 	return err
 }
 
-// Unmarshal reads binary protobuf, if it does not unfold to more than a request
-// may; else the error is a *window.InputError that names the list.
+// Unmarshal decodes binary protobuf. If the message has more list elements than a request may, it
+// returns a *window.InputError that names the list.
 func Unmarshal(b []byte, m proto.Message) error {
-	if left := maxElements; len(b) > left { // each has a byte of its own
-		if err := countElements(b, m.ProtoReflect().Descriptor(), &left); err != nil {
+	if remaining := maxElements; len(b) > remaining { // every element takes at least one byte
+		if err := countElements(b, m.ProtoReflect().Descriptor(), &remaining); err != nil {
 			return err
 		}
 	}
 	return proto.Unmarshal(b, m)
 }
 
-// maxFields is more than any message of the API has.
+// maxFields exceeds the number of fields of every message in the API.
 const maxFields = 32
 
-// countElements takes the elements of every list in b from left, and refuses
-// the one that it has no room for. What is no protobuf it leaves to Unmarshal.
-func countElements(b []byte, d protoreflect.MessageDescriptor, left *int) error {
+// countElements subtracts the number of list elements in b from *remaining, and fails when that
+// becomes negative. Malformed protobuf is left for proto.Unmarshal to report.
+func countElements(b []byte, d protoreflect.MessageDescriptor, remaining *int) error {
 	fields := d.Fields()
-	var positions [maxFields]int // of list elements, by field, for the path
+	var positions [maxFields]int // next list index of each field, for error paths
 	for len(b) > 0 {
 		num, typ, n := protowire.ConsumeTag(b)
 		if n < 0 {
@@ -83,7 +83,7 @@ func countElements(b []byte, d protoreflect.MessageDescriptor, left *int) error 
 			continue
 		}
 		if f.IsList() || f.IsMap() {
-			if *left -= listed(f, typ, value); *left < 0 {
+			if *remaining -= countFieldElements(f, typ, value); *remaining < 0 {
 				return &window.InputError{
 					Field: string(f.Name()), Reason: ReasonTooManyEntries, Limit: fmt.Sprint(maxElements),
 					Message: fmt.Sprintf("more than %d elements in one request", maxElements),
@@ -94,27 +94,27 @@ func countElements(b []byte, d protoreflect.MessageDescriptor, left *int) error 
 		if inner == nil || typ != protowire.BytesType || !hasLists(inner) {
 			continue
 		}
-		inside, _ := protowire.ConsumeBytes(value) // ConsumeFieldValue has seen to it
-		if err := countElements(inside, inner, left); err != nil {
+		inside, _ := protowire.ConsumeBytes(value) // ConsumeFieldValue has validated value
+		if err := countElements(inside, inner, remaining); err != nil {
 			at := string(f.Name())
 			if f.IsList() {
 				at = fmt.Sprintf("%s[%d]", at, positions[f.Index()])
 			}
-			return within(at+".", err)
+			return prefixField(at+".", err)
 		}
 		positions[f.Index()]++
 	}
 	return nil
 }
 
-// listed returns how many elements of the list f one field on the wire adds.
-func listed(f protoreflect.FieldDescriptor, typ protowire.Type, value []byte) int {
+// countFieldElements returns the number of elements that one wire field adds to the list f.
+func countFieldElements(f protoreflect.FieldDescriptor, typ protowire.Type, value []byte) int {
 	if typ != protowire.BytesType {
 		return 1
 	}
 	packed, n := protowire.ConsumeBytes(value)
 	if n < 0 {
-		return math.MaxInt32 // cannot be: ConsumeFieldValue has seen to it
+		return math.MaxInt32 // unreachable: ConsumeFieldValue has validated value
 	}
 	switch f.Kind() {
 	case protoreflect.MessageKind, protoreflect.GroupKind, protoreflect.StringKind, protoreflect.BytesKind:
@@ -133,9 +133,9 @@ func listed(f protoreflect.FieldDescriptor, typ protowire.Type, value []byte) in
 	return elements
 }
 
-// hasLists says whether messages of d may hold a list at any depth. No message
-// of the API holds itself; google.protobuf.Value, which does, is in answers
-// only and counts as flat.
+// hasLists reports whether messages of type d can contain a list at any depth. No message of the
+// API is recursive. google.protobuf.Value is, but it appears only in responses and is treated as
+// flat.
 func hasLists(d protoreflect.MessageDescriptor) bool {
 	if d.ParentFile().Package() != "dmt.v1" || d.Fields().Len() > maxFields {
 		return false
