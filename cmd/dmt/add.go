@@ -19,7 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// maxLine bounds a line of input. A number or a row is far shorter.
+// maxLine is the maximum length of an input line, in bytes. Valid lines are far shorter.
 const maxLine = 64 << 10
 
 type addArgs struct {
@@ -34,17 +34,17 @@ func newAddCmd(s cli.Streams) *cobra.Command {
 	a := &addArgs{}
 	cmd := &cobra.Command{
 		Use:   "add METRIC VALUE...",
-		Short: "Add values of one node",
-		Long: `Add counts values of one node: integers, or decimals, which are counted as
-64-bit floats. NaN, infinities and hexadecimal numbers are refused. If a value
-on the command line is bad, none is counted.
+		Short: "Add values for one node",
+		Long: `Add ingests values for one node. A value is an integer, or a decimal that is stored as a
+64-bit float. NaN, infinities and hexadecimal numbers are rejected. If any value on the
+command line is invalid, nothing is ingested.
 
-With - for the values they are read from stdin, one per line, and counted as
-they come; a bad line is named and left out, and the exit code is then 1.
+If VALUE is -, values are read from stdin, one per line, and sent as they arrive.
+Invalid lines are reported and skipped, and the exit code is then 1.
 
-If the token lacks the right to write, add ends at once with exit code 5. If a
---token-file has worked and then stops working, add keeps the values and waits
-for a new token in that file, until --timeout after the end of stdin.`,
+If the token lacks write permission, add exits immediately with code 5. If a
+--token-file stops working after it has been accepted, add buffers the values and waits
+for a new token in that file, for up to --timeout after the end of stdin.`,
 		Example: `  dmt add latency_us 12 15 900 --node web-1
   dmt add latency_us 31 --node web-1 --at 90m
   dmt add temperature -3.5 0 2.25 --node probe-7
@@ -72,8 +72,8 @@ for a new token in that file, until --timeout after the end of stdin.`,
 	return cmd
 }
 
-// shieldNegatives moves negative values of add behind "--", where they are not
-// taken for flags. What follows a flag is left to that flag.
+// shieldNegatives moves the negative values of "dmt add" after "--", so that they are not parsed as
+// flags. A negative number directly after a flag stays there as the flag's value.
 func shieldNegatives(args []string) []string {
 	if len(args) == 0 || args[0] != "add" || slices.Contains(args, "--") {
 		return args
@@ -83,8 +83,8 @@ func shieldNegatives(args []string) []string {
 	}
 	kept, negative := []string{}, []string{"--"}
 	for i, arg := range args {
-		ofFlag := i > 0 && strings.HasPrefix(args[i-1], "--") && !strings.Contains(args[i-1], "=")
-		if isNegative(arg) && !ofFlag {
+		isFlagValue := i > 0 && strings.HasPrefix(args[i-1], "--") && !strings.Contains(args[i-1], "=")
+		if isNegative(arg) && !isFlagValue {
 			negative = append(negative, arg)
 			continue
 		}
@@ -112,40 +112,40 @@ func runAdd(ctx context.Context, s cli.Streams, a *addArgs) error {
 	if err := a.Reach(ctx, c.Client); err != nil {
 		return a.Where(errors.Join(err, c.Close(ctx)))
 	}
-	// Values that were read are sent even after an interrupt.
+	// Values that were already read are sent even after an interrupt.
 	var warn sync.Once
 	allowed, stop := c.UntilDenied(context.WithoutCancel(ctx), func(err error) {
 		warn.Do(func() { cli.Say(s.Err, "waiting for a new token in %s: %v", a.Token.File, err) })
 	})
 	defer stop()
 	h := c.Recorder(a.node, client.RecorderOptions{}).Metric(string(metric))
-	var bad, lost error
+	var inputErr, flushErr error
 	if stdin {
 		s.In = cli.Until(allowed, s.In)
-		// Send the first value at once, to learn whether the token allows it.
-		bad = addLines(s, h, at, sync.OnceFunc(func() { lost = startFlush(ctx, c.Client) }))
+		// Send the first value immediately, to detect a token without write permission early.
+		inputErr = addLines(s, h, at, sync.OnceFunc(func() { flushErr = startFlush(ctx, c.Client) }))
 	} else {
 		for _, v := range values {
-			bad = errors.Join(bad, addNumber(h, v, at))
+			inputErr = errors.Join(inputErr, addNumber(h, v, at))
 		}
 	}
 	ctx, cancel := context.WithTimeout(allowed, a.Timeout)
 	defer cancel()
 	err = c.Close(ctx)
 	if denial := context.Cause(allowed); denial != nil {
-		return errors.Join(cmp.Or(err, denial), lost)
+		return errors.Join(cmp.Or(err, denial), flushErr)
 	}
-	if err != nil || lost != nil {
-		return a.Where(errors.Join(err, lost, bad))
+	if err != nil || flushErr != nil {
+		return a.Where(errors.Join(err, flushErr, inputErr))
 	}
-	if err := a.written(s, c.Stats().AckedValues, metric); err != nil {
+	if err := a.printCount(s, c.Stats().AckedValues, metric); err != nil {
 		return err
 	}
-	return bad
+	return inputErr
 }
 
-// startFlush starts to send the recorded values and does not wait. It returns a loss that
-// is already known, because Close will not report that again.
+// startFlush starts sending the recorded values without waiting. It returns any earlier rejection
+// of values, because Close will not report that rejection again.
 func startFlush(ctx context.Context, c *client.Client) error {
 	ctx, cancel := context.WithCancel(ctx)
 	cancel()
@@ -155,7 +155,7 @@ func startFlush(ctx context.Context, c *client.Client) error {
 	return nil
 }
 
-// parse checks everything that is said once.
+// parse validates --node and returns the metric and the time of --at, which is zero if unset.
 func (a *addArgs) parse(now time.Time) (window.Metric, time.Time, error) {
 	metric, err := window.ParseMetric(a.metric)
 	if err != nil {
@@ -179,14 +179,14 @@ func parseValues(texts []string) ([]sketch.Number, error) {
 	for i, text := range texts {
 		v, err := sketch.ParseNumber(text)
 		if err != nil {
-			return nil, cli.Usagef("value %q: not a finite decimal number; nothing was counted", text)
+			return nil, cli.Usagef("value %q: not a finite decimal number; nothing was ingested", text)
 		}
 		values[i] = v
 	}
 	return values, nil
 }
 
-// addNumber counts v now, or in the bucket of at when that is set.
+// addNumber records v at time at, or at the current time if at is zero.
 func addNumber(h *client.Handle, v sketch.Number, at time.Time) error {
 	i, isInt := v.Int64()
 	switch {
@@ -202,7 +202,7 @@ func addNumber(h *client.Handle, v sketch.Number, at time.Time) error {
 	return nil
 }
 
-// addLines counts the numbers of stdin, and calls added after each.
+// addLines records one number per line of stdin, and calls added after each number.
 func addLines(s cli.Streams, h *client.Handle, at time.Time, added func()) error {
 	number, bad := 0, 0
 	err := cli.EachLine(s.In, maxLine, func(line string, whole bool) {
@@ -224,12 +224,12 @@ func addLines(s cli.Streams, h *client.Handle, at time.Time, added func()) error
 		return cli.Failuref("line %d: %w", number+1, err)
 	}
 	if bad > 0 {
-		return cli.Failuref("%d of %d lines left out", bad, number)
+		return cli.Failuref("skipped %d of %d lines", bad, number)
 	}
 	return nil
 }
 
-func (a *addArgs) written(s cli.Streams, n uint64, metric window.Metric) error {
+func (a *addArgs) printCount(s cli.Streams, n uint64, metric window.Metric) error {
 	if a.Format == "table" {
 		values := "values"
 		if n == 1 {

@@ -32,18 +32,20 @@ func newBackupCmd(s cli.Streams) *cobra.Command {
 	a := &backupArgs{}
 	cmd := &cobra.Command{
 		Use:   "backup FILE",
-		Short: "Write all that a cluster holds to a file",
-		Long: `Backup writes the database of one member to FILE: everything that was acknowledged
-before, the retention, and which batches were counted, so that a retry is counted
-once after a restore too. Questions and writes go on meanwhile.
+		Short: "Write a backup of the cluster to a file",
+		Long: `Backup writes one member's database to FILE. It contains all acknowledged writes, the
+retention settings and the deduplication table, so a batch that is retried after a
+restore is still counted once. Queries and writes continue during the backup.
 
-The file appears under its name when it is whole, on the disk, and every checksum in
-it is right. "dmt restore" makes a cluster of it, "dmt inspect" says what is in it.
+FILE appears only once it is complete, synced to disk and has passed all checksums. Use
+"dmt restore" to create a cluster from it, and "dmt inspect" to list its contents.
 
-The member at --addr sends it, the next one if that one cannot. Of a cluster without
-a leader --read stale writes what one member knows; "dmt recover" keeps more, since
-the newest entries of its log are not in there. Less than 4 MiB a second for half a
-minute ends a backup: it keeps the member from using space again.`,
+The backup comes from the first member in --addr that can provide it. If the cluster has
+no leader, --read stale backs up one member's local state. That omits the newest log
+entries, which "dmt recover" would keep.
+
+A running backup prevents the member from reusing free space, so it is aborted if the
+transfer stays below 4 MiB/s for 30 seconds.`,
 		Example: "  dmt backup dmt-2026-11-23.db\n  dmt backup last.db --force --json\n  dmt backup survivor.db --read stale",
 		Args:    cli.Exactly("FILE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -54,7 +56,7 @@ minute ends a backup: it keeps the member from using space again.`,
 	a.Asker.Flags(cmd)
 	a.Slow(cmd)
 	querycmd.ReadFlag(cmd, &a.read)
-	cmd.Flags().BoolVar(&a.force, "force", false, "replace a FILE that is there")
+	cmd.Flags().BoolVar(&a.force, "force", false, "overwrite FILE if it exists")
 	return cmd
 }
 
@@ -65,13 +67,13 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 	}
 	switch info, err := os.Stat(a.file); {
 	case err == nil && !info.Mode().IsRegular():
-		return cli.Failuref("%s is no file", a.file)
+		return cli.Failuref("%s is not a regular file", a.file)
 	case !errors.Is(err, fs.ErrNotExist) && !a.force:
-		return cli.Failuref("%s is there already; --force replaces it", a.file)
+		return cli.Failuref("%s already exists; use --force to overwrite it", a.file)
 	}
 	var b client.Backup
 	err = a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		return writeWhole(a.file, func(f *os.File) error {
+		return writeFileAtomic(a.file, func(f *os.File) error {
 			b, err = receiveBackup(ctx, s, c, f, read)
 			return err
 		})
@@ -86,7 +88,7 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 	})
 }
 
-// receiveBackup writes a backup to a file, and reads all of it again.
+// receiveBackup downloads a backup into f, and then verifies all its checksums.
 func receiveBackup(ctx context.Context, s cli.Streams, c *client.Client, f *os.File, read window.Read) (client.Backup, error) {
 	received := &cli.Bar{}
 	b, err := c.Backup(ctx, io.MultiWriter(f, received), read, func(b client.Backup) { *received = *cli.NewBar(s, "receiving", b.Size) })
@@ -98,7 +100,7 @@ func receiveBackup(ctx context.Context, s cli.Streams, c *client.Client, f *os.F
 	cli.AnnounceConversion(s, f.Name())
 	r, err := storage.CheckFile(ctx, f.Name(), func(n uint64) { lines.Say("checking", cli.Grouped(n)+" records") })
 	if err == nil && len(r.Damaged) > 0 {
-		err = fmt.Errorf("member %s sent a damaged file: %w; see \"dmt verify\", and take the backup from another one", b.ID, r.Damaged[0])
+		err = fmt.Errorf("member %s sent a corrupt backup: %w; run \"dmt verify\", and take the backup from another member", b.ID, r.Damaged[0])
 	}
 	if err != nil {
 		return b, cli.Failure{Err: err}
@@ -106,9 +108,9 @@ func receiveBackup(ctx context.Context, s cli.Streams, c *client.Client, f *os.F
 	return b, nil
 }
 
-// writeWhole creates a file atomically and durably. An error from write keeps its own
-// exit code; any other is a cli.Failure.
-func writeWhole(name string, write func(*os.File) error) error {
+// writeFileAtomic creates a file atomically and durably. An error from write keeps its own exit
+// code; any other error is wrapped in a cli.Failure.
+func writeFileAtomic(name string, write func(*os.File) error) error {
 	var writeErr error
 	err := fileops.Replace(name, 0o600, func(f *os.File) error {
 		writeErr = write(f)

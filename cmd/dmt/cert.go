@@ -25,88 +25,88 @@ func newCertCmd(s cli.Streams) *cobra.Command {
 	a := &certArgs{}
 	cmd := &cobra.Command{
 		Use:   "cert",
-		Short: "Make certificates for members and clients",
-		Long: `Cert makes the certificates of a cluster that is reached over a network: first an
-authority, then one certificate for each member, with the hosts under which others
-dial it, and one for each client.
+		Short: "Create TLS certificates for members and clients",
+		Long: `Cert creates the TLS certificates of a cluster. First create a certificate authority
+(CA). Then create one certificate per member, listing the hosts at which it is reached,
+and one per client.
 
-Whoever has ca.key can let anybody in: keep it away from the members, which need only
-ca.crt and their own two files. Made again under the same name, a certificate takes the
-place of the old one, and running members and agents use it within a second.
+Anyone with ca.key can issue valid certificates, so keep it off the members. A member
+needs only ca.crt and its own certificate and key. Reissuing a certificate under the
+same name replaces the old one; running members and agents reload it within a second.
 
-Certificates of another authority will do as well. Those of members must have the
-organizational unit "` + certs.Member + `".`,
+Certificates from another CA also work. Member certificates must have the organizational
+unit "` + certs.Member + `".`,
 		Example: `  dmt cert authority
   dmt cert member a.example.org 10.0.0.1
   dmt cert client grafana`,
 	}
-	cmd.PersistentFlags().StringVar(&a.dir, "dir", "dmt-certs", "`directory` with ca.crt and ca.key")
+	cmd.PersistentFlags().StringVar(&a.dir, "dir", "dmt-certs", "`directory` that contains ca.crt and ca.key")
 	cli.Must(cmd.MarkPersistentFlagDirname("dir"))
-	lasting := func(c *cobra.Command) *cobra.Command {
-		c.Flags().IntVar(&a.days, "days", 365, "how many `days` it lasts")
+	withDaysFlag := func(c *cobra.Command) *cobra.Command {
+		c.Flags().IntVar(&a.days, "days", 365, "validity period in `days`")
 		return c
 	}
-	member := lasting(&cobra.Command{
-		Use: "member HOST...", Short: "Make a certificate for the member that others dial under these hosts",
+	member := withDaysFlag(&cobra.Command{
+		Use: "member HOST...", Short: "Create a member certificate that is valid for the given hosts",
 		Args: cobra.MinimumNArgs(1),
-		RunE: func(_ *cobra.Command, hosts []string) error { return a.member(s, hosts) },
+		RunE: func(_ *cobra.Command, hosts []string) error { return a.createMemberCert(s, hosts) },
 	})
-	member.Flags().StringVar(&a.name, "name", "", "`name` of its files (default: the first host)")
+	member.Flags().StringVar(&a.name, "name", "", "base `name` of the certificate and key files (default: the first host)")
 	cmd.AddCommand(
 		&cobra.Command{
-			Use: "authority", Short: "Make the authority that signs all other certificates", Args: cobra.NoArgs,
-			RunE: func(*cobra.Command, []string) error { return a.authority(s) },
+			Use: "authority", Short: "Create the CA that signs all other certificates", Args: cobra.NoArgs,
+			RunE: func(*cobra.Command, []string) error { return a.createCA(s) },
 		},
 		member,
-		lasting(&cobra.Command{
-			Use: "client NAME", Short: "Make a certificate for who counts and asks", Args: cli.Exactly("NAME"),
-			RunE: func(_ *cobra.Command, args []string) error { return a.client(s, args[0]) },
+		withDaysFlag(&cobra.Command{
+			Use: "client NAME", Short: "Create a client certificate", Args: cli.Exactly("NAME"),
+			RunE: func(_ *cobra.Command, args []string) error { return a.createClientCert(s, args[0]) },
 		}),
 	)
 	return cmd
 }
 
-func (a *certArgs) authority(s cli.Streams) error {
+func (a *certArgs) createCA(s cli.Streams) error {
 	if err := certs.MakeAuthority(a.dir, "dmt "+time.Now().UTC().Format("2006-01-02")); err != nil {
 		return cli.Failure{Err: err}
 	}
-	_, err := fmt.Fprintf(s.Out, "%s\n\nnext, for each member: dmt cert member --dir %s HOST\n", a.file("ca", ".crt"), shell.Quote(a.dir))
+	_, err := fmt.Fprintf(s.Out, "%s\n\nnext, for each member: dmt cert member --dir %s HOST\n", a.path("ca", ".crt"), shell.Quote(a.dir))
 	return err
 }
 
-func (a *certArgs) member(s cli.Streams, hosts []string) error {
+func (a *certArgs) createMemberCert(s cli.Streams, hosts []string) error {
 	for _, h := range hosts {
 		if strings.ContainsAny(h, ":/ ") && strings.Count(h, ":") < 2 {
-			return cli.Usagef("HOST: %q is neither a name nor an IP address: leave out the port", h)
+			return cli.Usagef("HOST: %q is neither a host name nor an IP address; omit the port", h)
 		}
 	}
 	name := cmp.Or(a.name, strings.ReplaceAll(hosts[0], ":", "-"))
-	if err := a.make(func(lasts time.Duration) error { return certs.MakeMember(a.dir, name, hosts, lasts) }); err != nil {
+	if err := a.issue(func(validity time.Duration) error { return certs.MakeMember(a.dir, name, hosts, validity) }); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext, there, with these and ca.crt: dmt serve --addr %s --cert %s --key %s --ca ca.crt\n",
-		a.file(name, ".crt"), a.file(name, ".key"), shell.Quote(net.JoinHostPort(hosts[0], "7171")), shell.Quote(name+".crt"), shell.Quote(name+".key"))
+	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext, copy these files and ca.crt to the member, and run: dmt serve --addr %s --cert %s --key %s --ca ca.crt\n",
+		a.path(name, ".crt"), a.path(name, ".key"), shell.Quote(net.JoinHostPort(hosts[0], "7171")), shell.Quote(name+".crt"), shell.Quote(name+".key"))
 	return err
 }
 
-func (a *certArgs) client(s cli.Streams, name string) error {
-	if err := a.make(func(lasts time.Duration) error { return certs.MakeClient(a.dir, name, lasts) }); err != nil {
+func (a *certArgs) createClientCert(s cli.Streams, name string) error {
+	if err := a.issue(func(validity time.Duration) error { return certs.MakeClient(a.dir, name, validity) }); err != nil {
 		return err
 	}
-	cert, key := a.file(name, ".crt"), a.file(name, ".key")
+	cert, key := a.path(name, ".crt"), a.path(name, ".key")
 	_, err := fmt.Fprintf(s.Out, "%s\n%s\n\nnext: export DMT_CERT=%s DMT_KEY=%s DMT_CA=%s\n",
-		cert, key, shell.Quote(cert), shell.Quote(key), shell.Quote(a.file("ca", ".crt")))
+		cert, key, shell.Quote(cert), shell.Quote(key), shell.Quote(a.path("ca", ".crt")))
 	return err
 }
 
-func (a *certArgs) make(f func(lasts time.Duration) error) error {
+func (a *certArgs) issue(f func(validity time.Duration) error) error {
 	if a.days < 1 || a.days > 3650 {
 		return cli.Usagef("--days: %d is not between 1 and 3650", a.days)
 	}
 	if err := f(time.Duration(a.days) * 24 * time.Hour); err != nil {
-		return cli.Failure{Err: fmt.Errorf("%w; \"dmt cert authority\" makes an authority", err)}
+		return cli.Failure{Err: fmt.Errorf("%w; \"dmt cert authority\" creates a CA", err)}
 	}
 	return nil
 }
 
-func (a *certArgs) file(name, kind string) string { return filepath.Join(a.dir, name+kind) }
+func (a *certArgs) path(name, kind string) string { return filepath.Join(a.dir, name+kind) }

@@ -21,15 +21,15 @@ func newClockCmd(s cli.Streams) *cobra.Command {
 	a := &clockArgs{}
 	cmd := &cobra.Command{
 		Use:   "clock",
-		Short: "Show, accept or put back the clock of the cluster",
-		Long: `Clock shows the log clock, which decides what is too new, what is rolled up and
-what expires, and the wall clock of each member beside it. The log clock follows
-the median wall clock of a quorum and never goes back by itself.
+		Short: "Show or correct the cluster's log clock",
+		Long: `Clock shows the log clock and the wall clock of each member. The log clock drives
+rollups and retention, and decides which timestamps are too far in the future. It
+follows the median wall clock of a quorum and never moves backwards on its own.
 
-When it jumps by more than an hour, as after a long standstill or when most
-members' clocks are wrong, nothing expires until "dmt clock accept" says that
-the jump was right, or until the clock has gone on for a day in small steps.
-"dmt clock set" is the way back from a clock that ran ahead.`,
+If the log clock jumps by more than an hour, expiry is suspended. This happens after a
+long outage, or when most members have a wrong clock. Expiry resumes after "dmt clock
+accept", or once the clock has advanced normally for a day. Use "dmt clock set" to reset
+a log clock that has run ahead.`,
 		Example: "  dmt clock\n  dmt clock --json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -45,10 +45,12 @@ func newClockAcceptCmd(s cli.Streams) *cobra.Command {
 	a := &clockArgs{}
 	cmd := &cobra.Command{
 		Use:   "accept",
-		Short: "Say that a jump of the log clock was right: expiry goes on",
-		Long: `Accept says that the log clock is right after it has jumped: buckets and
-producers that have expired by it go. Compare "dmt clock" with a clock you
-trust first; if the log clock is ahead of it, put it back with "dmt clock set".`,
+		Short: "Accept a jump of the log clock and resume expiry",
+		Long: `Accept confirms that the log clock is correct after a jump. Buckets and producers that
+have expired according to it are then deleted.
+
+First compare "dmt clock" with a trusted clock. If the log clock is ahead, reset it with
+"dmt clock set" instead.`,
 		Example: "  dmt clock accept",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -63,14 +65,14 @@ func newClockSetCmd(s cli.Streams) *cobra.Command {
 	a := &clockArgs{}
 	cmd := &cobra.Command{
 		Use:   "set TIME",
-		Short: "Put a log clock back that ran ahead",
-		Long: `Set puts the log clock back to TIME: now, RFC 3339, unix seconds or an age. It is the
-way back when the clocks of most members were wrong and the log clock followed them
-into the future, where it would stand until their clocks have reached it.
+		Short: "Reset a log clock that has run ahead",
+		Long: `Set moves the log clock back to TIME: "now", an RFC 3339 time, Unix seconds or an age.
+Use it when the log clock has followed wrong member clocks into the future. It would
+otherwise stand still until real time catches up.
 
-Set the clocks of the members right first: TIME must agree with them within ten
-minutes. No value is lost or counted twice. What the clock ahead has expired does not
-come back; after a jump of more than an hour nothing expires for a day.`,
+Correct the members' clocks first: TIME must be within ten minutes of them. No value is
+lost or counted twice, but data that has already expired is not restored. After a jump
+of more than an hour, expiry is suspended for a day.`,
 		Example: "  dmt clock set now\n  dmt clock set 2026-11-23T10:00Z",
 		Args:    cli.Exactly("TIME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -102,22 +104,22 @@ func (a *clockArgs) run(ctx context.Context, s cli.Streams, do func(context.Cont
 	})
 }
 
-// clockTable has one row per clock.
+// clockTable returns a table with the log clock, the expiry state and each member's wall clock.
 func (a *clockArgs) clockTable(c *client.Clock) cli.Table {
 	t := cli.Table{Header: []string{"field", "value"}}
 	t.Add("log clock", a.Time(c.Log.Unix()))
-	members := "unknown: no quorum of members answers"
+	members := "unknown: no quorum is reachable"
 	if !c.MembersClock.IsZero() {
 		members = fmt.Sprintf("%s, %v from the log clock", a.Time(c.MembersClock.Unix()), c.MembersClock.Sub(c.Log).Round(time.Millisecond))
 	}
 	t.Add("members' clock", members)
-	expiry := "goes by the log clock"
+	expiry := "follows the log clock"
 	if c.Held {
-		expiry = fmt.Sprintf(`held at %s since the log clock jumped; see "dmt clock --help"`, a.Time(c.Expiry.Unix()))
+		expiry = fmt.Sprintf(`suspended at %s because the log clock jumped; see "dmt clock --help"`, a.Time(c.Expiry.Unix()))
 	}
 	t.Add("expiry", expiry)
 	for _, m := range c.Members {
-		wall := "does not answer"
+		wall := "unreachable"
 		switch {
 		case m.Reachable && c.MembersClock.IsZero():
 			wall = "unknown"

@@ -26,35 +26,35 @@ func newCompactCmd(s cli.Streams) *cobra.Command {
 	a := &compactArgs{}
 	cmd := &cobra.Command{
 		Use:   "compact",
-		Short: "Give back the disk space that a database file no longer needs",
-		Long: `Compact copies what the database file of a member holds into a new file, which
-takes its place. It compacts the member at --addr, with --all every member of the
-cluster, one after another. Questions and writes go on meanwhile; a member writes
-nothing else to its file until the copy is done, and a leader refuses values for a
-while if more come in than it holds in memory. The copy needs as much free disk as
-the file holds, beside what every member must have free anyway.
+		Short: "Reclaim unused disk space from a member's state file",
+		Long: `Compact rewrites a member's state file without its free space. It compacts the member at
+--addr, or with --all every member in turn.
 
-It is rarely needed: freed space is used again, and a member that starts with a
-file that is more than half empty compacts it.
+Queries and writes continue, but the member does not flush until the copy is complete. A
+leader whose memory buffer fills up in that time rejects writes temporarily. The copy
+needs free disk space equal to the data in the file, on top of --min-free-disk.
 
-With --dir compact does the same for a member that does not run, and to its log,
-which cannot be compacted otherwise. It migrates a directory of an earlier release,
-as "dmt serve" does: that release cannot start on it afterwards.`,
+Compaction is rarely needed. Free space is reused, and a member compacts its file at
+startup if more than half of it is free.
+
+With --dir, compact works on a stopped member and also compacts its Raft log, which
+cannot be done online. Like "dmt serve", it migrates a directory from an earlier
+release; that release cannot use the directory afterwards.`,
 		Example: "  dmt compact --all\n  dmt compact --addr 127.0.0.1:7171\n  dmt compact --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runCompact(cmd.Context(), s, a) },
 	}
 	a.Asker.Flags(cmd)
 	a.Slow(cmd)
-	cmd.Flags().StringVar(&a.dir, "dir", "", "compact the files in this data `directory` of a member that does not run")
-	cmd.Flags().BoolVar(&a.all, "all", false, "compact every member, one after another")
+	cmd.Flags().StringVar(&a.dir, "dir", "", "compact this data `directory` of a stopped member")
+	cmd.Flags().BoolVar(&a.all, "all", false, "compact every member in turn")
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	return cmd
 }
 
 func runCompact(ctx context.Context, s cli.Streams, a *compactArgs) error {
 	if a.dir != "" && a.all {
-		return cli.Usagef("--dir: is for one member that does not run, --all for those that do")
+		return cli.Usagef("--dir: cannot be combined with --all, which is for running members")
 	}
 	t := cli.Table{Header: []string{"member", "file", "bytes_before", "bytes_after", "took"}}
 	var list []proto.Message
@@ -78,7 +78,7 @@ func runCompact(ctx context.Context, s cli.Streams, a *compactArgs) error {
 }
 
 func compactDir(ctx context.Context, s cli.Streams, a *compactArgs, add func(member, file string, c raftfsm.Compaction)) error {
-	if raftfsm.NeedsMigration(a.dir) { // CompactDir would do it in silence
+	if raftfsm.NeedsMigration(a.dir) { // CompactDir would migrate too, but without reporting progress
 		if err := storage.Migrate(ctx, stateFile(a.dir), cli.ProgressLogger(s)); err != nil {
 			return cli.DirError(err)
 		}
@@ -92,8 +92,8 @@ func compactDir(ctx context.Context, s cli.Streams, a *compactArgs, add func(mem
 	return nil
 }
 
-// compactMembers compacts one member, or all of them: the leader last, so that it is
-// the one that leads for as long as it can.
+// compactMembers compacts the first member in --addr, or with --all every member. The leader comes
+// last, so that it keeps its leadership for as long as possible.
 func compactMembers(ctx context.Context, s cli.Streams, a *compactArgs, add func(member, file string, c raftfsm.Compaction)) error {
 	addrs := a.Addrs[:1]
 	if a.all {
@@ -117,9 +117,9 @@ func compactMembers(ctx context.Context, s cli.Streams, a *compactArgs, add func
 			return err
 		}
 	} else if len(a.Addrs) > 1 {
-		cli.Say(s.Err, "compacting %s only; --all is for all members", addrs[0])
+		cli.Say(s.Err, "compacting only %s; use --all to compact every member", addrs[0])
 	}
-	var failed error // one that does not answer keeps no other from it
+	var failed error // a failure on one member does not stop the others
 	for _, addr := range addrs {
 		at := a.Connection
 		at.Addrs = []string{addr}
@@ -127,7 +127,7 @@ func compactMembers(ctx context.Context, s cli.Streams, a *compactArgs, add func
 			done, err := c.Compact(ctx)
 			if err == nil {
 				add(done.ID, "state", raftfsm.Compaction{Before: done.Before, After: done.After, Took: done.Took})
-				cli.Say(s.Err, "%s: %s", done.ID, shrunk(done.Before, done.After))
+				cli.Say(s.Err, "%s: %s", done.ID, formatSizeChange(done.Before, done.After))
 			}
 			return err
 		})
@@ -141,7 +141,7 @@ func compactMembers(ctx context.Context, s cli.Streams, a *compactArgs, add func
 	return failed
 }
 
-// shrunk writes how a number of bytes shrank.
-func shrunk(before, after int64) string {
+// formatSizeChange formats a file's size before and after compaction.
+func formatSizeChange(before, after int64) string {
 	return fmt.Sprintf("%s before, %s after", cli.Size(before), cli.Size(after))
 }

@@ -9,7 +9,7 @@ import (
 func newCompletionCmd(s cli.Streams) *cobra.Command {
 	return &cobra.Command{
 		Use:   "completion bash|zsh|fish|powershell",
-		Short: "Print a completion script for a shell",
+		Short: "Print a shell completion script",
 		Example: `  source <(dmt completion bash)
   dmt completion zsh > "${fpath[1]}/_dmt"`,
 		Args:      cobra.MatchAll(cli.Exactly("SHELL"), cobra.OnlyValidArgs),

@@ -29,21 +29,24 @@ func newDeleteCmd(s cli.Streams) *cobra.Command {
 	a := &deleteArgs{}
 	cmd := &cobra.Command{
 		Use:   "delete METRIC|SELECTOR",
-		Short: "Delete what was counted of a metric, of some nodes or some time",
-		Long: `Delete removes what was counted of METRIC so far, on every member and for good.
-Answers are then as if it had never been sent. --node and the window say what goes;
-with neither it is the whole metric. A selector such as 'paths_us{*}' deletes the same
-of every metric that it selects. Values that arrive later are counted.
+		Short: "Delete a metric's values, optionally by node or time",
+		Long: `Delete permanently removes the stored values of METRIC on every member. Queries then
+behave as if those values had never been sent. Values that arrive later are ingested as
+usual.
 
-A window must begin and end with a bucket, or is refused with the nearest one that can
-be deleted; --align outward takes that one at once, and so does --last.
+--node and the window flags limit the deletion; without them the whole metric is
+deleted. A selector such as 'paths_us{*}' applies it to every matching metric.
 
---node takes a name or a glob. An existing name without * and ? selects only that node.
-The nodes that a glob matches are shown before the prompt; --dry-run only shows them.
+The window must start and end on bucket boundaries. Otherwise it is rejected, and the
+error suggests the nearest valid window. --align outward and --last use that window
+automatically.
+
+--node takes a name or a glob. An existing name without * or ? selects only that node.
+Nodes that match a glob are listed before the prompt; --dry-run lists them and exits.
 Scripts that pass names should add --node-syntax literal.
 
-On a terminal it asks first; scripts say --yes. docs/deleting.md describes what a
-delete does to answers for all nodes together, and how far back single nodes can go.`,
+Delete asks for confirmation on a terminal; scripts must pass --yes. docs/deleting.md
+explains the effect on fleet-wide results, and how far back single nodes can be deleted.`,
 		Example: `  dmt delete latency_us --node web-7 --last 1h
   dmt delete latency_us --node 'canary-*' --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --yes
   dmt delete latency_ms --yes
@@ -69,7 +72,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 		return err
 	}
 	_, one := sel.Metric()
-	if !one { // what else is asked for is the same for each of them
+	if !one { // validate the other flags once, using the metric name
 		r.Metric = sel.Name()
 	}
 	r.WholeMetric = simplifyNodes(r) && r.GetLast() == "" && r.GetFrom() == "" && r.GetTo() == ""
@@ -77,12 +80,12 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if err != nil {
 		return err
 	}
-	if !a.canAsk(s) {
-		return cli.Usagef("nobody to ask: say --yes to delete")
+	if !a.canConfirm(s) {
+		return cli.Usagef("no terminal for confirmation: pass --yes to delete")
 	}
-	asked := d
-	asked.Metric = window.Metric(sel.String())
-	if proceed, err := a.confirm(ctx, s, &a.Asker, asked, question(asked)); !proceed {
+	selection := d
+	selection.Metric = window.Metric(sel.String())
+	if proceed, err := a.confirm(ctx, s, &a.Asker, selection, deletePrompt(selection)); !proceed {
 		return err
 	}
 	deletion := deletionOf(d)
@@ -96,18 +99,18 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 			return err
 		}
 		if done.Aside > 0 {
-			cli.Say(s.Err, "%d values that were quarantined are deleted too", done.Aside)
+			cli.Say(s.Err, "also deleted %d quarantined values", done.Aside)
 		}
-		return showTaken(s, &a.Output, "deleted", deletion.Metric, done, *answer)
+		return printAffected(s, &a.Output, "deleted", deletion.Metric, done, *answer)
 	})
 }
 
-// simplifyNodes reports whether a request selects every node, and then removes its patterns.
-// It keeps them if one is malformed: the cluster must refuse that unless it is a name.
+// simplifyNodes reports whether r selects every node, and if so clears its node patterns. It keeps
+// them if one is malformed, because only the cluster can tell whether that is a node's name.
 func simplifyNodes(r *dmtv1.DeleteRequest) (all bool) {
 	syntax, err := window.ParseNodeSyntax(r.GetNodeSyntax())
 	if err != nil {
-		return false // api.DeletionFromProto refuses it
+		return false // api.DeletionFromProto rejects the invalid syntax
 	}
 	if all, err = syntax.Check(r.GetNodes()); err != nil || !all {
 		return false
@@ -122,47 +125,46 @@ func deletionOf(d api.Deletion) client.Deletion {
 	return client.Deletion{Metric: string(d.Metric), Nodes: d.Nodes, NodeSyntax: d.NodeSyntax, Span: d.Span, Outward: d.Align == window.Outward}
 }
 
-// deletesAtOnce is how many metrics are deleted at a time: the flushes that carry
-// deletes out serve all that wait.
-const deletesAtOnce = 64
+// deleteConcurrency is the number of metrics deleted in parallel. One flush executes all pending
+// deletes, so parallel requests need fewer flushes.
+const deleteConcurrency = 64
 
-// deleteAll deletes the same of every metric that a selector selects. Each of them may
-// take as long as one alone. What it was is told for all of them together, with the
-// most nodes that one had.
+// deleteAll applies d to every metric that matches sel. --timeout applies to each metric
+// separately. It prints one combined result, whose node count is the maximum over all metrics.
 func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Selector, d client.Deletion) error {
 	c, err := a.Open()
 	if err != nil {
 		return err
 	}
-	defer func() { _ = c.Close(ctx) }() // it has sent nothing
+	defer func() { _ = c.Close(ctx) }() // the client has no buffered values to lose
 	if err := a.Reach(ctx, c); err != nil {
 		return a.Where(err)
 	}
-	short, cancel := context.WithTimeout(ctx, a.Timeout)
+	listCtx, cancel := context.WithTimeout(ctx, a.Timeout)
 	defer cancel()
-	texts, err := deletionTexts(short, c, sel, d)
+	texts, err := metricsToDelete(listCtx, c, sel, d)
 	if err != nil {
 		return a.Where(err)
 	}
-	ctx, giveUp := context.WithCancelCause(ctx)
-	defer giveUp(nil)
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
 	var (
-		mu      sync.Mutex // guards the two below
+		mu      sync.Mutex // guards sum and deleted
 		sum     client.Deleted
 		deleted int
 		workers sync.WaitGroup
 	)
 	next := make(chan window.Metric)
-	for range min(deletesAtOnce, len(texts)) {
+	for range min(deleteConcurrency, len(texts)) {
 		workers.Go(func() {
 			for m := range next {
 				one := d
 				one.Metric = string(m)
-				within, cancel := context.WithTimeout(ctx, a.Timeout)
-				done, err := c.Delete(within, one)
+				deleteCtx, cancel := context.WithTimeout(ctx, a.Timeout)
+				done, err := c.Delete(deleteCtx, one)
 				cancel()
 				if err != nil {
-					giveUp(fmt.Errorf("delete %s: %w", m, err))
+					abort(fmt.Errorf("delete %s: %w", m, err))
 					continue
 				}
 				mu.Lock()
@@ -180,7 +182,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	}
 	close(next)
 	workers.Wait()
-	cli.Say(s.Err, "deleted from %d of %d metrics that %s selects", deleted, len(texts), sel)
+	cli.Say(s.Err, "deleted from %d of %d metrics matching %s", deleted, len(texts), sel)
 	if ctx.Err() != nil {
 		querycmd.NoteMatches(s.Err, "--node", sum.Matches)
 		return a.Where(context.Cause(ctx))
@@ -192,7 +194,7 @@ func (a *deleteArgs) deleteAll(ctx context.Context, s cli.Streams, sel window.Se
 	if sum.Aside > 0 {
 		m.Aside = proto.Uint64(sum.Aside)
 	}
-	return showTaken(s, &a.Output, "deleted", sel.String(), &sum, m)
+	return printAffected(s, &a.Output, "deleted", sel.String(), &sum, m)
 }
 
 // addDeleted adds the result for one metric to sum, which is empty if first is set.
@@ -206,8 +208,8 @@ func addDeleted(sum, done *client.Deleted, first bool) {
 	sum.Matches = mergeMatches(sum.Matches, done.Matches)
 }
 
-// mergeMatches merges the matches of two metrics. A name stays only if it matches in neither.
-// The count of a pattern is a lower bound if a list of names was cut off.
+// mergeMatches merges the node match reports of two metrics. An unmatched name is kept only if it
+// is unmatched in both. A pattern's count is a lower bound if a list of names was truncated.
 func mergeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 	for _, m := range a {
 		i := slices.IndexFunc(b, func(o window.NodeMatch) bool { return o.Text == m.Text })
@@ -224,11 +226,12 @@ func mergeMatches(a, b []window.NodeMatch) (merged []window.NodeMatch) {
 	return merged
 }
 
-// deletionTexts returns a text for each metric of sel, whose deletion stays within sel.
-// From cluster format 2 on, a delete also covers metrics with further resource labels.
-func deletionTexts(ctx context.Context, c *client.Client, sel window.Selector, d client.Deletion) ([]window.Metric, error) {
+// metricsToDelete returns the metrics that match sel, each written so that deleting it affects
+// nothing outside sel. This matters from cluster format 2 on, where a delete also covers metrics
+// with additional resource labels.
+func metricsToDelete(ctx context.Context, c *client.Client, sel window.Selector, d client.Deletion) ([]window.Metric, error) {
 	if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
-		// Refuse a malformed pattern once, even if sel selects no metric.
+		// Reject a malformed pattern once, even if sel matches no metric.
 		if _, err := c.MatchNodes(ctx, d); err != nil {
 			return nil, err
 		}
@@ -254,22 +257,22 @@ func deletionTexts(ctx context.Context, c *client.Client, sel window.Selector, d
 	return texts, nil
 }
 
-// showTaken shows what was taken out of a metric, or put back.
-func showTaken(s cli.Streams, o *cli.Output, what, metric string, done *client.Deleted, m proto.Message) error {
+// printAffected prints the nodes, rows and values affected by a delete, quarantine or release.
+func printAffected(s cli.Streams, o *cli.Output, verb, metric string, done *client.Deleted, m proto.Message) error {
 	querycmd.NoteMatches(s.Err, "--node", done.Matches)
 	if done.Uncounted {
-		cli.Say(s.Err, "%s; how much it was is not known", what)
+		cli.Say(s.Err, "%s; the number of affected values is unknown", verb)
 	}
 	for _, l := range done.Lost {
-		cli.Say(s.Err, "from %s to %s all nodes together are kept in buckets of %s now", o.Time(l.From.Unix()), o.Time(l.To.Unix()), l.Width)
+		cli.Say(s.Err, "from %s to %s, fleet-wide data now has a resolution of %s", o.Time(l.From.Unix()), o.Time(l.To.Unix()), l.Width)
 	}
 	t := cli.Table{Header: []string{"metric", "from", "to", "nodes", "rows", "values"}}
 	t.Add(metric, o.End(done.From), o.End(done.To), fmt.Sprint(done.Nodes), fmt.Sprint(done.Rows), fmt.Sprint(done.Values))
 	return o.Write(s.Out, t, m)
 }
 
-// question is what a person is asked before something is deleted.
-func question(d api.Deletion) string {
+// deletePrompt returns the confirmation prompt for d.
+func deletePrompt(d api.Deletion) string {
 	if d.Span.IsAll() && len(d.Nodes) == 0 {
 		return "Delete the whole metric " + cli.Printable(string(d.Metric)) + "?"
 	}

@@ -17,20 +17,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// confirmation is the step before a delete, quarantine or release: the prompt, or the dry run.
+// confirmation holds the flags that control the prompt and the dry run of delete, quarantine and
+// release.
 type confirmation struct {
 	yes    bool
 	dryRun bool
 }
 
 func (c *confirmation) flags(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&c.yes, "yes", false, "do not ask")
-	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "show which nodes are selected, and change nothing")
+	cmd.Flags().BoolVar(&c.yes, "yes", false, "skip the confirmation prompt")
+	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "show the selected nodes without changing anything")
 }
 
-// confirm reports whether to go on with d, whose metric may be a selector. Unless --yes is
-// given, it shows the nodes that patterns match and then asks the question.
-func (c *confirmation) confirm(ctx context.Context, s cli.Streams, a *cli.Asker, d api.Deletion, question string) (bool, error) {
+// confirm reports whether to proceed with d, whose metric may be a selector. Unless --yes is given,
+// it lists the nodes that patterns match and then shows the prompt.
+func (c *confirmation) confirm(ctx context.Context, s cli.Streams, a *cli.Asker, d api.Deletion, prompt string) (bool, error) {
 	switch {
 	case c.dryRun:
 		return false, showDryRun(ctx, s, a, d)
@@ -39,19 +40,20 @@ func (c *confirmation) confirm(ctx context.Context, s cli.Streams, a *cli.Asker,
 	case len(d.Nodes) > 0:
 		matches, err := matchNodes(ctx, a, d)
 		refused, ok := errors.AsType[*client.RefusedError](err)
-		if ok && refused.Reason == api.ReasonMemberTooOld && refused.Field == "" { // no text is ambiguous
+		// no --node value is ambiguous, so the preview is optional
+		if ok && refused.Reason == api.ReasonMemberTooOld && refused.Field == "" {
 			cli.Say(s.Err, "warning: %s", refused.Message)
 		} else if err != nil {
 			return false, err
 		}
 		querycmd.NoteMatches(s.Err, "--node", slices.DeleteFunc(matches, window.NodeMatch.IsFoundName))
 	}
-	err := cli.Confirm(s, question)
+	err := cli.Confirm(s, prompt)
 	return err == nil, err
 }
 
-// canAsk reports whether confirm has a terminal, or needs none.
-func (c *confirmation) canAsk(s cli.Streams) bool {
+// canConfirm reports whether a terminal is available for the prompt, or no prompt is needed.
+func (c *confirmation) canConfirm(s cli.Streams) bool {
 	return c.yes || c.dryRun || s.InTerminal && s.ErrTerminal
 }
 
@@ -84,11 +86,11 @@ func showDryRun(ctx context.Context, s cli.Streams, a *cli.Asker, d api.Deletion
 	return a.Write(s.Out, t, &dmtv1.MatchNodesResponse{Matches: api.NodeMatchesToProto(matches)})
 }
 
-// describeSelection names the metric, the nodes and the span of d.
+// describeSelection formats the metric, nodes and span of d for a prompt.
 func describeSelection(d api.Deletion) string {
 	nodes := "every node"
 	if len(d.Nodes) > 0 {
 		nodes = cli.Printable(strings.Join(d.Nodes, ", "))
 	}
-	return fmt.Sprintf("%s of %s, %s", cli.Printable(string(d.Metric)), nodes, d.Span)
+	return fmt.Sprintf("%s on %s, %s", cli.Printable(string(d.Metric)), nodes, d.Span)
 }

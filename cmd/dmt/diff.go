@@ -22,7 +22,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// diffArgs is the command line of diff. Both sides are spelled as on the wire.
+// diffArgs holds the flags of "dmt diff". Both sides are stored as API requests.
 type diffArgs struct {
 	cli.Asker
 	current, base        dmtv1.QueryRequest
@@ -35,15 +35,16 @@ func newDiffCmd(s cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "diff METRIC [BASE-METRIC]",
 		Short: "Compare two windows, two metrics or two nodes",
-		Long: `Diff compares the median of a metric, or another quantile, with a base: another window
-(--base-offset, or --base-from and --base-to), another metric (the second argument),
-other nodes (--base-node), or several of these. All else is the same on both sides.
+		Long: `Diff compares the median of a metric, or another quantile, with a base. The base can be
+another window (--base-offset, or --base-from and --base-to), another metric (the second
+argument), other nodes (--base-node), or a combination. All other flags apply to both
+sides.
 
-The difference is current minus base, the ratio current divided by base, each with the
-interval that is certain to hold it. The verdict is "up" or "down" where that is
-certain, else "undecided". If either side has no data the exit code is 3.
+It prints the difference (current - base) and the ratio (current / base), each with a
+certified interval. The verdict is "up" or "down" if the intervals prove it, and
+"undecided" otherwise. The exit code is 3 if either side has no data.
 
-docs/querying.md describes the JSON.`,
+docs/querying.md describes the JSON output.`,
 		Example: `  dmt diff latency_us --last 1h --base-offset 1d
   dmt diff latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --base-from 2026-11-22T10:00Z --base-to 2026-11-22T11:00Z
   dmt diff latency_us --node web-1 --base-node web-2 -q 0.99
@@ -61,13 +62,13 @@ docs/querying.md describes the JSON.`,
 	}
 	r, f := &a.current, cmd.Flags()
 	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
-	f.StringVar(&a.offset, "base-offset", "", "the base is the window of this `duration` before")
+	f.StringVar(&a.offset, "base-offset", "", "use the window this `duration` earlier as the base")
 	cli.Renamed(cmd, "offset", "base-offset")
-	f.StringVar(&a.base.From, "base-from", "", "begin of the window of the base, a `time`")
-	f.StringVar(&a.base.To, "base-to", "", "end of the window of the base, a `time`, itself excluded")
-	f.StringArrayVar(&a.base.Nodes, "base-node", nil, "the base is of the node of this name, or of nodes that match this `glob`; may be repeated")
+	f.StringVar(&a.base.From, "base-from", "", "start `time` of the base window")
+	f.StringVar(&a.base.To, "base-to", "", "end `time` of the base window (exclusive)")
+	f.StringArrayVar(&a.base.Nodes, "base-node", nil, "node name or `glob` for the base; may be repeated")
 	a.quantile = 0.5
-	cli.QuantileVar(f, &a.quantile, "quantile", "q", "`quantile` that is compared, from 0 to 1, or like p99 or 99%")
+	cli.QuantileVar(f, &a.quantile, "quantile", "q", "`quantile` to compare: 0 to 1, or a form like p99 or 99%")
 	cli.Renamed(cmd, "quantiles", "quantile")
 	querycmd.VoteFlags(cmd, r)
 	querycmd.FreshFlags(cmd, &a.read, &a.maxAge)
@@ -111,8 +112,8 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 	})
 }
 
-// baseError marks an error as that of the base. Only the cluster can refuse a malformed
-// pattern, because it may be a name.
+// baseError attributes a query error to the base side. A malformed pattern is reported here, and
+// not during flag parsing, because only the cluster can tell whether it is a node's name.
 func baseError(err error) error {
 	refused, ok := errors.AsType[*client.RefusedError](err)
 	if !ok || refused.Reason != window.ReasonBadGlob {
@@ -130,23 +131,23 @@ func (c *comparison) warnUnmatched(to io.Writer) {
 	}
 }
 
-// queries reads both sides, refusing what no cluster would answer. Both have
-// the same present.
+// queries builds and validates the queries of both sides. It resolves relative times in both
+// against the same now.
 func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error) {
-	if current, err = a.side(&a.current, now); err != nil {
+	if current, err = a.parseSide(&a.current, now); err != nil {
 		return current, base, err
 	}
 	ownWindow := a.base.From != "" || a.base.To != ""
 	switch {
 	case a.offset != "" && ownWindow:
-		return current, base, cli.Usagef("--base-offset excludes --base-from and --base-to")
+		return current, base, cli.Usagef("--base-offset cannot be combined with --base-from or --base-to")
 	case a.offset == "" && !ownWindow && len(a.base.Nodes) == 0 && a.base.Metric == a.current.Metric:
-		return current, base, cli.Usagef("nothing to compare with: name a second metric, or --base-offset, --base-from and --base-to, or --base-node")
+		return current, base, cli.Usagef("nothing to compare with: pass a second metric, --base-offset, --base-from and --base-to, or --base-node")
 	case len(a.base.Nodes) == 0:
 		a.base.Nodes = a.current.Nodes
 	}
 	a.base.Vote, a.base.MaxShare, a.base.NodeSyntax = a.current.Vote, a.current.MaxShare, a.current.NodeSyntax
-	if base, err = a.side(&a.base, now); err != nil {
+	if base, err = a.parseSide(&a.base, now); err != nil {
 		var in *window.InputError
 		if errors.As(err, &in) {
 			err = window.InField(err, "base-"+in.Field)
@@ -157,12 +158,12 @@ func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error
 		base.Span = current.Span
 	}
 	if a.offset != "" {
-		base.Span, err = shifted(current.Span, a.offset)
+		base.Span, err = shiftBack(current.Span, a.offset)
 	}
 	return current, base, err
 }
 
-func (a *diffArgs) side(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
+func (a *diffArgs) parseSide(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
 	r.Quantiles, r.Read, r.MaxStaleness = []float64{a.quantile}, a.read, a.maxAge
 	q, err := api.QueryFromProto(r, now)
 	if err == nil {
@@ -171,8 +172,8 @@ func (a *diffArgs) side(r *dmtv1.QueryRequest, now time.Time) (window.Query, err
 	return q, err
 }
 
-// shifted returns the window so much earlier.
-func shifted(s window.Span, offset string) (window.Span, error) {
+// shiftBack returns s moved into the past by the duration offset.
+func shiftBack(s window.Span, offset string) (window.Span, error) {
 	d, err := window.ParseDuration(offset)
 	if err != nil {
 		return s, window.InField(err, "base_offset")
@@ -181,7 +182,7 @@ func shifted(s window.Span, offset string) (window.Span, error) {
 	case d == 0 || d%time.Second != 0:
 		return s, cli.Usagef("--base-offset: %s is not a positive number of whole seconds", offset)
 	case s.IsAll() || s.From == window.MinTime:
-		return s, cli.Usagef("--base-offset: a window without begin cannot be earlier; say --last or --from")
+		return s, cli.Usagef("--base-offset: the window has no start to shift; pass --last or --from")
 	}
 	seconds := int64(d / time.Second)
 	if s.From-window.MinTime < seconds {
@@ -190,23 +191,23 @@ func shifted(s window.Span, offset string) (window.Span, error) {
 	return window.Span{From: s.From - seconds, To: s.To - seconds}, nil
 }
 
-// side is one of the two things compared.
+// side is one side of a comparison: the requested nodes and the query result.
 type side struct {
 	nodes  []string
 	answer window.Answer
 }
 
-// comparison is the result of diff. Without data on both sides it has no more
-// than the sides.
+// comparison is the result of "dmt diff". The difference, ratio and verdict are set only if both
+// sides have data.
 type comparison struct {
 	q             float64
 	current, base side
 	difference    *interval
-	ratio         *interval // nil where the base may be 0
+	ratio         *interval // nil if the base's interval contains 0
 	verdict       string
 }
 
-// compare fills in what follows from the two answers.
+// compare computes the difference, ratio and verdict from the results of both sides.
 func (c *comparison) compare() error {
 	if len(c.current.answer.Results) == 0 || len(c.base.answer.Results) == 0 {
 		return nil
@@ -214,7 +215,7 @@ func (c *comparison) compare() error {
 	current, ok1 := c.current.estimate(c.q)
 	base, ok2 := c.base.estimate(c.q)
 	if !ok1 || !ok2 {
-		return fmt.Errorf("the cluster answers without the quantile %v", c.q)
+		return fmt.Errorf("the cluster's response lacks quantile %v", c.q)
 	}
 	c.difference, c.ratio, c.verdict = difference(current, base), ratio(current, base), verdict(current, base)
 	return nil
@@ -228,7 +229,7 @@ func (s side) estimate(q float64) (sketch.Estimate, bool) {
 	return e, ok && !e.Empty
 }
 
-// globs returns which nodes were asked for.
+// globs formats the side's node selection for the table.
 func (s side) globs() string {
 	if len(s.nodes) == 0 {
 		return window.AllNodes
@@ -236,8 +237,7 @@ func (s side) globs() string {
 	return strings.Join(s.nodes, ",")
 }
 
-// verdict tells up and down only where no two numbers of the intervals leave it
-// open.
+// verdict returns "up" or "down" if the two intervals do not overlap, and "undecided" otherwise.
 func verdict(current, base sketch.Estimate) string {
 	switch {
 	case current.Lower.Cmp(base.Upper) > 0, current.AboveLower && current.Lower == base.Upper:
@@ -248,11 +248,11 @@ func verdict(current, base sketch.Estimate) string {
 	return "undecided"
 }
 
-// show writes the comparison. For people nothing is written where a side has no
-// data; programs see which one that is.
+// show prints the comparison. If a side has no data, table and CSV output are empty, while JSON
+// still shows both sides.
 func (a *diffArgs) show(s cli.Streams, c *comparison) error {
 	if a.Format == "json" {
-		return c.json(s.Out)
+		return c.writeJSON(s.Out)
 	}
 	if c.difference == nil {
 		return nil
@@ -260,7 +260,7 @@ func (a *diffArgs) show(s cli.Streams, c *comparison) error {
 	return a.Write(s.Out, diffTable(&a.Output, c), nil)
 }
 
-// diffTable has one row per side, one for each thing that follows.
+// diffTable returns a table with a row for each side, the difference, the ratio and the verdict.
 func diffTable(o *cli.Output, c *comparison) cli.Table {
 	t := cli.Table{Header: []string{"", "metric", "from", "to", "node", "nodes", "count", "q", "value", "lower", "upper", "bound"}}
 	if o.Format == "csv" {
@@ -272,7 +272,7 @@ func diffTable(o *cli.Output, c *comparison) cli.Table {
 	}{{"current", c.current}, {"base", c.base}} {
 		r := s.answer.Results[0]
 		e := window.QuantileEstimate{Q: c.q}
-		e.Estimate, _ = s.estimate(c.q) // compare has seen to it
+		e.Estimate, _ = s.estimate(c.q) // compare has checked that the estimate exists
 		t.Add(append(append([]string{s.name, string(s.answer.Metric), o.Time(r.Span.From), o.Time(r.Span.To), s.globs(), strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10),
 			strconv.FormatFloat(c.q, 'g', -1, 64)}, o.Estimate(e.Estimate)...), querycmd.Bound(o, e))...)
 	}
@@ -281,19 +281,19 @@ func diffTable(o *cli.Output, c *comparison) cli.Table {
 		*interval
 	}{{"difference", c.difference}, {"ratio", c.ratio}} {
 		if d.interval != nil {
-			t.Add(d.name, "", "", "", "", "", "", "", d.valueText(o), d.lower.text(o, -1), d.upper.text(o, 1), d.bound(o))
+			t.Add(d.name, "", "", "", "", "", "", "", d.valueText(o), d.lower.text(o, -1), d.upper.text(o, 1), d.boundText(o))
 		}
 	}
 	t.Add("verdict", "", "", "", "", "", "", "", c.verdict)
-	if o.Format == "csv" { // where every line has every field
+	if o.Format == "csv" { // every CSV row needs the same number of fields
 		last := len(t.Rows) - 1
 		t.Rows[last] = append(t.Rows[last], "", "", "")
 	}
 	return t
 }
 
-// json writes the comparison as the help describes it.
-func (c *comparison) json(to io.Writer) error {
+// writeJSON writes the comparison in the JSON format that docs/querying.md describes.
+func (c *comparison) writeJSON(to io.Writer) error {
 	type sideJSON struct {
 		Nodes  []string        `json:"nodes"`
 		Answer json.RawMessage `json:"answer"`
@@ -320,6 +320,6 @@ func (c *comparison) json(to io.Writer) error {
 		object.Verdict = &c.verdict
 	}
 	e := json.NewEncoder(to)
-	e.SetEscapeHTML(false) // as in the answers of query
+	e.SetEscapeHTML(false) // match the JSON output of "dmt query"
 	return e.Encode(object)
 }

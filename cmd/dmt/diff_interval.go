@@ -12,26 +12,25 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// interval is a number computed from estimates, with the interval certain to
-// hold it.
+// interval is a value computed from estimates, with bounds that are certain to contain the true
+// value.
 type interval struct {
-	value, lower, upper end
+	value, lower, upper bigNumber
 }
 
-// end is an exact real, or an infinity where nothing finite is certain. It is
-// exact for sums of any two Numbers, which need up to 2^11 bits, and rounded in
-// the direction that is safe for quotients.
-type end struct{ *big.Float }
+// bigNumber is a value or bound of an interval; an open bound is infinite. Differences are exact,
+// which takes up to 2^11 bits. Bounds of ratios are rounded outward.
+type bigNumber struct{ *big.Float }
 
 const (
-	// exactBits hold the sum of the largest and the smallest float64.
+	// exactBits is enough precision for the exact sum of the largest and the smallest float64.
 	exactBits = 2200
-	// quotientBits are enough for all digits of what is shown of a quotient.
+	// quotientBits is enough precision for all printed digits of a ratio.
 	quotientBits = 128
 )
 
-// exact returns a Number without rounding.
-func exact(n sketch.Number) *big.Float {
+// toBigFloat converts n without rounding.
+func toBigFloat(n sketch.Number) *big.Float {
 	x := new(big.Float).SetPrec(exactBits)
 	if i, whole := n.Int64(); whole {
 		return x.SetInt64(i)
@@ -39,9 +38,9 @@ func exact(n sketch.Number) *big.Float {
 	return x.SetFloat64(n.Float64())
 }
 
-// ends returns the interval of an estimate without rounding. An open end is infinite.
-func ends(e sketch.Estimate) (lower, upper *big.Float) {
-	lower, upper = exact(e.Lower), exact(e.Upper)
+// exactBounds returns the bounds of an estimate without rounding. An open bound is infinite.
+func exactBounds(e sketch.Estimate) (lower, upper *big.Float) {
+	lower, upper = toBigFloat(e.Lower), toBigFloat(e.Upper)
 	if e.OpenBelow {
 		lower.SetInf(true)
 	}
@@ -51,20 +50,19 @@ func ends(e sketch.Estimate) (lower, upper *big.Float) {
 	return lower, upper
 }
 
-// difference returns current minus base, whatever the two are within their
-// intervals.
+// difference returns current minus base, with bounds that hold for any values in the two intervals.
 func difference(current, base sketch.Estimate) *interval {
-	minus := func(x, y *big.Float) end { return end{new(big.Float).SetPrec(exactBits).Sub(x, y)} }
-	currentLower, currentUpper := ends(current)
-	baseLower, baseUpper := ends(base)
+	minus := func(x, y *big.Float) bigNumber { return bigNumber{new(big.Float).SetPrec(exactBits).Sub(x, y)} }
+	currentLower, currentUpper := exactBounds(current)
+	baseLower, baseUpper := exactBounds(base)
 	return &interval{
-		value: minus(exact(current.Value), exact(base.Value)),
+		value: minus(toBigFloat(current.Value), toBigFloat(base.Value)),
 		lower: minus(currentLower, baseUpper),
 		upper: minus(currentUpper, baseLower),
 	}
 }
 
-// ratio returns current by base, or nil where the base may be 0.
+// ratio returns current divided by base, or nil if the base's interval contains 0.
 func ratio(current, base sketch.Estimate) *interval {
 	var zero sketch.Number
 	if base.Lower.Cmp(zero) <= 0 && base.Upper.Cmp(zero) >= 0 {
@@ -73,59 +71,60 @@ func ratio(current, base sketch.Estimate) *interval {
 	by := func(x, y *big.Float, mode big.RoundingMode) *big.Float {
 		return new(big.Float).SetPrec(quotientBits).SetMode(mode).Quo(x, y)
 	}
-	r := &interval{value: end{by(exact(current.Value), exact(base.Value), big.ToNearestEven)}}
-	currentLower, currentUpper := ends(current)
-	baseLower, baseUpper := ends(base)
-	// Where the divisor has one sign the extremes are those of the corners.
+	r := &interval{value: bigNumber{by(toBigFloat(current.Value), toBigFloat(base.Value), big.ToNearestEven)}}
+	currentLower, currentUpper := exactBounds(current)
+	baseLower, baseUpper := exactBounds(base)
+	// The divisor does not change sign, so the extreme ratios are among the four pairs of bounds.
 	for _, x := range []*big.Float{currentLower, currentUpper} {
 		for _, y := range []*big.Float{baseLower, baseUpper} {
 			if x.IsInf() && y.IsInf() {
-				continue // the adjacent corners give infinity and zero
+				continue // the other pairs already yield infinity and zero
 			}
 			if low := by(x, y, big.ToNegativeInf); r.lower.Float == nil || low.Cmp(r.lower.Float) < 0 {
-				r.lower = end{low}
+				r.lower = bigNumber{low}
 			}
 			if high := by(x, y, big.ToPositiveInf); r.upper.Float == nil || high.Cmp(r.upper.Float) > 0 {
-				r.upper = end{high}
+				r.upper = bigNumber{high}
 			}
 		}
 	}
 	return r
 }
 
-// exact tells that there is one number in the interval, and that it can be said.
-func (i *interval) exact() bool {
-	_, whole := i.lower.digits()
+// isExact reports whether the interval contains a single number that can be printed without
+// rounding.
+func (i *interval) isExact() bool {
+	_, whole := i.lower.integerText()
 	return i.lower.Cmp(i.upper.Float) == 0 && (whole || i.lower.round(-1) == i.upper.round(1))
 }
 
-// open reports whether an end is open.
-func (i *interval) open() bool { return i.lower.IsInf() || i.upper.IsInf() }
+// isOpen reports whether either bound is infinite.
+func (i *interval) isOpen() bool { return i.lower.IsInf() || i.upper.IsInf() }
 
-// valueText writes the value; for people, that of an open interval in words.
+// valueText formats the value. In table output, an open interval is described in words instead.
 func (i *interval) valueText(o *cli.Output) string {
-	if i.open() && o.Format == "table" {
+	if i.isOpen() && o.Format == "table" {
 		return display.Between(i.lower.text(o, -1), i.upper.text(o, 1), false)
 	}
 	return i.value.text(o, 0)
 }
 
-// bound says of people's tables whether anything is open.
-func (i *interval) bound(o *cli.Output) string {
+// boundText returns the cell for the BOUND column. In CSV it is empty unless the interval is open.
+func (i *interval) boundText(o *cli.Output) string {
 	switch {
-	case i.open():
+	case i.isOpen():
 		return querycmd.OpenBound
 	case o.Format == "csv":
 		return ""
-	case i.exact():
+	case i.isExact():
 		return "exact"
 	}
 	return "interval"
 }
 
-// round returns the float64 next to x in a direction: -1 not above, 1 not below,
-// 0 the nearest one. It is infinite where there is none.
-func (x end) round(towards int) float64 {
+// round converts x to a float64, rounding down if towards is -1, up if it is 1, and to nearest if
+// it is 0. The result is infinite on overflow.
+func (x bigNumber) round(towards int) float64 {
 	v, off := x.Float64()
 	switch {
 	case towards < 0 && off == big.Above:
@@ -136,8 +135,9 @@ func (x end) round(towards int) float64 {
 	return v
 }
 
-// digits returns an integer that a difference of two int64 can be, in full.
-func (x end) digits() (string, bool) {
+// integerText formats x in full, and reports whether it is an integer of at most 64 bits, as every
+// difference of two int64 values is.
+func (x bigNumber) integerText() (string, bool) {
 	if x.IsInf() {
 		return "", false
 	}
@@ -145,12 +145,12 @@ func (x end) digits() (string, bool) {
 	return i.String(), off == big.Exact && i.BitLen() <= 64
 }
 
-// text writes the number as output.number does. What cannot be said is empty.
-func (x end) text(o *cli.Output, towards int) string {
+// text formats x like cli.Output.Number. It returns "" if x overflows a float64.
+func (x bigNumber) text(o *cli.Output, towards int) string {
 	if x.IsInf() {
 		return sketch.Inf(x.Sign()).String()
 	}
-	if text, whole := x.digits(); whole {
+	if text, whole := x.integerText(); whole {
 		return text
 	}
 	n, err := sketch.Float(x.round(towards))
@@ -160,13 +160,13 @@ func (x end) text(o *cli.Output, towards int) string {
 	return o.Number(n, towards)
 }
 
-// json writes a number as a Number does, a string for integers that many
-// readers would round, or null.
-func (x end) json(towards int) (json.RawMessage, error) {
+// json encodes x like a sketch.Number. Integers beyond 2^53 become strings, because many JSON
+// parsers would round them. A value that overflows a float64 becomes null.
+func (x bigNumber) json(towards int) (json.RawMessage, error) {
 	if x.IsInf() {
 		return sketch.Inf(x.Sign()).MarshalJSON()
 	}
-	if text, whole := x.digits(); whole {
+	if text, whole := x.integerText(); whole {
 		if x.Cmp(big.NewFloat(1<<53)) > 0 || x.Cmp(big.NewFloat(-1<<53)) < 0 {
 			text = `"` + text + `"`
 		}
@@ -179,7 +179,7 @@ func (x end) json(towards int) (json.RawMessage, error) {
 	return n.MarshalJSON()
 }
 
-// MarshalJSON writes value, lower, upper and exact, and which ends are open.
+// MarshalJSON encodes the value, the bounds, and whether the interval is exact or open.
 func (i *interval) MarshalJSON() ([]byte, error) {
 	value, err1 := i.value.json(0)
 	lower, err2 := i.lower.json(-1)
@@ -195,5 +195,5 @@ func (i *interval) MarshalJSON() ([]byte, error) {
 
 		OpenBelow bool `json:"open_below,omitempty"`
 		OpenAbove bool `json:"open_above,omitempty"`
-	}{value, lower, upper, i.exact(), i.lower.IsInf(), i.upper.IsInf()})
+	}{value, lower, upper, i.isExact(), i.lower.IsInf(), i.upper.IsInf()})
 }

@@ -20,35 +20,35 @@ import (
 
 type exportArgs struct {
 	cli.Connection
-	question dmtv1.SketchesRequest
-	save     string
+	request dmtv1.SketchesRequest
+	save    string
 }
 
 func newExportCmd(s cli.Streams) *cobra.Command {
 	a := &exportArgs{}
 	cmd := &cobra.Command{
 		Use:   "export METRIC",
-		Short: "Write the sketches of a metric as JSON lines",
-		Long: `Export writes what the cluster has stored of a metric, or of all that a selector
-selects: a line for each metric, node and bucket, in the finest buckets that are still
-kept. Each line has the bins for other programs, and the sketch for "dmt load", which
-counts it in another cluster exactly as it was.
+		Short: "Export a metric's sketches as JSON lines",
+		Long: `Export writes the stored sketches of a metric, or of all metrics that match a selector.
+It writes one JSON line per metric, node and bucket, at the finest resolution still
+retained. Each line has the bins, for other programs, and the encoded sketch, which "dmt
+load" imports into another cluster without loss.
 
-All lines are of one moment. Where the exit code is not 0, lines may be missing; a FILE
-only appears when it is whole. Without data in the window the exit code is 3. Whoever
-reads fewer than 1,000 lines a second for long is cut off.
+The export is a consistent snapshot. If the exit code is not 0, lines may be missing;
+the --save file appears only once it is complete. The exit code is 3 if the window has
+no data. The export is aborted if the reader stays below 1,000 lines per second.
 
-docs/load.md describes a line.`,
+docs/load.md describes the line format.`,
 		Example: `  dmt export latency_us --last 1h
   dmt export 'latency_us{*}' --save latency.jsonl
   dmt export latency_us --node 'web-*' --from 2026-11-23T10:00Z | gzip > web.jsonl.gz`,
 		Args: cli.Exactly("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.question.Metric = args[0]
+			a.request.Metric = args[0]
 			return runExport(cmd.Context(), s, a)
 		},
 	}
-	r := &a.question
+	r := &a.request
 	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	querycmd.OffsetFlags(cmd, &r.Exclude, &r.Offset)
 	querycmd.AlignFlag(cmd, &r.Align, "outward", "strict")
@@ -60,7 +60,7 @@ docs/load.md describes a line.`,
 }
 
 func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
-	q, err := api.SketchesFromProto(&a.question, time.Now())
+	q, err := api.SketchesFromProto(&a.request, time.Now())
 	if err != nil {
 		return err
 	}
@@ -70,7 +70,7 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
 		if a.save == "" || a.save == "-" {
 			err = exportTo(ctx, s, s.Out, c, q)
 		} else {
-			err = writeWhole(a.save, func(f *os.File) error { return exportTo(ctx, s, f, c, q) })
+			err = writeFileAtomic(a.save, func(f *os.File) error { return exportTo(ctx, s, f, c, q) })
 		}
 		if end, ok := (*last).(*dmtv1.SketchesResponse); ok {
 			querycmd.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))
@@ -82,11 +82,11 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) error {
 	})
 }
 
-// writtenAtOnce is how many bytes of lines are collected, as many as a pipe holds: its reader
-// works on them while the next are made.
-const writtenAtOnce = 64 << 10
+// exportBufferBytes is the amount of output buffered per write. It equals the capacity of a pipe,
+// so the reader can process one chunk while the next is encoded.
+const exportBufferBytes = 64 << 10
 
-// exportTo writes the lines while they come.
+// exportTo streams the sketches selected by q to the writer as JSON lines.
 func exportTo(ctx context.Context, s cli.Streams, to io.Writer, c *client.Client, q window.Query) error {
 	progress := cli.ProgressLines{Streams: s}
 	var lines []byte
@@ -104,7 +104,7 @@ func exportTo(ctx context.Context, s cli.Streams, to io.Writer, c *client.Client
 			if err != nil {
 				return err
 			}
-			if len(lines) < writtenAtOnce && i < len(part)-1 {
+			if len(lines) < exportBufferBytes && i < len(part)-1 {
 				continue
 			}
 			if _, err := to.Write(lines); err != nil {

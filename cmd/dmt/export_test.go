@@ -52,7 +52,7 @@ func TestExport_LoadedElsewhereIsTheSame(t *testing.T) {
 	}
 	lines := strings.SplitAfter(want, "\n")
 	most := new(largestWrite)
-	if run(t.Context(), []string{"export", "m{*}", "--addr", old}, cli.Streams{Out: most, Err: io.Discard}) != 0 || *most > 2*writtenAtOnce || len(want) < 4*writtenAtOnce {
+	if run(t.Context(), []string{"export", "m{*}", "--addr", old}, cli.Streams{Out: most, Err: io.Discard}) != 0 || *most > 2*exportBufferBytes || len(want) < 4*exportBufferBytes {
 		t.Errorf("%d bytes of %d were held", *most, len(want))
 	}
 	for _, line := range lines[:len(lines)-1] {

@@ -25,19 +25,19 @@ func newHeatmapCmd(s cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "heatmap METRIC",
 		Short: "Show how the distribution of a metric changes over time",
-		Long: `Heatmap draws a histogram of each step side by side, all with the same edges: the
-darker a cell, the more values it has, by the square root. A step without data stays
-empty. --save x.svg or x.png writes a picture instead, with a colour scale.
+		Long: `Heatmap draws one histogram per time step, side by side and with the same bin edges.
+Darker cells have more values, on a square-root scale. Steps without data stay empty.
+--save FILE.svg or FILE.png writes an image with a colour scale instead.
 
---bins, --edges and --closed are those of "dmt histogram". --step auto takes the shortest
-round step for which there is room. Without data in the window the exit code is 3.`,
+--bins, --edges and --closed work as in "dmt histogram". --step auto picks the smallest
+round step that fits the width. The exit code is 3 if the window has no data.`,
 		Example: `  dmt heatmap latency_us --last 1h
   dmt heatmap latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --step 1m --bins 10
   dmt heatmap latency_us --last 1d --scale log --save latency.svg
   dmt heatmap latency_us --last 1h --step 10m -o csv`,
 		Args: cli.Exactly("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.question.Metric = args[0]
+			a.request.Metric = args[0]
 			if err := a.check(s, cmd); err != nil {
 				return err
 			}
@@ -46,25 +46,26 @@ round step for which there is room. Without data in the window the exit code is 
 	}
 	a.flags(cmd)
 	a.ZoneFlag(cmd)
-	cmd.Flags().StringVar(&a.step, "step", querycmd.AutoStep, "one histogram per step of this `duration`, or auto")
+	cmd.Flags().StringVar(&a.step, "step", querycmd.AutoStep, "`duration` of each column, or auto")
 	return cmd
 }
 
 func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 	if a.step != querycmd.AutoStep {
-		a.question.Step = a.step
+		a.request.Step = a.step
 	}
 	now := time.Now()
-	q, err := a.ReadQuery(&a.question, now)
+	q, err := a.ReadQuery(&a.request, now)
 	if err != nil {
 		return err
 	}
-	// Resolved here, so that steps are those of the span that is asked.
+	// Resolve relative times here, so that the step is chosen for the span that is actually
+	// queried.
 	if q.Span, err = q.Span.At(now); err != nil {
 		return err
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		answer, step, err := a.steps(ctx, c, q)
+		answer, step, err := a.querySteps(ctx, c, q)
 		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return err
 		}
@@ -91,9 +92,10 @@ func runHeatmap(ctx context.Context, s cli.Streams, a *heatmapArgs) error {
 	})
 }
 
-// steps asks for the whole window, whose edges and begin the steps then have.
-// Values that come in between lie beyond the edges at worst, and are counted.
-func (a *heatmapArgs) steps(ctx context.Context, c *client.Client, q window.Query) (window.Answer, window.Width, error) {
+// querySteps first queries the whole window to choose the bin edges and the start, and then queries
+// each step with those. Values that arrive between the two queries are still counted, at worst
+// outside the edges.
+func (a *heatmapArgs) querySteps(ctx context.Context, c *client.Client, q window.Query) (window.Answer, window.Width, error) {
 	whole := q
 	whole.Step = 0
 	answer, err := c.Query(ctx, whole)
@@ -106,6 +108,6 @@ func (a *heatmapArgs) steps(ctx context.Context, c *client.Client, q window.Quer
 	if h := answer.Results[0].Histogram; q.Bins > 0 && h != nil {
 		q.Edges, q.Bins, q.BinScale = h.Edges, 0, window.AutoBins
 	}
-	q.Closed = answer.Results[0].Closed // the same for every step
+	q.Closed = answer.Results[0].Closed // all steps must close their bins on the same side
 	return a.Query(ctx, c, q)
 }

@@ -19,38 +19,38 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// binsArgs are the flags that histogram and heatmap share.
+// binsArgs holds the flags shared by "dmt histogram" and "dmt heatmap".
 type binsArgs struct {
 	cli.Asker
 	querycmd.Picture
-	question dmtv1.QueryRequest
-	bins     int
+	request dmtv1.QueryRequest
+	bins    int
 }
 
 func (a *binsArgs) flags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	querycmd.QueryFlags(cmd, &a.question)
-	f.IntVar(&a.bins, "bins", 20, "round edges that make at most this `number` of bins")
-	f.StringSliceVar(&a.question.Edges, "edges", nil, "`edges` of the bins instead, ascending")
-	a.question.Closed = new(string)
-	cli.ChoiceVar(cmd, a.question.Closed, "closed", "which edge a bin includes; auto is right for classic histograms", "auto", "left", "right")
+	querycmd.QueryFlags(cmd, &a.request)
+	f.IntVar(&a.bins, "bins", 20, "maximum `number` of bins; edges are round numbers")
+	f.StringSliceVar(&a.request.Edges, "edges", nil, "explicit bin `edges`, ascending, instead of --bins")
+	a.request.Closed = new(string)
+	cli.ChoiceVar(cmd, a.request.Closed, "closed", "which edge a bin includes; auto picks right for classic histograms", "auto", "left", "right")
 	a.Picture.Flags(cmd)
-	f.Lookup("scale").Usage = "how round edges are spaced"
+	f.Lookup("scale").Usage = "spacing of automatic bin edges"
 	a.Asker.Flags(cmd)
 }
 
-// check refuses what cannot be drawn, and completes the question.
+// check validates the bin and image flags, and copies the bin settings into the request.
 func (a *binsArgs) check(s cli.Streams, cmd *cobra.Command) error {
-	if len(a.question.Edges) == 0 {
+	if len(a.request.Edges) == 0 {
 		if a.bins < window.MinBins || a.bins > window.MaxEdges {
 			return cli.Usagef("--bins: %d is not in %d..%d", a.bins, window.MinBins, window.MaxEdges)
 		}
-		a.question.Bins, a.question.BinScale = uint32(a.bins), a.Scale
+		a.request.Bins, a.request.BinScale = uint32(a.bins), a.Scale
 	} else if cmd.Flags().Changed("bins") || cmd.Flags().Changed("scale") {
-		return cli.Usagef("--edges excludes --bins and --scale")
+		return cli.Usagef("--edges cannot be combined with --bins or --scale")
 	}
 	if a.Data = a.Format != "table"; a.Data && a.Save != "" {
-		return cli.Usagef("--save excludes -o %s", a.Format)
+		return cli.Usagef("--save cannot be combined with -o %s", a.Format)
 	}
 	return a.Picture.Check(s)
 }
@@ -60,25 +60,26 @@ func newHistogramCmd(s cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "histogram METRIC",
 		Short: "Show how the values of a metric are distributed",
-		Long: `Histogram counts the values of a metric in bins, over any window, and draws a bar
-for each: solid for what is certain, shaded for what is possible. --save x.svg or
-x.png writes a picture instead.
+		Long: `Histogram counts the values of a metric in bins and draws one bar per bin. The solid
+part of a bar is the certain count, and the shaded part the possible count. --save
+FILE.svg or FILE.png writes an image instead.
 
---bins makes round edges; --edges takes your own. A bin from a to b holds the values
-a <= value < b; values beyond the edges are counted too, so that the counts add up to
-all values. Without data in the window the exit code is 3.
+--bins chooses round edges; --edges sets them explicitly. A bin from a to b contains a
+<= value < b. Values outside the edges are counted too, so the counts add up to the
+total. The exit code is 3 if the window has no data.
 
-If most values came in classic histograms, a bin holds a < value <= b as their buckets
-do, and --bins prefers their edges, at which counts are exact. --closed overrides this.
+If most values came from classic histograms, a bin contains a < value <= b, like their
+buckets, and --bins prefers their edges, where counts are exact. --closed overrides
+this.
 
-docs/querying.md describes the counts in JSON and CSV.`,
+docs/querying.md describes the JSON and CSV output.`,
 		Example: `  dmt histogram latency_us --last 1h
   dmt histogram latency_us --edges 0,100,500,1000,5000 --by node
   dmt histogram latency_us --bins 50 --scale log --save latency.svg
   dmt histogram latency_us -o csv`,
 		Args: cli.Exactly("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.question.Metric = args[0]
+			a.request.Metric = args[0]
 			if err := a.check(s, cmd); err != nil {
 				return err
 			}
@@ -86,17 +87,17 @@ docs/querying.md describes the counts in JSON and CSV.`,
 		},
 	}
 	a.flags(cmd)
-	querycmd.ByFlag(cmd, &a.question.By, "one histogram")
+	querycmd.ByFlag(cmd, &a.request.By, "one histogram")
 	return cmd
 }
 
 func runHistogram(ctx context.Context, s cli.Streams, a *binsArgs) error {
-	q, err := api.QueryFromProto(&a.question, time.Now())
+	q, err := api.QueryFromProto(&a.request, time.Now())
 	if err != nil {
 		return err
 	}
 	if q.ByNode && a.Save != "" {
-		return cli.Usagef("--save excludes --by node: a picture shows one histogram")
+		return cli.Usagef("--save cannot be combined with --by node: an image shows one histogram")
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, err := c.Query(ctx, q)
@@ -116,7 +117,7 @@ func runHistogram(ctx context.Context, s cli.Streams, a *binsArgs) error {
 	})
 }
 
-// show writes the histograms, a blank line between two for people.
+// show prints the histograms. In table format it draws them, separated by blank lines.
 func (a *binsArgs) show(s cli.Streams, answer window.Answer) error {
 	if a.Format != "table" {
 		return a.Write(s.Out, binTable(&a.Output, answer), api.AnswerToProto(answer))
@@ -138,7 +139,7 @@ func (a *binsArgs) show(s cli.Streams, answer window.Answer) error {
 	return nil
 }
 
-// binTable has one row per result and bin.
+// binTable returns a table with one row per result and bin.
 func binTable(o *cli.Output, answer window.Answer) cli.Table {
 	t := cli.Table{Header: []string{"from", "to", "node", "nodes", "count", "bin_from", "bin_to", "values", "lower", "upper", "below", "below_lower", "below_upper"}}
 	right := slices.ContainsFunc(answer.Results, func(r window.Result) bool { return r.Closed == window.ClosedRight })

@@ -38,16 +38,16 @@ func newInspectCmd(s cli.Streams) *cobra.Command {
 	a := &inspectArgs{}
 	cmd := &cobra.Command{
 		Use:   "inspect FILE [METRIC]",
-		Short: "Say what is in a backup",
-		Long: `Inspect checks a backup, every page and record, and says what it holds: which
-cluster, up to when, and the metrics. With METRIC it lists the stored sketches, one
-per node and bucket, and with --bins every counter in them. A sketch of several
-resolutions lists them as its scale, as in "7+3+explicit"; its bins may overlap.
+		Short: "Show the contents of a backup",
+		Long: `Inspect verifies every page and record of a backup, and prints its cluster, its last log
+entry and its metrics. With METRIC it lists the stored sketches, one per node and
+bucket, and with --bins also their bins. A layered sketch shows all its resolutions as
+its scale, such as "7+3+explicit", and its bins may overlap.
 
-FILE may be the data directory of a member that does not run, too; the newest
-entries, which only its log has, are not shown then.
+FILE can also be the data directory of a stopped member. Entries that are only in its
+Raft log are not shown.
 
-"dmt query METRIC --file FILE" asks a backup for medians.`,
+To query a backup, use "dmt query METRIC --file FILE".`,
 		Example: "  dmt inspect dmt-2026-11-23.db\n  dmt inspect dmt-2026-11-23.db latency_us --node 'web-*'\n  dmt inspect dmt-2026-11-23.db latency_us --node web-1 --bins --json",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -64,13 +64,13 @@ entries, which only its log has, are not shown then.
 	}
 	a.Output.Flags(cmd)
 	querycmd.NodeFlags(cmd, &a.nodes, &a.nodeSyntax)
-	cmd.Flags().BoolVar(&a.bins, "bins", false, "every bin of the sketches")
+	cmd.Flags().BoolVar(&a.bins, "bins", false, "list every bin of each sketch")
 	return cmd
 }
 
 func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) {
 	if a.metric == "" && (a.bins || len(a.nodes) > 0) {
-		return cli.Usagef("--node and --bins are for the sketches of a METRIC")
+		return cli.Usagef("--node and --bins require a METRIC")
 	}
 	if info, err := os.Stat(a.file); err == nil && info.IsDir() {
 		a.file = stateFile(a.file)
@@ -82,7 +82,7 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 		return cli.DirError(err)
 	}
 	if len(report.Damaged) > 0 {
-		return cli.Failuref("%s: %d damaged records, first %w", a.file, len(report.Damaged)+report.More, report.Damaged[0])
+		return cli.Failuref("%s: %d corrupt records, first: %w", a.file, len(report.Damaged)+report.More, report.Damaged[0])
 	}
 	db, cluster, err := openBackup(a.file)
 	if err != nil {
@@ -95,7 +95,7 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 	return inspectFile(ctx, s, a, db, cluster, report.State)
 }
 
-// inspectFile says what a file holds.
+// inspectFile prints a summary of a state file and the list of its metrics.
 func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage.DB, cluster storage.Cluster, state storage.FlushedState) error {
 	stored, _, err := db.Metrics(ctx)
 	if err != nil {
@@ -108,17 +108,17 @@ func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage
 		})
 	}
 	metrics := metricsTable(&a.Output, infos)
-	m := storedFile(db, cluster, state, infos)
+	m := storedFileToProto(db, cluster, state, infos)
 	if storage.MigrationBytes(a.file) > 0 {
-		m.Size = fileops.Size(a.file) // db is a converted copy
+		m.Size = fileops.Size(a.file) // report the original's size, since db is a migrated copy
 	}
 	if a.Format != "table" {
 		return a.Write(s.Out, metrics, m)
 	}
 	var t cli.Table
 	t.Add("cluster", m.GetClusterId())
-	t.Add("holds", fmt.Sprintf("everything up to log entry %d, of %s", m.GetAppliedIndex(), a.Time(m.GetClock().GetSeconds())))
-	t.Add("values", fmt.Sprintf("%s ever counted, batches of %s producers known", cli.Grouped(m.GetCount()), cli.Grouped(m.GetProducers())))
+	t.Add("holds", fmt.Sprintf("everything up to log entry %d, at %s", m.GetAppliedIndex(), a.Time(m.GetClock().GetSeconds())))
+	t.Add("values", fmt.Sprintf("%s ingested in total; %s producers in the deduplication table", cli.Grouped(m.GetCount()), cli.Grouped(m.GetProducers())))
 	t.Add("precision", fmt.Sprint(m.GetPrecision()))
 	t.Add("size", cli.Size(m.GetSize()))
 	for _, tier := range m.GetTiers() {
@@ -133,7 +133,7 @@ func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage
 	return metrics.WriteText(s.Out)
 }
 
-func storedFile(db *storage.DB, cluster storage.Cluster, state storage.FlushedState, infos []client.MetricInfo) *dmtv1.StoredFile {
+func storedFileToProto(db *storage.DB, cluster storage.Cluster, state storage.FlushedState, infos []client.MetricInfo) *dmtv1.StoredFile {
 	stats := db.Stats()
 	m := &dmtv1.StoredFile{
 		ClusterId: cluster.ID, AppliedIndex: state.Index, Term: state.Term, Clock: timestamppb.New(time.UnixMilli(state.ClockMs)),
@@ -149,7 +149,7 @@ func storedFile(db *storage.DB, cluster storage.Cluster, state storage.FlushedSt
 	return m
 }
 
-// inspectMetric lists the stored sketches of a metric, as many as there are.
+// inspectMetric streams the list of a metric's stored sketches, which may be very long.
 func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage.DB) error {
 	metric, err := window.ParseMetric(a.metric)
 	if err != nil {
@@ -174,25 +174,25 @@ func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *stora
 	querycmd.WarnUnmatched(s.Err, unmatched)
 	buffered := bufio.NewWriter(s.Out)
 	w := cli.PartWriter{Output: &a.Output, To: buffered, Name: "sketches"}
-	some := false
+	found := false
 	_, err = db.Walk(ctx, func(r storage.Row) error {
 		if !sel.Match(r.Metric) || len(a.nodes) > 0 && (r.Node == window.AllNodes || !nodes.Match(r.Node)) {
 			return nil
 		}
-		some = true
-		return a.sketch(&w, r)
+		found = true
+		return a.writeSketch(&w, r)
 	})
 	if err != nil {
 		return backupError(a.file, err)
 	}
-	if err := errors.Join(w.Flush(), buffered.Flush()); err != nil || some {
+	if err := errors.Join(w.Flush(), buffered.Flush()); err != nil || found {
 		return err
 	}
-	return cli.NoDataError(fmt.Sprintf("no sketch of %s; \"dmt inspect %s\" lists the metrics", metric, shell.Quote(a.file)))
+	return cli.NoDataError(fmt.Sprintf("no sketches of %s; \"dmt inspect %s\" lists the metrics", metric, shell.Quote(a.file)))
 }
 
-// sketch writes one stored sketch, or its bins.
-func (a *inspectArgs) sketch(w *cli.PartWriter, r storage.Row) error {
+// writeSketch writes one stored sketch, or its bins with --bins.
+func (a *inspectArgs) writeSketch(w *cli.PartWriter, r storage.Row) error {
 	var sk sketch.Sketch
 	if err := sk.UnmarshalBinary(r.Sketch); err != nil {
 		return err

@@ -22,10 +22,10 @@ func newJoinCmd(s cli.Streams) *cobra.Command {
 	a := &joinArgs{}
 	cmd := &cobra.Command{
 		Use:   "join HOST:PORT",
-		Short: "Make a running server a member",
-		Long: `Join makes the server at HOST:PORT, which runs but belongs to no cluster yet, a
-member of the cluster at --addr. It votes once it has caught up. Joining again
-is harmless. A server that is started with --join does this by itself.`,
+		Short: "Add a running server to the cluster",
+		Long: `Join adds the server at HOST:PORT to the cluster at --addr. The server must be running
+and not yet belong to a cluster. It becomes a voter once it has caught up. Repeating the
+command is safe. A server started with --join joins automatically.`,
 		Example: "  dmt join 127.0.0.1:7174",
 		Args:    cli.Exactly("HOST:PORT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -42,7 +42,7 @@ func runJoin(ctx context.Context, s cli.Streams, a *joinArgs) error {
 		return cli.UsageError{Err: err}
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
-		h, err := a.whoIs(ctx)
+		h, err := a.fetchServerStatus(ctx)
 		if err != nil {
 			return err
 		}
@@ -56,22 +56,22 @@ func runJoin(ctx context.Context, s cli.Streams, a *joinArgs) error {
 	})
 }
 
-// whoIs asks a server who it is.
-func (a *joinArgs) whoIs(ctx context.Context) (*dmtv1.StatusResponse, error) {
-	there := a.Connection
-	there.Addrs = []string{a.server}
-	c, err := there.Open()
+// fetchServerStatus returns the status of the joining server, which includes its identity.
+func (a *joinArgs) fetchServerStatus(ctx context.Context) (*dmtv1.StatusResponse, error) {
+	conn := a.Connection
+	conn.Addrs = []string{a.server}
+	c, err := conn.Open()
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = c.Close(ctx) }() // it has sent nothing
+	defer func() { _ = c.Close(ctx) }() // the client has no buffered values to lose
 	ctx, answer := api.WithAnswer(ctx)
 	if _, err := c.Status(ctx); err != nil {
-		return nil, fmt.Errorf("%w: the server at %s does not answer: %w", client.ErrUnavailable, a.server, err)
+		return nil, fmt.Errorf("%w: the server at %s does not respond: %w", client.ErrUnavailable, a.server, err)
 	}
 	st := (*answer).(*dmtv1.StatusResponse)
 	if st.GetUuid() == "" {
-		return nil, cli.Failuref("the server at %s is too old to be joined: update it first", a.server)
+		return nil, cli.Failuref("the server at %s is too old to join; upgrade it first", a.server)
 	}
 	return st, nil
 }

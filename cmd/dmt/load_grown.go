@@ -10,28 +10,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 )
 
-// A log that has grown since its load begins with rows that are already counted. The cluster
-// remembers only producer IDs, each for a week, so everything about earlier loads is encoded in
-// IDs derived from H(n), the content sum of the first n rows:
+// This file makes a load idempotent when its input has grown, as a log file does.
 //
-//	H(n)                  the producer of a load of rows 1 to n
-//	derive(rest, n)       the producer of a load up to row n that begins after the done rows
-//	derive(cut, n-1)      the same two if row n has no line end. Its writer may be in the
-//	derive(cutRest, n-1)  middle of it, so the ID does not depend on its content.
-//	derive(done, n)       mark: rows 1 to n are counted
-//	derive(block, n)      mark: a load ends after row n, within blockRows; n is a multiple of that
+// A grown file starts with rows that were already ingested. The cluster remembers only producer
+// IDs, each for a week, so all knowledge of earlier loads is encoded in IDs derived from H(n), the
+// content hash of the first n rows:
 //
-// A mark is a producer without values. Looking up the IDs of every row would be slow, so a
-// load looks up the block marks, and then each row of the marked blocks and of the first block.
+//	H(n)                  producer of a load of rows 1 to n
+//	derive(rest, n)       producer of a load up to row n that starts after the last done marker
+//	derive(cut, n-1)      the same two producers if row n has no newline. The row may be
+//	derive(cutRest, n-1)  incomplete, so the ID does not depend on its content.
+//	derive(done, n)       marker: rows 1 to n have been ingested
+//	derive(block, n)      marker: a load ends within blockRows rows after row n, a multiple of blockRows
+//
+// A marker is a producer without values. Looking up the IDs of every row would be slow, so a load
+// first looks up the block markers, and then each row of the marked blocks and of the first block.
 //
 // Invariants:
-//   - The block mark is written before the first batch of a load, so that an interrupted load
-//     is found, and can be finished under its own ID.
-//   - A load of the rest begins only after the done mark of its start is written. The last such
-//     mark therefore gives it the same start, and the same batches, when it is resumed.
+//   - The block marker is written before the first batch of a load, so that an interrupted load
+//     is found and can be finished under its own ID.
+//   - A load of the remaining rows starts only after the done marker for the preceding rows is
+//     written. When resumed, it therefore has the same start and the same batches.
 //
-// Clusters hold these IDs for a week: with other names or another block size, a file that is
-// loaded across the upgrade is counted twice.
+// Do not change these strings or blockRows: a file loaded across the upgrade would be counted
+// twice.
 const (
 	restID    = "rest"
 	cutID     = "cut"
@@ -39,61 +41,61 @@ const (
 	doneID    = "done"
 	blockID   = "block"
 
-	// blockRows makes the five IDs for each row of a block fit one Settled request.
+	// blockRows is chosen so that five IDs per row of a block fit in one Settled request.
 	blockRows     = 800
 	maxSettledIDs = 4096
 )
 
-func derive(kind string, content [16]byte) [16]byte {
+func deriveID(kind string, content [16]byte) [16]byte {
 	sum := sha256.Sum256(append([]byte("dmt load "+kind+"\x00"), content[:]...))
 	return [16]byte(sum[:16])
 }
 
 // loadPlan divides the rows of a file into consecutive parts.
 type loadPlan struct {
-	parts   []loadPart
-	probe   overlapProbe // of the rows that no earlier load has covered
-	newLine int          // the line where those begin in a file that has grown, or 0
-	cutLine int          // a line that an earlier load read before it was complete, or 0
+	parts            []loadPart
+	probe            overlapProbe // describes the rows that no earlier load covered
+	firstNewLine     int          // line number of the first new row of a grown file, or 0
+	unterminatedLine int          // number of a line that had no newline during an earlier load, or 0
 }
 
 // loadPart is a run of rows that are sent under one producer ID.
 type loadPart struct {
-	end     int      // the number of rows up to its end
-	content [16]byte // H(end)
-	id      [16]byte
-	counted bool // all rows are counted, and need not be sent
+	end       int      // number of rows from the start of the file to the end of this part
+	contentID [16]byte // content hash of rows 1 to end
+	id        [16]byte
+	ingested  bool // the rows were already ingested and need not be sent
 
 	marksBefore, marksAfter [][16]byte
 }
 
-// earlierLoad is a load of the first rows of a file that the cluster remembers.
+// earlierLoad is a previous load of a prefix of the file, found by its producer ID.
 type earlierLoad struct {
-	end, line int
-	content   [16]byte // H(end)
-	id        [16]byte
-	fromTop   bool // it covers all rows up to its end without another load
-	done      bool
-	cut       bool // its last row had no line end, and is not known to be the same now
+	end, line    int
+	contentID    [16]byte // content hash of rows 1 to end
+	id           [16]byte
+	coversPrefix bool // this load alone accounts for rows 1 to end
+	done         bool
+	unterminated bool // the load's last row had no newline and may have changed since
 }
 
-// plan finds the earlier loads of the beginning of a file.
+// plan finds earlier loads of a prefix of f, and returns the parts to skip, resume and send.
 func (l *loader) plan(ctx context.Context, f *loadFile) (loadPlan, error) {
-	ids := make([][16]byte, len(f.blocks))
-	for i, content := range f.blocks {
-		ids[i] = derive(blockID, content)
+	ids := make([][16]byte, len(f.blockIDs))
+	for i, content := range f.blockIDs {
+		ids[i] = deriveID(blockID, content)
 	}
-	known, err := l.remembered(ctx, append(ids, f.content))
+	known, err := l.knownProducers(ctx, append(ids, f.contentID))
 	if err != nil {
 		return loadPlan{}, err
 	}
 	marked := []int{0}
 	for i, id := range ids {
-		if known[id] || i == len(ids)-1 && known[f.content] { // earlier releases wrote no marks
+		if known[id] || i == len(ids)-1 && known[f.contentID] { // earlier releases wrote no block markers
 			marked = append(marked, i+1)
 		}
 	}
-	rows, err := l.stream(f, io.Discard)
+	rows, err := l.openRowStream(f, io.Discard)
 	if err != nil {
 		return loadPlan{}, err
 	}
@@ -102,22 +104,22 @@ func (l *loader) plan(ctx context.Context, f *loadFile) (loadPlan, error) {
 	if err = errors.Join(err, rows.Close()); err != nil {
 		return loadPlan{}, err
 	}
-	if !slices.ContainsFunc(s.found, func(e earlierLoad) bool { return e.fromTop }) {
-		s.found = nil // the mark of their start has expired
+	if !slices.ContainsFunc(s.found, func(e earlierLoad) bool { return e.coversPrefix }) {
+		s.found = nil // the marker for the preceding rows has expired
 	}
 	if len(s.found) > 0 && s.probe.line > 0 && l.wasDeleted(ctx, f) {
 		s.found = nil
 	}
 	plan := planParts(f, s.found)
 	if plan.probe = f.probe; len(s.found) > 0 {
-		plan.probe, plan.newLine = s.probe, s.probe.line
+		plan.probe, plan.firstNewLine = s.probe, s.probe.line
 		plan.probe.continues = true
 	}
 	return plan, nil
 }
 
-// remembered returns those of the IDs that the cluster knows.
-func (l *loader) remembered(ctx context.Context, ids [][16]byte) (map[[16]byte]bool, error) {
+// knownProducers returns the subset of ids that is in the cluster's deduplication table.
+func (l *loader) knownProducers(ctx context.Context, ids [][16]byte) (map[[16]byte]bool, error) {
 	known := map[[16]byte]bool{}
 	for chunk := range slices.Chunk(ids, maxSettledIDs) {
 		ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
@@ -133,14 +135,15 @@ func (l *loader) remembered(ctx context.Context, ids [][16]byte) (map[[16]byte]b
 	return known, nil
 }
 
-// prefixSearch looks up the IDs of each row in some blocks of a file.
+// prefixSearch finds earlier loads of a file's prefixes, by looking up the IDs of each row in
+// selected blocks.
 type prefixSearch struct {
 	loader *loader
 	file   *loadFile
 	rows   *rowStream
 
-	found []earlierLoad // ascending
-	probe overlapProbe  // of the rows after the last of them
+	found []earlierLoad // sorted by end row
+	probe overlapProbe  // describes the rows after the last load in found
 }
 
 func (s *prefixSearch) run(ctx context.Context, blocks []int) error {
@@ -171,7 +174,7 @@ func (s *prefixSearch) skipTo(ctx context.Context, end int) error {
 
 func (s *prefixSearch) searchBlock(ctx context.Context) error {
 	var rows []datafile.Row
-	var candidates [][]earlierLoad // for each row; the first that the cluster knows applies
+	var candidates [][]earlierLoad // per row, in order of priority; the first known ID wins
 	var ids [][16]byte
 	for end := min(s.rows.read+blockRows, s.file.rows); s.rows.read < end; {
 		before := s.rows.sum.id()
@@ -181,19 +184,19 @@ func (s *prefixSearch) searchBlock(ctx context.Context) error {
 		}
 		content := s.rows.sum.id()
 		loads := []earlierLoad{
-			{id: derive(doneID, content), fromTop: true, done: true},
-			{id: content, fromTop: true},
-			{id: derive(cutID, before), fromTop: true, cut: true},
-			{id: derive(restID, content)},
-			{id: derive(cutRestID, before), cut: true},
+			{id: deriveID(doneID, content), coversPrefix: true, done: true},
+			{id: content, coversPrefix: true},
+			{id: deriveID(cutID, before), coversPrefix: true, unterminated: true},
+			{id: deriveID(restID, content)},
+			{id: deriveID(cutRestID, before), unterminated: true},
 		}
 		for i := range loads {
-			loads[i].end, loads[i].line, loads[i].content = s.rows.read, r.Line, content
+			loads[i].end, loads[i].line, loads[i].contentID = s.rows.read, r.Line, content
 			ids = append(ids, loads[i].id)
 		}
 		rows, candidates = append(rows, r), append(candidates, loads)
 	}
-	known, err := s.loader.remembered(ctx, ids)
+	known, err := s.loader.knownProducers(ctx, ids)
 	if err != nil {
 		return err
 	}
@@ -206,56 +209,57 @@ func (s *prefixSearch) searchBlock(ctx context.Context) error {
 	return nil
 }
 
-// planParts skips the rows that are counted, finishes the loads that were begun after them,
-// and then loads the rest.
+// planParts builds a plan that skips ingested rows, resumes interrupted loads, and then loads the
+// remaining rows.
 func planParts(f *loadFile, found []earlierLoad) (plan loadPlan) {
 	for i, e := range slices.Backward(found) {
-		if e.fromTop {
+		if e.coversPrefix {
 			found = found[i:]
 			break
 		}
 	}
 	for _, e := range found {
 		plan.parts = append(plan.parts, loadPart{
-			end: e.end, content: e.content, id: e.id, counted: e.done,
-			marksBefore: f.blockMark(e.end), marksAfter: [][16]byte{derive(doneID, e.content)},
+			end: e.end, contentID: e.contentID, id: e.id, ingested: e.done,
+			marksBefore: f.blockMark(e.end), marksAfter: [][16]byte{deriveID(doneID, e.contentID)},
 		})
-		if e.cut {
-			plan.cutLine = e.line
+		if e.unterminated {
+			plan.unterminatedLine = e.line
 		}
 	}
 	if len(found) > 0 && found[len(found)-1].end == f.rows {
 		return plan
 	}
-	last := loadPart{end: f.rows, content: f.content, id: f.content, marksBefore: f.blockMark(f.rows)}
-	switch cut := f.allButLast != [16]byte{}; {
+	last := loadPart{end: f.rows, contentID: f.contentID, id: f.contentID, marksBefore: f.blockMark(f.rows)}
+	switch cut := f.idWithoutLastRow != [16]byte{}; {
 	case cut && len(found) > 0:
-		last.id = derive(cutRestID, f.allButLast)
+		last.id = deriveID(cutRestID, f.idWithoutLastRow)
 	case cut:
-		last.id = derive(cutID, f.allButLast)
+		last.id = deriveID(cutID, f.idWithoutLastRow)
 	case len(found) > 0:
-		last.id = derive(restID, f.content)
+		last.id = deriveID(restID, f.contentID)
 	}
-	if last.id != f.content {
-		last.marksAfter = [][16]byte{derive(doneID, f.content)}
+	if last.id != f.contentID {
+		last.marksAfter = [][16]byte{deriveID(doneID, f.contentID)}
 	}
 	plan.parts = append(plan.parts, last)
 	return plan
 }
 
-// planAll counts all rows under an ID of their own, whatever was loaded before.
+// planAll builds a plan that sends all rows under id, ignoring earlier loads.
 func planAll(f *loadFile, id [16]byte) loadPlan {
-	part := loadPart{end: f.rows, content: f.content, id: id}
+	part := loadPart{end: f.rows, contentID: f.contentID, id: id}
 	if f.rows > 0 {
-		part.marksAfter = append(f.blockMark(f.rows), derive(doneID, f.content))
+		part.marksAfter = append(f.blockMark(f.rows), deriveID(doneID, f.contentID))
 	}
 	return loadPlan{parts: []loadPart{part}}
 }
 
-// blockMark returns the mark by which a load that ends after so many rows is found, if it needs one.
+// blockMark returns the block marker for a load that ends at row end. A load that ends in the first
+// block needs no marker, because that block is always searched.
 func (f *loadFile) blockMark(end int) [][16]byte {
 	if end <= blockRows {
 		return nil
 	}
-	return [][16]byte{derive(blockID, f.blocks[(end-1)/blockRows-1])}
+	return [][16]byte{deriveID(blockID, f.blockIDs[(end-1)/blockRows-1])}
 }

@@ -15,15 +15,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// overlapProbe describes the first metric and node among some rows. If the cluster already
-// has values of those for the same time, the rows may repeat an earlier load that their
-// content does not identify: a corrected file, or an export of an overlapping window.
+// overlapProbe records the time range of the first series (metric and node) in a run of rows. If
+// the cluster already has values of that series in that range, the rows may duplicate an earlier
+// load with a different content hash, such as a corrected file or an overlapping export.
 type overlapProbe struct {
-	line         int // of the first row; 0 if there is none
+	line         int // line number of the first row; 0 if there are no rows
 	metric, node string
 	first, last  int64
-	value        sketch.Number // of the first row
-	continues    bool          // the rows follow others of the same file
+	value        sketch.Number // value of the first row
+	continues    bool          // the rows follow already loaded rows of the same file
 }
 
 func (p *overlapProbe) add(r datafile.Row) {
@@ -37,8 +37,8 @@ func (p *overlapProbe) add(r datafile.Row) {
 	}
 }
 
-// findOverlap returns a warning if the cluster has values that the probed rows may repeat.
-// It is only a warning, because two processes of one node also overlap.
+// findOverlap returns a warning if the cluster has values that the probed rows may duplicate. This
+// is not an error, because data from two processes on one node also overlaps.
 func (l *loader) findOverlap(ctx context.Context, f *loadFile, p overlapProbe, tiers window.Tiers) string {
 	now := time.Now().Unix()
 	p.first = max(p.first, tiers.MaxPast(now))
@@ -46,7 +46,7 @@ func (l *loader) findOverlap(ctx context.Context, f *loadFile, p overlapProbe, t
 	if p.line == 0 || !kept || p.last < p.first || f.HasRejectedRows() {
 		return ""
 	}
-	// The files before and after this one share its first and last bucket.
+	// Skip the first and last bucket, which the preceding and following files may share.
 	span := window.Span{From: tier.Width.Floor(p.first) + int64(tier.Width), To: tier.Width.Floor(p.last)}
 	short := span.From >= span.To
 	if short && p.continues {
@@ -61,21 +61,22 @@ func (l *loader) findOverlap(ctx context.Context, f *loadFile, p overlapProbe, t
 	switch {
 	case errors.Is(err, client.ErrNoData), errors.Is(err, client.ErrUnknownMetric):
 		return ""
-	case cli.Denied(err), errors.Is(err, context.Canceled): // a token may be allowed only to write
+	case cli.Denied(err), errors.Is(err, context.Canceled): // the token may be write-only
 		return ""
 	case err != nil:
-		return fmt.Sprintf("could not check whether the cluster has values for the same time: %v", err)
+		return fmt.Sprintf("could not check whether the cluster already has values for this time range: %v", err)
 	}
 	r := answer.Results[0]
 	if short && (p.value.Cmp(r.Min) < 0 || p.value.Cmp(r.Max) > 0) {
 		return ""
 	}
-	return fmt.Sprintf("the cluster already has %s of %s and the node %s from %s to %s. If they came from rows that this file repeats, those are now counted twice; see docs/load.md",
+	return fmt.Sprintf("the cluster already has %s of %s on node %s from %s to %s. If this file repeats those "+
+		"rows, they are now counted twice; see docs/load.md",
 		cli.Count(r.Count, "value"), metric, p.node, l.args.Time(answer.Span.From), l.args.Time(answer.Span.To))
 }
 
-// wasDeleted reports whether the cluster certainly has no value of the metric for the time of
-// a file. Loading all of its rows again then counts nothing twice.
+// wasDeleted reports whether the cluster definitely has no values of the metric in the file's time
+// range. Reloading all rows then counts nothing twice.
 func (l *loader) wasDeleted(ctx context.Context, f *loadFile) bool {
 	if f.HasSketches() {
 		return false
@@ -90,6 +91,7 @@ func (l *loader) wasDeleted(ctx context.Context, f *loadFile) bool {
 	if !errors.Is(err, client.ErrUnknownMetric) && !errors.Is(err, client.ErrNoData) {
 		return false
 	}
-	quarantines, err := l.client.Quarantines(ctx, window.Linearizable) // a query does not see their values
+	// quarantined values are invisible to the query above
+	quarantines, err := l.client.Quarantines(ctx, window.Linearizable)
 	return err == nil && !slices.ContainsFunc(quarantines, func(q client.QuarantineInfo) bool { return q.Metric.Name() == metric.Name() })
 }

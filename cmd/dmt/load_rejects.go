@@ -14,77 +14,80 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
-// rejects is the file with the rows that were left out of another one, each above a
-// comment with the reason. Loading skips comments.
-type rejects struct {
+// rejectsFile is FILE.rejected.csv, which collects the invalid rows of an input file. Each row is
+// followed by a comment with the reason; loading skips comments.
+type rejectsFile struct {
 	name string
 	file *os.File
 	out  *bufio.Writer
 }
 
-// newRejects makes the file. One that is there may hold corrections, and stays.
-func newRejects(f *loadFile) (*rejects, error) {
-	r := &rejects{name: f.name + ".rejected.csv"}
+// createRejectsFile creates the rejects file for f. It fails if the file exists, because that may
+// contain the user's corrections.
+func createRejectsFile(f *loadFile) (*rejectsFile, error) {
+	r := &rejectsFile{name: f.name + ".rejected.csv"}
 	file, err := os.OpenFile(r.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
 	if err != nil {
 		return nil, err
 	}
 	r.file, r.out = file, bufio.NewWriter(file)
-	// The mark overrules --encoding, which the rows had before.
-	_, _ = r.out.WriteString("\ufeff" + f.Top()) // Flush has its error, here and below
+	// The byte order mark declares UTF-8, overriding any --encoding of the original file.
+	_, _ = r.out.WriteString("\ufeff" + f.Top()) // Flush reports write errors, here and in add
 	return r, nil
 }
 
-// flat makes a reason one cell, whatever separates them.
-var flat = strings.NewReplacer(`"`, "'", ",", " ", ";", " ", "\t", " ", "|", " ", "\n", " ", "\r", " ")
+// delimiterStripper removes all possible delimiters from a reason, so that it stays in one cell.
+var delimiterStripper = strings.NewReplacer(`"`, "'", ",", " ", ";", " ", "\t", " ", "|", " ", "\n", " ", "\r", " ")
 
-func (r *rejects) add(row *datafile.RefusedRow) {
+func (r *rejectsFile) add(row *datafile.RefusedRow) {
 	if row.Header != "" {
 		_, _ = fmt.Fprintln(r.out, row.Header)
 	}
-	_, _ = fmt.Fprintf(r.out, "%s\n# %s\n", row.Text, flat.Replace(row.Error()))
+	_, _ = fmt.Fprintf(r.out, "%s\n# %s\n", row.Text, delimiterStripper.Replace(row.Error()))
 }
 
-// close ends the file, and removes it if it is not whole.
-func (r *rejects) close(whole bool) error {
+// close flushes and closes the file. It removes the file if it is incomplete or could not be
+// written.
+func (r *rejectsFile) close(complete bool) error {
 	err := errors.Join(r.out.Flush(), r.file.Close())
-	if whole && err == nil {
+	if complete && err == nil {
 		return nil
 	}
 	return errors.Join(err, os.Remove(r.name))
 }
 
-// reject names a row that is left out, and keeps it for whoever corrects it.
+// reject reports an invalid row and appends it to the rejects file.
 func (l *loader) reject(w io.Writer, f *loadFile, row *datafile.RefusedRow) {
-	if f.broken++; f.broken == 1 && f.name != "-" && !l.args.dryRun {
-		f.rejects, f.rejectsErr = newRejects(f)
+	if f.invalidRows++; f.invalidRows == 1 && f.name != "-" && !l.args.dryRun {
+		f.rejects, f.rejectsErr = createRejectsFile(f)
 	}
-	cli.Complain(w, f.broken, "%s: %v", f.name, row)
+	cli.Complain(w, f.invalidRows, "%s: %v", f.name, row)
 	if f.rejects != nil {
 		f.rejects.add(row)
 	}
 }
 
-// rejected says where the rows are that were left out.
-func (l *loader) rejected(f *loadFile, whole bool) {
+// finishRejects closes the rejects file of f and prints how to load the corrected rows.
+func (l *loader) finishRejects(f *loadFile, complete bool) {
 	err := f.rejectsErr
 	if f.rejects != nil {
-		err = f.rejects.close(whole)
+		err = f.rejects.close(complete)
 	}
 	switch {
-	case !whole || f.rejects == nil && err == nil:
+	case !complete || f.rejects == nil && err == nil:
 	case errors.Is(err, fs.ErrExist):
-		l.say("%s.rejected.csv is there from before, and stays as it is", f.name)
+		l.printNote("%s.rejected.csv already exists and was left unchanged", f.name)
 	case err != nil:
-		l.say("the rows that are left out are not kept: %v", err)
+		l.printNote("could not save the skipped rows: %v", err)
 	default:
-		l.say("the rows that are left out are in %s: correct them there and run dmt load %s against the same cluster. Do not correct %s: that would be another file, all of whose rows are counted.",
+		l.printNote("the skipped rows are in %s: correct them there and run dmt load %s against the same "+
+			"cluster. Do not correct %s: it would count as a new file, and all its rows would be ingested again.",
 			f.rejects.name, l.rejectedArgs(f), f.name)
 	}
 }
 
-// rejectedArgs returns the arguments that load the rejected rows of f. The notes in their
-// file replace the flags that say how to read it.
+// rejectedArgs returns the "dmt load" arguments for the rejects file of f. No format flags are
+// needed, because the file's header comments describe its format.
 func (l *loader) rejectedArgs(f *loadFile) string {
 	args := []string{f.rejects.name}
 	if strings.HasPrefix(args[0], "-") {

@@ -12,24 +12,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func (l *loader) announceAll(ctx context.Context, tiers window.Tiers) error {
+func (l *loader) previewAll(ctx context.Context, tiers window.Tiers) error {
 	for _, f := range l.files {
-		if err := l.announce(ctx, f, tiers); err != nil {
+		if err := l.preview(ctx, f, tiers); err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}
 	}
 	for _, f := range l.files {
-		l.rows += uint64(f.rows + f.broken)
-		l.broken += uint64(f.broken)
+		l.rows += uint64(f.rows + f.invalidRows)
+		l.invalidRows += uint64(f.invalidRows)
 	}
 	return nil
 }
 
-// announce reads a file once and says how it is understood and where its times will
-// land, so that nobody counts what was meant otherwise, or waits for a load that will
-// be refused. Without tiers it says nothing about the cluster.
-func (l *loader) announce(ctx context.Context, f *loadFile, tiers window.Tiers) error {
-	now, oldest, lands := time.Now().Unix(), window.MinTime, ""
+// preview scans a file and prints its detected format, its time range and the tiers that will store
+// it. This lets the user notice a misread format or expired rows before anything is sent. If tiers
+// is nil, retention is not reported.
+func (l *loader) preview(ctx context.Context, f *loadFile, tiers window.Tiers) error {
+	now, oldest, target := time.Now().Unix(), window.MinTime, ""
 	if tiers != nil {
 		oldest = tiers.MaxPast(now)
 	}
@@ -39,24 +39,25 @@ func (l *loader) announce(ctx context.Context, f *loadFile, tiers window.Tiers) 
 	}
 	defer func() {
 		for _, text := range warnings {
-			l.say("warning: %s: %s", f.name, text)
+			l.printNote("warning: %s: %s", f.name, text)
 		}
 	}()
 	if f.first > f.last {
-		l.say("%s: %s; no rows", f.name, form)
+		l.printNote("%s: %s; no rows", f.name, form)
 		return nil
 	}
 	if tiers != nil {
-		lands = ", " + landing(tiers, f.first, f.last, now)
+		target = ", " + describeTargetTiers(tiers, f.first, f.last, now)
 	}
-	l.say("%s: %s; %s to %s%s", f.name, form, l.args.Time(f.first), l.args.Time(f.last), lands)
+	l.printNote("%s: %s; %s to %s%s", f.name, form, l.args.Time(f.first), l.args.Time(f.last), target)
 	if f.tooOld > 0 {
-		l.say("%s: %d rows are older than anything the cluster keeps (since %s): they will be refused", f.name, f.tooOld, l.args.Time(oldest))
+		l.printNote("%s: %d rows are older than the retention cutoff (%s) and will be rejected", f.name, f.tooOld, l.args.Time(oldest))
 	}
 	return nil
 }
 
-// scan reads a file once, names its broken rows, and returns how it is understood.
+// scan makes the first pass over a file. It reports invalid rows, computes the content hashes and
+// the time range, and returns a description of the detected format.
 func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form string, warnings []string, err error) {
 	bar := cli.NewBar(l.streams, "checking", f.Size())
 	rows, err := f.Rows(bar)
@@ -65,11 +66,11 @@ func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form stri
 	}
 	defer func() {
 		err = errors.Join(err, rows.Close())
-		l.rejected(f, err == nil)
+		l.finishRejects(f, err == nil)
 	}()
 	defer bar.Finish()
 	f.first, f.last = window.MaxTime, window.MinTime
-	sum := newContentSum(l.metric)
+	sum := newContentHash(l.metric)
 	for ctx.Err() == nil {
 		r, err := rows.Read()
 		switch refused, isRefused := errors.AsType[*datafile.RefusedRow](err); {
@@ -77,16 +78,16 @@ func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form stri
 			l.reject(bar.Above(), f, refused)
 			continue
 		case errors.Is(err, io.EOF):
-			f.content = sum.id()
+			f.contentID = sum.id()
 			return rows.Form(), rows.Warnings(), nil
 		case err != nil:
 			return "", nil, err
 		}
 		if f.rows > 0 && f.rows%blockRows == 0 {
-			f.blocks = append(f.blocks, sum.id())
+			f.blockIDs = append(f.blockIDs, sum.id())
 		}
 		if f.rows > 0 && rows.Unterminated() {
-			f.allButLast = sum.id()
+			f.idWithoutLastRow = sum.id()
 		}
 		f.rows++
 		sum.add(r)
@@ -99,17 +100,17 @@ func (l *loader) scan(ctx context.Context, f *loadFile, oldest int64) (form stri
 	return "", nil, ctx.Err()
 }
 
-// landing says which tiers values from first to last end up in: the finest that
-// still keeps their time, so a coarser one the older they are.
-func landing(tiers window.Tiers, first, last, now int64) string {
+// describeTargetTiers describes the tiers that will store values with times from first to last.
+// Each value goes to the finest tier that still retains its time.
+func describeTargetTiers(tiers window.Tiers, first, last, now int64) string {
 	finest, ok := tiers.Landing(last, now)
 	if !ok {
-		return "lands nowhere"
+		return "older than all retention"
 	}
 	coarsest, _ := tiers.Landing(max(first, tiers.MaxPast(now)), now)
 	if coarsest == finest {
-		return fmt.Sprintf("lands in the %s tier, kept %s", finest.Width, window.FormatKeep(finest.KeepNode))
+		return fmt.Sprintf("stored in the %s tier, kept %s", finest.Width, window.FormatKeep(finest.KeepNode))
 	}
-	return fmt.Sprintf("lands in the %s to %s tiers, kept %s to %s", finest.Width, coarsest.Width,
+	return fmt.Sprintf("stored in the %s to %s tiers, kept %s to %s", finest.Width, coarsest.Width,
 		window.FormatKeep(finest.KeepNode), window.FormatKeep(coarsest.KeepNode))
 }

@@ -13,23 +13,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// errChanged ends a load whose id stands for other rows. A load of the changed file may
-// count some of them again.
-var errChanged = errors.New("the file was changed while it was loaded")
+// errChanged aborts a load whose rows no longer match the content hash from the first pass. Loading
+// the changed file may count some rows twice.
+var errChanged = errors.New("the file changed while it was being loaded")
 
-// rowStream yields the valid rows of a file and keeps their content sum.
+// rowStream yields the valid rows of a file and maintains their content hash.
 type rowStream struct {
 	*datafile.Reader
-	sum  *contentSum
+	sum  *contentHash
 	read int
 }
 
-func (l *loader) stream(f *loadFile, progress io.Writer) (*rowStream, error) {
+func (l *loader) openRowStream(f *loadFile, progress io.Writer) (*rowStream, error) {
 	r, err := f.Rows(progress)
-	return &rowStream{Reader: r, sum: newContentSum(l.metric)}, err
+	return &rowStream{Reader: r, sum: newContentHash(l.metric)}, err
 }
 
-// next returns the next valid row. The caller knows from the scan that there is one.
+// next returns the next valid row. The first pass has shown that it exists, so EOF yields
+// errChanged.
 func (s *rowStream) next() (datafile.Row, error) {
 	for {
 		r, err := s.Read()
@@ -46,44 +47,44 @@ func (s *rowStream) next() (datafile.Row, error) {
 	}
 }
 
-// file counts the rows of a file that scan has read. An id other than that of its content
-// counts all of them, whatever was loaded before.
-func (l *loader) file(ctx context.Context, f *loadFile, id [16]byte, tiers window.Tiers, bar *cli.Bar) error {
+// ingestFile sends the rows of a scanned file. If id differs from the file's content ID, all rows
+// are sent regardless of earlier loads.
+func (l *loader) ingestFile(ctx context.Context, f *loadFile, id [16]byte, tiers window.Tiers, bar *cli.Bar) error {
 	say := func(format string, args ...any) { cli.Say(bar.Above(), format, args...) }
 	plan := planAll(f, id)
-	if id == f.content && f.rows > 0 {
+	if id == f.contentID && f.rows > 0 {
 		var err error
 		if plan, err = l.plan(ctx, f); err != nil {
 			return err
 		}
-		if plan.cutLine > 0 {
-			say("warning: %s: line %d had no line end when the file was loaded before; if it was incomplete, it may be counted as it was then", f.name, plan.cutLine)
+		if plan.unterminatedLine > 0 {
+			say("warning: %s: line %d had no newline during an earlier load; if it was incomplete, its truncated value may have been ingested", f.name, plan.unterminatedLine)
 		}
 		if warning := l.findOverlap(ctx, f, plan.probe, tiers); warning != "" {
 			say("warning: %s: %s", f.name, warning)
 		}
 	}
-	before := l.counted
+	before := l.stats
 	err := l.send(ctx, f, plan, bar)
-	known, batches := l.counted.Known-before.Known, l.counted.Batches-before.Batches
+	known, batches := l.stats.Known-before.Known, l.stats.Batches-before.Batches
 	switch {
 	case err != nil && l.args.again:
-		say("%s: not all of it is counted. What is counted counts once more when the command is repeated, as --again asks.", f.name)
+		say("%s: only partly loaded. Repeating the command with --again counts the loaded rows twice.", f.name)
 	case err != nil:
-		say("%s: not all of it is counted. The same command goes on where the cluster has it, within a week.", f.name)
+		say("%s: only partly loaded. Repeat the command within a week to resume.", f.name)
 	case known > 0 && batches == 0:
-		say("%s: all of it was loaded before, and nothing is counted again; --again does that. The cluster remembers a load for a week.", f.name)
-	case plan.newLine > 0:
-		say("%s: the file has grown: %d values were loaded before, and are not counted again; the new rows begin in line %d. --again counts all rows.", f.name, known, plan.newLine)
+		say("%s: all of it was loaded before, so nothing was ingested; use --again to override. The cluster remembers a load for a week.", f.name)
+	case plan.firstNewLine > 0:
+		say("%s: the file has grown: skipped %d values that were loaded before; the new rows begin at line %d. Use --again to ingest all rows.", f.name, known, plan.firstNewLine)
 	case known > 0:
-		say("%s: %d values were loaded before, and are not counted again", f.name, known)
+		say("%s: skipped %d values that were loaded before", f.name, known)
 	}
 	return err
 }
 
-// send carries out a plan. Rows that were appended since the scan are left for the next load.
+// send executes a plan. Rows appended since the first pass are left for the next load.
 func (l *loader) send(ctx context.Context, f *loadFile, plan loadPlan, bar *cli.Bar) error {
-	rows, err := l.stream(f, bar)
+	rows, err := l.openRowStream(f, bar)
 	if err != nil {
 		return err
 	}
@@ -102,7 +103,7 @@ func (l *loader) sendPart(ctx context.Context, rows *rowStream, part loadPart, o
 	if err != nil {
 		return err
 	}
-	defer func() { l.add(load.Stats()) }()
+	defer func() { l.addStats(load.Stats()) }()
 	if err := load.Mark(ctx, part.marksBefore...); err != nil {
 		return err
 	}
@@ -110,19 +111,19 @@ func (l *loader) sendPart(ctx context.Context, rows *rowStream, part loadPart, o
 		r, err := rows.next()
 		switch {
 		case err != nil:
-		case !part.counted:
+		case !part.ingested:
 			err = l.addRow(ctx, load, r)
 		case r.Stored != nil:
-			l.counted.Known += r.Stored.Sketch.Count()
+			l.stats.Known += r.Stored.Sketch.Count()
 		default:
-			l.counted.Known++
+			l.stats.Known++
 			err = ctx.Err()
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if rows.sum.id() != part.content {
+	if rows.sum.id() != part.contentID {
 		return errChanged
 	}
 	if err := load.Finish(ctx); err != nil {
@@ -142,13 +143,13 @@ func (l *loader) addRow(ctx context.Context, load *client.Load, r datafile.Row) 
 	return load.Add(ctx, metric, r.Node, at, r.Value.Float64())
 }
 
-// add adds the statistics of one load to those of all files.
-func (l *loader) add(st client.LoadStats) {
-	l.counted.Counted += st.Counted
-	l.counted.Known += st.Known
-	l.counted.Sketches += st.Sketches
-	l.counted.Batches += st.Batches
+// addStats adds the statistics of one load to the totals.
+func (l *loader) addStats(st client.LoadStats) {
+	l.stats.Counted += st.Counted
+	l.stats.Known += st.Known
+	l.stats.Sketches += st.Sketches
+	l.stats.Batches += st.Batches
 	for reason, n := range st.Refused {
-		l.counted.Refused[reason] += n
+		l.stats.Refused[reason] += n
 	}
 }

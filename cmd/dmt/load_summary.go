@@ -11,13 +11,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-// summary writes what became of the rows.
-func (l *loader) summary() error {
-	st := l.counted
+// printSummary prints the numbers of rows read, ingested, skipped and rejected.
+func (l *loader) printSummary() error {
+	st := l.stats
 	if l.args.Format == "json" {
 		return json.NewEncoder(l.streams.Out).Encode(loadResult{
-			Rows: l.rows, Values: st.Counted, Broken: l.broken, Refused: st.Refused,
-			Sketches: st.Sketches, Batches: st.Batches, BytesSent: l.sent, BytesRaw: 8 * st.Counted, Known: st.Known,
+			Rows: l.rows, Values: st.Counted, Broken: l.invalidRows, Refused: st.Refused,
+			Sketches: st.Sketches, Batches: st.Batches, BytesSent: l.sentBytes, BytesRaw: 8 * st.Counted, Known: st.Known,
 		})
 	}
 	count := func(n uint64) string { return strconv.FormatUint(n, 10) }
@@ -32,13 +32,13 @@ func (l *loader) summary() error {
 	if st.Known > 0 {
 		t.Add("loaded_before", count(st.Known))
 	}
-	t.Add("broken", count(l.broken))
+	t.Add("broken", count(l.invalidRows))
 	for _, reason := range slices.Sorted(maps.Keys(st.Refused)) {
 		t.Add("refused "+reason, count(st.Refused[reason]))
 	}
 	t.Add("sketches", count(st.Sketches))
 	t.Add("batches", count(st.Batches))
-	t.Add("bytes_sent", amount(l.sent))
+	t.Add("bytes_sent", amount(l.sentBytes))
 	t.Add("bytes_raw", amount(8*st.Counted))
 	if l.args.Format == "table" {
 		return t.WriteFields(l.streams)
@@ -46,7 +46,7 @@ func (l *loader) summary() error {
 	return t.WriteCSV(l.streams.Out)
 }
 
-// loadResult is the summary for programs; counts are strings as everywhere.
+// loadResult is the JSON summary of a load. Counts are strings, as in all JSON output.
 type loadResult struct {
 	Rows      uint64     `json:"rows,string"`
 	Values    uint64     `json:"values,string"`
@@ -59,13 +59,13 @@ type loadResult struct {
 	Known     uint64     `json:"loaded_before,string"`
 }
 
-// verdict says by the exit code whether all rows are counted.
-func (l *loader) verdict() error {
-	if l.broken > 0 {
-		return cli.Failuref("%d of %d rows are broken and were left out", l.broken, l.rows)
+// exitError returns an error with the right exit code if any row was invalid or rejected.
+func (l *loader) exitError() error {
+	if l.invalidRows > 0 {
+		return cli.Failuref("skipped %d of %d rows as invalid", l.invalidRows, l.rows)
 	}
-	if refused := cli.Counts(l.counted.Refused).Total(); refused > 0 {
-		return &client.RefusedError{Reason: strings.Join(slices.Sorted(maps.Keys(l.counted.Refused)), ", "), Values: refused, Message: "the rest is loaded"}
+	if refused := cli.Counts(l.stats.Refused).Total(); refused > 0 {
+		return &client.RefusedError{Reason: strings.Join(slices.Sorted(maps.Keys(l.stats.Refused)), ", "), Values: refused, Message: "all other rows were loaded"}
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ func TestLanding(t *testing.T) {
 	const now, hour, day = 1_800_000_000, 3600, 86400
 	f := func(tiers window.Tiers, first, last int64, want string) {
 		t.Helper()
-		if got := landing(tiers, now-first, now-last, now); got != want {
+		if got := describeTargetTiers(tiers, now-first, now-last, now); got != want {
 			t.Errorf("landing of %d to %d s ago = %q, want %q", first, last, got, want)
 		}
 	}

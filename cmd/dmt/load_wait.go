@@ -9,11 +9,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-// loadTimeoutUsage describes --timeout, which does not bound a whole load.
-const loadTimeoutUsage = "give up when no batch gets through for this time, plus the retry delay that a busy cluster asks for"
+// loadTimeoutUsage is the help for --timeout, which limits a stall and not the whole load.
+const loadTimeoutUsage = "fail if no batch is acknowledged for this long, plus any retry delay requested by a busy cluster"
 
-// reportLoadWait returns a callback that writes to w, every few seconds, why the load
-// of a file waits and how far it is.
+// reportLoadWait returns a callback that prints to w, every few seconds, the progress of a stalled
+// load and the reason for the stall.
 func reportLoadWait(w io.Writer, file string) func(client.LoadWait) {
 	lines := &cli.ProgressLines{Streams: cli.Streams{Err: w}}
 	return func(wait client.LoadWait) {
@@ -26,7 +26,7 @@ func reportLoadWait(w io.Writer, file string) func(client.LoadWait) {
 			text += fmt.Sprintf(", none for %v", wait.Stalled.Truncate(time.Second))
 		}
 		if wait.Err != nil {
-			text += fmt.Sprintf("; last try: %.200s", wait.Err)
+			text += fmt.Sprintf("; last error: %.200s", wait.Err)
 		}
 		lines.Say(file, text)
 	}

@@ -21,7 +21,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// maxLocal members share one process and one disk; more would show nothing.
+// maxLocal is the maximum number of local members. They share one process and disk, so more are not
+// useful.
 const maxLocal = 9
 
 // localTimeoutScale is the raftfsm.Options.TimeoutScale of a local cluster with several
@@ -45,16 +46,15 @@ func newLocalCmd(s cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "local",
 		Short: "Run a whole cluster on this machine, for development and tests",
-		Long: `Local runs a persistent cluster in one process, on loopback: the first member
-listens on --addr, the others on the ports after it. When writes are accepted it
-prints "ready" and the addresses. An interrupt stops it cleanly; started again
-on the same directory it goes on where it was.
+		Long: `Local runs a persistent cluster in one process, on loopback. The first member listens on
+--addr and the others on the following ports. Once the cluster accepts writes, it prints
+"ready" and the addresses. An interrupt stops it cleanly, and a restart on the same
+directory keeps all data.
 
-With port 0 the members take ports that are free, and keep them in the
-directory.
+With port 0, the members pick free ports and save them in the directory.
 
-A member that "dmt remove" takes out ends, and the others go on. It joins again at
-the next start if its directory is deleted.`,
+A member removed with "dmt remove" stops while the others keep running. If its directory
+is deleted, it rejoins at the next start.`,
 		Example: `  dmt local
   dmt local --members 1 --dir /tmp/dmt --addr 127.0.0.1:9000`,
 		Args: cobra.NoArgs,
@@ -65,10 +65,10 @@ the next start if its directory is deleted.`,
 	}
 	f := cmd.Flags()
 	f.IntVar(&a.members, "members", 3, "`number` of members")
-	f.StringVar(&a.dir, "dir", "dmt-local", "data `directory`, created if need be")
+	f.StringVar(&a.dir, "dir", "dmt-local", "data `directory`, created if missing")
 	f.StringVar(&a.addr, "addr", server.DefaultListen, "`host:port` of the first member")
-	f.StringVar(&a.retention, "retention", "forever", "what is kept how long: standard, forever or a `file`; used when the cluster is formed")
-	f.IntVar(&a.precision, "precision", 7, "of stored sketches, 5 to 8; used when the cluster is formed")
+	f.StringVar(&a.retention, "retention", "forever", "retention of a new cluster: standard, forever or a `file`")
+	f.IntVar(&a.precision, "precision", 7, "sketch precision of a new cluster, 5 to 8")
 	a.limits.Flags(cmd)
 	a.logs.Flags(cmd, "error")
 	cli.Must(cmd.MarkFlagDirname("dir"))
@@ -80,7 +80,7 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 		return cli.Usagef("--members: %d is not in 1..%d", a.members, maxLocal)
 	}
 	if a.precision < 5 || a.precision > 8 {
-		return cli.Usagef("--precision: %d is none of 5, 6, 7, 8", a.precision)
+		return cli.Usagef("--precision: %d is not one of 5, 6, 7, 8", a.precision)
 	}
 	tiers, err := member.ReadRetention(a.retention)
 	if err != nil {
@@ -111,13 +111,13 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 	return member.Serve(ctx, s, logger, servers...)
 }
 
-// places are the addresses of the members, kept in the directory.
-type places struct {
+// savedAddresses is the content of local.json: the members' listen addresses.
+type savedAddresses struct {
 	Addresses []string `json:"addresses"`
 }
 
-// listen opens the listeners of all members. A directory remembers its
-// addresses: members know each other by them.
+// listen opens a listener for each member. It saves the addresses in the directory, because the
+// Raft configuration requires the same ones after a restart.
 func (a *localArgs) listen(ctx context.Context) ([]net.Listener, error) {
 	wanted, err := a.addresses()
 	if err != nil {
@@ -127,11 +127,11 @@ func (a *localArgs) listen(ctx context.Context) ([]net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	var p places
+	var p savedAddresses
 	for _, l := range listeners {
 		p.Addresses = append(p.Addresses, l.Addr().String())
 	}
-	if err := a.remember(p); err != nil {
+	if err := a.saveAddresses(p); err != nil {
 		for _, l := range listeners {
 			err = errors.Join(err, l.Close())
 		}
@@ -140,17 +140,17 @@ func (a *localArgs) listen(ctx context.Context) ([]net.Listener, error) {
 	return listeners, nil
 }
 
-// addresses returns where to listen: where the members of the directory expect
-// each other, if there are any.
+// addresses returns the listen addresses: the saved ones if the directory has a cluster, or else
+// those from the flags.
 func (a *localArgs) addresses() ([]string, error) {
-	// DMT_ADDR may list all members, as clients want it.
+	// DMT_ADDR may list all members for use by clients. Use the first.
 	a.addr, _, _ = strings.Cut(a.addr, ",")
-	old, err := a.recall()
+	old, err := a.loadAddresses()
 	if err != nil {
 		return nil, err
 	}
 	if len(old.Addresses) == 0 {
-		return a.wanted()
+		return a.flagAddresses()
 	}
 	first := old.Addresses[0]
 	switch {
@@ -162,15 +162,15 @@ func (a *localArgs) addresses() ([]string, error) {
 	return old.Addresses, nil
 }
 
-// wanted returns the addresses that the flags name.
-func (a *localArgs) wanted() ([]string, error) {
+// flagAddresses returns --members consecutive addresses, starting at --addr.
+func (a *localArgs) flagAddresses() ([]string, error) {
 	host, portText, err := net.SplitHostPort(a.addr)
 	if err != nil {
 		return nil, cli.UsageError{Err: fmt.Errorf("--addr: %w", err)}
 	}
 	port, err := strconv.ParseUint(portText, 10, 16)
 	if err != nil || int(port)+a.members-1 > 65535 {
-		return nil, cli.Usagef("--addr: no %d ports from %q", a.members, portText)
+		return nil, cli.Usagef("--addr: cannot use %d consecutive ports starting at %q", a.members, portText)
 	}
 	addrs := make([]string, a.members)
 	for i := range addrs {
@@ -182,11 +182,11 @@ func (a *localArgs) wanted() ([]string, error) {
 	return addrs, nil
 }
 
-func (a *localArgs) file() string { return filepath.Join(a.dir, "local.json") }
+func (a *localArgs) addressesPath() string { return filepath.Join(a.dir, "local.json") }
 
-func (a *localArgs) recall() (places, error) {
-	var p places
-	b, err := fileops.ReadSmall(a.file(), fileops.MaxSettingsBytes)
+func (a *localArgs) loadAddresses() (savedAddresses, error) {
+	var p savedAddresses
+	b, err := fileops.ReadSmall(a.addressesPath(), fileops.MaxSettingsBytes)
 	if errors.Is(err, fs.ErrNotExist) {
 		return p, nil
 	}
@@ -194,12 +194,12 @@ func (a *localArgs) recall() (places, error) {
 		return p, err
 	}
 	if err := json.Unmarshal(b, &p); err != nil {
-		return p, fmt.Errorf("%s: %w", a.file(), err)
+		return p, fmt.Errorf("%s: %w", a.addressesPath(), err)
 	}
 	return p, nil
 }
 
-func (a *localArgs) remember(p places) error {
+func (a *localArgs) saveAddresses(p savedAddresses) error {
 	if err := os.MkdirAll(a.dir, 0o700); err != nil {
 		return err
 	}
@@ -207,5 +207,5 @@ func (a *localArgs) remember(p places) error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(a.file(), append(b, '\n'), 0o600)
+	return os.WriteFile(a.addressesPath(), append(b, '\n'), 0o600)
 }

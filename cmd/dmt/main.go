@@ -1,9 +1,9 @@
-// Dmt is the Distributed Median Tracker: a member of a cluster, a client of
-// one, and a demonstration of both, in one binary.
+// Dmt is the Distributed Median Tracker: the server, the command-line client and a demo in one
+// binary.
 //
-// Results go to stdout, everything else to stderr. The exit code says what
-// kind of end it was, see the constants in exit.go. Flags have twins in the
-// environment: --addr is DMT_ADDR. Which command takes which is in flags.go.
+// Results go to stdout, everything else to stderr. Exit codes are defined in internal/cli/exit.go.
+// Flags can also be set in the environment (--addr is DMT_ADDR); internal/cli/env.go defines which
+// ones.
 package main
 
 import (
@@ -21,12 +21,12 @@ import (
 )
 
 func main() {
-	// By default a panic or a fatal runtime error exits with code 2, which means a usage
-	// error here and which the systemd units do not restart. Die of SIGABRT instead.
+	// By default a panic or a fatal runtime error exits with code 2, which means a usage error here
+	// and which the systemd units do not restart. Abort with SIGABRT instead.
 	debug.SetTraceback("crash")
 
-	// The first signal asks for a clean stop; a second one ends the process at
-	// once, because the handler is gone by then.
+	// The first signal starts a clean shutdown and removes the handler, so a second signal kills
+	// the process immediately.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop)
 	code := run(ctx, os.Args[1:], cli.Streams{
@@ -50,7 +50,7 @@ func run(ctx context.Context, args []string, s cli.Streams) int {
 		return cli.ExitOK
 	}
 	if errors.Is(err, syscall.EPIPE) {
-		// Whoever read the output, "head" for one, has seen enough.
+		// The reader of stdout, such as "head", has closed the pipe. That is not a failure.
 		return cli.ExitOK
 	}
 	if errors.Is(err, context.Canceled) {

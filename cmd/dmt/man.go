@@ -12,12 +12,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-// newManCmd writes the manual pages that packages have. The generator of cobra would link
-// a parser of Markdown into dmt.
+// newManCmd returns the hidden command that generates man pages for release packages. Cobra's
+// generator is not used, because it would link a Markdown parser into dmt.
 func newManCmd() *cobra.Command {
 	return &cobra.Command{
 		Use:     "man DIR",
-		Short:   "Write the manual pages to a directory, created if need be",
+		Short:   "Write the man pages to a directory, created if missing",
 		Example: "  dmt man man1",
 		Args:    cli.Exactly("DIR"),
 		Hidden:  true,
@@ -30,7 +30,7 @@ func newManCmd() *cobra.Command {
 	}
 }
 
-// writeManual writes a page for a command, and for each below it.
+// writeManual writes the man pages of cmd and all its subcommands.
 func writeManual(cmd *cobra.Command, dir string) error {
 	name := manualName(cmd)
 	if err := os.WriteFile(filepath.Join(dir, name+".1"), manualPage(cmd), 0o644); err != nil {
@@ -48,17 +48,17 @@ func writeManual(cmd *cobra.Command, dir string) error {
 
 func manualName(cmd *cobra.Command) string { return strings.ReplaceAll(cmd.CommandPath(), " ", "-") }
 
-// manualPage writes the help of a command in the language of man(7).
+// manualPage renders the help of a command in man(7) format.
 func manualPage(cmd *cobra.Command) []byte {
 	var b bytes.Buffer
 	section := func(title string) { fmt.Fprintf(&b, ".SH %s\n", title) }
-	asIs := func(text string) { fmt.Fprintf(&b, ".nf\n%s\n.fi\n", roff(strings.Trim(text, "\n"))) }
+	asIs := func(text string) { fmt.Fprintf(&b, ".nf\n%s\n.fi\n", escapeRoff(strings.Trim(text, "\n"))) }
 
 	fmt.Fprintf(&b, ".TH %q 1 \"\" %q \"Distributed Median Tracker\"\n", strings.ToUpper(manualName(cmd)), "dmt "+cli.Version())
 	section("NAME")
-	fmt.Fprintf(&b, "%s \\- %s\n", roff(manualName(cmd)), roff(cmd.Short))
+	fmt.Fprintf(&b, "%s \\- %s\n", escapeRoff(manualName(cmd)), escapeRoff(cmd.Short))
 	section("SYNOPSIS")
-	fmt.Fprintf(&b, ".B %s\n", roff(cmd.UseLine()))
+	fmt.Fprintf(&b, ".B %s\n", escapeRoff(cmd.UseLine()))
 	if cmd.Long != "" {
 		section("DESCRIPTION")
 		asIs(cmd.Long)
@@ -82,14 +82,14 @@ func manualPage(cmd *cobra.Command) []byte {
 	}
 	if len(also) > 0 {
 		section("SEE ALSO")
-		b.WriteString(roff(strings.Join(also, ", ")) + "\n")
+		b.WriteString(escapeRoff(strings.Join(also, ", ")) + "\n")
 	}
 	return b.Bytes()
 }
 
-// roff escapes text: the backslash, a hyphen that would not be one to copy, and what is a
-// request at the beginning of a line.
-func roff(text string) string {
+// escapeRoff escapes backslashes, characters that roff would replace with typographic ones, and
+// control characters at the start of a line.
+func escapeRoff(text string) string {
 	lines := strings.Split(strings.NewReplacer(`\`, `\e`, "-", `\-`, "~", `\(ti`, "^", `\(ha`, "`", `\(ga`).Replace(text), "\n")
 	for i, line := range lines {
 		if strings.HasPrefix(line, ".") || strings.HasPrefix(line, "'") {

@@ -19,12 +19,15 @@ func newMembersCmd(s cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "members",
 		Short: "List the members of the cluster",
-		Long: `Members lists the members as the leader sees them: who votes, who answers, how
-far each has applied the log, and how far its clock is off the median clock of the
-members. "-" is what is not known of a member that does not answer. A member that
-lost its disk and runs again under its old id is not reachable: "dmt status" says
-what to do. Without a leader the members are shown as the one that answers sees
-them. Alarms, and how many more voters the cluster can lose, are said on stderr.`,
+		Long: `Members lists the members as seen by the leader: their role, reachability, applied log
+index, free disk space and clock skew from the median. Unknown values are shown as "-".
+Without a leader, it shows the view of the member that responds.
+
+A member that lost its disk and restarted under its old ID appears as unreachable; "dmt
+status" explains the repair.
+
+Alarms, and the number of further voter failures that the cluster tolerates, are printed
+to stderr.`,
 		Example: "  dmt members\n  dmt members -o csv",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runMembers(cmd.Context(), s, a) },
@@ -43,9 +46,9 @@ func runMembers(ctx context.Context, s cli.Streams, a *cli.Asker) error {
 		t := cli.Table{Header: []string{"id", "address", "role", "reachable", "applied_index", "free_disk", "clock_skew", "version"}}
 		var messages []proto.Message
 		for i, m := range st.Members {
-			heard := func(s string) string { return orUnknown(&a.Output, s, m.Reachable) }
-			t.Add(m.ID, m.Address, role(m), yesNo(m.Reachable), heard(strconv.FormatUint(m.AppliedIndex, 10)),
-				orUnknown(&a.Output, a.Bytes(m.FreeDiskBytes), m.Reachable && m.FreeDiskBytes >= 0), orUnknown(&a.Output, fmt.Sprint(m.ClockSkew), m.Reachable && st.LeaderID != ""), heard(m.Version))
+			ifReachable := func(s string) string { return orUnknown(&a.Output, s, m.Reachable) }
+			t.Add(m.ID, m.Address, role(m), yesNo(m.Reachable), ifReachable(strconv.FormatUint(m.AppliedIndex, 10)),
+				orUnknown(&a.Output, a.Bytes(m.FreeDiskBytes), m.Reachable && m.FreeDiskBytes >= 0), orUnknown(&a.Output, fmt.Sprint(m.ClockSkew), m.Reachable && st.LeaderID != ""), ifReachable(m.Version))
 			messages = append(messages, (*answer).(*dmtv1.StatusResponse).GetMembers()[i])
 		}
 		if err := a.WriteList(s.Out, t, "members", messages); err != nil {
@@ -55,14 +58,14 @@ func runMembers(ctx context.Context, s cli.Streams, a *cli.Asker) error {
 			cli.Say(s.Err, "alarm %s: %s", a.Alarm, a.Text)
 		}
 		if st.FailuresTolerated >= 0 {
-			cli.Say(s.Err, "the cluster can lose %s", canLose(st.FailuresTolerated))
+			cli.Say(s.Err, "the cluster can lose %s", formatFailureTolerance(st.FailuresTolerated))
 		}
 		return nil
 	})
 }
 
-// orUnknown is a cell of a table, "-" where nobody knows. Programs get the value as it is, and
-// whether the member is reachable.
+// orUnknown returns s, or "-" in table output if the value is unknown. CSV keeps the raw value,
+// since it has a column for reachability.
 func orUnknown(o *cli.Output, s string, known bool) string {
 	if o.Format == "table" && !known {
 		return "-"
@@ -77,7 +80,7 @@ func role(m client.Member) string {
 	case m.Voter:
 		return "voter"
 	}
-	return "learner" // not a voter until it has caught up
+	return "learner" // becomes a voter once it has caught up
 }
 
 func yesNo(b bool) string {

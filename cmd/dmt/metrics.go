@@ -23,17 +23,19 @@ func newMetricsCmd(s cli.Streams) *cobra.Command {
 	a := &metricsArgs{}
 	cmd := &cobra.Command{
 		Use:   "metrics [SELECTOR]",
-		Short: "List what is measured",
-		Long: `Metrics lists the metrics, with how many values and nodes each has, when its
-first bucket begins and its last one ends. With none the exit code is 3.
+		Short: "List the stored metrics",
+		Long: `Metrics lists the stored metrics with their numbers of values and nodes and their time
+ranges. The exit code is 3 if there are none.
 
-A selector lists what a question with it is about: NAME{*} every metric of the
-name, NAME{route="/cart",*} those with the label, NAME{route=~"/c.*"} those whose
-label matches as a whole (also != and !~), NAME alone the one without labels.
+With SELECTOR, it lists the metrics that a query with that selector would read:
+  NAME                    the metric without labels
+  NAME{*}                 every metric with that name
+  NAME{route="/cart",*}   metrics with that label value
+  NAME{route=~"/c.*"}     metrics whose label fully matches (also != and !~)
 
-The table shows resource labels, such as the service and the unit of OpenTelemetry,
-without their prefix __res_; JSON and CSV keep it. Both forms work as selectors. A
-selector includes all values of the resource labels that it does not mention.`,
+The table shows resource labels, such as the OpenTelemetry service and unit, without
+their __res_ prefix; JSON and CSV keep it. Both forms work in selectors. A selector
+matches any value of the resource labels that it does not mention.`,
 		Example: "  dmt metrics\n  dmt metrics 'latency_us{*}'\n  dmt metrics 'latency_us{route=~\"/c.*\"}' --json",
 		Args:    cli.AtMost("SELECTOR"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -51,7 +53,7 @@ selector includes all values of the resource labels that it does not mention.`,
 }
 
 func runMetrics(ctx context.Context, s cli.Streams, a *metricsArgs) error {
-	if a.selector != "" { // before anything is dialled
+	if a.selector != "" { // validate the selector before connecting
 		if _, err := api.SelectorFromProto(a.selector); err != nil {
 			return err
 		}
@@ -79,11 +81,11 @@ func runMetrics(ctx context.Context, s cli.Streams, a *metricsArgs) error {
 	})
 }
 
-// metricsTable has a row per metric.
+// metricsTable returns a table with one row per metric.
 func metricsTable(o *cli.Output, infos []client.MetricInfo) cli.Table {
 	t := cli.Table{Header: []string{"metric", "count", "nodes", "buckets", "first", "last"}}
 	for _, m := range infos {
-		if o.Format == "table" { // programs get the stored text
+		if o.Format == "table" { // CSV and JSON keep the prefix of resource labels
 			m.Metric = m.Metric.Short()
 		}
 		t.Add(string(m.Metric), strconv.FormatUint(m.Count, 10), strconv.Itoa(m.Nodes), strconv.FormatUint(m.Buckets, 10),

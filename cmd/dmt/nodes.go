@@ -26,11 +26,11 @@ func newNodesCmd(s cli.Streams) *cobra.Command {
 	a := &nodesArgs{}
 	cmd := &cobra.Command{
 		Use:   "nodes METRIC",
-		Short: "List who measured a metric",
-		Long: `Nodes lists the nodes that measured a metric, with how many values each has,
-when its first bucket begins and its last one ends.
+		Short: "List the nodes that reported a metric",
+		Long: `Nodes lists the nodes that reported a metric, with the number of values and the time
+range of each.
 
-The list is written while it comes. Where the exit code is not 0, lines may be missing.`,
+The list is streamed. If the exit code is not 0, it may be incomplete.`,
 		Example: "  dmt nodes latency_us\n  dmt nodes latency_us -o csv",
 		Args:    cli.Exactly("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -54,34 +54,34 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		out := cli.NewOutbox(s.Out)
-		some, err := a.list(out, c.NodesStream(ctx, string(metric), read))
+		found, err := a.writeNodes(out, c.NodesStream(ctx, string(metric), read))
 		if werr := out.Close(); werr != nil {
 			return werr
 		}
-		if err == nil && !some {
-			return cli.NoDataError("no data of " + string(metric))
+		if err == nil && !found {
+			return cli.NoDataError("no data for " + string(metric))
 		}
 		return err
 	})
 }
 
-// list writes the nodes as they come, and tells whether there are any. A list that is cut
-// short has no end.
-func (a *nodesArgs) list(to io.Writer, parts iter.Seq2[[]client.NodeInfo, error]) (some bool, err error) {
+// writeNodes streams the node list and reports whether it had any nodes. After an error the output
+// is left unterminated, so that it does not look complete.
+func (a *nodesArgs) writeNodes(to io.Writer, parts iter.Seq2[[]client.NodeInfo, error]) (found bool, err error) {
 	w := cli.PartWriter{Output: &a.Output, To: to, Name: "nodes"}
 	for infos, err := range parts {
 		if err != nil {
-			return some, err
+			return found, err
 		}
-		some = some || len(infos) > 0
-		if err := a.part(&w, infos); err != nil {
-			return some, err
+		found = found || len(infos) > 0
+		if err := a.writePart(&w, infos); err != nil {
+			return found, err
 		}
 	}
-	return some, w.Flush()
+	return found, w.Flush()
 }
 
-func (a *nodesArgs) part(w *cli.PartWriter, infos []client.NodeInfo) error {
+func (a *nodesArgs) writePart(w *cli.PartWriter, infos []client.NodeInfo) error {
 	t := cli.Table{Header: []string{"node", "count", "buckets", "first", "last"}}
 	for _, n := range infos {
 		if a.Format != "json" {

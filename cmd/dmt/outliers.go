@@ -19,53 +19,52 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// outliersArgs is the command line of outliers, spelled as on the wire.
+// outliersArgs holds the flags of "dmt outliers", mostly as an API request.
 type outliersArgs struct {
 	cli.Asker
-	question dmtv1.OutliersRequest
-	top      int32
+	request dmtv1.OutliersRequest
+	top     int32
 }
 
 func newOutliersCmd(s cli.Streams) *cobra.Command {
 	a := &outliersArgs{}
 	cmd := &cobra.Command{
 		Use:   "outliers METRIC",
-		Short: "Rank the nodes that move the median the most",
-		Long: `Outliers ranks nodes by how far each moves the median of all. The first line is that of
-all nodes. Then come, for each node, its share of all values, its own median, the
-median of all others (WITHOUT), and the shift, which is the difference that the node
-makes. A shift whose interval holds 0 is not certain.
+		Short: "Rank nodes by their effect on the median",
+		Long: `Outliers ranks nodes by how far each one shifts the overall median. The first row covers
+all nodes. Each further row shows a node's share of the values, its own median, the
+median without it (WITHOUT), and the resulting shift. A shift is uncertain if its
+interval contains 0.
 
-MADS is how far the node's own median lies from that of all nodes, each node counted
-once, in units of the median such distance: 1 is usual, 10 is far. Without data in the
-window the exit code is 3.
+MADS is the distance of the node's median from the median of all node medians, in median
+absolute deviations: 1 is typical, 10 is far out.
 
-With --exclude, nodes are left out as if they had never been there, which shows the
-next suspect.`,
+--exclude ignores nodes entirely, which reveals the next suspect. The exit code is 3 if
+the window has no data.`,
 		Example: `  dmt outliers latency_us
   dmt outliers latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --top 3
   dmt outliers latency_us --last 1h --offset 1d --exclude 'canary-*'
   dmt outliers latency_us --node 'web-*' --min-count 1 --json`,
 		Args: cli.Exactly("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.question.Metric = args[0]
+			a.request.Metric = args[0]
 			return runOutliers(cmd.Context(), s, a)
 		},
 	}
-	r, f := &a.question, cmd.Flags()
+	r, f := &a.request, cmd.Flags()
 	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	querycmd.OffsetFlags(cmd, &r.Exclude, &r.Offset)
 	querycmd.AlignFlag(cmd, &r.Align, "outward", "strict")
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
-	f.Int32Var(&a.top, "top", window.DefaultOutliers, "how many nodes to list, a `number` from 1 on")
-	f.Uint64Var(&r.MinCount, "min-count", 0, "do not rank nodes with fewer values than this `number`")
+	f.Int32Var(&a.top, "top", window.DefaultOutliers, "`number` of nodes to list, at least 1")
+	f.Uint64Var(&r.MinCount, "min-count", 0, "minimum `number` of values for a node to be ranked")
 	a.Asker.Flags(cmd)
 	return cmd
 }
 
 func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
-	a.question.Top = &a.top
-	q, err := api.OutliersFromProto(&a.question, time.Now())
+	a.request.Top = &a.top
+	q, err := api.OutliersFromProto(&a.request, time.Now())
 	if err != nil {
 		return err
 	}
@@ -88,7 +87,7 @@ func runOutliers(ctx context.Context, s cli.Streams, a *outliersArgs) error {
 	})
 }
 
-// outliersTable has a row for all nodes and one for each that is ranked.
+// outliersTable returns a table with one row for all nodes together and one per ranked node.
 func outliersTable(o *cli.Output, answer window.Outliers) cli.Table {
 	t := cli.Table{Header: []string{"node", "count", "share", "median", "lower", "upper", "without", "shift", "shift_lower", "shift_upper", "mads"}}
 	if answer.Nodes == 0 {

@@ -19,7 +19,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// quarantineArgs is the command line of quarantine, and of release.
+// quarantineArgs holds the flags of "dmt quarantine" and "dmt release".
 type quarantineArgs struct {
 	cli.Asker
 	request dmtv1.QuarantineRequest
@@ -31,33 +31,34 @@ func newQuarantineCmd(s cli.Streams) *cobra.Command {
 	a := &quarantineArgs{}
 	cmd := &cobra.Command{
 		Use:   "quarantine [METRIC]",
-		Short: "Set aside what cannot be trusted, or list what is",
-		Long: `Quarantine sets values of METRIC aside, on every member: those that were counted and
-those that arrive later. Answers are then as if they had never been sent, until
-"dmt release" lets them count again; "dmt query --quarantined" asks about them.
+		Short: "Exclude untrusted values from queries, or list quarantines",
+		Long: `Quarantine excludes values of METRIC from all queries, both stored values and those that
+arrive later, until "dmt release" restores them. To query the excluded values, use "dmt
+query --quarantined".
 
---node and the window say which; without --to and --last it goes on until it is
-released. Windows are those of "dmt delete". Without METRIC it lists what is in force,
-with --ended also what was lately.
+--node and the window flags select the values, as in "dmt delete". Without --to or
+--last, the quarantine stays open-ended. Without METRIC, the command lists the active
+quarantines, and with --ended also those that ended recently.
 
---node takes a name or a glob. An existing name without * and ? selects only that node.
-The nodes that a glob matches are shown before the prompt; --dry-run only shows them.
+--node takes a name or a glob. An existing name without * or ? selects only that node.
+Nodes that match a glob are listed before the prompt; --dry-run lists them and exits.
 Scripts that pass names should add --node-syntax literal.
 
-On a terminal it asks first; scripts say --yes. docs/deleting.md has the details.`,
+Quarantine asks for confirmation on a terminal; scripts must pass --yes. See
+docs/deleting.md for details.`,
 		Example: `  dmt quarantine latency_us --node web-7 --reason dead-fan
   dmt quarantine latency_us --node 'canary-*' --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --yes
   dmt quarantine`,
 		Args: cli.AtMost("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return runQuarantines(cmd.Context(), s, a)
+				return listQuarantines(cmd.Context(), s, a)
 			}
 			a.request.Metric = args[0]
 			return runQuarantine(cmd.Context(), s, a)
 		},
 	}
-	cmd.Flags().BoolVar(&a.ended, "ended", false, "list also what is not in force any more")
+	cmd.Flags().BoolVar(&a.ended, "ended", false, "also list quarantines that have ended")
 	a.flags(cmd)
 	return cmd
 }
@@ -66,13 +67,13 @@ func (a *quarantineArgs) flags(cmd *cobra.Command) {
 	r, f := &a.request, cmd.Flags()
 	querycmd.WindowFlags(cmd, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	querycmd.AlignFlag(cmd, &r.Align, "", "strict", "outward")
-	f.StringVar(&r.Reason, "reason", "", "`why`, for the list")
-	f.StringVar(&r.By, "by", "", "`who` asks, for the list; by default the user who runs this")
+	f.StringVar(&r.Reason, "reason", "", "`reason` to show in the quarantine list")
+	f.StringVar(&r.By, "by", "", "`user` to show in the quarantine list (default: the current user)")
 	a.confirmation.flags(cmd)
 	a.Asker.Flags(cmd)
 }
 
-// runQuarantine sets aside, or releases.
+// runQuarantine quarantines the selected values, or releases them for "dmt release".
 func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error {
 	r := &a.request
 	d, err := api.QuarantineFromProto(r, time.Now())
@@ -83,13 +84,13 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 	if r.GetRelease() {
 		verb, do = "Release", (*client.Client).Release
 	}
-	if !a.canAsk(s) {
-		return cli.Usagef("nobody to ask: say --yes to do it")
+	if !a.canConfirm(s) {
+		return cli.Usagef("no terminal for confirmation: pass --yes to proceed")
 	}
 	if proceed, err := a.confirm(ctx, s, &a.Asker, d, verb+" "+describeSelection(d)+"?"); !proceed {
 		return err
 	}
-	if u, err := user.Current(); err == nil { // else nobody knows who it is
+	if u, err := user.Current(); err == nil { // if the user is unknown, --by stays as given
 		r.By = cmp.Or(r.By, u.Username)
 	}
 	q := client.Quarantine{
@@ -104,22 +105,22 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 		}
 		switch {
 		case done.Unchanged && r.GetRelease():
-			cli.Say(s.Err, "nothing of it was quarantined")
+			cli.Say(s.Err, "none of the selected values were quarantined")
 			if d.NodeSyntax == window.AutoNodes && slices.ContainsFunc(d.Nodes, window.AmbiguousNode) {
-				cli.Say(s.Err, `"dmt quarantine" lists patterns; to release one as it is listed, add --node-syntax pattern`)
+				cli.Say(s.Err, `"dmt quarantine" lists nodes as patterns; to release one as listed, add --node-syntax pattern`)
 			}
 		case done.Unchanged:
-			cli.Say(s.Err, "it was quarantined already")
+			cli.Say(s.Err, "the selected values were already quarantined")
 		}
-		return showTaken(s, &a.Output, "done", q.Metric, &done.Deleted, *answer)
+		return printAffected(s, &a.Output, "done", q.Metric, &done.Deleted, *answer)
 	})
 }
 
-// runQuarantines lists.
-func runQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) error {
+// listQuarantines prints the quarantine rules.
+func listQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) error {
 	r := &a.request
 	if len(r.GetNodes()) > 0 || r.GetLast()+r.GetFrom()+r.GetTo()+r.GetReason() != "" || a.dryRun {
-		return cli.Usagef("METRIC is missing: of which metric should it be?")
+		return cli.Usagef("METRIC is missing: these flags do not apply to listing quarantines")
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		ctx, answer := api.WithAnswer(ctx)
@@ -133,7 +134,7 @@ func runQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) error
 			if !q.Ended.IsZero() && !a.ended {
 				continue
 			}
-			t.Add(string(q.Metric), cmp.Or(strings.Join(q.Nodes, " "), "*"), a.End(q.From), a.End(q.To), a.state(&q), a.Time(q.Since.Unix()), q.By, q.Reason)
+			t.Add(string(q.Metric), cmp.Or(strings.Join(q.Nodes, " "), "*"), a.End(q.From), a.End(q.To), a.formatState(&q), a.Time(q.Since.Unix()), q.By, q.Reason)
 			messages = append(messages, (*answer).(*dmtv1.QuarantinesResponse).GetQuarantines()[i])
 		}
 		if len(messages) == 0 && a.Format == "table" {
@@ -143,8 +144,8 @@ func runQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) error
 	})
 }
 
-// state says what an order does, or until when it did.
-func (a *quarantineArgs) state(q *client.QuarantineInfo) string {
+// formatState returns the STATE cell of a quarantine rule, including its end time if it has ended.
+func (a *quarantineArgs) formatState(q *client.QuarantineInfo) string {
 	state := "quarantined"
 	if q.Release {
 		state = "released"

@@ -18,11 +18,11 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// queryArgs is the command line of query. The question is spelled as on the
-// wire, so that both mean the same.
+// queryArgs holds the flags of "dmt query". They are stored as an API request, so that the command
+// line and the HTTP API share one parser.
 type queryArgs struct {
 	cli.Asker
-	question  dmtv1.QueryRequest
+	request   dmtv1.QueryRequest
 	quantiles []string
 	file      string
 }
@@ -31,38 +31,41 @@ func newQueryCmd(s cli.Streams) *cobra.Command {
 	a := &queryArgs{}
 	cmd := &cobra.Command{
 		Use:   "query METRIC",
-		Short: "Ask for medians and quantiles over a window",
-		Long: `Query answers with a quantile of METRIC, and the interval that is certain to hold it.
-Beyond the last edge of a classic histogram the interval is open: "above 10".
-docs/querying.md describes answers, selectors such as 'name{*}', steps, counts and votes.`,
+		Short: "Query medians and other quantiles over a time window",
+		Long: `Query prints quantiles of METRIC, each with an interval that is certain to contain the
+true value. Above the last edge of a classic histogram the interval is open, and is
+shown as, for example, "above 10".
+
+docs/querying.md describes results, selectors such as 'name{*}', steps, counts and
+votes.`,
 		Example: `  dmt query latency_us --last 1h -q 0.5,0.9,0.99
   dmt query latency_us --node 'web-*' --by node --json`,
 		Args: cli.Exactly("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.question.Metric = args[0]
+			a.request.Metric = args[0]
 			return runQuery(cmd.Context(), s, a)
 		},
 	}
 	a.flags(cmd)
-	cmd.Flags().StringVar(&a.file, "file", "", "ask this `backup`, not a cluster")
+	cmd.Flags().StringVar(&a.file, "file", "", "query this `backup` file instead of a cluster")
 	return cmd
 }
 
-// flags are those of a question, its cluster and its output.
+// flags registers the query, connection and output flags.
 func (a *queryArgs) flags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	querycmd.QueryFlags(cmd, &a.question)
-	querycmd.OffsetFlags(cmd, &a.question.Exclude, &a.question.Offset)
-	querycmd.AlignFlag(cmd, &a.question.Align, "outward", "strict")
-	f.StringSliceVarP(&a.quantiles, "quantile", "q", []string{"0.5"}, "`quantiles`, each from 0 to 1, or like p99 or 99%")
+	querycmd.QueryFlags(cmd, &a.request)
+	querycmd.OffsetFlags(cmd, &a.request.Exclude, &a.request.Offset)
+	querycmd.AlignFlag(cmd, &a.request.Align, "outward", "strict")
+	f.StringSliceVarP(&a.quantiles, "quantile", "q", []string{"0.5"}, "`quantiles`: 0 to 1, or forms like p99 or 99%")
 	cli.Renamed(cmd, "quantiles", "quantile")
-	querycmd.ByFlag(cmd, &a.question.By, "one answer")
-	f.StringSliceVar(&a.question.GroupBy, "group-by", nil, "one answer per combination of the values of these `labels`")
-	f.StringVar(&a.question.Step, "step", "", "one answer per step of this `duration`")
-	f.StringVar(&a.question.Range, "range", "", "with --step: answer over the window of this `duration` that ends with the step")
-	f.BoolVar(&a.question.Quarantined, "quarantined", false, `ask about what "dmt quarantine" has set aside, and nothing else`)
-	querycmd.ShapeFlags(cmd, &a.question)
-	querycmd.VoteFlags(cmd, &a.question)
+	querycmd.ByFlag(cmd, &a.request.By, "one result")
+	f.StringSliceVar(&a.request.GroupBy, "group-by", nil, "return one result per combination of values of these `labels`")
+	f.StringVar(&a.request.Step, "step", "", "return one result per step of this `duration`")
+	f.StringVar(&a.request.Range, "range", "", "with --step: compute each result over this `duration`, ending with the step")
+	f.BoolVar(&a.request.Quarantined, "quarantined", false, `query only the values excluded by "dmt quarantine"`)
+	querycmd.ShapeFlags(cmd, &a.request)
+	querycmd.VoteFlags(cmd, &a.request)
 	a.Asker.Flags(cmd)
 	a.ZoneFlag(cmd)
 }
@@ -71,12 +74,12 @@ func runQuery(ctx context.Context, s cli.Streams, a *queryArgs) error {
 	if a.file != "" {
 		return queryFile(ctx, s, a)
 	}
-	q, err := a.query(time.Now())
+	q, err := a.parseQuery(time.Now())
 	if err != nil {
 		return err
 	}
 	if q.ByNode {
-		return a.stream(ctx, s, q)
+		return a.streamByNode(ctx, s, q)
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, err := c.Query(ctx, q)
@@ -87,7 +90,7 @@ func runQuery(ctx context.Context, s cli.Streams, a *queryArgs) error {
 	})
 }
 
-// show writes an answer.
+// show prints a query result to stdout and its notes to stderr.
 func (a *queryArgs) show(s cli.Streams, answer window.Answer) error {
 	if err := a.Write(s.Out, querycmd.Table(&a.Output, answer), api.AnswerToProto(answer)); err != nil {
 		return err
@@ -102,23 +105,23 @@ func (a *queryArgs) show(s cli.Streams, answer window.Answer) error {
 	return nil
 }
 
-// query reads the question, refusing what no cluster would answer.
-func (a *queryArgs) query(now time.Time) (window.Query, error) {
-	a.question.Quantiles = a.question.Quantiles[:0]
+// parseQuery builds the query from the flags and validates it.
+func (a *queryArgs) parseQuery(now time.Time) (window.Query, error) {
+	a.request.Quantiles = a.request.Quantiles[:0]
 	for _, text := range a.quantiles {
 		q, err := cli.ParseQuantile(text)
 		if err != nil {
 			return window.Query{}, cli.Usagef("--quantile: %v", err)
 		}
-		a.question.Quantiles = append(a.question.Quantiles, q)
+		a.request.Quantiles = append(a.request.Quantiles, q)
 	}
-	// How wide the cluster's finest bucket is, only the cluster knows: it
-	// checks steps and alignment once more.
-	return a.ReadQuery(&a.question, now)
+	// The cluster checks the step and alignment again, because the width of its finest bucket is
+	// not known here.
+	return a.ReadQuery(&a.request, now)
 }
 
-// stream answers by node, and writes the answer as it comes.
-func (a *queryArgs) stream(ctx context.Context, s cli.Streams, q window.Query) error {
+// streamByNode runs a per-node query and prints results as they arrive.
+func (a *queryArgs) streamByNode(ctx context.Context, s cli.Streams, q window.Query) error {
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		out := cli.NewOutbox(s.Out)
 		w := querycmd.StreamWriter{PartWriter: cli.PartWriter{Output: &a.Output, To: out}}
@@ -135,7 +138,7 @@ func (a *queryArgs) stream(ctx context.Context, s cli.Streams, q window.Query) e
 	})
 }
 
-// openBackup opens a backup, or the database of a member that does not run.
+// openBackup opens a backup, or the state file of a stopped member, read-only.
 func openBackup(path string) (*storage.DB, storage.Cluster, error) {
 	db, err := storage.OpenReadOnly(path)
 	if err != nil {
@@ -143,23 +146,23 @@ func openBackup(path string) (*storage.DB, storage.Cluster, error) {
 	}
 	cluster, ok := db.Cluster()
 	if !ok {
-		return nil, cluster, errors.Join(cli.Failuref("%s holds no cluster", path), db.Close())
+		return nil, cluster, errors.Join(cli.Failuref("%s contains no cluster data", path), db.Close())
 	}
 	return db, cluster, nil
 }
 
-// backupError says what to do where a backup does not answer.
+// backupError adds a suggested next step to an error from querying a backup.
 func backupError(path string, err error) error {
 	switch {
 	case errors.Is(err, window.ErrUnknownMetric):
-		return cli.NoDataError(fmt.Sprintf("%v; \"dmt inspect %s\" lists what there is", err, shell.Quote(path)))
+		return cli.NoDataError(fmt.Sprintf("%v; \"dmt inspect %s\" lists the metrics", err, shell.Quote(path)))
 	case errors.Is(err, storage.ErrReadOnly):
-		return cli.Failuref("%s was copied from a member in the middle of a delete: start that member until it is done, or restore the file", path)
+		return cli.Failuref("%s was copied from a member during a delete; run that member until the delete completes, or restore the file", path)
 	}
 	return err
 }
 
-// queryFile answers a question from a backup.
+// queryFile runs the query against the backup given by --file.
 func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	cli.AnnounceConversion(s, a.file)
 	db, cluster, err := openBackup(a.file)
@@ -168,11 +171,12 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 	now := time.UnixMilli(db.ClockMs())
-	if _, _, err := api.ReadFromProto(a.question.Read, a.question.MaxStaleness); err != nil {
+	if _, _, err := api.ReadFromProto(a.request.Read, a.request.MaxStaleness); err != nil {
 		return err
 	}
-	a.question.Read, a.question.MaxStaleness = window.Stale.String(), "" // it is as it is
-	q, err := a.query(now)
+	// consistency options do not apply to a file
+	a.request.Read, a.request.MaxStaleness = window.Stale.String(), ""
+	q, err := a.parseQuery(now)
 	if err != nil {
 		return err
 	}

@@ -22,42 +22,40 @@ type recoverArgs struct {
 	dryRun       bool
 	force        bool
 	acceptDamage bool
-	others       cli.Connection // without addresses
+	others       cli.Connection // credentials for probing the other members; Addrs is unused
 }
 
 func newRecoverCmd(s cli.Streams) *cobra.Command {
 	a := &recoverArgs{}
 	cmd := &cobra.Command{
 		Use:   "recover --dir DIR",
-		Short: "Go on with one member after most are lost for ever",
-		Long: `Recover is for a cluster of which most members that vote are lost for ever, so that
-the rest cannot elect a leader. It makes one survivor, which must be stopped, the only
-member of the cluster; others join it later. It changes nothing on any other machine.
+		Short: "Restart a cluster from one member after losing its quorum",
+		Long: `Recover is for a cluster that has permanently lost a majority of its voters and cannot
+elect a leader. It makes one stopped survivor the only member; others can join later. It
+changes nothing on other machines.
 
-The survivor keeps all that it holds: what is in its database, and every entry of its
-log, whether or not it was committed. An acknowledged write was on most members, so
-that it is kept if this survivor was among them; with several survivors, take the one
-that is furthest. A retry of what was counted is counted once still. A survivor that
-was behind may have missed the revocation of a token, so recover lists the valid ones.
+The survivor keeps its state file and every entry of its log, committed or not. An
+acknowledged write is preserved if this survivor was in the majority that stored it, so
+choose the most up-to-date survivor. Retried batches are still counted once. A lagging
+survivor may have missed a token revocation, so recover lists the valid tokens.
 
-The procedure:
+Procedure:
+  1. Make sure that the lost members cannot restart, and stop the survivors.
+  2. On every survivor, run: dmt recover --dir DIR --dry-run
+     Choose the one whose last log entry has the highest term, then the highest index.
+  3. On that survivor, run: dmt recover --dir DIR
+     Then start it as before.
+  4. Delete the directories of all other members, including the other survivors.
+     Start each one with: dmt serve --dir NEW --join SURVIVOR-ADDRESS
+  5. Once they have joined, run "dmt verify" to compare their data.
 
-  1. Make sure that the lost members cannot come back by themselves, and stop the
-     survivors.
-  2. On every survivor: dmt recover --dir DIR --dry-run. Choose the one whose last log
-     entry has the highest term and, among equals, the highest index.
-  3. There: dmt recover --dir DIR. Then start it as before.
-  4. Delete the directories of all other members, the survivors too. Start each with
-     an empty one, and join: dmt serve --dir NEW --join ADDR-OF-THE-SURVIVOR.
-  5. dmt verify, when they are members: it compares what all of them hold.
+Members restarted with their old directories cannot connect to the recovered member, but
+together they may still form a second cluster that serves queries and writes.
 
-Members that are started with their old directories in spite of that do not reach the
-recovered one; but together they may still be a cluster that answers and counts.
-
-Recover asks the other members first, and refuses while a quorum answers: then nothing
-is lost, and "dmt remove" takes members out. It checks every page, record and log
-entry, and refuses what is damaged unless told --accept-damage: damaged records then
-stay damaged, and the log ends before its first damaged entry.`,
+Recover first probes the other members, and fails if a quorum responds; use "dmt remove"
+in that case. It also verifies every page, record and log entry, and fails on corruption
+unless --accept-damage is given. Corrupt records then remain corrupt, and the log is
+truncated before its first corrupt entry.`,
 		Example: "  dmt recover --dir dmt-data --dry-run\n  dmt recover --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -69,9 +67,9 @@ stay damaged, and the log ends before its first damaged entry.`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&a.dir, "dir", "", "data `directory` of the survivor")
-	f.BoolVar(&a.dryRun, "dry-run", false, "say what there is, and change nothing")
-	f.BoolVar(&a.force, "force", false, "do not ask the other members whether they have a quorum")
-	f.BoolVar(&a.acceptDamage, "accept-damage", false, "recover a damaged directory, as far as it can be read")
+	f.BoolVar(&a.dryRun, "dry-run", false, "show the survivor's state without changing anything")
+	f.BoolVar(&a.force, "force", false, "skip the check for a quorum among the other members")
+	f.BoolVar(&a.acceptDamage, "accept-damage", false, "recover the readable part of a corrupt directory")
 	a.others.Secure.Flags(cmd)
 	a.others.Token.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
@@ -91,7 +89,7 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 		return recoverError(err)
 	}
 	if !a.dryRun && !a.force {
-		if err := refuseQuorum(ctx, s, &a.others, &r); err != nil {
+		if err := checkNoQuorum(ctx, s, &a.others, &r); err != nil {
 			return err
 		}
 	}
@@ -117,24 +115,24 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 
 func recoverError(err error) error {
 	if errors.Is(err, raftfsm.ErrDamaged) {
-		return cli.Failuref("%w; see \"dmt verify --dir\", and --accept-damage if there is no better survivor", err)
+		return cli.Failuref("%w; see \"dmt verify --dir\", and use --accept-damage if there is no better survivor", err)
 	}
 	return cli.DirError(err)
 }
 
-// recoveryTable has one row per fact.
+// recoveryTable returns the recovery report as a table of fields and values.
 func recoveryTable(r *raftfsm.Recovery, dryRun bool) cli.Table {
 	var t cli.Table
-	vote := "with a vote"
+	vote := "voter"
 	if !r.Voter {
-		vote = "without a vote: it may be behind the others"
+		vote = "non-voter: it may lag behind the others"
 	}
 	t.Add("member", fmt.Sprintf("%s at %s, %s", r.ID, r.Address, vote))
 	t.Add("cluster", cmp.Or(r.ClusterID, "none"))
 	t.Add("last log entry", fmt.Sprintf("term %d, index %d", r.LogTerm, r.LogLast))
-	t.Add("database", fmt.Sprintf("up to index %d; %d entries of the log come on top when it is started", r.StateIndex, r.Kept))
+	t.Add("database", fmt.Sprintf("up to index %d; %d more log entries will be applied at startup", r.StateIndex, r.Kept))
 	if r.Dropped > 0 {
-		t.Add("dropped", fmt.Sprintf("%d entries at the end of the log, which cannot be read", r.Dropped))
+		t.Add("dropped", fmt.Sprintf("%d unreadable entries at the end of the log", r.Dropped))
 	}
 	for _, d := range r.Damaged {
 		t.Add("damaged", d.Error())
@@ -146,7 +144,7 @@ func recoveryTable(r *raftfsm.Recovery, dryRun bool) cli.Table {
 	t.Add("other members", cmp.Or(strings.Join(others, ", "), "none"))
 	switch {
 	case r.Alone:
-		t.Add("recovered", "nothing to do: it is the only member already; start it")
+		t.Add("recovered", "nothing to do: it is already the only member; start it")
 	case dryRun:
 		t.Add("recovered", "no, this was a dry run")
 	default:
@@ -155,7 +153,7 @@ func recoveryTable(r *raftfsm.Recovery, dryRun bool) cli.Table {
 	return t
 }
 
-// nextSteps says what to do with the members.
+// nextSteps returns the operator's instructions for rebuilding the cluster after a recovery.
 func nextSteps(dir string, r *raftfsm.Recovery) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "\nnext:\n  1. start %s as before, with --dir %s\n", r.ID, shell.Quote(dir))
@@ -168,17 +166,18 @@ func nextSteps(dir string, r *raftfsm.Recovery) string {
 	return b.String()
 }
 
-// askedFor is how long the other members have to say that they run.
-const askedFor = 2 * time.Second
+// probeTimeout is the time allowed for each other member to respond to a status request.
+const probeTimeout = 2 * time.Second
 
-// refuseQuorum asks whether so many of the other members run that nothing is lost.
-func refuseQuorum(ctx context.Context, s cli.Streams, others *cli.Connection, r *raftfsm.Recovery) error {
+// checkNoQuorum returns an error if a quorum of the other voters is running, in which case recovery
+// is unnecessary.
+func checkNoQuorum(ctx context.Context, s cli.Streams, others *cli.Connection, r *raftfsm.Recovery) error {
 	voters, up := 0, []string(nil)
 	if r.Voter {
 		voters++
 	}
 	for _, m := range r.Others {
-		runs, err := memberRuns(ctx, others, m, r.ClusterID)
+		runs, err := isMemberRunning(ctx, others, m, r.ClusterID)
 		if err != nil {
 			return err
 		}
@@ -189,19 +188,20 @@ func refuseQuorum(ctx context.Context, s cli.Streams, others *cli.Connection, r 
 			up = append(up, m.ID)
 		}
 		if runs {
-			cli.Say(s.Err, "member %s at %s runs: stop it, and delete its directory before it joins again", m.ID, m.Address)
+			cli.Say(s.Err, "member %s at %s is running: stop it, and delete its directory before it rejoins", m.ID, m.Address)
 		}
 	}
 	if len(up) > 0 && len(up) >= voters/2+1 {
-		return cli.Failuref("%d of %d voters run (%s), which is a quorum: nothing is lost, and they go on without this one. "+
-			"\"dmt remove %s\" takes it out; --force recovers it all the same, as a cluster of its own", len(up), voters, strings.Join(up, ", "), shell.Quote(r.ID))
+		return cli.Failuref("%d of %d voters are running (%s), which is a quorum, so no recovery is needed. Use \"dmt "+
+			"remove %s\" to remove this member, or --force to recover it as a separate cluster", len(up), voters, strings.Join(up, ", "), shell.Quote(r.ID))
 	}
 	return nil
 }
 
-// memberRuns says whether a member answers at its address.
-func memberRuns(ctx context.Context, others *cli.Connection, m raftfsm.Member, cluster string) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, askedFor)
+// isMemberRunning reports whether m responds at its address with the expected member and cluster
+// IDs.
+func isMemberRunning(ctx context.Context, others *cli.Connection, m raftfsm.Member, cluster string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	o, err := others.Options()
 	if err != nil {
@@ -211,16 +211,16 @@ func memberRuns(ctx context.Context, others *cli.Connection, m raftfsm.Member, c
 	if err != nil {
 		return false, err
 	}
-	defer func() { _ = c.Close(ctx) }() // it has sent nothing
+	defer func() { _ = c.Close(ctx) }() // the client has no buffered values to lose
 	st, err := c.Status(ctx)
 	if cli.Denied(err) {
-		return false, fmt.Errorf("member %s at %s runs: %w", m.ID, m.Address, err)
+		return false, fmt.Errorf("member %s at %s is running: %w", m.ID, m.Address, err)
 	}
 	if err != nil && o.TLS != nil {
-		// With other certificates, or none, it may still be one of a quorum.
-		if conn, closed := net.DialTimeout("tcp", m.Address, askedFor); closed == nil {
-			_ = conn.Close() // nothing was sent
-			return false, cli.Failuref("member %s at %s listens, and does not answer who comes with these certificates: give others, or --force if it is lost: %w", m.ID, m.Address, err)
+		// A member with other certificates, or without TLS, may still be part of a quorum.
+		if conn, dialErr := net.DialTimeout("tcp", m.Address, probeTimeout); dialErr == nil {
+			_ = conn.Close() // the connection was only a probe
+			return false, cli.Failuref("member %s at %s is listening but does not respond with these certificates; use other certificates, or --force if it is lost: %w", m.ID, m.Address, err)
 		}
 	}
 	return err == nil && st.ID == m.ID && st.ClusterID == cluster, nil

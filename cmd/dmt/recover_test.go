@@ -130,11 +130,11 @@ func TestMemberRuns_WithOtherCertificates(t *testing.T) {
 	plain := httptest.NewServer(http.NotFoundHandler())
 	defer plain.Close()
 	member := raftfsm.Member{ID: "b", Address: plain.Listener.Addr().String()}
-	if runs, err := memberRuns(t.Context(), others, member, ""); err == nil {
+	if runs, err := isMemberRunning(t.Context(), others, member, ""); err == nil {
 		t.Errorf("a member without TLS: runs: %v, want an error", runs)
 	}
 	plain.Close()
-	if runs, err := memberRuns(t.Context(), others, member, ""); runs || err != nil {
+	if runs, err := isMemberRunning(t.Context(), others, member, ""); runs || err != nil {
 		t.Errorf("a member that is down: runs: %v, %v", runs, err)
 	}
 }

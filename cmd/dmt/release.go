@@ -11,15 +11,17 @@ func newReleaseCmd(s cli.Streams) *cobra.Command {
 	a.request.Release = true
 	cmd := &cobra.Command{
 		Use:   "release METRIC",
-		Short: "Let quarantined values count again",
-		Long: `Release lets values of METRIC count again that "dmt quarantine" has set aside, and those
-that arrive from here on. --node and the window say which; with neither it is all of
-them. The quarantine stays in force for the rest.
+		Short: "Release values from quarantine",
+		Long: `Release makes quarantined values of METRIC visible to queries again, including values
+that arrive later. --node and the window flags select the values, as in "dmt delete";
+without them, all are released. The rest of the quarantine stays active. Releasing
+values that are not quarantined has no effect.
 
-Nodes and windows are those of "dmt delete". "dmt quarantine" lists nodes as patterns;
---node-syntax pattern reads --node that way.
-Releasing what is not quarantined changes nothing.
-On a terminal it asks first; scripts say --yes. docs/deleting.md has the details.`,
+"dmt quarantine" lists nodes as patterns. To pass one to --node as listed, add
+--node-syntax pattern.
+
+Release asks for confirmation on a terminal; scripts must pass --yes. See
+docs/deleting.md for details.`,
 		Example: `  dmt release latency_us --node web-7
   dmt release latency_us --yes`,
 		Args: cli.Exactly("METRIC"),

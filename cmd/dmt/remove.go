@@ -21,11 +21,11 @@ func newRemoveCmd(s cli.Streams) *cobra.Command {
 	a := &removeArgs{}
 	cmd := &cobra.Command{
 		Use:   "remove ID",
-		Short: "Take a member out of the cluster",
-		Long: `Remove takes a member out of the cluster, whether it still runs or not. What it
-has stored stays in its directory and is of no more use to the cluster.
+		Short: "Remove a member from the cluster",
+		Long: `Remove removes a member from the cluster, whether or not it is running. Its data
+directory is left in place, but the cluster cannot use it again.
 
-On a terminal it asks first, unless told --yes.`,
+On a terminal, remove asks for confirmation unless --yes is given.`,
 		Example: "  dmt remove member-3",
 		Args:    cli.Exactly("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -34,12 +34,12 @@ On a terminal it asks first, unless told --yes.`,
 		},
 	}
 	a.Connection.Flags(cmd)
-	cmd.Flags().BoolVar(&a.yes, "yes", false, "do not ask")
+	cmd.Flags().BoolVar(&a.yes, "yes", false, "skip the confirmation prompt")
 	return cmd
 }
 
 func runRemove(ctx context.Context, s cli.Streams, a *removeArgs) error {
-	// Scripts never had to say --yes here.
+	// Prompt only on a terminal, because existing scripts run this command without --yes.
 	if s.InTerminal && s.ErrTerminal && !a.yes {
 		if err := cli.Confirm(s, fmt.Sprintf("Remove %s from the cluster at %s?", cli.Printable(a.id), strings.Join(a.Addrs, ", "))); err != nil {
 			return err

@@ -22,31 +22,31 @@ func newRestoreCmd(s cli.Streams) *cobra.Command {
 	a := &restoreArgs{}
 	cmd := &cobra.Command{
 		Use:   "restore FILE --dir DIR",
-		Short: "Make a cluster of a backup",
-		Long: `Restore makes DIR the data directory of a member that is a cluster of its own and
-holds all that the backup does. The cluster gets as many members as you like: start
-this one, then others with empty directories and --join.
+		Short: "Create a cluster from a backup",
+		Long: `Restore creates DIR as the data directory of a one-member cluster with the contents of
+the backup. To add members, start this one, then start the others with empty directories
+and --join.
 
-It keeps the id of the cluster, so that clients go on with it: what they could not
-send they send now, and what the backup holds already is counted once. For a copy
-beside a cluster that is still in use, take --new-cluster: clients of the one are
-refused by the other.
+The cluster keeps its ID, so existing clients continue to work. They send their pending
+batches, and batches that are already in the backup are counted once. To run a copy
+alongside the original cluster, use --new-cluster; each cluster then rejects the other's
+clients.
 
-The backup is checked first, every page and record. One that is damaged, or a
-directory that holds a member, is refused, and nothing is changed. A restore that
-was interrupted is done again with the same command; where DIR held no member, none
-is started there before. A backup of an earlier release stays as it is, but DIR gets
-the current layout, which that release cannot open.
+Every page and record of the backup is verified first. If the backup is corrupt or DIR
+already contains a member, nothing is changed. To finish an interrupted restore, repeat
+the command; if DIR was empty before, no member can start there until then. A backup
+from an earlier release is not modified, but DIR gets the current layout, which that
+release cannot open.
 
-The clock of the cluster jumps from the backup's to the present. What is past its
-retention by then expires a day later, or with "dmt clock accept"; "dmt retention set"
-keeps it for longer.
+The log clock jumps from the time of the backup to the present. Data that is then past
+its retention expires a day later, or after "dmt clock accept". Use "dmt retention set"
+to keep it longer.
 
-Tokens return to their state in the backup, so a token that was revoked since is
-valid again. Restore lists the valid ones.
+Tokens return to their state in the backup, so a token revoked since then is valid
+again. Restore lists the valid tokens.
 
-A cluster that runs is not restored in place: stop all its members, restore one of
-them with --force, delete the directories of the others and let them join.`,
+A running cluster cannot be restored in place. Stop all members, restore one with
+--force, delete the directories of the others, and let them rejoin.`,
 		Example: "  dmt restore dmt-2026-11-23.db --dir dmt-data\n  dmt restore dmt-2026-11-23.db --dir drill --new-cluster",
 		Args:    cli.Exactly("FILE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -58,10 +58,10 @@ them with --force, delete the directories of the others and let them join.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&a.dir, "dir", "", "data `directory` to make")
-	f.StringVar(&a.ID, "id", "", "`name` of the member (default: that of the member it replaces, or a random one)")
-	f.BoolVar(&a.NewCluster, "new-cluster", false, "give the cluster an id of its own")
-	f.BoolVar(&a.Force, "force", false, "delete the member that the directory holds")
+	f.StringVar(&a.dir, "dir", "", "data `directory` to create")
+	f.StringVar(&a.ID, "id", "", "member `name` (default: the name of the replaced member, or a random one)")
+	f.BoolVar(&a.NewCluster, "new-cluster", false, "give the cluster a new ID")
+	f.BoolVar(&a.Force, "force", false, "overwrite an existing member in the directory")
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	return cmd
 }
@@ -73,19 +73,19 @@ func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	cli.AnnounceConversion(s, a.file)
 	r, err := raftfsm.Restore(ctx, a.file, a.dir, a.RestoreOptions)
 	if errors.Is(err, raftfsm.ErrNotEmpty) {
-		return cli.Failuref("%w; take another directory, or --force to delete what it holds", err)
+		return cli.Failuref("%w; use another directory, or --force to overwrite it", err)
 	}
 	if err != nil {
 		return cli.DirError(err)
 	}
 	if r.Again {
-		cli.Say(s.Err, "a restore into %s was interrupted; this one has begun anew", a.dir)
+		cli.Say(s.Err, "an earlier restore into %s was interrupted; started over", a.dir)
 	}
 	cli.Say(s.Err, "%s", tokenWarning(r.Tokens, "the backup", time.Now()))
 	var t cli.Table
 	t.Add("member", r.ID)
 	t.Add("cluster", r.State.Cluster.ID)
-	t.Add("holds", fmt.Sprintf("everything up to log entry %d, of %s", r.State.Index, time.UnixMilli(r.State.ClockMs).Local().Format("2006-01-02 15:04:05 -0700")))
+	t.Add("holds", fmt.Sprintf("everything up to log entry %d, at %s", r.State.Index, time.UnixMilli(r.State.ClockMs).Local().Format("2006-01-02 15:04:05 -0700")))
 	if err := t.WriteFields(s); err != nil {
 		return err
 	}

@@ -9,12 +9,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// tokenWarning says who has access after a restore or a recovery, which undo every change
-// of tokens after the moment that since names.
+// tokenWarning returns a warning that lists the valid tokens after a restore or recovery. Both undo
+// all token changes made after the point that since describes.
 func tokenWarning(list []storage.Token, since string, now time.Time) string {
 	const reset = `"dmt token reset --dir DIR" creates an admin token`
 	if len(list) == 0 {
-		return fmt.Sprintf("warning: this cluster has no tokens and asks for none, even if some were created after %s; %s", since, reset)
+		return fmt.Sprintf("warning: this cluster has no tokens and requires none, even if some were created after %s; %s", since, reset)
 	}
 	valid := func(expiresMs int64) bool { return expiresMs == 0 || now.UnixMilli() < expiresMs }
 	var names []string

@@ -26,10 +26,10 @@ func newRetentionCmd(s cli.Streams) *cobra.Command {
 	a := &retentionArgs{}
 	cmd := &cobra.Command{
 		Use:   "retention",
-		Short: "Show or change what is kept how long",
-		Long: `Retention shows what is kept how long: per width of buckets, the sketches of
-single nodes and those of all nodes together, and from when on there are any.
-"dmt retention set" changes it for the whole cluster.`,
+		Short: "Show or change the retention",
+		Long: `Retention shows the retention of each tier, for per-node and for fleet-wide sketches,
+and the time from which each is available. Use "dmt retention set" to change it for the
+whole cluster.`,
 		Example: "  dmt retention\n  dmt retention set standard --dry-run",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runRetention(cmd.Context(), s, a) },
@@ -43,10 +43,9 @@ func newRetentionSetCmd(s cli.Streams) *cobra.Command {
 	a := &retentionArgs{}
 	cmd := &cobra.Command{
 		Use:   "set standard|forever|FILE",
-		Short: "Change what is kept how long, for the whole cluster",
-		Long: `Set changes what is kept how long, on every member at the same place in the log.
-A file has one line per tier, finest first, of the widths that the cluster was
-formed with:
+		Short: "Change the retention of the whole cluster",
+		Long: `Set changes the retention on all members at the same log index. A retention file has one
+line per tier, finest first, with the widths that the cluster was created with:
 
   10s  node=6h   fleet=7d
   1m   node=2d   fleet=30d
@@ -54,9 +53,9 @@ formed with:
   1h   node=90d  fleet=1825d
   1d   node=730d fleet=forever
 
-A shorter retention hides what has expired by it at once and for good; a longer
-one brings nothing back. So set first says on stderr what that would be, and
-where something would be kept for less time it asks; in a script it wants --yes.`,
+Shortening the retention removes the expired data immediately and permanently;
+lengthening it restores nothing. Set first prints the effect to stderr. If any retention
+gets shorter, it asks for confirmation; scripts must pass --yes.`,
 		Example: "  dmt retention set standard --dry-run\n  dmt retention set forever",
 		Args:    cli.Exactly("standard|forever|FILE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -65,8 +64,8 @@ where something would be kept for less time it asks; in a script it wants --yes.
 		},
 	}
 	a.Asker.Flags(cmd)
-	cmd.Flags().BoolVar(&a.yes, "yes", false, "do not ask before something is kept for less time")
-	cmd.Flags().BoolVar(&a.dryRun, "dry-run", false, "say what would change, and change nothing")
+	cmd.Flags().BoolVar(&a.yes, "yes", false, "shorten the retention without a confirmation prompt")
+	cmd.Flags().BoolVar(&a.dryRun, "dry-run", false, "show the effect without changing anything")
 	return cmd
 }
 
@@ -90,15 +89,15 @@ func runRetentionSet(ctx context.Context, s cli.Streams, a *retentionArgs) error
 		if err != nil {
 			return err
 		}
-		shorter := a.explain(s, tiers)
+		shorter := a.explainChange(s, tiers)
 		if a.dryRun {
 			return a.show(s, tiers)
 		}
 		if shorter && !a.yes {
-			if err := cli.Confirm(s, "Keep it for less time from now on?"); err != nil {
+			if err := cli.Confirm(s, "Shorten the retention?"); err != nil {
 				return err
 			}
-			// A person may take longer to read than a cluster to answer.
+			// Restart the timeout, which may have expired during the prompt.
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), a.Timeout)
 			defer cancel()
@@ -107,20 +106,20 @@ func runRetentionSet(ctx context.Context, s cli.Streams, a *retentionArgs) error
 		if err != nil {
 			return err
 		}
-		for i, t := range tiers { // had the call to be repeated, it found its own work done
+		for i, t := range tiers { // a retried call would report the new retention as the previous one
 			set[i].Was, set[i].WasNodeFrom, set[i].WasFleetFrom = t.Was, t.WasNodeFrom, t.WasFleetFrom
 		}
 		return a.show(s, set)
 	})
 }
 
-// retentionText reads "standard", "forever" or the file of that name, and refuses
-// what no cluster would take.
+// retentionText returns the validated retention for arg: "standard", "forever", or the content of
+// the named file.
 func retentionText(arg string) (string, error) {
 	if arg != "standard" && arg != "forever" {
 		text, err := cli.ReadText(arg)
 		if err != nil {
-			return "", cli.UsageError{Err: fmt.Errorf(`neither "standard" nor "forever" nor a file: %w`, err)}
+			return "", cli.UsageError{Err: fmt.Errorf(`not "standard", "forever" or a readable file: %w`, err)}
 		}
 		arg = text
 	}
@@ -130,27 +129,28 @@ func retentionText(arg string) (string, error) {
 	return arg, nil
 }
 
-// explain says what a change does, and whether anything is kept for less time.
-func (a *retentionArgs) explain(s cli.Streams, tiers []client.KeptTier) (shorter bool) {
+// explainChange prints the effect of a retention change, and reports whether any retention gets
+// shorter.
+func (a *retentionArgs) explainChange(s cli.Streams, tiers []client.KeptTier) (shorter bool) {
 	for _, t := range tiers {
 		for _, part := range []struct {
-			what, was, will string
-			from, to        time.Time
+			scope, prev, next string
+			from, to          time.Time
 		}{
-			{"of single nodes", t.Was.KeepNode, t.KeepNode, t.WasNodeFrom, t.NodeFrom},
-			{"of all nodes together", t.Was.KeepFleet, t.KeepFleet, t.WasFleetFrom, t.FleetFrom},
+			{"per node", t.Was.KeepNode, t.KeepNode, t.WasNodeFrom, t.NodeFrom},
+			{"for the fleet", t.Was.KeepFleet, t.KeepFleet, t.WasFleetFrom, t.FleetFrom},
 		} {
-			if part.was == part.will {
+			if part.prev == part.next {
 				continue
 			}
-			less := keptLess(part.was, part.will)
+			less := isShorter(part.prev, part.next)
 			shorter = shorter || less
-			line := fmt.Sprintf("%s buckets %s: kept %s instead of %s", t.Width, part.what, cmp.Or(part.will, "forever"), cmp.Or(part.was, "forever"))
+			line := fmt.Sprintf("%s buckets %s: kept %s instead of %s", t.Width, part.scope, cmp.Or(part.next, "forever"), cmp.Or(part.prev, "forever"))
 			switch {
 			case part.to.After(part.from):
-				line += fmt.Sprintf("; hidden at once and dropped: before %s", a.Time(part.to.Unix()))
+				line += fmt.Sprintf("; data before %s is dropped immediately", a.Time(part.to.Unix()))
 			case !less && !part.to.IsZero():
-				line += fmt.Sprintf("; what is gone, before %s, does not come back", a.Time(part.to.Unix()))
+				line += fmt.Sprintf("; expired data before %s is not restored", a.Time(part.to.Unix()))
 			}
 			cli.Say(s.Err, "%s", line)
 		}
@@ -158,14 +158,15 @@ func (a *retentionArgs) explain(s cli.Streams, tiers []client.KeptTier) (shorter
 	return shorter
 }
 
-// keptLess compares two retentions as the API writes them: empty is for ever.
-func keptLess(was, will string) bool {
-	if will == "" {
+// isShorter reports whether the retention next is shorter than prev. An empty string means forever.
+func isShorter(prev, next string) bool {
+	if next == "" {
 		return false
 	}
-	after, err := window.ParseDuration(will)
-	before, err2 := window.ParseDuration(was)
-	return was == "" || err != nil || err2 != nil || after < before // unreadable: ask
+	after, err := window.ParseDuration(next)
+	before, err2 := window.ParseDuration(prev)
+	// treat an unparsable retention as shorter, to force a prompt
+	return prev == "" || err != nil || err2 != nil || after < before
 }
 
 func (a *retentionArgs) show(s cli.Streams, tiers []client.KeptTier) error {
@@ -191,7 +192,7 @@ func keptTierToProto(k client.KeptTier) *dmtv1.KeptTier {
 	}
 }
 
-// optionalTime is absent for the zero time.
+// optionalTime converts t to a protobuf timestamp, or to nil if t is zero.
 func optionalTime(t time.Time) *timestamppb.Timestamp {
 	if t.IsZero() {
 		return nil

@@ -9,25 +9,30 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/demo"
 )
 
-// newRootCmd builds the whole command line.
+// newRootCmd builds the command tree.
 func newRootCmd(s cli.Streams) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "dmt",
-		Short: "Medians of everything your nodes measure, with an interval that is certain",
-		Long: `dmt tracks medians and quantiles over thousands of nodes. Nodes ship small
-sketches instead of values; a replicated cluster keeps one per metric, node and
-ten seconds; any quantile over any window is answered with an interval that is
-certain to hold the true one.
+		Short: "Track medians and other quantiles across nodes, with guaranteed error bounds",
+		Long: `dmt tracks medians and other quantiles across thousands of nodes. Nodes send small
+sketches instead of raw values, and a replicated cluster stores one per metric, node and
+ten seconds. You can query any quantile over any time window. Every result has an
+interval that is certain to contain the true value.
 
-Times are RFC 3339 (2026-11-23T10:00Z), unix seconds, or an age (90m, 2d).
-How a cluster is reached and an answer is shown can be set in the environment:
---addr is DMT_ADDR. Commands that run something or count values take all of their
-flags from there. What a question, a change or a check is about is only taken from
-the command line.
+Times are RFC 3339 (2026-11-23T10:00Z), Unix seconds, or an age (90m, 2d).
 
-Exit codes: 0 ok, 1 failure, 2 usage, 3 no data in the window,
-4 unavailable (no leader, no quorum, time-out), 5 refused (limits),
-6 undecided (dmt slo).`,
+Connection and output flags can also be set in the environment: --addr is DMT_ADDR.
+Commands that run a service or ingest values read all their flags from there too. Flags
+that select what to query, change or check are read only from the command line.
+
+Exit codes:
+  0  success
+  1  failure
+  2  usage error
+  3  no data in the window
+  4  unavailable (no leader, no quorum, timeout)
+  5  rejected (limits)
+  6  undecided (dmt slo)`,
 		Example: `  dmt demo
   dmt local`,
 		Args:          cli.NoCommand,
@@ -43,18 +48,18 @@ Exit codes: 0 ok, 1 failure, 2 usage, 3 no data in the window,
 	root.SetErr(s.Err)
 	root.SetFlagErrorFunc(cli.FlagError)
 	root.CompletionOptions.DisableDefaultCmd = true
-	for _, group := range []string{"Ask", "Measure", "Operate", "Repair", "Try"} {
+	for _, group := range []string{"Query", "Ingest", "Operate", "Repair", "Try"} {
 		root.AddGroup(&cobra.Group{ID: group, Title: group + ":"})
 	}
-	add := func(group string, does cli.Doing, commands ...*cobra.Command) {
+	add := func(group string, kind cli.Doing, commands ...*cobra.Command) {
 		for _, c := range commands {
 			c.GroupID = group
 		}
-		root.AddCommand(cli.Mark(does, commands...)...)
+		root.AddCommand(cli.Mark(kind, commands...)...)
 	}
-	add("Ask", cli.Asks, newQueryCmd(s), newWatchCmd(s), newPlotCmd(s), newHistogramCmd(s), newHeatmapCmd(s),
+	add("Query", cli.Asks, newQueryCmd(s), newWatchCmd(s), newPlotCmd(s), newHistogramCmd(s), newHeatmapCmd(s),
 		newDiffCmd(s), newOutliersCmd(s), newSLOCmd(s), newMetricsCmd(s), newNodesCmd(s), newExportCmd(s))
-	add("Measure", cli.Runs, newAddCmd(s), newLoadCmd(s), agent.New(s))
+	add("Ingest", cli.Runs, newAddCmd(s), newLoadCmd(s), agent.New(s))
 	add("Operate", cli.Runs, newServeCmd(s), newCertCmd(s))
 	add("Operate", cli.Asks, newStatusCmd(s), newMembersCmd(s), newRetentionCmd(s), newClockCmd(s))
 	add("Operate", cli.Changes, newJoinCmd(s), newRemoveCmd(s), newTransferCmd(s), newTokenCmd(s), newBackupCmd(s), newRestoreCmd(s), newCompactCmd(s))

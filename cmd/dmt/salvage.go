@@ -33,33 +33,31 @@ func newSalvageCmd(s cli.Streams) *cobra.Command {
 	a := &salvageArgs{}
 	cmd := &cobra.Command{
 		Use:   "salvage DIR",
-		Short: "Give a cluster back what only a stopped member still knows",
-		Long: `Salvage is for a cluster that has forgotten values which it had acknowledged: because
-members came back from an old copy of their disk, or one was recovered that did not have
-everything. A member that was stopped meanwhile, or any older copy of a directory, still
-knows them. DIR is its data directory; the member must not run, and DIR is not changed.
+		Short: "Recover lost writes from a stopped member's data directory",
+		Long: `Salvage restores acknowledged writes that a cluster has lost, for example because
+members were restored from old disk images, or because a lagging member was used for
+"dmt recover". DIR is a data directory that still has those writes: that of a stopped
+member, or an older copy. It is not modified.
 
-Salvage reads the log in DIR, asks the cluster at --addr which batches of it are counted,
-and lists what is in the others. After a yes it hands these in under the names that their
-producers gave them, so that each is counted once: also if salvage is interrupted and run
-again, if several directories have the same batch, or if the producer still sends it.
+Salvage reads the Raft log in DIR, checks which of its batches the cluster at --addr
+lacks, and lists their contents. After confirmation, it resubmits them with their
+original producer IDs and sequence numbers. Each batch is therefore counted once, even
+if salvage is repeated, several directories contain it, or its producer retries it.
 
-What came from OpenTelemetry or Prometheus has no such names. Salvage compares what the cluster
-remembers of each stream instead, and hands in what that lacks; a stream that goes on has mostly
-repaired itself by then.
+OpenTelemetry and Prometheus data has no sequence numbers. For it, salvage compares each
+stream's checkpoint and resubmits the missing values. Most active streams have already
+repaired themselves by then.
 
-Four things it cannot give back, and says so:
+Salvage reports the following, but cannot restore it:
+  - Writes older than the log. They are merged into the member's state file, which you
+    can query with "dmt query METRIC --file DIR/group-0/state.db".
+  - Values of streams whose checkpoints are inconclusive. They are listed by metric.
+  - Deletes, quarantines, and retention or clock changes. They are listed as commands.
+  - Values that the cluster rejects, such as those past its retention. They are saved to
+    a file. Query it with "dmt query METRIC --file FILE", or create a cluster from it
+    with "dmt restore FILE --dir NEW --new-cluster".
 
-  - The log reaches back for a while only. What is older is in the database of the member,
-    where single batches cannot be told apart. "dmt query METRIC --file DIR/group-0/state.db"
-    asks that database.
-  - Of some streams the cluster does not remember enough. Their values are listed by metric.
-  - Deletes, quarantines, and changes of retention and clock are listed and not repeated.
-  - What the cluster refuses, because it is older than its retention for example, goes into
-    a file. "dmt query METRIC --file FILE" asks it, and "dmt restore FILE --dir NEW
-    --new-cluster" makes a cluster of it.
-
-A person is asked first; scripts say --yes.`,
+Salvage asks for confirmation on a terminal; scripts must pass --yes.`,
 		Example: "  dmt salvage dmt-data --dry-run\n  dmt salvage dmt-data --addr 127.0.0.1:7171 --yes",
 		Args:    cli.Exactly("DIR"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -69,16 +67,16 @@ A person is asked first; scripts say --yes.`,
 	}
 	a.Asker.Flags(cmd)
 	f := cmd.Flags()
-	f.Lookup("timeout").Usage = "give up when the cluster has not answered for this time"
-	f.StringVar(&a.file, "file", "", "`file` for what the cluster refuses (default DIR.refused.db)")
-	f.BoolVar(&a.dryRun, "dry-run", false, "say what the cluster lacks, and change nothing")
-	f.BoolVar(&a.yes, "yes", false, "do not ask")
+	f.Lookup("timeout").Usage = "timeout for each request to the cluster"
+	f.StringVar(&a.file, "file", "", "`file` for values that the cluster rejects (default DIR.refused.db)")
+	f.BoolVar(&a.dryRun, "dry-run", false, "list the missing data without changing anything")
+	f.BoolVar(&a.yes, "yes", false, "skip the confirmation prompt")
 	return cmd
 }
 
 func runSalvage(ctx context.Context, s cli.Streams, a *salvageArgs) (err error) {
 	if !a.yes && !a.dryRun && (!s.InTerminal || !s.ErrTerminal) {
-		return cli.Confirm(s, "") // says what to do
+		return cli.Confirm(s, "") // without a terminal, Confirm returns the error that suggests --yes
 	}
 	if a.file == "" {
 		a.file = filepath.Clean(a.dir) + ".refused.db"
@@ -102,14 +100,14 @@ func runSalvage(ctx context.Context, s cli.Streams, a *salvageArgs) (err error) 
 		return cli.DirError(err)
 	}
 	defer func() { err = errors.Join(err, found.Close()) }()
-	return a.giveBack(ctx, s, found, salvageCluster{c, a.Timeout, found})
+	return a.resubmitMissing(ctx, s, found, salvageCluster{c, a.Timeout, found})
 }
 
-// giveBack shows what a cluster lacks, and hands it in if that is wanted.
-func (a *salvageArgs) giveBack(ctx context.Context, s cli.Streams, found *raftfsm.Salvage, cluster salvageCluster) error {
+// resubmitMissing lists the data that the cluster lacks, and resubmits it after confirmation.
+func (a *salvageArgs) resubmitMissing(ctx context.Context, s cli.Streams, found *raftfsm.Salvage, cluster salvageCluster) error {
 	err := found.Compare(ctx, cluster)
 	if other := (*raftfsm.OtherClusterError)(nil); errors.As(err, &other) {
-		return cli.Failuref("%w; --addr says which one is asked", err)
+		return cli.Failuref("%w; check --addr", err)
 	}
 	if err != nil {
 		return err
@@ -120,33 +118,33 @@ func (a *salvageArgs) giveBack(ctx context.Context, s cli.Streams, found *raftfs
 	}
 	if found.Missing > 0 && !a.dryRun {
 		if !a.yes {
-			if err := cli.Confirm(s, "Hand in "+cli.Count(r.Missing.Batches, "batch")+"?"); err != nil {
+			if err := cli.Confirm(s, "Resubmit "+cli.Count(r.Missing.Batches, "batch")+"?"); err != nil {
 				return err
 			}
 		}
 		var done raftfsm.HandedIn
 		done, err = found.HandIn(ctx, cluster, raftfsm.HandInOptions{Keep: a.file, Progress: func(n uint64) {
-			a.lines.Say(a.dir, fmt.Sprintf("%s of %s batches handed in", cli.Grouped(n), cli.Grouped(r.Missing.Batches)))
+			a.lines.Say(a.dir, fmt.Sprintf("%s of %s batches resubmitted", cli.Grouped(n), cli.Grouped(r.Missing.Batches)))
 		}})
-		r.Unclear.Values, r.Unclear.Series = salvageSeriesOf(found.Unclear) // it may have changed
-		r.HandedIn = &salvagedHandedIn{Batches: done.Batches, Values: done.Values, Refused: done.Refused}
+		r.Unclear.Values, r.Unclear.Series = salvageSeriesOf(found.Unclear) // HandIn may have changed found.Unclear
+		r.HandedIn = &salvageResubmitted{Batches: done.Batches, Values: done.Values, Refused: done.Refused}
 		if len(done.Refused) > 0 {
 			r.HandedIn.File = a.file
 		}
 		if err != nil {
-			err = fmt.Errorf("%w; what was handed in is counted, and salvage goes on when it is run again", err)
+			err = fmt.Errorf("%w; the batches resubmitted so far are ingested; run salvage again to resume", err)
 		}
 	}
-	return errors.Join(a.showHandedIn(s, r), err, r.verdict())
+	return errors.Join(a.showResubmitted(s, r), err, r.exitError())
 }
 
-// stateFile is the database in the directory of a member.
+// stateFile returns the path of the state file in a member's data directory.
 func stateFile(dir string) string { return filepath.Join(dir, "group-0", "state.db") }
 
-// salvageCluster is the cluster as a salvage needs it.
+// salvageCluster adapts a client to the cluster interface that raftfsm.Salvage uses.
 type salvageCluster struct {
 	client  *client.Client
-	timeout time.Duration // for each answer
+	timeout time.Duration // applies to each request
 	found   *raftfsm.Salvage
 }
 
@@ -206,8 +204,7 @@ func (c salvageCluster) HandInMarked(ctx context.Context, list []storage.Marked)
 	return answers, err
 }
 
-// salvageResult is what a salvage has found and done, for programs; counts are strings
-// as everywhere.
+// salvageResult is the JSON report of a salvage. Counts are strings, as in all JSON output.
 type salvageResult struct {
 	Member    string `json:"member"`
 	ClusterID string `json:"cluster_id"`
@@ -217,12 +214,12 @@ type salvageResult struct {
 		Doubtful uint64          `json:"doubtful_batches,string"`
 		Series   []salvageSeries `json:"series"`
 	} `json:"missing"`
-	Unclear    salvageUnclear    `json:"unclear"`
-	Merged     uint64            `json:"merged_batches,string"`
-	Streams    uint64            `json:"merged_streams,string"`
-	Commands   []string          `json:"commands"`
-	Unreadable []string          `json:"unreadable"`
-	HandedIn   *salvagedHandedIn `json:"handed_in,omitempty"`
+	Unclear    salvageUnclear      `json:"unclear"`
+	Merged     uint64              `json:"merged_batches,string"`
+	Streams    uint64              `json:"merged_streams,string"`
+	Commands   []string            `json:"commands"`
+	Unreadable []string            `json:"unreadable"`
+	HandedIn   *salvageResubmitted `json:"handed_in,omitempty"`
 }
 
 type salvageSeries struct {
@@ -235,17 +232,18 @@ type salvageSeries struct {
 	span window.Span
 }
 
-// salvageUnclear is what may be counted or not.
+// salvageUnclear lists the stream values for which salvage cannot determine whether the cluster has
+// them.
 type salvageUnclear struct {
 	Values uint64          `json:"values,string"`
 	Series []salvageSeries `json:"series"`
 }
 
-type salvagedHandedIn struct {
+type salvageResubmitted struct {
 	Batches uint64     `json:"batches,string"`
 	Values  uint64     `json:"values,string"`
 	Refused cli.Counts `json:"refused"`
-	File    string     `json:"file,omitempty"` // with what was refused
+	File    string     `json:"file,omitempty"` // path of the file with the rejected values
 }
 
 func newSalvageResult(s *raftfsm.Salvage) *salvageResult {
@@ -257,7 +255,7 @@ func newSalvageResult(s *raftfsm.Salvage) *salvageResult {
 		r.Unreadable = append(r.Unreadable, fmt.Sprintf("%d more", s.UnreadableMore))
 	}
 	for i := range s.Commands {
-		r.Commands = append(r.Commands, commandOf(&s.Commands[i]))
+		r.Commands = append(r.Commands, commandLineOf(&s.Commands[i]))
 	}
 	return r
 }
@@ -271,14 +269,14 @@ func salvageSeriesOf(list []raftfsm.SalvageValues) (values uint64, series []salv
 	return values, series
 }
 
-// commandOf writes a command of the log as it would be given again.
-func commandOf(e *storage.Entry) string {
+// commandLineOf returns the dmt command line that would repeat an admin entry of the log.
+func commandLineOf(e *storage.Entry) string {
 	choice := func(verb string, d *storage.Deletion) string {
 		words := []string{"dmt", verb, d.Metric}
 		for _, n := range d.Nodes {
 			words = append(words, "--node", n)
 		}
-		if slices.ContainsFunc(d.Nodes, window.AmbiguousNode) { // the log holds patterns
+		if slices.ContainsFunc(d.Nodes, window.AmbiguousNode) { // the log stores nodes as patterns
 			words = append(words, "--node-syntax", window.PatternNodes.String())
 		}
 		if d.Span.From > window.MinTime {
@@ -305,10 +303,10 @@ func commandOf(e *storage.Entry) string {
 	return "dmt clock accept"
 }
 
-// showMissing lists what the cluster lacks.
+// showMissing prints the data that the cluster lacks.
 func (a *salvageArgs) showMissing(s cli.Streams, r *salvageResult) error {
 	if a.Format == "json" {
-		return nil // all at the end
+		return nil // showResubmitted prints the whole JSON report at the end
 	}
 	t := cli.Table{Header: []string{"metric", "node", "from", "to", "values"}}
 	for _, v := range r.Missing.Series {
@@ -319,45 +317,47 @@ func (a *salvageArgs) showMissing(s cli.Streams, r *salvageResult) error {
 	}
 	cli.Say(s.Err, "the log of %s has %s with %s that the cluster lacks", cmp.Or(r.Member, a.dir), cli.Count(r.Missing.Batches, "batch"), cli.Count(r.Missing.Values, "value"))
 	if n := r.Missing.Doubtful; n > 0 {
-		cli.Say(s.Err, "%s of these are so old that it may have counted them and forgotten that: it will refuse them", cli.Grouped(n))
+		cli.Say(s.Err, "%s of these are too old to be deduplicated, so the cluster will reject them", cli.Grouped(n))
 	}
 	if r.Merged > 0 {
-		cli.Say(s.Err, "it lacks %s more, merged into the database in that directory, which cannot be handed in; to ask about them: dmt query METRIC --file %s",
+		cli.Say(s.Err, "the cluster also lacks %s that are only in this directory's state file and cannot be "+
+			"resubmitted; to query them: dmt query METRIC --file %s",
 			cli.Count(r.Merged, "batch"), shell.Quote(stateFile(a.dir)))
 	}
 	if r.Streams > 0 {
-		cli.Say(s.Err, "the database in that directory may have older values of %s of OpenTelemetry or Prometheus which it lacks and which cannot be handed in; to ask about them: dmt query METRIC --file %s",
+		cli.Say(s.Err, "this directory's state file may have older values of %s from OpenTelemetry or Prometheus "+
+			"that the cluster lacks; they cannot be resubmitted; to query them: dmt query METRIC --file %s",
 			cli.Count(r.Streams, "stream"), shell.Quote(stateFile(a.dir)))
 	}
 	if len(r.Commands) > 0 {
-		cli.Say(s.Err, "it may not know these commands, which salvage does not repeat:\n  %s", strings.Join(r.Commands, "\n  "))
+		cli.Say(s.Err, "the cluster may have lost these commands, which salvage does not repeat:\n  %s", strings.Join(r.Commands, "\n  "))
 	}
 	return nil
 }
 
-// showHandedIn says what became of it.
-func (a *salvageArgs) showHandedIn(s cli.Streams, r *salvageResult) error {
+// showResubmitted prints the outcome of the resubmission, or the whole report in JSON format.
+func (a *salvageArgs) showResubmitted(s cli.Streams, r *salvageResult) error {
 	if a.Format == "json" {
 		return json.NewEncoder(s.Out).Encode(r)
 	}
 	if u := r.Unclear; u.Values > 0 {
-		cli.Say(s.Err, "it cannot be told whether the cluster has counted %s of OpenTelemetry or Prometheus; not handed in:\n  %s", cli.Count(u.Values, "value"), strings.Join(u.lines(), "\n  "))
+		cli.Say(s.Err, "cannot determine whether the cluster has %s from OpenTelemetry or Prometheus; not resubmitted:\n  %s", cli.Count(u.Values, "value"), strings.Join(u.lines(), "\n  "))
 	}
 	h := r.HandedIn
 	if h == nil {
 		return nil
 	}
-	cli.Say(s.Err, "handed in and counted: %s with %s", cli.Count(h.Batches, "batch"), cli.Count(h.Values, "value"))
+	cli.Say(s.Err, "resubmitted and ingested: %s with %s", cli.Count(h.Batches, "batch"), cli.Count(h.Values, "value"))
 	if refused := h.Refused.Total(); refused > 0 {
-		cli.Say(s.Err, "refused and kept in %s: %s; to ask about them: dmt query METRIC --file %s", h.File, cli.Count(refused, "value"), shell.Quote(h.File))
+		cli.Say(s.Err, "rejected and saved in %s: %s; to query them: dmt query METRIC --file %s", h.File, cli.Count(refused, "value"), shell.Quote(h.File))
 	}
 	return nil
 }
 
-// maxUnclearMetrics bounds the metrics that lines names. JSON has them all.
+// maxUnclearMetrics limits the metrics that salvageUnclear.lines lists. JSON output lists them all.
 const maxUnclearMetrics = 20
 
-// lines has one for each metric.
+// lines returns one line per metric with its number of values, up to maxUnclearMetrics.
 func (u salvageUnclear) lines() []string {
 	var lines []string
 	for rest := u.Series; len(rest) > 0; {
@@ -374,10 +374,11 @@ func (u salvageUnclear) lines() []string {
 	return lines
 }
 
-// verdict says by the exit code whether the cluster has got back everything.
-func (r *salvageResult) verdict() error {
+// exitError returns an error with the right exit code if values were rejected or part of the
+// directory was unreadable.
+func (r *salvageResult) exitError() error {
 	if h := r.HandedIn; h != nil && h.Refused.Total() > 0 {
-		return &client.RefusedError{Reason: strings.Join(slices.Sorted(maps.Keys(h.Refused)), ", "), Values: h.Refused.Total(), Message: "the rest is handed in"}
+		return &client.RefusedError{Reason: strings.Join(slices.Sorted(maps.Keys(h.Refused)), ", "), Values: h.Refused.Total(), Message: "all other values were resubmitted"}
 	}
 	if len(r.Unreadable) > 0 {
 		return cli.Failure{Err: errors.New("part of the directory cannot be read:\n" + strings.Join(r.Unreadable, "\n"))}

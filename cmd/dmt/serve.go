@@ -28,9 +28,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
-// trailingLogs are more than raftfsm.DefaultTrailingLogs: what a cluster has forgotten can
-// be given back as far as the log of a member reaches.
-// They cost no more disk than the log may take before a cut.
+// trailingLogs is the default of --trailing-logs. It exceeds raftfsm.DefaultTrailingLogs, because
+// "dmt salvage" can only recover writes that are still in a member's log. The extra entries use no
+// more disk space than the log may reach before it is truncated.
 const trailingLogs = 8192
 
 type serveArgs struct {
@@ -40,7 +40,7 @@ type serveArgs struct {
 	retention                string
 	precision                int
 	insecure                 bool
-	secure                   cli.Certificates
+	certificates             cli.Certificates
 	plainText, memberSecret  string
 	snapshotEntries          uint64
 	trailingLogs             uint64
@@ -48,14 +48,14 @@ type serveArgs struct {
 	holdLog                  time.Duration
 	maxRoundTrip             time.Duration
 	limits                   member.LimitFlags
-	connections              int
-	connectionsOfOne         int
+	maxConnections           int
+	maxConnectionsPerAddress int
 	minFreeDisk              int64
 	logs                     cli.LogFlags
 	auditLog                 string
 	otlp                     otlp.Options
 	hosts, trustedProxies    []string
-	proxies                  proxy.Trusted // parsed by check
+	proxies                  proxy.Trusted // parsed from trustedProxies by check
 	prometheus               remotewrite.Options
 	upstream                 member.UpstreamFlags
 	settings                 cli.Settings
@@ -65,67 +65,70 @@ func newServeCmd(s cli.Streams) *cobra.Command {
 	a := &serveArgs{}
 	cmd := &cobra.Command{
 		Use:   "serve",
-		Short: "Run one member",
+		Short: "Run a cluster member",
 		Long: `Serve runs one member of a cluster until it is interrupted. It prints "ready" and its
-address once it belongs to a cluster that has a leader.
+address once it belongs to a cluster with a leader.
 
-With an empty directory and no --join it is a cluster of one. Three servers started
-with the same --join and --bootstrap-expect 3, in any order, form one cluster, once.
-A server with --join alone joins the cluster that it finds there. --precision and
---retention are used when the cluster is formed.
+With an empty directory and no --join, it creates a one-member cluster. Three servers
+started with the same --join and --bootstrap-expect 3, in any order, bootstrap one
+cluster. A server with only --join joins the existing cluster at those addresses.
+--precision and --retention apply only when a cluster is created.
 
-A directory of an earlier release is migrated first, which needs free disk of about the
-size of its state file. Once that is done, the earlier release cannot start on it again.
+A directory from an earlier release is migrated first. This needs free disk space of
+about the size of its state file, and the earlier release cannot use it afterwards.
 
-With --cert, --key and --ca the member speaks TLS, and clients need a token or a
-certificate of that authority; see "dmt token --help" and "dmt cert --help". Without
-them clients use plain text, so addresses beyond this machine need --insecure, and
-anyone who reaches the port can act as a member unless there is a --member-secret-file.
-Metrics for Prometheus are on the same port, under /metrics.
+With --cert, --key and --ca, the member uses TLS, and clients need a token or a
+certificate from that CA; see "dmt token --help" and "dmt cert --help". Without them,
+traffic is unencrypted, so a non-loopback address requires --insecure. Anyone who can
+reach the port can then act as a member, unless --member-secret-file is set.
 
-Each flag can be set in the environment too, where --max-nodes is DMT_MAX_NODES, and in
-the file that --config names. The command line wins over the environment, and that over
-the file. --print-config shows what holds.
+Prometheus metrics are served on the same port, at /metrics.
 
-docs/operating.md describes sizing, members far from each other, repairs and
-alarms; docs/settings.md the settings; docs/limits.md the limits; docs/security.md TLS.`,
+Every flag can also be set in the environment (--max-nodes is DMT_MAX_NODES) or in the
+--config file. The command line overrides the environment, which overrides the file.
+--print-config shows the effective settings.
+
+See docs/operating.md for sizing, wide-area clusters, repairs and alarms,
+docs/settings.md for settings, docs/limits.md for limits, and docs/security.md for TLS.`,
 		Example: `  dmt serve
   dmt serve --dir a --addr 127.0.0.1:7171 --bootstrap-expect 3 --join 127.0.0.1:7171,127.0.0.1:7172,127.0.0.1:7173`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return runServe(cmd.Context(), s, a) },
 	}
 	f := cmd.Flags()
-	f.StringVar(&a.dir, "dir", "dmt-data", "data `directory`, created if need be")
-	f.StringVar(&a.addr, "addr", server.DefaultListen, "`host:port` to listen on; port 0 takes any that is free")
-	f.StringVar(&a.advertise, "advertise", "", "`host:port` that clients and members dial (default: the address listened on)")
-	f.StringSliceVar(&a.hosts, "host", nil, "`names` under which a proxy on this machine asks a member that has neither tokens nor TLS")
-	f.StringSliceVar(&a.trustedProxies, "trusted-proxy", nil, "IP `addresses` or networks of reverse proxies whose X-Forwarded-For names the client in logs")
-	f.StringVar(&a.id, "id", "", "`name` of the member (default: kept in the directory, random at first)")
-	f.StringSliceVar(&a.join, "join", nil, "`addresses` of members, to form a cluster with or to join")
-	f.IntVar(&a.bootstrapExpect, "bootstrap-expect", 0, "form a cluster once this `number` of members has met")
-	f.StringVar(&a.retention, "retention", "standard", "what is kept how long: standard, forever or a `file`")
-	f.IntVar(&a.precision, "precision", 7, "of stored sketches, 5 to 8: bins are 2.2, 1.1, 0.54 or 0.27 % wide")
-	f.BoolVar(&a.insecure, "insecure", false, "allow to listen beyond this machine without TLS and authentication")
-	a.secure.Flags(cmd)
+	f.StringVar(&a.dir, "dir", "dmt-data", "data `directory`, created if missing")
+	f.StringVar(&a.addr, "addr", server.DefaultListen, "`host:port` to listen on; port 0 picks a free port")
+	f.StringVar(&a.advertise, "advertise", "", "`host:port` that clients and members connect to (default: the listen address)")
+	f.StringSliceVar(&a.hosts, "host", nil, "host `names` that a local reverse proxy may use for a member without tokens or TLS")
+	f.StringSliceVar(&a.trustedProxies, "trusted-proxy", nil, "IP `addresses` or networks of reverse proxies whose X-Forwarded-For header is trusted for logging")
+	f.StringVar(&a.id, "id", "", "member `name` (default: random, then stored in the directory)")
+	f.StringSliceVar(&a.join, "join", nil, "`addresses` of members to join or to bootstrap a cluster with")
+	f.IntVar(&a.bootstrapExpect, "bootstrap-expect", 0, "bootstrap a cluster once this `number` of servers is connected")
+	f.StringVar(&a.retention, "retention", "standard", "retention of a new cluster: standard, forever or a `file`")
+	f.IntVar(&a.precision, "precision", 7, "sketch precision of a new cluster, 5 to 8: bins are 2.2, 1.1, 0.54 or 0.27 % wide")
+	f.BoolVar(&a.insecure, "insecure", false, "allow listening on non-loopback addresses without TLS and authentication")
+	a.certificates.Flags(cmd)
 	f.StringVar(&a.plainText, "plain-text", "refuse", "policy for unencrypted connections while certificates or a member secret are introduced: `refuse|accept|dial`")
-	f.StringVar(&a.memberSecret, "member-secret-file", "", "`file` with a shared secret that authenticates members without certificates; it is read again when it changes")
-	f.Uint64Var(&a.snapshotEntries, "snapshot-entries", raftfsm.DefaultSnapshotEntries, "log `entries` after which the log is truncated")
-	f.Uint64Var(&a.trailingLogs, "trailing-logs", trailingLogs, "log `entries` kept behind a snapshot, 32 MiB at most")
-	cli.DurationVar(f, &a.snapshotInterval, "snapshot-interval", raftfsm.DefaultSnapshotInterval, "how often the size of the log is looked at")
-	cli.DurationVar(f, &a.holdLog, "hold-log", raftfsm.DefaultHoldLog, "longest time to keep the log for an absent member, so that it needs no snapshot; 0 keeps none")
-	cli.DurationVar(f, &a.maxRoundTrip, "max-round-trip", 60*time.Millisecond, "longest round trip between two members, 10ms to 500ms")
+	f.StringVar(&a.memberSecret, "member-secret-file", "", "`file` with a shared secret that authenticates members without certificates; reloaded when it changes")
+	f.Uint64Var(&a.snapshotEntries, "snapshot-entries", raftfsm.DefaultSnapshotEntries, "number of log `entries` after which the log is truncated")
+	f.Uint64Var(&a.trailingLogs, "trailing-logs", trailingLogs, "number of log `entries` kept after truncation, up to 32 MiB")
+	cli.DurationVar(f, &a.snapshotInterval, "snapshot-interval", raftfsm.DefaultSnapshotInterval, "interval between checks of the log's size")
+	cli.DurationVar(f, &a.holdLog, "hold-log", raftfsm.DefaultHoldLog, "maximum time to retain the log for an absent member, so that it needs no snapshot; 0 disables this")
+	cli.DurationVar(f, &a.maxRoundTrip, "max-round-trip", 60*time.Millisecond, "maximum round-trip time between two members, 10ms to 500ms")
 	a.limits.Flags(cmd)
-	f.IntVar(&a.connections, "max-connections", 0, "most open `connections`, those of members aside (default 8192, or half of the files the process may open)")
-	f.IntVar(&a.connectionsOfOne, "max-connections-per-address", 0, "most open `connections` from one address (default half of --max-connections)")
-	cli.AutoSizeVar(f, &a.minFreeDisk, "min-free-disk", "`size` that must be free on this member's disk for it to accept values, like 200MiB; auto is 1 GiB or a quarter of the volume, whichever is less; 0 is no limit")
+	f.IntVar(&a.maxConnections, "max-connections", 0, "maximum number of open client `connections` (default 8192, or half the open file limit)")
+	f.IntVar(&a.maxConnectionsPerAddress, "max-connections-per-address", 0, "maximum number of open `connections` from one address (default half of --max-connections)")
+	cli.AutoSizeVar(f, &a.minFreeDisk, "min-free-disk", "free disk `size` below which this member rejects values, such as 200MiB; auto is the "+
+		"smaller of 1 GiB and a quarter of the volume; 0 is no limit")
 	a.logs.Flags(cmd, "info")
-	f.StringVar(&a.auditLog, "audit-log", "", "`file` for who changed what and who was refused, opened again on SIGHUP (default: the log)")
-	f.StringVar(&a.otlp.NodeAttribute, "otlp-node", "", "resource `attribute` of OpenTelemetry that names the node (default: the first of host.name, k8s.pod.name, service.instance.id, service.name)")
-	f.StringSliceVar(&a.otlp.ResourceLabels, "otlp-resource-labels", nil, "resource `attributes` of OpenTelemetry to keep as labels, besides the service and the unit")
-	f.BoolVar(&a.otlp.Values, "otlp-values", false, "take gauges and sums of OpenTelemetry too, each point as one value")
+	f.StringVar(&a.auditLog, "audit-log", "", "`file` that records admin changes and denied requests, reopened on SIGHUP (default: the main log)")
+	f.StringVar(&a.otlp.NodeAttribute, "otlp-node", "", "OpenTelemetry resource `attribute` that names the node (default: the first of host.name, "+
+		"k8s.pod.name, service.instance.id, service.name)")
+	f.StringSliceVar(&a.otlp.ResourceLabels, "otlp-resource-labels", nil, "OpenTelemetry resource `attributes` to keep as labels, besides the service and the unit")
+	f.BoolVar(&a.otlp.Values, "otlp-values", false, "also ingest OpenTelemetry gauges and sums, one value per point")
 	f.BoolVar(&a.prometheus.IgnoreClassic, "prometheus-ignore-classic", false, "ignore the series of classic histograms in remote writes")
-	f.StringVar(&a.prometheus.NodeLabel, "prometheus-node", remotewrite.DefaultNodeLabel, "`label` of Prometheus that names the node")
-	f.StringSliceVar(&a.prometheus.ReplicaLabels, "prometheus-replica", remotewrite.DefaultReplicaLabels(), "external `labels` that tell the replicas of one Prometheus apart; of these one is heard")
+	f.StringVar(&a.prometheus.NodeLabel, "prometheus-node", remotewrite.DefaultNodeLabel, "Prometheus `label` that names the node")
+	f.StringSliceVar(&a.prometheus.ReplicaLabels, "prometheus-replica", remotewrite.DefaultReplicaLabels(), "external `labels` that distinguish the replicas of an HA Prometheus; only one replica is ingested")
 	a.upstream.Flags(cmd)
 	a.settings.Flags(cmd)
 	cli.Must(cmd.MarkFlagDirname("dir"))
@@ -150,7 +153,7 @@ func runServe(ctx context.Context, s cli.Streams, a *serveArgs) error {
 		}
 		defer func() {
 			if err := log.Close(); err != nil {
-				o.Logger.Error("audit log not closed", "error", err)
+				o.Logger.Error("failed to close the audit log", "error", err)
 			}
 		}()
 		o.Audit = slog.New(slog.NewJSONHandler(log, nil))
@@ -178,7 +181,7 @@ func runServe(ctx context.Context, s cli.Streams, a *serveArgs) error {
 	return member.Serve(ctx, s, o.Logger, srv)
 }
 
-// check refuses what cannot be meant, before anything is opened.
+// check validates the flags before any file or socket is opened.
 func (a *serveArgs) check() error {
 	_, logErr := a.logs.Logger(io.Discard)
 	_, limitErr := a.limits.Limits()
@@ -186,19 +189,20 @@ func (a *serveArgs) check() error {
 	case logErr != nil || limitErr != nil:
 		return errors.Join(logErr, limitErr)
 	case a.dir == "":
-		return cli.Usagef("--dir: empty")
+		return cli.Usagef("--dir: must not be empty")
 	case strings.Contains(a.addr, ","):
-		return cli.Usagef("--addr: a member listens on one address, not on %s; DMT_ADDR may name all members for clients, and wins over a --config file: give this member's own address with --addr", a.addr)
+		return cli.Usagef("--addr: a member listens on one address, not on %s; DMT_ADDR may list all members for "+
+			"clients and overrides a --config file, so pass this member's own address with --addr", a.addr)
 	case !slices.Contains([]server.PlainText{server.PlainRefused, server.PlainAccepted, server.PlainDialed}, server.PlainText(a.plainText)):
-		return cli.Usagef("--plain-text: %q is none of refuse, accept, dial", a.plainText)
+		return cli.Usagef("--plain-text: %q is not one of refuse, accept, dial", a.plainText)
 	case a.precision < 5 || a.precision > 8:
-		return cli.Usagef("--precision: %d is none of 5, 6, 7, 8", a.precision)
+		return cli.Usagef("--precision: %d is not one of 5, 6, 7, 8", a.precision)
 	case a.maxRoundTrip < 10*time.Millisecond || a.maxRoundTrip > raftfsm.MaxRoundTrip:
 		return cli.Usagef("--max-round-trip: %v is not between 10ms and %v", a.maxRoundTrip, raftfsm.MaxRoundTrip)
 	case a.holdLog < 0:
 		return cli.Usagef("--hold-log: %v is negative", a.holdLog)
-	case a.connections < 0 || a.connectionsOfOne < 0:
-		return cli.Usagef("--max-connections: negative")
+	case a.maxConnections < 0 || a.maxConnectionsPerAddress < 0:
+		return cli.Usagef("--max-connections: must not be negative, nor may --max-connections-per-address")
 	case a.bootstrapExpect < 0:
 		return cli.Usagef("--bootstrap-expect: %d is negative", a.bootstrapExpect)
 	case a.bootstrapExpect > 1 && len(a.join) == 0:
@@ -214,7 +218,7 @@ func (a *serveArgs) check() error {
 	for _, address := range a.join {
 		_, port, err := net.SplitHostPort(address)
 		if _, bad := strconv.ParseUint(port, 10, 16); address != "" && (err != nil || bad != nil) {
-			return cli.Usagef("--join: %q is not host:port; commas separate addresses", address)
+			return cli.Usagef("--join: %q is not host:port; separate addresses with commas", address)
 		}
 	}
 	return a.upstream.Check()
@@ -233,7 +237,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 	if err != nil {
 		return server.Options{}, err
 	}
-	certificates, err := a.secure.Open()
+	certificates, err := a.certificates.Open()
 	if err != nil {
 		return server.Options{}, err
 	}
@@ -257,7 +261,7 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 
 		RemoteWrite: a.prometheus, Upstream: a.upstream.Config, TrustedProxies: a.proxies,
 
-		MaxConnections: a.connections, MaxConnectionsPerAddress: a.connectionsOfOne,
+		MaxConnections: a.maxConnections, MaxConnectionsPerAddress: a.maxConnectionsPerAddress,
 		Raft: raftfsm.Options{
 			Dir: a.dir, ID: a.id, Join: a.join, BootstrapExpect: a.bootstrapExpect,
 			Precision: a.precision, Tiers: tiers, Version: cli.Version(),
@@ -267,7 +271,8 @@ func (a *serveArgs) options(stderr io.Writer) (server.Options, error) {
 	}, nil
 }
 
-// openMemberSecret returns nil if path is empty.
+// openMemberSecret checks the permissions of the member secret file and opens it. It returns nil if
+// path is empty.
 func openMemberSecret(path string, log *slog.Logger) (*certs.Pair, error) {
 	if path == "" {
 		return nil, nil

@@ -20,17 +20,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// Verdicts of an objective.
+// The possible verdicts on a service level objective.
 const (
 	sloMet       = "met"
 	sloMissed    = "missed"
 	sloUndecided = "undecided"
 )
 
-// sloArgs is the command line of slo.
+// sloArgs holds the flags of "dmt slo".
 type sloArgs struct {
 	cli.Asker
-	question  dmtv1.QueryRequest
+	request   dmtv1.QueryRequest
 	objective string
 }
 
@@ -38,57 +38,58 @@ func newSLOCmd(s cli.Streams) *cobra.Command {
 	a := &sloArgs{}
 	cmd := &cobra.Command{
 		Use:   "slo METRIC",
-		Short: "Tell whether enough of the values are good, where that is certain",
-		Long: `Slo compares a service level objective with what was measured: that a part of all
-values, --objective, is at most a number (--at-most), below one (--below) or in a range
-(--between).
+		Short: "Check a service level objective",
+		Long: `Slo checks a service level objective: that at least the fraction --objective of all
+values is good. A good value is at most a threshold (--at-most), below a threshold
+(--below) or in a range (--between).
 
-The objective is "met" or "missed" where that is certain, else "undecided". The exit
-code is 0 if it is met, 1 if missed, 6 if undecided and 3 without data. With --by node
-or --step each result has its verdict; the exit code is 1 if one is missed, else 6 if
-one is undecided. For classic histograms, --at-most with one of their edges is exact.
+The verdict is "met" or "missed" if the certified bounds prove it, and "undecided"
+otherwise. The exit code is 0 if met, 1 if missed, 6 if undecided and 3 without data.
+With --by node or --step, each result has its own verdict; the exit code is 1 if any is
+missed, or else 6 if any is undecided.
 
-docs/querying.md describes the JSON.`,
+For classic histograms, --at-most is exact at their bucket edges. docs/querying.md
+describes the JSON output.`,
 		Example: `  dmt slo latency_us --at-most 20000 --objective 0.99 --last 1h
   dmt slo latency_us --below 20000 --objective 0.999 --last 30d --step 1d
   dmt slo latency_us --between '[0,20000)' --objective 0.95 --by node --json`,
 		Args: cli.Exactly("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.question.Metric = args[0]
+			a.request.Metric = args[0]
 			return runSLO(cmd.Context(), s, a)
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&a.question.AtMost, "at-most", nil, "values <= this `number` are good")
-	f.StringSliceVar(&a.question.Below, "below", nil, "values < this `number` are good")
-	f.StringArrayVar(&a.question.Between, "between", nil, "values in this `range`, as '[10,20)', are good")
-	f.StringVar(&a.objective, "objective", "", "the `part` of all values that must be good: 0.99 or 99%")
-	querycmd.QueryFlags(cmd, &a.question)
-	querycmd.AlignFlag(cmd, &a.question.Align, "outward", "strict")
-	querycmd.ByFlag(cmd, &a.question.By, "one verdict")
-	f.StringVar(&a.question.Step, "step", "", "one verdict per step of this `duration`")
+	f.StringSliceVar(&a.request.AtMost, "at-most", nil, "values <= this `number` are good")
+	f.StringSliceVar(&a.request.Below, "below", nil, "values < this `number` are good")
+	f.StringArrayVar(&a.request.Between, "between", nil, "values in this `range`, such as '[10,20)', are good")
+	f.StringVar(&a.objective, "objective", "", "`fraction` of values that must be good, such as 0.99 or 99%")
+	querycmd.QueryFlags(cmd, &a.request)
+	querycmd.AlignFlag(cmd, &a.request.Align, "outward", "strict")
+	querycmd.ByFlag(cmd, &a.request.By, "one verdict")
+	f.StringVar(&a.request.Step, "step", "", "return one verdict per step of this `duration`")
 	a.Asker.Flags(cmd)
 	return cmd
 }
 
 func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
-	objective, err := a.part()
+	objective, err := a.parseObjective()
 	if err != nil {
 		return err
 	}
-	q, err := api.QueryFromProto(&a.question, time.Now())
+	q, err := api.QueryFromProto(&a.request, time.Now())
 	if err != nil {
 		return err
 	}
 	if len(q.Counts) != 1 {
-		return cli.Usagef("%d ranges of good values; say one of --at-most, --below and --between", len(q.Counts))
+		return cli.Usagef("got %d ranges of good values; pass exactly one of --at-most, --below and --between", len(q.Counts))
 	}
 	return a.Ask(ctx, func(ctx context.Context, c *client.Client) error {
 		answer, err := c.Query(ctx, q)
 		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return err
 		}
-		v, verr := judgeAll(answer, objective)
+		v, verr := computeVerdicts(answer, objective)
 		if verr != nil {
 			return verr
 		}
@@ -101,12 +102,12 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 		if err != nil {
 			return querycmd.NoData(answer)
 		}
-		return v.exit(answer)
+		return v.exitError(answer)
 	})
 }
 
-// part reads the objective.
-func (a *sloArgs) part() (sketch.Billionths, error) {
+// parseObjective parses --objective.
+func (a *sloArgs) parseObjective() (sketch.Billionths, error) {
 	if a.objective == "" {
 		return 0, cli.Usagef("--objective is missing")
 	}
@@ -117,17 +118,17 @@ func (a *sloArgs) part() (sketch.Billionths, error) {
 	return objective, nil
 }
 
-// verdicts are those of all results.
+// verdicts holds the verdict of each result, and the numbers of missed and undecided ones.
 type verdicts struct {
-	each              []string
+	perResult         []string
 	missed, undecided int
 }
 
-func judgeAll(answer window.Answer, objective sketch.Billionths) (verdicts, error) {
+func computeVerdicts(answer window.Answer, objective sketch.Billionths) (verdicts, error) {
 	var v verdicts
 	for _, r := range answer.Results {
 		if len(r.Counts) != 1 {
-			return v, fmt.Errorf("the cluster answers %d counts instead of 1: is it of an older version?", len(r.Counts))
+			return v, fmt.Errorf("the cluster returned %d counts instead of 1; it may be running an older version", len(r.Counts))
 		}
 		verdict := sloVerdict(r.Counts[0].Ranks, r.Count, objective)
 		switch verdict {
@@ -136,17 +137,17 @@ func judgeAll(answer window.Answer, objective sketch.Billionths) (verdicts, erro
 		case sloUndecided:
 			v.undecided++
 		}
-		v.each = append(v.each, verdict)
+		v.perResult = append(v.perResult, verdict)
 	}
 	return v, nil
 }
 
-// sloVerdict tells whether the part good of n is at least the objective, where
-// no number that the bounds allow leaves it open.
+// sloVerdict compares the fraction of good values among n with the objective. The verdict is
+// undecided if the bounds of good allow both outcomes.
 func sloVerdict(good sketch.Ranks, n uint64, objective sketch.Billionths) string {
 	enough, rest := objective.Of(n)
 	if rest > 0 {
-		enough++ // values are whole
+		enough++ // round up to a whole number of values
 	}
 	switch {
 	case good.Lower >= enough:
@@ -157,10 +158,10 @@ func sloVerdict(good sketch.Ranks, n uint64, objective sketch.Billionths) string
 	return sloUndecided
 }
 
-// all returns the verdict on all results together.
-func (v verdicts) all() string {
+// overall returns the combined verdict of all results, or "" if there are no results.
+func (v verdicts) overall() string {
 	switch {
-	case len(v.each) == 0:
+	case len(v.perResult) == 0:
 		return ""
 	case v.missed > 0:
 		return sloMissed
@@ -170,17 +171,18 @@ func (v verdicts) all() string {
 	return sloMet
 }
 
-// exit returns the error that makes the exit code.
-func (v verdicts) exit(answer window.Answer) error {
+// exitError returns an error with the exit code for the overall verdict, or nil if the objective is
+// met.
+func (v verdicts) exitError(answer window.Answer) error {
 	of := ""
-	if n := len(v.each); n > 1 {
+	if n := len(v.perResult); n > 1 {
 		of = fmt.Sprintf(": %d of %d results missed, %d undecided", v.missed, n, v.undecided)
 	}
-	switch v.all() {
+	switch v.overall() {
 	case sloMissed:
-		return cli.Failuref("the objective of %s is missed%s", answer.Metric, of)
+		return cli.Failuref("the objective for %s is missed%s", answer.Metric, of)
 	case sloUndecided:
-		return cli.Outcome{Code: cli.ExitUndecided, Err: fmt.Errorf("whether the objective of %s is met is undecided%s", answer.Metric, of)}
+		return cli.Outcome{Code: cli.ExitUndecided, Err: fmt.Errorf("the objective for %s is undecided%s", answer.Metric, of)}
 	}
 	return nil
 }
@@ -199,16 +201,17 @@ func (a *sloArgs) show(s cli.Streams, good window.Range, objective sketch.Billio
 		Verdict   *string         `json:"verdict"`
 		Verdicts  []string        `json:"verdicts"`
 		Answer    json.RawMessage `json:"answer"`
-	}{good.String(), json.RawMessage(objective.String()), nil, append([]string{}, v.each...), raw}
-	if all := v.all(); all != "" {
+	}{good.String(), json.RawMessage(objective.String()), nil, append([]string{}, v.perResult...), raw}
+	if all := v.overall(); all != "" {
 		object.Verdict = &all
 	}
 	e := json.NewEncoder(s.Out)
-	e.SetEscapeHTML(false) // as in the answers of query
+	e.SetEscapeHTML(false) // match the JSON output of "dmt query"
 	return e.Encode(object)
 }
 
-// table has one row per result. CSV has counts, people read parts of all.
+// table returns one row per result. CSV shows good values as counts, and the text table as
+// percentages.
 func (a *sloArgs) table(objective sketch.Billionths, v verdicts, answer window.Answer) cli.Table {
 	t := cli.Table{Header: []string{"from", "to", "node", "nodes", "count", "good", "value", "lower", "upper", "objective", "verdict"}}
 	number := func(count, n uint64, mode big.RoundingMode) string {
@@ -224,12 +227,12 @@ func (a *sloArgs) table(objective sketch.Billionths, v verdicts, answer window.A
 			text = sloPercent(objective)
 		}
 		t.Add(a.Time(r.Span.From), a.Time(r.Span.To), r.Node, strconv.Itoa(r.Nodes), strconv.FormatUint(r.Count, 10), querycmd.RangeName(c.Range),
-			number(c.Value, r.Count, big.ToNearestEven), number(c.Lower, r.Count, big.ToZero), number(c.Upper, r.Count, big.AwayFromZero), text, v.each[i])
+			number(c.Value, r.Count, big.ToNearestEven), number(c.Lower, r.Count, big.ToZero), number(c.Upper, r.Count, big.AwayFromZero), text, v.perResult[i])
 	}
 	return t
 }
 
-// sloPercent writes an objective with all its digits.
+// sloPercent formats an objective as a percentage, without rounding.
 func sloPercent(b sketch.Billionths) string {
 	return strconv.FormatFloat(float64(b)/1e7, 'f', -1, 64) + " %"
 }

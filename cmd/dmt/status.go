@@ -17,37 +17,36 @@ func newStatusCmd(s cli.Streams) *cobra.Command {
 	a := &cli.Asker{}
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show how the cluster is",
-		Long: `Status shows the cluster as the member that answers sees it: its leader, how far
-the log is applied, what is kept how long, how many more members may fail, and
-what an operator should look at. Of several members at --addr the first answers, or
-another where that one knows no leader. Without a leader the exit code is 4.
+		Short: "Show the health and state of the cluster",
+		Long: `Status shows the cluster as seen by one member: the leader, the applied log index, the
+retention, the number of failures tolerated, and any alarms. It uses the first member in
+--addr that knows a leader. The exit code is 4 if there is no leader.
 
-Alarms, and what they are about:
-  unreachable      a voter does not answer
-  wrong_directory  a voter runs on another data directory than the one that has
-                   its vote: its disk was lost, or it was started on the wrong one
-  round_trip       a voter is further away than the members were started for:
-                   leaders may not last, see "dmt serve --max-round-trip"
+Alarms:
+  unreachable      a voter does not respond
+  wrong_directory  a voter is not using its original data directory: its disk was lost,
+                   or it was started on the wrong one
+  round_trip       a voter's round-trip time exceeds "dmt serve --max-round-trip", so
+                   leadership may be unstable
   certificate      a member needs new certificate or secret files, or accepts plain text
   expiry           a token, certificate or CA expires soon, or has expired
-  behind           a voter has not applied what was committed 30 s ago
-  no_leader        nobody leads: nothing is counted or answered
-  disk_full        a voter is short of disk and gets no values, or fewer than a quorum
-                   have room and values are refused
-  disk_stalled     an append to the log of a member hangs
-  clock_skew       a clock is more than a minute off the median of the members
-  clock_held       the log clock has jumped, see "dmt clock"
-  members_differ   members hold different log entries or values
-  damaged_records  found by "dmt verify"
+  behind           a voter has not applied entries committed 30 s ago
+  no_leader        there is no leader, so writes and queries fail
+  disk_full        a voter is low on disk space and receives no values; if fewer than a
+                   quorum have space, writes are rejected
+  disk_stalled     an append to a member's log hangs
+  clock_skew       a member's clock is more than a minute from the median
+  clock_held       the log clock has jumped and expiry is suspended; see "dmt clock"
+  members_differ   members have different log entries or values
+  damaged_records  "dmt verify" found corrupt records
   acknowledged_missing
-                   batches that were acknowledged are not there
-  old_member       a member cannot read what the others would write
-  needs_upgrade    a member needs a snapshot that it is too old to read: it stores
+                   acknowledged batches have been lost
+  old_member       a member is too old to read the format that the others would write
+  needs_upgrade    a member needs a snapshot that it is too old to read, and stores
                    nothing until it is upgraded
-  removed          this member was removed from the cluster, and stops
-  limit            the cluster remembers nearly as many producers, metrics, nodes or
-                   series as it may: new ones are refused at the limit`,
+  removed          this member was removed from the cluster and is stopping
+  limit            the number of producers, metrics, nodes or series is near its limit,
+                   at which new ones are rejected`,
 		Example: "  dmt status\n  dmt status --json",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runStatus(cmd.Context(), s, a) },
@@ -76,10 +75,11 @@ func runStatus(ctx context.Context, s cli.Streams, a *cli.Asker) error {
 	})
 }
 
-// errNoLeader is what a status without a leader ends with. Its alarms say what to do.
+// errNoLeader is returned after printing a status that has no leader. It has no advice, because the
+// printed alarms give it.
 var errNoLeader = cli.Outcome{Code: cli.ExitUnavailable, Err: fmt.Errorf("%w: no leader", client.ErrUnavailable)}
 
-// statusTable has one row per fact.
+// statusTable returns the status as a table of fields and values.
 func statusTable(o *cli.Output, st *client.Status) cli.Table {
 	t := cli.Table{Header: []string{"field", "value"}}
 	t.Add("cluster", cmp.Or(st.ClusterID, "none"))
@@ -102,7 +102,7 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 		}
 	}
 	t.Add("members", fmt.Sprintf("%d, %d of them voters, %d reachable", len(st.Members), voters, up))
-	t.Add("can lose", canLose(st.FailuresTolerated))
+	t.Add("can lose", formatFailureTolerance(st.FailuresTolerated))
 	t.Add("applied", fmt.Sprintf("%d of %d committed log entries", st.AppliedIndex, st.CommitIndex))
 	clock := "none"
 	if st.Clock.Unix() > 0 {
@@ -110,7 +110,7 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 	}
 	t.Add("clock", clock)
 	if !st.CertificateEnds.IsZero() {
-		t.Add("certificate", fmt.Sprintf("of this member, until %s", o.Time(st.CertificateEnds.Unix())))
+		t.Add("certificate", fmt.Sprintf("this member's is valid until %s", o.Time(st.CertificateEnds.Unix())))
 	}
 	t.Add("precision", fmt.Sprint(st.Precision))
 	t.Add("format", fmt.Sprint(st.ClusterFormat))
@@ -119,7 +119,7 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 		t.Add("tier "+tier.Width, fmt.Sprintf("nodes %s, fleet %s", cmp.Or(tier.KeepNode, "forever"), cmp.Or(tier.KeepFleet, "forever")))
 	}
 	if st.Quarantines > 0 {
-		t.Add("quarantines", fmt.Sprintf("%d in force, see \"dmt quarantine\"", st.Quarantines))
+		t.Add("quarantines", fmt.Sprintf("%d active, see \"dmt quarantine\"", st.Quarantines))
 	}
 	for _, h := range st.LogHolds {
 		t.Add("log held", fmt.Sprintf("%s for %s, which needs a snapshot beyond %s", cli.Size(h.Bytes), h.Member, cli.Size(h.LimitBytes)))
@@ -144,13 +144,14 @@ func statusTable(o *cli.Output, st *client.Status) cli.Table {
 	return t
 }
 
-// canLose says how many more voters may fail while the cluster goes on.
-func canLose(n int) string {
+// formatFailureTolerance describes how many more voters can fail before the cluster loses its
+// quorum.
+func formatFailureTolerance(n int) string {
 	switch n {
 	case -1:
 		return "-"
 	case 0:
-		return "no voter: the next one that fails stops it"
+		return "no voter: the next failure stops the cluster"
 	case 1:
 		return "1 more voter"
 	}

@@ -18,23 +18,22 @@ import (
 func newTokenCmd(s cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "token",
-		Short: "Say who may do what, by tokens",
-		Long: `Token makes, lists and ends the tokens of a cluster. Who sends the secret of a token
-may do what the token is for. While a cluster has none, everybody who reaches a member
-may do everything. The first one is made on the machine of a member:
+		Short: "Manage access tokens",
+		Long: `Token creates, lists, rotates and revokes access tokens. A client that sends a token's
+secret gets the token's role. While a cluster has no tokens, anyone who can reach a
+member has full access. Create the first token on a member's machine:
 
   dmt token reset --dir DIR --save admin.token
   export DMT_TOKEN_FILE=admin.token
 
-All commands take the secret from the file of --token-file or DMT_TOKEN_FILE, or from
-DMT_TOKEN. The cluster keeps no secret, so none can be shown again.
+All commands read the secret from --token-file, DMT_TOKEN_FILE or DMT_TOKEN. The cluster
+does not store secrets, so they cannot be shown again.
 
 Roles:
-
-  read     ask, and see pages
-  write    count values
-  metrics  read /metrics of the members
-  admin    everything`,
+  read     run queries and use the web UI
+  write    ingest values
+  metrics  read the members' /metrics
+  admin    full access`,
 		Example: `  dmt token reset --dir dmt-data --save admin.token
   dmt token create agents --role write --expires 90d --save agents.token
   dmt token create shop --role read --metric 'shop_*'
@@ -59,10 +58,10 @@ func newTokenCreateCmd(s cli.Streams) *cobra.Command {
 	a := &tokenCreateArgs{}
 	cmd := &cobra.Command{
 		Use:   "create NAME --role ROLE",
-		Short: "Make a token and print its secret",
-		Long: `Create makes a token and prints its secret, or saves it to the file of --save. A token
-of role read or write may be limited to metrics, by their names without labels, and
-one of role write to nodes.`,
+		Short: "Create a token and print its secret",
+		Long: `Create creates a token and prints its secret, or writes it to the --save file. A read or
+write token can be limited to certain metric names (labels are ignored). A write token
+can also be limited to certain nodes.`,
 		Example: "  dmt token create agents --role write --node 'web-*' --save agents.token\n  dmt token create grafana --role read --expires 90d",
 		Args:    cli.Exactly("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -74,28 +73,29 @@ one of role write to nodes.`,
 		},
 	}
 	f := cmd.Flags()
-	cli.ChoiceVar(cmd, &a.token.Role, "role", "what it is for", "", client.RoleRead, client.RoleWrite, client.RoleAdmin, client.RoleMetrics)
-	f.StringArrayVar(&a.token.Metrics, "metric", nil, "only metrics that match this `glob`; may be repeated")
-	f.StringArrayVar(&a.token.Nodes, "node", nil, "only nodes that match this `glob`, in which [ and \\ of a name need a \\ before them; may be repeated")
-	f.StringVar(&a.expires, "expires", "", "`time` at which it ends, or how long it lasts, like 90d (default: never)")
+	cli.ChoiceVar(cmd, &a.token.Role, "role", "role of the token", "", client.RoleRead, client.RoleWrite, client.RoleAdmin, client.RoleMetrics)
+	f.StringArrayVar(&a.token.Metrics, "metric", nil, "allow only metrics that match this `glob`; may be repeated")
+	f.StringArrayVar(&a.token.Nodes, "node", nil, "allow only nodes that match this `glob` (escape [ and \\ with \\); may be repeated")
+	f.StringVar(&a.expires, "expires", "", "expiry, as a `time` or a duration like 90d (default: never)")
 	a.Connection.Flags(cmd)
 	a.secretOutput.flags(cmd)
 	return cmd
 }
 
-// parseExpires parses the flag --expires. Empty gives the zero time.
+// parseExpires parses --expires as a duration from now or as a time. It returns the zero time if
+// text is empty.
 func parseExpires(text string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
 	}
 	now := time.Now()
-	if lasts, err := window.ParseDuration(text); err == nil {
-		return now.Add(lasts), nil
+	if validity, err := window.ParseDuration(text); err == nil {
+		return now.Add(validity), nil
 	}
 	if unix, err := window.ParseTime(text, now); err == nil {
 		return time.Unix(unix, 0), nil
 	}
-	return time.Time{}, cli.Usagef("--expires: %q is neither a time like 2027-01-31T12:00Z nor how long it lasts, like 90d", text)
+	return time.Time{}, cli.Usagef("--expires: %q is neither a time like 2027-01-31T12:00Z nor a duration like 90d", text)
 }
 
 func runTokenCreate(ctx context.Context, s cli.Streams, a *tokenCreateArgs) (err error) {
@@ -123,12 +123,14 @@ func newTokenRotateCmd(s cli.Streams) *cobra.Command {
 	a := &tokenRotateArgs{}
 	cmd := &cobra.Command{
 		Use:   "rotate NAME",
-		Short: "Give a token another secret",
-		Long: `Rotate gives a token another secret and prints it, or saves it to the file of --save.
-The secret before stays valid for --keep-old, so that everybody has time to change.
-An older one ends at once: rotate again only when nobody uses it any more.
+		Short: "Replace a token's secret",
+		Long: `Rotate gives a token a new secret and prints it, or writes it to the --save file. The
+previous secret stays valid for --keep-old, so that clients have time to switch. Any
+older secret is revoked immediately, so rotate again only after all clients have
+switched.
 
-The token keeps its expiry unless --expires gives a new one. An expired token needs that.`,
+The token keeps its expiry unless --expires is given. An expired token requires
+--expires.`,
 		Example: "  dmt token rotate agents --save agents-2.token\n  dmt token rotate agents --keep-old 0s\n  dmt token rotate grafana --expires 90d",
 		Args:    cli.Exactly("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -136,7 +138,7 @@ The token keeps its expiry unless --expires gives a new one. An expired token ne
 			return runTokenRotate(cmd.Context(), s, a)
 		},
 	}
-	cli.DurationVar(cmd.Flags(), &a.keepOld, "keep-old", 24*time.Hour, "how long the secret before stays valid")
+	cli.DurationVar(cmd.Flags(), &a.keepOld, "keep-old", 24*time.Hour, "how long the previous secret stays valid")
 	cmd.Flags().StringVar(&a.expires, "expires", "", "new expiry, as a `time` or a duration like 90d (default: unchanged)")
 	a.Connection.Flags(cmd)
 	a.secretOutput.flags(cmd)
@@ -190,12 +192,12 @@ func runTokenList(ctx context.Context, s cli.Streams, a *tokenListArgs) error {
 			return err
 		}
 		if len(list) == 0 {
-			cli.Say(s.Err, `there are no tokens, so that everybody who reaches a member may do everything; see "dmt token --help"`)
+			cli.Say(s.Err, `there are no tokens, so anyone who can reach a member has full access; see "dmt token --help"`)
 		}
 		t := cli.Table{Header: []string{"name", "role", "metrics", "nodes", "created", "expires", "old_secret_expires"}}
 		var messages []proto.Message
 		for _, k := range list {
-			t.Add(k.Name, k.Role, patterns(k.Metrics), patterns(k.Nodes), a.End(k.Created), a.End(k.Expires), a.End(k.OldSecretExpires))
+			t.Add(k.Name, k.Role, formatPatterns(k.Metrics), formatPatterns(k.Nodes), a.End(k.Created), a.End(k.Expires), a.End(k.OldSecretExpires))
 			messages = append(messages, &dmtv1.Token{
 				Name: k.Name, Role: k.Role, Metrics: k.Metrics, Nodes: k.Nodes,
 				Created: optionalTime(k.Created), Expires: optionalTime(k.Expires), OldSecretExpires: optionalTime(k.OldSecretExpires),
@@ -205,8 +207,8 @@ func runTokenList(ctx context.Context, s cli.Streams, a *tokenListArgs) error {
 	})
 }
 
-// patterns writes what a token is limited to: "*" where it is not.
-func patterns(list []string) string {
+// formatPatterns formats a token's metric or node restriction, or "*" if it is unrestricted.
+func formatPatterns(list []string) string {
 	if len(list) == 0 {
 		return "*"
 	}
@@ -223,10 +225,10 @@ func newTokenRevokeCmd(s cli.Streams) *cobra.Command {
 	a := &tokenRevokeArgs{}
 	cmd := &cobra.Command{
 		Use:   "revoke NAME",
-		Short: "End a token at once",
-		Long: `Revoke ends a token at once, with all its secrets. Without any token everybody who
-reaches a member may do everything, so the last one is only revoked with --last. On a
-terminal that asks first; scripts say --yes.`,
+		Short: "Revoke a token",
+		Long: `Revoke immediately invalidates a token and all its secrets. Without any tokens, anyone
+who can reach a member has full access, so revoking the last one requires --last. That
+asks for confirmation on a terminal; scripts must pass --yes.`,
 		Example: "  dmt token revoke shop\n  dmt token revoke admin --last --yes",
 		Args:    cli.Exactly("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -234,8 +236,8 @@ terminal that asks first; scripts say --yes.`,
 			return runTokenRevoke(cmd.Context(), s, a)
 		},
 	}
-	cmd.Flags().BoolVar(&a.last, "last", false, "also if it is the last one")
-	cmd.Flags().BoolVar(&a.yes, "yes", false, "do not ask before the last one")
+	cmd.Flags().BoolVar(&a.last, "last", false, "allow revoking the last token")
+	cmd.Flags().BoolVar(&a.yes, "yes", false, "skip the confirmation prompt of --last")
 	a.Connection.Flags(cmd)
 	return cmd
 }
@@ -243,9 +245,9 @@ terminal that asks first; scripts say --yes.`,
 func runTokenRevoke(ctx context.Context, s cli.Streams, a *tokenRevokeArgs) error {
 	if a.last && !a.yes {
 		if !s.InTerminal || !s.ErrTerminal {
-			return cli.Usagef("nobody to ask: say --yes to revoke the last token")
+			return cli.Usagef("no terminal for confirmation: pass --yes to revoke the last token")
 		}
-		if err := cli.Confirm(s, fmt.Sprintf("Revoke %s, and let everybody who reaches %s do everything if it is the last token?", cli.Printable(a.name), strings.Join(a.Addrs, ", "))); err != nil {
+		if err := cli.Confirm(s, fmt.Sprintf("Revoke %s? If it is the last token, anyone who can reach %s gets full access.", cli.Printable(a.name), strings.Join(a.Addrs, ", "))); err != nil {
 			return err
 		}
 	}

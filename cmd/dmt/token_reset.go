@@ -16,9 +16,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// grantedWithin is how long "dmt token reset" waits for the member. It looks into its
-// directory every second, and an election takes a few.
-const grantedWithin = 10 * time.Second
+// resetTimeout is how long "dmt token reset" waits for the member to create the token. The member
+// polls its directory every second, and an election takes a few seconds.
+const resetTimeout = 10 * time.Second
 
 type tokenResetArgs struct {
 	secretOutput
@@ -29,12 +29,12 @@ func newTokenResetCmd(s cli.Streams) *cobra.Command {
 	a := &tokenResetArgs{}
 	cmd := &cobra.Command{
 		Use:   "reset --dir DIR",
-		Short: "Make a token of an admin, on the machine of a member",
-		Long: `Reset makes a token of role admin without asking for one: the first of a cluster, or
-another one when those of all admins are lost. It takes the right to write to the data
-directory of a member. A token that has the name already is replaced.
+		Short: "Create an admin token through a member's data directory",
+		Long: `Reset creates an admin token without authenticating to the cluster. Use it for the first
+token, or when all admin tokens are lost. It requires write access to a member's data
+directory. An existing token with the same name is replaced.
 
-The member makes the token as soon as it runs and hears a leader.`,
+The token becomes valid as soon as that member is running and connected to a leader.`,
 		Example: "  dmt token reset --dir dmt-data --save admin.token",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -73,18 +73,18 @@ func runTokenReset(ctx context.Context, s cli.Streams, a *tokenResetArgs) error 
 	granted, err := awaitReset(ctx, a.dir)
 	switch {
 	case err != nil:
-		return cli.Failure{Err: fmt.Errorf("wait for the member: %w", err)}
+		return cli.Failure{Err: fmt.Errorf("wait for the member to create the token: %w", err)}
 	case granted:
-		cli.Say(s.Err, "the cluster has the token %s now", a.name)
+		cli.Say(s.Err, "token %s is now valid", a.name)
 	default:
-		cli.Say(s.Err, "the cluster will have the token %s once a member runs on %s and hears a leader", a.name, a.dir)
+		cli.Say(s.Err, "token %s becomes valid once a member runs on %s and is connected to a leader", a.name, a.dir)
 	}
 	return nil
 }
 
-// awaitReset reports whether the member has made the token within the time for it.
+// awaitReset reports whether the member creates the token within resetTimeout.
 func awaitReset(ctx context.Context, dir string) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, grantedWithin)
+	ctx, cancel := context.WithTimeout(ctx, resetTimeout)
 	defer cancel()
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()

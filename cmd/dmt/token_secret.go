@@ -12,7 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/shell"
 )
 
-// secretOutput is where the secret of a token goes, which is shown once.
+// secretOutput holds the flags that choose where a new token secret is written.
 type secretOutput struct {
 	cli.Output
 	save string
@@ -24,10 +24,10 @@ func (o *secretOutput) flags(cmd *cobra.Command) {
 	cli.Must(cmd.MarkFlagFilename("save"))
 }
 
-// deliver writes the secret that ask returns. The file of --save is there before, so that
-// no token is made whose secret cannot be kept. An error of ask that comes with a secret
-// means that nobody knows whether the token has it.
-func (o *secretOutput) deliver(s cli.Streams, name string, ask func() (string, error)) error {
+// deliver calls create and writes the secret that it returns. The --save file is created first, so
+// that no token is issued whose secret cannot be saved. If create returns both a secret and an
+// error, it is unknown whether the cluster accepted the secret.
+func (o *secretOutput) deliver(s cli.Streams, name string, create func() (string, error)) error {
 	var file *os.File
 	if o.save != "" {
 		var err error
@@ -35,16 +35,16 @@ func (o *secretOutput) deliver(s cli.Streams, name string, ask func() (string, e
 			return cli.Failure{Err: fmt.Errorf("--save: %w", err)}
 		}
 	}
-	secret, err := ask()
+	secret, err := create()
 	if secret == "" {
 		if file != nil {
-			_ = file.Close() // nothing is in it
+			_ = file.Close() // the file is still empty
 			_ = os.Remove(o.save)
 		}
 		return err
 	}
 	if err != nil {
-		cli.Say(s.Err, `it is not known whether %s has this secret; try it, or see "dmt token list"`, name)
+		cli.Say(s.Err, `it is unknown whether %s has this secret; try it, or check "dmt token list"`, name)
 	}
 	if file != nil {
 		_, writeErr := fmt.Fprintln(file, secret)
@@ -52,12 +52,13 @@ func (o *secretOutput) deliver(s cli.Streams, name string, ask func() (string, e
 	}
 	err = errors.Join(err, o.show(s, name, secret))
 	if err == nil {
-		o.sayNext(s)
+		o.printNextStep(s)
 	}
 	return err
 }
 
-// show writes the secret to stdout, or for programs where it was saved.
+// show prints the secret. With --save, it prints the file name in JSON and CSV format, and
+// otherwise nothing.
 func (o *secretOutput) show(s cli.Streams, name, secret string) error {
 	field, value := "secret", secret
 	if o.save != "" {
@@ -77,10 +78,10 @@ func (o *secretOutput) show(s cli.Streams, name, secret string) error {
 	return err
 }
 
-func (o *secretOutput) sayNext(s cli.Streams) {
+func (o *secretOutput) printNextStep(s cli.Streams) {
 	if o.save != "" {
-		cli.Say(s.Err, "next, for those who use it: export DMT_TOKEN_FILE=%s", shell.Quote(o.save))
+		cli.Say(s.Err, "next, on each client: export DMT_TOKEN_FILE=%s", shell.Quote(o.save))
 		return
 	}
-	cli.Say(s.Err, "this is not shown again; next, with it in a file that only its user may read: export DMT_TOKEN_FILE=FILE")
+	cli.Say(s.Err, "the secret is not shown again; save it in a file that only its owner can read, then: export DMT_TOKEN_FILE=FILE")
 }

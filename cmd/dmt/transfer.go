@@ -20,9 +20,9 @@ func newTransferCmd(s cli.Streams) *cobra.Command {
 	a := &transferArgs{}
 	cmd := &cobra.Command{
 		Use:   "transfer [ID]",
-		Short: "Hand leadership to another member",
-		Long: `Transfer hands leadership to the member ID, or without one to the member that is
-furthest along. Nothing is lost meanwhile: writes wait for the new leader.`,
+		Short: "Transfer leadership to another member",
+		Long: `Transfer makes the member ID the leader. Without ID, it picks the most up-to-date voter.
+No writes are lost; they wait for the new leader.`,
 		Example: "  dmt transfer\n  dmt transfer member-2",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -36,10 +36,10 @@ furthest along. Nothing is lost meanwhile: writes wait for the new leader.`,
 	return cmd
 }
 
-// successor is the voter that is furthest along and does not lead. With it
-// named, a transfer whose answer is lost can be repeated: to "any other" the
-// second time would hand leadership back.
-func successor(st *client.Status) string {
+// pickSuccessor returns the ID of the most up-to-date reachable voter other than the leader. Naming
+// the target makes a transfer safe to retry; a repeated transfer to "any member" could move
+// leadership back.
+func pickSuccessor(st *client.Status) string {
 	var best client.Member
 	for _, m := range st.Members {
 		if m.Voter && m.Reachable && !m.Leader && (best.ID == "" || m.AppliedIndex > best.AppliedIndex) {
@@ -57,8 +57,8 @@ func runTransfer(ctx context.Context, s cli.Streams, a *transferArgs) error {
 			if err != nil {
 				return err
 			}
-			if id = successor(st); id == "" {
-				return cli.Failuref("no other member could lead: none that votes answers")
+			if id = pickSuccessor(st); id == "" {
+				return cli.Failuref("cannot transfer leadership: no other voter is reachable")
 			}
 		}
 		leader, err := c.Transfer(ctx, id)

@@ -26,30 +26,29 @@ func newVerifyCmd(s cli.Streams) *cobra.Command {
 	a := &verifyArgs{}
 	cmd := &cobra.Command{
 		Use:   "verify",
-		Short: "Check that all members hold the same, undamaged",
-		Long: `Verify writes an entry to the log. As of that entry every member hashes what it
-holds, and then checks every checksum in its database file. Questions and writes
-go on meanwhile. Verify waits for all of them and compares.
+		Short: "Check that all members have identical, uncorrupted data",
+		Long: `Verify appends an entry to the log. Every member hashes its data as of that entry, and
+then verifies all checksums in its state file. Verify waits for all members and compares
+the hashes. Queries and writes continue in the meantime.
 
-Members that hold something else than most, and damaged records, are named: exit
-code 1, and an alarm in "dmt status" until a later verify finds them intact or
-removed. If a member does not answer for 5 seconds, or comes no further for 30,
-the others are compared and it is named as not verified: exit code 4.
+If a member differs from the majority or has corrupt records, verify reports it and
+exits with code 1. "dmt status" shows an alarm until a later verify finds the member
+intact or removed. If a member does not respond for 5 seconds, or makes no progress for
+30, it is reported as not verified and the exit code is 4.
 
-What to do with a member that differs or is damaged, as long as most are right:
-"dmt remove ID", stop it, delete its directory, and start it again with --join.
-It gets everything from the others.
+To repair a member while the majority is intact, run "dmt remove ID", stop the member,
+delete its directory, and restart it with --join. It then copies all data from the
+others.
 
-With --dir verify checks the directory of a member that does not run, instead:
-every page, record and log entry, and whether the files fit together, as
-"dmt serve" does when it starts.`,
+With --dir, verify checks the directory of a stopped member instead: every page, record
+and log entry, and the consistency checks that "dmt serve" runs at startup.`,
 		Example: "  dmt verify\n  dmt verify --json\n  dmt verify --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runVerify(cmd.Context(), s, a) },
 	}
 	a.Asker.Flags(cmd)
 	a.Slow(cmd)
-	cmd.Flags().StringVar(&a.dir, "dir", "", "check this data `directory` of a member that does not run")
+	cmd.Flags().StringVar(&a.dir, "dir", "", "check this data `directory` of a stopped member")
 	cli.Must(cmd.MarkFlagDirname("dir"))
 	return cmd
 }
@@ -74,34 +73,34 @@ func runVerify(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	if err != nil {
 		return err
 	}
-	if err := a.Write(s.Out, verificationTable(&a.Output, v), judged(*answer, v)); err != nil {
+	if err := a.Write(s.Out, verificationTable(&a.Output, v), withVerdict(*answer, v)); err != nil {
 		return err
 	}
 	return verificationError(v)
 }
 
 const (
-	// verifyEvery is the time between two looks at what members have found.
-	verifyEvery = 250 * time.Millisecond
+	// verifyPollInterval is the interval between requests for the members' progress.
+	verifyPollInterval = 250 * time.Millisecond
 
-	// silentFor is how long a member may be silent before it is not waited for, and
-	// stuckFor how long one that answers may come no further: a disk that hangs, or a
-	// log that does not reach it, may do so for ever.
-	silentFor = 5 * time.Second
-	stuckFor  = 30 * time.Second
+	// verifySilentTimeout is how long to wait for an unresponsive member. verifyStallTimeout is how
+	// long to wait for a member that responds but makes no progress, for example because its disk
+	// hangs or it receives no log entries.
+	verifySilentTimeout = 5 * time.Second
+	verifyStallTimeout  = 30 * time.Second
 )
 
-// awaitVerification waits for the members that get on, and says on stderr how far
-// they are. At the end of ctx it returns what there is.
+// awaitVerification polls until all members have finished or timed out, and prints their progress
+// to stderr. If ctx ends first, it returns the partial result.
 func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id string) (*client.Verification, error) {
-	tick := time.NewTicker(verifyEvery)
+	tick := time.NewTicker(verifyPollInterval)
 	defer tick.Stop()
 	lines := cli.ProgressLines{Streams: s}
-	seen := make(map[string]*verifySeen) // by member
+	seen := make(map[string]*progressTracker) // keyed by member ID
 	var last *client.Verification
 	for {
-		asked, cancel := context.WithTimeout(ctx, cli.AnswerTimeout)
-		v, err := c.Verification(asked, id)
+		pollCtx, cancel := context.WithTimeout(ctx, cli.AnswerTimeout)
+		v, err := c.Verification(pollCtx, id)
 		cancel()
 		if err != nil && last == nil {
 			return nil, err
@@ -110,17 +109,17 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 			return abandon(last, err.Error()), nil
 		}
 		last = v
-		waits := false
+		pending := false
 		for i := range v.Members {
 			m := &v.Members[i]
 			lines.Say(m.ID, verifyProgress(m))
 			if seen[m.ID] == nil {
-				seen[m.ID] = &verifySeen{heard: time.Now(), moved: time.Now()}
+				seen[m.ID] = &progressTracker{lastResponse: time.Now(), lastProgress: time.Now()}
 			}
-			waits = seen[m.ID].waits(m) || waits
+			pending = seen[m.ID].update(m) || pending
 		}
-		if !waits {
-			return abandon(v, fmt.Sprintf("no progress for %v", stuckFor)), nil
+		if !pending {
+			return abandon(v, fmt.Sprintf("no progress for %v", verifyStallTimeout)), nil
 		}
 		select {
 		case <-tick.C:
@@ -130,31 +129,32 @@ func awaitVerification(ctx context.Context, s cli.Streams, c *client.Client, id 
 	}
 }
 
-// verifySeen is how far a member was, and when it was heard and got on.
-type verifySeen struct {
-	steps        uint64
-	heard, moved time.Time
+// progressTracker records a member's verification progress, and when it last responded and
+// advanced.
+type progressTracker struct {
+	steps                      uint64
+	lastResponse, lastProgress time.Time
 }
 
-// waits takes what a member says now, and returns whether there is more to wait for.
-func (s *verifySeen) waits(m *client.MemberVerification) bool {
+// update records a member's latest report and reports whether to keep waiting for the member.
+func (s *progressTracker) update(m *client.MemberVerification) bool {
 	if m.Phase == "silent" {
-		return time.Since(s.heard) < silentFor
+		return time.Since(s.lastResponse) < verifySilentTimeout
 	}
-	s.heard = time.Now()
+	s.lastResponse = time.Now()
 	if steps := m.Index + m.Rows + m.Records; steps > s.steps {
-		s.steps, s.moved = steps, s.heard
+		s.steps, s.lastProgress = steps, s.lastResponse
 	}
-	return atWork(m) && time.Since(s.moved) < stuckFor
+	return isVerifying(m) && time.Since(s.lastProgress) < verifyStallTimeout
 }
 
-func atWork(m *client.MemberVerification) bool {
+func isVerifying(m *client.MemberVerification) bool {
 	return m.Phase == "waiting" || m.Phase == "hashing" || m.Phase == "checking"
 }
 
-// abandon says of the members that are still at work why they are not waited for, and
-// gives the verdict without them.
-func abandon(v *client.Verification, why string) *client.Verification {
+// abandon sets reason as the error of each unfinished member, and computes the verdict without
+// them.
+func abandon(v *client.Verification, reason string) *client.Verification {
 	verdict := client.VerdictIncomplete
 	for i := range v.Members {
 		switch m := &v.Members[i]; {
@@ -162,8 +162,8 @@ func abandon(v *client.Verification, why string) *client.Verification {
 			verdict = client.VerdictDiffer
 		case m.DamagedCount > 0 && verdict != client.VerdictDiffer:
 			verdict = client.VerdictDamaged
-		case atWork(m) && m.Error == "":
-			m.Error = why
+		case isVerifying(m) && m.Error == "":
+			m.Error = reason
 		}
 	}
 	if v.Verdict == client.VerdictRunning {
@@ -172,8 +172,9 @@ func abandon(v *client.Verification, why string) *client.Verification {
 	return v
 }
 
-// judged puts into the answer that v was made of what abandon has changed since.
-func judged(answer proto.Message, v *client.Verification) proto.Message {
+// withVerdict copies the verdict and the member errors that abandon set in v into the API response,
+// for JSON output.
+func withVerdict(answer proto.Message, v *client.Verification) proto.Message {
 	r := answer.(*dmtv1.VerificationResponse)
 	r.Verdict = v.Verdict
 	for i, m := range r.Members {
@@ -182,7 +183,7 @@ func judged(answer proto.Message, v *client.Verification) proto.Message {
 	return r
 }
 
-// verifyProgress says how far a member is.
+// verifyProgress formats a member's verification progress.
 func verifyProgress(m *client.MemberVerification) string {
 	switch m.Phase {
 	case "waiting":
@@ -192,7 +193,7 @@ func verifyProgress(m *client.MemberVerification) string {
 	case "checking":
 		return fmt.Sprintf("checking its file, %s records", cli.Grouped(m.Records))
 	case "silent":
-		return "does not answer"
+		return "not responding"
 	}
 	return m.Phase
 }
@@ -210,7 +211,7 @@ func verificationTable(o *cli.Output, v *client.Verification) cli.Table {
 	return t
 }
 
-// memberResult is one member's part of the verdict, in a word or two.
+// memberResult returns the RESULT cell for one member.
 func memberResult(m *client.MemberVerification) string {
 	switch {
 	case m.Differs:
@@ -223,38 +224,39 @@ func memberResult(m *client.MemberVerification) string {
 	return "not verified"
 }
 
-// verificationError is the error for everything but a verification that found all in order.
+// verificationError returns an error that lists the differing, corrupt and unverified members, or
+// nil if all are verified.
 func verificationError(v *client.Verification) error {
-	var wrong, open []string
+	var failures, unverified []string
 	for _, m := range v.Members {
 		switch memberResult(&m) {
 		case "differs":
-			wrong = append(wrong, fmt.Sprintf("member %s holds different content at log entry %d", m.ID, m.Index))
+			failures = append(failures, fmt.Sprintf("member %s has different content at log entry %d", m.ID, m.Index))
 		case "not verified":
 			why := m.Phase
 			if m.Error != "" {
 				why += ": " + m.Error
 			}
-			open = append(open, fmt.Sprintf("member %s is not verified (%s)", m.ID, why))
+			unverified = append(unverified, fmt.Sprintf("member %s is not verified (%s)", m.ID, why))
 		}
 		for _, d := range m.Damaged {
-			wrong = append(wrong, fmt.Sprintf("member %s: damaged record in %s: %s: %s", m.ID, d.Table, d.Key, d.Error))
+			failures = append(failures, fmt.Sprintf("member %s: corrupt record in %s: %s: %s", m.ID, d.Table, d.Key, d.Error))
 		}
 		if more := int(m.DamagedCount) - len(m.Damaged); more > 0 {
-			wrong = append(wrong, fmt.Sprintf("member %s: %d more damaged records", m.ID, more))
+			failures = append(failures, fmt.Sprintf("member %s: %d more corrupt records", m.ID, more))
 		}
 	}
-	text := strings.Join(append(wrong, open...), "\n")
+	text := strings.Join(append(failures, unverified...), "\n")
 	switch {
-	case len(wrong) > 0:
+	case len(failures) > 0:
 		return cli.Failure{Err: errors.New(text)}
-	case len(open) > 0:
-		return cli.Outcome{Code: cli.ExitUnavailable, Err: errors.New(text)} // a later verify may find all of them
+	case len(unverified) > 0:
+		return cli.Outcome{Code: cli.ExitUnavailable, Err: errors.New(text)} // a retry may reach all members
 	}
 	return nil
 }
 
-// verifyDir checks the directory of a member that does not run.
+// verifyDir checks the data directory of a stopped member.
 func verifyDir(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	lines := cli.ProgressLines{Streams: s}
 	began := time.Now()
@@ -276,10 +278,10 @@ func verifyDir(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	}
 	var wrong []string
 	for _, d := range m.Damaged {
-		wrong = append(wrong, fmt.Sprintf("damaged record in %s: %s: %s", d.Table, d.Key, d.Error))
+		wrong = append(wrong, fmt.Sprintf("corrupt record in %s: %s: %s", d.Table, d.Key, d.Error))
 	}
 	if more := int(m.DamagedCount) - len(m.Damaged); more > 0 {
-		wrong = append(wrong, fmt.Sprintf("%d more damaged records", more))
+		wrong = append(wrong, fmt.Sprintf("%d more corrupt records", more))
 	}
 	if len(wrong) > 0 {
 		return cli.Failure{Err: errors.New(strings.Join(wrong, "\n"))}
@@ -287,7 +289,8 @@ func verifyDir(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	return nil
 }
 
-// dirReportToProto has the shape of one member's part of a verification.
+// dirReportToProto converts an offline check to the message used for one member of an online
+// verification.
 func dirReportToProto(dir string, r *raftfsm.DirReport) *dmtv1.MemberVerification {
 	m := &dmtv1.MemberVerification{
 		Id: r.ID, Address: dir, Phase: "done", Index: r.File.State.Index,

@@ -23,19 +23,19 @@ import (
 // A member is waited for as long as it answers and gets on.
 func TestVerifySeen_EndsTheWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		seen := verifySeen{heard: time.Now(), moved: time.Now()}
+		seen := progressTracker{lastResponse: time.Now(), lastProgress: time.Now()}
 		f := func(after time.Duration, phase string, index, rows uint64, want bool) {
 			t.Helper()
 			time.Sleep(after)
-			if got := seen.waits(&client.MemberVerification{Phase: phase, Index: index, Rows: rows}); got != want {
+			if got := seen.update(&client.MemberVerification{Phase: phase, Index: index, Rows: rows}); got != want {
 				t.Errorf("%s at entry %d, %d rows, after %v: waited for: %v, want %v", phase, index, rows, after, got, want)
 			}
 		}
 		f(time.Second, "waiting", 1, 0, true)
-		f(stuckFor-time.Second, "waiting", 2, 0, true)
-		f(stuckFor-time.Second, "waiting", 2, 0, true)
-		f(silentFor, "hashing", 9, 0, true) // it got on
-		f(silentFor-time.Second, "silent", 0, 0, true)
+		f(verifyStallTimeout-time.Second, "waiting", 2, 0, true)
+		f(verifyStallTimeout-time.Second, "waiting", 2, 0, true)
+		f(verifySilentTimeout, "hashing", 9, 0, true) // it got on
+		f(verifySilentTimeout-time.Second, "silent", 0, 0, true)
 		f(time.Second, "silent", 0, 0, false)
 		// One that answers now and then is not waited for for ever.
 		for range 12 {
@@ -43,7 +43,7 @@ func TestVerifySeen_EndsTheWaiting(t *testing.T) {
 			f(time.Second, "silent", 0, 0, true)
 			f(time.Second, "hashing", 9, 0, true)
 		}
-		f(silentFor, "hashing", 9, 0, false)
+		f(verifySilentTimeout, "hashing", 9, 0, false)
 		f(0, "hashing", 9, 4096, true)
 		f(0, "done", 9, 4096, false)
 	})
@@ -60,7 +60,7 @@ func TestAbandon_GivesTheVerdictWithoutThem(t *testing.T) {
 			answer.Members = append(answer.Members, &dmtv1.MemberVerification{Id: m.ID, Phase: m.Phase})
 		}
 		v := abandon(&client.Verification{Verdict: client.VerdictRunning, Members: members}, "no progress")
-		judged(answer, v)
+		withVerdict(answer, v)
 		if last := answer.Members[len(members)-1]; answer.Verdict != verdict || last.Error != "no progress" {
 			t.Errorf("programs get the verdict %s, %v; want %s and why b was not waited for", answer.Verdict, last, verdict)
 		}

@@ -19,24 +19,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// watchView shows the answers of a watch.
+// watchView renders the successive results of "dmt watch".
 type watchView struct {
 	w, notes io.Writer
 	output   *cli.Output
 	query    window.Query
-	terminal bool // shows the newest in place
-	picture  bool // as a plot
+	terminal bool // redraw the screen for each result
+	picture  bool // draw a plot instead of a table
 	now      func() time.Time
 	size     func() (columns, rows int)
 
-	shown    int
-	history  []float64 // of the first estimate
-	utcUntil int64     // as the last answer had it
-	units    []string  // that the last answer merged
-	coarse   bool      // the last answer had notes about coarse values
+	shownCount     int
+	history        []float64 // recent values of the first quantile, for the sparkline
+	utcUntil       int64     // UTCUntil of the previous result
+	units          []string  // units merged in the previous result
+	hadCoarseNotes bool      // the previous result had notes about coarse values
 }
 
-// maxHistory is how many answers the line of the history has room for.
+// maxHistory is the number of results shown in the sparkline.
 const maxHistory = 60
 
 func newWatchView(s cli.Streams, a *watchArgs, q window.Query) *watchView {
@@ -53,8 +53,8 @@ func newWatchView(s cli.Streams, a *watchArgs, q window.Query) *watchView {
 	return v
 }
 
-// fits says whether every step of the question has its column in a picture.
-func (v *watchView) fits() bool {
+// plotFits reports whether the terminal has a column for every step of the query.
+func (v *watchView) plotFits() bool {
 	span, err := v.query.Span.At(v.now())
 	if err != nil || span.IsAll() || !v.terminal || v.query.Step < time.Second {
 		return false
@@ -63,13 +63,13 @@ func (v *watchView) fits() bool {
 	return plot.Steps(span, window.Width(v.query.Step/time.Second)) <= columns-plot.Margin
 }
 
-// show writes one answer.
+// show renders one result.
 func (v *watchView) show(u client.Update) error {
-	v.shown++
+	v.shownCount++
 	if v.terminal {
 		return v.draw(u)
 	}
-	if u.UTCUntil != v.utcUntil { // it moves on by a day at a time
+	if u.UTCUntil != v.utcUntil { // UTCUntil advances once a day, so this note is rare
 		v.utcUntil = u.UTCUntil
 		v.output.NoteZone(v.notes, u.Answer)
 	}
@@ -77,8 +77,9 @@ func (v *watchView) show(u client.Update) error {
 		v.units = u.Units
 		querycmd.WarnUnits(v.notes, u.Answer)
 	}
-	if notes := v.coarseNotes(u); v.coarse != (notes != "") { // their shares change with every answer
-		v.coarse = notes != ""
+	// print the notes only when they first appear, since their percentages change with every result
+	if notes := v.coarseNotes(u); v.hadCoarseNotes != (notes != "") {
+		v.hadCoarseNotes = notes != ""
 		for line := range strings.Lines(notes) {
 			cli.Say(v.notes, "%s", strings.TrimSuffix(line, "\n"))
 		}
@@ -86,11 +87,11 @@ func (v *watchView) show(u client.Update) error {
 	switch {
 	case v.output.Format == "csv":
 		t := querycmd.Table(v.output, u.Answer)
-		if v.shown == 1 {
+		if v.shownCount == 1 {
 			return t.WriteCSV(v.w)
 		}
 		return t.WriteRows(v.w)
-	case v.output.Format == "table" && v.shown > 1:
+	case v.output.Format == "table" && v.shownCount > 1:
 		if _, err := io.WriteString(v.w, "\n"); err != nil {
 			return err
 		}
@@ -98,7 +99,7 @@ func (v *watchView) show(u client.Update) error {
 	return v.output.Write(v.w, querycmd.Table(v.output, u.Answer), updateToProto(u))
 }
 
-// coarseNotes returns the lines about the coarse values of an answer.
+// coarseNotes returns the notes about coarse values in a result.
 func (v *watchView) coarseNotes(u client.Update) string {
 	var notes querycmd.CoarseNotes
 	var b strings.Builder
@@ -107,19 +108,19 @@ func (v *watchView) coarseNotes(u client.Update) string {
 	return b.String()
 }
 
-// draw renews the screen in one write, so that it does not flicker.
+// draw redraws the screen in one write, to avoid flicker.
 func (v *watchView) draw(u client.Update) error {
 	columns, rows := v.size()
 	var b bytes.Buffer
-	b.WriteString("\x1b[H\x1b[J") // to the upper left corner, and clear from there
-	fmt.Fprintf(&b, "%s  %s\n", cli.Cell(string(u.Metric)), v.head(u))
+	b.WriteString("\x1b[H\x1b[J") // move the cursor to the top left and clear the screen
+	fmt.Fprintf(&b, "%s  %s\n", cli.Cell(string(u.Metric)), v.headline(u))
 	if v.output.NoteZone(&b, u.Answer); u.UTCUntil != 0 {
-		rows -= 2 // that line is longer than most terminals are wide
+		rows -= 2 // the note wraps on most terminals
 	}
 	querycmd.WarnUnmatched(&b, u.Unmatched)
 	rows -= len(u.Unmatched)
 	if querycmd.WarnUnits(&b, u.Answer); len(u.Units) > 1 {
-		rows -= 2 // this line wraps too
+		rows -= 2 // the warning wraps on most terminals
 	}
 	if notes := v.coarseNotes(u); notes != "" {
 		b.WriteString(notes)
@@ -127,9 +128,9 @@ func (v *watchView) draw(u client.Update) error {
 	}
 	var err error
 	if v.picture {
-		err = v.plot(&b, u, columns, rows)
+		err = v.drawPlot(&b, u, columns, rows)
 	} else {
-		err = v.table(&b, u, rows)
+		err = v.drawTable(&b, u, rows)
 	}
 	if err != nil {
 		return err
@@ -138,25 +139,26 @@ func (v *watchView) draw(u client.Update) error {
 	return err
 }
 
-// head says when the answer came and what it is about.
-func (v *watchView) head(u client.Update) string {
-	text := fmt.Sprintf("%s values, answered %s, index %d", cli.Grouped(u.Answer.Count()), v.output.Time(v.now().Unix()), u.AppliedIndex)
+// headline returns the top line of the screen: the value count, the current time and the applied
+// index.
+func (v *watchView) headline(u client.Update) string {
+	text := fmt.Sprintf("%s values, updated %s, index %d", cli.Grouped(u.Answer.Count()), v.output.Time(v.now().Unix()), u.AppliedIndex)
 	if u.Gap {
-		text += ", gap before it"
+		text += ", after a gap"
 	}
 	return text
 }
 
-// table shows as many results as there is room for, the newest ones.
-func (v *watchView) table(b *bytes.Buffer, u client.Update, rows int) error {
+// drawTable draws as many of the newest rows as fit on the screen, and the sparkline.
+func (v *watchView) drawTable(b *bytes.Buffer, u client.Update, rows int) error {
 	t := querycmd.Table(v.output, u.Answer)
-	if len(u.Results) == 1 && len(u.Results[0].Estimates) > 0 && hasLevel(u.Results[0].Estimates[0].Estimate) {
+	if len(u.Results) == 1 && len(u.Results[0].Estimates) > 0 && isPlottable(u.Results[0].Estimates[0].Estimate) {
 		v.history = append(v.history, u.Results[0].Estimates[0].Float64())
 		v.history = v.history[max(0, len(v.history)-maxHistory):]
 	}
-	room := max(1, rows-5) // head, header, history, cursor, one to spare
-	if left := len(t.Rows) - room; left > 0 {
-		fmt.Fprintf(b, "(%d rows before these)\n", left)
+	capacity := max(1, rows-5) // reserve lines for the headline, header, sparkline, cursor and a margin
+	if left := len(t.Rows) - capacity; left > 0 {
+		fmt.Fprintf(b, "(%d earlier rows)\n", left)
 		t.Rows = t.Rows[left:]
 	}
 	if len(t.Rows) == 0 {
@@ -166,17 +168,17 @@ func (v *watchView) table(b *bytes.Buffer, u client.Update, rows int) error {
 		return err
 	}
 	if len(v.history) > 1 {
-		fmt.Fprintf(b, "%s  q%v of the last %d answers, %v to %v\n", sparkline(v.history), v.query.Quantiles[0],
+		fmt.Fprintf(b, "%s  q%v of the last %d results, %v to %v\n", sparkline(v.history), v.query.Quantiles[0],
 			len(v.history), slices.Min(v.history), slices.Max(v.history))
 	}
 	return nil
 }
 
-// hasLevel reports whether e belongs in the history. Above the last bucket, its value is
-// only a lower bound.
-func hasLevel(e sketch.Estimate) bool { return !e.Empty && !e.OpenAbove }
+// isPlottable reports whether e belongs in the sparkline. An estimate with an open upper end does
+// not, because its value is only a lower bound.
+func isPlottable(e sketch.Estimate) bool { return !e.Empty && !e.OpenAbove }
 
-func (v *watchView) plot(b *bytes.Buffer, u client.Update, columns, rows int) error {
+func (v *watchView) drawPlot(b *bytes.Buffer, u client.Update, columns, rows int) error {
 	series, err := plot.FromAnswer(u.Answer, window.Width(v.query.Step/time.Second))
 	if err != nil {
 		return err
@@ -190,7 +192,7 @@ func (v *watchView) plot(b *bytes.Buffer, u client.Update, columns, rows int) er
 	return nil
 }
 
-// sparkline draws values as a line of blocks, the least lowest.
+// sparkline draws values as block characters, scaled from their minimum to their maximum.
 func sparkline(values []float64) string {
 	blocks := []rune("▁▂▃▄▅▆▇█")
 	least, most := slices.Min(values), slices.Max(values)
@@ -198,7 +200,8 @@ func sparkline(values []float64) string {
 	for _, v := range values {
 		i := len(blocks) / 2
 		if most > least {
-			i = int((v/2 - least/2) / (most/2 - least/2) * float64(len(blocks)-1)) // halves do not overflow
+			// halving avoids overflow in the subtraction
+			i = int((v/2 - least/2) / (most/2 - least/2) * float64(len(blocks)-1))
 		}
 		b.WriteRune(blocks[i])
 	}
